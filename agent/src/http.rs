@@ -1,16 +1,23 @@
-//! A small HTTP/1.1 client for the REST API of members. Each request has a connection of its own: requests are rare, and
-//! a connection that was kept would only hide that the other side is gone.
+//! A small HTTP/1.1 client for the REST API of members. Each request has a connection of its own, except for a question
+//! that is asked several times a second.
 
+use crate::clock;
 use crate::tls::{ClientFiles, ClientTls, TlsError, explain, validity};
 use base64::Engine as _;
 use garden_config::CtlConfig;
 use garden_config::secret::Secret;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Bytes;
+use hyper::client::conn::http1::{self, SendRequest};
 use hyper::header::{AUTHORIZATION, CONNECTION, HOST, HeaderMap, HeaderValue, USER_AGENT};
 use hyper::{Method, Request, StatusCode, Uri};
 use hyper_util::rt::TokioIo;
+use proto::time::MonoTime;
 use rustls_pki_types::ServerName;
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
@@ -18,6 +25,9 @@ use tokio_rustls::TlsConnector;
 
 /// Largest answer. No document of this interface comes near.
 const ANSWER_BYTES_MAX: usize = 16 << 20;
+
+/// A connection that was unused for longer is not used again: a firewall may have forgotten it.
+const KEEP_FOR: Duration = Duration::from_secs(2);
 
 /// How requests are sent.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -100,6 +110,8 @@ impl HttpResponse {
 pub struct HttpClient {
     tls: ClientFiles,
     authorization: Option<HeaderValue>,
+    /// The connections of [`Self::poll`] by their URL, and when each has answered last.
+    kept: Arc<Mutex<BTreeMap<String, (Connection, MonoTime)>>>,
 }
 
 impl HttpClient {
@@ -121,6 +133,7 @@ impl HttpClient {
         Ok(Self {
             tls: ClientFiles::new("ctl", options.tls.clone(), Vec::new())?,
             authorization,
+            kept: Arc::default(),
         })
     }
 
@@ -138,6 +151,37 @@ impl HttpClient {
         }
     }
 
+    /// `GET` of a URL that is asked again and again; everything within `limit`. The connection is kept, which spares
+    /// both sides a TLS handshake each time. If the other side has closed it, a new one is tried.
+    pub async fn poll(&self, url: &str, limit: Duration) -> Result<HttpResponse, HttpError> {
+        let asked = tokio::time::timeout(limit, self.ask_again(url)).await;
+        let (response, connection) = asked.map_err(|_| HttpError::Timeout(limit))??;
+        self.kept()
+            .insert(url.to_owned(), (connection, clock::now()));
+        Ok(response)
+    }
+
+    async fn ask_again(&self, url: &str) -> Result<(HttpResponse, Connection), HttpError> {
+        let target = Target::parse(url)?;
+        let mut request = self.build(Method::GET, &target, None)?;
+        let keep = HeaderValue::from_static("keep-alive");
+        request.headers_mut().insert(CONNECTION, keep);
+        let kept = self.kept().remove(url);
+        if let Some((mut connection, _)) = kept
+            && let Ok(response) = connection.send(request.clone()).await
+        {
+            return Ok((response, connection));
+        }
+        let mut connection = self.connect(url, &target).await?;
+        Ok((connection.send(request).await?, connection))
+    }
+
+    fn kept(&self) -> MutexGuard<'_, BTreeMap<String, (Connection, MonoTime)>> {
+        let mut kept = self.kept.lock().unwrap_or_else(PoisonError::into_inner);
+        kept.retain(|_, (_, used)| clock::now().since(*used) < KEEP_FOR);
+        kept
+    }
+
     async fn exchange(
         &self,
         method: Method,
@@ -146,6 +190,10 @@ impl HttpClient {
     ) -> Result<HttpResponse, HttpError> {
         let target = Target::parse(url)?;
         let request = self.build(method, &target, body)?;
+        self.connect(url, &target).await?.send(request).await
+    }
+
+    async fn connect(&self, url: &str, target: &Target) -> Result<Connection, HttpError> {
         let connect_error = |source| HttpError::Connect {
             address: target.address(),
             source,
@@ -156,7 +204,7 @@ impl HttpClient {
         // Without this a small request may wait for the acknowledgement of the one before.
         let _ = stream.set_nodelay(true);
         if !target.secure {
-            return converse(stream, request).await;
+            return Connection::over(stream, None).await;
         }
         let name = ServerName::try_from(target.host.clone())
             .map_err(|_| HttpError::Url(url.to_owned()))?;
@@ -166,11 +214,7 @@ impl HttpClient {
             .map_err(|err| connect_error(std::io::Error::new(err.kind(), explain(&err))))?;
         let certificates = stream.get_ref().1.peer_certificates();
         let validity = certificates.and_then(|all| validity(all.first()?));
-        let response = converse(stream, request).await?;
-        Ok(HttpResponse {
-            certificate_until: validity.map(|(_, until)| until),
-            ..response
-        })
+        Connection::over(stream, validity.map(|(_, until)| until)).await
     }
 
     fn build(
@@ -239,38 +283,55 @@ impl Target {
     }
 }
 
-async fn converse<S>(stream: S, request: Request<Full<Bytes>>) -> Result<HttpResponse, HttpError>
-where
-    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-{
-    let broken = |err: hyper::Error| HttpError::Broken(err.into());
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
-        .await
-        .map_err(broken)?;
-    let exchange = async {
-        let response = sender.send_request(request).await.map_err(broken)?;
-        let (head, body) = response.into_parts();
-        let body = Limited::new(body, ANSWER_BYTES_MAX)
-            .collect()
+/// An open connection. It is closed when it is dropped.
+struct Connection {
+    sender: SendRequest<Full<Bytes>>,
+    certificate_until: Option<u64>,
+    /// Moves the bytes while a request is under way, so that no task outlives a request. It never ends.
+    driver: Pin<Box<dyn Future<Output = Infallible> + Send>>,
+}
+
+fn broken(err: hyper::Error) -> HttpError {
+    HttpError::Broken(err.into())
+}
+
+impl Connection {
+    async fn over<S>(stream: S, certificate_until: Option<u64>) -> Result<Self, HttpError>
+    where
+        S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    {
+        let (sender, connection) = http1::handshake(TokioIo::new(stream))
             .await
-            .map_err(HttpError::Broken)?;
+            .map_err(broken)?;
+        let driver = Box::pin(async {
+            if let Err(err) = connection.await {
+                tracing::debug!("connection to a member ended: {err}");
+            }
+            std::future::pending().await
+        });
+        Ok(Self {
+            sender,
+            certificate_until,
+            driver,
+        })
+    }
+
+    async fn send(&mut self, request: Request<Full<Bytes>>) -> Result<HttpResponse, HttpError> {
+        let exchange = async {
+            let (head, body) = self.sender.send_request(request).await?.into_parts();
+            Ok((head, Limited::new(body, ANSWER_BYTES_MAX).collect().await))
+        };
+        let (head, body) = tokio::select! {
+            biased;
+            answer = exchange => answer.map_err(broken)?,
+            never = &mut self.driver => match never {},
+        };
         Ok(HttpResponse {
             status: head.status,
             headers: head.headers,
-            body: body.to_bytes(),
-            certificate_until: None,
+            body: body.map_err(HttpError::Broken)?.to_bytes(),
+            certificate_until: self.certificate_until,
         })
-    };
-    // The connection is driven beside the exchange and dropped with it: no task outlives a request.
-    let drive = async {
-        if let Err(err) = connection.await {
-            tracing::debug!("connection to a member ended: {err}");
-        }
-        std::future::pending::<()>().await
-    };
-    tokio::select! {
-        result = exchange => result,
-        () = drive => Err(HttpError::Broken("the connection ended".into())),
     }
 }
 

@@ -2,6 +2,7 @@
 //! All are asked at once, so that nobody waits for a member that is silent.
 
 use crate::clock;
+use crate::etcd::Reading;
 use crate::http::{HttpClient, HttpError, HttpOptions, HttpResponse, sibling_url};
 use crate::tls::TlsError;
 use garden_config::CtlConfig;
@@ -91,6 +92,16 @@ impl Peers {
         peers: &BTreeMap<MemberName, String>,
         limit: Duration,
     ) -> BTreeMap<MemberName, PeerAnswer> {
+        self.ask_with_reading(peers, limit).await.0
+    }
+
+    /// As [`Self::ask`], and what the leader has last read in etcd, if it is one of them.
+    pub async fn ask_with_reading(
+        &self,
+        peers: &BTreeMap<MemberName, String>,
+        limit: Duration,
+    ) -> (BTreeMap<MemberName, PeerAnswer>, Option<Reading>) {
+        let mut reading = None;
         let asked_at = clock::now();
         let silent = PeerAnswer {
             asked_at,
@@ -104,7 +115,7 @@ impl Peers {
         for (name, url) in peers {
             let (client, name, url) = (self.client(), name.clone(), url.clone());
             questions.spawn(async move {
-                let answer = client.request(Method::GET, &url, None, limit).await;
+                let answer = client.poll(&url, limit).await;
                 (name, answer)
             });
         }
@@ -112,13 +123,15 @@ impl Peers {
             let Ok((name, answer)) = joined else { continue };
             match answer {
                 Ok(response) => {
+                    let header = response.headers.get(READING).and_then(|v| v.to_str().ok());
+                    reading = reading.or(header.and_then(|h| Reading::from_header(h, asked_at)));
                     let status = Some(parse_status(&response));
                     answers.insert(name, PeerAnswer { asked_at, status });
                 }
                 Err(err) => tracing::debug!("{name} did not answer: {}", chain(&err)),
             }
         }
-        answers
+        (answers, reading)
     }
 
     /// `POST /failsafe` to all in parallel, with one more attempt where no connection came about.
@@ -195,6 +208,9 @@ pub const POSITION_AGE: &str = "garden-position-age-ms";
 
 /// The header of `GET /patroni` that says for how long a leader may still lead without another renewal, in milliseconds.
 pub const LEASE_LEFT: &str = "garden-lease-ms";
+
+/// The header of `GET /patroni` with the leader's last [`Reading`] of etcd.
+pub const READING: &str = "garden-etcd";
 
 async fn ask_failsafe(
     client: &HttpClient,

@@ -5,7 +5,9 @@ mod common;
 #[path = "common/keeper.rs"]
 mod keeper;
 
-use common::{Cluster, wait_for};
+use common::{Cluster, stays_quiet, wait_for};
+use garden_agent::clock;
+use garden_agent::etcd::{EtcdEvent, Reading};
 use keeper::{Agent, held, record_goal};
 use proto::core::decision::LeaseGoal;
 use proto::dcs::{Compare, Key, Op, RecordEntry, Txn};
@@ -65,4 +67,63 @@ async fn a_quiet_record_is_checked_and_a_challenge_is_answered() {
     wait_for(&mut agent.events, "answer", answered).await;
     let after = stands(&agent).await.record;
     assert_eq!((after.challenger, after.w_ms), (None, written.record.w_ms));
+}
+
+/// etcd is frozen in the second half, so each confirmation there can only come from a reading.
+#[tokio::test]
+async fn the_leaders_reading_confirms_only_a_watch_that_has_come_as_far() {
+    let cluster = Cluster::start(1).await;
+    let mut leader = Agent::start(&cluster.config());
+    leader.short_session().await;
+    leader.take_record(LENGTH).await;
+    let mut goal = quiet_goal(Revision(0));
+    if let LeaseGoal::Record { ttl, .. } = &mut goal {
+        // `/leader` must not expire while etcd is frozen.
+        *ttl = Duration::from_secs(120);
+    }
+    leader.etcd.keeper().set(goal);
+    let alive = |event: &EtcdEvent| matches!(event, EtcdEvent::Alive);
+    // On a busy machine the standby's own check may have begun before etcd was frozen; then no reading counts.
+    for _ in 0..10 {
+        let read = wait_for(&mut leader.events, "reading", |_| leader.etcd.reading()).await;
+        let mut standby = Agent::start(&cluster.config());
+        wait_for(&mut standby.events, "watch", |e| alive(e).then_some(())).await;
+        cluster.servers[0].freeze();
+        while standby.events.try_recv().is_ok() {}
+        let header = read.to_header(clock::now());
+        // The numbers are: cluster id, revision, newest revision, keys, age.
+        let hears = |change: fn(&mut [u64])| {
+            let mut numbers: Vec<u64> = header.split(' ').map(|n| n.parse().unwrap()).collect();
+            numbers[4] = 0;
+            change(&mut numbers);
+            let words: Vec<String> = numbers.iter().map(u64::to_string).collect();
+            standby.etcd.heard(None);
+            standby
+                .etcd
+                .heard(Reading::from_header(&words.join(" "), clock::now()));
+        };
+        let wrong: [fn(&mut [u64]); 4] = [
+            |n| n[0] ^= 1,
+            |n| n[2] += 100,
+            |n| n[3] += 100,
+            |n| n[4] = 1_500,
+        ];
+        for change in wrong {
+            hears(change);
+            stays_quiet(&mut standby.events, Duration::from_millis(50), alive).await;
+        }
+        hears(|_| ());
+        let confirmed = wait_for(&mut standby.events, "confirmation", |e| {
+            alive(e).then_some(())
+        });
+        if tokio::time::timeout(EVERY, confirmed).await.is_ok() {
+            // Readings do not hide that this member has lost etcd.
+            let away = |event: &_| matches!(event, EtcdEvent::Unreachable(_)).then_some(());
+            wait_for(&mut standby.events, "own check", away).await;
+            hears(|_| ());
+            return stays_quiet(&mut standby.events, EVERY, alive).await;
+        }
+        cluster.servers[0].thaw();
+    }
+    panic!("the leader's reading never confirmed the watch");
 }

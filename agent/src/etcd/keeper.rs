@@ -32,7 +32,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 /// The leadership is not renewed any more when the member loop has made no progress for a third of the lease, or for
-/// this long if that is more. The watch wakes the loop about once a second even if nothing happens.
+/// this long if that is more. The loop wakes up about once a second even if nothing happens.
 pub const PROGRESS_LIMIT_MIN: Duration = Duration::from_secs(2);
 
 /// While `/leader` is the lock, PostgreSQL must have ended before etcd gives that key to another member. So the
@@ -124,7 +124,7 @@ impl Keeper {
         }
     }
 
-    /// Notes that the member loop is alive. It calls this at least once a second; see [`PROGRESS_LIMIT_MIN`].
+    /// Notes that the member loop is alive. It calls this about once a second; see [`PROGRESS_LIMIT_MIN`].
     pub fn progress(&self) {
         self.shared
             .progress
@@ -332,15 +332,16 @@ impl RecordLoop {
         let leader = leader.flatten();
         let missing = matches!(leader, Some(Compare::Absent(_)));
         if !missing && renewal.may_check(&terms, now) {
-            let txn = renewal.check();
-            return match self.send(&terms, &txn, LeaseId(0)).await {
+            let request = store::check(&renewal.check().when, &self.tools.keyspace);
+            return match self.send(&terms, &request).await {
                 Some(Ok(response)) => self.checked(&terms, now, &response).await,
                 Some(Err(fault)) => self.unanswered(&fault),
                 None => IDLE,
             };
         }
         let (written, txn) = renewal.attempt(&terms, now, leader);
-        let Some(sent) = self.send(&terms, &txn, session).await else {
+        let request = store::to_etcd(&txn, &self.tools.keyspace, session);
+        let Some(sent) = self.send(&terms, &request).await else {
             return IDLE;
         };
         match sent {
@@ -362,14 +363,12 @@ impl RecordLoop {
     async fn send(
         &self,
         terms: &Terms,
-        txn: &Txn,
-        session: LeaseId,
+        request: &etcd_client::Txn,
     ) -> Option<Result<TxnResponse, Fault>> {
-        let request = store::to_etcd(txn, &self.tools.keyspace, session);
         let url = self.tools.endpoints.current();
         let mut changes = self.tools.shared.changes();
         tokio::select! {
-            sent = self.tools.attempt(&url, attempt_limit(terms.length), &request) => Some(sent),
+            sent = self.tools.attempt(&url, attempt_limit(terms.length), request) => Some(sent),
             () = goal_left(&self.tools.shared, &mut changes, terms.epoch) => None,
         }
     }
@@ -381,6 +380,7 @@ impl RecordLoop {
         sent_at: MonoTime,
         response: &TxnResponse,
     ) -> Duration {
+        self.tools.view.checked(store::reading(response, sent_at));
         match (store::outcome(response), self.renewal.as_mut()) {
             (TxnOutcome::Committed(_), Some(renewal)) => {
                 self.silent = 0;
@@ -469,6 +469,7 @@ impl RecordLoop {
     /// There was no answer, so the next endpoint is tried with the same renewal at once, with a pause after each round.
     fn unanswered(&mut self, fault: &Fault) -> Duration {
         self.silent += 1;
+        self.tools.view.checked(None);
         tracing::debug!(
             error = fault.text(),
             "the renewal of the record was not answered"

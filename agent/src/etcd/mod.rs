@@ -16,7 +16,7 @@
 //! | `directory`, `srv`, `endpoints` | which server to ask |
 //! | `connect`, `login` | connections and authentication |
 //! | `store` | reads and transactions |
-//! | `watch`, `view` | an up-to-date copy of the cluster's keys |
+//! | `watch`, `view`, `reading` | an up-to-date copy of the cluster's keys |
 //! | [`keeper`], `session`, `record` | renewing the leases |
 //! | `outbox` | events for the member loop |
 //! | `survey`, `compact` | the state of etcd itself |
@@ -34,6 +34,7 @@ pub mod keeper;
 mod login;
 pub mod old_store;
 mod outbox;
+mod reading;
 mod record;
 mod session;
 mod srv;
@@ -44,6 +45,7 @@ mod watch;
 
 pub use error::EtcdError;
 pub use keeper::Keeper;
+pub use reading::Reading;
 pub use survey::{EtcdMember, EtcdStatus};
 
 use crate::rest::Store;
@@ -80,8 +82,8 @@ pub enum EtcdEvent {
     Snapshot(Arc<Snapshot>),
     /// The watch was interrupted. The last snapshot may be out of date until the next [`Self::Snapshot`].
     Gap,
-    /// A linearizable read has confirmed that the last snapshot is complete. It was sent after the previous event of
-    /// this kind. This comes about every 0.7 s.
+    /// A linearizable read has confirmed that the last snapshot is complete. It is our own or the
+    /// leader's ([`Reading`]), and was sent at most a second ago. This comes every 0.7 to 1.8 s.
     Alive,
     /// No endpoint answers, with the reason. Repeated while that lasts.
     Unreachable(String),
@@ -247,6 +249,17 @@ impl Etcd {
         self.inner.view.current()
     }
 
+    /// What this leader has read with the last check of its lease; `None` if that has failed, or if there was none.
+    pub fn reading(&self) -> Option<Reading> {
+        self.inner.view.own_reading()
+    }
+
+    /// Takes the reading in the leader's answer. With `None`, for an answer without one or for no answer, the watch
+    /// asks etcd itself at once.
+    pub fn heard(&self, reading: Option<Reading>) {
+        self.inner.view.heard(reading);
+    }
+
     /// Removes every key of the cluster (`patronictl remove`).
     ///
     /// # Errors
@@ -284,6 +297,10 @@ type Sending<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 impl Store for Etcd {
     fn commit<'a>(&'a self, txn: &'a Txn, limit: Duration) -> Sending<'a, TxnOutcome> {
         Box::pin(Self::commit(self, txn, limit))
+    }
+
+    fn reading(&self) -> Option<String> {
+        Self::reading(self).map(|reading| reading.to_header(crate::clock::now()))
     }
 
     fn read(&self, limit: Duration) -> Sending<'_, Option<Snapshot>> {

@@ -175,7 +175,11 @@ impl SessionLoop {
             matches!(goal, LeaseGoal::Record { .. }) || self.tools.view.has_record_in_force();
         self.led = !by_record && (self.led || leads(goal));
         let length = lease.session.ttl;
-        let every = (length / 10).clamp(BEAT_EVERY_MIN, BEAT_EVERY_MAX);
+        // Under a leader with a quiet record, nobody's right to lead depends on this lease.
+        let every = match by_record && self.tools.view.has_readings(BEAT_EVERY_MAX) {
+            true => length / 4,
+            false => (length / 10).clamp(BEAT_EVERY_MIN, BEAT_EVERY_MAX),
+        };
         if leads(goal) && !self.tools.shared.progressing(length) {
             // `/leader` is attached to this lease, and an agent whose member loop hangs must not stay the leader.
             return RETRY_PAUSE;

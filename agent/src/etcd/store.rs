@@ -2,13 +2,15 @@
 
 use super::endpoints::{ATTEMPT_LIMIT, Endpoints};
 use super::error::Fault;
+use super::reading::Reading;
 use etcd_client::{
     Client, Compare as EtcdCompare, CompareOp, DeleteOptions, Error, GetOptions, GetResponse,
-    KeyValue, PutOptions, ResponseHeader, SortOrder, SortTarget, TxnOp, TxnResponse,
+    KeyValue, PutOptions, ResponseHeader, SortOrder, SortTarget, TxnOp, TxnOpResponse, TxnResponse,
 };
 use proto::dcs::txn::TxnOutcome;
 use proto::dcs::{Compare, Entry, Key, Keyspace, LeaseRef, Op, Snapshot, Txn};
 use proto::ids::{LeaseId, Revision};
+use proto::time::MonoTime;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -199,12 +201,38 @@ pub(crate) struct Milestone {
 /// Asks for the [`Milestone`].
 pub(crate) async fn milestone(client: Client, keyspace: Keyspace) -> Result<GetResponse, Error> {
     let mut client = client;
-    let options = GetOptions::new()
+    client.get(keyspace.prefix(), Some(newest_key())).await
+}
+
+fn newest_key() -> GetOptions {
+    GetOptions::new()
         .with_prefix()
         .with_keys_only()
         .with_limit(1)
-        .with_sort(SortTarget::Mod, SortOrder::Descend);
-    client.get(keyspace.prefix(), Some(options)).await
+        .with_sort(SortTarget::Mod, SortOrder::Descend)
+}
+
+/// A check of the lease: it is committed, writes nothing, and reads the [`Milestone`] if its conditions hold.
+pub(crate) fn check(when: &[Compare], keyspace: &Keyspace) -> etcd_client::Txn {
+    let when = when.iter().flat_map(|one| conditions(one, keyspace));
+    let milestone = TxnOp::get(keyspace.prefix(), Some(newest_key()));
+    etcd_client::Txn::new()
+        .when(when.collect::<Vec<_>>())
+        .and_then([commit_only(keyspace), milestone])
+}
+
+/// What a [`check`] that was sent at `sent_at` has read.
+pub(crate) fn reading(response: &TxnResponse, sent_at: MonoTime) -> Option<Reading> {
+    let header = response.header()?;
+    let TxnOpResponse::Get(found) = response.op_responses().pop()? else {
+        return None;
+    };
+    Some(Reading {
+        cluster_id: header.cluster_id(),
+        revision: Revision(header.revision()),
+        milestone: read_milestone(&found),
+        sent_at,
+    })
 }
 
 /// Reads the answer.

@@ -2,11 +2,15 @@
 
 use super::EtcdEvent;
 use super::outbox::Outbox;
+use super::reading::Reading;
 use super::store::Milestone;
+use crate::clock;
 use proto::core::judge::transactions;
 use proto::dcs::{Compare, Entry, Key, RecordEntry, RecordState, Snapshot, Txn, Watched};
 use proto::ids::{LeaseId, MemberName, Revision};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::sync::watch;
 
 /// One event of the watch.
 pub(crate) enum Change {
@@ -21,6 +25,10 @@ pub(crate) enum Change {
 pub(crate) struct View {
     outbox: Outbox,
     inner: Mutex<Watched>,
+    /// What our own keeper has read last.
+    own: watch::Sender<Option<Reading>>,
+    /// What the leader has read last, whoever that is.
+    leaders: watch::Sender<Option<Reading>>,
 }
 
 impl View {
@@ -29,7 +37,45 @@ impl View {
         Self {
             outbox,
             inner: Mutex::default(),
+            own: watch::Sender::new(None),
+            leaders: watch::Sender::new(None),
         }
+    }
+
+    /// Notes what a check of our own lease has read; `None` if it has failed.
+    pub(crate) fn checked(&self, reading: Option<Reading>) {
+        self.own.send_replace(reading);
+        self.heard(reading);
+    }
+
+    /// See [`super::Etcd::reading`].
+    pub(crate) fn own_reading(&self) -> Option<Reading> {
+        *self.own.borrow()
+    }
+
+    /// See [`super::Etcd::heard`].
+    pub(crate) fn heard(&self, reading: Option<Reading>) {
+        self.leaders.send_if_modified(|known| {
+            let news = match (&reading, &known) {
+                (Some(reading), Some(known)) => reading.is_after(known),
+                _ => reading != *known,
+            };
+            if news {
+                *known = reading;
+            }
+            news
+        });
+    }
+
+    /// Whether the leader has read etcd within this time.
+    pub(crate) fn has_readings(&self, within: Duration) -> bool {
+        let recent = |reading: Reading| clock::now().since(reading.sent_at) < within;
+        self.leaders.borrow().is_some_and(recent)
+    }
+
+    /// The leader's readings from now on.
+    pub(crate) fn readings(&self) -> watch::Receiver<Option<Reading>> {
+        self.leaders.subscribe()
     }
 
     fn lock(&self) -> MutexGuard<'_, Watched> {

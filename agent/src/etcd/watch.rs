@@ -9,12 +9,14 @@
 //! If a watch is silent, nothing may have changed, or the connection may be dead. etcd's own progress messages do not
 //! help, because they may overtake changes (etcd issue 15220, fixed in 3.4.25 and 3.5.8). So we regularly ask the same
 //! server, with a linearizable read, how far the watch should have come. Only if it has come so far is the view
-//! confirmed ([`EtcdEvent::Alive`]).
+//! confirmed ([`EtcdEvent::Alive`]). While the leader passes on what it has read ([`Reading`]), that takes the place of
+//! most of these reads.
 
 use super::EtcdEvent;
 use super::endpoints::{ATTEMPT_LIMIT, Endpoints};
 use super::error::{Fault, classify};
 use super::outbox::Outbox;
+use super::reading::Reading;
 use super::store::{self, Milestone};
 use super::view::{Change, View};
 use crate::clock;
@@ -29,6 +31,13 @@ use tokio_util::sync::CancellationToken;
 
 /// Time between two checks. Together with [`ATTEMPT_LIMIT`] this means that a confirmed view is at most 1.7 s old.
 const CHECK_EVERY: Duration = Duration::from_millis(700);
+
+/// The next reading of the leader is waited for this long after the last one. It reads every 1.25 s by default, and
+/// standbys hear of that up to 0.4 s later.
+const READING_LASTS: Duration = Duration::from_millis(1800);
+
+/// The leader's readings do not show that this member reaches etcd, so it checks this often all the same.
+const OWN_CHECK_EVERY: Duration = Duration::from_secs(10);
 
 /// Time until the next check when the watch has not come far enough yet.
 const CHECK_AGAIN: Duration = Duration::from_millis(100);
@@ -226,7 +235,10 @@ impl Watcher {
     async fn follow(&self, mut stream: WatchStream, url: &Arc<str>) -> Lost {
         let mut checks: JoinSet<Checked> = JoinSet::new();
         let mut behind_since: Option<MonoTime> = None;
-        let mut next_check = tokio::time::Instant::now() + CHECK_EVERY;
+        let mut readings = self.view.readings();
+        // When our own check was answered last, and the pause after it.
+        let (mut checked_at, mut pause) = (clock::now(), CHECK_EVERY);
+        let mut next_check = checked_at + pause;
         loop {
             // Nothing is lost when another branch wins: a message stays in the stream, and a finished check in its set.
             tokio::select! {
@@ -244,22 +256,42 @@ impl Watcher {
                     }
                 },
                 Some(checked) = checks.join_next() => {
-                    let pause = match self.judge(checked, &mut behind_since) {
+                    pause = match self.judge(checked, &mut behind_since) {
                         Ok(pause) => pause,
                         Err(lost) => {
                             self.endpoints.leave(url);
                             return lost;
                         }
                     };
-                    next_check = tokio::time::Instant::now() + pause;
+                    checked_at = clock::now();
+                    let expects_reading = pause == CHECK_EVERY && self.view.has_readings(READING_LASTS);
+                    next_check = checked_at + if expects_reading { READING_LASTS } else { pause };
                 }
-                () = tokio::time::sleep_until(next_check), if checks.is_empty() => {
+                // After a check that has failed, only another check can confirm the view.
+                Ok(()) = readings.changed(), if checks.is_empty() && pause == CHECK_EVERY => {
+                    let reading = *readings.borrow_and_update();
+                    next_check = match reading.filter(|reading| self.confirms(reading)) {
+                        Some(reading) => {
+                            self.outbox.send(EtcdEvent::Alive);
+                            (reading.sent_at + READING_LASTS).min(checked_at + OWN_CHECK_EVERY)
+                        }
+                        None => checked_at + pause,
+                    };
+                }
+                () = tokio::time::sleep(clock::now().until(next_check)), if checks.is_empty() => {
                     self.outbox.flush();
                     let (endpoints, keyspace) = (self.endpoints.clone(), self.keyspace.clone());
                     checks.spawn(check(endpoints, keyspace, url.clone()));
                 }
             }
         }
+    }
+
+    /// Whether the leader has just read in our etcd what the watch has brought.
+    fn confirms(&self, reading: &Reading) -> bool {
+        reading.is_fresh(clock::now())
+            && reading.cluster_id == self.endpoints.directory.cluster_id()
+            && self.view.reached(reading.milestone, reading.revision)
     }
 
     /// Applies a message of the stream.

@@ -188,8 +188,10 @@ impl Member {
     fn ask_peers(&mut self, peers: BTreeMap<MemberName, String>, limit: Duration) {
         self.begin(Task::Peers);
         let (client, done) = (self.peers.clone(), self.done.clone());
+        let etcd = self.etcd.clone();
         tokio::spawn(async move {
-            let answers = client.ask(&peers, limit).await;
+            let (answers, reading) = client.ask_with_reading(&peers, limit).await;
+            etcd.heard(reading);
             let report = Done {
                 peers: Some(answers),
                 ..Done::plain(Task::Peers, TaskResult::Done)

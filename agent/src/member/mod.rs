@@ -55,6 +55,10 @@ const DONE_MAX: usize = 64;
 /// When the watch on etcd has shown no sign of life for this long, what we know of the cluster may be out of date.
 const CONFIRM_LIMIT: Duration = Duration::from_secs(3);
 
+/// The loop makes a round this often even if nothing happens, so that the lease keeper sees it alive. A little more than
+/// the time between two checks of the default lease, each of which causes a round anyway.
+const ROUND_EVERY: Duration = Duration::from_millis(1300);
+
 /// How long the agent waits for open REST requests before it ends.
 const REST_STOP_LIMIT: Duration = Duration::from_secs(2);
 
@@ -185,7 +189,7 @@ impl Member {
     async fn run(mut self, mut inputs: Inputs) -> u8 {
         let mut wake_at = clock::now();
         loop {
-            let wait = clock::now().until(wake_at);
+            let wait = clock::now().until(wake_at).min(ROUND_EVERY);
             let Some(event) = inputs.next(wait).await else {
                 tracing::error!("the agent ends, because a part of it has ended unexpectedly");
                 return 1;

@@ -4,7 +4,7 @@ use super::answer::Answer;
 use super::extract::{Now, Parameters};
 use super::shared::Shared;
 use crate::clock;
-use crate::peers::{EPOCH, LEASE_LEFT, POSITION_AGE};
+use crate::peers::{EPOCH, LEASE_LEFT, POSITION_AGE, READING};
 use crate::postgres::{PgContext, guc};
 use axum::extract::State;
 use axum::http::Method;
@@ -39,7 +39,7 @@ pub(super) fn health(published: &Published, method: &Method, path: &str, query: 
 }
 
 /// `GET /patroni`.
-pub(super) async fn status(Now(published): Now) -> Answer {
+pub(super) async fn status(State(shared): State<Arc<Shared>>, Now(published): Now) -> Answer {
     let now = clock::now();
     // Candidates must know whether the position is from before the lock was free (S3). Rounded up. It is a header,
     // because the document has exactly Patroni's fields.
@@ -51,8 +51,12 @@ pub(super) async fn status(Now(published): Now) -> Answer {
         .with(POSITION_AGE, age)
         .with(EPOCH, epoch);
     // The others need not see the record renewed while the leader says that it leads.
-    match published.lease_until.filter(|until| now < *until) {
-        Some(until) => answer.with(LEASE_LEFT, millis(now.until(until))),
+    let Some(until) = published.lease_until.filter(|until| now < *until) else {
+        return answer;
+    };
+    let answer = answer.with(LEASE_LEFT, millis(now.until(until)));
+    match shared.state.etcd.reading() {
+        Some(reading) => answer.with(READING, reading),
         None => answer,
     }
 }

@@ -15,4 +15,9 @@ pub trait Store: Send + Sync {
 
     /// Reads everything, linearizably, within `limit`. `None`: etcd did not answer.
     fn read(&self, limit: Duration) -> StoreFuture<'_, Option<Snapshot>>;
+
+    /// What this member has last read as the leader, for the watches of the others.
+    fn reading(&self) -> Option<String> {
+        None
+    }
 }

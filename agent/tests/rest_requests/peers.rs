@@ -134,3 +134,29 @@ async fn members_are_asked_at_the_same_time_and_within_the_limit() {
     );
     assert!(!peers.answers("http://127.0.0.1:1/patroni").await);
 }
+
+#[tokio::test]
+async fn repeated_questions_share_a_connection_and_outlive_it() {
+    let server = Server::start(config(|_| ()), RECORDS, leader).await;
+    let relay = TcpListener::bind("127.0.0.1:0").await.expect("listen");
+    let url = format!("http://{}/patroni", relay.local_addr().expect("bound"));
+    let all = BTreeMap::from([(MemberName::from("gd-a"), url)]);
+    let peers = Peers::new(&config(|_| ()).ctl).expect("client");
+    for _ in 0..2 {
+        let one_connection = async {
+            let (mut inside, _) = relay.accept().await?;
+            let mut outside = tokio::net::TcpStream::connect(server.address).await?;
+            tokio::io::copy_bidirectional(&mut inside, &mut outside).await
+        };
+        let three_questions = async {
+            for _ in 0..3 {
+                let answers = peers.ask(&all, Duration::from_secs(10)).await;
+                assert!(answers.values().all(|answer| answer.status.is_some()));
+            }
+        };
+        tokio::select! {
+            ended = one_connection => panic!("the connection was not kept: {ended:?}"),
+            () = three_questions => {}
+        }
+    }
+}

@@ -1,0 +1,89 @@
+//! One read of etcd confirms the watches of a whole cluster.
+//!
+//! The leader's check of its lease also reads how far a watch should have come. The standbys ask the leader anyway
+//! whether it leads, and get this reading with its answer. A watch that has come so far is complete, so its member need
+//! not ask etcd. Without a reading, each member asks for itself (`watch.rs`).
+
+use super::endpoints::ATTEMPT_LIMIT;
+use super::store::Milestone;
+use proto::ids::Revision;
+use proto::time::MonoTime;
+use std::time::Duration;
+
+/// A standby hears of the same reading several times, and works out a slightly different moment each time.
+const SAME_WITHIN: Duration = Duration::from_millis(300);
+
+/// What a committed transaction has seen of the cluster's keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Reading {
+    pub(super) cluster_id: u64,
+    /// The revision of all of etcd.
+    pub(super) revision: Revision,
+    pub(super) milestone: Milestone,
+    /// The transaction was sent no earlier than this, by our own clock.
+    pub(super) sent_at: MonoTime,
+}
+
+impl Reading {
+    /// Five numbers for an HTTP header: etcd's cluster id and revision, the newest revision and the number of the
+    /// cluster's keys, and the age at `now` in milliseconds.
+    pub fn to_header(&self, now: MonoTime) -> String {
+        let Milestone { newest, keys } = self.milestone;
+        let (id, age) = (self.cluster_id, now.since(self.sent_at).as_millis() + 1);
+        format!("{id} {} {} {keys} {age}", self.revision.0, newest.0)
+    }
+
+    /// Reads [`Self::to_header`] from the answer to a question that was sent at `asked_at`. `None` for any other text.
+    pub fn from_header(text: &str, asked_at: MonoTime) -> Option<Self> {
+        let mut words = text.split(' ');
+        Some(Self {
+            cluster_id: words.next()?.parse().ok()?,
+            revision: Revision(words.next()?.parse().ok()?),
+            milestone: Milestone {
+                newest: Revision(words.next()?.parse().ok()?),
+                keys: words.next()?.parse().ok()?,
+            },
+            sent_at: asked_at - Duration::from_millis(words.next()?.parse::<u32>().ok()?.into()),
+        })
+    }
+
+    /// Whether it is no older than the answer to a read of our own may be.
+    pub(super) fn is_fresh(&self, now: MonoTime) -> bool {
+        now.since(self.sent_at) <= ATTEMPT_LIMIT
+    }
+
+    /// Whether it comes from a later transaction than `other`.
+    pub(super) fn is_after(&self, other: &Self) -> bool {
+        self.sent_at > other.sent_at + SAME_WITHIN
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reading_does_not_become_younger_on_another_clock() {
+        let at = |millis| MonoTime(0) + Duration::from_millis(millis);
+        let leaders = Reading::from_header("7 90 80 9 0", at(5_000)).unwrap();
+        let header = leaders.to_header(at(5_400));
+        assert_eq!(header, "7 90 80 9 401");
+        let ours = Reading::from_header(&header, at(70_000)).unwrap();
+        assert!(ours.is_fresh(at(70_500)));
+        assert!(!ours.is_fresh(at(70_600)));
+    }
+
+    #[test]
+    fn other_text_is_no_reading() {
+        for text in [
+            "",
+            "7 90 80 9",
+            "7 90 80 9 -1",
+            "7 90 x 9 1",
+            "7 90 80 9 99999999999",
+        ] {
+            assert_eq!(Reading::from_header(text, MonoTime(0)), None, "{text}");
+        }
+        assert!(Reading::from_header("7 90 80 9 4000000000 later", MonoTime(0)).is_some());
+    }
+}
