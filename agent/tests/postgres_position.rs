@@ -1,15 +1,17 @@
-//! How far a standby's WAL goes after a crash, with PostgreSQL 15.
+//! How far a standby's WAL goes after a crash, and how far that of an idle primary, with PostgreSQL 15.
 
 #[path = "common/postgres.rs"]
 mod postgres;
 
 use garden_agent::clock;
+use garden_agent::postgres::{PgEvent, connect};
 use postgres::{Node, TIMEOUT, as_postgres, clone_of, primary, sql_of};
 use proto::core::seen::{
     Failure, Job, JobEnd, Process, StopMode, StopReason, Task, TaskResult, TimePromised, Upstream,
 };
 use proto::dcs::FencePromise;
 use proto::ids::Epoch;
+use proto::time::MonoTime;
 use proto::wal::{Lsn, Timeline};
 use std::time::Duration;
 
@@ -153,6 +155,48 @@ fn the_next_agent_knows_for_how_long_it_must_not_stand_for_election() {
             a.driver.forget_time_promised(now);
             a.sample(|pg| pg.time_promised == TimePromised::Nothing)
                 .await;
+        },
+    );
+}
+
+/// An idle primary is asked this often.
+const REST: Duration = Duration::from_secs(5);
+
+/// When the first sample was taken for which `fits` holds, given the time since the one before.
+async fn sampled(node: &mut Node, mut last: MonoTime, fits: fn(Duration) -> bool) -> MonoTime {
+    node.next(|event| match event {
+        PgEvent::Sample(pg) => {
+            let pause = pg.sql_at.since(std::mem::replace(&mut last, pg.sql_at));
+            fits(pause).then_some(last)
+        }
+        _ => None,
+    })
+    .await
+}
+
+#[test]
+fn an_idle_primary_is_left_alone_until_something_happens() {
+    as_postgres(
+        "an_idle_primary_is_left_alone_until_something_happens",
+        async {
+            let mut a = primary(
+                "a",
+                21630,
+                "{postgresql: {parameters: {autovacuum: 'off'}}}",
+            )
+            .await;
+            let client = connect::superuser(&a.ctx).await.expect("a session");
+            client
+                .batch_execute("SET statement_timeout = 0")
+                .await
+                .expect("set");
+            a.driver.probe_every(Duration::from_millis(500));
+            for sql in ["CREATE TABLE t ()", "SELECT pg_reload_conf()"] {
+                let rested = sampled(&mut a, clock::now(), |pause| pause >= REST).await;
+                client.batch_execute(sql).await.expect(sql);
+                let next = sampled(&mut a, rested, |_| true).await;
+                assert!(next.since(rested) < REST, "{sql} did not end the rest");
+            }
         },
     );
 }

@@ -44,6 +44,7 @@ mod driver;
 mod follow;
 mod gaps;
 mod handle;
+mod idle;
 mod kept;
 mod last_words;
 mod logins;

@@ -36,6 +36,16 @@ impl MonitorError {
     }
 }
 
+/// What the driver needs of the answer, and the rules do not.
+pub(super) struct Details {
+    /// The startup process of a standby that has received nothing yet.
+    pub startup: Option<Startup>,
+    /// The file into which a primary writes its next byte of WAL.
+    pub wal_file: Option<String>,
+    /// When the configuration files were last read.
+    pub loaded: String,
+}
+
 /// A kept session with the query prepared.
 #[derive(Debug)]
 pub(super) struct Session {
@@ -56,7 +66,7 @@ receiver AS (SELECT status, sender_host, sender_port, slot_name, received_tli, w
   WHERE pid IS NOT NULL AND status <> 'connecting') \
 SELECT recovering, \
  CASE WHEN NOT recovering THEN \
-   pg_catalog.left(pg_catalog.pg_walfile_name(pg_catalog.pg_current_wal_lsn()), 8) END, \
+   pg_catalog.pg_walfile_name(pg_catalog.pg_current_wal_lsn() + 1) END, \
  CASE WHEN NOT recovering THEN pg_catalog.pg_current_wal_flush_lsn()::text END, \
  CASE WHEN recovering THEN pg_catalog.pg_last_wal_receive_lsn()::text END, \
  CASE WHEN recovering THEN pg_catalog.pg_last_wal_replay_lsn()::text END, \
@@ -83,7 +93,8 @@ SELECT recovering, \
    (SELECT EXTRACT(epoch FROM pg_catalog.clock_timestamp() - backend_start)::float8 \
     FROM pg_catalog.pg_stat_activity WHERE backend_type = 'walreceiver' LIMIT 1) END, \
  CASE WHEN recovering AND pg_catalog.pg_last_wal_receive_lsn() IS NULL THEN STARTUP END, \
- pg_catalog.current_setting('recovery_target_timeline') \
+ pg_catalog.current_setting('recovery_target_timeline'), \
+ pg_catalog.pg_conf_load_time()::text \
 FROM role";
 
 /// Columns of `pg_replication_slots` that came later: `wal_status` with 13, `conflicting` with 16,
@@ -119,14 +130,18 @@ impl Session {
         })
     }
 
-    /// One sample, without `pending_restart` and `lower_bound`; for the latter, the startup process of a standby that
-    /// has received nothing yet.
-    pub(super) async fn sample(&self) -> Result<(SqlSample, Option<Startup>), MonitorError> {
+    /// One sample, without `pending_restart` and `lower_bound`.
+    pub(super) async fn sample(&self) -> Result<(SqlSample, Details), MonitorError> {
         let row = self.client.query_one(&self.sample, &[]).await?;
         let mut sample = read(&row)?;
         sample.server_version = self.version;
         let startup = column::<Option<String>>(&row, 17, "startup process")?;
-        Ok((sample, json(startup, "startup process")?))
+        let details = Details {
+            startup: json(startup, "startup process")?,
+            wal_file: column(&row, 1, "WAL file")?,
+            loaded: column(&row, 19, "pg_conf_load_time")?,
+        };
+        Ok((sample, details))
     }
 
     /// Settings that wait for a restart. What would be in force is read from the configuration files by the server
@@ -210,7 +225,8 @@ fn read(row: &Row) -> Result<SqlSample, MonitorError> {
         })
     };
     let receiver: Option<ReceiverRow> = json(text(8, "receiver")?, "receiver")?;
-    let on_primary = text(1, "timeline")?.and_then(|hex| u32::from_str_radix(&hex, 16).ok());
+    let on_primary =
+        text(1, "timeline")?.and_then(|file| u32::from_str_radix(file.get(..8)?, 16).ok());
     let on_standby = column::<Option<i32>>(row, 7, "control timeline")?;
     let received = receiver.as_ref().and_then(ReceiverRow::timeline);
     let controlled = on_standby.and_then(|tli| u32::try_from(tli).ok());

@@ -33,8 +33,11 @@ pub const SQL_LIMIT: Duration = Duration::from_secs(2);
 /// nothing urgent is in it then.
 const CONTROL_AGE_MAX: Duration = Duration::from_secs(10);
 
-/// How old the list of settings that wait for a restart may be.
-const PENDING_AGE_MAX: Duration = Duration::from_secs(2);
+/// The same while the file's time is unchanged, which is too coarse on some file systems to be trusted for ever.
+const UNCHANGED_CONTROL_AGE_MAX: Duration = Duration::from_secs(60);
+
+/// How old the list of settings that wait for a restart may be. After a reload it is read at once.
+const PENDING_AGE_MAX: Duration = Duration::from_secs(30);
 
 /// How old the history may be while the timeline stays: looking for it lists all of `pg_wal`.
 const HISTORY_AGE_MAX: Duration = Duration::from_secs(10);
@@ -50,8 +53,10 @@ pub struct ProbeState {
     pub conf: AppliedConf,
     /// Somebody waits for this sample: PostgreSQL is asked, however long it has refused.
     pub asked_for: bool,
-    /// Read the control file for this sample even while PostgreSQL runs.
-    pub refresh_control: bool,
+    /// Where a primary writes its WAL, according to the last sample.
+    pub(super) wal_file: Option<String>,
+    /// When PostgreSQL last read its configuration.
+    loaded: String,
     session: Option<monitor::Session>,
     disk: Option<JoinHandle<DiskFacts>>,
     last_disk: Option<DiskFacts>,
@@ -297,11 +302,15 @@ impl ProbeState {
         ctx: &PgContext,
         session: &monitor::Session,
     ) -> Result<SqlSample, MonitorError> {
-        let (mut sample, startup) = session.sample().await?;
+        let (mut sample, details) = session.sample().await?;
+        self.wal_file = details.wal_file;
+        if self.loaded != details.loaded {
+            (self.loaded, self.pending) = (details.loaded, None);
+        }
         sample.lower_bound = sample.in_recovery
             && self
                 .backlog
-                .remains(sample.receive_lsn, sample.replay_lsn, startup);
+                .remains(sample.receive_lsn, sample.replay_lsn, details.startup);
         self.settle_timeline(ctx, &mut sample).await;
         self.confirm_sync_names(ctx, &mut sample).await?;
         self.pending_restart(session, &mut sample).await?;
@@ -396,15 +405,15 @@ impl ProbeState {
     /// While PostgreSQL is down the file is read again whenever it changed.
     async fn read_control(&mut self, ctx: &PgContext, running: bool, modified: Option<SystemTime>) {
         let now = clock::now();
-        let asked = std::mem::take(&mut self.refresh_control);
         let fresh = self.control.as_ref().is_some_and(|control| {
-            if running {
-                now.since(control.at) < CONTROL_AGE_MAX
-            } else {
-                control.modified == modified
+            let age = now.since(control.at);
+            match (running, control.modified == modified) {
+                (true, true) => age < UNCHANGED_CONTROL_AGE_MAX,
+                (true, false) => age < CONTROL_AGE_MAX,
+                (false, unchanged) => unchanged,
             }
         });
-        if fresh && !asked {
+        if fresh {
             return;
         }
         let read = tokio::time::timeout(pgdata::DISK_LIMIT, controldata::read(ctx)).await;

@@ -1,6 +1,7 @@
 //! Looks at the local PostgreSQL again and again, and reports what it sees.
 
 use super::handle::PgEvent;
+use super::idle::Idle;
 use super::probe::{self, ProbeState};
 use super::shared::{ProcessSet, Shared};
 use super::waits;
@@ -15,6 +16,9 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The same while a job runs: its progress shows in the samples, and the loop acts on them.
 const SAMPLE_INTERVAL_JOB: Duration = Duration::from_millis(50);
+
+/// A loop that wants samples more often than this is waiting for something, and gets them also from an idle primary.
+const ROUTINE_INTERVAL_MIN: Duration = Duration::from_millis(500);
 
 /// How long the end of a job or a task waits for a look at its effect; a server that does not answer
 /// must not hold it back.
@@ -84,6 +88,7 @@ pub(super) async fn sampler(shared: Arc<Shared>, pace: Arc<Pace>, stop: Cancella
     let (mut wanted, mut job) = (pace.wanted.subscribe(), pace.job.subscribe());
     let mut asked = pace.asked.subscribe();
     let mut waits = waits::Watch::default();
+    let mut idle = Idle::default();
     while !stop.is_cancelled() {
         let number = *asked.borrow_and_update();
         state.asked_for = number != *pace.served.borrow();
@@ -93,7 +98,8 @@ pub(super) async fn sampler(shared: Arc<Shared>, pace: Arc<Pace>, stop: Cancella
             ProcessSet::Empty | ProcessSet::Unknown => (None, false),
         };
         state.conf = shared.applied.borrow().clone();
-        let sample = probe::sample(&shared.ctx, &mut state).await;
+        let sample = Arc::new(probe::sample(&shared.ctx, &mut state).await);
+        idle.note(&sample, state.wal_file.as_deref());
         if let Sql::Sample(seen) = &sample.sql {
             shared.course.send_replace(seen.target_timeline);
         }
@@ -101,22 +107,29 @@ pub(super) async fn sampler(shared: Arc<Shared>, pace: Arc<Pace>, stop: Cancella
             // The loop is gone only when the agent ends, which the next report notices.
             let _ = shared.events.send(PgEvent::Waiting(found)).await;
         }
-        if shared
-            .events
-            .send(PgEvent::Sample(Arc::new(sample)))
-            .await
-            .is_err()
-        {
+        if shared.events.send(PgEvent::Sample(sample)).await.is_err() {
             return;
         }
         pace.served.send_replace(number);
         // All branches are cancel safe.
         tokio::select! {
-            () = tokio::time::sleep(pace.interval()) => {}
+            () = next_look(&shared, &pace, &mut idle) => {}
             _ = asked.changed() => {}
             _ = wanted.changed() => {}
             _ = job.changed() => {}
             () = stop.cancelled() => {}
+        }
+    }
+}
+
+/// Returns when the next sample is due, and may show something new.
+async fn next_look(shared: &Shared, pace: &Pace, idle: &mut Idle) {
+    loop {
+        let interval = pace.interval();
+        tokio::time::sleep(interval).await;
+        let conf = shared.applied.borrow().clone();
+        if interval < ROUTINE_INTERVAL_MIN || !idle.still(shared.ctx.data_dir(), &conf).await {
+            return;
         }
     }
 }
