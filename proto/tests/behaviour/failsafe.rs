@@ -243,3 +243,38 @@ fn nobody_promises_time_beside_a_member_that_would_not() {
     assert!(answer(json!(null), false), "nobody is known to have come");
     assert!(answer(json!(true), true));
 }
+
+/// Others read the position of a primary in `/status`.
+#[test]
+fn a_primary_that_leads_by_record_seldom_writes_its_position_into_its_own_key() {
+    let own_key = |scene: &Scene| {
+        let (decision, _) = scene.decide();
+        decision.actions.iter().find_map(|action| match action {
+            Action::Write {
+                task: Task::Member,
+                txn,
+            } => match txn.then.first()? {
+                proto::dcs::Op::Put { value, .. } => Some(value.clone()),
+                proto::dcs::Op::Delete(_) => None,
+            },
+            _ => None,
+        })
+    };
+    let writes_after = |leader: Scene, seconds: u64| {
+        let leader = leader.with(|scene| scene.o.dcs.confirmed = true);
+        let written = own_key(&leader).expect("the first key");
+        let moved = leader.key("members/node1", Some(&written)).with(|scene| {
+            scene.m.housekeeping.member_written = Some(NOW - Duration::from_secs(seconds));
+            if let Sql::Sample(sample) = &mut scene.o.postgres.sql {
+                sample.flush_lsn.0 += 1000;
+            }
+        });
+        own_key(&moved).is_some()
+    };
+    let by_record = || alone(Value::Null, Some(8_600), 0);
+    assert!(!writes_after(by_record(), 59));
+    assert!(writes_after(by_record(), 60));
+    let beside_patroni = || scene("node1", json!({}), json!({}));
+    assert!(!writes_after(beside_patroni(), 9));
+    assert!(writes_after(beside_patroni(), 10));
+}

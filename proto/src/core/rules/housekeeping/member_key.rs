@@ -9,6 +9,10 @@ use crate::core::seen::{DataDir, Job, SqlSample, Task};
 use crate::dcs::{Key, MemberRecord, Op, Txn};
 use serde_json::{Value, json};
 
+/// Members and tools read a primary's position in `/status`. The copy in its own key is renewed after this many times
+/// `loop_wait`, unless a Patroni member may read it.
+const PRIMARY_POSITION_LOOPS: u32 = 6;
+
 /// Positions alone are published once per `loop_wait`; everything else at once.
 pub fn own_member_key(cx: &mut Context) {
     let Some(view) = cx.view() else { return };
@@ -21,11 +25,12 @@ pub fn own_member_key(cx: &mut Context) {
     let wanted = member_record(cx);
     let current = view.members.get(&cx.settings.me);
     let same_lease = current.is_some_and(|c| c.lease == session.id);
-    let due = cx
-        .memory
-        .housekeeping
-        .member_written
-        .is_none_or(|at| cx.seen.now.since(at) >= cx.settings.cluster.timing.loop_wait());
+    let in_status = cx.tenure().is_some() && cx.is_primary() && cx.is_native();
+    let loops = if in_status { PRIMARY_POSITION_LOOPS } else { 1 };
+    let due =
+        cx.memory.housekeeping.member_written.is_none_or(|at| {
+            cx.seen.now.since(at) >= cx.settings.cluster.timing.loop_wait() * loops
+        });
     let needed = match current.filter(|_| same_lease) {
         None => true,
         Some(entry) if entry.record == wanted => false,
