@@ -4,11 +4,12 @@ use crate::http;
 use crate::ports::Ports;
 use crate::process::{Launch, Process};
 use anyhow::{Context, Result};
+use nix::sys::signal::Signal;
 use nix::unistd::User;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 /// The configuration. It is compiled in, so that the demo does not need the sources.
@@ -45,7 +46,7 @@ impl fmt::Display for View {
 pub struct Haproxy {
     statistics: u16,
     config: PathBuf,
-    _process: Mutex<Process>,
+    process: Mutex<Process>,
 }
 
 impl Haproxy {
@@ -84,8 +85,17 @@ impl Haproxy {
         Ok(Self {
             statistics: ports.statistics,
             config,
-            _process: process,
+            process,
         })
+    }
+
+    /// Sends it a signal.
+    ///
+    /// # Errors
+    /// When the kernel refuses.
+    pub fn signal(&self, signal: Signal) -> Result<()> {
+        let mut process = self.process.lock().unwrap_or_else(PoisonError::into_inner);
+        process.signal(signal)
     }
 
     /// Its configuration file.

@@ -132,6 +132,16 @@ impl Writer {
 
     /// The same with a pause of this length after each acknowledgement.
     pub fn start_paced(number: i32, port: u16, pace: Duration) -> Self {
+        Self::start_on(number, vec![port], pace)
+    }
+
+    /// Starts a writer that tries one member after the other, as libpq does with several hosts. The table must exist.
+    pub fn on_all_members(number: i32, cluster: &Cluster) -> Self {
+        let ports = cluster.members().iter().map(|member| member.postgres_port);
+        Self::start_on(number, ports.collect(), PACE)
+    }
+
+    fn start_on(number: i32, ports: Vec<u16>, pace: Duration) -> Self {
         let ledger = Arc::new(Mutex::new(Ledger {
             writer: number,
             ..Ledger::default()
@@ -139,7 +149,7 @@ impl Writer {
         let stop = Arc::new(AtomicBool::new(false));
         let session = Session {
             number,
-            port,
+            ports,
             pace,
             ledger: ledger.clone(),
             stop: stop.clone(),
@@ -257,7 +267,8 @@ pub(crate) async fn create_table(port: u16) -> Result<()> {
 
 struct Session {
     number: i32,
-    port: u16,
+    /// The first one is in use.
+    ports: Vec<u16>,
     pace: Duration,
     ledger: Arc<Mutex<Ledger>>,
     stop: Arc<AtomicBool>,
@@ -273,6 +284,7 @@ impl Session {
                 let mut ledger = lock(&self.ledger);
                 ledger.last_error = format!("{error:#}");
             }
+            self.ports.rotate_left(1);
             tokio::time::sleep(RETRY).await;
         }
     }
@@ -335,7 +347,8 @@ impl Session {
 
     /// Opens a session that can write, and returns it with the port of its server.
     async fn open(&mut self) -> Result<(Client, Arc<AtomicBool>, u16)> {
-        let connected = connect(self.port, self.connect_limit).await;
+        let port = self.ports.first().context("there is no server")?;
+        let connected = connect(*port, self.connect_limit).await;
         match &connected {
             Err(error) if error.is::<TimedOut>() => self.timeouts += 1,
             _ => self.timeouts = 0,

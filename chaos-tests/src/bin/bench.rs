@@ -1,9 +1,9 @@
-//! Measures for how long writes stop in a failover, and how much CPU and memory an idle agent needs. The figures are
-//! medians over several rounds on one cluster. `--patroni` measures the released Patroni, too, and shows the ratio.
+//! Measures for how long writes stop in a failover, and what a quiet cluster costs. The figures are
+//! medians over several rounds. `--patroni` measures the released Patroni, too, and shows the ratio.
 
 use anyhow::{Context, Result};
 use chaos_tests::bench::commits::{self, Times};
-use chaos_tests::bench::{self, Figures};
+use chaos_tests::bench::{self, Figures, Part};
 use chaos_tests::cluster::last_words;
 use chaos_tests::ports::Ports;
 use chaos_tests::report::{median, table};
@@ -12,7 +12,7 @@ use clap::Parser;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-/// Write gaps, memory and idle CPU of a three-node cluster; HAProxy checks every 200 ms.
+/// Write gaps and running costs of a three-node cluster; HAProxy checks every 200 ms.
 #[derive(Debug, Parser)]
 #[command(version)]
 struct Args {
@@ -22,6 +22,16 @@ struct Args {
     /// Path of the released `patroni` to compare with; `patronictl` must lie beside it.
     #[arg(long, value_name = "FILE")]
     patroni: Option<PathBuf>,
+    /// Rounds of each event with Patroni, whose failovers take half a minute each [default: --rounds].
+    #[arg(long, requires = "patroni")]
+    patroni_rounds: Option<usize>,
+    /// What to measure.
+    #[arg(
+        long,
+        value_delimiter = ',',
+        default_value = "quorum,asynchronous,costs"
+    )]
+    parts: Vec<Part>,
     /// Directory of the PostgreSQL binaries.
     #[arg(long, value_name = "DIR")]
     postgres: Option<PathBuf>,
@@ -61,15 +71,17 @@ fn run(args: &Args) -> Result<()> {
         print_commits(&times);
         return Ok(());
     }
-    let one = |binaries: Binaries| runtime.block_on(bench::run(builder(binaries), args.rounds));
+    let one =
+        |binaries, rounds| runtime.block_on(bench::run(builder(binaries), &args.parts, rounds));
     let mut theirs = None;
     if let Some(patroni) = &args.patroni {
         let mut binaries = ours.clone();
         binaries.ctl = patroni.with_file_name("patronictl");
         binaries.agent.clone_from(patroni);
-        theirs = Some(one(binaries).context("Patroni")?);
+        let rounds = args.patroni_rounds.unwrap_or(args.rounds);
+        theirs = Some(one(binaries, rounds).context("Patroni")?);
     }
-    print_table(&one(ours)?, theirs.as_ref());
+    print_table(&one(ours, args.rounds)?, theirs.as_ref());
     Ok(())
 }
 
@@ -97,29 +109,26 @@ fn print_table(ours: &Figures, theirs: Option<&Figures>) {
         "rounds",
         "value",
         "range",
-        "limit",
         "Patroni",
         "Patroni / ours",
     ];
-    let rows = ours.rows().into_iter().enumerate().map(|(index, row)| {
-        let value = median(&row.values);
-        let other = theirs.and_then(|theirs| median(&theirs.rows().get(index)?.values));
-        let number = |value: Option<f64>| value.map_or("-".to_owned(), |v| row.format(v));
+    let rows = ours.rows.iter().map(|(name, values)| {
+        let value = median(values);
+        let other = theirs.and_then(|theirs| median(theirs.values(name)));
+        let number = |value: Option<f64>| value.map_or("-".to_owned(), |v| format!("{v:.2}"));
         let ratio = value.zip(other).filter(|(value, _)| *value > 0.0);
         let ratio = ratio.map_or("-".to_owned(), |(value, other)| {
             format!("{:.1}", other / value)
         });
-        let low = row.values.iter().copied().reduce(f64::min);
-        let high = row.values.iter().copied().reduce(f64::max);
+        let low = values.iter().copied().reduce(f64::min);
+        let high = values.iter().copied().reduce(f64::max);
         let range = format!("{} - {}", number(low), number(high));
-        let rounds = row.values.len().to_string();
-        let limit = row.format(row.limit);
+        let rounds = values.len().to_string();
         [
-            row.name.clone(),
+            (*name).to_owned(),
             rounds,
             number(value),
             range,
-            limit,
             number(other),
             ratio,
         ]

@@ -1,0 +1,53 @@
+//! What many agents cost one etcd. Only the agent's etcd driver runs: no PostgreSQL, no rules, no REST API.
+//!
+//! ```sh
+//! cargo bench -p garden-agent --bench etcd_load -- clusters 2000
+//! taskset -c 0 cargo bench -p garden-agent --bench etcd_load -- logins 20
+//! ```
+
+mod clusters;
+#[path = "../../tests/common/etcd.rs"]
+mod common;
+#[path = "../../tests/common/keeper.rs"]
+mod keeper;
+mod logins;
+
+use clap::{Parser, Subcommand};
+
+/// What many agents cost one etcd.
+#[derive(Parser)]
+struct Args {
+    #[command(subcommand)]
+    what: What,
+    /// Cargo adds this.
+    #[arg(long, global = true, hide = true)]
+    bench: bool,
+}
+
+#[derive(Subcommand)]
+enum What {
+    /// So many idle clusters of three members use one etcd of three servers for a minute.
+    Clusters { count: usize },
+    /// So many agents log in to an etcd that was just restarted, while a thread keeps one core busy.
+    Logins { count: usize },
+    /// One process with some of the clusters.
+    #[command(hide = true)]
+    Share {
+        first: usize,
+        count: usize,
+        endpoints: Vec<String>,
+    },
+}
+
+#[tokio::main(flavor = "current_thread")]
+async fn main() {
+    match Args::parse().what {
+        What::Clusters { count } => clusters::measure(count).await,
+        What::Logins { count } => logins::measure(count).await,
+        What::Share {
+            first,
+            count,
+            endpoints,
+        } => clusters::share(first..first + count, endpoints).await,
+    }
+}

@@ -1,0 +1,100 @@
+//! What a cluster costs while nothing goes wrong.
+
+use super::Figures;
+use crate::cluster::Cluster;
+use crate::member::Member;
+use crate::steps::SETTLE_LIMIT;
+use crate::workload::{self, Writer};
+use crate::{http, process, session, store};
+use anyhow::{Context, Result};
+use nix::sys::signal::Signal;
+use std::time::Duration;
+use tokio::time::sleep;
+use tokio_postgres::Client;
+
+const MINUTE: Duration = Duration::from_secs(60);
+
+/// Long enough for the agents to finish what a change has caused, and for PostgreSQL to report its statistics.
+const CALM_DOWN: Duration = Duration::from_secs(15);
+
+pub(super) async fn measure(cluster: &Cluster, figures: &mut Figures) -> Result<()> {
+    let leader = cluster.member(cluster.settle(SETTLE_LIMIT).await?.leader)?;
+    // What health checks cost depends on how often the owner sends them.
+    cluster.haproxy().signal(Signal::SIGSTOP)?;
+    let measured = idle(leader, figures).await;
+    cluster.haproxy().signal(Signal::SIGCONT)?;
+    measured?;
+    one_write_a_second(cluster, leader, figures).await
+}
+
+async fn idle(leader: &Member, figures: &mut Figures) -> Result<()> {
+    let client = session::client(leader.postgres_port).await?;
+    // One transaction that never ends, so that our own queries are not counted.
+    client.batch_execute("BEGIN").await?;
+    sleep(CALM_DOWN).await;
+    let (cpu, queries) = (cpu_seconds(leader), transactions(&client).await?);
+    sleep(MINUTE).await;
+    figures.note("idle leader, CPU s a minute", cpu_seconds(leader) - cpu);
+    figures.note(
+        "idle leader, queries a minute",
+        transactions(&client).await? - queries,
+    );
+    let resident = processes(leader).filter_map(process::resident_mib).sum();
+    figures.note("idle leader, resident MiB", resident);
+    Ok(())
+}
+
+async fn one_write_a_second(
+    cluster: &Cluster,
+    leader: &Member,
+    figures: &mut Figures,
+) -> Result<()> {
+    workload::create_table(leader.postgres_port).await?;
+    let _writer = Writer::start_paced(1, leader.postgres_port, Duration::from_secs(1));
+    sleep(CALM_DOWN).await;
+    let cpu = cpu_seconds(leader);
+    let (revision, bytes) = (store::revision(cluster).await?, written(cluster).await?);
+    sleep(MINUTE).await;
+    let revisions = i32::try_from(store::revision(cluster).await? - revision)?;
+    figures.note(
+        "a write a second, etcd revisions a minute",
+        revisions.into(),
+    );
+    figures.note(
+        "a write a second, kB into etcd a minute",
+        (written(cluster).await? - bytes) / 1e3,
+    );
+    figures.note(
+        "the same, with HAProxy's checks, CPU s a minute",
+        cpu_seconds(leader) - cpu,
+    );
+    Ok(())
+}
+
+async fn transactions(client: &Client) -> Result<f64> {
+    client
+        .batch_execute("SELECT pg_stat_clear_snapshot()")
+        .await?;
+    let sql = "SELECT sum(xact_commit + xact_rollback)::float8 FROM pg_stat_database";
+    Ok(client.query_one(sql, &[]).await?.try_get(0)?)
+}
+
+/// The bytes of all keys and values that were written to etcd. Its file grows by whole pages, too coarsely for a minute.
+async fn written(cluster: &Cluster) -> Result<f64> {
+    const SERIES: &str = "etcd_debugging_mvcc_total_put_size_in_bytes ";
+    let page = http::get(cluster.ports().etcd, "/metrics", Duration::from_secs(5)).await?;
+    let value = page.body.lines().find_map(|line| line.strip_prefix(SERIES));
+    Ok(value
+        .with_context(|| format!("etcd has no metric {SERIES}"))?
+        .parse()?)
+}
+
+/// The agent and its guardian.
+fn processes(member: &Member) -> impl Iterator<Item = i32> {
+    [member.agent(), member.guardian()].into_iter().flatten()
+}
+
+fn cpu_seconds(member: &Member) -> f64 {
+    let used: Duration = processes(member).filter_map(process::cpu_time).sum();
+    used.as_secs_f64()
+}

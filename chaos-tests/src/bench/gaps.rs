@@ -1,0 +1,79 @@
+//! For how long writes stop.
+
+use super::Figures;
+use crate::cluster::{Cluster, Settled};
+use crate::fault::Fault;
+use crate::steps::{self, REST, SETTLE_LIMIT};
+use crate::workload::Writer;
+use anyhow::Result;
+use std::time::{Duration, Instant};
+
+/// How long etcd is away.
+const OUTAGE: Duration = Duration::from_secs(15);
+
+/// Outages of etcd take long and hardly differ.
+const OUTAGES_MAX: usize = 3;
+
+pub(super) async fn with_quorum(
+    cluster: &Cluster,
+    rounds: usize,
+    figures: &mut Figures,
+) -> Result<()> {
+    let writer = Writer::through_haproxy(cluster).await?;
+    for _ in 0..rounds {
+        let done = steps::switchover(cluster, &writer, &at_rest(cluster).await?, None).await?;
+        figures.note("switchover through HAProxy, s", done.gap.as_secs_f64());
+        let done = steps::kill_postmaster(cluster, &writer, &at_rest(cluster).await?).await?;
+        figures.note("postmaster killed, s", done.gap.as_secs_f64());
+        figures.note("node lost, quorum, s", lose_node(cluster, &writer).await?);
+    }
+    writer.stop().await;
+    let writer = Writer::on_all_members(2, cluster);
+    for _ in 0..rounds {
+        let done = steps::switchover(cluster, &writer, &at_rest(cluster).await?, None).await?;
+        figures.note(
+            "switchover, client knows all hosts, s",
+            done.gap.as_secs_f64(),
+        );
+    }
+    Ok(())
+}
+
+pub(super) async fn asynchronous(
+    cluster: &Cluster,
+    rounds: usize,
+    figures: &mut Figures,
+) -> Result<()> {
+    let writer = Writer::through_haproxy(cluster).await?;
+    for _ in 0..rounds {
+        figures.note(
+            "node lost, asynchronous, s",
+            lose_node(cluster, &writer).await?,
+        );
+    }
+    for _ in 0..rounds.min(OUTAGES_MAX) {
+        at_rest(cluster).await?;
+        let from = Instant::now();
+        Fault::FreezeEtcd.inject(cluster)?;
+        tokio::time::sleep(OUTAGE).await;
+        Fault::ThawEtcd.inject(cluster)?;
+        at_rest(cluster).await?;
+        let done = steps::measure(cluster, &writer, from, |_| true).await?;
+        figures.note("etcd away for 15 s, s", done.gap.as_secs_f64());
+    }
+    Ok(())
+}
+
+/// Waits for a random time besides, so that events do not always meet the agents' timers in the same phase.
+async fn at_rest(cluster: &Cluster) -> Result<Settled> {
+    tokio::time::sleep(Duration::from_millis(fastrand::u64(..500))).await;
+    cluster.steady(REST, SETTLE_LIMIT).await
+}
+
+/// The write gap in seconds. The node is back afterwards.
+async fn lose_node(cluster: &Cluster, writer: &Writer) -> Result<f64> {
+    let before = at_rest(cluster).await?;
+    let done = steps::lose_leader(cluster, writer, &before).await?;
+    steps::return_node(cluster, writer, before.leader).await?;
+    Ok(done.gap.as_secs_f64())
+}
