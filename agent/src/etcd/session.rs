@@ -175,11 +175,7 @@ impl SessionLoop {
             matches!(goal, LeaseGoal::Record { .. }) || self.tools.view.has_record_in_force();
         self.led = !by_record && (self.led || leads(goal));
         let length = lease.session.ttl;
-        // Under a leader with a quiet record, nobody's right to lead depends on this lease.
-        let every = match by_record && self.tools.view.has_readings(BEAT_EVERY_MAX) {
-            true => length / 4,
-            false => (length / 10).clamp(BEAT_EVERY_MIN, BEAT_EVERY_MAX),
-        };
+        let every = self.pause(length, by_record);
         if leads(goal) && !self.tools.shared.progressing(length) {
             // `/leader` is attached to this lease, and an agent whose member loop hangs must not stay the leader.
             return RETRY_PAUSE;
@@ -238,6 +234,14 @@ impl SessionLoop {
                 );
                 RETRY_PAUSE
             }
+        }
+    }
+
+    /// The time between two keepalives. Under a leader with a quiet record, nobody's right to lead depends on them.
+    fn pause(&self, length: Duration, by_record: bool) -> Duration {
+        match by_record && self.tools.view.has_readings(BEAT_EVERY_MAX) {
+            true => length / 4,
+            false => (length / 10).clamp(BEAT_EVERY_MIN, BEAT_EVERY_MAX),
         }
     }
 
