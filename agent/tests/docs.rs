@@ -7,6 +7,7 @@ mod rest_support;
 use garden_agent::clock;
 use garden_agent::exit::Exit;
 use garden_agent::manual;
+use proto::config::{GardenConfig, NativeConfig};
 use proto::core::reason::Reason;
 use rest_support::{FakeEtcd, leader};
 use std::collections::{BTreeMap, BTreeSet};
@@ -111,6 +112,30 @@ fn keys_are_those_of_the_code() {
         .expect("text");
     }
     generated("configuration.md", "keys", &table);
+    for (name, settings) in [
+        ("garden-dynamic", NativeConfig::SETTINGS),
+        ("garden-local", GardenConfig::SETTINGS),
+    ] {
+        let mut table = String::from("| key | default | meaning |\n|---|---|---|\n");
+        for one in settings {
+            writeln!(
+                table,
+                "| `{}` | `{}` | {} |",
+                one.name, one.default, one.meaning
+            )
+            .expect("text");
+        }
+        generated("configuration.md", name, &table);
+    }
+}
+
+#[test]
+fn health_checks_are_those_of_the_code() {
+    let mut table = String::from("| path | 200 when |\n|---|---|\n");
+    for check in proto::rest::health::CHECKS {
+        writeln!(table, "| `{}` | {} |", check.path, check.passes_when).expect("text");
+    }
+    generated("health-checks.md", "checks", &table);
 }
 
 #[test]

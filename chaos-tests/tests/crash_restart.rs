@@ -69,7 +69,11 @@ fn after_a_power_cut_nobody_waits_for_promises_that_were_never_given() {
         for index in &before.replicas {
             let member = cluster.member(*index)?;
             let log = member.log_since(logged.get(*index).copied().unwrap_or_default());
-            ensure!(!log.contains("was promised time"), "{}: {log}", member.name);
+            ensure!(
+                !log.contains("not to take over yet"),
+                "{}: {log}",
+                member.name
+            );
         }
         Ok(())
     });

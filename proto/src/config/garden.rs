@@ -55,7 +55,7 @@ impl Readable for u64 {
     }
 }
 
-/// One value of a section. One that cannot be used is noted, and the other counts.
+/// One value of a section. An invalid value adds a note, and `otherwise` is used.
 fn read<T: Readable>(
     section: &Map<String, Value>,
     name: &str,
@@ -111,21 +111,21 @@ settings! {
     /// `garden` of the dynamic configuration, which all members share: how leadership is held when all members
     /// are ours. The lengths must keep `wait_ms > (lease_ms + fence_ms) * 1.001 / 0.999`.
     NativeConfig {
-        /// Lead by the key `/record` when every member is a garden-agent.
+        /// Lead by the key `/record` when every member is a garden-agent; `false`: by `/leader` and `ttl`, as Patroni.
         record_lease: bool = true,
-        /// Milliseconds for which a leader may act after it has sent its last renewal.
+        /// L: milliseconds for which a leader may act after it has sent its last renewal.
         lease_ms: u64 = 5000,
-        /// Milliseconds after that until the last process of PostgreSQL has ended.
+        /// F: milliseconds after that until the last process of PostgreSQL has ended.
         fence_ms: u64 = 500,
-        /// Milliseconds for which a candidate must see no renewal before it takes over.
+        /// W: milliseconds for which a candidate must see no renewal, after it has challenged the leader, before it takes over.
         wait_ms: u64 = 5600,
-        /// Milliseconds between two renewals of a record that is not quiet.
+        /// Milliseconds between two renewals of a record that is not quiet. A quiet one is checked four times in L.
         renew_ms: u64 = 500,
         /// Write the leader's record into etcd only when a member doubts the leader.
         quiet_lease: bool = true,
         /// With synchronous replication, let the standbys cut a silent leader off and take over at once.
         quorum_failover: bool = true,
-        /// Milliseconds without a renewal after which a standby suspects the leader.
+        /// Milliseconds without a renewal after which a standby suspects the leader. It asks a leader with a quiet record four times in that time.
         suspect_ms: u64 = 1500,
     }
 }
@@ -176,16 +176,19 @@ impl NativeConfig {
             Some(problem) => {
                 notes.push(format!("garden: {problem}; using the safe profile"));
                 Self {
-                    record_lease: read.record_lease,
-                    quorum_failover: read.quorum_failover,
-                    ..safe
+                    lease_ms: safe.lease_ms,
+                    fence_ms: safe.fence_ms,
+                    wait_ms: safe.wait_ms,
+                    renew_ms: safe.renew_ms,
+                    suspect_ms: safe.suspect_ms,
+                    ..read
                 }
             }
         }
     }
 
     /// The profile where nobody has chosen one. A short lease is for primaries that may go on without etcd, or an election
-    /// in etcd would stop them. Times that somebody has set were set beside those of `safe`.
+    /// in etcd would stop them. If any time is set, the others default to those of `safe`.
     fn unchosen(map: &Map<String, Value>, failsafe: bool) -> &'static str {
         let times = ["lease_ms", "fence_ms", "wait_ms", "renew_ms", "suspect_ms"];
         let visible = map.get("quiet_lease").and_then(parse_bool) == Some(false);
@@ -315,6 +318,12 @@ mod tests {
             "{:?}",
             read.notes
         );
+    }
+
+    #[test]
+    fn wrong_lengths_change_no_other_setting() {
+        let read = parse(json!({"garden": {"wait_ms": 1, "quiet_lease": false}})).native;
+        assert_eq!((read.wait_ms, read.quiet_lease), (8_600, false));
     }
 
     #[test]

@@ -199,9 +199,9 @@ reasons! {
     Claim { verdict: Verdict } = "race-claim", "trying to acquire the leader lock: {verdict}";
     /// A switchover or failover names this member, so it takes over.
     ClaimAsCandidate = "race-candidate", "trying to acquire the leader lock: named as the candidate";
-    /// Nobody leads, and this member leaves the lock to one that has more WAL, or a higher priority, or waits for an answer.
+    /// Nobody leads, and this member leaves the lock to one that has more WAL, or a higher priority. Or it lags too far, is on an old timeline, or waits for an answer.
     NotBest { verdict: Verdict } = "race-not-best", "following a different leader because {verdict}";
-    /// Nobody leads, and this member must not: a tag, its lag, its timeline, the watchdog, or an etcd that has lost its data.
+    /// Nobody leads, and this member must not: a tag, the watchdog, the guardian, a promotion that has just failed, a promise in failsafe mode, or an etcd that has lost its data.
     NotAllowed { why: String } = "race-not-allowed", "following a different leader because I am not allowed to promote ({why})";
     /// A switchover or failover names another member, which takes over.
     LeaveToCandidate { candidate: MemberName } = "race-leave", "leaving the leader lock to {candidate}, the candidate of the request";
@@ -234,7 +234,7 @@ reasons! {
     WaitCheckpoint { leader: MemberName } = "wait-checkpoint", "waiting for a checkpoint of {leader} before pg_rewind";
     /// This member has WAL that the leader lacks and cannot be rewound, so its data is replaced by a copy.
     CopyAnew { leader: MemberName, why: String } = "copy-anew", "reinitializing due to diverged timelines from {leader}: {why}";
-    /// This member has WAL that the leader lacks, and the settings allow neither a rewind nor a copy. An operator decides.
+    /// This member has WAL that the leader lacks, and the settings allow neither a rewind nor a copy, so an operator decides. Or `pg_rewind` has failed and will be tried again.
     Diverged { why: String } = "diverged", "our timeline has diverged and neither pg_rewind nor a new copy is possible or allowed: {why}";
     /// Somebody asked for a new copy of this member's data.
     Reinitialize = "reinitialize", "reinitialize requested";

@@ -169,8 +169,8 @@ struct Member {
     /// the promotion lasts.
     primary: bool,
     standby_leader: bool,
-    /// Runs as a standby that takes its share of reads: without the tag `noloadbalance`, and with the lag and tags that the
-    /// request asks for.
+    /// Runs as a standby that takes its share of reads: without the tag `noloadbalance`, and with the lag and the
+    /// replication state that the request asks for.
     replica: bool,
     running: bool,
     /// `None` while the records of the cluster are not known.

@@ -16,7 +16,7 @@ fn asked(scene: &mut Scene) {
     });
 }
 
-/// It was thrown away, although who forbids that wants to look at it first.
+/// An owner who forbids the removal wants to look at the directory first.
 #[test]
 fn a_half_rewound_directory_is_copied_anew_only_where_its_owner_allows_it() {
     let half = found("rewind");
@@ -132,6 +132,10 @@ fn a_rewind_that_changed_nothing_is_tried_again_at_leisure() {
             if let Some(job) = job {
                 break (job, scene.o.now);
             }
+            assert!(
+                now.since(ended).as_secs() < 3600,
+                "no rewind after {pauses:?}"
+            );
             scene.o.now = now;
             (scene.o.dcs.confirmed_at, scene.o.postgres.sql_at) = (now, now);
             scene.o.lineage.as_mut().expect("given").at = now;

@@ -34,16 +34,16 @@ pub enum Remedy {
         /// What is the matter, and what allows it.
         why: String,
     },
-    /// It is neither removed nor rewound, since its owner has not allowed it.
+    /// It is neither removed nor rewound, since its owner has not allowed it (the rules `diverged` and `left-alone`).
     LeaveAlone {
         /// What is the matter, and what forbids the rest.
         why: String,
     },
 }
 
-/// A member beside a leader.
+/// What a member that wants to follow a leader knows.
 #[derive(Clone, Copy, Debug)]
-pub struct Beside<'a> {
+pub struct RejoinFacts<'a> {
     /// Now.
     pub now: MonoTime,
     /// What the owner of the data directory allows, and whether `pg_rewind` may be used.
@@ -55,10 +55,10 @@ pub struct Beside<'a> {
 }
 
 /// The remedy. What was found out stays in `rejoin`, so that a comparison is made once.
-pub fn remedy(beside: &Beside<'_>, rejoin: &mut Rejoin) -> Remedy {
-    let Beside {
+pub fn remedy(facts: &RejoinFacts<'_>, rejoin: &mut Rejoin) -> Remedy {
+    let RejoinFacts {
         settings, local, ..
-    } = *beside;
+    } = *facts;
     if let DataDir::Unfinished(what) = &local.data_dir {
         let trouble = Trouble::of(&local.data_dir);
         let why = match trouble {
@@ -66,21 +66,21 @@ pub fn remedy(beside: &Beside<'_>, rejoin: &mut Rejoin) -> Remedy {
             Trouble::OwnWork => what.clone(),
             Trouble::RewindFailed | Trouble::Diverged => "pg_rewind did not end on it".to_owned(),
         };
-        return thrown_away(settings, trouble, why);
+        return copy_or_keep(settings, trouble, why);
     }
     match rejoin.state {
         RewindState::Initial | RewindState::NotNeeded | RewindState::Done => Remedy::Stream,
-        RewindState::Check => compared(beside, rejoin),
+        RewindState::Check => compared(facts, rejoin),
         RewindState::Need => diverged(settings, local, "diverged".into()),
-        RewindState::Failed => after_failure(beside, rejoin),
+        RewindState::Failed => after_failure(facts, rejoin),
     }
 }
 
-fn compared(beside: &Beside<'_>, rejoin: &mut Rejoin) -> Remedy {
-    let Beside {
+fn compared(facts: &RejoinFacts<'_>, rejoin: &mut Rejoin) -> Remedy {
+    let RejoinFacts {
         settings, local, ..
-    } = *beside;
-    let Some(lineage) = beside.lineage else {
+    } = *facts;
+    let Some(lineage) = facts.lineage else {
         return Remedy::Ask;
     };
     match divergence::check(local, lineage) {
@@ -108,23 +108,23 @@ fn diverged(s: &Settings, local: &LocalPostgres, why: String) -> Remedy {
     if can_rewind(s, local.control.as_ref()) {
         return Remedy::Rewind { why };
     }
-    thrown_away(s, Trouble::Diverged, why)
+    copy_or_keep(s, Trouble::Diverged, why)
 }
 
 /// Where nothing may be thrown away, `pg_rewind` is tried again after a while: it has changed nothing, and what kept it
 /// from its work may be over, such as an archive that was away.
-fn after_failure(beside: &Beside<'_>, rejoin: &mut Rejoin) -> Remedy {
+fn after_failure(facts: &RejoinFacts<'_>, rejoin: &mut Rejoin) -> Remedy {
     let why = "pg_rewind failed".to_owned();
-    let found = thrown_away(beside.settings, Trouble::RewindFailed, why);
-    let due = rejoin.rewind_again.is_some_and(|at| beside.now >= at);
+    let found = copy_or_keep(facts.settings, Trouble::RewindFailed, why);
+    let due = rejoin.rewind_again.is_some_and(|at| facts.now >= at);
     if due && matches!(found, Remedy::LeaveAlone { .. }) {
         rejoin.state = RewindState::Check;
-        return compared(beside, rejoin);
+        return compared(facts, rejoin);
     }
     found
 }
 
-fn thrown_away(s: &Settings, trouble: Trouble, why: String) -> Remedy {
+fn copy_or_keep(s: &Settings, trouble: Trouble, why: String) -> Remedy {
     let forbids = match Allowed::from(s).removal(trouble) {
         Err(forbids) => forbids,
         Ok(_) if s.cluster.pause => "nothing is thrown away in pause",
@@ -139,7 +139,7 @@ fn thrown_away(s: &Settings, trouble: Trouble, why: String) -> Remedy {
 }
 
 /// Takes note of how a rewind ended.
-pub fn rewound(end: &JobEnd, now: MonoTime, rejoin: &mut Rejoin) {
+pub fn note_rewind(end: &JobEnd, now: MonoTime, rejoin: &mut Rejoin) {
     match end {
         JobEnd::Done => {
             *rejoin = Rejoin {

@@ -309,7 +309,7 @@ fn promoted(cx: &mut Context, finished: &Finished) {
 }
 
 fn rewound(cx: &mut Context, finished: &Finished) {
-    remedy::rewound(&finished.end, cx.seen.now, &mut cx.memory.rejoin);
+    remedy::note_rewind(&finished.end, cx.seen.now, &mut cx.memory.rejoin);
     if cx.memory.rejoin.state == RewindState::Check {
         cx.memory.starts.not_before = Some(cx.seen.now + Duration::from_secs(1));
     }

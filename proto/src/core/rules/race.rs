@@ -190,7 +190,7 @@ fn contest(cx: &mut Context, sample: &SqlSample, since: MonoTime) -> Reason {
     let last = cx.memory.last_locked.clone().unwrap_or_default();
     let none = BTreeMap::new();
     let race = race(cx, sample, &last, &none);
-    // The named candidate needs no comparison at all (rule 1 of 6.3).
+    // The named candidate needs no comparison at all.
     let request = view.failover.as_ref();
     if request.is_some_and(|r| r.candidate.as_ref() == Some(&cx.settings.me))
         && election::stand(&race) == Verdict::Requested

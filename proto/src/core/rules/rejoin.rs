@@ -58,20 +58,24 @@ pub fn watch_the_stream(cx: &mut Context, leader: &MemberName, sample: &SqlSampl
 
 /// What is to be done with our data directory beside this leader.
 pub fn remedy(cx: &mut Context, lineage: Option<&Lineage>) -> Remedy {
-    let beside = remedy::Beside {
+    let facts = remedy::RejoinFacts {
         now: cx.seen.now,
         settings: cx.settings,
         local: &cx.seen.postgres,
         lineage,
     };
-    remedy::remedy(&beside, &mut cx.memory.rejoin)
+    remedy::remedy(&facts, &mut cx.memory.rejoin)
 }
 
 /// Settles whether our branch leads to the leader's, before we start or stream. `None`: it does, or
 /// there is no reason to doubt it, or only a running server can tell.
 pub fn on_the_right_branch(cx: &mut Context, leader: &MemberName) -> Option<Reason> {
     let lineage = lineage(cx, leader);
-    let again = cx.memory.rejoin.next_rewind();
+    let again = cx
+        .memory
+        .rejoin
+        .next_rewind()
+        .filter(|at| *at > cx.seen.now);
     let found = remedy(cx, lineage);
     if let Some(again) = again.filter(|_| !matches!(found, Remedy::CopyAnew { .. })) {
         cx.wake(again);
@@ -175,7 +179,7 @@ fn carry_out(cx: &mut Context, leader: &MemberName, found: Remedy) -> Option<Rea
 /// S3, S18: the first thing that a WAL receiver tells its new source is how far *it* has replayed, whatever timeline
 /// that was on, and the source counts that as flushed before it has found out that there is nothing to stream
 /// (`postgres_jobs.rs::a_diverged_standby_acknowledges_what_it_does_not_have`). A standby beyond the place where the
-/// leader's timeline begins would let commits return that it does not have. So nobody connects to a leader before it is
+/// leader's timeline begins would acknowledge commits that it does not have. So nobody connects to a leader before it is
 /// known that the leader had as much.
 pub fn may_be_ahead(
     cx: &mut Context,

@@ -46,8 +46,46 @@ fn down(mut published: Published, state: PgState, sql: Sql) -> Published {
     published
 }
 
-/// Rows are paths, columns are members. One cell differs: a
-/// leader that is being promoted is not for those who write.
+const Y: bool = true;
+const N: bool = false;
+
+/// Which paths answer 200 on which of the members in the test below. Unlike with Patroni, `/primary` answers 503 during a
+/// promotion.
+const ANSWERS: &[(&[&str], [bool; 8])] = &[
+    (
+        &["/", "/primary", "/master", "/read-write", "/foo/primary"],
+        [Y, N, N, N, N, N, N, N],
+    ),
+    (&["/leader", "/x-leader-y"], [Y, Y, Y, N, N, N, N, N]),
+    (
+        &["/standby-leader", "/standby_leader"],
+        [N, N, Y, N, N, N, N, N],
+    ),
+    (&["/replica", "/replica/"], [N, Y, N, Y, Y, Y, N, N]),
+    (&["/read-only"], [Y, Y, Y, Y, Y, Y, N, N]),
+    (&["/sync", "/synchronous"], [N, N, N, N, Y, N, N, N]),
+    (&["/async", "/asynchronous"], [N, Y, N, Y, N, N, N, N]),
+    (&["/quorum"], [N, N, N, N, N, Y, N, N]),
+    (
+        &["/read-only-sync", "/read-only-synchronous"],
+        [Y, Y, Y, N, Y, N, N, N],
+    ),
+    (&["/read-only-quorum"], [Y, Y, Y, N, N, Y, N, N]),
+    (&["/health", "/healthz"], [Y, Y, Y, Y, Y, Y, Y, Y]),
+    (
+        &[
+            "/sync/",
+            "/quorum/",
+            "/REPLICA",
+            "/liveness",
+            "/patroni",
+            "*",
+            "/x",
+        ],
+        [N; 8],
+    ),
+];
+
 #[test]
 fn every_member_answers_every_path_as_published() {
     let none = json!(null);
@@ -61,45 +99,7 @@ fn every_member_answers_every_path_as_published() {
         standby(none, json!({"noloadbalance": true}), "{}"),
         without_lock(),
     ];
-    let rows: [(&[&str], [bool; 8]); 12] = {
-        const Y: bool = true;
-        const N: bool = false;
-        [
-            (
-                &["/", "/primary", "/master", "/read-write", "/foo/primary"],
-                [Y, N, N, N, N, N, N, N],
-            ),
-            (&["/leader", "/x-leader-y"], [Y, Y, Y, N, N, N, N, N]),
-            (
-                &["/standby-leader", "/standby_leader"],
-                [N, N, Y, N, N, N, N, N],
-            ),
-            (&["/replica", "/replica/"], [N, Y, N, Y, Y, Y, N, N]),
-            (&["/read-only"], [Y, Y, Y, Y, Y, Y, N, N]),
-            (&["/sync", "/synchronous"], [N, N, N, N, Y, N, N, N]),
-            (&["/async", "/asynchronous"], [N, Y, N, Y, N, N, N, N]),
-            (&["/quorum"], [N, N, N, N, N, Y, N, N]),
-            (
-                &["/read-only-sync", "/read-only-synchronous"],
-                [Y, Y, Y, N, Y, N, N, N],
-            ),
-            (&["/read-only-quorum"], [Y, Y, Y, N, N, Y, N, N]),
-            (&["/health", "/healthz"], [Y, Y, Y, Y, Y, Y, Y, Y]),
-            (
-                &[
-                    "/sync/",
-                    "/quorum/",
-                    "/REPLICA",
-                    "/liveness",
-                    "/patroni",
-                    "*",
-                    "/x",
-                ],
-                [N; 8],
-            ),
-        ]
-    };
-    for (paths, expected) in rows {
+    for &(paths, expected) in ANSWERS {
         for path in paths {
             for (column, (member, expected)) in members.iter().zip(expected).enumerate() {
                 let code = if expected { 200 } else { 503 };

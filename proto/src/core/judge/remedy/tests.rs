@@ -61,7 +61,7 @@ fn of(
     state: RewindState,
     lineage: Option<&Lineage>,
 ) -> Remedy {
-    let beside = Beside {
+    let facts = RejoinFacts {
         now: NOW,
         settings: s,
         local,
@@ -71,7 +71,7 @@ fn of(
         state,
         ..Rejoin::default()
     };
-    remedy(&beside, &mut rejoin)
+    remedy(&facts, &mut rejoin)
 }
 
 fn name(found: &Remedy) -> &'static str {
@@ -167,7 +167,7 @@ fn the_reason_names_the_setting() {
 fn what_was_found_out_is_remembered() {
     let s = settings();
     let (local, lineage) = diverged(true);
-    let mut beside = Beside {
+    let mut facts = RejoinFacts {
         now: NOW,
         settings: &s,
         local: &local,
@@ -175,22 +175,22 @@ fn what_was_found_out_is_remembered() {
     };
     let mut rejoin = Rejoin::default();
     rejoin.doubt();
-    assert_eq!(remedy(&beside, &mut rejoin), Remedy::Ask);
-    beside.lineage = Some(&lineage);
-    assert_eq!(name(&remedy(&beside, &mut rejoin)), "rewind");
-    beside.lineage = None;
-    assert_eq!(name(&remedy(&beside, &mut rejoin)), "rewind");
+    assert_eq!(remedy(&facts, &mut rejoin), Remedy::Ask);
+    facts.lineage = Some(&lineage);
+    assert_eq!(name(&remedy(&facts, &mut rejoin)), "rewind");
+    facts.lineage = None;
+    assert_eq!(name(&remedy(&facts, &mut rejoin)), "rewind");
 
     let failed = JobEnd::Failed(Failure::Other("no WAL".into()));
     for pause in [10, 20, 40] {
-        rewound(&failed, beside.now, &mut rejoin);
-        let at = beside.now + Duration::from_secs(pause);
-        assert_eq!(name(&remedy(&beside, &mut rejoin)), "leave");
+        note_rewind(&failed, facts.now, &mut rejoin);
+        let at = facts.now + Duration::from_secs(pause);
+        assert_eq!(name(&remedy(&facts, &mut rejoin)), "leave");
         assert_eq!(rejoin.next_rewind(), Some(at));
-        beside.now = at;
-        assert_eq!(remedy(&beside, &mut rejoin), Remedy::Ask);
+        facts.now = at;
+        assert_eq!(remedy(&facts, &mut rejoin), Remedy::Ask);
     }
-    rewound(&JobEnd::Done, beside.now, &mut rejoin);
-    assert_eq!(remedy(&beside, &mut rejoin), Remedy::Stream);
+    note_rewind(&JobEnd::Done, facts.now, &mut rejoin);
+    assert_eq!(remedy(&facts, &mut rejoin), Remedy::Stream);
     assert_eq!(rejoin.failed_rewinds, 0);
 }

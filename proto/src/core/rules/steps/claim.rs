@@ -55,7 +55,10 @@ fn promised_time(cx: &mut Context) -> Option<Reason> {
         return None;
     }
     cx.wake(until);
-    Some(not_allowed(cx, "a primary without etcd was promised time"))
+    Some(not_allowed(
+        cx,
+        "I promised a primary in failsafe mode not to take over yet",
+    ))
 }
 
 /// Until when we have promised not to lead, as far as we may believe. Where the disk cannot tell what the agent before this
