@@ -65,6 +65,10 @@ open_to_postgres() {
 # package of the Python index: conda's cannot be copied to where the user postgres reaches them.
 postgres_binaries() {
     local releases conda_release index_release dir programs
+    if [ "$1" = 19 ]; then
+        debian_postgres "$1"
+        return
+    fi
     releases=$(postgres_release "$1") || return
     read -r conda_release index_release <<<"$releases"
     if command -v micromamba >/dev/null && open_to_postgres "$project/target/cache"; then
@@ -80,42 +84,109 @@ postgres_binaries() {
     dirname "${programs[0]}"
 }
 
-# debian_mirror: where apt gets Debian's own packages here.
+# debian_mirror LABEL: where apt gets Debian's own packages here. The label is Debian or Debian-Security.
 debian_mirror() {
     # shellcheck disable=SC2016 # apt fills it in
-    apt-get indextargets --format '$(REPO_URI)' 'Created-By: Packages' 'Origin: Debian' 'Label: Debian' | sort -u | head -n 1
+    apt-get indextargets --format '$(REPO_URI)' 'Created-By: Packages' 'Origin: Debian' "Label: $1" | sort -u | head -n 1
 }
 
-# debian_package RELEASE PACKAGE DIR: unpacks a package of another release of Debian, without its dependencies; nothing when
-# it is there. apt keeps what it needs for this in DIR, so the system's own lists and settings stay as they are.
-debian_package() {
-    local release=$1 package=$2 dir=$3 mirror sources options
-    [ -e "$dir/.complete" ] && return
-    mirror=$(debian_mirror)
-    if [ -z "$mirror" ]; then
-        # Without its lists apt does not tell whose packages an address has.
-        as_root apt-get update -q >&2
-        mirror=$(debian_mirror)
-    fi
-    [ -n "$mirror" ] || die "apt has no mirror of Debian here, so there is no $package of $release"
+# apt_in DIR ARGUMENT...: apt-get with the lists and downloads in DIR, as on a system where nothing is installed. The
+# system's own lists and settings stay as they are.
+apt_in() {
+    local apt=$1/apt
+    shift
+    (cd "$apt/cache/archives" && apt-get -qy -o "Dir::Etc::sourcelist=$apt/sources.list" -o Dir::Etc::sourceparts=- \
+        -o "Dir::State::lists=$apt/lists" -o "Dir::State::status=$apt/status" -o "Dir::Cache=$apt/cache" \
+        -o APT::Architectures::=amd64 -o APT::Architectures::=arm64 "$@") >&2
+}
+
+# debian_lists DIR RELEASE...: empties DIR and fetches the lists of these releases of Debian for apt_in.
+debian_lists() {
+    local dir=$1 release label mirror
+    shift
     rm -rf "$dir"
     mkdir -p "$dir/apt/lists/partial" "$dir/apt/cache/archives/partial"
-    sources=$dir/apt/sources.list
-    echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg target=Packages] $mirror $release main" >"$sources"
-    options=(-q -o "Dir::Etc::sourcelist=$sources" -o Dir::Etc::sourceparts=- -o "Dir::State::lists=$dir/apt/lists"
-        -o "Dir::Cache=$dir/apt/cache")
-    (cd "$dir/apt" && apt-get "${options[@]}" update && apt-get "${options[@]}" download "$package") >&2 || return
-    dpkg-deb --extract "$dir/apt/$package"_*.deb "$dir" >&2 || return
+    touch "$dir/apt/status"
+    # Without its lists apt does not tell whose packages an address has.
+    [ -n "$(debian_mirror Debian)" ] || as_root apt-get update -q >&2
+    for release in "$@"; do
+        case $release in *-security) label=Debian-Security ;; *) label=Debian ;; esac
+        mirror=$(debian_mirror "$label")
+        [ -n "$mirror" ] || die "apt has no mirror of $label here, so there are no packages of $release"
+        echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg target=Packages] $mirror $release main"
+    done >"$dir/apt/sources.list"
+    apt_in "$dir" update
+}
+
+# debian_unpack DIR PREFIX...: unpacks the downloads of apt_in whose names begin so, and runs none of their scripts.
+debian_unpack() {
+    local dir=$1 prefix package
+    shift
+    for prefix in "$@"; do
+        for package in "$dir/apt/cache/archives/$prefix"*.deb; do
+            dpkg-deb --extract "$package" "$dir" >&2 || return
+        done
+    done
     rm -r "$dir/apt"
-    touch "$dir/.complete"
 }
 
 # etcd_binary MINOR: prints the path of the server.
 etcd_binary() {
     [ "$1" = 3.5 ] || die "etcd $1 is not known here; 3.4 (Debian 12) and 3.5 (Debian 13) are"
     local dir=$project/target/cache/debian-etcd-3.5
-    debian_package trixie etcd-server "$dir" || return
+    if [ ! -e "$dir/.complete" ]; then
+        debian_lists "$dir" trixie && apt_in "$dir" download etcd-server && debian_unpack "$dir" etcd-server || return
+        touch "$dir/.complete"
+    fi
     echo "$dir/usr/bin/etcd"
+}
+
+# debian_postgres MAJOR: prints the directory of the programs of a PostgreSQL that only Debian's experimental
+# suite has. They need that suite's C library, so each is told to load its libraries from beside it.
+debian_postgres() {
+    local dir=$project/target/cache/debian-postgresql-$1 libraries loader program
+    local bin=$dir/usr/lib/postgresql/$1/bin
+    open_to_postgres "$project/target/cache" || die "PostgreSQL $1 runs from $dir only, which the user postgres cannot reach"
+    if [ ! -e "$dir/.complete" ]; then
+        install_missing patchelf=/usr/bin/patchelf >&2
+        debian_lists "$dir" sid experimental || return
+        # Debian's own tools count as installed: they are not needed, and in sid their Perl is not always installable.
+        # So does libpq, which is fetched alone, or apt would take the C library from experimental, too.
+        printf 'Package: %s\nStatus: install ok installed\nArchitecture: all\nVersion: 9999\n\n' \
+            postgresql-common postgresql-client-common locales ssl-cert debconf libpq5 >"$dir/apt/status"
+        apt_in "$dir" install --download-only --no-install-recommends "postgresql-$1" "postgresql-client-$1" || return
+        apt_in "$dir" download libpq5/experimental || return
+        debian_unpack "$dir" lib zlib "postgresql-$1" "postgresql-client-$1" || return
+        libraries=$(realpath "$dir/usr/lib/$(uname -m)-linux-gnu")
+        loader=("$libraries"/ld-linux-*)
+        for program in "$bin"/*; do
+            # Unlike a RUNPATH, an RPATH also holds for what the libraries and PostgreSQL's modules load.
+            patchelf --set-interpreter "${loader[0]}" "$program" &&
+                patchelf --force-rpath --set-rpath "$libraries" "$program" || return
+        done
+        touch "$dir/.complete"
+    fi
+    echo "$bin"
+}
+
+# debian_rustc: prints the path of the Rust compiler that Debian 12 keeps up to date for its browsers, with the standard
+# libraries for x86-64 and arm64.
+debian_rustc() {
+    local dir=$project/target/cache/debian-rust
+    if [ ! -e "$dir/.complete" ]; then
+        debian_lists "$dir" bookworm bookworm-security || return
+        apt_in "$dir" install --download-only --no-install-recommends rustc-web || return
+        apt_in "$dir" download libstd-rust-web-dev:amd64 libstd-rust-web-dev:arm64 || return
+        debian_unpack "$dir" rustc-web libstd-rust libllvm libz3 libedit libxml2 libicu libbsd || return
+        cat >"$dir/rustc" <<'END'
+#!/bin/sh
+usr=$(dirname "$0")/usr
+LD_LIBRARY_PATH=$usr/lib/$(uname -m)-linux-gnu:$usr/lib exec "$usr/bin/rustc" --sysroot "$usr" "$@"
+END
+        chmod 755 "$dir/rustc"
+        touch "$dir/.complete"
+    fi
+    echo "$dir/rustc"
 }
 
 # The release of Patroni that ours is compared with. Another one may say something else.
