@@ -9,5 +9,7 @@ RUN apt-get update; \
         systemd-sysv; \
     apt-get install -y --no-install-recommends --download-only postgresql-15 etcd-server etcd-client haproxy patroni \
         python3-etcd
+# These would change settings of the kernel, which belongs to the machine that runs the test.
+RUN systemctl mask systemd-sysctl.service systemd-binfmt.service
 STOPSIGNAL SIGRTMIN+3
 ENTRYPOINT ["/sbin/init"]
