@@ -1,6 +1,7 @@
 # shellcheck shell=bash
 # Other versions of PostgreSQL and etcd, the released Patroni, and the released version of this project. They are put
 # below target/, nothing of the system changes. Sourced after common.sh.
+# shellcheck disable=SC2154 # project is set by common.sh
 
 # postgres_release MAJOR: its last release that conda-forge has, and that the Python package index has as binaries.
 postgres_release() {
