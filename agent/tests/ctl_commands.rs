@@ -294,6 +294,8 @@ async fn edit_config_refuses_what_has_no_meaning_and_tells_of_misspelt_keys() {
     let note = "Note: synchronous_mode: expected true, false or quorum";
     assert!(outcome.stderr.starts_with(note), "{outcome:?}");
     assert_eq!(outcome.code, Some(0));
+    let listed = stage.gardenctl(&["list"], "");
+    assert!(listed.stderr.contains(note), "{listed:?}");
 
     // What somebody has insisted on does not keep others from their changes.
     let misspelt = ["edit-config", "-s", "maximum_lag_on_failver=5"];

@@ -4,6 +4,7 @@ use super::cluster::Cluster;
 use super::error::chain;
 use super::outlook;
 use crate::http::HttpError;
+use garden_config::dynamic;
 use proto::core::reason::{advice, with_advice};
 use proto::dcs::MemberRecord;
 use proto::ids::MemberName;
@@ -23,6 +24,14 @@ pub fn all(cluster: &Cluster) -> Vec<String> {
         ));
     }
     remarks.extend(outlook::hanging(cluster));
+    let unusable = cluster.view.config.document().map(dynamic::problems);
+    remarks.extend(unusable.into_iter().flatten().map(|problem| {
+        format!(
+            "{problem}. The members go on with the value before it, so what is shown here may be wrong. Correct it with \
+             `gardenctl edit-config {}`",
+            cluster.scope
+        )
+    }));
     let unknown = cluster.members().next().is_none() && cluster.view.initialize.is_none();
     if unknown && cluster.etcd_away.is_none() {
         remarks.push(format!(

@@ -259,7 +259,7 @@ mod tests {
         assert_eq!(**healthy, format!("0: {state}"));
         let why = format!("4: {state}, but not streaming: no password (28P01). Write the password");
         assert!(trouble.starts_with(&why), "{trouble}");
-        assert!(trouble.ends_with("`gardenctl reload demo n1`"), "{trouble}");
+        assert!(trouble.ends_with("`gardenctl reload demo`"), "{trouble}");
     }
     #[test]
     fn what_to_do_is_told_once_and_then_every_five_minutes() {

@@ -20,7 +20,7 @@ pub(super) async fn of_start(ctx: &PgContext, began: SystemTime) -> String {
             .or_else(|| fatal(&dir, began))
             .or_else(|| missing(&command?))
     });
-    let otherwise = || String::from("its own log says why");
+    let otherwise = || String::from("the last FATAL line in PostgreSQL's log says why, which is above this line unless logging_collector is on");
     found.await.flatten().unwrap_or_else(otherwise)
 }
 

@@ -6,8 +6,8 @@
 pub const ABOUT_SERVERS: &[(&str, &str)] = &[
     (
         "(28P01)",
-        "Write the password that the database has into postgresql.authentication of this member, then run `gardenctl \
-         reload {scope} {member}`",
+        "Write the password that the database has into postgresql.authentication of each member, then run `gardenctl \
+         reload {scope}`",
     ),
     (
         "(28000)",
@@ -340,7 +340,7 @@ mod tests {
         assert_eq!(ask("following", following), None);
         let password = format!("{following}, but not streaming: password is wrong (28P01)");
         let told = ask("following", &password).expect("advice");
-        assert!(told.ends_with("`gardenctl reload demo n1`"), "{told}");
+        assert!(told.ends_with("`gardenctl reload demo`"), "{told}");
         let full = "PostgreSQL failed to start 3 times: No space left on device";
         assert!(ask("wait-start", full).is_some_and(|told| told.contains("room")));
         assert!(ask("wait-start", "PostgreSQL failed").is_some_and(|told| told.contains("log")));
