@@ -1,5 +1,7 @@
 //! gardenctl as operators and scripts see it: exit codes, texts, its requests to the agents, and its changes in etcd.
 
+#[path = "ctl_commands/advice.rs"]
+mod advice;
 mod ctl_support;
 #[path = "ctl_commands/diagnosis.rs"]
 mod diagnosis;
@@ -110,6 +112,9 @@ async fn without_etcd_the_members_are_asked() {
     let outcome = stage.gardenctl(&["doctor"], "");
     assert_eq!(outcome.code, Some(1));
     assert!(outcome.stdout.contains("| FAIL   | etcd "), "{outcome:?}");
+    let outcome = stage.gardenctl(&["timeline"], "");
+    let journal = String::from("gd-b GET /garden/journal?limit=500");
+    assert!(stage.agents.asked().contains(&journal), "{outcome:?}");
     let outcome = stage.gardenctl(&["pause"], "");
     assert!(
         outcome.stderr.contains("Hint: check that etcd runs"),

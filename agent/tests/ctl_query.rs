@@ -111,5 +111,17 @@ fn values_are_printed_as_patronictl_prints_them() {
             "{made:?}"
         );
         assert!(made.stderr.contains("was carried out"), "{made:?}");
+        pipes_and_errors(&stage);
     });
+}
+
+/// SQL may come from a pipe. An error has its code where scripts look for it, and its sentence where people do.
+fn pipes_and_errors(stage: &Stage) {
+    let args = ["query", "-U", "postgres", "-d", "postgres", "--file", "-"];
+    assert_eq!(stage.gardenctl(&args, "select 7 a").stdout, "a\n7\n");
+    let wrong = stage.gardenctl(&args, "selec 7");
+    assert!(wrong.stdout.ends_with("SQLSTATE: 42601\n"), "{wrong:?}");
+    assert!(wrong.stderr.contains("\"selec\""), "{wrong:?}");
+    let quoted = stage.gardenctl(&args, "select (chr(27) || '[2J')::int");
+    assert!(quoted.stderr.contains("\u{fffd}[2J"), "{quoted:?}");
 }

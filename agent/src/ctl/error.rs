@@ -69,6 +69,9 @@ impl CtlError {
             Self::Config(ConfigError::ProvidedFile(_)) => {
                 "name an existing file with -c FILE or PATRONICTL_CONFIG_FILE"
             }
+            Self::Config(ConfigError::NoStore(_)) => {
+                "name the configuration of an agent: use -c FILE or set PATRONICTL_CONFIG_FILE"
+            }
             Self::Config(_) => {
                 "correct the configuration; `garden-agent --validate-config FILE` checks all of it"
             }

@@ -110,7 +110,7 @@ pub fn main() -> ExitCode {
             ExitCode::FAILURE
         }
         Err(err) => {
-            eprintln!("Error: {}", chain(&err));
+            eprintln!("Error: {}", terminal::harmless(&chain(&err)));
             if let Some(advice) = err.advice() {
                 console::hint(advice);
             }

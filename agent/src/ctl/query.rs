@@ -13,7 +13,7 @@ use super::sayn;
 use super::session::Session;
 use super::sheet::{Column, Empty, Sheet};
 use super::show::{address, one_member};
-use super::terminal::Screen;
+use super::terminal::{Screen, harmless};
 use clap::CommandFactory;
 use proto::dcs::MemberRecord;
 use serde_json::Value;
@@ -149,7 +149,7 @@ async fn run(client: &Client, sql: &str) -> Table {
         Ok(messages) => messages,
         Err(err) => {
             // Scripts know the code alone; people need the sentence.
-            eprintln!("{}", problem(&err));
+            eprintln!("{}", harmless(&problem(&err)));
             let code = err.code().map(|code| code.code().to_owned());
             let code = code.unwrap_or_else(|| super::error::chain(&err));
             return failure(format!("ERROR, SQLSTATE: {code}"));

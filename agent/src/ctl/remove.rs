@@ -7,6 +7,8 @@ use super::members::{self, Layout};
 use super::sayn;
 use super::session::Session;
 use super::terminal::Screen;
+use proto::dcs::{Key, Snapshot};
+use std::collections::BTreeSet;
 
 /// What to do after a wrong answer.
 const AGAIN: &str = "nothing was removed; repeat the command if you mean this cluster";
@@ -18,6 +20,13 @@ const SENTENCE: &str = "Yes I am aware";
 pub async fn remove(session: &Session, args: Remove) -> CtlResult<()> {
     let scope = args.cluster_name.as_str();
     let cluster = session.cluster(scope, args.group).await?;
+    let others = Vec::from_iter(clusters_below(&cluster.snapshot)).join(", ");
+    if !others.is_empty() {
+        return says(
+            format!("other clusters have their keys below {scope}: {others}"),
+            "nothing was removed; if these are to go as well, remove each of them first, with its own configuration",
+        );
+    }
     let screen = match args.format {
         Format::Pretty => Screen::of_output(),
         _ => Screen::default(),
@@ -44,4 +53,20 @@ pub async fn remove(session: &Session, args: Remove) -> CtlResult<()> {
         }
     }
     cluster.delete_all().await
+}
+
+/// Clusters whose namespace begins with the path of this one. Their keys would be deleted with it.
+fn clusters_below(snapshot: &Snapshot) -> BTreeSet<&str> {
+    let paths = snapshot.entries.keys();
+    paths
+        .filter(|path| Key::parse(path).is_none())
+        .filter_map(|path| path.rsplit_once('/'))
+        .filter(|(_, key)| {
+            matches!(
+                Key::parse(key),
+                Some(Key::Initialize | Key::Config | Key::Leader)
+            )
+        })
+        .map(|(cluster, _)| cluster)
+        .collect()
 }

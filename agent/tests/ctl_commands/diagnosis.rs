@@ -74,7 +74,7 @@ async fn explain_names_the_way_out_when_etcd_was_wiped() {
 }
 
 /// Makes the agents answer as in a healthy cluster.
-fn healthy(stage: &Stage) {
+pub fn healthy(stage: &Stage) {
     let ours = r#""patroni": {"version": "4.1.5"}"#;
     let leader = format!(
         r#"{{"state": "running", "role": "primary", "timeline": 5, "xlog": {{"location": 67419744}}, {ours}}}"#
@@ -95,7 +95,7 @@ async fn the_doctor_finds_nothing_in_a_healthy_cluster_and_fails_on_serious_prob
     let stage = usual().await;
     healthy(&stage);
     // Without these settings the doctor tells Patroni members what will change when garden-agent replaces them.
-    let config = r#"{"synchronous_mode":false,"postgresql":{"parameters":
+    let config = r#"{"synchronous_mode":false,"garden":{"profile":"fast"},"postgresql":{"parameters":
         {"wal_sender_timeout":"60s","wal_receiver_timeout":"60s","wal_retrieve_retry_interval":"5s"}}}"#;
     stage.put(&stage.usual_but(&[("config", config)])).await;
     let outcome = stage.gardenctl(&["doctor"], "");

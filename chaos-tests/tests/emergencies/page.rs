@@ -90,8 +90,8 @@ fn plain(text: &str) -> String {
 
 /// The last lines of the agent. PostgreSQL writes into the same file here.
 pub fn last_lines(log: &str) -> String {
-    let levels = [" INFO: ", " WARNING: ", " ERROR: ", " CRITICAL: "];
-    let of_agent = |line: &&str| levels.iter().any(|level| line.contains(level));
+    // Only the agent has a comma before the milliseconds.
+    let of_agent = |line: &&str| line.get(19..20) == Some(",");
     let lines: Vec<&str> = log.lines().filter(of_agent).collect();
     let from = lines.len().saturating_sub(LINES);
     lines.get(from..).unwrap_or_default().join("\n")

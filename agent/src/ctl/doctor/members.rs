@@ -86,6 +86,7 @@ pub fn lease(patient: &Patient<'_>, notes: &mut Notes) {
             Level::Ok,
             format!("{} extends its lease", entry.record.owner),
         ),
+        (Some(entry), Some(false)) if is_unknown(patient, entry) => {}
         (Some(entry), Some(false)) => notes.fail(
             CHECK,
             format!(
@@ -137,6 +138,12 @@ fn extends(patient: &Patient<'_>, entry: &RecordEntry) -> bool {
     entry.record.challenge_ms.is_some() && left.and_then(Value::as_u64).is_some_and(|ms| ms > 0)
 }
 
+/// A quiet record stands still while all is well, so nothing is known about it if its owner cannot be asked.
+fn is_unknown(patient: &Patient<'_>, entry: &RecordEntry) -> bool {
+    let owner = patient.agents.get(&entry.record.owner);
+    entry.record.challenge_ms.is_some() && matches!(owner, Some(Agent::Silent(_)))
+}
+
 /// Whether the agents answer, and agree about the time and their version.
 pub fn agents(patient: &Patient<'_>, notes: &mut Notes) {
     const CHECK: &str = "agents";
@@ -144,11 +151,15 @@ pub fn agents(patient: &Patient<'_>, notes: &mut Notes) {
     for (name, agent) in &patient.agents {
         let documents = match agent {
             Agent::Silent(why) => {
+                // An agent that shows a certificate runs.
+                let what = if why.contains("certificate") {
+                    "renew the certificate, or correct section ctl of the configuration"
+                } else {
+                    "start it, or see its log"
+                };
                 notes.fail(
                     CHECK,
-                    format!(
-                        "the agent of {name} does not answer ({why}): start it, or see its log"
-                    ),
+                    format!("the agent of {name} does not answer ({why}): {what}"),
                 );
                 continue;
             }
@@ -234,9 +245,8 @@ pub fn servers(patient: &Patient<'_>, notes: &mut Notes) {
             notes.warn(
                 CHECK,
                 format!(
-                    "{name} is on timeline {theirs}, the leader on {leaders}. If this lasts, `gardenctl reinit {} \
-                     {name}` copies it again",
-                    cluster.scope
+                    "{name} is on timeline {theirs}, the leader on {leaders}. If this lasts, `gardenctl explain {name}` \
+                     says why"
                 ),
             );
         }

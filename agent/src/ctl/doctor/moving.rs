@@ -42,6 +42,17 @@ fn differences(config: &ClusterConfig, document: Option<&Map<String, Value>>) ->
             unset.join(", ")
         ));
     }
+    // Whoever has chosen the length of the lease knows it.
+    let garden = document.and_then(|document| document.get("garden"));
+    let chosen = garden.and_then(|garden| garden.get("profile").or(garden.get("lease_ms")));
+    if config.native.record_lease && chosen.is_none() {
+        found.push(format!(
+            "without Patroni members a leader whose machine stands still for {} s is replaced, although ttl is {} s. \
+             Choose with `gardenctl edit-config --set garden.profile=ttl` to wait as Patroni does, or with `=fast`",
+            config.native.lease_ms / 1000,
+            config.timing.ttl().as_secs()
+        ));
+    }
     if config.is_synchronous() {
         found.push(String::from(
             "without Patroni members a failover takes about 2 s, because it does not wait for ttl",
@@ -56,7 +67,8 @@ mod tests {
     use serde_json::json;
 
     fn found(document: Value) -> Vec<String> {
-        let document = document.as_object().cloned().expect("an object");
+        let mut document = document.as_object().cloned().expect("an object");
+        document.insert("garden".into(), json!({ "profile": "ttl" }));
         differences(&ClusterConfig::parse(&document), Some(&document))
     }
 

@@ -37,10 +37,12 @@ pub fn streams(patient: &Patient<'_>, notes: &mut Notes) {
         let lag = record
             .position()
             .map_or(0, |position| written.bytes_ahead_of(position));
-        if lag > cluster.config.maximum_lag_on_failover {
+        // Why another member is behind has been said above.
+        let streams = record.replication_state.as_deref() == Some("streaming");
+        if streams && lag > cluster.config.maximum_lag_on_failover {
             notes.warn(
                 CHECK,
-                format!("{name} is {} MB behind the leader", megabytes(lag).max(1)),
+                format!("{name} is {} MB behind the leader. If this lasts, look at its disk and its network", megabytes(lag).max(1)),
             );
         }
     }

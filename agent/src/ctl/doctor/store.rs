@@ -7,7 +7,7 @@ use crate::etcd::{EtcdMember, EtcdStatus};
 use proto::cluster_table::megabytes;
 use std::time::Duration;
 
-/// More old revisions than anybody needs. One cluster writes about 140 a minute.
+/// More old revisions than anybody needs.
 const REVISIONS_MAX: i64 = 100_000;
 
 /// How long etcd has to answer all questions.
@@ -70,13 +70,19 @@ pub fn etcd(patient: &Patient<'_>, notes: &mut Notes) {
             Ok(status) => space(server, status, notes),
         }
     }
+    history(servers, *keeps_history, notes);
+    notes.else_ok(CHECK, "all its servers answer and have space");
+}
+
+/// Old revisions fill an etcd that nobody compacts.
+fn history(servers: &[EtcdMember], keeps_history: bool, notes: &mut Notes) {
     let statuses = servers
         .iter()
         .filter_map(|server| server.status.as_ref().ok());
     let used = statuses.map(|status| status.used_bytes).max().unwrap_or(0);
-    if *keeps_history && used > DEFAULT_QUOTA / 4 {
+    if keeps_history && used > DEFAULT_QUOTA / 4 {
         notes.warn(
-            CHECK,
+            "etcd",
             format!(
                 "it holds {} MB, most of them old revisions, and may fill up: start it with \
                  --auto-compaction-retention=1h",
@@ -84,7 +90,6 @@ pub fn etcd(patient: &Patient<'_>, notes: &mut Notes) {
             ),
         );
     }
-    notes.else_ok(CHECK, "all its servers answer and have space");
 }
 
 fn name(server: &EtcdMember) -> String {
@@ -99,7 +104,7 @@ fn silent(server: &EtcdMember, why: &str, answering: usize, all: usize) -> Strin
     // Half of the servers and one more must answer.
     let spare = answering.saturating_sub(all / 2 + 1);
     let danger = match spare {
-        0 => "If one more is lost, the cluster has no leader",
+        0 => "If one more is lost, etcd stops, and there is no failover",
         _ => "The others are enough",
     };
     format!("server {name} does not answer ({why}): start it, or remove it from etcd. {danger}")
@@ -178,6 +183,15 @@ mod tests {
             let mut notes = Notes::default();
             space(&server(Ok(status.clone())), &status, &mut notes);
             assert_eq!(notes.levels(), expected, "{size} MB, {alarm:?}");
+        }
+    }
+
+    #[test]
+    fn much_history_that_nobody_compacts_is_reported() {
+        for (size, kept, told) in [(600, true, 1), (600, false, 0), (100, true, 0)] {
+            let mut notes = Notes::default();
+            history(&[server(Ok(status(size, "")))], kept, &mut notes);
+            assert_eq!(notes.levels().len(), told, "{size} MB, {kept}");
         }
     }
 
