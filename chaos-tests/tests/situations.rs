@@ -7,6 +7,8 @@
 
 #[path = "situations/elections.rs"]
 mod elections;
+#[path = "situations/hiccups.rs"]
+mod hiccups;
 #[path = "situations/logs.rs"]
 mod logs;
 #[path = "situations/requests.rs"]
@@ -31,6 +33,7 @@ fn an_operator_sees_what_patroni_shows_or_a_reason() {
         requests::SITUATIONS,
         servers::SITUATIONS,
         states::SITUATIONS,
+        hiccups::SITUATIONS,
         logs::SITUATIONS,
     ];
     let chosen: Vec<&Situation> = all

@@ -139,6 +139,7 @@ impl Stage {
         }
         let usual = json!({
             "pause": null, "failsafe_mode": false, "synchronous_mode": false, "loop_wait": 2,
+            "ttl": 20, "retry_timeout": 5, "garden": null,
             "slots": null, "standby_cluster": null, "primary_start_timeout": null, "maximum_lag_on_failover": 1_048_576,
         });
         wait::until("the usual configuration", operate::NOTICED, || async {
