@@ -317,3 +317,27 @@ fn bin_dir(data_dir: &Path) -> Option<String> {
     let program = fs::read_link(format!("/proc/{pid}/exe")).ok()?;
     Some(program.parent()?.display().to_string())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn access_rules_keep_the_files_that_they_include() {
+        let rules = [
+            "include a.conf",
+            "local all all peer",
+            "include_if_exists b.conf",
+            "include_dir more",
+        ];
+        let path = std::env::temp_dir().join(format!("garden-hba-lines-{}", std::process::id()));
+        fs::write(
+            &path,
+            format!("# include old.conf\n\n{}\n", rules.join("\n")),
+        )
+        .expect("write");
+        let found = lines_of(&path, true);
+        fs::remove_file(&path).expect("remove");
+        assert_eq!(found.expect("rules"), rules);
+    }
+}

@@ -91,6 +91,7 @@ fn search(printed: &[(String, String)]) -> Result<()> {
     let logged = |needle: &str| printed.iter().any(|(_, text)| text.contains(needle));
     ensure!(logged("statement: "), "PostgreSQL logged its statements");
     ensure!(logged(" DEBUG"), "the agents logged at level DEBUG");
+    ensure!(logged("API thread: "), "the agents logged each request");
     let mut found = Vec::new();
     for (place, text) in printed {
         for secret in SECRETS {
