@@ -248,8 +248,12 @@ impl Member {
         if let TaskResult::Failed(why) | TaskResult::Refused(why) = &result {
             problems.push(format!("{}: {why}", label(task)));
         }
+        // A server that one of our own jobs stops or starts rejects connections (`cannot_connect_now`).
+        let own_job = self.observation.job.is_some();
         for text in problems {
-            if self.problems.problem(&text, clock::now(), PROBLEM_PAUSE) {
+            if own_job && text.contains("(57P03)") {
+                tracing::debug!("{text}");
+            } else if self.problems.problem(&text, clock::now(), PROBLEM_PAUSE) {
                 tracing::warn!("{text}");
             }
         }

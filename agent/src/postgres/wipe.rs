@@ -91,7 +91,11 @@ pub(super) async fn data_dir(job: &JobCx, leader: &Upstream, by: By) -> Result<(
         return Ok(());
     };
     job.phase("removing data directory").await;
-    tracing::warn!(path = %plan.dir.display(), why = plan.why, "emptying the data directory");
+    let (path, why) = (plan.dir.display(), plan.why);
+    match by {
+        By::Operator => tracing::info!(%path, why, "emptying the data directory"),
+        By::Agent => tracing::warn!(%path, why, "emptying the data directory"),
+    }
     job.blocking(move || empty(&plan)).await
 }
 

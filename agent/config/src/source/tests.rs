@@ -84,6 +84,8 @@ fn a_whole_text_in_the_environment_stands_alone() {
 #[test]
 fn nothing_at_all_is_an_error_for_the_agent_only() {
     assert!(matches!(doc(None, &[]), Err(ConfigError::Empty)));
+    let error = doc(Some(Path::new("/nowhere/a.yml")), &[]).expect_err("no file");
+    assert!(error.to_string().ends_with("/nowhere/a.yml does not exist"));
     let loader = Loader::new(None, env(&[])).expect("a source");
     assert!(loader.load_any().is_ok());
 }
