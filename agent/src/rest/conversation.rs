@@ -101,7 +101,7 @@ async fn answer(
     slot.busy.store(true, Ordering::Relaxed);
     let began = clock::now();
     let (head, last) = (request.method() == Method::HEAD, is_last(&request));
-    let asked = tracing::enabled!(tracing::Level::DEBUG).then(|| {
+    let asked = tracing::event_enabled!(tracing::Level::DEBUG).then(|| {
         let (method, uri, version) = (request.method(), request.uri(), request.version());
         format!("\"{method} {uri} {version:?}\"")
     });
