@@ -201,3 +201,35 @@ fn the_last_requests_of_an_agent_are_carried_out() {
         ends(guardian);
     });
 }
+
+/// No machine ends processes within a millisecond, so this guardian is never fit.
+#[test]
+fn a_guardian_that_was_too_slow_measures_again_and_leaves_postgres_alone() {
+    as_postgres(
+        "a_guardian_that_was_too_slow_measures_again_and_leaves_postgres_alone",
+        || {
+            let cluster = Cluster::new("unfit", 27090);
+            let agent =
+                cluster.agent_with(|options| options.fence_bound = Duration::from_millis(1));
+            let pid = cluster.start(&agent);
+            let session = cluster
+                .runtime
+                .block_on(cluster.connect())
+                .expect("a session");
+            let (before, began) = (agent.client.hello().measured, std::time::Instant::now());
+            while agent.client.hello().measured == before {
+                assert!(
+                    began.elapsed() < Duration::from_secs(40),
+                    "never measured again"
+                );
+                std::thread::sleep(Duration::from_millis(50));
+            }
+            assert!(!agent.client.is_fit());
+            assert_eq!(agent.client.postmaster(), Some(pid));
+            cluster
+                .runtime
+                .block_on(session.batch_execute("SELECT 1"))
+                .expect("the session lives");
+        },
+    );
+}

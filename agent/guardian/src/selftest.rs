@@ -1,4 +1,4 @@
-//! Whether this machine lets the guardian keep the fencing bound F: measured on dummies at start.
+//! Whether this machine lets the guardian keep the fencing bound F: measured on dummies.
 #![expect(unsafe_code, reason = "fork")]
 
 use super::{fence, spawn};
@@ -20,8 +20,7 @@ pub struct Verdict {
 /// A machine that is busy for a moment gets another chance.
 const TRIES: u32 = 3;
 
-/// Measures until the bound was kept once. The dummies are the only descendants that are not spared, and
-/// nothing else is touched; so it must not run while there is a postmaster.
+/// Measures until the bound was kept once. See [`once`].
 pub fn measure(spared: &[i32], bound: Duration) -> Verdict {
     let mut best = once(spared, bound);
     for _ in 1..TRIES {
@@ -36,7 +35,8 @@ pub fn measure(spared: &[i32], bound: Duration) -> Verdict {
     best
 }
 
-fn once(spared: &[i32], bound: Duration) -> Verdict {
+/// Measures once. Every descendant of this process that is not `spared` is ended.
+pub fn once(spared: &[i32], bound: Duration) -> Verdict {
     let mut started = 0;
     for _ in 0..DUMMIES {
         // SAFETY: this process has one thread, and the child only waits.

@@ -4,10 +4,11 @@
 //! clocks have to be looked at again, take what happened. Nothing in it waits for anything else.
 
 mod agents;
+mod fitness;
 mod requests;
 mod sweep;
 
-use super::namespace::{self, Init};
+use super::namespace::Init;
 use super::note::{self, note};
 use super::spawn::{self, Postmaster};
 use super::timer::{Alarm, Backstop, moment};
@@ -66,6 +67,7 @@ pub struct Guardian {
     spared: Vec<i32>,
     bound: Duration,
     verdict: selftest::Verdict,
+    retry: fitness::Retry,
     kept: Option<Kept>,
     /// What the postmaster gets: ours before we made ourselves precious.
     oom_score: i32,
@@ -115,7 +117,7 @@ impl Guardian {
         let bound = Duration::from_millis(args.fence_ms);
         let session = format!("{:016x}", fastrand::u64(..));
         note!("INFO", "guarding {}", data_dir.display());
-        let verdict = test(&spared, bound, args.namespace);
+        let verdict = fitness::test(&spared, bound, args.namespace);
         Ok(Self {
             data_dir,
             session,
@@ -133,6 +135,7 @@ impl Guardian {
             spared,
             bound,
             verdict,
+            retry: fitness::Retry::default(),
             kept: None,
             oom_score,
             idle_since: None,
@@ -379,25 +382,6 @@ impl Guardian {
         self.tell_witness();
         None
     }
-}
-
-/// Whether this machine lets us do our work in time.
-fn test(spared: &[i32], bound: Duration, namespace: bool) -> selftest::Verdict {
-    let mut verdict = selftest::measure(spared, bound);
-    if namespace && !namespace::is_possible() {
-        note!("ERROR", "this machine does not let us make a PID namespace");
-        verdict.fit = false;
-    }
-    if verdict.fit {
-        note!("INFO", "fencing takes {:?} here", verdict.took);
-    } else {
-        note!(
-            "ERROR",
-            "not fit to lead: fencing took {:?}, the bound is {bound:?}",
-            verdict.took
-        );
-    }
-    verdict
 }
 
 /// Reaps a child that has ended; its status in the form of wait(2).

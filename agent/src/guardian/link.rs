@@ -204,6 +204,7 @@ impl Link {
         let hello = &mut state.hello;
         match &message {
             Message::Armed(armed) => hello.armed = Some(*armed),
+            Message::Hello(again) => (hello.fit, hello.measured) = (again.fit, again.measured),
             Message::Disarmed => hello.armed = None,
             Message::Fenced { .. } => {
                 hello.armed = None;

@@ -66,7 +66,8 @@ impl Member {
             hold_back: standing.hold_back.clone(),
             paused: self.settings.cluster.pause,
             failsafe_active: standing.failsafe_active,
-            watchdog_failed: o.watchdog_failed,
+            // Either keeps this member from leading, so the others must not leave the lock to it.
+            watchdog_failed: o.watchdog_failed || !o.guardian.fit,
             epoch: standing.epoch,
             wishes: o.wishes.clone(),
             job: o.job.as_ref().map(|job| job.job.label()),

@@ -20,7 +20,11 @@ pub(super) async fn of_start(ctx: &PgContext, began: SystemTime) -> String {
             .or_else(|| fatal(&dir, began))
             .or_else(|| missing(&command?))
     });
-    let otherwise = || String::from("the last FATAL line in PostgreSQL's log says why, which is above this line unless logging_collector is on");
+    let otherwise = || {
+        String::from(
+            "the last FATAL line in PostgreSQL's log says why, which is above this line unless logging_collector is on",
+        )
+    };
     found.await.flatten().unwrap_or_else(otherwise)
 }
 

@@ -124,10 +124,13 @@ impl Cluster {
 
     /// The same, with PostgreSQL in a PID namespace.
     pub fn strict_agent(&self) -> Agent {
-        let options = AttachOptions {
-            namespace: true,
-            ..options(&self.dir)
-        };
+        self.agent_with(|options| options.namespace = true)
+    }
+
+    /// The same, with other options.
+    pub fn agent_with(&self, change: impl FnOnce(&mut AttachOptions)) -> Agent {
+        let mut options = options(&self.dir);
+        change(&mut options);
         let (client, events, hello) = GuardianClient::attach(&self.dir, options).expect("guardian");
         Agent {
             client,

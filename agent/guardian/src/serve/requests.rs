@@ -2,7 +2,7 @@
 
 use super::agents::{Agent, Incoming};
 use super::sweep::{Cause, Sweep};
-use super::{Guardian, test};
+use super::{Guardian, fitness};
 use crate::namespace;
 use crate::note::{self, note};
 use crate::spawn::{self, Postmaster};
@@ -41,7 +41,10 @@ impl Guardian {
             Request::Hello { .. } => return,
             Request::Heartbeat => {
                 self.look_around();
-                Message::Heartbeat
+                match self.measure_again() {
+                    true => Message::Hello(self.greeting()),
+                    false => Message::Heartbeat,
+                }
             }
             Request::Start(start) => self.start_postmaster(&start),
             Request::Adopt { pid } => self.adopt(pid),
@@ -71,12 +74,8 @@ impl Guardian {
         self.agents.answer(id, &answer);
     }
 
-    fn greet(&mut self, from: Agent, id: u32, version: u16) {
-        if !self.verdict.fit && self.not_startable().is_none() {
-            self.verdict = test(&self.spared, self.bound, self.namespace);
-        }
-        self.look_around();
-        let greeting = Hello {
+    fn greeting(&self) -> Hello {
+        Hello {
             version: VERSION,
             pid: getpid().as_raw(),
             session: self.session.clone(),
@@ -87,7 +86,15 @@ impl Guardian {
             measured: self.verdict.took,
             method: String::from(if self.namespace { "namespace" } else { "scan" }),
             kept: self.kept.clone(),
-        };
+        }
+    }
+
+    fn greet(&mut self, from: Agent, id: u32, version: u16) {
+        if !self.verdict.fit && self.not_startable().is_none() {
+            self.verdict = fitness::test(&self.spared, self.bound, self.namespace);
+        }
+        self.look_around();
+        let greeting = self.greeting();
         let pid = from.pid;
         if self.agents.admit(from, id, greeting, moment().boot) {
             self.may_leave = false;

@@ -1,0 +1,73 @@
+//! Whether this member may lead. A machine that was too busy at the start, as after a boot, is measured again.
+
+use super::Guardian;
+use crate::note::note;
+use crate::selftest::{self, Verdict};
+use crate::{clock, namespace, proc};
+use nix::unistd::getpid;
+use proto::time::MonoTime;
+use std::time::Duration;
+
+/// The first pause between two measurements, and the longest.
+const PAUSE_MIN: Duration = Duration::from_secs(2);
+const PAUSE_MAX: Duration = Duration::from_secs(30);
+
+/// When to measure again.
+#[derive(Debug, Default)]
+pub(super) struct Retry {
+    at: MonoTime,
+    pause: Duration,
+}
+
+/// Whether this machine lets us do our work in time.
+pub(super) fn test(spared: &[i32], bound: Duration, namespace: bool) -> Verdict {
+    let mut verdict = selftest::measure(spared, bound);
+    if namespace && !namespace::is_possible() {
+        note!("ERROR", "this machine does not let us make a PID namespace");
+        verdict.fit = false;
+    }
+    if verdict.fit {
+        note!("INFO", "fencing takes {:?} here", verdict.took);
+    } else {
+        note!(
+            "ERROR",
+            "not fit to lead: fencing took {:?}, the bound is {bound:?}. It is measured again until it is quick enough",
+            verdict.took
+        );
+    }
+    verdict
+}
+
+impl Guardian {
+    /// Measures again if that is due, and returns whether it has. That blocks for up to the bound, so it is not done
+    /// while there is a deadline to keep.
+    pub(super) fn measure_again(&mut self) -> bool {
+        let guards =
+            self.clock.armed().is_some() || self.clock.is_fencing() || self.sweep.is_some();
+        let mut all = Vec::new();
+        if self.verdict.fit
+            || guards
+            || clock::now() < self.retry.at
+            || proc::all(&mut all).is_err()
+        {
+            return false;
+        }
+        // PostgreSQL may be running as a standby.
+        let children = all.iter().filter(|one| one.parent == getpid().as_raw());
+        let mut spared: Vec<i32> = children.map(|child| child.pid).collect();
+        spared.extend(&self.spared);
+        spared.extend(self.postmaster.as_ref().and_then(|server| server.child()));
+        self.verdict = selftest::once(&spared, self.bound);
+        self.verdict.fit &= !self.namespace || namespace::is_possible();
+        if self.verdict.fit {
+            note!(
+                "INFO",
+                "fit to lead now: fencing takes {:?} here",
+                self.verdict.took
+            );
+        }
+        self.retry.pause = (self.retry.pause * 2).clamp(PAUSE_MIN, PAUSE_MAX);
+        self.retry.at = clock::now() + self.retry.pause;
+        true
+    }
+}
