@@ -33,6 +33,48 @@ fn a_cascade_whose_source_is_unknown_follows_the_leader() {
     assert_eq!(to(json!({"replicatefrom": "node2"})), follows("node1"));
 }
 
+/// Otherwise both would be shown as streaming, and neither would ever get WAL.
+#[test]
+fn standbys_that_name_each_other_follow_the_leader() {
+    let to = |others: &[(&str, &str)]| {
+        let mut scene = scene("node2", json!({}), json!({"replicatefrom": "node3"}));
+        for (name, source) in others {
+            let (key, record) = member(
+                name,
+                if *name == "node1" {
+                    "primary"
+                } else {
+                    "replica"
+                },
+            );
+            let mut record: Value = serde_json::from_str(&record).expect("a member");
+            record["tags"] = json!({"replicatefrom": source});
+            scene = scene.key(&key, Some(&record.to_string()));
+        }
+        match scene.job() {
+            (_, Some(Job::Follow { follow })) => follow,
+            other => {
+                assert_eq!(other, ("following".into(), None));
+                follows("node1")
+            }
+        }
+    };
+    assert_eq!(to(&[("node3", "node2")]), follows("node1"));
+    assert_eq!(
+        to(&[("node3", "node4"), ("node4", "node2")]),
+        follows("node1")
+    );
+    // The tag of the leader has no effect, and a circle of others gets WAL from the leader.
+    assert_eq!(
+        to(&[("node3", "node1"), ("node1", "node2")]),
+        follows("node3")
+    );
+    assert_eq!(
+        to(&[("node3", "node4"), ("node4", "node3")]),
+        follows("node3")
+    );
+}
+
 #[test]
 fn a_standby_cluster_begins_as_a_copy_of_the_remote_primary() {
     let mut won = scene("node2", far(), json!({})).down().with(|scene| {

@@ -1,5 +1,6 @@
 //! What follows from it: pure functions over plain values, which order nothing.
 
+pub mod cascade;
 pub mod election;
 pub mod failsafe;
 pub mod history;

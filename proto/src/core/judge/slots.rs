@@ -10,6 +10,7 @@ mod status;
 pub use plan::{SlotPlan, plan, to_copy};
 pub use status::status_slots;
 
+use super::cascade;
 use crate::config::{ClusterConfig, PermanentSlot, Tags};
 use crate::core::seen::SqlSample;
 use crate::dcs::{ClusterView, MemberRecord};
@@ -93,9 +94,12 @@ impl SlotInput<'_> {
     fn chain(&self, name: &MemberName) -> Option<Vec<MemberName>> {
         let mut chain = vec![name.clone()];
         let mut at = name.clone();
-        while let Some(source) = self.tags_of(&at).and_then(|t| t.replicatefrom()) {
+        while let Some(source) = self
+            .tags_of(&at)
+            .and_then(|t| cascade::source(self.view, &at, &t))
+        {
             // An unknown source means that the leader is followed.
-            if self.tags_of(&source).is_none() || source == at {
+            if self.tags_of(&source).is_none() {
                 break;
             }
             if chain.contains(&source) {
@@ -171,7 +175,7 @@ fn member_slots(input: &SlotInput<'_>, wanted: &mut WantedSlots) {
         if name == me || tags.nostream() {
             continue;
         }
-        let source = tags.replicatefrom();
+        let source = cascade::source(view, name, &tags);
         let from_here = source.as_ref() == Some(me);
         let active = if leads {
             from_here

@@ -183,7 +183,7 @@ fn an_old_leader_publishes_too_little_so_members_speak_for_themselves() {
 }
 
 #[test]
-fn a_cascade_without_end_carries_no_logical_slots() {
+fn members_that_name_each_other_have_the_slots_of_those_that_follow_the_leader() {
     let mut node = node("pg4");
     let source = node
         .view
@@ -194,7 +194,13 @@ fn a_cascade_without_end_carries_no_logical_slots() {
         .as_object()
         .cloned()
         .expect("object");
-    assert!(!node.wanted().contains("lg"));
+    assert!(node.wanted().contains("lg"));
+    node.me = "pg1".into();
+    let slots = node.ask(wanted).slots;
+    assert_eq!(
+        [&slots["pg3"].usage, &slots["pg4"].usage],
+        [&Use::Active; 2]
+    );
 }
 
 #[test]

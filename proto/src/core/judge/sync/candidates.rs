@@ -1,6 +1,7 @@
 //! Which standbys may be counted on, best first.
 
 use crate::config::{ClusterConfig, Tags};
+use crate::core::judge::cascade;
 use crate::core::seen::{SqlSample, WalSender};
 use crate::dcs::{ClusterView, MemberRecord};
 use crate::ids::MemberName;
@@ -41,7 +42,7 @@ pub fn candidates(
         .iter()
         .filter(|(name, entry)| *name != me && may_be_synchronous(&entry.record))
         .filter(|(name, _)| name.fits_sync_key())
-        .filter(|(_, entry)| !cascades(view, sample, &entry.record))
+        .filter(|(name, entry)| !cascades(view, sample, name, &entry.record))
         .filter_map(|(name, entry)| {
             let sender = sender_of(sample, name.as_str())?;
             let tags = Tags(entry.record.tags.clone());
@@ -80,8 +81,13 @@ fn may_be_synchronous(member: &MemberRecord) -> bool {
 
 /// Whether the member is meant to stream from a standby that could acknowledge in its place. If it
 /// streams from us at the moment, then only until it has found its source.
-fn cascades(view: &ClusterView, sample: &SqlSample, member: &MemberRecord) -> bool {
-    let Some(source) = Tags(member.tags.clone()).replicatefrom() else {
+fn cascades(
+    view: &ClusterView,
+    sample: &SqlSample,
+    name: &MemberName,
+    member: &MemberRecord,
+) -> bool {
+    let Some(source) = cascade::source(view, name, &Tags(member.tags.clone())) else {
         return false;
     };
     let connected = sender_of(sample, source.as_str()).is_some();

@@ -255,6 +255,9 @@ fn only_running_connected_standbys_that_may_are_candidates() {
         list.into_iter().map(|c| c.name).collect()
     };
     assert_eq!(names(&w), ["a"]);
+    w.member("a", json!({"replicatefrom": "d"}));
+    assert_eq!(names(&w), ["a", "d"], "in a circle both follow the leader");
+    w.member("a", json!({}));
     w.lose("a");
     assert_eq!(
         names(&w),

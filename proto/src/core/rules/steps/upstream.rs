@@ -1,6 +1,7 @@
 //! Whom a standby streams from, and whose history counts.
 
 use crate::config::{StandbyCluster, Tags};
+use crate::core::judge::cascade;
 use crate::core::judge::election::is_near;
 use crate::core::rules::context::Context;
 use crate::core::seen::Upstream;
@@ -33,10 +34,8 @@ pub fn target(cx: &Context, leader: &MemberName) -> Upstream {
         return Upstream::None;
     }
     let wanted = cx
-        .settings
-        .tags
-        .replicatefrom()
-        .filter(|name| *name != cx.settings.me);
+        .view()
+        .and_then(|view| cascade::source(view, &cx.settings.me, &cx.settings.tags));
     let source = wanted
         .filter(|name| cx.member(name).is_some())
         .unwrap_or_else(|| leader.clone());

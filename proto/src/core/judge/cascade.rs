@@ -1,0 +1,19 @@
+//! What the tag `replicatefrom` means. The stream, the slots and the choice of synchronous standbys all ask here, so
+//! that they agree.
+
+use crate::config::Tags;
+use crate::dcs::ClusterView;
+use crate::ids::MemberName;
+
+/// The source that a member with these tags names. `None` means the leader: the member has no such tag, or it is one of
+/// several standbys that name each other in a circle, in which none of them would ever get WAL.
+pub fn source(view: &ClusterView, member: &MemberName, tags: &Tags) -> Option<MemberName> {
+    let named = tags.replicatefrom()?;
+    let next = |name: &MemberName| {
+        let tags = Tags(view.member(name)?.tags.clone());
+        let streams = view.leader_name() != Some(name) && !tags.nostream();
+        tags.replicatefrom().filter(|_| streams)
+    };
+    let mut above = std::iter::successors(Some(named.clone()), next).take(view.members.len() + 1);
+    (!above.any(|name| name == *member)).then_some(named)
+}
