@@ -164,10 +164,7 @@ pub(super) fn bootstrap_method(
     Ok(Some(CustomMethod {
         no_params: section.flag("no_params"),
         keep_existing_recovery_conf: section.flag("keep_existing_recovery_conf"),
-        recovery_conf: section
-            .get("recovery_conf")
-            .and_then(Value::as_object)
-            .cloned(),
+        recovery_conf: super::parameters::known_recovery(&section),
         command: words.unwrap_or_default(),
         name,
         extra,

@@ -3,6 +3,7 @@
 
 use super::read::Section;
 use crate::ConfRole;
+use crate::known::nearest;
 use crate::merge;
 use crate::value::{parse_bool, parse_int, python_text};
 use serde_json::{Map, Value};
@@ -197,11 +198,7 @@ pub(super) fn recovery_conf(
     among_parameters: Map<String, Value>,
 ) -> Map<String, Value> {
     let mut settings = if among_parameters.is_empty() {
-        postgresql
-            .get("recovery_conf")
-            .and_then(Value::as_object)
-            .cloned()
-            .unwrap_or_default()
+        known_recovery(postgresql).unwrap_or_default()
     } else {
         among_parameters
     };
@@ -214,4 +211,23 @@ pub(super) fn recovery_conf(
     };
     settings.retain(|name, _| !decided_here(&name.to_lowercase()));
     settings
+}
+
+/// The `recovery_conf` of a section, without the names with which PostgreSQL would not start. Each of those gets a note.
+pub(super) fn known_recovery(section: &Section<'_>) -> Option<Map<String, Value>> {
+    let mut settings = section.get("recovery_conf")?.as_object()?.clone();
+    settings.retain(|name, _| {
+        let lower = name.to_ascii_lowercase();
+        let known = RECOVERY.contains(&lower.as_str());
+        if !known {
+            let hint = nearest(&lower, &RECOVERY).map(|meant| format!("; did you mean {meant}?"));
+            section.notes.push(format!(
+                "{}: {name} is not a recovery setting and is ignored{}",
+                section.key("recovery_conf"),
+                hint.unwrap_or_default()
+            ));
+        }
+        known
+    });
+    Some(settings)
 }

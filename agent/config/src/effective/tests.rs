@@ -355,6 +355,28 @@ fn recovery_settings_among_the_parameters_become_recovery_conf() {
     assert!(!config.postgresql.parameters.contains_key("restore_command"));
 }
 
+/// `--validate-config`, the start and a change of the dynamic configuration all print these notes.
+#[test]
+fn a_misspelt_recovery_setting_is_told_with_the_right_name() {
+    let typo = "recovery_conf: {restore_comand: x, Recovery_End_Command: y}";
+    let dynamic = json!({"postgresql": {"recovery_conf": {"restore_comand": "x"}}});
+    for (section, more, dynamic) in [
+        ("postgresql", format!("postgresql: {{{typo}}}"), json!({})),
+        ("postgresql", String::new(), dynamic),
+        (
+            "bootstrap.own",
+            format!("bootstrap: {{method: own, own: {{command: x, {typo}}}}}"),
+            json!({}),
+        ),
+    ] {
+        let told = format!(
+            "{section}.recovery_conf: restore_comand is not a recovery setting and is ignored; \
+             did you mean restore_command?"
+        );
+        assert_eq!(warnings(&local(&more, &[]), dynamic), [told]);
+    }
+}
+
 #[test]
 fn settings_by_role_cannot_touch_controlled_ones() {
     let more =

@@ -182,3 +182,15 @@ pub(super) fn complain(lines: &[String]) {
         let _ = writeln!(stderr, "{line}");
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::resolver_message;
+
+    #[test]
+    fn a_silent_name_server_is_told_apart_from_a_wrong_name() {
+        let told = |why| resolver_message(&format!("failed to lookup address information: {why}"));
+        assert!(told("Temporary failure in name resolution").starts_with("[Errno -3]"));
+        assert!(told("Name or service not known").starts_with("[Errno -2]"));
+    }
+}
