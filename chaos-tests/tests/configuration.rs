@@ -1,8 +1,10 @@
-//! Files of the configuration that are changed while the agents run.
+//! Files of the configuration that are changed while the agents run, and the ways in which agents are started.
 
 use anyhow::{Context, ensure};
 use chaos_tests::steps::BOOTSTRAP_LIMIT;
 use chaos_tests::{Builder, story, wait};
+use serde_json::json;
+use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
 /// Otherwise somebody notices it when the machine was restarted and the agent does not come back.
@@ -32,6 +34,44 @@ fn a_file_that_cannot_be_read_is_told_until_it_is_corrected() {
                 .await?;
             }
         }
+        Ok(())
+    });
+}
+
+/// Configuration management may start the agent with an empty `PATH`, and reload it at once. Here the signal comes while
+/// the agent asks PostgreSQL for its version, which is one of the first things that it does.
+#[test]
+fn a_start_with_an_empty_path_and_an_early_reload_runs_scripts_and_logs_their_output() {
+    story("careless_start", async {
+        let script = json!({"bootstrap": {"post_bootstrap": "/bin/sh -c 'expr 4700 + 11'"}});
+        let builder = Builder::from_environment()?.quick().etcds(1).members(1);
+        let cluster = builder.node(0, script).prepare()?;
+        let member = cluster.member(0)?;
+        let (wrapper, sent) = (
+            member.config.with_file_name("postgres"),
+            member.config.with_file_name("sent"),
+        );
+        let text = format!(
+            "#!/bin/sh\nif [ \"$1\" = --version ] && [ ! -e {0} ]; then echo $PPID >{0}; kill -HUP $PPID; fi\n\
+             exec {1}/postgres \"$@\"\n",
+            sent.display(),
+            cluster.binaries().postgres.display()
+        );
+        std::fs::write(&wrapper, text)?;
+        std::fs::set_permissions(&wrapper, PermissionsExt::from_mode(0o755))?;
+        member.edit(&json!({"postgresql": {"bin_name": {"postgres": wrapper}}}))?;
+        cluster.start_etcd().await?;
+        member.start_with([("PATH".to_owned(), String::new())].into())?;
+        cluster.settle(BOOTSTRAP_LIMIT).await?;
+        let signalled: i32 = std::fs::read_to_string(sent)?.trim().parse()?;
+        ensure!(member.agent() == Some(signalled), "the agent got it");
+        // PostgreSQL finds programs, too, as it must for `archive_command`.
+        member
+            .sql("COPY (SELECT 1) TO PROGRAM 'cat >/dev/null'")
+            .await?;
+        member.stop_agent()?;
+        let log = member.log_since(0);
+        ensure!(log.contains("sh: 4711"), "{log}");
         Ok(())
     });
 }

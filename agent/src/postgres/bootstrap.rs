@@ -39,7 +39,12 @@ pub(super) async fn run(job: &JobCx) -> Result<JobEnd, JobError> {
     };
     match pgdata::inspect(job.ctx()).await {
         DataDir::Empty => {}
-        DataDir::Unfinished(_) => super::wipe::data_dir(job, &Upstream::None, By::Agent).await?,
+        DataDir::Unfinished(_) => {
+            super::wipe::data_dir(job, &Upstream::None, By::Agent).await?;
+            if bootstrap.method.is_some() {
+                place::vacate(job).await?;
+            }
+        }
         other => {
             return Err(JobError::other(format!(
                 "the data directory is not empty: {other:?}"
@@ -112,8 +117,10 @@ async fn create(
     bootstrap: &BootstrapConfig,
 ) -> Result<(), JobError> {
     let dir = config.postgresql.data_dir.clone();
-    place::see_to(job, place::prepare).await?;
-    if bootstrap.method.is_none() {
+    if bootstrap.method.is_some() {
+        place::see_to(job, place::prepare_for_script).await?;
+    } else {
+        place::see_to(job, place::prepare).await?;
         place::see_to(job, |dir| place::fillable(dir, false, "initdb")).await?;
     }
     let what = mark(config);

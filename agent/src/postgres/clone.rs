@@ -79,9 +79,11 @@ pub(super) async fn again(
     let first = methods(job, &config.postgresql, Some(source), basebackup_only);
     if first.first() == Some(&ReplicaMethod::Basebackup) {
         place::see_to(job, |dir| place::fillable(dir, true, BASEBACKUP)).await?;
-        if let Some(beside) = plan.as_ref().and_then(|plan| plan.beside.first()) {
+        let options = config.postgresql.basebackup_options.clone();
+        let in_the_way = move || Ok(plan.and_then(|plan| plan.in_the_way(&options)));
+        if let Some(beside) = job.blocking(in_the_way).await? {
             return Err(JobError::other(format!(
-                "{BASEBACKUP} fills only empty directories of tablespaces: move {} away",
+                "{BASEBACKUP} fills only empty directories of tablespaces and WAL: move {} away",
                 beside.display()
             ))
             .of_place());
@@ -121,9 +123,15 @@ async fn fill(
         "none of create_replica_methods can be used here".into(),
     ));
     let source = source.filter(|source| source.streams());
-    for method in methods(job, &config.postgresql, source, basebackup_only) {
+    let methods = methods(job, &config.postgresql, source, basebackup_only);
+    let for_scripts = methods.iter().any(makes_directory);
+    for method in methods {
         if !keeps_data(&method) {
+            let had_data = pgdata::inspect(job.ctx()).await != DataDir::Empty;
             wipe::data_dir(job, witness, by).await?;
+            if had_data && makes_directory(&method) {
+                place::vacate(job).await?;
+            }
         }
         let kind = match method {
             ReplicaMethod::Basebackup => ConninfoKind::Basebackup,
@@ -143,6 +151,9 @@ async fn fill(
             }
             Err(JobError::Cancelled) => return Err(JobError::Cancelled),
             Err(failed) => last = failed,
+        }
+        if for_scripts && !keeps_data(&method) {
+            place::vacate(job).await?;
         }
     }
     Err(last)
@@ -184,6 +195,11 @@ fn own_promise(dir: &Path) -> Option<proto::ids::Epoch> {
 /// A delta restore starts from what an earlier copy left.
 fn keeps_data(method: &ReplicaMethod) -> bool {
     matches!(method, ReplicaMethod::Custom(custom) if custom.keep_data)
+}
+
+/// Any other script may expect that an earlier copy has left nothing, not even its directory.
+fn makes_directory(method: &ReplicaMethod) -> bool {
+    matches!(method, ReplicaMethod::Custom(custom) if !custom.keep_data)
 }
 
 /// The methods to try, in order. A standby cluster may have its own.
@@ -306,7 +322,7 @@ async fn by_command(
         })
         .await?;
     } else {
-        place::see_to(job, place::prepare).await?;
+        place::see_to(job, place::prepare_for_script).await?;
     }
     job.phase(&method.name).await;
     let scope = job.ctx().config().scope.clone();

@@ -36,6 +36,22 @@ pub(super) fn prepare(dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
+/// As [`prepare`], but a directory that is not there is left for the operator's script to make, as with Patroni.
+/// `cp -r` and `mv` would put a backup one level too deep into one that exists.
+pub(super) fn prepare_for_script(dir: &Path) -> io::Result<()> {
+    match dir.parent().filter(|_| !dir.exists()) {
+        Some(parent) => fs::create_dir_all(parent)
+            .map_err(|err| io::Error::new(err.kind(), refused(parent, "", &err))),
+        None => prepare(dir),
+    }
+}
+
+/// Removes a data directory that was emptied, for the same scripts. A link or a mount point stays, and so does a
+/// directory that is not empty or that we could not make again: the kernel refuses all of these.
+pub(super) async fn vacate(job: &JobCx) -> Result<(), JobError> {
+    see_to(job, |dir| fs::remove_dir(dir).or(Ok(()))).await
+}
+
 /// Says why a program will not fill the directory, before anything is stopped or removed for it. `emptied`: it is
 /// emptied first.
 pub(super) fn fillable(dir: &Path, emptied: bool, program: &str) -> io::Result<()> {

@@ -43,3 +43,29 @@ fn a_standby_leader_that_was_replaced_is_told_of_as_a_replica() {
     let again = replaced.with(|scene| scene.m = memory);
     assert_eq!(called(&again.decide().0), [], "once");
 }
+
+#[test]
+fn the_stop_before_a_new_copy_is_told_once() {
+    let copying = scene("node2", json!({}), json!({})).down().with(|scene| {
+        scene.m.server.was_running = true;
+        scene.o.job = Some(RunningJob {
+            id: JobId(5),
+            job: Job::Reinitialize {
+                source: follows("node1"),
+                follow: follows("node1"),
+                basebackup_only: false,
+                wish: Some(1),
+            },
+            phase: "basebackup".into(),
+            started: NOW,
+            cancelled: false,
+            ended: None,
+        });
+    });
+    let (decision, memory) = copying.decide();
+    assert_eq!(called(&decision), [("on_stop", "replica")]);
+    assert_eq!(
+        called(&copying.with(|scene| scene.m = memory).decide().0),
+        []
+    );
+}

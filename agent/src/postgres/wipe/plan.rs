@@ -24,6 +24,25 @@ pub struct Plan {
     pub why: &'static str,
 }
 
+impl Plan {
+    /// A file that will stay, and for which `pg_basebackup` with these options refuses a directory; blocks.
+    pub fn in_the_way(&self, options: &[String]) -> Option<PathBuf> {
+        if let Some(beside) = self.beside.first() {
+            return Some(beside.clone());
+        }
+        let wal = options
+            .iter()
+            .rev()
+            .find_map(|option| option.strip_prefix("--waldir="))?;
+        let wal = fs::canonicalize(wal).ok()?;
+        let emptied = self.wal.as_ref() == Some(&wal);
+        let mut entries = fs::read_dir(wal).ok()?.flatten();
+        let stays =
+            entries.find(|entry| !(emptied && is_wal_name(&entry.file_name().to_string_lossy())));
+        stays.map(|entry| entry.path())
+    }
+}
+
 /// Directories right below the root without which no system runs (Filesystem Hierarchy Standard). Others there are
 /// often a volume of their own for data.
 const SYSTEM: [&str; 16] = [
@@ -149,10 +168,7 @@ fn is_wal_name(name: &str) -> bool {
     let hex = |len| stem.len() == len && stem.bytes().all(|b| b.is_ascii_hexdigit());
     hex(24)
         || (hex(8) && name.ends_with(".history"))
-        || matches!(
-            stem,
-            "archive_status" | "summaries" | "xlogtemp" | "lost+found"
-        )
+        || matches!(stem, "archive_status" | "summaries" | "xlogtemp")
         || name.starts_with("RECOVERY")
 }
 
@@ -213,7 +229,7 @@ pub fn empty(plan: &Plan) -> io::Result<()> {
         fs::remove_dir_all(dir)?;
     }
     if let Some(wal) = &plan.wal {
-        remove_entries(wal, |name| is_wal_name(name) && name != "lost+found")?;
+        remove_entries(wal, is_wal_name)?;
     }
     remove_entries(&plan.dir, |name| {
         name != pgdata::UNFINISHED_FILE && !OF_FILE_SYSTEMS.contains(&name)
