@@ -121,7 +121,10 @@ impl Binaries {
 
     /// Copies programs into `dir` if the servers' user cannot reach them, for example in a checkout below `/root`. Our
     /// own programs are always copied, so that a new build does not disturb a cluster that was left running.
-    pub(crate) fn staged_into(&self, dir: &Path) -> Result<Self> {
+    ///
+    /// # Errors
+    /// When a program cannot be copied.
+    pub fn staged_into(&self, dir: &Path) -> Result<Self> {
         let mut staged = self.clone();
         let bin = dir.join("bin");
         std::fs::create_dir_all(&bin).context("create the directory of the binaries")?;

@@ -3,6 +3,7 @@
 //! settings, access rules, roles, slots, the dynamic configuration, the output of the control tool, and every call of a
 //! script.
 //!
+//! An ordinary run only starts and stops both clusters, with the first of our own files.
 //! With `GARDEN_LONG` it uses the files in `chaos-tests/files`, and with `GARDEN_FILES` all files in that folder.
 //! `GARDEN_FILE` selects those whose names contain a text. Before a file is used, its addresses, ports, paths and
 //! certificates are replaced by those of this test (`same_file/adapt.rs`). The clusters run in a network of their own,
@@ -35,16 +36,14 @@ fn a_file_means_the_same_to_both_programs() {
     let Some(patroni) = binaries::patroni() else {
         return;
     };
-    if !nix::unistd::geteuid().is_root() {
-        println!("skipped: only root can make a network");
-        return;
-    }
-    if std::env::var_os("GARDEN_LONG").is_none() && std::env::var_os("GARDEN_FILES").is_none() {
+    let probe = std::thread::spawn(|| own_network().map(drop));
+    if let Err(error) = probe.join().expect("the thread that tries it") {
         println!(
-            "skipped: only with GARDEN_LONG or GARDEN_FILES, since it takes minutes and has open differences"
+            "skipped: no network namespace can be made here, which needs root and `ip`: {error:#}"
         );
         return;
     }
+    let _turn = chaos_tests::turn().expect("its turn");
     let mut open = Vec::new();
     for file in files().expect("the files") {
         let name = file.file_name().unwrap_or_default().to_string_lossy();
@@ -59,9 +58,25 @@ fn a_file_means_the_same_to_both_programs() {
     assert!(open.is_empty(), "{}", open.join("\n"));
 }
 
+/// Whether all files are tried, each with all steps.
+fn in_full() -> bool {
+    ["GARDEN_LONG", "GARDEN_FILES", "GARDEN_FILE"]
+        .iter()
+        .any(|name| std::env::var_os(name).is_some())
+}
+
+/// Moves this thread into a new network with four nodes.
+fn own_network() -> Result<Network> {
+    Network::enter()?;
+    Network::build(&Ports::block(PORTS), 4, 2)
+}
+
 fn files() -> Result<Vec<PathBuf>> {
     let own = Path::new(env!("CARGO_MANIFEST_DIR")).join("files");
     let mut all = in_folder(&own)?;
+    if !in_full() {
+        all.truncate(1);
+    }
     if let Some(folder) = std::env::var_os("GARDEN_FILES") {
         all.extend(in_folder(Path::new(&folder))?);
     }
@@ -85,11 +100,10 @@ fn in_folder(folder: &Path) -> Result<Vec<PathBuf>> {
 /// Tries one file, and returns the number of differences without an explanation.
 fn tried(file: &Path, patroni: &Path) -> Result<usize> {
     let text = std::fs::read_to_string(file).context("read the file")?;
-    Network::enter()?;
+    let network = own_network()?;
     let ports = Ports::block(PORTS);
-    let network = Network::build(&ports, 4, 2)?;
-    let ours = Binaries::find()?;
     let dir = machine::new_directory()?;
+    let ours = Binaries::find()?.staged_into(&dir)?;
     let programs = [
         (patroni, patroni.with_file_name("patronictl")),
         (ours.agent.as_path(), ours.ctl.clone()),
@@ -123,5 +137,12 @@ fn tried(file: &Path, patroni: &Path) -> Result<usize> {
         std::fs::remove_dir_all(&dir).context("remove the directory")?;
     }
     let seen = seen?;
-    Ok(compare::print(file, &seen[0], &seen[1]))
+    let open = compare::print(file, &seen[0], &seen[1]);
+    // Two clusters that do not come up are alike, too. Only a file of somebody else may ask for that.
+    let own = file.starts_with(env!("CARGO_MANIFEST_DIR"));
+    ensure!(
+        !own || seen.iter().all(|seen| seen.streamed),
+        "a cluster never had a standby that streams"
+    );
+    Ok(open)
 }

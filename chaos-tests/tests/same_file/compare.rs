@@ -53,6 +53,15 @@ fn why(item: &str, theirs: &str, ours: &str) -> Option<&'static str> {
     EXPLAINED.iter().find(fits).map(|(.., why)| *why)
 }
 
+/// Why only our cluster has the key `/failsafe`. That is meant only if the file says nothing about `failsafe_mode`.
+fn failsafe_by_default(item: &str, theirs: &str, ours: &Seen) -> Option<&'static str> {
+    let mut items = ours.looks.iter().flat_map(|(_, look)| look.keys());
+    let meant = item.starts_with("failsafe.")
+        && theirs == "-"
+        && !items.any(|(_, item)| item == "config.failsafe_mode");
+    meant.then_some("failsafe mode is on unless the owner says otherwise")
+}
+
 /// Why both control tools say the same in different words. Their exit codes are compared, too.
 fn in_other_words(place: &str, theirs: &str, ours: &str) -> Option<&'static str> {
     if !place.starts_with("control tool") {
@@ -153,9 +162,11 @@ pub fn print(file: &Path, theirs: &Seen, ours: &Seen) -> usize {
         ours.looks.len()
     );
     let last = [theirs, ours].map(|seen| seen.looks.last().map(|(_, look)| look));
+    let our_cluster = ours;
     let mut open = 0;
     for ((place, item, theirs, ours), steps) in &rows {
         let why = why(item, theirs, ours)
+            .or_else(|| failsafe_by_default(item, theirs, our_cluster))
             .or_else(|| in_other_words(place, theirs, ours))
             .or_else(|| called_otherwise(place, item, ours, &last));
         open += usize::from(why.is_none());
@@ -172,8 +183,13 @@ pub fn print(file: &Path, theirs: &Seen, ours: &Seen) -> usize {
             .for_each(|line| println!("    {line}"));
     }
     println!(
-        "RESULT {name}: {compared} values, {} differences, {open} open",
-        rows.len()
+        "RESULT {name}: {compared} values, {} differences, {open} open{}",
+        rows.len(),
+        if ours.streamed {
+            ""
+        } else {
+            "; no standby has joined"
+        }
     );
     open
 }

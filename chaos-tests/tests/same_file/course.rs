@@ -33,6 +33,8 @@ pub struct Seen {
     pub looks: Vec<(&'static str, Look)>,
     /// Of each node's log.
     pub complaints: Vec<String>,
+    /// Whether the second node has joined the first.
+    pub streamed: bool,
 }
 
 struct Cluster<'a> {
@@ -132,6 +134,7 @@ impl Seen {
                 .map(|(step, found)| (step, look(found)))
                 .collect(),
             complaints: self.complaints.iter().map(|line| text(line)).collect(),
+            streamed: self.streamed,
         }
     }
 }
@@ -142,11 +145,12 @@ impl Cluster<'_> {
         let leads = self.until(START_LIMIT, |keys| leader(keys).is_some());
         if leads {
             self.machines[1].start()?;
-            self.until(START_LIMIT, |keys| streaming(keys) == 1);
+            self.seen.streamed = self.until(START_LIMIT, |keys| streaming(keys) == 1);
+            self.until(CYCLE, timelines_are_told);
             self.until(SYNC_LIMIT, synchronous_standby_is_named);
         }
         self.look("started", &[]);
-        if leads {
+        if leads && super::in_full() {
             self.operate()?;
         }
         self.stop()

@@ -63,7 +63,11 @@ impl<'a> Machine<'a> {
         let root = place.root.clone();
         std::fs::create_dir_all(root.join("bin"))?;
         let typed = adapt::leaves(text)?;
-        let text = adapt::adapted(text, &typed, &place);
+        let mut text = adapt::adapted(text, &typed, &place);
+        if adapt::at(&typed, "watchdog.device").is_none() {
+            // Both programs would open the watchdog of the machine. Of two sections, the last one counts.
+            text.push_str("watchdog: {mode: 'off'}\n");
+        }
         let leaves = adapt::leaves(&text).context("the adapted file")?;
         let config = root.join("patroni.yml");
         std::fs::write(&config, &text)?;

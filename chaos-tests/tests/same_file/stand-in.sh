@@ -19,6 +19,7 @@ case "${0##*/} $*" in
     *archive-get* | *wal-fetch* | *restore_command*) exit 1 ;;
 esac
 [ -n "$data" ] || exit 0
+[ ! -e "$data" ] || echo "${0#"$root"} finds that the data directory exists" >>"$root/calls"
 if [ -n "$source" ]; then
     exec pg_basebackup -D "$data" -d "$source" -X stream -c fast
 fi
