@@ -117,9 +117,10 @@ fn called_otherwise(
     same.map(|(.., why)| *why)
 }
 
-/// A connection string says the same in any order.
+/// A connection string says the same in any order, and with or without the default that Patroni adds from PostgreSQL 17 on.
 fn in_one_order(value: &str) -> String {
     let mut words: Vec<&str> = value.split(' ').collect();
+    words.retain(|word| *word != "sslnegotiation=postgres");
     words.sort_unstable();
     words.join(" ")
 }
