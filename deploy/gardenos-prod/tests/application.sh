@@ -89,8 +89,9 @@ stop_and_start() {
 }
 
 visitor() {
-    local name=$1 tries=300
+    local name=$1 tries=900
     shift
+    rm -f "$work/client-$name.err"
     "$@" https://localhost:8443 "$(secret SUPABASE_PUBLISHABLE_KEY)" >"$work/client-$name.json" 2>"$work/client-$name.err" &
     # shellcheck disable=SC2004 # its keys are names
     clients[$name]=$!

@@ -28,6 +28,10 @@ class Application(http.server.BaseHTTPRequestHandler):
         self.say({"/": page.read_bytes(), "/settings": json.dumps(settings).encode(), "/over": b"yes" if over.is_set() else b"no"}.get(self.path))
 
     def do_POST(self):
+        if self.path == "/ready":
+            print("ready", file=sys.stderr, flush=True)
+            self.say(b"")
+            return
         summary.update(json.loads(self.rfile.read(int(self.headers["Content-Length"]))))
         self.say(b"")
         ended.set()
@@ -50,7 +54,9 @@ def chromium(home, authority, address):
         store.mkdir(parents=True)
         subprocess.run(["certutil", "-N", "--empty-password", "-d", f"sql:{store}"], check=True)
         subprocess.run(["certutil", "-A", "-n", "GardenOS", "-t", "C,,", "-i", authority, "-d", f"sql:{store}"], check=True)
-    return subprocess.Popen(["chromium", "--headless=new", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage", f"--user-data-dir={home}/profile", address],
+    # By itself it would ask its makers' servers for updates.
+    local = ["--disable-background-networking", "--no-proxy-server", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE localhost, EXCLUDE 127.0.0.1"]
+    return subprocess.Popen(["chromium", "--headless=new", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage", *local, f"--user-data-dir={home}/profile", address],
                             env=os.environ | {"HOME": home}, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, start_new_session=True)
 
 
@@ -70,7 +76,6 @@ def main():
     with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as home:
         browser = chromium(home, arguments.authority, f"http://localhost:{server.server_port}/")
         try:
-            print("ready", file=sys.stderr, flush=True)
             over.wait(arguments.seconds)
             over.set()
             if not ended.wait(30):

@@ -10,7 +10,7 @@ supabase_up() {
     local pair
     [ -z "$(docker ps -q --filter name=gardenos-front-prod)" ] || return 0
     stand_ins | sed 's/^/    /'
-    for pair in COMPOSE_PROFILES=etcd3,supabase,tls PUBLIC_HOST=localhost PUBLIC_HTTP_PORT=8080 PUBLIC_HTTPS_PORT=8443; do set_to "${pair%%=*}" "${pair#*=}"; done
+    for pair in COMPOSE_PROFILES=etcd3,supabase,tls PUBLIC_HOST=localhost BIND_PUBLIC=127.0.0.1 PUBLIC_HTTP_PORT=8080 PUBLIC_HTTPS_PORT=8443; do set_to "${pair%%=*}" "${pair#*=}"; done
     "$stack/scripts/prepare" >"$work/prepare.log"
     compose down >>"$work/down.log" 2>&1
     compose up -d >>"$work/up.log" 2>&1 || { tail -n 20 "$work/up.log" && die "compose up fails"; }

@@ -125,7 +125,7 @@ def main():
         ports.append(Handler.service.admin_port)
     # Elsewhere than in a container, several share a machine.
     moved = json.loads(env.get("STAND_IN_PORTS", "{}"))
-    servers = [http.server.ThreadingHTTPServer(("", moved.get(str(port), port)), Handler) for port in ports]
+    servers = [http.server.ThreadingHTTPServer(("127.0.0.1" if moved else "", moved.get(str(port), port)), Handler) for port in ports]
     for server in servers[1:]:
         threading.Thread(target=server.serve_forever, daemon=True).start()
     print(f"stands in for {env['STAND_IN']}", flush=True)
