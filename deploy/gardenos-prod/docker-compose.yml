@@ -388,7 +388,8 @@ services:
     mem_limit: ${STORAGE_MEMORY:-512m}
     cpus: ${STORAGE_CPUS:-1}
     healthcheck:
-      test: [CMD, wget, --no-verbose, --tries=1, --spider, "http://localhost:5000/status"]
+      # Storage listens on IPv4 only, and the wget of its image takes localhost for ::1.
+      test: [CMD, wget, --no-verbose, --tries=1, --spider, "http://127.0.0.1:5000/status"]
       interval: 5s
       timeout: 5s
       retries: 3

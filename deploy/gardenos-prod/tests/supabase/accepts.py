@@ -50,6 +50,9 @@ def main():
               "storage": services["storage"]["environment"]["STORAGE_PUBLIC_URL"],
               "studio": services["studio"]["environment"]["SUPABASE_PUBLIC_URL"]}
     wrong += [f"{name}: links lead to {found}, not to {sys.argv[2]}" for name, found in public.items() if found != sys.argv[2]]
+    # The stand-in has GNU's wget, which tries every address of a name.
+    if "localhost" in " ".join(services["storage"]["healthcheck"]["test"]):
+        wrong.append("storage: never healthy, since it listens on IPv4 only and the wget of its image takes localhost for ::1")
     if wrong:
         sys.exit("\n".join(wrong))
     print("    Supabase's services take their settings; links lead to one address")
