@@ -14,12 +14,21 @@ target_sql() { docker exec -e "PGOPTIONS=$quiet" "$1" psql -U postgres -XAtq -v 
 # ---- out of the old database -----------------------------------------------------------------------------
 
 # entries_of DATABASE EXTENSIONS: what a list of a dump has of these extensions (separated by commas): themselves, rows of
-# their tables, rights on what is theirs.
+# their tables, rights on what is theirs, and views that use any of it, as the vault's decrypted_secrets does.
 entries_of() {
     old psql -XAtq -v ON_ERROR_STOP=1 -v "names=$2" -d "$1" -f - <<'SQL'
-with gone as (select oid, extname from pg_extension where extname = any (string_to_array(:'names', ','))),
-    mine as (select classid, objid from pg_depend where refclassid = 'pg_extension'::regclass and refobjid in (select oid from gone) and deptype = 'e')
+set search_path = pg_catalog;
+with recursive gone as (select oid, extname from pg_extension where extname = any (string_to_array(:'names', ','))),
+    mine as (select classid, objid from pg_depend where refclassid = 'pg_extension'::regclass and refobjid in (select oid from gone) and deptype = 'e'),
+    lost as (select * from mine union select 'pg_class'::regclass::oid, ev_class
+        from lost join pg_depend d on (refclassid, refobjid) = (lost.classid, lost.objid) and d.classid = 'pg_rewrite'::regclass
+        join pg_rewrite r on r.oid = d.objid and ev_type = '1'),
+    views as (select c.oid, nspname, relname from pg_class c join pg_namespace n on n.oid = relnamespace
+        where relkind = 'v' and ('pg_class'::regclass, c.oid) in (table lost except table mine))
 select 'EXTENSION - ' || extname from gone
+union all select format(entry, nspname, relname) from views, unnest(array['VIEW %s %s', 'COMMENT %s VIEW %I', 'ACL %s TABLE %I']) entry
+union all select format('%s %s COLUMN %I.%I', entry, nspname, relname, attname)
+    from views join pg_attribute on attrelid = views.oid, unnest(array['COMMENT', 'ACL']) entry
 union all select 'COMMENT - EXTENSION ' || quote_ident(extname) from gone
 union all select format('ACL %s %s %I(%s)', nspname, case prokind when 'p' then 'PROCEDURE' else 'FUNCTION' end, proname, pg_get_function_identity_arguments(p.oid))
     from pg_proc p join pg_namespace n on n.oid = pronamespace where ('pg_proc'::regclass, p.oid) in (select * from mine)
@@ -53,6 +62,7 @@ dump_old() {
         old_sql "$database" "select quote_ident(extname) || ' ' || quote_ident(nspname)
             from pg_extension e join pg_namespace s on s.oid = extnamespace where extname <> 'plpgsql'" >"$new/$n.extensions"
         entries_of "$database" "${LEAVE_OUT:-}" >"$new/$n.without"
+        sed -n 's/^VIEW \(.*\)/    the view \1 is left out: it needs an extension of --leave-out/p' "$new/$n.without"
     done 3<"$new/databases"
     (cd "$new" && sha256sum -- * >SHA256SUMS)
     sync -f "$new"
@@ -67,12 +77,15 @@ dump_old() {
 restorer=gardenos_restorer
 
 # Roles that the target has stay as they are there: their passwords are the stack's. Others come with theirs.
+# The roles of the API keep their time limits and what they tell PostgREST, except the old secret: pgrst.db_pre_request may be what
+# keeps strangers out.
 restore_roles() {
     local container=$1 dir=$2 known
     known=$(mktemp)
     target_sql "$container" postgres 'select quote_ident(rolname) from pg_roles' >"$known"
     awk -v known="$known" '
         BEGIN { while ((getline role < known) > 0) there[role] = 1 }
+        /^ALTER ROLE (anon|authenticated|service_role|authenticator) SET ([a-z_]+_timeout |"pgrst\.)/ && !/"pgrst\.jwt_secret/ { print; next }
         match($0, /^(CREATE|ALTER) ROLE ("([^"]|"")*"|[^ ;]+)/) {
             role = substr($0, RSTART, RLENGTH); sub(/^[A-Z]+ ROLE /, "", role)
             if (role in there) next

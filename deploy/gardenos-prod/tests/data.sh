@@ -52,7 +52,8 @@ data_checks() {
     server old
     server new
     # An extension that this machine has takes the place of the one that no archive has.
-    sed 's/extension pgjwt/extension citext/; /extensions\.sign/d' "$project/deploy/gardenos-prod/tests/host/old.sql" | as_postgres old psql -XAtq -v ON_ERROR_STOP=1 -f - >/dev/null
+    sed 's/extension pgjwt/extension citext/; /^grant.*extensions\.sign/d; s/extensions\.sign(.*)/extensions.citext(true)/' \
+        "$project/deploy/gardenos-prod/tests/host/old.sql" | as_postgres old psql -XAtq -v ON_ERROR_STOP=1 -f - >/dev/null
     with_setting POSTGRES_DB crm configure
     sed "s/^.set database .*/\\\\set database 'crm'/" "$stack/runtime/postgres-1/role-passwords.psql" | install -m 644 /dev/stdin "$work/new/role-passwords.psql"
     cp -r "$stack/postgres" "$work/new/scripts"
@@ -80,12 +81,16 @@ restored() {
     mkdir -p "$var"
     [ "$(application_database)" = crm ] || die "Supabase's services do not go on with the database that has Auth's users"
     [ "$(LEAVE_OUT='' missing_extensions 'uuid-ossp plpgsql pgcrypto')" = citext ] || die "an extension that the new servers lack is not noticed"
-    dump_old "$var/final" >/dev/null
+    dump_old "$var/final" >"$work/dump.log"
     restore_all new "$var/final" >/dev/null
+    grep -q 'the view public signed again is left out' "$work/dump.log" || die "a view is left out without a word"
     start_jobs new "$var/final"
     diff <(contents_old) <(contents_new new) || die "not the same rows"
     for right in "not has_table_privilege('anon', 'salaries', 'select')" "has_schema_privilege('anon', 'auth', 'usage')" \
         "current_setting('work_mem') = '8MB'" "pg_get_userbyid(datdba) = 'crm_owner' from pg_database where datname = 'crm'" \
+        "has_table_privilege('authenticated', 'sales.customers', 'select')" \
+        "rolconfig = '{statement_timeout=42s}' from pg_roles where rolname = 'authenticated'" \
+        "rolconfig::text ~ 'db_pre_request' and rolconfig::text !~ 'jwt_secret|safeupdate' from pg_roles where rolname = 'authenticator'" \
         "tgenabled = 'D' from pg_trigger where tgname = 'tell'" \
         "not exists (select from pg_extension where extname = 'citext')" "not exists (select from pg_roles where rolname = 'gardenos_restorer')"; do
         [ "$(in_new crm "select $right")" = t ] || die "in the new database it is not so that $right"

@@ -41,6 +41,20 @@ create schema extensions;
 create extension pgjwt schema extensions;
 create extension pgcrypto schema extensions;
 grant execute on function extensions.sign(json, text) to crm_owner;
+-- As the vault's decrypted_secrets: views that are in a dump although they cannot be without the extension.
+create view public.signed as select extensions.sign('{}', 'a') as token;
+create view public."signed again" as select token from public.signed;
+comment on view public.signed is 'needs the extension';
+comment on column public.signed.token is 'so does this';
+grant select on public."signed again" to crm_owner;
+-- What people give the roles of the API, which the new servers have, too.
+create role authenticated;
+create role authenticator noinherit;
+grant "crm readers" to authenticated;
+alter role authenticated set statement_timeout = '42s';
+alter role authenticator set pgrst.db_pre_request = 'sales.check_request';
+alter role authenticator set pgrst.jwt_secret = 'of-the-old-server';
+alter role authenticator set session_preload_libraries = safeupdate;
 create schema auth authorization supabase_auth_admin;
 create schema storage authorization supabase_storage_admin;
 create table auth.users(id uuid primary key, aud text, role text, email text, encrypted_password text, email_confirmed_at timestamptz,
