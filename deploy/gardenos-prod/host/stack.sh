@@ -62,6 +62,8 @@ step_images() {
         docker image inspect "$name" >/dev/null 2>&1 || die "the image $name is not on the host: --images FILE sends it, --build makes it here"
         say "$name $(docker image inspect -f '{{.Id}}' "$name" | cut -c 8-19)"
     done
+    # Gigabytes: they must be here before the old database is locked.
+    [ "$WITHOUT_SUPABASE" = yes ] || pull_supabase
     [ "$WITHOUT_OLD" = no ] || return 0
     # The image may be another one than ours.
     missing=$(missing_extensions "$(docker run --rm --network none --entrypoint sh "$(setting POSTGRES_IMAGE)" -c 'cd /usr/share/postgresql/*/extension && ls *.control' </dev/null | sed 's/\.control$//' | tr '\n' ' ')")
@@ -127,6 +129,8 @@ step_settings() {
     if [ ! -e "$settings" ]; then
         if [ -e "$var/settings" ]; then cp "$var/settings" "$settings"; else cp "$settings.example" "$settings"; fi
         [ "$(setting PUBLIC_HOST)" != gardenos.example.org ] || change PUBLIC_HOST "$PUBLIC_HOST"
+    elif [ "$var/settings" -nt "$settings" ]; then
+        say "warning: --settings counts for the first run only; make the change in $settings on the host, and run this again"
     fi
     choose_parts
     public_ports
@@ -205,14 +209,16 @@ through() {
 # port KEY DEFAULT: the host's port.
 port() { setting "$1" | grep . || echo "$2"; }
 writable() { [ "$(through 5000 postgres 'select pg_is_in_recovery()')" = f ]; }
-published() { (exec 3<>"/dev/tcp/127.0.0.1/$1") 2>/dev/null; }
+# bound KEY: where this host reaches the ports that are published on the address of that setting.
+bound() { setting "$1" | grep . | grep -vxF 0.0.0.0 || echo 127.0.0.1; }
+published() { (exec 3<>"/dev/tcp/$(bound BIND_DATABASE)/$1") 2>/dev/null; }
 
 step_haproxy() {
     docker run --rm -v "$stack/runtime/haproxy:/etc/gardenos/haproxy:ro" -v "$stack/certs/haproxy:/etc/gardenos/certs:ro" \
         "$(setting HAPROXY_IMAGE)" -c </dev/null >"$var/haproxy.log" 2>&1 || { cat "$var/haproxy.log" >&2 && die "HAProxy does not take its configuration"; }
     up haproxy
     until_true 60 "port 5000 takes writes" writable
-    published "$(port DATABASE_PORT 5000)" || die "port $(port DATABASE_PORT 5000) is not published on 127.0.0.1"
+    published "$(port DATABASE_PORT 5000)" || die "port $(port DATABASE_PORT 5000) is not published on $(bound BIND_DATABASE)"
 }
 
 # ---- Supabase ----------------------------------------------------------------------------------------------
@@ -228,9 +234,8 @@ images_of() {
         /^    image: / && index(wanted, " " name " ") {print $2}' | sort -u
 }
 
-step_supabase() {
-    local service image images supabase
-    [ "$WITHOUT_SUPABASE" = no ] || { say "left out: --without-supabase" && return; }
+pull_supabase() {
+    local image images supabase
     mapfile -t supabase < <(of_stack supabase_services)
     images=$(images_of "${supabase[@]}")
     [ -n "$images" ] || die "Compose names no image of Supabase's services"
@@ -239,6 +244,13 @@ step_supabase() {
         docker image inspect "$image" >/dev/null 2>&1 || docker pull --quiet "$image" >"$var/pull.log" 2>&1 </dev/null ||
             { tail -n 3 "$var/pull.log" >&2 && die "the image $image cannot be pulled; run this again when it can, or with --without-supabase"; }
     done
+    say "the images of Supabase's services are here"
+}
+
+step_supabase() {
+    local service supabase
+    [ "$WITHOUT_SUPABASE" = no ] || { say "left out: --without-supabase" && return; }
+    mapfile -t supabase < <(of_stack supabase_services)
     copy_files
     up "${supabase[@]}"
     for service in "${supabase[@]}"; do until_true 180 "$service is well" healthy "$(supabase_name "$service")"; done
@@ -249,7 +261,7 @@ step_supabase() {
 # gateway PATH KEY: the status of a request with the key of that name, which is on no command line.
 gateway() {
     printf 'header = "apikey: %s"\n' "$(setting "$2")" |
-        curl -sS -o /dev/null -w '%{http_code}' --max-time 5 -K - "http://127.0.0.1:$(port GATEWAY_PORT 8000)$1"
+        curl -sS -o /dev/null -w '%{http_code}' --max-time 5 -K - "http://$(bound BIND_GATEWAY):$(port GATEWAY_PORT 8000)$1"
 }
 
 # Of the stack's own services only: what stands in for one of them has its own ways.
@@ -277,8 +289,7 @@ verify_supabase() {
 verify_front() {
     local url port name status address authority=(--cacert "$stack/certs/clients/ca.crt")
     port=$(port PUBLIC_HTTPS_PORT 443)
-    address=$(setting BIND_PUBLIC)
-    case $address in '' | 0.0.0.0) address=127.0.0.1 ;; esac
+    address=$(bound BIND_PUBLIC)
     name=$(setting PUBLIC_HOST)
     # An authority's certificate may still be on its way.
     [ "$(of_stack public_certificate)" = own ] || authority=(--insecure)
@@ -304,8 +315,9 @@ step_verify() {
     docker exec "$before" gardenctl switchover gardenos --force </dev/null >"$var/switchover.log" 2>&1 || { cat "$var/switchover.log" >&2 && die "the switchover fails"; }
     until_true 60 "another node leads, two standbys stream" leads_else "$before"
     until_true 30 "port 5000 takes writes after the switchover" writable
-    if [ -e "$var/contents" ]; then
-        contents_new "$(leader_container)" | cmp -s - "$var/contents" || [ "$WITHOUT_SUPABASE" = no ] || die "the data is not the same after the switchover"
+    # Supabase's services write as soon as they start, and applications after the cutover.
+    if [ -e "$var/contents" ] && [ "$WITHOUT_SUPABASE" = yes ] && ! done_before cutover once; then
+        contents_new "$(leader_container)" | cmp -s - "$var/contents" || die "the data is not the same after the switchover"
         say "the data is the same after the switchover"
     fi
 }
@@ -327,13 +339,13 @@ step_backups() {
 # From the settings, for the operator.
 where_things_are() {
     say "writes $(port DATABASE_PORT 5000), reads $(port DATABASE_READ_PORT 5001) (TLS, password), database $(port POSTGRES_DB postgres)"
-    say "statistics             http://127.0.0.1:$(port STATISTICS_PORT 7000)/stats (user admin)"
+    say "statistics             http://$(bound BIND_STATISTICS):$(port STATISTICS_PORT 7000)/stats (user admin)"
     [ "$WITHOUT_SUPABASE" = no ] || return 0
     if of_stack profile tls; then
-        say "Supabase               $(of_stack public_url), and here http://127.0.0.1:$(port GATEWAY_PORT 8000)"
+        say "Supabase               $(of_stack public_url), and here http://$(bound BIND_GATEWAY):$(port GATEWAY_PORT 8000)"
         [ "$(of_stack public_certificate)" != own ] || say "                       its certificate is of the stack's own authority: browsers must be given the CA below"
     else
-        say "Supabase               http://127.0.0.1:$(port GATEWAY_PORT 8000), for browsers $(of_stack public_url) by your TLS proxy"
+        say "Supabase               http://$(bound BIND_GATEWAY):$(port GATEWAY_PORT 8000), for browsers $(of_stack public_url) by your TLS proxy"
     fi
     [ -z "$(of_stack part_address studio)" ] || say "Studio                 the same address, user $(setting DASHBOARD_USERNAME), DASHBOARD_PASSWORD"
     if [ -n "$(of_stack part_address auth)" ] && [ -z "$(setting SMTP_HOST)" ]; then
