@@ -219,6 +219,7 @@ impl HandoverRequest {
         }
         let leader = view.leader_name();
         match leader.filter(|leader| Some(*leader) != before) {
+            Some(leader) if awaits_promotion(view, leader) => None,
             Some(leader) => Some(self.succeeded(leader)),
             // If the request is gone and there is no leader, the next one is about to take the lock.
             None if view.failover.is_none() && (leader.is_some() || before.is_none()) => {
@@ -252,6 +253,14 @@ impl HandoverRequest {
         );
         Reply::new(503, text)
     }
+}
+
+/// Whether this member is still a standby, whose `pre_promote` may refuse. A Patroni member may take a `loop_wait` to
+/// publish its new role, so its lock has to be enough.
+fn awaits_promotion(view: &ClusterView, leader: &MemberName) -> bool {
+    view.member(leader).is_some_and(|member| {
+        member.capabilities.is_some() && member.role.as_deref() == Some("replica")
+    })
 }
 
 /// Whether a value is empty, which means "now" for a time.

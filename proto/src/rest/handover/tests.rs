@@ -241,3 +241,18 @@ fn a_scheduled_switchover_that_another_request_ends_is_named() {
         assert_eq!(standing(nothing), None, "{nothing}");
     }
 }
+
+#[test]
+fn the_lock_alone_is_no_success_while_pre_promote_may_refuse() {
+    let to_b = parse(Switchover, json!({"leader": "a", "candidate": "b"}), false).expect("valid");
+    let ours = crate::core::judge::protocol::capabilities();
+    let code = |leader: &str, role: &str| {
+        let member = json!({"role": role, "garden": ours}).to_string();
+        let view = view(&[("leader", leader), ("members/b", &member)]);
+        let reply = to_b.progress(&view, Some(&"a".into()), Revision(5));
+        reply.map(|reply| reply.code)
+    };
+    assert_eq!(code("b", "replica"), None);
+    assert_eq!(code("b", "primary"), Some(200));
+    assert_eq!(code("a", "replica"), Some(503));
+}
