@@ -286,7 +286,7 @@ fn a_new_callback_ends_the_older_one_and_its_child_processes() {
             let a = Node::new("a", 23100, &extra);
             a.driver.callback("on_start", "promoted");
             wait_for(|| lines(calls) == ["on_start primary batman"]).await;
-            assert_eq!(sleepers(), 1);
+            wait_for(|| sleepers() == 1).await;
             a.driver.callback("on_stop", "replica");
             wait_for(|| lines(calls).len() == 2).await;
             assert_eq!(lines(calls)[1], "on_stop replica batman");
