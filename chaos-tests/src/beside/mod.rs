@@ -32,8 +32,6 @@ use table::{Seen, Table};
 
 /// Two answers may differ because the clusters are not equally fast. Only differences that last this long count.
 const AGREE_LIMIT: Duration = Duration::from_secs(25);
-/// How often both control tools are run if their output differs.
-const TOOL_TRIES: u32 = 3;
 /// The pause between two comparisons.
 const AGREE_PAUSE: Duration = Duration::from_secs(1);
 /// A first member leads a new cluster within this time.
@@ -193,18 +191,21 @@ impl Pair {
         for (whose, cluster) in [("Patroni's", &self.theirs), ("our", &self.ours)] {
             for line in lines {
                 let words: Vec<&str> = line.split(' ').collect();
-                // WAL positions change between the two runs.
-                for attempt in 1..=TOOL_TRIES {
+                let what = format!("{state}: {line}, on {whose} cluster");
+                // Our tool asks the members for their positions. In etcd, where Patroni's reads them, they follow up to a
+                // `loop_wait` later.
+                let until = Instant::now() + AGREE_LIMIT;
+                loop {
                     let theirs = cluster.control(released, &words).await?;
                     let (status, output) = cluster.control(ctl, &words).await?;
-                    let ours = (status, without_notes(&output));
-                    let same = theirs.0.code() == ours.0.code() && theirs.1 == ours.1;
-                    if same || attempt == TOOL_TRIES {
-                        let what = format!("{state}: {line}, on {whose} cluster");
-                        let theirs = (theirs.0.code(), theirs.1.as_str());
-                        table.tool(&what, theirs, (ours.0.code(), &ours.1));
+                    let ours = without_notes(&output);
+                    let seen =
+                        Seen::of_tools(&what, (theirs.0.code(), &theirs.1), (status.code(), &ours));
+                    if seen.unexplained() == 0 || Instant::now() > until {
+                        table.add_tools(seen);
                         break;
                     }
+                    tokio::time::sleep(AGREE_PAUSE).await;
                 }
             }
         }

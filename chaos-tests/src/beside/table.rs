@@ -63,6 +63,35 @@ impl Seen {
             .filter(|one| explained::why(one).is_none());
         open.count()
     }
+
+    /// Compares one command of both control tools.
+    pub fn of_tools(what: &str, theirs: (Option<i32>, &str), ours: (Option<i32>, &str)) -> Self {
+        let mut differences = Vec::new();
+        let (state, request) = what.split_once(": ").unwrap_or((what, ""));
+        let mut differ = |field: &str, theirs: String, ours: String| {
+            if theirs != ours {
+                differences.push(Difference {
+                    state: state.to_owned(),
+                    member: String::from("tool"),
+                    request: request.to_owned(),
+                    field: field.to_owned(),
+                    theirs,
+                    ours,
+                });
+            }
+        };
+        differ(
+            "exit code",
+            format!("{:?}", theirs.0),
+            format!("{:?}", ours.0),
+        );
+        differ("output", theirs.1.to_owned(), ours.1.to_owned());
+        Self {
+            answers: 1,
+            fields: 2,
+            differences,
+        }
+    }
 }
 
 /// All states.
@@ -90,27 +119,9 @@ impl Table {
     }
 
     /// Adds one command of both control tools.
-    pub fn tool(&mut self, what: &str, theirs: (Option<i32>, &str), ours: (Option<i32>, &str)) {
+    pub fn add_tools(&mut self, seen: Seen) {
         self.tools += 1;
-        let (state, request) = what.split_once(": ").unwrap_or((what, ""));
-        let mut differ = |field: &str, theirs: String, ours: String| {
-            if theirs != ours {
-                self.differences.push(Difference {
-                    state: state.to_owned(),
-                    member: String::from("tool"),
-                    request: request.to_owned(),
-                    field: field.to_owned(),
-                    theirs,
-                    ours,
-                });
-            }
-        };
-        differ(
-            "exit code",
-            format!("{:?}", theirs.0),
-            format!("{:?}", ours.0),
-        );
-        differ("output", theirs.1.to_owned(), ours.1.to_owned());
+        self.differences.extend(seen.differences);
     }
 
     /// Prints everything, and returns the number of differences without an explanation.
