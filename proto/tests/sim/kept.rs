@@ -358,4 +358,8 @@ const CLUSTERS: &[Row] = &[
         (Kind::Failover, 967_082_727, 3_785, 0, 2, 4_290_981_988, true),
         (Kind::EtcdLossy, 1_009_666_365, 3_003, 1, 2, 2_480_854_040, true),
     ]),
+    ("a postmaster that is killed after its shutdown checkpoint leaves no backend behind", 52_870, Shape { nodes: 2, sync: "off", strict: false, profile: "safe", rewind: false, quiet: true, ..TUNED }, &[
+        (Kind::PgCrash, 2_301_829_962, 5_790, 0, 1, 3_481_800_739, true),
+        (Kind::SwitchoverTo, 2_078_082_034, 8_268, 0, 1, 3_150_904_667, false),
+    ]),
 ];

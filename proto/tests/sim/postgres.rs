@@ -422,7 +422,8 @@ impl World {
         if !self.nodes[n].pg.lives() {
             return;
         }
-        if orphans == 0 {
+        // The shutdown checkpoint is written when the last backend has ended, so none can outlive the postmaster then.
+        if orphans == 0 || self.nodes[n].pg.has_ended(&self.nodes[n].disk) {
             self.gone(n);
         } else {
             self.nodes[n].pg.run = Run::Orphans;
