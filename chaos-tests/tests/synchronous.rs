@@ -76,6 +76,10 @@ fn the_doctor_measures_what_synchronous_commits_would_cost() {
             .await?;
         let holds = "SELECT bool_and(sync_state = 'quorum') FROM pg_stat_replication";
         leader.sql_until(holds, "t").await?;
+        // They can take over only when `/sync` names them, too.
+        for index in &settled.replicas {
+            cluster.member(*index)?.check_until("/quorum", 200).await?;
+        }
         let with_standby = commit_time(leader).await?;
         println!(
             "a commit takes {alone:.2} ms, then {with_standby:.2} ms; the doctor said {cost} ms more"
