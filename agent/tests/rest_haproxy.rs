@@ -118,3 +118,26 @@ async fn haproxy_finds_the_leader_with_every_kind_of_check() {
     });
     wait_for(stats, &all("DOWN", "DOWN")).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_check_that_comes_just_before_the_promotion_finds_the_new_primary() {
+    let named = r#"{"leader":"gd-b","member":"gd-a"}"#;
+    let other = r#"{"leader":"gd-b","member":"gd-c"}"#;
+    for (request, method, expected) in [
+        (named, "OPTIONS", 200),
+        (named, "GET", 503),
+        (other, "OPTIONS", 503),
+    ] {
+        let records = [("leader", "gd-b"), ("config", "{}"), ("failover", request)];
+        let server = Server::start(config(|_| ()), &records, replica).await;
+        assert_eq!(server.code(method, "/primary").await, 503, "no promotion");
+        let promotion = async {
+            // An answer that should not wait gets time enough, also on a busy machine.
+            let pause = if expected == 200 { 100 } else { 600 };
+            tokio::time::sleep(Duration::from_millis(pause)).await;
+            server.publish(|p| *p = leader(&server.etcd));
+        };
+        let (code, ()) = tokio::join!(server.code(method, "/primary"), promotion);
+        assert_eq!(code, expected, "{method} with {request}");
+    }
+}

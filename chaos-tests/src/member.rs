@@ -219,7 +219,7 @@ impl Member {
 
     /// The status code of a health check; `None` if nothing answers.
     pub async fn check(&self, path: &str) -> Option<u16> {
-        let answer = http::request(self.rest_port, "OPTIONS", path, None, REST_LIMIT).await;
+        let answer = http::request(self.rest_port, "HEAD", path, None, REST_LIMIT).await;
         answer.ok().map(|answer| answer.status)
     }
 

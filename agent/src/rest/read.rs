@@ -1,4 +1,4 @@
-//! Everything that only reads: health checks, documents, metrics. Nothing here waits.
+//! Everything that only reads: health checks, documents, metrics. Only [`until_promoted`] waits.
 
 use super::answer::Answer;
 use super::extract::{Now, Parameters};
@@ -13,16 +13,32 @@ use proto::core::reason::advice;
 use proto::core::seen::SlotRow;
 use proto::dcs::ConfigRecord;
 use proto::rest::cluster::history_document;
-use proto::rest::health::{alive, ready, verdict};
+use proto::rest::health::{alive, passes_soon, ready, verdict};
 use proto::rest::json::to_text;
 use proto::rest::records as records_of;
 use proto::rest::status::sample;
 use proto::rest::{Published, Query, cluster_document, metrics as metrics_of, status_document};
 use serde_json::{Map, Value, json};
 use std::sync::Arc;
+use std::time::Duration;
 
 /// Entries of the journal in one answer, unless the request names another number.
 const JOURNAL_LINES: usize = 200;
+
+/// Longer than a switchover takes, and shorter than the second that load balancers give a check.
+const PROMOTION_WAIT: Duration = Duration::from_millis(700);
+
+/// Holds back the 503 of a standby that is about to be promoted. HAProxy then hears of the new primary at once instead
+/// of at its next check. If it gives up earlier, that counts as the 503 that it would have got.
+pub(super) async fn until_promoted(shared: &Shared, path: &str, query: &Query) {
+    if !passes_soon(&shared.published(), path, clock::now()) {
+        return;
+    }
+    let mut published = shared.state.published.clone();
+    let passes = published.wait_for(|now| verdict(now, path, query, clock::now()));
+    // The answer is made from the status of afterwards, however the wait ends.
+    let _ = tokio::time::timeout(PROMOTION_WAIT, passes).await;
+}
 
 /// A health check: the status line alone for `HEAD` and `OPTIONS`, the status document for `GET`.
 pub(super) fn health(published: &Published, method: &Method, path: &str, query: &Query) -> Answer {
@@ -212,7 +228,7 @@ fn slots(published: &Published) -> Option<Vec<Value>> {
     Some(sample.slots.iter().map(slot).collect())
 }
 
-fn millis(duration: std::time::Duration) -> u64 {
+fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 

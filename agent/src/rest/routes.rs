@@ -3,11 +3,11 @@
 
 use super::access::{self, Gate};
 use super::answer::{self, Answer};
-use super::extract::{BODY_BYTES_MAX, Now, Parameters};
+use super::extract::{BODY_BYTES_MAX, Parameters};
 use super::shared::Shared;
 use super::{config, handover, jobs, logins, openapi, read};
 use axum::Router;
-use axum::extract::{DefaultBodyLimit, Extension};
+use axum::extract::{DefaultBodyLimit, Extension, State};
 use axum::handler::Handler;
 use axum::http::{Method, Uri};
 use axum::middleware::from_fn_with_state;
@@ -173,11 +173,15 @@ impl Table {
 async fn anything_else(
     method: Method,
     uri: Uri,
-    Now(published): Now,
+    State(shared): State<Arc<Shared>>,
     Parameters(query): Parameters,
 ) -> Answer {
+    // Only for HAProxy's method: a script that asks one member after the other would find two primaries.
+    if method == Method::OPTIONS {
+        read::until_promoted(&shared, uri.path(), &query).await;
+    }
     if [Method::GET, Method::HEAD, Method::OPTIONS].contains(&method) {
-        return read::health(&published, &method, uri.path(), &query);
+        return read::health(&shared.published(), &method, uri.path(), &query);
     }
     Answer::page_saying(501, &format!("Unsupported method ('{method}')"))
 }

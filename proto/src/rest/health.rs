@@ -142,12 +142,28 @@ impl Check {
 
 /// Whether a health check of this path is answered with 200; otherwise with 503.
 pub fn verdict(published: &Published, path: &str, query: &Query, now: MonoTime) -> bool {
-    let path = if path == "/" { "/primary" } else { path };
-    let Some(check) = CHECKS.iter().find(|check| check.is_meant_by(path)) else {
+    let Some(check) = check_of(path) else {
         return false;
     };
     let passed = (check.passes)(&Member::of(published, query, now));
     passed && (check.filters == Filters::Ignored || tags_match(published, query))
+}
+
+fn check_of(path: &str) -> Option<&'static Check> {
+    let path = if path == "/" { "/primary" } else { path };
+    CHECKS.iter().find(|check| check.is_meant_by(path))
+}
+
+/// Whether this path asks for the leader, and this standby is about to become it: a switchover names it, or it holds
+/// the lock already. Never true of a primary, whose 503 must not be late.
+pub fn passes_soon(published: &Published, path: &str, now: MonoTime) -> bool {
+    let for_leader = check_of(path).is_some_and(|c| ["/primary", "/leader"].contains(&c.path));
+    let standby = matches!(published.role, PgRole::Replica | PgRole::Promoted);
+    let request = (published.view.as_deref()).and_then(|view| view.failover.as_ref());
+    let named = request.is_some_and(|request| {
+        request.scheduled_at.is_none() && request.candidate.as_ref() == Some(&published.settings.me)
+    });
+    for_leader && standby && (named || published.holds_lock(now))
 }
 
 /// What a standby does for commits on the primary.

@@ -402,3 +402,12 @@ fn of_repeated_parameters_the_first_counts() {
     assert_eq!(query.get("d"), Some("A%zz%4"));
     assert_eq!(query.get("e f"), Some("g"));
 }
+
+#[test]
+fn only_a_standby_that_is_promoted_lets_a_check_for_the_primary_wait() {
+    assert!(passes_soon(&promoting(), "/master", NOW));
+    assert!(!passes_soon(&promoting(), "/replica", NOW));
+    assert!(!passes_soon(&replica(), "/primary", NOW));
+    let crashed = down(leader(), PgState::Stopped, Sql::None);
+    assert!(!passes_soon(&crashed, "/primary", NOW));
+}
