@@ -110,6 +110,20 @@ move_extensions() {
     done 3<"$file"
 }
 
+# only_old_rights CONTAINER DATABASE ROLES_FILE: a dump grants rights, and does not say which ones somebody has revoked. So each role
+# of the API that the old server had loses what the stack has given it in the schema public, and the dump gives back what it had.
+only_old_rights() {
+    local role kind sql=
+    for role in anon authenticated service_role; do
+        grep -qx "CREATE ROLE $role;" "$3" || continue
+        sql+="revoke all on schema public from $role;"
+        for kind in tables sequences functions; do
+            sql+="alter default privileges for role postgres, supabase_admin in schema public revoke all on $kind from $role;"
+        done
+    done
+    [ -z "$sql" ] || target_sql "$1" "$2" "$sql"
+}
+
 # contents_missing CONTAINER DATABASE LIST: the lines of LIST whose object the target does not have yet. Rights are
 # set all the same: they add to those of the stack.
 contents_missing() {
@@ -162,6 +176,7 @@ restore_database() {
     there=$(target_sql "$container" postgres "select 1 from pg_database where datname = '${database//\'/\'\'}'")
     if [ -n "$there" ]; then
         move_extensions "$container" "$database" "$file.extensions"
+        only_old_rights "$container" "$database" "${file%/*}/roles.sql"
         contents_missing "$container" "$database" "$file.list" | wanted "$file.without" | target "$container" sh -c 'cat >/tmp/contents'
         options=(-d "$database")
     else

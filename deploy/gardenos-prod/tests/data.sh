@@ -86,7 +86,11 @@ restored() {
     grep -q 'the view public signed again is left out' "$work/dump.log" || die "a view is left out without a word"
     start_jobs new "$var/final"
     diff <(contents_old) <(contents_new new) || die "not the same rows"
-    for right in "not has_table_privilege('anon', 'salaries', 'select')" "has_schema_privilege('anon', 'auth', 'usage')" \
+    in_new crm 'create table later()'
+    for right in "not has_table_privilege('anon', 'later', 'select')" "not has_schema_privilege('anon', 'public', 'usage')" \
+        "has_table_privilege('authenticated', 'later', 'select')" "not has_table_privilege('authenticated', 'later', 'insert')" \
+        "has_schema_privilege('authenticated', 'public', 'usage')" "has_table_privilege('service_role', 'later', 'insert')" \
+        "not has_table_privilege('anon', 'salaries', 'select')" "has_schema_privilege('anon', 'auth', 'usage')" \
         "current_setting('work_mem') = '8MB'" "pg_get_userbyid(datdba) = 'crm_owner' from pg_database where datname = 'crm'" \
         "has_table_privilege('authenticated', 'sales.customers', 'select')" \
         "rolconfig = '{statement_timeout=42s}' from pg_roles where rolname = 'authenticated'" \

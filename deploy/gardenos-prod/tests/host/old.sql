@@ -75,5 +75,10 @@ create schema supabase_functions;
 create function supabase_functions.http_request() returns trigger language plpgsql as $$ begin return new; end $$;
 create trigger tell after insert on sales.writes for each row execute function supabase_functions.http_request('http://localhost/told');
 create table public.salaries as select 1 as n;
+-- Its owner has closed the schema public to requests without a user, and lets users only read new tables.
+create role anon;
+revoke usage on schema public from public;
+grant usage on schema public to authenticated;
+alter default privileges in schema public grant select on tables to authenticated;
 select lo_from_bytea(0, decode(repeat('ab', 5000), 'hex')) as one \gset
 select setval('sales.writes_n_seq', 1000);
