@@ -3,7 +3,7 @@
 #[path = "common/etcd.rs"]
 mod common;
 
-use common::{Cluster, PATIENCE, TlsFiles, config, free_port, keyspace, scratch, wait_for};
+use common::{Cluster, PATIENCE, Relay, TlsFiles, config, free_port, keyspace, scratch, wait_for};
 use etcd_client::{Permission, PermissionType};
 use garden_agent::etcd::{Etcd, EtcdError, EtcdEvent, LeaseEvent};
 use garden_agent::http::{HttpClient, HttpOptions};
@@ -105,6 +105,30 @@ async fn members_are_discovered_and_configured_endpoints_stay_as_a_fallback() {
     .await;
     wait_for(&mut events, "sign of life", alive).await;
     assert_ne!(etcd.endpoint(), only);
+    commit(&etcd, "1").await;
+}
+
+/// The relay stands for a name in DNS. The addresses that the old servers have advertised never answer again.
+#[tokio::test]
+async fn an_etcd_on_new_hosts_is_accepted_when_its_name_has_moved() {
+    let (old, new) = (Cluster::start(3).await, Cluster::start(1).await);
+    let mut name = Relay::start(old.servers[0].port).await;
+    let config = config([format!("http://127.0.0.1:{}", name.port)]);
+    let (etcd, mut events) = Etcd::connect(&config, keyspace(), Timing::default()).expect("fine");
+    let alive = |event: &EtcdEvent| matches!(event, EtcdEvent::Alive).then_some(());
+    for _ in 0..3 {
+        wait_for(&mut events, "sign of life", alive).await;
+    }
+    drop(old);
+    name.cut().await;
+    name.target = new.servers[0].port;
+    name.mend().await;
+    let moved = Instant::now();
+    let other = |event: &EtcdEvent| Some(matches!(event, EtcdEvent::OtherCluster { .. }));
+    while !wait_for(&mut events, "event", other).await {
+        assert!(moved.elapsed() < 6 * PATIENCE, "the new etcd is refused");
+    }
+    assert!(moved.elapsed() > PATIENCE, "one address is no majority");
     commit(&etcd, "1").await;
 }
 

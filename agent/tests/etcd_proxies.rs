@@ -26,7 +26,7 @@ struct Proxy {
 impl Proxy {
     fn start(server: &str) -> Self {
         let address = format!("127.0.0.1:{}", free_port());
-        let program = std::env::var("GARDEN_ETCD").unwrap_or_else(|_| String::from("etcd"));
+        let program = std::env::var("GARDEN_ETCD_BIN").unwrap_or_else(|_| String::from("etcd"));
         let child = Command::new(program)
             .args([
                 "grpc-proxy",

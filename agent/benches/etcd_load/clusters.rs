@@ -54,7 +54,11 @@ static WORST: Mutex<Option<Worst>> = Mutex::new(None);
 pub async fn measure(count: usize) {
     let (_, files) = getrlimit(Resource::RLIMIT_NOFILE).expect("read the limit of files");
     setrlimit(Resource::RLIMIT_NOFILE, files, files).expect("raise the limit of files");
-    let cluster = Cluster::start(3).await;
+    let mut cluster = Cluster::start(3).await;
+    for server in &mut cluster.servers {
+        server.restart_with_default_times();
+    }
+    cluster.ready(&cluster.config()).await;
     let mut shares = Vec::new();
     for first in (0..count).step_by(CLUSTERS_A_PROCESS) {
         let share = CLUSTERS_A_PROCESS.min(count - first);

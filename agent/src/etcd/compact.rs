@@ -154,7 +154,7 @@ mod tests {
     async fn a_leader_compacts_an_etcd_that_nobody_else_compacts() {
         let (client, peer) = ("http://127.0.0.1:25301", "http://127.0.0.1:25302");
         let dir = std::env::temp_dir().join(format!("garden-compact-{}", std::process::id()));
-        let program = std::env::var("GARDEN_ETCD").unwrap_or_else(|_| String::from("etcd"));
+        let program = std::env::var("GARDEN_ETCD_BIN").unwrap_or_else(|_| String::from("etcd"));
         let mut command = Command::new(program);
         command.arg("--data-dir").arg(&dir);
         command.args([

@@ -1,4 +1,4 @@
-//! Real etcd servers on 127.0.0.1, which a test can stop, kill and restart. They end with the test. `GARDEN_ETCD` names
+//! Real etcd servers on 127.0.0.1, which a test can stop, kill and restart. They end with the test. `GARDEN_ETCD_BIN` names
 //! another program than the one in `PATH`.
 #![allow(dead_code, reason = "each test program uses a part of it")]
 
@@ -61,7 +61,7 @@ pub struct Server {
 
 impl Server {
     fn spawn(&mut self) {
-        let binary = std::env::var("GARDEN_ETCD").unwrap_or_else(|_| String::from("etcd"));
+        let binary = std::env::var("GARDEN_ETCD_BIN").unwrap_or_else(|_| String::from("etcd"));
         let log = std::fs::File::create(self.data_dir.with_extension("log")).expect("create a log");
         let mut command = Command::new(binary);
         command
@@ -108,6 +108,13 @@ impl Server {
     pub fn restart(&mut self) {
         self.kill();
         self.spawn();
+    }
+
+    /// Starts it again with etcd's own heartbeat and election timeout, which the tests shorten.
+    pub fn restart_with_default_times(&mut self) {
+        let short = |arg: &String| arg.starts_with("--heartbeat") || arg.starts_with("--election");
+        self.args.retain(|arg| !short(arg));
+        self.restart();
     }
 
     /// Starts it again without data, as a new etcd cluster.
@@ -291,7 +298,8 @@ pub async fn stays_quiet(
 pub struct Relay {
     /// Where it listens.
     pub port: u16,
-    target: u16,
+    /// The port that it leads to, from its next start on.
+    pub target: u16,
     task: Option<tokio::task::JoinHandle<()>>,
 }
 
