@@ -99,5 +99,8 @@ restored() {
         "not exists (select from pg_extension where extname = 'citext')" "not exists (select from pg_roles where rolname = 'gardenos_restorer')"; do
         [ "$(in_new crm "select $right")" = t ] || die "in the new database it is not so that $right"
     done
+    # The clients that use this database next write to a new table.
+    in_new crm 'grant usage on schema public to anon; alter default privileges in schema public grant all on tables to anon, authenticated;
+        alter default privileges in schema public grant all on sequences to anon, authenticated'
     echo "    an old database comes over with its rows, owner, settings and rights"
 }
