@@ -7,6 +7,9 @@ settings=${GARDENOS_ENV:-$stack/.env.production}
 # User and group of every container of our own, one that no host has otherwise; files are for the group only.
 gardenos_gid=15432
 
+# Every script answers --help with the comment at its top, and does nothing else.
+case ${1:-} in -h | --help) sed -n '1d; /^# shellcheck/q; /^#/!q; s/^# \{0,1\}//p' "$0" && exit ;; esac
+
 say() { printf '==> %s\n' "$*"; }
 
 die() {

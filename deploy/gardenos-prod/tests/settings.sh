@@ -32,6 +32,28 @@ refused() {
     [ "$before" = "$(find "$stack/runtime" -type f -exec sha256sum {} + | sort)" ] || die "$1 is refused, and something was written"
 }
 
+# warned KEY VALUE: the settings are taken, with a warning that names the key.
+warned() {
+    with_setting "$1" "$2" configure || die "$1 may not be $2"
+    grep -q "^warning: $1 " "$work/configure.log" || die "nobody is warned of $1=$2"
+}
+
+mistakes_checks() {
+    refused ANON_KEY "$(secret SERVICE_ROLE_KEY)"
+    refused JWT_SECRET another-secret-than-that-of-the-keys ANON_KEY
+    refused DISABLE_SIGNUP yes
+    refused PUBLIC_HOST https://crm.example.com
+    warned SITE_URL localhost:3000
+    warned SMTP_USER somebody
+    warned STORAGE_S3_BUCKET files
+    warned COMPOSE_PROFILES supabase
+    configure
+    ! grep '^warning' "$work/configure.log" || die "the template's settings get a warning"
+    GARDENOS_ENV=$work/not-made "$stack/scripts/prepare" --help >"$work/help"
+    [ ! -e "$work/not-made" ] || die "--help makes settings"
+    grep -q '^Everything that must be there' "$work/help" || die "--help does not help"
+}
+
 settings_checks() {
     "$stack/scripts/compute-parameters" >/dev/null
     [ "$(stat -c %a "$stack/runtime")" = 700 ] || die "every user of the host can read the secrets in runtime/"
@@ -44,7 +66,7 @@ settings_checks() {
     with_setting POSTGRES_PASSWORD '"in.quotation-marks"' configure || { cat "$work/configure.log" && die "quotation marks around a value are refused"; }
     grep -q '{password: "in.quotation-marks"}' "$stack/runtime/postgres-1/90-secrets.yml" || die "quotation marks are taken for a part of the password"
     with_setting DASHBOARD_PASSWORD 'My garden, 1!' configure || die "people may not choose the dashboard's password"
-    configure
+    mistakes_checks
     echo "    settings: what would not stay what it is is refused, with the key"
 }
 
