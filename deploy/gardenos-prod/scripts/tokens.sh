@@ -34,6 +34,8 @@ check_api_keys() {
     local key value
     [[ $(token_part "$(setting ANON_KEY)" 2) != *'"role":"service_role"'* ]] ||
         die "ANON_KEY has the role service_role, so every browser could read and change all rows: expected the key of the role anon"
+    [[ $(setting SUPABASE_SECRET_KEY) != sb_publishable_* ]] ||
+        die "SUPABASE_SECRET_KEY is a publishable key, so every browser could read and change all rows: expected sb_secret_…"
     for key in ANON_KEY SERVICE_ROLE_KEY; do
         value=$(setting "$key")
         [[ $(token_part "$value" 1) == *'"HS256"'* ]] || continue

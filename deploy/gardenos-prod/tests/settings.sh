@@ -41,6 +41,7 @@ warned() {
 mistakes_checks() {
     refused ANON_KEY "$(secret SERVICE_ROLE_KEY)"
     refused JWT_SECRET another-secret-than-that-of-the-keys ANON_KEY
+    refused SUPABASE_SECRET_KEY "$(secret SUPABASE_PUBLISHABLE_KEY)"
     refused DISABLE_SIGNUP yes
     refused PUBLIC_HOST https://crm.example.com
     warned SITE_URL localhost:3000
