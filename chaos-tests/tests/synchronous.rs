@@ -1,7 +1,9 @@
 //! Synchronous replication.
 
 use anyhow::{Context, Result, ensure};
+use chaos_tests::mixed::held;
 use chaos_tests::steps::{BOOTSTRAP_LIMIT, SETTLE_LIMIT};
+use chaos_tests::store::Way;
 use chaos_tests::{Builder, Fault, Member, Writer, checker, report, session, story};
 use serde_json::json;
 use std::time::{Duration, Instant};
@@ -60,6 +62,8 @@ fn the_doctor_measures_what_synchronous_commits_would_cost() {
         let cluster = builder.start().await?;
         let settled = cluster.settle(BOOTSTRAP_LIMIT).await?;
         let leader = cluster.member(settled.leader)?;
+        // A new cluster is led by `/leader` at first, and then the doctor rightly says that a failover takes `ttl`.
+        held(&cluster, Way::Native, SETTLE_LIMIT).await?;
         let before = cluster.dynamic().await?;
         let alone = commit_time(leader).await?;
         let said = cluster.ctl_ok(&["doctor", "--commits"]).await?;
