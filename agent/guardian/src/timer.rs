@@ -46,7 +46,7 @@ impl Alarm {
             None => self.0.unset(),
         };
         // The arguments are in range by construction, and there is nothing else that can fail.
-        debug_assert!(result.is_ok(), "timerfd_settime: {result:?}");
+        assert!(result.is_ok(), "timerfd_settime: {result:?}");
     }
 
     /// For `poll`.
@@ -82,7 +82,7 @@ impl Backstop {
         let result = self
             .0
             .set(TimerExpiration::OneShot(at), TimerSetTimeFlags::empty());
-        debug_assert!(result.is_ok(), "timer_settime: {result:?}");
+        assert!(result.is_ok(), "timer_settime: {result:?}");
     }
 }
 

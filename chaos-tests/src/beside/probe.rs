@@ -62,7 +62,7 @@ impl Probe {
             return Reply::Nothing;
         };
         // base64 of `operator:rest-secret` and of `operator:wrong`.
-        debug_assert_eq!((REST_USER, REST_PASSWORD), ("operator", "rest-secret"));
+        assert_eq!((REST_USER, REST_PASSWORD), ("operator", "rest-secret"));
         let authorization = match self.caller {
             Caller::Known => "Authorization: Basic b3BlcmF0b3I6cmVzdC1zZWNyZXQ=\r\n",
             Caller::Wrong => "Authorization: Basic b3BlcmF0b3I6d3Jvbmc=\r\n",

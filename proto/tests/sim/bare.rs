@@ -39,7 +39,7 @@ impl World {
             Upstream::None
         };
         let started = self.start_postgres(n, standby, names.into(), upstream);
-        debug_assert_eq!(started, Ok(()), "nobody else starts it");
+        assert_eq!(started, Ok(()), "nobody else starts it");
     }
 
     /// Where the standby streams from.
