@@ -24,7 +24,7 @@ use tokio::task::JoinSet;
 /// A member needs about seven file descriptors, and one process may not have enough for all.
 const CLUSTERS_A_PROCESS: usize = 250;
 /// Between the starts of two clusters.
-const START_PAUSE: Duration = Duration::from_millis(30);
+const START_PAUSE: Duration = Duration::from_millis(120);
 const CALM_DOWN: Duration = Duration::from_secs(15);
 const MEASURED: Duration = Duration::from_secs(60);
 const NAMES: [&str; 3] = ["a", "b", "c"];
@@ -62,7 +62,10 @@ pub async fn measure(count: usize) {
     let mut shares = Vec::new();
     for first in (0..count).step_by(CLUSTERS_A_PROCESS) {
         let share = CLUSTERS_A_PROCESS.min(count - first);
-        let mut child = tokio::process::Command::new(std::env::current_exe().expect("our path"))
+        // Real members have machines of their own. Here their thousands of threads would leave etcd's few no CPU.
+        let mut child = tokio::process::Command::new("nice")
+            .args(["-n", "19"])
+            .arg(std::env::current_exe().expect("our path"))
             .args(["share", &first.to_string(), &share.to_string()])
             .args(cluster.config().endpoints)
             .stdin(Stdio::piped())

@@ -23,10 +23,9 @@ use tonic::transport::Endpoint;
 use tower::util::BoxCloneSyncService;
 use tower::{BoxError, Service};
 
-/// HTTP/2 pings while a stream is open. They end connections to servers that hang or have disappeared. Our own checks
-/// find a dead server earlier, but etcd closes a connection with more than one ping in 5 s
-/// (`--grpc-keepalive-min-time`).
-const PING_EVERY: Duration = Duration::from_secs(6);
+/// HTTP/2 pings on a connection whose streams are silent for this long. They end connections to servers that hang or have
+/// disappeared. Our own checks find a dead server earlier whenever something changes in the cluster.
+const PING_EVERY: Duration = Duration::from_secs(16);
 const PING_LIMIT: Duration = Duration::from_secs(2);
 
 /// How long TCP may take to connect, to all addresses of a name together.

@@ -25,6 +25,7 @@
 //! This module decides nothing, never sends a transaction twice if its outcome is unknown, and never makes the keeper
 //! wait.
 
+mod backoff;
 mod compact;
 mod connect;
 mod directory;

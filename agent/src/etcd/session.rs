@@ -2,6 +2,7 @@
 //! loop keeps it alive, and asks for a new one when etcd has lost it or when `ttl` has changed.
 
 use super::LeaseEvent;
+use super::backoff::Backoff;
 use super::endpoints::ATTEMPT_LIMIT;
 use super::error::{Fault, classify};
 use super::keeper::{COMPATIBLE_MARGIN, Tools, attempt_limit, rest};
@@ -71,6 +72,7 @@ pub(crate) struct SessionLoop {
     led: bool,
     /// At the last look it was not.
     doubted: bool,
+    backoff: Backoff,
 }
 
 fn ttl_of(goal: &LeaseGoal) -> Duration {
@@ -85,6 +87,14 @@ fn leads(goal: &LeaseGoal) -> bool {
     matches!(goal, LeaseGoal::Leader { .. })
 }
 
+/// The time between two keepalives. While the record is the lock, nobody's right to lead depends on them.
+fn beat_every(length: Duration, by_record: bool) -> Duration {
+    match by_record {
+        true => length / 3,
+        false => (length / 10).clamp(BEAT_EVERY_MIN, BEAT_EVERY_MAX),
+    }
+}
+
 impl SessionLoop {
     /// Without a lease.
     pub(crate) fn new(tools: Tools) -> Self {
@@ -96,6 +106,7 @@ impl SessionLoop {
             stream: None,
             led: false,
             doubted: false,
+            backoff: Backoff::default(),
         }
     }
 
@@ -175,12 +186,13 @@ impl SessionLoop {
             matches!(goal, LeaseGoal::Record { .. }) || self.tools.view.has_record_in_force();
         self.led = !by_record && (self.led || leads(goal));
         let length = lease.session.ttl;
-        let every = self.pause(length, by_record);
+        let every = beat_every(length, by_record);
         if leads(goal) && !self.tools.shared.progressing(length) {
             // `/leader` is attached to this lease, and an agent whose member loop hangs must not stay the leader.
             return RETRY_PAUSE;
         }
         let limit = attempt_limit(length);
+        let began = clock::now();
         let beat = match self.beat_somewhere(lease.session.id, limit).await {
             Ok(beat) => beat,
             Err(Fault::LeaseGone) => {
@@ -192,9 +204,17 @@ impl SessionLoop {
                     error = fault.text(),
                     "the session's keepalive was not answered"
                 );
-                return RETRY_PAUSE;
+                return match by_record {
+                    true => self
+                        .backoff
+                        .after(clock::now().since(began))
+                        .min(length / 10),
+                    false => RETRY_PAUSE,
+                };
             }
         };
+        self.backoff = Backoff::default();
+        self.tools.view.kept_alive();
         let session = Session {
             sent_at: beat.sent_at,
             ..lease.session
@@ -234,14 +254,6 @@ impl SessionLoop {
                 );
                 RETRY_PAUSE
             }
-        }
-    }
-
-    /// The time between two keepalives. Under a leader with a quiet record, nobody's right to lead depends on them.
-    fn pause(&self, length: Duration, by_record: bool) -> Duration {
-        match by_record && self.tools.view.has_readings(BEAT_EVERY_MAX) {
-            true => length / 4,
-            false => (length / 10).clamp(BEAT_EVERY_MIN, BEAT_EVERY_MAX),
         }
     }
 

@@ -8,6 +8,8 @@ use crate::clock;
 use proto::core::judge::transactions;
 use proto::dcs::{Compare, Entry, Key, RecordEntry, RecordState, Snapshot, Txn, Watched};
 use proto::ids::{LeaseId, MemberName, Revision};
+use proto::time::MonoTime;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -29,6 +31,8 @@ pub(crate) struct View {
     own: watch::Sender<Option<Reading>>,
     /// What the leader has read last, whoever that is.
     leaders: watch::Sender<Option<Reading>>,
+    /// When etcd last answered a keepalive of our session, as a [`MonoTime`].
+    kept_alive: AtomicU64,
 }
 
 impl View {
@@ -39,7 +43,18 @@ impl View {
             inner: Mutex::default(),
             own: watch::Sender::new(None),
             leaders: watch::Sender::new(None),
+            kept_alive: AtomicU64::new(0),
         }
+    }
+
+    /// Notes that etcd has answered a keepalive just now.
+    pub(crate) fn kept_alive(&self) {
+        self.kept_alive.store(clock::now().0, Ordering::Relaxed);
+    }
+
+    /// When it did so last.
+    pub(crate) fn kept_alive_at(&self) -> MonoTime {
+        MonoTime(self.kept_alive.load(Ordering::Relaxed))
     }
 
     /// Notes what a check of our own lease has read; `None` if it has failed.

@@ -13,6 +13,7 @@
 //! most of these reads.
 
 use super::EtcdEvent;
+use super::backoff::Backoff;
 use super::endpoints::{ATTEMPT_LIMIT, Endpoints};
 use super::error::{Fault, classify};
 use super::outbox::Outbox;
@@ -32,12 +33,16 @@ use tokio_util::sync::CancellationToken;
 /// Time between two checks. Together with [`ATTEMPT_LIMIT`] this means that a confirmed view is at most 1.7 s old.
 const CHECK_EVERY: Duration = Duration::from_millis(700);
 
-/// The next reading of the leader is waited for this long after the last one. It reads every 1.25 s by default, and
-/// standbys hear of that up to 0.4 s later.
-const READING_LASTS: Duration = Duration::from_millis(1800);
+/// The next reading of the leader is waited for this long after the last one came. It reads every 1.25 s by default, and
+/// standbys hear of that up to 0.4 s later. The rest is for a slow etcd, which more checks would only slow down.
+const READING_LASTS: Duration = Duration::from_secs(2);
 
-/// The leader's readings do not show that this member reaches etcd, so it checks this often all the same.
-const OWN_CHECK_EVERY: Duration = Duration::from_secs(10);
+/// The leader's readings do not show that this member reaches etcd. So it checks when it has had no answer of its own
+/// for this long, not even to a keepalive. With the default `ttl` those come every 10 s.
+const OWN_ANSWER_EVERY: Duration = Duration::from_secs(12);
+
+/// Keepalives may go to another server than the watch, which is checked this often all the same.
+const OWN_CHECK_EVERY: Duration = Duration::from_secs(30);
 
 /// Time until the next check when the watch has not come far enough yet.
 const CHECK_AGAIN: Duration = Duration::from_millis(100);
@@ -91,7 +96,7 @@ enum Checked {
     /// The endpoint does not answer, but another one does.
     EndpointDead(String),
     /// No endpoint answers, because of an election or a network failure. The watch may survive that.
-    NobodyAnswers(String),
+    NobodyAnswers { why: String, took: Duration },
 }
 
 impl Watcher {
@@ -235,6 +240,7 @@ impl Watcher {
     async fn follow(&self, mut stream: WatchStream, url: &Arc<str>) -> Lost {
         let mut checks: JoinSet<Checked> = JoinSet::new();
         let mut behind_since: Option<MonoTime> = None;
+        let mut backoff = Backoff::default();
         let mut readings = self.view.readings();
         // When our own check was answered last, and the pause after it.
         let (mut checked_at, mut pause) = (clock::now(), CHECK_EVERY);
@@ -256,7 +262,7 @@ impl Watcher {
                     }
                 },
                 Some(checked) = checks.join_next() => {
-                    pause = match self.judge(checked, &mut behind_since) {
+                    pause = match self.judge(checked, &mut behind_since, &mut backoff) {
                         Ok(pause) => pause,
                         Err(lost) => {
                             self.endpoints.leave(url);
@@ -271,9 +277,9 @@ impl Watcher {
                 Ok(()) = readings.changed(), if checks.is_empty() && pause == CHECK_EVERY => {
                     let reading = *readings.borrow_and_update();
                     next_check = match reading.filter(|reading| self.confirms(reading)) {
-                        Some(reading) => {
+                        Some(_) => {
                             self.outbox.send(EtcdEvent::Alive);
-                            (reading.sent_at + READING_LASTS).min(checked_at + OWN_CHECK_EVERY)
+                            self.check_after_reading(checked_at)
                         }
                         None => checked_at + pause,
                     };
@@ -285,6 +291,13 @@ impl Watcher {
                 }
             }
         }
+    }
+
+    /// When to check, if a reading has confirmed the watch just now and no other one comes.
+    fn check_after_reading(&self, checked_at: MonoTime) -> MonoTime {
+        (clock::now() + READING_LASTS)
+            .min(checked_at.max(self.view.kept_alive_at()) + OWN_ANSWER_EVERY)
+            .min(checked_at + OWN_CHECK_EVERY)
     }
 
     /// Whether the leader has just read in our etcd what the watch has brought.
@@ -329,11 +342,12 @@ impl Watcher {
         &self,
         checked: Result<Checked, tokio::task::JoinError>,
         behind_since: &mut Option<MonoTime>,
+        backoff: &mut Backoff,
     ) -> Result<Duration, Lost> {
         let now = clock::now();
         match checked {
             Ok(Checked::Reached(milestone, at)) if self.view.reached(milestone, at) => {
-                *behind_since = None;
+                (*behind_since, *backoff) = (None, Backoff::default());
                 self.outbox.send(EtcdEvent::Alive);
                 Ok(CHECK_EVERY)
             }
@@ -348,9 +362,9 @@ impl Watcher {
                 )))
             }
             Ok(Checked::EndpointDead(text)) => Err(Lost(text)),
-            Ok(Checked::NobodyAnswers(text)) => {
-                self.outbox.send(EtcdEvent::Unreachable(text));
-                Ok(CHECK_AGAIN)
+            Ok(Checked::NobodyAnswers { why, took }) => {
+                self.outbox.send(EtcdEvent::Unreachable(why));
+                Ok(backoff.after(took))
             }
             Err(err) => Err(Lost(format!("the check ended: {err}"))),
         }
@@ -360,6 +374,7 @@ impl Watcher {
 /// Asks the endpoint of the watch how far it should be. If it does not answer, finds out whether another one does.
 async fn check(endpoints: Arc<Endpoints>, keyspace: Keyspace, url: Arc<str>) -> Checked {
     let ask = |client: Client| store::milestone(client, keyspace.clone());
+    let began = clock::now();
     let silent = match endpoints.attempt(&url, ATTEMPT_LIMIT, &ask).await {
         Ok(response) => {
             let revision = response.header().map_or(0, ResponseHeader::revision);
@@ -372,5 +387,8 @@ async fn check(endpoints: Arc<Endpoints>, keyspace: Keyspace, url: Arc<str>) -> 
             return Checked::EndpointDead(silent);
         }
     }
-    Checked::NobodyAnswers(silent)
+    Checked::NobodyAnswers {
+        why: silent,
+        took: clock::now().since(began),
+    }
 }
