@@ -135,7 +135,9 @@ impl Link {
         let mut buffer = vec![0u8; MAX_MESSAGE];
         loop {
             let mut fds = [PollFd::new(self.socket.as_fd(), PollFlags::POLLIN)];
-            let timeout = PollTimeout::try_from(HEARTBEAT / 4).unwrap_or(PollTimeout::ZERO);
+            // `poll` counts whole milliseconds, and must not return before the sign of life is due.
+            let due = crate::clock::now().until(self.asked + HEARTBEAT) + Duration::from_millis(1);
+            let timeout = PollTimeout::try_from(due).unwrap_or(PollTimeout::ZERO);
             let _ = poll(&mut fds, timeout);
             let Some(shared) = self.shared.upgrade() else {
                 return End::Unused;
