@@ -140,8 +140,16 @@ async fn checked_settings(
     state: &ConfState,
 ) -> Result<Settings, ConfError> {
     let version = ctx.major_version().await?;
-    let wanted = settings::server_settings(config, &ctx.cluster(), state, version);
-    Ok(guc::check(ctx, wanted).await?)
+    let mut wanted = settings::server_settings(config, &ctx.cluster(), state, version);
+    // The names that the agent has chosen need no verdict, and each promotion would wait for a new one.
+    let chosen = state
+        .sync_names
+        .as_ref()
+        .filter(|names| !names.contains('\0'));
+    let names = chosen.and_then(|_| wanted.remove_entry("synchronous_standby_names"));
+    let mut checked = guc::check(ctx, wanted).await?;
+    checked.extend(names);
+    Ok(checked)
 }
 
 /// The command that starts the postmaster, the program first. A standby gets

@@ -23,6 +23,9 @@ use tokio_postgres::Client;
 /// How often the server is asked whether it is out of recovery: 50 ms is what a promotion takes.
 const OUT_POLL: Duration = Duration::from_millis(10);
 
+/// How long the kept session may take for an answer before a new one is opened.
+const KEPT_LIMIT: Duration = Duration::from_millis(50);
+
 /// A promotion that takes longer says what it waits for: so long until the first time, then with twice the pause.
 const TELL_FIRST: Duration = Duration::from_secs(3);
 
@@ -103,10 +106,20 @@ async fn tell_of_pre_promote(job: &JobCx) -> Infallible {
     }
 }
 
+/// The kept session if it answers at once, since a login takes 10 to 25 ms in which nobody can write; else a new one.
+async fn session(job: &JobCx) -> Result<Arc<Client>, ConnectError> {
+    if let Some(kept) = job.ctx().kept.session()
+        && let Ok(Ok(_)) = tokio::time::timeout(KEPT_LIMIT, in_recovery(&kept)).await
+    {
+        return Ok(kept);
+    }
+    connect::superuser(job.ctx()).await
+}
+
 /// Starts the promotion: by SQL, or by a file and a signal if there is no session, for example because all connections
 /// are in use. Returns the session, if there is one.
 async fn order(job: &JobCx) -> Result<Option<Arc<Client>>, JobError> {
-    match connect::superuser(job.ctx()).await {
+    match session(job).await {
         Ok(client) => {
             if !in_recovery(&client).await? {
                 return Ok(Some(client));
