@@ -154,18 +154,37 @@ impl HttpClient {
     /// `GET` of a URL that is asked again and again; everything within `limit`. The connection is kept, which spares
     /// both sides a TLS handshake each time. If the other side has closed it, a new one is tried.
     pub async fn poll(&self, url: &str, limit: Duration) -> Result<HttpResponse, HttpError> {
-        let asked = tokio::time::timeout(limit, self.ask_again(url)).await;
+        self.poll_with(url, None, limit).await
+    }
+
+    /// As [`Self::poll`], with one more header: its name in lower case, and its value.
+    pub async fn poll_with(
+        &self,
+        url: &str,
+        header: Option<(&'static str, &'static str)>,
+        limit: Duration,
+    ) -> Result<HttpResponse, HttpError> {
+        let asked = tokio::time::timeout(limit, self.ask_again(url, header)).await;
         let (response, connection) = asked.map_err(|_| HttpError::Timeout(limit))??;
         self.kept()
             .insert(url.to_owned(), (connection, clock::now()));
         Ok(response)
     }
 
-    async fn ask_again(&self, url: &str) -> Result<(HttpResponse, Connection), HttpError> {
+    async fn ask_again(
+        &self,
+        url: &str,
+        header: Option<(&'static str, &'static str)>,
+    ) -> Result<(HttpResponse, Connection), HttpError> {
         let target = Target::parse(url)?;
         let mut request = self.build(Method::GET, &target, None)?;
         let keep = HeaderValue::from_static("keep-alive");
         request.headers_mut().insert(CONNECTION, keep);
+        if let Some((name, value)) = header {
+            request
+                .headers_mut()
+                .insert(name, HeaderValue::from_static(value));
+        }
         let kept = self.kept().remove(url);
         if let Some((mut connection, _)) = kept
             && let Ok(response) = connection.send(request.clone()).await

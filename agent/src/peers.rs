@@ -30,6 +30,15 @@ pub struct Peers {
     client: Arc<RwLock<HttpClient>>,
 }
 
+/// Which WAL position a member is asked for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Position {
+    /// The one that its agent has seen last.
+    Last,
+    /// A new one, if PostgreSQL answers quickly. An election cannot use those from before the lock was free (S3).
+    Fresh,
+}
+
 /// What a primary that cannot reach etcd tells the others about itself.
 #[derive(Clone, Debug, PartialEq)]
 pub struct FailsafeMessage {
@@ -92,15 +101,17 @@ impl Peers {
         peers: &BTreeMap<MemberName, String>,
         limit: Duration,
     ) -> BTreeMap<MemberName, PeerAnswer> {
-        self.ask_with_reading(peers, limit).await.0
+        self.ask_with_reading(peers, Position::Last, limit).await.0
     }
 
     /// As [`Self::ask`], and what the leader has last read in etcd, if it is one of them.
     pub async fn ask_with_reading(
         &self,
         peers: &BTreeMap<MemberName, String>,
+        position: Position,
         limit: Duration,
     ) -> (BTreeMap<MemberName, PeerAnswer>, Option<Reading>) {
+        let header = (position == Position::Fresh).then_some((FRESH_POSITION, "1"));
         let mut reading = None;
         let asked_at = clock::now();
         let silent = PeerAnswer {
@@ -115,7 +126,7 @@ impl Peers {
         for (name, url) in peers {
             let (client, name, url) = (self.client(), name.clone(), url.clone());
             questions.spawn(async move {
-                let answer = client.poll(&url, limit).await;
+                let answer = client.poll_with(&url, header, limit).await;
                 (name, answer)
             });
         }
@@ -203,7 +214,10 @@ impl Peers {
 /// The header of `GET /patroni` that says which is the highest epoch that a member knows of.
 pub const EPOCH: &str = "garden-epoch";
 
-/// The header of `GET /patroni` that says how old the positions in it are, in milliseconds.
+/// The header with which `GET /patroni` asks for [`Position::Fresh`].
+pub const FRESH_POSITION: &str = "garden-fresh-position";
+
+/// The header of `GET /patroni` that says how old the positions in it were when the request came, in milliseconds.
 pub const POSITION_AGE: &str = "garden-position-age-ms";
 
 /// The header of `GET /patroni` that says for how long a leader may still lead without another renewal, in milliseconds.

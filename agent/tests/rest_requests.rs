@@ -304,7 +304,7 @@ async fn as_loop(server: &mut Server, code: u16, text: &str) -> String {
         | RestRequest::CancelScheduledRestart { reply }
         | RestRequest::Reinitialize { reply, .. }
         | RestRequest::Failsafe { reply, .. } => reply,
-        RestRequest::Reload | RestRequest::Wake => return shown,
+        RestRequest::Reload | RestRequest::Wake | RestRequest::Sample => return shown,
     };
     reply
         .send((code, text.to_owned()))

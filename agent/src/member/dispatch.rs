@@ -4,10 +4,11 @@
 use super::{Done, Member, job_id, label};
 use crate::clock;
 use crate::guardian::{Basis, GuardianError};
-use crate::peers::FailsafeMessage;
+use crate::peers::{FailsafeMessage, Position};
 use proto::core::Decision;
 use proto::core::decision::{Action, LeaseGoal, Wish, WishOutcome};
 use proto::core::judge::transactions;
+use proto::core::reason::Reason;
 use proto::core::seen::{Failure, Job, Process, RunningJob, Sql, Task, TaskResult};
 use proto::dcs::Txn;
 use proto::dcs::txn::TxnOutcome;
@@ -26,12 +27,16 @@ impl Member {
         self.postgres.probe_every(decision.probe_every);
         self.postgres
             .leaders_timeline(decision.standing.leaders_timeline);
+        let position = match decision.reason {
+            Reason::AskPeers => Position::Fresh,
+            _ => Position::Last,
+        };
         for action in decision.actions {
-            self.order(action);
+            self.order(action, position);
         }
     }
 
-    fn order(&mut self, action: Action) {
+    fn order(&mut self, action: Action, position: Position) {
         match action {
             Action::Write { task, txn } => self.commit(task, txn),
             Action::Hold(goal) => self.hold(goal),
@@ -60,7 +65,7 @@ impl Member {
                 self.begin(Task::Slots);
                 self.postgres.slots(plan);
             }
-            Action::AskPeers { peers, limit } => self.ask_peers(peers, limit),
+            Action::AskPeers { peers, limit } => self.ask_peers(peers, position, limit),
             Action::AskLineage { leader, upstream } => {
                 self.begin(Task::Lineage);
                 self.postgres.lineage(leader, upstream);
@@ -185,12 +190,17 @@ impl Member {
         });
     }
 
-    fn ask_peers(&mut self, peers: BTreeMap<MemberName, String>, limit: Duration) {
+    fn ask_peers(
+        &mut self,
+        peers: BTreeMap<MemberName, String>,
+        position: Position,
+        limit: Duration,
+    ) {
         self.begin(Task::Peers);
         let (client, done) = (self.peers.clone(), self.done.clone());
         let etcd = self.etcd.clone();
         tokio::spawn(async move {
-            let (answers, reading) = client.ask_with_reading(&peers, limit).await;
+            let (answers, reading) = client.ask_with_reading(&peers, position, limit).await;
             etcd.heard(reading);
             let report = Done {
                 peers: Some(answers),

@@ -14,6 +14,7 @@ impl Member {
         match request {
             RestRequest::Reload => self.reload(),
             RestRequest::Wake => {}
+            RestRequest::Sample => self.postgres.probe_now(),
             RestRequest::Restart { body, reply } => self.restart(body, reply),
             RestRequest::CancelScheduledRestart { reply } => {
                 let wishes = &mut self.observation.wishes;

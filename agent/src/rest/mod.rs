@@ -103,4 +103,6 @@ pub enum RestRequest {
     },
     /// The server has changed something in etcd: look at once.
     Wake,
+    /// Another member waits for a new sample of PostgreSQL.
+    Sample,
 }

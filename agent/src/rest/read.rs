@@ -1,13 +1,14 @@
-//! Everything that only reads: health checks, documents, metrics. Only [`until_promoted`] waits.
+//! Everything that only reads: health checks, documents, metrics. Only [`until_promoted`] and [`until_sampled`] wait.
 
+use super::RestRequest;
 use super::answer::Answer;
 use super::extract::{Now, Parameters};
 use super::shared::Shared;
 use crate::clock;
-use crate::peers::{EPOCH, LEASE_LEFT, POSITION_AGE, READING};
+use crate::peers::{EPOCH, FRESH_POSITION, LEASE_LEFT, POSITION_AGE, READING};
 use crate::postgres::{PgContext, guc};
 use axum::extract::State;
-use axum::http::Method;
+use axum::http::{HeaderMap, Method};
 use proto::config::ClusterConfig;
 use proto::core::reason::advice;
 use proto::core::seen::SlotRow;
@@ -18,6 +19,7 @@ use proto::rest::json::to_text;
 use proto::rest::records as records_of;
 use proto::rest::status::sample;
 use proto::rest::{Published, Query, cluster_document, metrics as metrics_of, status_document};
+use proto::time::MonoTime;
 use serde_json::{Map, Value, json};
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,6 +29,9 @@ const JOURNAL_LINES: usize = 200;
 
 /// Longer than a switchover takes, and shorter than the second that load balancers give a check.
 const PROMOTION_WAIT: Duration = Duration::from_millis(700);
+
+/// A sample takes a few milliseconds. A candidate waits 300 ms for the answer, the network included.
+const SAMPLE_WAIT: Duration = Duration::from_millis(40);
 
 /// Holds back the 503 of a standby that is about to be promoted. HAProxy then hears of the new primary at once instead
 /// of at its next check. If it gives up earlier, that counts as the 503 that it would have got.
@@ -54,12 +59,32 @@ pub(super) fn health(published: &Published, method: &Method, path: &str, query: 
     }
 }
 
+/// Asks for a sample of PostgreSQL, and waits a moment for one that began after `came`.
+async fn until_sampled(shared: &Shared, came: MonoTime) {
+    let requests = &shared.state.requests;
+    // Anybody may ask for this, so it must not take the room of an operator's requests.
+    if requests.capacity() > requests.max_capacity() / 2 {
+        let _ = requests.try_send(RestRequest::Sample);
+    }
+    let mut published = shared.state.published.clone();
+    let sampled = published.wait_for(|now| now.postgres.sql_at >= came);
+    // Otherwise the answer has the old position, and says how old it is.
+    let _ = tokio::time::timeout(SAMPLE_WAIT, sampled).await;
+}
+
 /// `GET /patroni`.
-pub(super) async fn status(State(shared): State<Arc<Shared>>, Now(published): Now) -> Answer {
-    let now = clock::now();
-    // Candidates must know whether the position is from before the lock was free (S3). Rounded up. It is a header,
-    // because the document has exactly Patroni's fields.
-    let age = now.since(published.postgres.sql_at).as_millis() + 1;
+pub(super) async fn status(State(shared): State<Arc<Shared>>, headers: HeaderMap) -> Answer {
+    let came = clock::now();
+    if headers.contains_key(FRESH_POSITION) {
+        until_sampled(&shared, came).await;
+    }
+    let (published, now) = (shared.published(), clock::now());
+    // Candidates must know whether the position is from before the lock was free (S3). They count back from when they
+    // sent the request. Rounded up. It is a header, because the document has exactly Patroni's fields.
+    let age = came
+        .since(published.postgres.sql_at)
+        .as_nanos()
+        .div_ceil(1_000_000);
     let age = u64::try_from(age).unwrap_or(u64::MAX);
     // A primary that finds etcd empty must know whether others have led since it did (S23).
     let epoch = published.epoch.0;

@@ -2,9 +2,12 @@
 
 use super::rest_support::{Server, config, leader, replica};
 use super::{GOOD, RECORDS, as_loop, peer};
+use garden_agent::peers::Position;
 use garden_agent::peers::{FailsafeMessage, Peers};
+use garden_agent::rest::RestRequest;
 use proto::ids::{Epoch, MemberName};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpListener;
 
@@ -76,6 +79,33 @@ async fn a_member_reports_the_age_of_its_position_and_the_highest_epoch() {
         let age = status.age;
         assert!(age > least && age < least + minute, "{age:?}");
     }
+}
+
+#[tokio::test]
+async fn a_position_counts_as_fresh_only_if_it_was_read_after_the_question_came() {
+    let mut server = Server::start(config(|_| ()), RECORDS, replica).await;
+    let url = format!("http://{}/patroni", server.address);
+    let peers = Peers::new(&config(|_| ()).ctl).expect("client");
+    let all = BTreeMap::from([(MemberName::from("gd-a"), url)]);
+    let mut is_fresh = async |postgres_answers: bool| {
+        let question = peers.ask_with_reading(&all, Position::Fresh, Duration::from_secs(10));
+        let member_loop = async {
+            let request = server.requests.recv().await;
+            assert!(matches!(request, Some(RestRequest::Sample)));
+            if postgres_answers {
+                server.publish(|p| {
+                    Arc::make_mut(&mut p.postgres).sql_at = garden_agent::clock::now()
+                });
+            }
+        };
+        let ((answers, _), ()) = tokio::join!(question, member_loop);
+        let answer = answers.values().next().expect("one was asked");
+        assert!(answer.status.is_some());
+        answer.tells_since(answer.asked_at)
+    };
+    assert!(!is_fresh(false).await);
+    // On a busy machine the sample may come too late.
+    assert!(is_fresh(true).await || is_fresh(true).await || is_fresh(true).await);
 }
 
 #[tokio::test]
