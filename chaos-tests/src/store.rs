@@ -123,3 +123,17 @@ pub async fn way(cluster: &Cluster) -> Result<Option<Way>> {
         .filter(|entry| !entry.lease.is_empty())
         .map(|_| Way::Compatible))
 }
+
+/// A metric without labels of the first etcd server.
+///
+/// # Errors
+/// When it does not answer, or has no such metric.
+pub async fn metric(cluster: &Cluster, series: &str) -> Result<f64> {
+    let limit = std::time::Duration::from_secs(5);
+    let page = crate::http::get(cluster.ports().etcd, "/metrics", limit).await?;
+    let mut lines = page.body.lines();
+    let value = lines.find_map(|line| line.strip_prefix(series)?.strip_prefix(' '));
+    Ok(value
+        .with_context(|| format!("etcd has no metric {series}"))?
+        .parse()?)
+}

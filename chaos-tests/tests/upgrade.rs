@@ -3,6 +3,9 @@
 //!
 //! `./deploy/test --long` builds the released version once, from the repository's history.
 
+#[path = "upgrade/space.rs"]
+mod space;
+
 use anyhow::{Context, Result, ensure};
 use chaos_tests::exclusivity::{Delivery, Probes, overlap, shared_timelines};
 use chaos_tests::mixed::{Lives, end_agent};

@@ -5,8 +5,8 @@ use crate::cluster::Cluster;
 use crate::member::Member;
 use crate::steps::SETTLE_LIMIT;
 use crate::workload::{self, Writer};
-use crate::{http, process, session, store};
-use anyhow::{Context, Result};
+use crate::{process, session, store};
+use anyhow::Result;
 use nix::sys::signal::Signal;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -81,12 +81,7 @@ async fn transactions(client: &Client) -> Result<f64> {
 
 /// The bytes of all keys and values that were written to etcd. Its file grows by whole pages, too coarsely for a minute.
 async fn written(cluster: &Cluster) -> Result<f64> {
-    const SERIES: &str = "etcd_debugging_mvcc_total_put_size_in_bytes ";
-    let page = http::get(cluster.ports().etcd, "/metrics", Duration::from_secs(5)).await?;
-    let value = page.body.lines().find_map(|line| line.strip_prefix(SERIES));
-    Ok(value
-        .with_context(|| format!("etcd has no metric {SERIES}"))?
-        .parse()?)
+    store::metric(cluster, "etcd_debugging_mvcc_total_put_size_in_bytes").await
 }
 
 /// The agent and its guardian.
