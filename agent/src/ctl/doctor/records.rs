@@ -91,10 +91,17 @@ pub fn dynamic(patient: &Patient<'_>, notes: &mut Notes) {
         );
     }
     let timing = cluster.config.timing;
+    let lease = match cluster.config.native.record_lease {
+        true => format!(
+            "; without Patroni members the lease is {} s, as garden.profile says",
+            cluster.config.native.lease_ms as f64 / 1e3
+        ),
+        false => String::new(),
+    };
     notes.else_ok(
         CHECK,
         format!(
-            "ttl {} s, loop_wait {} s, retry_timeout {} s",
+            "ttl {} s, loop_wait {} s, retry_timeout {} s{lease}",
             timing.ttl().as_secs(),
             timing.loop_wait().as_secs(),
             timing.retry_timeout().as_secs()

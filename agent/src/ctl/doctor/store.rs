@@ -52,7 +52,8 @@ pub fn etcd(patient: &Patient<'_>, notes: &mut Notes) {
         return notes.fail(
             CHECK,
             format!(
-                "it does not answer ({why}). There is no failover until it is back: start it, or correct section etcd3"
+                "it does not answer ({why}). There is no failover until it is back: start it, or correct section etcd3. \
+                 Until then, restart neither a node nor the leader's agent"
             ),
         );
     }
