@@ -33,7 +33,9 @@ postgresql:
     replication: {username: replicator, password: CHANGE-ME-3}
   pg_hba:
   - local all all peer
+  - host all all 127.0.0.1/32 scram-sha-256                 # these two let the agent in
+  - host replication replicator 127.0.0.1/32 scram-sha-256
   - host replication replicator 10.0.0.0/24 scram-sha-256   # CHANGE
-  - host all all 10.0.0.0/24 scram-sha-256
+  - host all all 10.0.0.0/24 scram-sha-256                  # CHANGE
   parameters:
     unix_socket_directories: /var/run/postgresql
