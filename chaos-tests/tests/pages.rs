@@ -179,7 +179,6 @@ fn the_configuration_of_the_install_page_starts_a_cluster() {
                 "/postgresql/data_dir",
                 "/postgresql/bin_dir",
                 "/postgresql/pgpass",
-                "/postgresql/pg_hba",
                 "/postgresql/authentication/superuser/password",
                 "/postgresql/parameters/unix_socket_directories",
             ] {
