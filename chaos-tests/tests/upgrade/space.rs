@@ -7,6 +7,7 @@ use anyhow::{Result, ensure};
 use chaos_tests::etcd::QUOTA;
 use chaos_tests::steps::{BOOTSTRAP_LIMIT, REST};
 use chaos_tests::{Binaries, Builder, Cluster, Writer, etcd_api, store, story};
+use serde_json::json;
 use std::time::{Duration, Instant};
 
 /// Bytes that are left for the cluster.
@@ -67,6 +68,12 @@ async fn take_most(cluster: &Cluster) -> Result<f64> {
     }
 }
 
+/// None are free once a server has raised its alarm: the servers' files differ a little.
 async fn free(cluster: &Cluster) -> Result<f64> {
+    let alarms =
+        etcd_api::call(&[cluster.ports().etcd], "/v3/maintenance/alarm", &json!({})).await?;
+    if alarms.to_string().contains("NOSPACE") {
+        return Ok(0.0);
+    }
     Ok(QUOTA as f64 - store::metric(cluster, "etcd_mvcc_db_total_size_in_bytes").await?)
 }
