@@ -186,7 +186,6 @@ impl SessionLoop {
             matches!(goal, LeaseGoal::Record { .. }) || self.tools.view.has_record_in_force();
         self.led = !by_record && (self.led || leads(goal));
         let length = lease.session.ttl;
-        let every = beat_every(length, by_record);
         if leads(goal) && !self.tools.shared.progressing(length) {
             // `/leader` is attached to this lease, and an agent whose member loop hangs must not stay the leader.
             return RETRY_PAUSE;
@@ -222,16 +221,30 @@ impl SessionLoop {
         self.lease = Some(Lease { session, ..lease });
         if !self.led {
             self.tools.tell(LeaseEvent::Session(session));
-            return every;
+            return beat_every(length, by_record);
         }
-        let ours = self.leader_is_ours(&beat, session.id, limit).await;
+        self.prove_leadership(&beat, session, goal).await
+    }
+
+    /// Tells the member loop of an answered keepalive if `/leader` is still on that lease. Returns the pause before the
+    /// next keepalive.
+    async fn prove_leadership(
+        &mut self,
+        beat: &Beat,
+        session: Session,
+        goal: &LeaseGoal,
+    ) -> Duration {
+        let length = session.ttl;
+        let ours = self
+            .leader_is_ours(beat, session.id, attempt_limit(length))
+            .await;
         let doubted = std::mem::replace(&mut self.doubted, matches!(ours, Ok(false)));
         match ours {
             Ok(true) => {
                 let deadline = session.sent_at + length.saturating_sub(COMPATIBLE_MARGIN);
                 self.tools.shared.renewed(Epoch(0), deadline, leads);
                 self.tools.tell(LeaseEvent::Session(session));
-                every
+                beat_every(length, false)
             }
             Ok(false) if leads(goal) => {
                 // The member loop may be about to write the key, so look again soon.
