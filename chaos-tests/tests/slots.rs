@@ -105,12 +105,7 @@ fn a_logical_consumer_goes_on_after_switchover_and_failover() {
             .quick()
             .configure(|settings| {
                 settings.dynamic = json!({
-                    "slots": {
-                        CHANGES: {
-                            "type": "logical", "database": "postgres", "plugin": "test_decoding",
-                        },
-                        ARCHIVE: { "type": "physical" },
-                    },
+                    "slots": { ARCHIVE: { "type": "physical" } },
                     "ignore_slots": [{ "name": BY_HAND }],
                     "postgresql": { "parameters": { "wal_level": "logical" } },
                 });
@@ -118,6 +113,12 @@ fn a_logical_consumer_goes_on_after_switchover_and_failover() {
             .start()
             .await?;
         cluster.settle(BOOTSTRAP_LIMIT).await?;
+        // Only now: a standby whose base backup began after the slot gets its copy when a consumer has moved on.
+        let logical =
+            json!({ "type": "logical", "database": "postgres", "plugin": "test_decoding" });
+        cluster
+            .patch(json!({ "slots": { CHANGES: logical } }))
+            .await?;
         is_everywhere(&cluster, CHANGES).await?;
         is_everywhere(&cluster, ARCHIVE).await?;
         are_proved(&cluster).await?;
