@@ -73,6 +73,7 @@ pub const SCRIPTS: &[Script] = &[
         steps: &[
             Act(Do::Freeze(Primary)),
             Until(Standby, STREAMS),
+            Act(Do::LosePatience),
             Until(
                 Standby,
                 "standby, received all, replayed all, connects for long",

@@ -44,6 +44,8 @@ pub enum Do {
     Start(Ask),
     Freeze(Ask),
     Thaw(Ask),
+    /// The standby's `wal_receiver_timeout` may run out from now on. Before, a slow look cannot miss the stream.
+    LosePatience,
     /// The standby.
     Promote,
     /// Its `restore_command` does not return, until [`Do::EndRestore`].

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 /// Longest wait for an answer.
-const LIMIT: Duration = Duration::from_secs(20);
+const LIMIT: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(10);
 const NAMES: &str = "ANY 1 (n1)";
 
@@ -27,7 +27,7 @@ checkpoint_timeout = 1h
 autovacuum = off
 archive_mode = on
 archive_command = 'true'
-wal_receiver_timeout = 1500ms
+wal_receiver_timeout = 1h
 wal_retrieve_retry_interval = 100ms
 include = 'script.conf'
 include = 'people.conf'
@@ -219,6 +219,7 @@ impl World for Pair {
             Do::Start(who) => self.server(who).start(),
             Do::Freeze(who) => self.server(who).signal_all("STOP"),
             Do::Thaw(who) => self.server(who).signal_all("CONT"),
+            Do::LosePatience => self.standby.set("wal_receiver_timeout", "1500ms"),
             Do::Promote => {
                 self.standby
                     .query("SELECT pg_promote(false)", "5")

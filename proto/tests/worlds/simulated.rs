@@ -190,7 +190,7 @@ impl World for Pair {
                 world.store.full = 1;
                 world.store.past_quota = world.rng.bool();
             }
-            Do::ThawLeader => {}
+            Do::LosePatience | Do::ThawLeader => {}
             Do::LoseLeader | Do::FreezeLeader => {
                 let now = (Rc::new(world.store.snap.clone()), world.store.log.len());
                 world.nodes[PRIMARY].past = Some(now);
