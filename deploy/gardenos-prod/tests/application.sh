@@ -48,7 +48,7 @@ official_client_works() {
 
 # Links in mails lead to the public address, and from there to the application.
 mail_checks() {
-    local pair port=$((${GARDENOS_TEST_PORTS:-29000} + 200))
+    local pair port=$((${GARDENOS_TEST_PORTS:-30000} + 200))
     cp -p "$stack/.env.production" "$work/settings.mail"
     for pair in POSTGRES_DB=crm PUBLIC_HOST=garden.example.net SMTP_HOST=127.0.0.1 "SMTP_PORT=$port" SMTP_ADMIN_EMAIL=garden@example.org SMTP_SENDER_NAME=GardenOS; do
         set_to "${pair%%=*}" "${pair#*=}"

@@ -1,6 +1,6 @@
 """HAProxy with the configuration that scripts/configure wrote, on loopback, in front of servers that say what reached them.
 
-Only addresses and paths are replaced. Ports from GARDENOS_TEST_PORTS on (29000).
+Only addresses and paths are replaced. Ports from GARDENOS_TEST_PORTS on (30000).
 """
 
 import contextlib
@@ -20,7 +20,7 @@ import threading
 import time
 import urllib.parse
 
-first_port = int(os.environ.get("GARDENOS_TEST_PORTS", "29000"))
+first_port = int(os.environ.get("GARDENOS_TEST_PORTS", "30000"))
 taken: dict[str, int] = {}
 
 
