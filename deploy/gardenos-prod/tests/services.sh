@@ -105,6 +105,12 @@ rotate_keys() {
     local before=$work/settings.before old_anon old_service old_jwt service
     cp "$stack/.env.production" "$before"
     old_anon=$(secret ANON_KEY) old_service=$(secret SERVICE_ROLE_KEY) old_jwt=$(secret JWT_SECRET)
+    # A setting that is refused leaves the secrets alone. Swapped keys are no obstacle, since they are replaced.
+    sed -i 's/^SMTP_PASS=.*/SMTP_PASS=a$/' "$stack/.env.production"
+    ! "$stack/scripts/rotate-secrets" --keys >"$work/rotate.log" 2>&1 || die "a rotation with a bad setting"
+    [ "$(secret JWT_SECRET)" = "$old_jwt" ] || die "a refused rotation has changed a secret"
+    sed -i "s/^ANON_KEY=.*/ANON_KEY=$old_service/" "$before"
+    cp "$before" "$stack/.env.production"
     start_writer
     "$stack/scripts/rotate-secrets" --keys >"$work/rotate.log" 2>&1 || { cat "$work/rotate.log" && die "the rotation fails"; }
     sleep 1
