@@ -52,7 +52,7 @@ const SIZE: u16 = 3;
 /// rows at the end.
 const CHAPTER: Duration = Duration::from_secs(300);
 /// The length of the lease, for garden-agent with its default profile and for Patroni (`ttl`).
-const LEASE: (Duration, Duration) = (Duration::from_secs(8), Duration::from_secs(30));
+const LEASE: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(30));
 
 /// The options of a session.
 #[derive(Clone, Debug)]
@@ -81,7 +81,11 @@ impl Options {
 
     /// The rows that are possible with these options.
     pub fn rows(&self, network: bool) -> Vec<Row> {
-        let all = all(self.lease()).into_iter();
+        let as_configured = |row: Row| match self.binaries.is_patroni() {
+            true => row,
+            false => row.in_failsafe_mode(self.lease()),
+        };
+        let all = all(self.lease()).into_iter().map(as_configured);
         let fits = |row: &Row| {
             let trouble = row.trouble;
             (network || !trouble.needs_network())

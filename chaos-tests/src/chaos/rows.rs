@@ -80,6 +80,8 @@ pub struct Row {
     /// The fault stands for an operator who takes the cluster's guarantees away, for example by promoting a second
     /// primary. The report shows the consequences but does not count them as errors.
     pub by_hand: bool,
+    /// The primary loses etcd and nothing else, which costs it nothing in failsafe mode.
+    without_etcd: bool,
     /// The longest allowed median of the write gap in ms, with synchronous and with asynchronous replication.
     pub limit: [Option<u32>; 2],
 }
@@ -94,6 +96,7 @@ impl Row {
             expect: Expect::Either,
             fenced: false,
             by_hand: false,
+            without_etcd: false,
             limit: [None; 2],
         }
     }
@@ -113,6 +116,26 @@ impl Row {
         Self {
             by_hand: true,
             ..self
+        }
+    }
+
+    fn without_etcd(self) -> Self {
+        Self {
+            without_etcd: true,
+            ..self
+        }
+    }
+
+    /// What must happen in a cluster with `failsafe_mode`, which is garden-agent's default and not Patroni's.
+    pub(super) fn in_failsafe_mode(self, lease: Duration) -> Self {
+        if !self.without_etcd {
+            return self;
+        }
+        Self {
+            hold: Hold::For(lease * 2),
+            expect: Expect::Nothing,
+            fenced: false,
+            ..self.limit([1000; 2])
         }
     }
 
@@ -328,17 +351,19 @@ fn cuts(lease: Duration) -> Vec<Row> {
             "what is sent to the primary's node is dropped",
             Cut::Inbound,
         ),
-        cut("cut-etcd", "the primary is cut from etcd only", Cut::Etcd),
+        cut("cut-etcd", "the primary is cut from etcd only", Cut::Etcd).without_etcd(),
         cut(
             "one-way-etcd",
             "what the primary sends to etcd is dropped",
             Cut::EtcdOutbound,
-        ),
+        )
+        .without_etcd(),
         cut(
             "refuse-etcd",
             "the primary's connections to etcd are reset",
             Cut::EtcdRefused,
-        ),
+        )
+        .without_etcd(),
     ]
 }
 

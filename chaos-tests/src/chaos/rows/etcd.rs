@@ -39,7 +39,8 @@ pub(super) fn etcds(lease: Duration) -> Vec<Row> {
             "two of three etcd are killed, past the lease",
             E::QuorumGone,
             long,
-        ),
+        )
+        .without_etcd(),
         row(
             "etcd-all-short",
             "all etcd are killed for 3 s",
@@ -53,7 +54,8 @@ pub(super) fn etcds(lease: Duration) -> Vec<Row> {
             E::AllStopped,
             long,
         )
-        .fenced(),
+        .fenced()
+        .without_etcd(),
         row(
             "etcd-replace",
             "an etcd is replaced by an empty one",
