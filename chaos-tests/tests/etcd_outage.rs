@@ -213,8 +213,14 @@ fn a_full_etcd_costs_the_primary_nothing() {
         let leader = cluster.member(before.leader)?;
         ensure!(leader.check("/primary").await == Some(200), "it leads on");
         ensure!(postmasters(&cluster)? == pids, "nothing was restarted");
-        let (_, told) = cluster.ctl(&["doctor"]).await?;
-        ensure!(told.contains("nobody can take over"), "{told}");
+        for (command, sentence) in [
+            ("doctor", "nobody can take over"),
+            ("explain", "impossible, because etcd is full"),
+            ("list", "etcd is full, so there is no failover"),
+        ] {
+            let (_, told) = cluster.ctl(&[command]).await?;
+            ensure!(told.contains(sentence), "{told}");
+        }
         let ledger = writer.stop().await;
         let verdict = checker::check(&cluster, before.leader, &[ledger]).await?;
         ensure!(verdict.clean(), "{verdict}");

@@ -34,6 +34,8 @@ pub struct Cluster {
     pub config: ClusterConfig,
     /// Why etcd does not answer; then all this comes from the members.
     pub etcd_away: Option<String>,
+    /// etcd has said that it is full, so that nobody can take the lock.
+    pub etcd_full: bool,
     /// What the agents have told beyond the records.
     pub heard: Heard,
     /// What the agents say of themselves, from the same question. Nothing while etcd is away.
@@ -57,6 +59,7 @@ impl Cluster {
             view,
             config,
             etcd_away: None,
+            etcd_full: false,
             heard: Heard::default(),
             words: Words::new(),
             etcd,

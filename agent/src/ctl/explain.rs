@@ -85,7 +85,7 @@ fn place(cluster: &Cluster, name: &MemberName, record: &MemberRecord) -> String 
         Some(leader) => format!("does not stream from {leader}"),
         None => String::from("has no leader to follow"),
     };
-    if cluster.etcd_away.is_some() {
+    if cluster.etcd_away.is_some() || cluster.etcd_full {
         return role;
     }
     match outlook::obstacle(cluster, name, record) {

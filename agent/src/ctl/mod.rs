@@ -26,6 +26,7 @@ mod error;
 mod explain;
 mod handover;
 pub(crate) mod journals;
+mod lapsed;
 mod member_actions;
 mod members;
 mod order;

@@ -153,6 +153,11 @@ fn impossible(cluster: &Cluster) -> Option<String> {
             "impossible, because etcd does not answer. Bring etcd back; PostgreSQL needs nothing",
         ));
     }
+    if cluster.etcd_full {
+        return Some(String::from(
+            "impossible, because etcd is full. `gardenctl doctor` says how to make room",
+        ));
+    }
     if cluster.view.record_garbled {
         return Some(String::from(
             "impossible, because /record in etcd cannot be read. Nobody may lead until it is corrected or deleted",

@@ -23,6 +23,11 @@ pub fn all(cluster: &Cluster) -> Vec<String> {
             cluster.scope
         ));
     }
+    if cluster.etcd_full {
+        remarks.push(String::from(
+            "etcd is full, so there is no failover. `gardenctl doctor` says how to make room",
+        ));
+    }
     remarks.extend(outlook::hanging(cluster));
     let unusable = cluster.view.config.document().map(dynamic::problems);
     remarks.extend(unusable.into_iter().flatten().map(|problem| {

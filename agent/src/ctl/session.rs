@@ -4,6 +4,7 @@ use super::args::{Global, Group};
 use super::cluster::{Cluster, ETCD_LIMIT};
 use super::contacts;
 use super::error::{CtlError, CtlResult, says};
+use super::lapsed;
 use crate::etcd::old_store::OldStore;
 use crate::etcd::{Etcd, EtcdError};
 use crate::http::{HttpClient, HttpError, HttpOptions, HttpResponse, sibling_url};
@@ -134,8 +135,10 @@ impl Session {
         let etcd = self.etcd(scope, group)?;
         match etcd.read(LOOK_LIMIT).await {
             Ok(snapshot) => {
-                let mut cluster = Cluster::new(scope, group.group, snapshot, etcd);
-                self.refresh(&mut cluster).await;
+                let mut cluster = Cluster::new(scope, group.group, snapshot, etcd.clone());
+                lapsed::complete(self, &mut cluster.view).await;
+                let ((), full) = tokio::join!(self.refresh(&mut cluster), etcd.is_full());
+                cluster.etcd_full = full;
                 self.keep_contacts(&cluster);
                 Ok(cluster)
             }

@@ -35,7 +35,21 @@ pub struct EtcdStatus {
     pub alarms: Vec<String>,
 }
 
+impl EtcdStatus {
+    /// Whether etcd takes no writes for lack of space. Each server knows the alarms of all.
+    pub fn is_full(&self) -> bool {
+        self.alarms.iter().any(|alarm| alarm.contains("NOSPACE"))
+    }
+}
+
 impl Etcd {
+    /// Whether the server that has answered last says that etcd is full; `false` if it does not tell.
+    pub async fn is_full(&self) -> bool {
+        let endpoints = &self.inner.endpoints;
+        let status = status(endpoints, &[endpoints.current().to_string()]).await;
+        status.is_ok_and(|status| status.is_full())
+    }
+
     /// Asks each server of etcd for its state. If only root may see the list of servers, the configured ones are asked.
     ///
     /// # Errors

@@ -134,6 +134,30 @@ async fn the_doctor_concludes_no_more_than_it_knows() {
     assert!(!said.contains("has not renewed"), "{said}");
 }
 
+/// After etcd has stood still for `ttl`, the keys that hang on its leases are gone for some seconds.
+#[tokio::test]
+async fn a_leader_whose_keys_have_lapsed_is_still_the_leader() {
+    let stage = usual().await;
+    super::diagnosis::healthy(&stage);
+    let record = r#"{"v":1,"epoch":3,"owner":"gd-a","session":"s","seq":7,"state":"held","l_ms":5000,
+        "w_ms":71000,"challenge_ms":5600,"members":["gd-a","gd-b","gd-c"]}"#;
+    let url = |name| stage.agents.api_url(name);
+    let list = serde_json::json!({ "gd-a": url("gd-a"), "gd-b": url("gd-b") }).to_string();
+    for gone in [&["leader"][..], &["leader", "members/"], &["members/"]] {
+        let mut keys = stage.usual_but(&[("record", record), ("failsafe", &list)]);
+        keys.retain(|(key, _)| !gone.iter().any(|prefix| key.starts_with(prefix)));
+        stage.put(&keys).await;
+        for left in [4000, 0] {
+            let words = format!(r#"{{"rule": "leading", "lease_remaining_ms": {left}}}"#);
+            stage.agents.answer("gd-a", "GET /garden", 200, &words);
+            let said = stage.gardenctl(&["doctor", "--all"], "").stdout;
+            let leads = said.contains("gd-a leads and its PostgreSQL runs");
+            assert_eq!(leads, left > 0, "{gone:?}: {said}");
+            assert!(!(leads && said.contains("stop its PostgreSQL")), "{said}");
+        }
+    }
+}
+
 /// A repeated `query` is a running record.
 #[tokio::test]
 async fn on_a_terminal_list_clears_the_screen_and_query_does_not() {

@@ -55,7 +55,8 @@ fn differences(config: &ClusterConfig, document: Option<&Map<String, Value>>) ->
     }
     if config.is_synchronous() {
         found.push(String::from(
-            "without Patroni members a failover takes about 2 s, because it does not wait for ttl",
+            "without Patroni members a failover takes about 2 s, because it does not wait for ttl. That also \
+             replaces a leader whose machine stands still for so long, unless you set garden.quorum_failover=false",
         ));
     }
     found

@@ -5,6 +5,7 @@ use super::{Level, Patient};
 use crate::ctl::cluster::Cluster;
 use crate::etcd::{EtcdMember, EtcdStatus};
 use proto::cluster_table::megabytes;
+use proto::ids::Revision;
 use std::time::Duration;
 
 /// More old revisions than anybody needs.
@@ -68,7 +69,7 @@ pub fn etcd(patient: &Patient<'_>, notes: &mut Notes) {
     for server in servers {
         match &server.status {
             Err(why) => notes.warn(CHECK, silent(server, why, answering, servers.len())),
-            Ok(status) => space(server, status, notes),
+            Ok(status) => space(server, status, patient.cluster.view.revision, notes),
         }
     }
     history(servers, *keeps_history, notes);
@@ -111,15 +112,15 @@ fn silent(server: &EtcdMember, why: &str, answering: usize, all: usize) -> Strin
     format!("server {name} does not answer ({why}): start it, or remove it from etcd. {danger}")
 }
 
-fn space(server: &EtcdMember, status: &EtcdStatus, notes: &mut Notes) {
+fn space(server: &EtcdMember, status: &EtcdStatus, revision: Revision, notes: &mut Notes) {
     const CHECK: &str = "etcd";
     let (name, size) = (name(server), megabytes(status.size_bytes));
-    if status.alarms.iter().any(|alarm| alarm.contains("NOSPACE")) {
+    if status.is_full() {
         return notes.fail(
             CHECK,
             format!(
                 "server {name} is full ({size} MB) and takes no writes. The cluster goes on, but nobody can take over: \
-                 use `etcdctl compact`, `defrag` and `alarm disarm`"
+                 run `etcdctl compact {revision}`, `etcdctl defrag --cluster` and `etcdctl alarm disarm`"
             ),
         );
     }
@@ -182,7 +183,12 @@ mod tests {
         ] {
             let status = status(size, alarm);
             let mut notes = Notes::default();
-            space(&server(Ok(status.clone())), &status, &mut notes);
+            space(
+                &server(Ok(status.clone())),
+                &status,
+                Revision(7),
+                &mut notes,
+            );
             assert_eq!(notes.levels(), expected, "{size} MB, {alarm:?}");
         }
     }
