@@ -118,7 +118,7 @@ beat() { while kill -0 $$ 2>/dev/null && echo; do sleep 3; done; }
 check() {
     say "check: whether the host can take it"
     on_host true </dev/null || die "cannot log in to $host with ssh; nothing was done"
-    (printf '%s; export LC_ALL=C\n' "$(options)" && cat "$host_scripts/lib.sh" "$host_scripts/files.sh" "$host_scripts/check.sh") | on_host bash -s ||
+    (printf '%s MODE=%s; export LC_ALL=C\n' "$(options)" "$mode" && cat "$host_scripts/lib.sh" "$host_scripts/files.sh" "$host_scripts/check.sh") | on_host bash -s ||
         die "$host cannot take the stack as it is; nothing was done"
 }
 

@@ -88,9 +88,14 @@ check_ports() {
 
 check_system
 check_old
-check_extensions
-check_files
-check_disk
-check_ports
+# The way back needs nothing of what the way there needs, and after the cutover no data is moved any more.
+if [ "$MODE" != rollback ]; then
+    if ! done_before cutover once; then
+        check_extensions
+        check_files
+    fi
+    check_disk
+    check_ports
+fi
 [ "$bad" -eq 0 ] || exit 1
 [ ! -e "$state" ] || { say "done before:" && sed 's/^\(\S*\) \S* \(.*\)/        \1, \2/' "$state"; }

@@ -91,6 +91,9 @@ def check_requests(port):
 
 
 def check_tokens(port):
+    for headers in ({}, key("wrong")):
+        if "apikey" not in ask(port, "GET", "/rest/v1/customers", headers)[2].get("message", ""):
+            yield "a refusal does not say that it is about the key"
     for path, headers, wanted in tokens:
         _, _, seen = ask(port, "GET", path, headers)
         if seen.get("headers", {}).get("authorization") != f"Bearer {wanted}":
