@@ -88,7 +88,7 @@ check_ports() {
 
 check_system
 check_old
-# The way back needs nothing of what the way there needs, and after the cutover no data is moved any more.
+# Extensions and uploaded files matter only while data is still to be moved. A rollback needs no space and no ports either.
 if [ "$MODE" != rollback ]; then
     if ! done_before cutover once; then
         check_extensions
