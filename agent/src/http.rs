@@ -2,6 +2,7 @@
 //! that is asked several times a second.
 
 use crate::clock;
+use crate::etcd::Stream;
 use crate::tls::{ClientFiles, ClientTls, TlsError, explain, validity};
 use base64::Engine as _;
 use garden_config::CtlConfig;
@@ -9,13 +10,14 @@ use garden_config::secret::Secret;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Bytes;
 use hyper::client::conn::http1::{self, SendRequest};
-use hyper::header::{AUTHORIZATION, CONNECTION, HOST, HeaderMap, HeaderValue, USER_AGENT};
+use hyper::header::{AUTHORIZATION, CONNECTION, HOST, HeaderMap, HeaderValue, UPGRADE, USER_AGENT};
 use hyper::{Method, Request, StatusCode, Uri};
 use hyper_util::rt::TokioIo;
 use proto::time::MonoTime;
 use rustls_pki_types::ServerName;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
+use std::io::ErrorKind::InvalidData;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -75,6 +77,9 @@ pub enum HttpError {
     /// The connection broke before the answer was complete; the request may have been carried out.
     #[error("no complete answer")]
     Broken(#[source] Box<dyn std::error::Error + Send + Sync>),
+    /// The other side does not change to the protocol that was asked for.
+    #[error("it answers {0}")]
+    NotUpgraded(StatusCode),
     /// Nothing complete within the limit.
     #[error("no answer within {0:?}")]
     Timeout(Duration),
@@ -169,6 +174,23 @@ impl HttpClient {
         self.kept()
             .insert(url.to_owned(), (connection, clock::now()));
         Ok(response)
+    }
+
+    /// Opens a connection and changes it to another protocol; everything within `limit`.
+    pub async fn upgrade(
+        &self,
+        url: &str,
+        protocol: &'static str,
+        limit: Duration,
+    ) -> Result<Box<dyn Stream>, HttpError> {
+        let target = Target::parse(url)?;
+        let mut request = self.build(Method::GET, &target, None)?;
+        let headers = request.headers_mut();
+        headers.insert(CONNECTION, HeaderValue::from_static("upgrade"));
+        headers.insert(UPGRADE, HeaderValue::from_static(protocol));
+        let opened = async { self.connect(url, &target).await?.upgrade(request).await };
+        let opened = tokio::time::timeout(limit, opened).await;
+        opened.map_err(|_| HttpError::Timeout(limit))?
     }
 
     async fn ask_again(
@@ -310,8 +332,19 @@ struct Connection {
     driver: Pin<Box<dyn Future<Output = Infallible> + Send>>,
 }
 
+/// With TLS 1.3 a client learns only after its handshake that its certificate is refused.
 fn broken(err: hyper::Error) -> HttpError {
-    HttpError::Broken(err.into())
+    match tls_failure(&err) {
+        Some(why) => HttpError::Broken(std::io::Error::new(InvalidData, why).into()),
+        None => HttpError::Broken(err.into()),
+    }
+}
+
+/// Why TLS has failed, if that is the cause of this error.
+pub(crate) fn tls_failure(err: &dyn std::error::Error) -> Option<String> {
+    let mut causes = std::iter::successors(err.source(), |cause| (*cause).source());
+    let cause = causes.find_map(|cause| cause.downcast_ref::<std::io::Error>())?;
+    (cause.kind() == InvalidData).then(|| explain(cause))
 }
 
 impl Connection {
@@ -323,7 +356,7 @@ impl Connection {
             .await
             .map_err(broken)?;
         let driver = Box::pin(async {
-            if let Err(err) = connection.await {
+            if let Err(err) = connection.with_upgrades().await {
                 tracing::debug!("connection to a member ended: {err}");
             }
             std::future::pending().await
@@ -333,6 +366,24 @@ impl Connection {
             certificate_until,
             driver,
         })
+    }
+
+    async fn upgrade(
+        mut self,
+        request: Request<Full<Bytes>>,
+    ) -> Result<Box<dyn Stream>, HttpError> {
+        let exchange = async {
+            let response = self.sender.send_request(request).await.map_err(broken)?;
+            if response.status() != StatusCode::SWITCHING_PROTOCOLS {
+                return Err(HttpError::NotUpgraded(response.status()));
+            }
+            hyper::upgrade::on(response).await.map_err(broken)
+        };
+        tokio::select! {
+            biased;
+            upgraded = exchange => Ok(Box::new(TokioIo::new(upgraded?))),
+            never = &mut self.driver => match never {},
+        }
     }
 
     async fn send(&mut self, request: Request<Full<Bytes>>) -> Result<HttpResponse, HttpError> {

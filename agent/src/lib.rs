@@ -20,6 +20,7 @@ pub mod peers;
 pub mod postgres;
 pub mod rest;
 
+mod alarm;
 pub mod check;
 pub mod cli;
 pub mod ctl;

@@ -2,11 +2,11 @@
 //! All are asked at once, so that nobody waits for a member that is silent.
 
 use crate::clock;
-use crate::etcd::Reading;
-use crate::http::{HttpClient, HttpError, HttpOptions, HttpResponse, sibling_url};
+use crate::etcd::{Dial, NoLine, Reading};
+use crate::http::{HttpClient, HttpError, HttpOptions, HttpResponse, sibling_url, tls_failure};
 use crate::tls::TlsError;
 use garden_config::CtlConfig;
-use hyper::Method;
+use hyper::{Method, StatusCode};
 use proto::core::seen::{PeerAnswer, PeerStatus, Refusal};
 use proto::ids::{Epoch, MemberName};
 use proto::rest::json::to_text;
@@ -24,6 +24,12 @@ pub const FAILSAFE_LIMIT: Duration = Duration::from_secs(2);
 /// Limit of the question whether a member with the name of this one is already running.
 pub const LIVENESS_LIMIT: Duration = Duration::from_secs(3);
 
+/// Limit for opening the connection of heartbeats.
+const DIAL_LIMIT: Duration = Duration::from_secs(2);
+
+/// The protocol of that connection, for the header `Upgrade`.
+pub const HEARTBEATS: &str = "garden-heartbeats";
+
 /// Asks the peers. Cheap to clone.
 #[derive(Clone)]
 pub struct Peers {
@@ -35,7 +41,8 @@ pub struct Peers {
 pub enum Position {
     /// The one that its agent has seen last.
     Last,
-    /// A new one, if PostgreSQL answers quickly. An election cannot use those from before the lock was free (S3).
+    /// A new one, if PostgreSQL answers quickly. An election cannot use those from before the lock was free (S3),
+    /// and a switchover waits for one from after the leader's stop.
     Fresh,
 }
 
@@ -191,6 +198,19 @@ impl Peers {
         verdict
     }
 
+    /// How the leader opens the connection for its heartbeats to a member.
+    pub fn dial(&self) -> Box<Dial> {
+        let peers = self.clone();
+        Box::new(move |api_url| {
+            let client = peers.client();
+            Box::pin(async move {
+                let url = sibling_url(&api_url, "garden/heartbeats").map_err(no_line)?;
+                let opened = client.upgrade(&url, HEARTBEATS, DIAL_LIMIT).await;
+                opened.map_err(no_line)
+            })
+        })
+    }
+
     /// The last request for another leader that this member has refused, if it tells.
     pub async fn refusal(&self, api_url: &str, limit: Duration) -> Option<Refusal> {
         let url = sibling_url(api_url, "garden").ok()?;
@@ -238,7 +258,7 @@ async fn ask_failsafe(
         other => other,
     };
     let response = answer.map_err(|err| chain(&err))?;
-    if response.status != hyper::StatusCode::OK || response.body.as_ref() != b"Accepted" {
+    if response.status != StatusCode::OK || response.body.as_ref() != b"Accepted" {
         return Err(format!("{}: {}", response.status.as_u16(), response.text()));
     }
     let lsn = response
@@ -246,6 +266,18 @@ async fn ask_failsafe(
         .get("lsn")
         .and_then(|value| value.to_str().ok());
     Ok(lsn.and_then(|text| text.parse().ok()).map(Lsn))
+}
+
+fn no_line(err: HttpError) -> NoLine {
+    match err {
+        HttpError::NotUpgraded(StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) => {
+            NoLine::Refused(chain(&err))
+        }
+        _ => match tls_failure(&err) {
+            Some(why) => NoLine::Refused(why),
+            None => NoLine::Failed(chain(&err)),
+        },
+    }
 }
 
 fn chain(err: &dyn std::error::Error) -> String {

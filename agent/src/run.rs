@@ -17,8 +17,9 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
 
-/// Threads of the runtime. The loop, the watch and REST need little; the lease has a thread of its own.
-const WORKERS: usize = 2;
+/// Threads for the watch, REST and the work on PostgreSQL, which need little. The member loop and the lease each have a
+/// thread of their own, and what may block goes to others. A second worker is woken whenever the first one is.
+const WORKERS: usize = 1;
 
 /// Does what the command line asks for.
 pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {

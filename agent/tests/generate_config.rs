@@ -122,7 +122,7 @@ fn generated(server: &Server, user: &str, output: &Path) -> Result<(), DescribeE
 
 #[test]
 fn a_configuration_is_generated_from_a_running_server() {
-    if again::done_as_postgres("a_configuration_is_generated_from_a_running_server") {
+    if again::done_as_postgres() {
         return;
     }
     let server = Server::start();

@@ -25,39 +25,36 @@ fn millis(at: MonoTime, from: MonoTime) -> f64 {
 
 #[test]
 fn postgresql_is_ended_at_the_deadline_while_the_agent_is_silent() {
-    as_postgres(
-        "postgresql_is_ended_at_the_deadline_while_the_agent_is_silent",
-        || {
-            let cluster = Cluster::new("silent", 27010);
-            let mut agent = cluster.agent();
-            assert!(agent.hello.fit, "self-test took {:?}", agent.hello.measured);
-            println!("self-test: {:?}", agent.hello.measured);
-            cluster.start(&agent);
-            let load = cluster.load(8, 8);
-            let deadline = agent.arm(1, Duration::from_millis(1500));
-            let wall_at_deadline = SystemTime::now() + Duration::from_millis(1500);
-            let seen = agent.wait_for(|event| *event == GuardianEvent::Empty);
-            let took = seen.iter().find_map(|event| match event {
-                GuardianEvent::Fenced { took, count } if *count > 0 => Some(*took),
-                _ => None,
-            });
-            println!("guardian says: fenced within {took:?}");
-            assert!(took.is_some_and(|took| took < FENCE_BOUND));
-            check_delays(
-                "deadline, agent silent",
-                &cluster,
-                load,
-                deadline,
-                FENCE_BOUND,
-            );
-            assert_eq!(agent.client.postmaster(), None);
-            assert_eq!(agent.client.armed(), None);
-            let last = cluster.last_commit(&agent);
-            let late = last.duration_since(wall_at_deadline).unwrap_or_default();
-            println!("last commit in the data directory: {late:?} after the deadline");
-            assert!(late < FENCE_BOUND);
-        },
-    );
+    as_postgres(|| {
+        let cluster = Cluster::new("silent", 27010);
+        let mut agent = cluster.agent();
+        assert!(agent.hello.fit, "self-test took {:?}", agent.hello.measured);
+        println!("self-test: {:?}", agent.hello.measured);
+        cluster.start(&agent);
+        let load = cluster.load(8, 8);
+        let deadline = agent.arm(1, Duration::from_millis(1500));
+        let wall_at_deadline = SystemTime::now() + Duration::from_millis(1500);
+        let seen = agent.wait_for(|event| *event == GuardianEvent::Empty);
+        let took = seen.iter().find_map(|event| match event {
+            GuardianEvent::Fenced { took, count } if *count > 0 => Some(*took),
+            _ => None,
+        });
+        println!("guardian says: fenced within {took:?}");
+        assert!(took.is_some_and(|took| took < FENCE_BOUND));
+        check_delays(
+            "deadline, agent silent",
+            &cluster,
+            load,
+            deadline,
+            FENCE_BOUND,
+        );
+        assert_eq!(agent.client.postmaster(), None);
+        assert_eq!(agent.client.armed(), None);
+        let last = cluster.last_commit(&agent);
+        let late = last.duration_since(wall_at_deadline).unwrap_or_default();
+        println!("last commit in the data directory: {late:?} after the deadline");
+        assert!(late < FENCE_BOUND);
+    });
 }
 
 /// An agent may hang in the middle of a restart. The guardian ends PostgreSQL at the deadline, and the restart then
@@ -65,7 +62,7 @@ fn postgresql_is_ended_at_the_deadline_while_the_agent_is_silent() {
 /// The log calls it fenced only if somebody was ended.
 #[test]
 fn a_deadline_after_an_orderly_stop_ends_nobody() {
-    as_postgres("a_deadline_after_an_orderly_stop_ends_nobody", || {
+    as_postgres(|| {
         let cluster = Cluster::new("in-order", 27024);
         let mut agent = cluster.agent();
         agent.arm(1, Duration::from_millis(300));
@@ -80,56 +77,49 @@ fn a_deadline_after_an_orderly_stop_ends_nobody() {
 
 #[test]
 fn a_restart_does_not_start_a_primary_after_the_deadline() {
-    as_postgres(
-        "a_restart_does_not_start_a_primary_after_the_deadline",
-        || {
-            let cluster = Cluster::new("late", 27034);
-            let mut agent = cluster.agent();
-            cluster.start(&agent);
-            agent.arm(1, Duration::from_millis(700));
-            agent.wait_for(|event| *event == GuardianEvent::Empty);
-            let late = cluster.try_start(&agent, true);
-            let refused =
-                matches!(&late, Err(GuardianError::Refused(why)) if why.contains("deadline"));
-            assert!(refused, "{late:?}");
-            assert_eq!(cluster.alive(), 0);
-            // A standby may start, because it needs no deadline.
-            cluster.start(&agent);
-            cluster.stop_by_hand("fast");
-            agent.wait_for(|event| *event == GuardianEvent::Empty);
-            agent.arm(2, Duration::from_secs(20));
-            cluster.try_start(&agent, true).expect("a deadline stands");
-        },
-    );
+    as_postgres(|| {
+        let cluster = Cluster::new("late", 27034);
+        let mut agent = cluster.agent();
+        cluster.start(&agent);
+        agent.arm(1, Duration::from_millis(700));
+        agent.wait_for(|event| *event == GuardianEvent::Empty);
+        let late = cluster.try_start(&agent, true);
+        let refused = matches!(&late, Err(GuardianError::Refused(why)) if why.contains("deadline"));
+        assert!(refused, "{late:?}");
+        assert_eq!(cluster.alive(), 0);
+        // A standby may start, because it needs no deadline.
+        cluster.start(&agent);
+        cluster.stop_by_hand("fast");
+        agent.wait_for(|event| *event == GuardianEvent::Empty);
+        agent.arm(2, Duration::from_secs(20));
+        cluster.try_start(&agent, true).expect("a deadline stands");
+    });
 }
 
 #[test]
 fn postgresql_is_ended_at_the_deadline_when_the_agent_is_gone() {
-    as_postgres(
-        "postgresql_is_ended_at_the_deadline_when_the_agent_is_gone",
-        || {
-            let cluster = Cluster::new("gone", 27011);
-            let mut agent = cluster.agent();
-            cluster.start(&agent);
-            let load = cluster.load(4, 4);
-            let deadline = agent.arm(1, Duration::from_millis(1200));
-            drop(agent);
-            std::thread::sleep(Duration::from_millis(800));
-            assert!(cluster.alive() > 8, "nothing happens before the deadline");
-            check_delays(
-                "deadline, agent gone",
-                &cluster,
-                load,
-                deadline,
-                FENCE_BOUND,
-            );
-        },
-    );
+    as_postgres(|| {
+        let cluster = Cluster::new("gone", 27011);
+        let mut agent = cluster.agent();
+        cluster.start(&agent);
+        let load = cluster.load(4, 4);
+        let deadline = agent.arm(1, Duration::from_millis(1200));
+        drop(agent);
+        std::thread::sleep(Duration::from_millis(800));
+        assert!(cluster.alive() > 8, "nothing happens before the deadline");
+        check_delays(
+            "deadline, agent gone",
+            &cluster,
+            load,
+            deadline,
+            FENCE_BOUND,
+        );
+    });
 }
 
 #[test]
 fn renewals_move_the_deadline() {
-    as_postgres("renewals_move_the_deadline", || {
+    as_postgres(|| {
         let cluster = Cluster::new("renew", 27012);
         let mut agent = cluster.agent();
         cluster.start(&agent);
@@ -149,37 +139,34 @@ fn renewals_move_the_deadline() {
 
 #[test]
 fn a_kernel_timer_ends_postgresql_if_the_guardian_is_stopped() {
-    as_postgres(
-        "a_kernel_timer_ends_postgresql_if_the_guardian_is_stopped",
-        || {
-            let cluster = Cluster::new("stopped", 27013);
-            let mut agent = cluster.agent();
-            cluster.start(&agent);
-            let load = cluster.load(8, 8);
-            let guardian = agent.hello.pid;
-            let deadline = agent.arm(1, Duration::from_millis(1500));
-            // Without the agent, only the kernel and the witness process can still end PostgreSQL.
-            drop(agent);
-            kill(guardian, Signal::SIGSTOP);
-            std::thread::sleep(Duration::from_millis(1000));
-            assert!(
-                cluster.alive() > 8,
-                "nothing happens long before the deadline"
-            );
-            check_delays(
-                "guardian stopped, agent gone",
-                &cluster,
-                load,
-                deadline,
-                FENCE_BOUND,
-            );
-        },
-    );
+    as_postgres(|| {
+        let cluster = Cluster::new("stopped", 27013);
+        let mut agent = cluster.agent();
+        cluster.start(&agent);
+        let load = cluster.load(8, 8);
+        let guardian = agent.hello.pid;
+        let deadline = agent.arm(1, Duration::from_millis(1500));
+        // Without the agent, only the kernel and the witness process can still end PostgreSQL.
+        drop(agent);
+        kill(guardian, Signal::SIGSTOP);
+        std::thread::sleep(Duration::from_millis(1000));
+        assert!(
+            cluster.alive() > 8,
+            "nothing happens long before the deadline"
+        );
+        check_delays(
+            "guardian stopped, agent gone",
+            &cluster,
+            load,
+            deadline,
+            FENCE_BOUND,
+        );
+    });
 }
 
 #[test]
 fn postgresql_ends_when_the_guardian_is_killed() {
-    as_postgres("postgresql_ends_when_the_guardian_is_killed", || {
+    as_postgres(|| {
         let cluster = Cluster::new("killed", 27014);
         let mut agent = cluster.agent();
         cluster.start(&agent);
@@ -196,7 +183,7 @@ fn postgresql_ends_when_the_guardian_is_killed() {
 
 #[test]
 fn the_agent_replaces_a_killed_guardian() {
-    as_postgres("the_agent_replaces_a_killed_guardian", || {
+    as_postgres(|| {
         let cluster = Cluster::new("standin", 27015);
         let mut agent = cluster.agent();
         cluster.start(&agent);
@@ -220,7 +207,7 @@ fn the_agent_replaces_a_killed_guardian() {
 
 #[test]
 fn orphans_of_a_killed_postmaster_are_ended_at_once() {
-    as_postgres("orphans_of_a_killed_postmaster_are_ended_at_once", || {
+    as_postgres(|| {
         let cluster = Cluster::new("orphans", 27017);
         let mut agent = cluster.agent();
         let pid = cluster.start(&agent);
@@ -257,7 +244,7 @@ fn orphans_of_a_killed_postmaster_are_ended_at_once() {
 
 #[test]
 fn a_postmaster_that_others_started_is_taken_over() {
-    as_postgres("a_postmaster_that_others_started_is_taken_over", || {
+    as_postgres(|| {
         let cluster = Cluster::new("adopt", 27018);
         let pid = cluster.start_by_hand();
         let mut agent = cluster.agent();
@@ -306,58 +293,52 @@ fn a_postmaster_that_others_started_is_taken_over() {
 
 #[test]
 fn a_new_guardian_ends_the_orphans_of_a_dead_postmaster() {
-    as_postgres(
-        "a_new_guardian_ends_the_orphans_of_a_dead_postmaster",
-        || {
-            let cluster = Cluster::new("left", 27022);
-            let pid = cluster.start_by_hand();
-            let load = cluster.load(0, 4);
-            kill(pid, Signal::SIGKILL);
-            cluster.wait_reaped(pid);
-            assert!(
-                cluster.alive() >= 2,
-                "backends that are busy outlive their postmaster"
-            );
-            let mut agent = cluster.agent();
-            let at = garden_agent::clock::now();
-            agent.wait_for(|event| *event == GuardianEvent::Empty);
-            check_delays("left behind", &cluster, load, at, FENCE_BOUND);
-            cluster.start(&agent);
-        },
-    );
+    as_postgres(|| {
+        let cluster = Cluster::new("left", 27022);
+        let pid = cluster.start_by_hand();
+        let load = cluster.load(0, 4);
+        kill(pid, Signal::SIGKILL);
+        cluster.wait_reaped(pid);
+        assert!(
+            cluster.alive() >= 2,
+            "backends that are busy outlive their postmaster"
+        );
+        let mut agent = cluster.agent();
+        let at = garden_agent::clock::now();
+        agent.wait_for(|event| *event == GuardianEvent::Empty);
+        check_delays("left behind", &cluster, load, at, FENCE_BOUND);
+        cluster.start(&agent);
+    });
 }
 
 #[test]
 fn with_a_pid_namespace_postgresql_ends_even_if_every_process_is_stopped() {
-    as_postgres(
-        "with_a_pid_namespace_postgresql_ends_even_if_every_process_is_stopped",
-        || {
-            let cluster = Cluster::new("strict", 27020);
-            let mut agent = cluster.strict_agent();
-            if !agent.hello.fit {
-                println!("no PID namespaces on this machine; nothing shown");
-                return;
-            }
-            assert_eq!(agent.hello.method, "namespace");
-            let pid = cluster.start(&agent);
-            assert_eq!(cluster.pid_in_file(), pid, "the same pid on both sides");
-            let load = cluster.load(8, 8);
-            let deadline = agent.arm(1, Duration::from_millis(1500));
-            let guardian = agent.hello.pid;
-            drop(agent);
-            // Stop everything: guardian, witness, postmaster and backends.
-            let stopped = Stopped::all(|| cluster.everybody(guardian));
-            assert!(stopped.0.len() > 18, "{:?}", stopped.0);
-            check_delays(
-                "strict, everything stopped",
-                &cluster,
-                load,
-                deadline,
-                FENCE_BOUND,
-            );
-            drop(stopped);
-        },
-    );
+    as_postgres(|| {
+        let cluster = Cluster::new("strict", 27020);
+        let mut agent = cluster.strict_agent();
+        if !agent.hello.fit {
+            println!("no PID namespaces on this machine; nothing shown");
+            return;
+        }
+        assert_eq!(agent.hello.method, "namespace");
+        let pid = cluster.start(&agent);
+        assert_eq!(cluster.pid_in_file(), pid, "the same pid on both sides");
+        let load = cluster.load(8, 8);
+        let deadline = agent.arm(1, Duration::from_millis(1500));
+        let guardian = agent.hello.pid;
+        drop(agent);
+        // Stop everything: guardian, witness, postmaster and backends.
+        let stopped = Stopped::all(|| cluster.everybody(guardian));
+        assert!(stopped.0.len() > 18, "{:?}", stopped.0);
+        check_delays(
+            "strict, everything stopped",
+            &cluster,
+            load,
+            deadline,
+            FENCE_BOUND,
+        );
+        drop(stopped);
+    });
 }
 
 /// Processes that are stopped (`SIGSTOP`) until this is dropped.
@@ -395,53 +376,50 @@ impl Drop for Stopped {
 
 #[test]
 fn with_a_pid_namespace_exits_and_orphans_are_reported_as_without() {
-    as_postgres(
-        "with_a_pid_namespace_exits_and_orphans_are_reported_as_without",
-        || {
-            let cluster = Cluster::new("strictend", 27021);
-            let mut agent = cluster.strict_agent();
-            if !agent.hello.fit {
-                println!("no PID namespaces on this machine; nothing shown");
-                return;
-            }
-            let pid = cluster.start(&agent);
-            cluster.stop_by_hand("fast");
-            let seen = agent.wait_for(|event| *event == GuardianEvent::Empty);
-            assert!(
-                seen.contains(&GuardianEvent::PostmasterExited {
-                    pid,
-                    status: Some(0)
-                }),
-                "{seen:?}"
-            );
+    as_postgres(|| {
+        let cluster = Cluster::new("strictend", 27021);
+        let mut agent = cluster.strict_agent();
+        if !agent.hello.fit {
+            println!("no PID namespaces on this machine; nothing shown");
+            return;
+        }
+        let pid = cluster.start(&agent);
+        cluster.stop_by_hand("fast");
+        let seen = agent.wait_for(|event| *event == GuardianEvent::Empty);
+        assert!(
+            seen.contains(&GuardianEvent::PostmasterExited {
+                pid,
+                status: Some(0)
+            }),
+            "{seen:?}"
+        );
 
-            let pid = cluster.start(&agent);
-            let load = cluster.load(4, 8);
-            let at = garden_agent::clock::now();
-            kill(pid, Signal::SIGKILL);
-            let seen = agent.wait_for(|event| *event == GuardianEvent::Empty);
-            assert!(
-                seen.contains(&GuardianEvent::PostmasterExited {
-                    pid,
-                    status: Some(9)
-                }),
-                "{seen:?}"
-            );
-            check_delays("strict, postmaster killed", &cluster, load, at, FENCE_BOUND);
+        let pid = cluster.start(&agent);
+        let load = cluster.load(4, 8);
+        let at = garden_agent::clock::now();
+        kill(pid, Signal::SIGKILL);
+        let seen = agent.wait_for(|event| *event == GuardianEvent::Empty);
+        assert!(
+            seen.contains(&GuardianEvent::PostmasterExited {
+                pid,
+                status: Some(9)
+            }),
+            "{seen:?}"
+        );
+        check_delays("strict, postmaster killed", &cluster, load, at, FENCE_BOUND);
 
-            let pid = cluster.start(&agent);
-            let load = cluster.load(4, 8);
-            let deadline = agent.arm(1, Duration::from_millis(800));
-            agent.wait_for(|event| *event == GuardianEvent::Empty);
-            assert!(garden_guardian::proc::Process::read(pid).is_none_or(|p| !p.is_alive()));
-            check_delays("strict, deadline", &cluster, load, deadline, FENCE_BOUND);
-        },
-    );
+        let pid = cluster.start(&agent);
+        let load = cluster.load(4, 8);
+        let deadline = agent.arm(1, Duration::from_millis(800));
+        agent.wait_for(|event| *event == GuardianEvent::Empty);
+        assert!(garden_guardian::proc::Process::read(pid).is_none_or(|p| !p.is_alive()));
+        check_delays("strict, deadline", &cluster, load, deadline, FENCE_BOUND);
+    });
 }
 
 #[test]
 fn an_idle_guardian_is_small_and_single_threaded() {
-    as_postgres("an_idle_guardian_is_small_and_single_threaded", || {
+    as_postgres(|| {
         let cluster = Cluster::new("small", 27023);
         let mut agent = cluster.agent();
         cluster.start(&agent);

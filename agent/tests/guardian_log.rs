@@ -81,7 +81,12 @@ fn the_guardian_writes_as_the_agent_is_configured() {
     config.format = Value::from("%(message)s");
     client.log_as(for_guardian(&config)).expect("told");
     client.disarm(Epoch(1)).expect("disarmed");
-    wait_for(&file, "guardian: disarmed");
+    client.disarm(Epoch(1)).expect("disarmed again");
+    arm(2).expect("armed");
+    wait_for(&file, "guardian: armed, epoch 2");
+    let log = std::fs::read_to_string(&file).expect("read");
+    assert_eq!(log.matches("guardian: disarmed").count(), 1, "{log}");
+    client.disarm(Epoch(2)).expect("disarmed");
     client.leave().expect("it may end");
     drop(client);
     std::fs::remove_dir_all(dir).expect("removed");

@@ -10,90 +10,84 @@ use std::time::Duration;
 
 #[test]
 fn a_new_agent_gets_the_epoch_and_the_postmaster_of_the_one_before() {
-    as_postgres(
-        "a_new_agent_gets_the_epoch_and_the_postmaster_of_the_one_before",
-        || {
-            let cluster = Cluster::new("again", 27016);
-            let mut agent = cluster.agent();
-            let pid = cluster.start(&agent);
-            let deadline = agent.arm(5, Duration::from_secs(20));
-            agent
-                .client
-                .keep("session-1".into(), b"{\"seq\":7}".to_vec())
-                .expect("keep");
-            let busy = cluster.second_agent();
-            assert!(matches!(busy, Err(GuardianError::Busy { .. })), "{busy:?}");
-            let first = agent.hello.clone();
-            drop(agent);
+    as_postgres(|| {
+        let cluster = Cluster::new("again", 27016);
+        let mut agent = cluster.agent();
+        let pid = cluster.start(&agent);
+        let deadline = agent.arm(5, Duration::from_secs(20));
+        agent
+            .client
+            .keep("session-1".into(), b"{\"seq\":7}".to_vec())
+            .expect("keep");
+        let busy = cluster.second_agent();
+        assert!(matches!(busy, Err(GuardianError::Busy { .. })), "{busy:?}");
+        let first = agent.hello.clone();
+        drop(agent);
 
-            let begin = garden_agent::clock::now();
-            let agent = cluster.agent();
-            println!(
-                "attached again within {:?}",
-                garden_agent::clock::now().since(begin)
-            );
-            assert_eq!(agent.hello.session, first.session);
-            assert_eq!(agent.hello.postmaster, Some(pid));
-            assert!(agent.hello.is_parent);
-            assert_eq!(
-                agent.hello.armed,
-                Some(Armed {
-                    epoch: Epoch(5),
-                    deadline
-                })
-            );
-            let kept = agent.hello.kept.clone().expect("kept");
-            assert_eq!(
-                (kept.session.as_str(), kept.blob.as_slice()),
-                ("session-1", &b"{\"seq\":7}"[..])
-            );
-        },
-    );
+        let begin = garden_agent::clock::now();
+        let agent = cluster.agent();
+        println!(
+            "attached again within {:?}",
+            garden_agent::clock::now().since(begin)
+        );
+        assert_eq!(agent.hello.session, first.session);
+        assert_eq!(agent.hello.postmaster, Some(pid));
+        assert!(agent.hello.is_parent);
+        assert_eq!(
+            agent.hello.armed,
+            Some(Armed {
+                epoch: Epoch(5),
+                deadline
+            })
+        );
+        let kept = agent.hello.kept.clone().expect("kept");
+        assert_eq!(
+            (kept.session.as_str(), kept.blob.as_slice()),
+            ("session-1", &b"{\"seq\":7}"[..])
+        );
+    });
 }
 
 #[test]
 fn orders_for_another_epoch_or_without_a_reason_are_refused() {
-    as_postgres(
-        "orders_for_another_epoch_or_without_a_reason_are_refused",
-        || {
-            let cluster = Cluster::new("refused", 27035);
-            let mut agent = cluster.agent();
-            let pid = cluster.start(&agent);
-            let deadline = agent.arm(5, Duration::from_secs(20));
-            refuses(&mut agent, |c| {
-                c.arm(Epoch(4), deadline + Duration::from_secs(60))
-            });
-            refuses(&mut agent, |c| c.disarm(Epoch(5)));
-            refuses(&mut agent, |c| {
-                c.disarm_because(Epoch(4), Basis::InRecovery)
-            });
-            assert_eq!(
-                agent.client.armed(),
-                Some(Armed {
-                    epoch: Epoch(5),
-                    deadline
-                })
-            );
-            agent
-                .client
-                .disarm_because(Epoch(5), Basis::InRecovery)
-                .expect("disarm");
-            agent.wait_for(|event| *event == GuardianEvent::Disarmed);
-            agent.client.signal(Signal::SIGINT).expect("signal");
-            let seen = agent.wait_for(|event| *event == GuardianEvent::Empty);
-            assert!(
-                seen.contains(&GuardianEvent::PostmasterExited {
-                    pid,
-                    status: Some(0)
-                }),
-                "{seen:?}"
-            );
-            assert!(
-                !seen.iter().any(|e| matches!(e, GuardianEvent::Orphans(_))),
-                "{seen:?}"
-            );
-        },
-    );
+    as_postgres(|| {
+        let cluster = Cluster::new("refused", 27035);
+        let mut agent = cluster.agent();
+        let pid = cluster.start(&agent);
+        let deadline = agent.arm(5, Duration::from_secs(20));
+        refuses(&mut agent, |c| {
+            c.arm(Epoch(4), deadline + Duration::from_secs(60))
+        });
+        refuses(&mut agent, |c| c.disarm(Epoch(5)));
+        refuses(&mut agent, |c| {
+            c.disarm_because(Epoch(4), Basis::InRecovery)
+        });
+        assert_eq!(
+            agent.client.armed(),
+            Some(Armed {
+                epoch: Epoch(5),
+                deadline
+            })
+        );
+        agent
+            .client
+            .disarm_because(Epoch(5), Basis::InRecovery)
+            .expect("disarm");
+        agent.wait_for(|event| *event == GuardianEvent::Disarmed);
+        agent.client.signal(Signal::SIGINT).expect("signal");
+        let seen = agent.wait_for(|event| *event == GuardianEvent::Empty);
+        assert!(
+            seen.contains(&GuardianEvent::PostmasterExited {
+                pid,
+                status: Some(0)
+            }),
+            "{seen:?}"
+        );
+        assert!(
+            !seen.iter().any(|e| matches!(e, GuardianEvent::Orphans(_))),
+            "{seen:?}"
+        );
+    });
 }
 
 fn refuses(
@@ -108,51 +102,43 @@ fn refuses(
 /// Patroni restarts PostgreSQL, the guardian must not mistake the new server for processes that the old one has left.
 #[test]
 fn a_guardian_without_an_agent_leaves_the_next_server_alone() {
-    as_postgres(
-        "a_guardian_without_an_agent_leaves_the_next_server_alone",
-        || {
-            let cluster = Cluster::new("handed-over", 27031);
-            let agent = cluster.agent();
-            let first = cluster.start(&agent);
-            drop(agent);
-            cluster.stop_by_hand("fast");
-            cluster.wait_reaped(first);
-            let second = cluster.start_by_hand();
-            // The guardian gives the log writer of the first server half of this time to end.
-            std::thread::sleep(Duration::from_millis(500));
-            assert_eq!(cluster.pid_in_file(), second);
-            assert!(cluster.alive() > 0, "the second server runs");
-            cluster.stop_by_hand("fast");
-        },
-    );
+    as_postgres(|| {
+        let cluster = Cluster::new("handed-over", 27031);
+        let agent = cluster.agent();
+        let first = cluster.start(&agent);
+        drop(agent);
+        cluster.stop_by_hand("fast");
+        cluster.wait_reaped(first);
+        let second = cluster.start_by_hand();
+        // The guardian gives the log writer of the first server half of this time to end.
+        std::thread::sleep(Duration::from_millis(500));
+        assert_eq!(cluster.pid_in_file(), second);
+        assert!(cluster.alive() > 0, "the second server runs");
+        cluster.stop_by_hand("fast");
+    });
 }
 
 #[test]
 fn a_program_that_cannot_be_executed_is_reported_as_an_exit() {
-    as_postgres(
-        "a_program_that_cannot_be_executed_is_reported_as_an_exit",
-        || {
-            let cluster = Cluster::new("noexec", 27019);
-            let mut agent = cluster.agent();
-            let start = agent.client.start_postmaster(
-                vec!["/nowhere/postgres".into()],
-                vec![],
-                None,
-                false,
-            );
-            let pid = cluster.runtime.block_on(start).expect("a pid");
-            let seen = agent.wait_for(|event| *event == GuardianEvent::Empty);
-            let exit = GuardianEvent::PostmasterExited {
-                pid,
-                status: Some(127 << 8),
-            };
-            assert!(seen.contains(&exit), "{seen:?}");
-            agent.client.leave().expect("leave");
-            let guardian = agent.hello.pid;
-            drop(agent);
-            ends(guardian);
-        },
-    );
+    as_postgres(|| {
+        let cluster = Cluster::new("noexec", 27019);
+        let mut agent = cluster.agent();
+        let start =
+            agent
+                .client
+                .start_postmaster(vec!["/nowhere/postgres".into()], vec![], None, false);
+        let pid = cluster.runtime.block_on(start).expect("a pid");
+        let seen = agent.wait_for(|event| *event == GuardianEvent::Empty);
+        let exit = GuardianEvent::PostmasterExited {
+            pid,
+            status: Some(127 << 8),
+        };
+        assert!(seen.contains(&exit), "{seen:?}");
+        agent.client.leave().expect("leave");
+        let guardian = agent.hello.pid;
+        drop(agent);
+        ends(guardian);
+    });
 }
 
 /// Asserts that this guardian ends soon. One that does not know that its agent has left waits 15 s for another one.
@@ -168,27 +154,24 @@ fn ends(guardian: i32) {
 /// deadline, because it would then end the PostgreSQL of Patroni.
 #[test]
 fn a_guardian_whose_agent_has_left_does_not_wait_for_the_deadline() {
-    as_postgres(
-        "a_guardian_whose_agent_has_left_does_not_wait_for_the_deadline",
-        || {
-            let cluster = Cluster::new("left-armed", 27032);
-            let mut agent = cluster.agent();
-            cluster.start(&agent);
-            agent.arm(1, Duration::from_mins(1));
-            cluster.stop_by_hand("fast");
-            agent.wait_for(|event| *event == GuardianEvent::Empty);
-            agent.client.leave().expect("leave");
-            let guardian = agent.hello.pid;
-            drop(agent);
-            ends(guardian);
-        },
-    );
+    as_postgres(|| {
+        let cluster = Cluster::new("left-armed", 27032);
+        let mut agent = cluster.agent();
+        cluster.start(&agent);
+        agent.arm(1, Duration::from_mins(1));
+        cluster.stop_by_hand("fast");
+        agent.wait_for(|event| *event == GuardianEvent::Empty);
+        agent.client.leave().expect("leave");
+        let guardian = agent.hello.pid;
+        drop(agent);
+        ends(guardian);
+    });
 }
 
 /// On a busy machine the guardian may read the last requests of an agent only after that agent has ended.
 #[test]
 fn the_last_requests_of_an_agent_are_carried_out() {
-    as_postgres("the_last_requests_of_an_agent_are_carried_out", || {
+    as_postgres(|| {
         let cluster = Cluster::new("late", 27033);
         let agent = cluster.agent();
         let guardian = agent.hello.pid;
@@ -205,31 +188,27 @@ fn the_last_requests_of_an_agent_are_carried_out() {
 /// No machine ends processes within a millisecond, so this guardian is never fit.
 #[test]
 fn a_guardian_that_was_too_slow_measures_again_and_leaves_postgres_alone() {
-    as_postgres(
-        "a_guardian_that_was_too_slow_measures_again_and_leaves_postgres_alone",
-        || {
-            let cluster = Cluster::new("unfit", 27090);
-            let agent =
-                cluster.agent_with(|options| options.fence_bound = Duration::from_millis(1));
-            let pid = cluster.start(&agent);
-            let session = cluster
-                .runtime
-                .block_on(cluster.connect())
-                .expect("a session");
-            let (before, began) = (agent.client.hello().measured, std::time::Instant::now());
-            while agent.client.hello().measured == before {
-                assert!(
-                    began.elapsed() < Duration::from_secs(40),
-                    "never measured again"
-                );
-                std::thread::sleep(Duration::from_millis(50));
-            }
-            assert!(!agent.client.is_fit());
-            assert_eq!(agent.client.postmaster(), Some(pid));
-            cluster
-                .runtime
-                .block_on(session.batch_execute("SELECT 1"))
-                .expect("the session lives");
-        },
-    );
+    as_postgres(|| {
+        let cluster = Cluster::new("unfit", 27090);
+        let agent = cluster.agent_with(|options| options.fence_bound = Duration::from_millis(1));
+        let pid = cluster.start(&agent);
+        let session = cluster
+            .runtime
+            .block_on(cluster.connect())
+            .expect("a session");
+        let (before, began) = (agent.client.hello().measured, std::time::Instant::now());
+        while agent.client.hello().measured == before {
+            assert!(
+                began.elapsed() < Duration::from_secs(40),
+                "never measured again"
+            );
+            std::thread::sleep(Duration::from_millis(50));
+        }
+        assert!(!agent.client.is_fit());
+        assert_eq!(agent.client.postmaster(), Some(pid));
+        cluster
+            .runtime
+            .block_on(session.batch_execute("SELECT 1"))
+            .expect("the session lives");
+    });
 }

@@ -94,8 +94,7 @@ fn child_of(parent: i32, other: i32) -> i32 {
 
 #[test]
 fn a_killed_agent_is_started_again_and_a_stopped_one_ends_everything() {
-    if again::done_as_postgres("a_killed_agent_is_started_again_and_a_stopped_one_ends_everything")
-    {
+    if again::done_as_postgres() {
         return;
     }
     let dir = Dir::new();

@@ -28,7 +28,7 @@ use std::time::{Duration, Instant};
 
 #[tokio::test]
 async fn the_state_of_a_primary_and_its_standby_is_found() {
-    if again::done_as_postgres("the_state_of_a_primary_and_its_standby_is_found") {
+    if again::done_as_postgres() {
         return;
     }
     let mut state = ProbeState::default();
@@ -259,7 +259,7 @@ async fn check_shutdown(primary: &mut Node, state: &mut ProbeState) {
 
 #[tokio::test]
 async fn a_server_that_hangs_or_refuses_logins_is_recognised_in_time() {
-    if again::done_as_postgres("a_server_that_hangs_or_refuses_logins_is_recognised_in_time") {
+    if again::done_as_postgres() {
         return;
     }
     let mut state = ProbeState::default();
@@ -408,7 +408,7 @@ async fn check_sync_names(node: &Node, state: &mut ProbeState) {
 /// nothing is verified.
 #[tokio::test]
 async fn a_self_signed_certificate_can_be_its_own_ca() {
-    if again::done_as_postgres("a_self_signed_certificate_can_be_its_own_ca") {
+    if again::done_as_postgres() {
         return;
     }
     let mut node = Node::new("tls", 22030);

@@ -128,7 +128,7 @@ fn present(pki: &Pki, server: &Server, name: &str) {
 
 #[test]
 fn connections_succeed_exactly_when_those_of_libpq_do() {
-    if again::done_as_postgres("connections_succeed_exactly_when_those_of_libpq_do") {
+    if again::done_as_postgres() {
         return;
     }
     let pki = Pki::new("postgres");

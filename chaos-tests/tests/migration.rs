@@ -23,14 +23,13 @@ async fn roll(
     before: &Settled,
     back: &[&str],
 ) -> Result<Settled> {
-    let candidate = *before
-        .synchronous
-        .first()
-        .context("a synchronous standby")?;
-    let candidate = cluster.member(candidate)?.name.clone();
     let order = before.replicas.iter().chain([&before.leader]);
     for node in order.copied().collect::<Vec<_>>() {
         let name = cluster.member(node)?.name.clone();
+        // The leader may have chosen another synchronous standby while an agent was away.
+        let now = cluster.settle(SETTLE_LIMIT).await?;
+        let candidate = *now.synchronous.first().context("a synchronous standby")?;
+        let candidate = cluster.member(candidate)?.name.clone();
         let (lives, from) = (Lives::count(cluster), Instant::now());
         let mut words = back.to_vec();
         words.extend(["--candidate", &candidate]);
@@ -90,6 +89,8 @@ fn a_patroni_cluster_is_replaced_node_by_node_and_rolled_back() {
             "a dry run changes nothing"
         );
 
+        a_refused_switchover_ends_the_script(&cluster, &systemd, &first).await?;
+
         let ours = roll(&cluster, &systemd, &writer, &first, &[]).await?;
         held(&cluster, Way::Native, SWITCHED).await?;
         println!(
@@ -110,6 +111,22 @@ fn a_patroni_cluster_is_replaced_node_by_node_and_rolled_back() {
         ensure!(verdict.clean(), "{verdict}");
         Ok(())
     });
+}
+
+/// `gardenctl` ends with status 0 when the agent refuses, as `patronictl` does.
+async fn a_refused_switchover_ends_the_script(
+    cluster: &Cluster,
+    systemd: &Systemd,
+    now: &Settled,
+) -> Result<()> {
+    let mut standbys = now.replicas.iter();
+    let unfit = standbys.find(|node| !now.synchronous.contains(node));
+    let unfit = cluster.member(*unfit.context("an asynchronous standby")?)?;
+    let words = ["--candidate", &unfit.name];
+    let ended = systemd.migrate(cluster, now.leader, &words).await;
+    let said = format!("{:#}", ended.err().context("the script has ended well")?);
+    ensure!(said.contains("the switchover was refused"), "{said}");
+    Ok(())
 }
 
 /// After the way back, our guardian stays only until the server that it started has ended. So Patroni can restart

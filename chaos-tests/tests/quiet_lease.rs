@@ -2,7 +2,8 @@
 
 use anyhow::{Context, Result, ensure};
 use chaos_tests::steps::{BOOTSTRAP_LIMIT, SETTLE_LIMIT};
-use chaos_tests::{Builder, Cluster, Fault, Writer, checker, store, story};
+use chaos_tests::{Builder, Cluster, Fault, Writer, checker, store, story, wait};
+use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
@@ -12,6 +13,15 @@ const IDLE: Duration = Duration::from_secs(20);
 /// Far more than an idle cluster writes in that time: the record if its time has come, and after a question that a busy
 /// machine did not answer in time. A record that is renewed all the time takes 40.
 const REVISIONS_MAX: i64 = 24;
+
+/// A leader that nobody vouches for checks its record 16 times in that time. This leaves room for a busy machine.
+const CHECKS_MAX: f64 = 10.0;
+
+/// How many transactions etcd has committed that wrote nothing.
+async fn checks(cluster: &Cluster) -> Result<f64> {
+    let committed = store::metric(cluster, "etcd_server_proposals_committed_total").await?;
+    Ok(committed - f64::from(i32::try_from(revision(cluster).await?)?))
+}
 
 async fn revision(cluster: &Cluster) -> Result<i64> {
     store::revision(cluster).await
@@ -33,10 +43,12 @@ fn an_idle_cluster_writes_next_to_nothing_and_a_doubted_leader_goes_on() {
         let before = cluster
             .steady(Duration::from_secs(10), BOOTSTRAP_LIMIT)
             .await?;
-        let from = revision(&cluster).await?;
+        let (from, checks_before) = (revision(&cluster).await?, checks(&cluster).await?);
         tokio::time::sleep(IDLE).await;
         let written = revision(&cluster).await? - from;
-        println!("{written} revisions in {IDLE:?}");
+        let checked = checks(&cluster).await? - checks_before;
+        println!("{written} revisions and {checked} checks in {IDLE:?}");
+        ensure!(checked <= CHECKS_MAX, "{checked} checks in {IDLE:?}");
         ensure!(written <= REVISIONS_MAX, "{written} revisions in {IDLE:?}");
 
         // The leader's agent stands still for less than the lease: the others challenge it.
@@ -82,4 +94,44 @@ async fn wait_for_challenger(cluster: &Cluster) -> Result<()> {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     anyhow::bail!("nobody has challenged a leader that says nothing")
+}
+
+/// Such a cluster looks healthy until etcd fails. The passwords change by reloads, while the heartbeats' connections
+/// are open.
+#[test]
+fn a_member_that_refuses_the_leader_is_named_before_it_matters() {
+    story("refused_leader", async {
+        let cluster = Builder::from_environment()?.quick().start().await?;
+        let before = cluster.settle(BOOTSTRAP_LIMIT).await?;
+        let leader = cluster.member(before.leader)?;
+        let standby = cluster.member(*before.replicas.last().context("a standby")?)?;
+        let finding = format!("the REST API of {} refuses the leader", standby.name);
+        let login = |password| json!({"authentication": {"username": "a", "password": password}});
+        for (member, change, refuses) in [
+            (standby, json!({"restapi": login("first")}), true),
+            (leader, json!({"ctl": login("first")}), false),
+            (leader, json!({"ctl": login("second")}), true),
+            (standby, json!({"restapi": login("second")}), false),
+        ] {
+            let line = match refuses {
+                true => "refuses the leader's requests: it answers 401",
+                false => "accepts the leader's requests again",
+            };
+            let (from, line) = (leader.log_bytes(), format!("{} {line}", standby.name));
+            // The log leaves out a warning that it has had within the last second.
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            member.edit(&change)?;
+            member.signal_agent(Signal::SIGHUP)?;
+            wait::until(&line, SETTLE_LIMIT, || async {
+                let log = leader.log_since(from);
+                log.contains(&line).then_some(()).ok_or(log)
+            })
+            .await?;
+            let (_, told) = cluster.ctl(&["doctor"]).await?;
+            ensure!(told.contains(&finding) == refuses, "{told}");
+        }
+        let after = cluster.settle(SETTLE_LIMIT).await?;
+        ensure!(after.timeline == before.timeline, "{before:?}, {after:?}");
+        Ok(())
+    });
 }

@@ -1,4 +1,4 @@
-//! The WAL archive of a cluster stays whole through failovers. Runs only with `GARDEN_LONG`; `promotion.rs` shows the
+//! The WAL archive of a cluster stays whole through failovers. Runs only with `GARDEN_LONG`; `real_postgres/promotion.rs` shows the
 //! same for the timelines of a single server in each run.
 
 use anyhow::{Result, ensure};

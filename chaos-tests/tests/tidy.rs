@@ -8,8 +8,6 @@ mod crates;
 mod layers;
 #[path = "tidy/pages.rs"]
 mod pages;
-#[path = "tidy/reruns.rs"]
-mod reruns;
 #[path = "tidy/sizes.rs"]
 mod sizes;
 

@@ -53,6 +53,12 @@ fn a_lease_that_is_written_only_when_somebody_asks_keeps_s1_and_s2() {
 }
 
 #[test]
+fn members_that_vouch_in_the_place_of_a_check_keep_s1_and_s2() {
+    kit::exhaust("vouching, restarts", Challenge::vouching());
+    kit::exhaust("vouching, beside a newcomer", Challenge::vouching_beside());
+}
+
+#[test]
 fn every_mutation_of_challenges_is_found() {
     let rows = challenge::MUTATIONS
         .iter()

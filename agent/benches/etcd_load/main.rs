@@ -27,7 +27,12 @@ struct Args {
 #[derive(Subcommand)]
 enum What {
     /// So many idle clusters of three members use one etcd of three servers for a minute.
-    Clusters { count: usize },
+    Clusters {
+        count: usize,
+        /// All servers stand still for so many seconds, and then have a minute to recover before the measurement.
+        #[arg(long, value_name = "SECONDS")]
+        stall: Option<u64>,
+    },
     /// So many agents log in to an etcd that was just restarted, while a thread keeps one core busy.
     Logins { count: usize },
     /// One process with some of the clusters.
@@ -42,7 +47,9 @@ enum What {
 #[tokio::main(flavor = "current_thread")]
 async fn main() {
     match Args::parse().what {
-        What::Clusters { count } => clusters::measure(count).await,
+        What::Clusters { count, stall } => {
+            clusters::measure(count, stall.map(std::time::Duration::from_secs)).await
+        }
         What::Logins { count } => logins::measure(count).await,
         What::Share {
             first,

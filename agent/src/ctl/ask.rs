@@ -183,7 +183,7 @@ fn is_silence(answer: &Result<HttpResponse, HttpError>) -> bool {
             source.kind(),
             ErrorKind::TimedOut | ErrorKind::HostUnreachable | ErrorKind::NetworkUnreachable
         ),
-        Ok(_) | Err(HttpError::Broken(_) | HttpError::Url(_)) => false,
+        Ok(_) | Err(HttpError::Broken(_) | HttpError::NotUpgraded(_) | HttpError::Url(_)) => false,
     }
 }
 

@@ -5,37 +5,27 @@
 //! not the leader, and the advice for that is to stop it.
 
 use super::ask::ASK_LIMIT;
+use super::cluster::Cluster;
+use super::console;
 use super::contacts::Contacts;
+use super::error::{CtlResult, says};
 use super::session::Session;
 use proto::core::judge::protocol;
 use proto::dcs::{ClusterView, LeaderRecord, MemberEntry, MemberRecord, RecordState};
 use proto::ids::{LeaseId, MemberName, Revision};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// How long the keys are waited for. They are usually back within a second.
+const RETURN_LIMIT: Duration = Duration::from_secs(5);
+const READ_EVERY: Duration = Duration::from_millis(200);
 
 /// Puts the missing keys into the view, if the owner of the record says that it still has its lease.
 pub async fn complete(session: &Session, view: &mut ClusterView) {
-    let held = view.record.as_ref().map(|entry| &entry.record);
-    let Some(record) = held.filter(|record| record.state == RecordState::Held) else {
+    let Some(owner) = leader(session, view).await else {
         return;
     };
-    let owner = record.owner.clone();
-    let lapsed = match view.leader_name() {
-        None => true,
-        Some(leader) => *leader == owner && view.member(leader).is_none(),
-    };
-    if !lapsed {
-        return;
-    }
-    // That list hangs on no lease.
-    let listed = view.failsafe.as_ref().map(|list| list.members.clone());
-    let listed: Contacts = listed.unwrap_or_default();
-    let url = view.member(&owner).and_then(|own| own.api_url.as_ref());
-    let Some(url) = url.or(listed.get(&owner)) else {
-        return;
-    };
-    if !has_lease(session, &owner, url).await {
-        return;
-    }
-    for (name, url) in listed {
+    for (name, url) in listed(view) {
         view.members.entry(name).or_insert_with(|| member_at(url));
     }
     view.leader.get_or_insert(LeaderRecord {
@@ -44,6 +34,59 @@ pub async fn complete(session: &Session, view: &mut ClusterView) {
         created: Revision(0),
         modified: Revision(0),
     });
+}
+
+/// The cluster as it is when the members have written their keys again. A change of the leader needs the real ones.
+///
+/// # Errors
+/// When the leader still has its lease after [`RETURN_LIMIT`], and no keys.
+pub async fn wait_for_keys(session: &Session, mut cluster: Cluster) -> CtlResult<Cluster> {
+    let Some(owner) = leader(session, &cluster.view).await else {
+        return Ok(cluster);
+    };
+    console::note(&format!(
+        "{owner} leads; waiting for the members to write their keys into etcd again"
+    ));
+    let (members, end) = (listed(&cluster.view), Instant::now() + RETURN_LIMIT);
+    let is_back = |view: &ClusterView| {
+        view.leader.is_some() && members.keys().all(|name| view.member(name).is_some())
+    };
+    while !is_back(&cluster.view) && Instant::now() < end {
+        sleep(READ_EVERY).await;
+        cluster = cluster.read_again().await?;
+    }
+    if let Some(owner) = leader(session, &cluster.view).await {
+        return says(
+            format!("{owner} leads, but has not written its keys into etcd again"),
+            "try again in a moment; if this lasts, `gardenctl doctor` says what is wrong with etcd",
+        );
+    }
+    session.refresh(&mut cluster).await;
+    Ok(cluster)
+}
+
+/// The owner of the record, if its keys have lapsed and it says that it still has its lease.
+async fn leader(session: &Session, view: &ClusterView) -> Option<MemberName> {
+    let held = view.record.as_ref().map(|entry| &entry.record);
+    let owner = &held
+        .filter(|record| record.state == RecordState::Held)?
+        .owner;
+    let lapsed = match view.leader_name() {
+        None => true,
+        Some(leader) => leader == owner && view.member(leader).is_none(),
+    };
+    if !lapsed {
+        return None;
+    }
+    let url = view.member(owner).and_then(|own| own.api_url.clone());
+    let url = url.or_else(|| listed(view).remove(owner))?;
+    has_lease(session, owner, &url).await.then(|| owner.clone())
+}
+
+/// The members by `/failsafe`, which hangs on no lease.
+fn listed(view: &ClusterView) -> Contacts {
+    let listed = view.failsafe.as_ref().map(|list| list.members.clone());
+    listed.unwrap_or_default()
 }
 
 async fn has_lease(session: &Session, name: &MemberName, url: &str) -> bool {

@@ -207,6 +207,11 @@ pub async fn reload(session: &Session, args: Reload) -> CtlResult<()> {
                 ),
             }
         );
+        if answer.status.as_u16() == 401 {
+            console::hint(&format!(
+                "if the password was changed, the agent expects the old one until it has reloaded: run `systemctl reload garden-agent` on {name}"
+            ));
+        }
     }
     match silent {
         true => Err(CtlError::Failed),

@@ -121,6 +121,7 @@ pub fn table(cluster: &Cluster) -> String {
 /// The cluster, read for a command about it, which prints the table first.
 pub async fn read_and_show(session: &Session, scope: &str, group: Group) -> CtlResult<Cluster> {
     let cluster = session.cluster(scope, group).await?;
+    let cluster = super::lapsed::wait_for_keys(session, cluster).await?;
     say!("Current cluster topology");
     sayn!("{}", table(&cluster));
     Ok(cluster)

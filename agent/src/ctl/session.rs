@@ -233,7 +233,10 @@ impl Session {
             let again = match &attempt {
                 Err(HttpError::Connect { .. }) => true,
                 Err(HttpError::Broken(_)) => repeatable,
-                Ok(_) | Err(HttpError::Timeout(_) | HttpError::Url(_)) => false,
+                Ok(_)
+                | Err(HttpError::Timeout(_) | HttpError::NotUpgraded(_) | HttpError::Url(_)) => {
+                    false
+                }
             };
             if !again || retries == RETRIES {
                 return attempt;

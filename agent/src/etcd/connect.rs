@@ -2,6 +2,7 @@
 //! This also finds out why a connection fails, because gRPC says little more than "transport error".
 
 use super::error::{Fault, classify};
+use super::line::Stream;
 use super::login::Login;
 use crate::tls::{ClientFiles, explain};
 use etcd_client::{Channel, Client, ConnectOptions};
@@ -24,9 +25,10 @@ use tower::util::BoxCloneSyncService;
 use tower::{BoxError, Service};
 
 /// HTTP/2 pings on a connection whose streams are silent for this long. They end connections to servers that hang or have
-/// disappeared. Our own checks find a dead server earlier whenever something changes in the cluster.
+/// disappeared. Our own checks find a dead server earlier whenever something changes in the cluster. The limit
+/// outlasts an election of etcd, after which thousands of members would otherwise read and watch anew.
 const PING_EVERY: Duration = Duration::from_secs(16);
-const PING_LIMIT: Duration = Duration::from_secs(2);
+const PING_LIMIT: Duration = Duration::from_secs(15);
 
 /// How long TCP may take to connect, to all addresses of a name together.
 const CONNECT_LIMIT: Duration = Duration::from_secs(1);
@@ -172,9 +174,6 @@ async fn connect(host: &str, port: u16) -> io::Result<TcpStream> {
     }
     Err(last)
 }
-
-trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
-impl<S: AsyncRead + AsyncWrite + Unpin + Send> Stream for S {}
 
 /// A stream that looks at the beginning of the first answer, to see whether it is HTTP/2 at all.
 struct FirstAnswer {

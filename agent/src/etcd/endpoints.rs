@@ -9,6 +9,7 @@
 use super::connect::{self, Finding};
 use super::directory::Directory;
 use super::error::{EtcdError, Fault, classify};
+use super::patience::Patience;
 use crate::clock;
 use etcd_client::{Client, Error, GetResponse, ResponseHeader};
 use proto::time::MonoTime;
@@ -75,6 +76,7 @@ struct Slots {
     list: Vec<Slot>,
     current: usize,
     generation: u64,
+    patience: Patience,
 }
 
 /// The connections of one thread. A client belongs to the runtime that made it, so the keeper and the rest of the agent
@@ -192,7 +194,7 @@ impl Endpoints {
         F: Fn(Client) -> Fut,
         Fut: Future<Output = Result<T, Error>>,
     {
-        let login = &self.directory.login;
+        let (login, began) = (&self.directory.login, clock::now());
         let one = async || {
             let client = self.client(url).await?;
             let token = login.ready(url, &client).await?;
@@ -214,28 +216,45 @@ impl Endpoints {
                 Err(Fault::Busy(format!("{url} has not answered our login yet")))
             }
             Err(_) => Err(Fault::Away(format!(
-                "{url} did not answer within {limit:?}"
+                "{url} did not answer within {:?}",
+                Duration::from_millis(u64::try_from(limit.as_millis()).unwrap_or(u64::MAX))
             ))),
         };
         let answer = answer.and_then(|answer| {
             self.directory.check(answer.head())?;
             Ok(answer)
         });
-        self.judge(url, &answer);
+        self.judge(url, &answer, clock::now().since(began));
         answer.map_err(|fault| self.with_reason(url, fault))
     }
 
     /// Leaves a server that does not answer. One that is still busy with our login gets more time.
-    fn judge<T>(&self, url: &Arc<str>, answer: &Result<T, Fault>) {
+    fn judge<T>(&self, url: &Arc<str>, answer: &Result<T, Fault>, took: Duration) {
         let answered = answer.as_ref().err().is_none_or(Fault::is_answer);
         if matches!(answer, Err(Fault::Other { .. })) {
             self.with_slot(url, |slot| slot.client = None);
         }
         if answered {
             self.with_slot(url, |slot| slot.proven_at = Some(clock::now()));
+            let mut slots = self.slots();
+            if slots.patience.answered(took) {
+                // They were opened in search of an answer, and each takes memory of etcd.
+                let spare = |slot: &&mut Slot| slot.url != *url && slot.proven_at.is_none();
+                let spare = slots.list.iter_mut().filter(spare);
+                spare.for_each(|slot| slot.client = None);
+            }
         } else if !matches!(answer, Err(Fault::Busy(_))) || self.directory.login.is_slow(url) {
             self.leave(url);
+            let mut slots = self.slots();
+            let servers = slots.list.len();
+            slots.patience.failed(took, servers);
         }
+    }
+
+    /// This limit for one attempt, or more while all servers are slow ([`super::patience`]). For requests that every member
+    /// sends again and again until they are answered.
+    pub(crate) fn patient(&self, limit: Duration) -> Duration {
+        self.slots().patience.stretch(limit)
     }
 
     /// Adds the address to the fault, and what is known about the connection.

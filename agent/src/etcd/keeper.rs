@@ -4,27 +4,28 @@
 //! The member loop says *what* to hold ([`LeaseGoal`]), and the keeper renews it when it is due. It renews the
 //! leadership only while the member loop makes progress, because an agent that hangs must not stay the leader.
 //!
-//! Two independent loops renew the session (the etcd lease of this process) and the record, so that a lost session does
-//! not delay the record.
+//! Three independent loops renew the session (the etcd lease of this process), renew the record and send heartbeats, so
+//! that a lost session does not delay the record, and a slow etcd delays no heartbeat.
 
 use super::LeaseEvent;
 use super::directory::Directory;
 use super::endpoints::Endpoints;
 use super::error::{EtcdError, Fault};
+use super::heartbeats::{Dial, Heartbeats};
 use super::outbox::Outbox;
-use super::record::{Renewal, Resolved, Terms};
+use super::renewals::RecordLoop;
 use super::session::SessionLoop;
-use super::store;
 use super::view::View;
 use super::{EtcdEvent, endpoints};
+use crate::alarm::Alarm;
 use crate::clock;
 use etcd_client::{Client, TxnResponse};
 use proto::core::decision::LeaseGoal;
 use proto::core::seen::HeldRecord;
-use proto::dcs::txn::TxnOutcome;
-use proto::dcs::{Compare, Key, Keyspace, LeaseRecord, Txn};
-use proto::ids::{Epoch, LeaseId};
+use proto::dcs::{Keyspace, LeaseRecord};
+use proto::ids::{Epoch, LeaseId, MemberName};
 use proto::time::MonoTime;
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -39,9 +40,6 @@ pub const PROGRESS_LIMIT_MIN: Duration = Duration::from_secs(2);
 /// guardian's deadline comes this long before the end of the etcd lease: half a second for ending the processes, and
 /// half a second for the difference between the clocks.
 pub const COMPATIBLE_MARGIN: Duration = Duration::from_secs(1);
-
-/// Pause after no endpoint has answered, and while the member loop makes no progress.
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// Called after each successful renewal, with the epoch (zero if `/leader` is the lock) and the new deadline.
 pub type OnRenewed = dyn Fn(Epoch, MonoTime) + Send + Sync;
@@ -60,12 +58,15 @@ pub(crate) struct Shared {
     progress: AtomicU64,
     /// The id of the session, or zero.
     session: AtomicI64,
+    /// The members that refuse our heartbeats, each with its answer.
+    refusals: Mutex<BTreeMap<MemberName, String>>,
 }
 
 struct Orders {
     goal: LeaseGoal,
     adopted: Option<(LeaseRecord, HeldRecord)>,
     on_renewed: Option<Arc<OnRenewed>>,
+    dial: Option<Arc<Dial>>,
 }
 
 impl Keeper {
@@ -99,10 +100,12 @@ impl Keeper {
         };
         let work = move || {
             runtime.block_on(async {
+                let heartbeats = Heartbeats::new(tools.shared.clone(), tools.view.clone());
                 tokio::select! {
                     () = cancel.cancelled() => {}
                     () = SessionLoop::new(tools.clone()).run() => {}
-                    () = RecordLoop::new(tools.clone()).run() => {}
+                    () = RecordLoop::new(tools.clone(), &heartbeats).run() => {}
+                    () = heartbeats.run() => {}
                 }
             });
         };
@@ -136,6 +139,13 @@ impl Keeper {
         self.shared.orders().on_renewed = Some(Arc::from(hook));
     }
 
+    /// Sets how the leader reaches the other members. Without it, it sends no heartbeats and nobody vouches for it.
+    /// Connections that are open are replaced.
+    pub fn reach_members(&self, dial: Box<Dial>) {
+        self.shared.orders().dial = Some(Arc::from(dial));
+        self.nudge();
+    }
+
     /// Gives the keeper a record to renew. A transaction of the member loop has written it, or the previous agent on
     /// this node held it. The keeper renews it while the goal has the same epoch.
     pub fn adopt_record(&self, record: LeaseRecord, held: HeldRecord) {
@@ -145,7 +155,7 @@ impl Keeper {
 
     /// The id of the session, or zero if there is none.
     pub fn session_id(&self) -> LeaseId {
-        LeaseId(self.shared.session.load(Ordering::Acquire))
+        self.shared.session()
     }
 
     /// The keeper's orders, for other parts of this driver to read.
@@ -167,10 +177,12 @@ impl Shared {
                 goal,
                 adopted: None,
                 on_renewed: None,
+                dial: None,
             }),
             changes: watch::Sender::new(0),
             progress: AtomicU64::new(clock::now().0),
             session: AtomicI64::new(0),
+            refusals: Mutex::default(),
         }
     }
 
@@ -178,13 +190,31 @@ impl Shared {
         self.orders.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn nudge(&self) {
+    pub(crate) fn nudge(&self) {
         self.changes
             .send_modify(|count| *count = count.wrapping_add(1));
     }
 
     pub(crate) fn goal(&self) -> LeaseGoal {
         self.orders().goal.clone()
+    }
+
+    /// The goal, and a record that was handed over since the last call.
+    pub(crate) fn take_orders(&self) -> (LeaseGoal, Option<(LeaseRecord, HeldRecord)>) {
+        let mut orders = self.orders();
+        (orders.goal.clone(), orders.adopted.take())
+    }
+
+    pub(crate) fn refusals(&self) -> MutexGuard<'_, BTreeMap<MemberName, String>> {
+        self.refusals.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn dial(&self) -> Option<Arc<Dial>> {
+        self.orders().dial.clone()
+    }
+
+    pub(crate) fn session(&self) -> LeaseId {
+        LeaseId(self.session.load(Ordering::Acquire))
     }
 
     pub(crate) fn changes(&self) -> watch::Receiver<u64> {
@@ -254,241 +284,9 @@ impl Tools {
 }
 
 /// Waits until there are new orders, or until `pause` is over.
-pub(crate) async fn rest(changes: &mut watch::Receiver<u64>, pause: Duration) {
-    // Whether there is a change or a timeout makes no difference.
-    let _ = tokio::time::timeout(pause, changes.changed()).await;
-}
-
-/// Renews the record. See [`super::record`] for the rules.
-struct RecordLoop {
-    tools: Tools,
-    changes: watch::Receiver<u64>,
-    renewal: Option<Renewal>,
-    /// A session that etcd did not know. `/leader` is not written again before there is a new one.
-    dead_session: LeaseId,
-    /// The last attempt was refused although the record is ours, so the next one does not write `/leader`.
-    leader_moved: bool,
-    /// How many attempts in a row had no answer.
-    silent: usize,
-}
-
-impl RecordLoop {
-    fn new(tools: Tools) -> Self {
-        let changes = tools.shared.changes();
-        Self {
-            tools,
-            changes,
-            renewal: None,
-            dead_session: LeaseId(0),
-            leader_moved: false,
-            silent: 0,
-        }
-    }
-
-    async fn run(mut self) {
-        loop {
-            let pause = self.step().await;
-            if !pause.is_zero() {
-                rest(&mut self.changes, pause).await;
-            }
-        }
-    }
-
-    /// The terms of the goal, if they are for the record that we hold.
-    fn terms(&mut self) -> Option<Terms> {
-        self.changes.mark_unchanged();
-        let mut orders = self.tools.shared.orders();
-        let terms = Terms::of(&orders.goal);
-        if let Some((record, held)) = orders.adopted.take() {
-            self.renewal = Some(Renewal::adopt(record, held));
-        }
-        let renewal = self.renewal.as_ref()?;
-        terms.filter(|terms| terms.epoch == renewal.epoch())
-    }
-
-    /// Makes one attempt to renew the record, if it is due. Returns how long to wait before the next call.
-    async fn step(&mut self) -> Duration {
-        /// The longest wait. New orders end it earlier.
-        const IDLE: Duration = Duration::from_secs(60);
-        let Some(terms) = self.terms() else {
-            return IDLE;
-        };
-        let Some(renewal) = self.renewal.as_mut() else {
-            return IDLE;
-        };
-        if !self.tools.shared.progressing(terms.length) {
-            return RETRY_PAUSE;
-        }
-        let now = clock::now();
-        let early = now.until(renewal.due(&terms));
-        if !early.is_zero() {
-            return early;
-        }
-        let session = LeaseId(self.tools.shared.session.load(Ordering::Acquire));
-        let with_leader = session.0 != 0
-            && session != self.dead_session
-            && !std::mem::take(&mut self.leader_moved);
-        let leader = with_leader.then(|| self.tools.view.leader_beside(renewal.owner()));
-        let leader = leader.flatten();
-        let missing = matches!(leader, Some(Compare::Absent(_)));
-        if !missing && renewal.may_check(&terms, now) {
-            let request = store::check(&renewal.check().when, &self.tools.keyspace);
-            return match self.send(&terms, &request).await {
-                Some(Ok(response)) => self.checked(&terms, now, &response).await,
-                Some(Err(fault)) => self.unanswered(&fault),
-                None => IDLE,
-            };
-        }
-        let (written, txn) = renewal.attempt(&terms, now, leader);
-        let request = store::to_etcd(&txn, &self.tools.keyspace, session);
-        let Some(sent) = self.send(&terms, &request).await else {
-            return IDLE;
-        };
-        match sent {
-            Ok(response) => {
-                self.answered(&terms, written, &txn, session, &response)
-                    .await
-            }
-            Err(Fault::LeaseGone) => {
-                self.dead_session = session;
-                self.tools.shared.nudge();
-                Duration::ZERO
-            }
-            Err(fault) => self.unanswered(&fault),
-        }
-    }
-
-    /// One attempt. `None` if the goal has changed meanwhile: then we do not learn the outcome, as after a timeout, and
-    /// the next attempt finds out.
-    async fn send(
-        &self,
-        terms: &Terms,
-        request: &etcd_client::Txn,
-    ) -> Option<Result<TxnResponse, Fault>> {
-        let url = self.tools.endpoints.current();
-        let mut changes = self.tools.shared.changes();
-        tokio::select! {
-            sent = self.tools.attempt(&url, attempt_limit(terms.length), request) => Some(sent),
-            () = goal_left(&self.tools.shared, &mut changes, terms.epoch) => None,
-        }
-    }
-
-    /// A check that was sent at `sent_at` has an answer.
-    async fn checked(
-        &mut self,
-        terms: &Terms,
-        sent_at: MonoTime,
-        response: &TxnResponse,
-    ) -> Duration {
-        self.tools.view.checked(store::reading(response, sent_at));
-        match (store::outcome(response), self.renewal.as_mut()) {
-            (TxnOutcome::Committed(_), Some(renewal)) => {
-                self.silent = 0;
-                let held = renewal.checked(sent_at);
-                self.earned(terms.epoch, held);
-                Duration::ZERO
-            }
-            (TxnOutcome::Refused, Some(_)) => self.look(terms).await,
-            _ => RETRY_PAUSE,
-        }
-    }
-
-    /// The condition of a renewal or of a check failed. What does etcd have?
-    async fn look(&mut self, terms: &Terms) -> Duration {
-        let Tools {
-            endpoints,
-            keyspace,
-            ..
-        } = &self.tools;
-        let limit = attempt_limit(terms.length);
-        match store::read_key(endpoints, keyspace, &Key::Record, limit).await {
-            Ok(found) => self.refused(terms, found.as_ref()),
-            Err(fault) => self.unanswered(&fault),
-        }
-    }
-
-    async fn answered(
-        &mut self,
-        terms: &Terms,
-        written: LeaseRecord,
-        txn: &Txn,
-        session: LeaseId,
-        response: &TxnResponse,
-    ) -> Duration {
-        self.silent = 0;
-        let Some(renewal) = self.renewal.as_mut() else {
-            return Duration::ZERO;
-        };
-        match store::outcome(response) {
-            TxnOutcome::Committed(revision) => {
-                let held = renewal.committed(written, revision);
-                self.earned(terms.epoch, held);
-                self.tools.view.own(txn, session, revision);
-                Duration::ZERO
-            }
-            TxnOutcome::Refused => self.look(terms).await,
-            TxnOutcome::LeaseGone | TxnOutcome::Unknown(_) => RETRY_PAUSE,
-        }
-    }
-
-    fn refused(&mut self, terms: &Terms, found: Option<&proto::dcs::Entry>) -> Duration {
-        let Some(renewal) = self.renewal.as_mut() else {
-            return Duration::ZERO;
-        };
-        match renewal.resolve(found) {
-            Resolved::Renewed(held) => {
-                self.earned(terms.epoch, held);
-                Duration::ZERO
-            }
-            Resolved::Again => {
-                self.leader_moved = true;
-                RETRY_PAUSE
-            }
-            Resolved::Challenged => Duration::ZERO,
-            Resolved::Lost(why) => {
-                self.renewal = None;
-                self.tools.tell(LeaseEvent::RecordLost {
-                    epoch: terms.epoch,
-                    why,
-                });
-                Duration::ZERO
-            }
-        }
-    }
-
-    /// The renewal was committed. The guardian gets its new deadline first, then the member loop hears of it.
-    fn earned(&self, epoch: Epoch, held: HeldRecord) {
-        let wanted =
-            |goal: &LeaseGoal| matches!(goal, LeaseGoal::Record { epoch: e, .. } if *e == epoch);
-        self.tools
-            .shared
-            .renewed(epoch, held.sent_at + held.length, wanted);
-        self.tools.tell(LeaseEvent::Record(held));
-    }
-
-    /// There was no answer, so the next endpoint is tried with the same renewal at once, with a pause after each round.
-    fn unanswered(&mut self, fault: &Fault) -> Duration {
-        self.silent += 1;
-        self.tools.view.checked(None);
-        tracing::debug!(
-            error = fault.text(),
-            "the renewal of the record was not answered"
-        );
-        let round = self.tools.endpoints.urls().len().max(1);
-        if self.silent.is_multiple_of(round) {
-            RETRY_PAUSE
-        } else {
-            Duration::ZERO
-        }
-    }
-}
-
-/// Returns when the goal is not the record of this epoch any more.
-async fn goal_left(shared: &Shared, changes: &mut watch::Receiver<u64>, epoch: Epoch) {
-    loop {
-        let wanted = Terms::of(&shared.goal()).is_some_and(|terms| terms.epoch == epoch);
-        if !wanted || changes.changed().await.is_err() {
-            return;
-        }
+pub(crate) async fn rest(changes: &mut watch::Receiver<u64>, alarm: &mut Alarm, pause: Duration) {
+    tokio::select! {
+        () = alarm.sleep(pause) => {}
+        _ = changes.changed() => {}
     }
 }

@@ -17,7 +17,8 @@
 //! | `connect`, `login` | connections and authentication |
 //! | `store` | reads and transactions |
 //! | `watch`, `view`, `reading` | an up-to-date copy of the cluster's keys |
-//! | [`keeper`], `session`, `record` | renewing the leases |
+//! | [`keeper`], `session`, `renewals`, `record` | renewing the leases |
+//! | `heartbeats`, `line` | what the leader tells the other members, so that nobody has to ask etcd |
 //! | `outbox` | events for the member loop |
 //! | `survey`, `compact` | the state of etcd itself |
 //! | [`old_store`] | etcd's v2 interface |
@@ -31,12 +32,16 @@ mod connect;
 mod directory;
 mod endpoints;
 pub mod error;
+mod heartbeats;
 pub mod keeper;
+mod line;
 mod login;
 pub mod old_store;
 mod outbox;
+mod patience;
 mod reading;
 mod record;
+mod renewals;
 mod session;
 mod srv;
 mod store;
@@ -45,7 +50,9 @@ mod view;
 mod watch;
 
 pub use error::EtcdError;
+pub use heartbeats::{Dial, NoLine};
 pub use keeper::Keeper;
+pub use line::Stream;
 pub use reading::Reading;
 pub use survey::{EtcdMember, EtcdStatus};
 
@@ -56,10 +63,11 @@ use endpoints::{ATTEMPT_LIMIT, Endpoints};
 use garden_config::EtcdConfig;
 use outbox::Outbox;
 use proto::config::Timing;
-use proto::core::seen::{HeldRecord, Session};
+use proto::core::seen::{HeartbeatSeen, HeldRecord, Session};
 use proto::dcs::txn::TxnOutcome;
 use proto::dcs::{Key, Keyspace, Snapshot, Txn};
-use proto::ids::{Epoch, LeaseId};
+use proto::ids::{Epoch, LeaseId, MemberName};
+use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -83,8 +91,8 @@ pub enum EtcdEvent {
     Snapshot(Arc<Snapshot>),
     /// The watch was interrupted. The last snapshot may be out of date until the next [`Self::Snapshot`].
     Gap,
-    /// A linearizable read has confirmed that the last snapshot is complete. It is our own or the
-    /// leader's ([`Reading`]), and was sent at most a second ago. This comes every 0.7 to 1.8 s.
+    /// The last snapshot was complete at most a second ago. A linearizable read says so, our own or the leader's
+    /// ([`Reading`]), or the leader and other members see the same. This comes every 0.4 to 1.8 s.
     Alive,
     /// No endpoint answers, with the reason. Repeated while that lasts.
     Unreachable(String),
@@ -118,6 +126,8 @@ pub enum LeaseEvent {
     },
     /// This member should hold `/leader`, but the key is not on our etcd lease. Repeated while that lasts.
     Refused(String),
+    /// This member has sent a heartbeat; `None`: its connection has ended.
+    Heartbeat(MemberName, Option<HeartbeatSeen>),
 }
 
 /// A connection to etcd. Clones share it. The watch and the keeper end when the last clone is dropped.
@@ -130,6 +140,7 @@ struct Inner {
     endpoints: Arc<Endpoints>,
     keyspace: Keyspace,
     view: Arc<View>,
+    outbox: Outbox,
     keeper: Keeper,
     _cancel: DropGuard,
 }
@@ -165,7 +176,7 @@ impl Etcd {
             endpoints: endpoints.clone(),
             keyspace: keyspace.clone(),
             view: view.clone(),
-            outbox,
+            outbox: outbox.clone(),
             refresh_every: timing.ttl() * REFRESH_TTLS,
         };
         tokio::spawn(watcher.run(cancel.clone()));
@@ -180,6 +191,7 @@ impl Etcd {
                     endpoints,
                     keyspace,
                     view,
+                    outbox,
                     keeper,
                     _cancel,
                 }),
@@ -198,6 +210,7 @@ impl Etcd {
             endpoints: Arc::new(Endpoints::new(directory)),
             keyspace,
             view: Arc::new(View::new(Outbox::nowhere())),
+            outbox: Outbox::nowhere(),
             keeper: Keeper::idle(),
             _cancel: CancellationToken::new().drop_guard(),
         };
@@ -261,6 +274,12 @@ impl Etcd {
         self.inner.view.heard(reading);
     }
 
+    /// Takes a leader's heartbeats from this connection and answers them as `me`, until it ends or falls silent.
+    /// Cancel-safe.
+    pub async fn listen(&self, me: &MemberName, stream: Box<dyn Stream>) {
+        line::listen(stream, me, &self.inner.view, &self.inner.outbox).await;
+    }
+
     /// Removes every key of the cluster (`patronictl remove`).
     ///
     /// # Errors
@@ -302,6 +321,14 @@ impl Store for Etcd {
 
     fn reading(&self) -> Option<String> {
         Self::reading(self).map(|reading| reading.to_header(crate::clock::now()))
+    }
+
+    fn refusing_members(&self) -> BTreeMap<MemberName, String> {
+        self.keeper().shared().refusals().clone()
+    }
+
+    fn listen<'a>(&'a self, me: &'a MemberName, stream: Box<dyn Stream>) -> Sending<'a, ()> {
+        Box::pin(Self::listen(self, me, stream))
     }
 
     fn read(&self, limit: Duration) -> Sending<'_, Option<Snapshot>> {

@@ -1,4 +1,4 @@
-//! How the lease record is renewed. This is plain data; `keeper` sends the requests.
+//! How the lease record is renewed. This is plain data; `renewals` sends the requests.
 //!
 //! Each renewal writes the next `seq`, under the condition that the record still has the revision that we know. What
 //! follows depends on the answer:
@@ -14,9 +14,11 @@
 //!
 //! If all members challenge a leader that they doubt, the record is quiet: it is written when somebody asks. Between that, a
 //! *check* extends the lease: a transaction that etcd commits, which writes nothing, and which fails if the
-//! record is not as we wrote it. A check that was not answered is forgotten, since nothing depends on it.
+//! record is not as we wrote it. A check that was not answered is forgotten, since nothing depends on it. For a while after a
+//! check, the other members may [vouch](proto::core::judge::vouching) in its place.
 
 use proto::core::decision::LeaseGoal;
+use proto::core::judge::vouching::Sight;
 use proto::core::seen::HeldRecord;
 use proto::dcs::{Compare, Entry, Key, LeaseRecord, Op, RecordEntry, RecordState, Txn};
 use proto::ids::{Epoch, MemberName, Revision};
@@ -35,6 +37,10 @@ pub(crate) struct Terms {
     pub(crate) quiet: bool,
     /// The revision of a challenge that waits for an answer; zero without one.
     pub(crate) challenged: Revision,
+    /// Time between two heartbeats; zero for none.
+    pub(crate) heartbeat: Duration,
+    /// For how long after a check the members may vouch.
+    pub(crate) vouched: Duration,
 }
 
 /// A quiet record may be taken over without a challenge after so many milliseconds: a week. Only a member of version 0.1.0
@@ -53,6 +59,8 @@ impl Terms {
             members,
             quiet,
             challenged,
+            heartbeat,
+            vouched,
             ttl: _,
         } = goal
         else {
@@ -66,6 +74,8 @@ impl Terms {
             members: members.clone(),
             quiet: *quiet,
             challenged: *challenged,
+            heartbeat: *heartbeat,
+            vouched: *vouched,
         })
     }
 }
@@ -80,6 +90,8 @@ pub(crate) struct Renewal {
     furthest: MonoTime,
     /// When the first attempt of the last renewal was sent that wrote the record. Others may have seen it since then.
     written_at: MonoTime,
+    /// When the last check or renewal was sent that etcd has committed.
+    checked_at: MonoTime,
     /// When the first attempt of the current renewal was sent.
     first_send: Option<MonoTime>,
     /// Whether this process has committed a renewal. Until then, a renewal that the previous agent sent may still
@@ -108,6 +120,7 @@ impl Renewal {
             held,
             furthest: held.sent_at + held.length,
             written_at: held.sent_at,
+            checked_at: held.sent_at,
             first_send: None,
             settled: false,
         }
@@ -158,6 +171,42 @@ impl Renewal {
 
     /// A check that was sent at this moment was committed.
     pub(crate) fn checked(&mut self, sent_at: MonoTime) -> HeldRecord {
+        self.checked_at = self.checked_at.max(sent_at);
+        self.extend(sent_at)
+    }
+
+    /// The members that get heartbeats, and must all vouch.
+    pub(crate) fn others(&self) -> impl Iterator<Item = &MemberName> {
+        let members = self.base.members.iter();
+        members.filter(|member| **member != self.base.owner)
+    }
+
+    /// When the lease ends, unless it is extended.
+    pub(crate) fn deadline(&self) -> MonoTime {
+        self.held.sent_at + self.held.length
+    }
+
+    /// Whether the word of [`Self::others`] is enough, that they see what we do: `sight`, at `now`.
+    pub(crate) fn may_ask_members(&self, terms: &Terms, now: MonoTime, sight: &Sight) -> bool {
+        let vouched = Duration::from_millis(self.base.vouch_ms.unwrap_or(0));
+        self.may_check(terms, now)
+            && now < self.checked_at + vouched
+            && sight.record == self.held.modified
+    }
+
+    /// Whether to check although the members have vouched. The last quarter of their time is for an etcd that is slow.
+    pub(crate) fn checks_early(&self, now: MonoTime) -> bool {
+        let vouched = Duration::from_millis(self.base.vouch_ms.unwrap_or(0));
+        now >= self.checked_at + vouched / 4 * 3
+    }
+
+    /// By `now`, all others have vouched in answer to a question of this moment. That brings back no lease that has ended:
+    /// a member may have sent its takeover since, and its next agent may not see that yet.
+    pub(crate) fn vouched(&mut self, asked_at: MonoTime, now: MonoTime) -> Option<HeldRecord> {
+        (now < self.deadline()).then(|| self.extend(asked_at))
+    }
+
+    fn extend(&mut self, sent_at: MonoTime) -> HeldRecord {
         self.held.sent_at = self.held.sent_at.max(sent_at);
         self.furthest = self.furthest.max(sent_at + self.held.length);
         self.held
@@ -182,6 +231,7 @@ impl Renewal {
             },
             members: terms.members.clone(),
             challenge_ms: terms.quiet.then_some(wait),
+            vouch_ms: Some(millis(terms.vouched)).filter(|ms| *ms > 0),
             challenger: None,
             final_position: None,
             ..self.base.clone()
@@ -223,7 +273,7 @@ impl Renewal {
             ..self.held
         };
         self.furthest = self.furthest.max(sent_at + length);
-        self.written_at = sent_at;
+        (self.written_at, self.checked_at) = (sent_at, sent_at);
         self.base = written;
         self.settled = true;
         self.held
@@ -271,223 +321,7 @@ impl Renewal {
     }
 }
 
+// With its path, because the simulator includes this file.
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use proto::dcs::RECORD_VERSION;
-    use proto::ids::LeaseId;
-
-    const L: Duration = Duration::from_secs(8);
-
-    fn terms() -> Terms {
-        Terms {
-            epoch: Epoch(3),
-            length: L,
-            wait: Duration::from_millis(8600),
-            every: Duration::from_millis(1500),
-            members: vec!["a".into(), "b".into()],
-            quiet: false,
-            challenged: Revision(0),
-        }
-    }
-
-    fn record(seq: u64) -> LeaseRecord {
-        LeaseRecord {
-            v: RECORD_VERSION,
-            epoch: Epoch(3),
-            owner: "a".into(),
-            session: String::from("s"),
-            seq,
-            state: RecordState::Held,
-            l_ms: 8000,
-            w_ms: 8600,
-            members: vec!["a".into(), "b".into()],
-            challenge_ms: None,
-            challenger: None,
-            final_position: None,
-        }
-    }
-
-    fn entry(record: &LeaseRecord, modified: i64) -> Entry {
-        let (created, modified) = (Revision(1), Revision(modified));
-        Entry {
-            value: record.to_value(),
-            lease: LeaseId(0),
-            created,
-            modified,
-        }
-    }
-
-    fn adopted() -> Renewal {
-        let held = HeldRecord {
-            epoch: Epoch(3),
-            sent_at: MonoTime(0),
-            length: L,
-            modified: Revision(10),
-            seq: 5,
-        };
-        Renewal::adopt(record(5), held)
-    }
-
-    fn settled() -> Renewal {
-        let mut renewal = adopted();
-        let (written, _) = renewal.attempt(&terms(), MonoTime(1), None);
-        renewal.committed(written, Revision(11));
-        renewal
-    }
-
-    #[test]
-    fn repeated_attempts_keep_seq_revision_and_first_send() {
-        let mut renewal = settled();
-        let (first, txn) = renewal.attempt(&terms(), MonoTime(100), None);
-        let leader = Compare::Absent(Key::Leader);
-        let (_, both) = renewal.attempt(&terms(), MonoTime(500), Some(leader.clone()));
-        assert_eq!(both.when, [txn.when[0].clone(), leader]);
-        assert_eq!((both.then.len(), &both.then[0]), (2, &txn.then[0]));
-        let (second, again) = renewal.attempt(&terms(), MonoTime(900), None);
-        assert_eq!((&first, &txn), (&second, &again));
-        assert_eq!(txn.when, [Compare::Unchanged(Key::Record, Revision(11))]);
-        let held = renewal.committed(second, Revision(12));
-        assert_eq!((held.sent_at, held.seq, held.length), (MonoTime(100), 7, L));
-    }
-
-    #[test]
-    fn a_lost_answer_is_found_in_the_record_and_counts_from_the_first_send() {
-        let mut renewal = settled();
-        renewal.attempt(&terms(), MonoTime(100), None);
-        let (written, _) = renewal.attempt(&terms(), MonoTime(900), None);
-        let resolved = renewal.resolve(Some(&entry(&written, 15)));
-        let Resolved::Renewed(held) = resolved else {
-            panic!("{resolved:?}")
-        };
-        assert_eq!(
-            (held.sent_at, held.modified, held.seq),
-            (MonoTime(100), Revision(15), 7)
-        );
-    }
-
-    #[test]
-    fn a_record_of_another_session_or_owner_means_that_we_lead_no_more() {
-        let thieves = [
-            LeaseRecord {
-                epoch: Epoch(4),
-                owner: "b".into(),
-                ..record(7)
-            },
-            LeaseRecord {
-                session: String::from("other"),
-                ..record(7)
-            },
-            LeaseRecord {
-                state: RecordState::Released,
-                ..record(7)
-            },
-            record(8),
-        ];
-        for thief in thieves {
-            let mut renewal = settled();
-            renewal.attempt(&terms(), MonoTime(100), None);
-            let resolved = renewal.resolve(Some(&entry(&thief, 15)));
-            assert!(matches!(resolved, Resolved::Lost(_)), "{thief:?}");
-        }
-        let mut renewal = settled();
-        assert!(matches!(renewal.resolve(None), Resolved::Lost(_)));
-    }
-
-    /// The first renewal with a shorter lease may be committed without an answer, or a guardian that hangs may not hear
-    /// of it. The old primary then still has the later deadline, so another member must not take over earlier than
-    /// that.
-    #[test]
-    fn others_wait_less_only_when_the_longer_deadline_is_near() {
-        let at = |seconds: u64| MonoTime(seconds * 1_000_000_000);
-        let mut renewal = adopted();
-        let shorter = Terms {
-            length: Duration::from_secs(5),
-            wait: Duration::from_millis(5600),
-            ..terms()
-        };
-        let mut lengths = Vec::new();
-        for second in [1, 2, 4] {
-            let (written, _) = renewal.attempt(&shorter, at(second), None);
-            lengths.push((written.l_ms, written.w_ms));
-            renewal.committed(written, Revision(12));
-        }
-        assert_eq!(lengths, [(5000, 8600), (5000, 8600), (5000, 5600)]);
-        let (longer, _) = renewal.attempt(&terms(), at(5), None);
-        assert_eq!((longer.l_ms, longer.w_ms), (8000, 8600));
-    }
-
-    /// The record was renewed at 0, and is quiet from now on.
-    fn quiet() -> (Renewal, Terms) {
-        let terms = Terms {
-            quiet: true,
-            ..terms()
-        };
-        let mut renewal = settled();
-        let (written, _) = renewal.attempt(&terms, MonoTime(0), None);
-        renewal.committed(written, Revision(12));
-        (renewal, terms)
-    }
-
-    #[test]
-    fn checks_extend_a_lease_until_the_record_may_be_taken_over() {
-        let at = |seconds: u64| MonoTime(seconds * 1_000_000_000);
-        let (mut renewal, terms) = quiet();
-        assert!(!settled().may_check(&terms, at(1)), "it is not quiet yet");
-        assert!(renewal.may_check(&terms, at(1)));
-        let held = renewal.checked(at(1));
-        assert_eq!((held.sent_at, held.modified), (at(1), Revision(12)));
-        let last = 7 * 24 * 3600 - 18;
-        assert!(renewal.may_check(&terms, at(last)), "a week, less 2 W");
-        assert!(!renewal.may_check(&terms, at(last + 1)));
-        let joined = Terms {
-            members: vec!["a".into()],
-            ..terms
-        };
-        assert!(!renewal.may_check(&joined, at(1)), "the members changed");
-    }
-
-    #[test]
-    fn a_challenge_is_answered_by_a_renewal() {
-        let (mut renewal, terms) = quiet();
-        let base = renewal.next(&terms, MonoTime(0));
-        let known = LeaseRecord { seq: 7, ..base };
-        let doubted = known.challenged(&"b".into()).expect("it is quiet");
-        assert_eq!((doubted.w_ms, known.w_ms), (8_600, QUIET_WAIT_MS));
-        let resolved = renewal.resolve(Some(&entry(&doubted, 20)));
-        assert_eq!(resolved, Resolved::Challenged);
-        assert!(!renewal.may_check(&terms, MonoTime(1)));
-        assert_eq!(renewal.due(&terms), renewal.held.sent_at);
-        let (answer, txn) = renewal.attempt(&terms, MonoTime(1), None);
-        assert_eq!(txn.when, [Compare::Unchanged(Key::Record, Revision(20))]);
-        assert_eq!((answer.challenger, answer.w_ms), (None, QUIET_WAIT_MS));
-    }
-
-    #[test]
-    fn a_read_from_before_the_refusal_is_repeated() {
-        let mut renewal = settled();
-        renewal.attempt(&terms(), MonoTime(100), None);
-        assert_eq!(
-            renewal.resolve(Some(&entry(&record(6), 11))),
-            Resolved::Again
-        );
-    }
-
-    /// An agent restarts twice. The renewal of the first new agent may arrive at etcd late, with the same `seq` that
-    /// the second one has just sent. The second one must not mistake it for its own, because its deadline would then be
-    /// too late.
-    #[test]
-    fn a_late_renewal_of_an_earlier_agent_extends_no_deadline() {
-        let mut renewal = adopted();
-        let (sent, _) = renewal.attempt(&terms(), MonoTime(100), None);
-        assert_eq!(sent, record(6));
-        assert_eq!(
-            renewal.resolve(Some(&entry(&record(6), 12))),
-            Resolved::Again
-        );
-        let (written, txn) = renewal.attempt(&terms(), MonoTime(200), None);
-        assert_eq!(txn.when, [Compare::Unchanged(Key::Record, Revision(12))]);
-        let held = renewal.committed(written, Revision(13));
-        assert_eq!((held.sent_at, held.seq), (MonoTime(200), 7));
-    }
-}
+#[path = "record/tests.rs"]
+mod tests;

@@ -7,6 +7,7 @@ use super::endpoints::ATTEMPT_LIMIT;
 use super::error::{Fault, classify};
 use super::keeper::{COMPATIBLE_MARGIN, Tools, attempt_limit, rest};
 use super::store;
+use crate::alarm::Alarm;
 use crate::clock;
 use etcd_client::{Client, LeaseKeepAliveStream, LeaseKeeper, ResponseHeader};
 use proto::core::decision::LeaseGoal;
@@ -112,6 +113,7 @@ impl SessionLoop {
 
     /// Keeps the session until the future is dropped.
     pub(crate) async fn run(mut self) {
+        let mut alarm = Alarm::default();
         loop {
             self.changes.mark_unchanged();
             let goal = self.tools.shared.goal();
@@ -120,7 +122,7 @@ impl SessionLoop {
                 previous => self.grant(previous, ttl_of(&goal)).await,
             };
             self.tools.outbox.flush();
-            rest(&mut self.changes, pause).await;
+            rest(&mut self.changes, &mut alarm, pause).await;
         }
     }
 
@@ -133,12 +135,9 @@ impl SessionLoop {
             .unwrap_or(i64::MAX)
             .max(1);
         let ask = |mut client: Client| async move { client.lease_grant(seconds, None).await };
-        let (granted, _) = match self
-            .tools
-            .endpoints
-            .repeat(GRANT_LIMIT, ATTEMPT_LIMIT, ask)
-            .await
-        {
+        let endpoints = &self.tools.endpoints;
+        let [all, one] = [GRANT_LIMIT, ATTEMPT_LIMIT].map(|limit| endpoints.patient(limit));
+        let (granted, _) = match endpoints.repeat(all, one, ask).await {
             Ok(granted) => granted,
             Err(fault) => {
                 tracing::debug!(error = fault.text(), "etcd has not granted a session");
@@ -190,7 +189,11 @@ impl SessionLoop {
             // `/leader` is attached to this lease, and an agent whose member loop hangs must not stay the leader.
             return RETRY_PAUSE;
         }
-        let limit = attempt_limit(length);
+        let limit = match by_record {
+            // There is time, and thousands of members that all try other servers would finish off a slow etcd.
+            true => (self.tools.endpoints).patient(attempt_limit(length).max(length / 10)),
+            false => attempt_limit(length),
+        };
         let began = clock::now();
         let beat = match self.beat_somewhere(lease.session.id, limit).await {
             Ok(beat) => beat,

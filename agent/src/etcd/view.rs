@@ -6,10 +6,13 @@ use super::reading::Reading;
 use super::store::Milestone;
 use crate::clock;
 use proto::core::judge::transactions;
-use proto::dcs::{Compare, Entry, Key, RecordEntry, RecordState, Snapshot, Txn, Watched};
+use proto::core::judge::vouching::Sight;
+use proto::dcs::{
+    ClusterView, Compare, Entry, Key, RecordEntry, RecordState, Snapshot, Txn, Watched,
+};
 use proto::ids::{LeaseId, MemberName, Revision};
 use proto::time::MonoTime;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -33,6 +36,8 @@ pub(crate) struct View {
     leaders: watch::Sender<Option<Reading>>,
     /// When etcd last answered a keepalive of our session, as a [`MonoTime`].
     kept_alive: AtomicU64,
+    /// The watch's own last check has failed or found it behind, so only another one can confirm it.
+    doubted: AtomicBool,
 }
 
 impl View {
@@ -44,6 +49,7 @@ impl View {
             own: watch::Sender::new(None),
             leaders: watch::Sender::new(None),
             kept_alive: AtomicU64::new(0),
+            doubted: AtomicBool::new(false),
         }
     }
 
@@ -80,6 +86,44 @@ impl View {
             }
             news
         });
+    }
+
+    /// What we see, in short; `None` while the watch is interrupted.
+    pub(crate) fn sight(&self) -> Option<Sight> {
+        Sight::of(&self.lock())
+    }
+
+    /// Notes that the leader, which checks its watch, saw the same as we at this moment. That confirms the view like a
+    /// reading. The watch is not woken for it, and finds it when its next check is due.
+    pub(crate) fn agreed(&self, sight: Sight, at: MonoTime) {
+        let inner = self.lock();
+        let Sight { newest, keys, .. } = sight;
+        let reading = Reading {
+            cluster_id: sight.cluster_id,
+            revision: inner.upto(),
+            milestone: Milestone { newest, keys },
+            sent_at: at,
+        };
+        let doubted = self.doubted.load(Ordering::Relaxed);
+        if doubted || !inner.is_live() || !reading.is_fresh(clock::now()) {
+            return;
+        }
+        self.outbox.send(EtcdEvent::Alive);
+        self.leaders.send_if_modified(|known| {
+            *known = Some(reading);
+            false
+        });
+    }
+
+    /// Notes whether the watch's own last check leaves a doubt.
+    pub(crate) fn doubt(&self, doubted: bool) {
+        self.doubted.store(doubted, Ordering::Relaxed);
+    }
+
+    /// Where this member's REST API is.
+    pub(crate) fn api_url(&self, member: &MemberName) -> Option<String> {
+        let view = ClusterView::read(self.lock().snapshot());
+        view.member(member)?.api_url.clone()
     }
 
     /// Whether the leader has read etcd within this time.

@@ -9,8 +9,8 @@
 //! If a watch is silent, nothing may have changed, or the connection may be dead. etcd's own progress messages do not
 //! help, because they may overtake changes (etcd issue 15220, fixed in 3.4.25 and 3.5.8). So we regularly ask the same
 //! server, with a linearizable read, how far the watch should have come. Only if it has come so far is the view
-//! confirmed ([`EtcdEvent::Alive`]). While the leader passes on what it has read ([`Reading`]), that takes the place of
-//! most of these reads.
+//! confirmed ([`EtcdEvent::Alive`]). While the leader passes on what it has read ([`Reading`]), or its heartbeats show
+//! that it sees the same, that takes the place of most of these reads.
 
 use super::EtcdEvent;
 use super::backoff::Backoff;
@@ -20,6 +20,7 @@ use super::outbox::Outbox;
 use super::reading::Reading;
 use super::store::{self, Milestone};
 use super::view::{Change, View};
+use crate::alarm::Alarm;
 use crate::clock;
 use etcd_client::{Client, ResponseHeader, WatchOptions, WatchResponse, WatchStream};
 use proto::dcs::{Keyspace, Snapshot};
@@ -30,19 +31,21 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-/// Time between two checks. Together with [`ATTEMPT_LIMIT`] this means that a confirmed view is at most 1.7 s old.
+/// Time between two checks. Together with [`ATTEMPT_LIMIT`] this means that a view which checks confirm is at most
+/// 1.7 s old: a later answer confirms nothing. The first read may be older while etcd is slow ([`super::patience`]).
 const CHECK_EVERY: Duration = Duration::from_millis(700);
 
-/// The next reading of the leader is waited for this long after the last one came. It reads every 1.25 s by default, and
-/// standbys hear of that up to 0.4 s later. The rest is for a slow etcd, which more checks would only slow down.
-const READING_LASTS: Duration = Duration::from_secs(2);
+/// The next reading of the leader is waited for this long after the last one came. There is one every 1.25 s by default,
+/// and one may be missed: more checks would only slow down a slow etcd. A view counts as confirmed for 3 s.
+const READING_LASTS: Duration = Duration::from_millis(2600);
 
 /// The leader's readings do not show that this member reaches etcd. So it checks when it has had no answer of its own
 /// for this long, not even to a keepalive. With the default `ttl` those come every 10 s.
 const OWN_ANSWER_EVERY: Duration = Duration::from_secs(12);
 
-/// Keepalives may go to another server than the watch, which is checked this often all the same.
-const OWN_CHECK_EVERY: Duration = Duration::from_secs(30);
+/// Keepalives may go to another server than the watch, which is checked at least this often all the same. A watch that has missed a
+/// change shows at once, since the leader sees something else, and a dead connection by its pings.
+const OWN_CHECK_EVERY: Duration = Duration::from_secs(600);
 
 /// Time until the next check when the watch has not come far enough yet.
 const CHECK_AGAIN: Duration = Duration::from_millis(100);
@@ -77,6 +80,11 @@ pub(crate) struct Watcher {
     pub(crate) refresh_every: Duration,
 }
 
+/// Between half of `pause` and all of it, so that members that have connected at one moment do not ask at one moment.
+fn spread(pause: Duration) -> Duration {
+    pause.mul_f32(0.5 + fastrand::f32() / 2.0)
+}
+
 /// Why the watch was interrupted.
 struct Lost(String);
 
@@ -91,8 +99,8 @@ struct Doubts {
 
 /// What a check found.
 enum Checked {
-    /// The endpoint has answered how far the watch should be.
-    Reached(Milestone, Revision),
+    /// The endpoint has answered how far the watch should be, after so long.
+    Reached(Milestone, Revision, Duration),
     /// The endpoint does not answer, but another one does.
     EndpointDead(String),
     /// No endpoint answers, because of an election or a network failure. The watch may survive that.
@@ -125,12 +133,13 @@ impl Watcher {
         }
         loop {
             let ask = |mut client: Client| async move { client.member_list().await };
-            let pause = match self.endpoints.repeat(LIST_LIMIT, ATTEMPT_LIMIT, ask).await {
+            let [all, one] = [LIST_LIMIT, ATTEMPT_LIMIT].map(|limit| self.endpoints.patient(limit));
+            let pause = match self.endpoints.repeat(all, one, ask).await {
                 Ok((response, _)) => {
                     let members = response.members().iter();
                     let urls = members.flat_map(|m| m.client_urls().to_vec()).collect();
                     self.endpoints.directory.discovered(urls);
-                    self.refresh_every
+                    spread(self.refresh_every)
                 }
                 // Newer releases of etcd show the list only to root. The configured endpoints are enough then.
                 Err(Fault::Denied(_)) => self.refresh_every,
@@ -167,6 +176,7 @@ impl Watcher {
             Err(fault) => return Lost(fault.text()),
         };
         self.view.list(snapshot, same_world);
+        self.view.doubt(false);
         self.outbox.send(EtcdEvent::Alive);
         self.follow(stream, &url).await
     }
@@ -175,7 +185,8 @@ impl Watcher {
     async fn list(&self, doubts: &mut Doubts) -> Result<(Snapshot, Arc<str>), String> {
         let keyspace = self.keyspace.clone();
         let ask = |client: Client| store::range(client, keyspace.clone());
-        match self.endpoints.repeat(LIST_LIMIT, ATTEMPT_LIMIT, ask).await {
+        let [all, one] = [LIST_LIMIT, ATTEMPT_LIMIT].map(|limit| self.endpoints.patient(limit));
+        match self.endpoints.repeat(all, one, ask).await {
             Ok((response, url)) => Ok((store::snapshot(&response, &self.keyspace), url)),
             Err(Fault::Other { is }) => {
                 self.other_cluster(is, doubts).await;
@@ -234,17 +245,18 @@ impl Watcher {
             let prefix = prefix.clone();
             async move { client.watch(prefix, Some(options)).await }
         };
-        self.endpoints.attempt(url, ATTEMPT_LIMIT, &request).await
+        let limit = self.endpoints.patient(ATTEMPT_LIMIT);
+        self.endpoints.attempt(url, limit, &request).await
     }
 
     async fn follow(&self, mut stream: WatchStream, url: &Arc<str>) -> Lost {
         let mut checks: JoinSet<Checked> = JoinSet::new();
         let mut behind_since: Option<MonoTime> = None;
-        let mut backoff = Backoff::default();
+        let (mut backoff, mut alarm) = (Backoff::default(), Alarm::default());
         let mut readings = self.view.readings();
         // When our own check was answered last, and the pause after it.
         let (mut checked_at, mut pause) = (clock::now(), CHECK_EVERY);
-        let mut next_check = checked_at + pause;
+        let (mut next_check, own_every) = (checked_at + pause, spread(OWN_CHECK_EVERY));
         loop {
             // Nothing is lost when another branch wins: a message stays in the stream, and a finished check in its set.
             tokio::select! {
@@ -270,8 +282,9 @@ impl Watcher {
                         }
                     };
                     checked_at = clock::now();
+                    self.view.doubt(pause != CHECK_EVERY);
                     let expects_reading = pause == CHECK_EVERY && self.view.has_readings(READING_LASTS);
-                    next_check = checked_at + if expects_reading { READING_LASTS } else { pause };
+                    next_check = checked_at + if expects_reading { READING_LASTS } else { self.gently(pause) };
                 }
                 // After a check that has failed, only another check can confirm the view.
                 Ok(()) = readings.changed(), if checks.is_empty() && pause == CHECK_EVERY => {
@@ -279,13 +292,18 @@ impl Watcher {
                     next_check = match reading.filter(|reading| self.confirms(reading)) {
                         Some(_) => {
                             self.outbox.send(EtcdEvent::Alive);
-                            self.check_after_reading(checked_at)
+                            self.check_after_reading(clock::now(), checked_at, own_every)
                         }
-                        None => checked_at + pause,
+                        None => checked_at + self.gently(pause),
                     };
                 }
-                () = tokio::time::sleep(clock::now().until(next_check)), if checks.is_empty() => {
+                () = alarm.sleep(clock::now().until(next_check)), if checks.is_empty() => {
                     self.outbox.flush();
+                    let reading = readings.borrow().filter(|r| pause == CHECK_EVERY && self.has_reached(r));
+                    next_check = reading.map_or(next_check, |r| self.check_after_reading(r.sent_at, checked_at, own_every));
+                    if next_check > clock::now() {
+                        continue;
+                    }
                     let (endpoints, keyspace) = (self.endpoints.clone(), self.keyspace.clone());
                     checks.spawn(check(endpoints, keyspace, url.clone()));
                 }
@@ -293,17 +311,34 @@ impl Watcher {
         }
     }
 
-    /// When to check, if a reading has confirmed the watch just now and no other one comes.
-    fn check_after_reading(&self, checked_at: MonoTime) -> MonoTime {
-        (clock::now() + READING_LASTS)
+    /// This pause, or a longer one while etcd is overloaded. Without a leader's readings every member checks, which is
+    /// ten times the usual load, and the leaders have to get through.
+    fn gently(&self, pause: Duration) -> Duration {
+        match pause == CHECK_EVERY {
+            true => pause.max(spread(self.endpoints.patient(Duration::ZERO) / 2)),
+            false => pause,
+        }
+    }
+
+    /// When to check, if a reading has confirmed the watch at `confirmed_at` and no other one comes.
+    fn check_after_reading(
+        &self,
+        confirmed_at: MonoTime,
+        checked_at: MonoTime,
+        own_every: Duration,
+    ) -> MonoTime {
+        (confirmed_at + READING_LASTS)
             .min(checked_at.max(self.view.kept_alive_at()) + OWN_ANSWER_EVERY)
-            .min(checked_at + OWN_CHECK_EVERY)
+            .min(checked_at + own_every)
     }
 
     /// Whether the leader has just read in our etcd what the watch has brought.
     fn confirms(&self, reading: &Reading) -> bool {
-        reading.is_fresh(clock::now())
-            && reading.cluster_id == self.endpoints.directory.cluster_id()
+        reading.is_fresh(clock::now()) && self.has_reached(reading)
+    }
+
+    fn has_reached(&self, reading: &Reading) -> bool {
+        reading.cluster_id == self.endpoints.directory.cluster_id()
             && self.view.reached(reading.milestone, reading.revision)
     }
 
@@ -346,12 +381,14 @@ impl Watcher {
     ) -> Result<Duration, Lost> {
         let now = clock::now();
         match checked {
-            Ok(Checked::Reached(milestone, at)) if self.view.reached(milestone, at) => {
+            Ok(Checked::Reached(milestone, at, took)) if self.view.reached(milestone, at) => {
                 (*behind_since, *backoff) = (None, Backoff::default());
-                self.outbox.send(EtcdEvent::Alive);
+                if took <= ATTEMPT_LIMIT {
+                    self.outbox.send(EtcdEvent::Alive);
+                }
                 Ok(CHECK_EVERY)
             }
-            Ok(Checked::Reached(_, revision)) => {
+            Ok(Checked::Reached(_, revision, _)) => {
                 let since = *behind_since.get_or_insert(now);
                 if now.since(since) < BEHIND_LIMIT {
                     return Ok(CHECK_AGAIN);
@@ -374,16 +411,17 @@ impl Watcher {
 /// Asks the endpoint of the watch how far it should be. If it does not answer, finds out whether another one does.
 async fn check(endpoints: Arc<Endpoints>, keyspace: Keyspace, url: Arc<str>) -> Checked {
     let ask = |client: Client| store::milestone(client, keyspace.clone());
-    let began = clock::now();
-    let silent = match endpoints.attempt(&url, ATTEMPT_LIMIT, &ask).await {
+    let (began, limit) = (clock::now(), endpoints.patient(ATTEMPT_LIMIT));
+    let silent = match endpoints.attempt(&url, limit, &ask).await {
         Ok(response) => {
             let revision = response.header().map_or(0, ResponseHeader::revision);
-            return Checked::Reached(store::read_milestone(&response), Revision(revision));
+            let took = clock::now().since(began);
+            return Checked::Reached(store::read_milestone(&response), Revision(revision), took);
         }
         Err(fault) => fault.text(),
     };
     for other in endpoints.urls().into_iter().filter(|other| *other != url) {
-        if endpoints.attempt(&other, ATTEMPT_LIMIT, &ask).await.is_ok() {
+        if endpoints.attempt(&other, limit, &ask).await.is_ok() {
             return Checked::EndpointDead(silent);
         }
     }

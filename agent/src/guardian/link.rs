@@ -21,6 +21,10 @@ use tokio::sync::mpsc;
 /// Interval of signs of life.
 const HEARTBEAT: Duration = Duration::from_secs(1);
 
+/// A deadline that was confirmed is a sign of life for both sides. The next one is put off by this much, so that none is
+/// needed between two extensions of the default lease.
+const PUT_OFF: Duration = Duration::from_millis(500);
+
 /// After so many unanswered signs of life the guardian counts as silent.
 const SILENCE: u32 = 3;
 
@@ -158,6 +162,9 @@ impl Link {
                         if message == Message::Replaced {
                             return End::Replaced;
                         }
+                        if matches!(message, Message::Armed(_)) {
+                            self.asked = crate::clock::now() + PUT_OFF;
+                        }
                         self.pass(&shared, id, message);
                     }
                     Err(nix::Error::EAGAIN) => break,
@@ -221,8 +228,10 @@ impl Link {
             let _ = waiting.send(Ok(message));
             return;
         }
+        let extended = state.extended;
         drop(state);
         let event = match message {
+            Message::Armed(armed) if extended == Some(armed) => return,
             Message::Armed(armed) => {
                 // The state above has it, and the next one follows soon: not worth waiting for.
                 let _ = self.events.try_send(GuardianEvent::Armed(armed));

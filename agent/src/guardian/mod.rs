@@ -125,6 +125,8 @@ struct State {
     log_form: Vec<u8>,
     /// It answered lately.
     responsive: bool,
+    /// The last deadline of [`GuardianClient::extend`].
+    extended: Option<Armed>,
     waiting: HashMap<u32, oneshot::Sender<Result<Message, GuardianError>>>,
 }
 
@@ -281,6 +283,15 @@ impl GuardianClient {
     /// It could not be handed over; what was armed stays so.
     pub fn arm(&self, epoch: Epoch, deadline: MonoTime) -> Result<(), GuardianError> {
         self.tell(&Request::Arm(Armed { epoch, deadline }))
+    }
+
+    /// As [`Self::arm`] for a deadline that stands. Nobody waits for this, so only [`Self::armed`] confirms it.
+    ///
+    /// # Errors
+    /// As [`Self::arm`].
+    pub fn extend(&self, epoch: Epoch, deadline: MonoTime) -> Result<(), GuardianError> {
+        self.0.lock().extended = Some(Armed { epoch, deadline });
+        self.arm(epoch, deadline)
     }
 
     /// Gives the deadline up; refused while a postmaster lives. See [`Self::disarm_because`].

@@ -28,7 +28,7 @@ impl Member {
         self.postgres
             .leaders_timeline(decision.standing.leaders_timeline);
         let position = match decision.reason {
-            Reason::AskPeers => Position::Fresh,
+            Reason::AskPeers | Reason::HandoverWait { .. } => Position::Fresh,
             _ => Position::Last,
         };
         for action in decision.actions {

@@ -24,8 +24,9 @@ mod wishes;
 
 pub use start::run;
 
+use crate::alarm::Alarm;
 use crate::clock;
-use crate::etcd::{Etcd, EtcdEvent};
+use crate::etcd::{Etcd, EtcdEvent, LeaseEvent};
 use crate::guardian::{GuardianClient, GuardianEvent};
 use crate::journal::Journal;
 use crate::peers::Peers;
@@ -56,7 +57,7 @@ const DONE_MAX: usize = 64;
 const CONFIRM_LIMIT: Duration = Duration::from_secs(3);
 
 /// The loop makes a round this often even if nothing happens, so that the lease keeper sees it alive. A little more than
-/// the time between two checks of the default lease, each of which causes a round anyway.
+/// the time between two extensions of the default lease, each of which causes a round anyway.
 const ROUND_EVERY: Duration = Duration::from_millis(1300);
 
 /// How long the agent waits for open REST requests before it ends.
@@ -99,6 +100,7 @@ struct Inputs {
     terminate: Signal,
     interrupt: Signal,
     hangup: Signal,
+    alarm: Alarm,
 }
 
 /// One input.
@@ -111,6 +113,17 @@ enum Event {
     Terminate,
     Reload,
     Tick,
+}
+
+impl Event {
+    /// These come in pairs all day, and one decision is enough for both.
+    fn is_sign_of_life(&self) -> bool {
+        use LeaseEvent::{Heartbeat, Record};
+        matches!(
+            self,
+            Self::Etcd(EtcdEvent::Alive | EtcdEvent::Lease(Record(_) | Heartbeat(_, Some(_))))
+        )
+    }
 }
 
 impl Inputs {
@@ -127,7 +140,7 @@ impl Inputs {
             event = self.done.recv() => event.map(Event::Done),
             event = self.postgres.recv() => event.map(Event::Postgres),
             event = self.rest.recv() => event.map(Event::Rest),
-            () = tokio::time::sleep(wait) => Some(Event::Tick),
+            () = self.alarm.sleep(wait) => Some(Event::Tick),
         }
     }
 }
@@ -195,7 +208,13 @@ impl Member {
                 return 1;
             };
             let began = clock::now();
-            self.take(event);
+            let mut next = Some(event);
+            while let Some(event) = next.take() {
+                if event.is_sign_of_life() {
+                    next = inputs.etcd.try_recv().ok().map(Event::Etcd);
+                }
+                self.take(event);
+            }
             let decision = self.decide(began);
             wake_at = decision.wake_at;
             self.act(decision);

@@ -75,7 +75,9 @@ impl Member {
             LeaseEvent::Session(session) => dcs.session = Some(session),
             LeaseEvent::SessionLost(id) => {
                 if dcs.session.is_some_and(|session| session.id == id) {
-                    tracing::warn!("our etcd lease is gone");
+                    tracing::warn!(
+                        "our etcd lease is gone: this member's session has ended, and it opens a new one"
+                    );
                     dcs.session = None;
                 }
             }
@@ -93,6 +95,12 @@ impl Member {
                 if dcs.held.is_some_and(|held| held.epoch == epoch) {
                     dcs.held = None;
                 }
+            }
+            LeaseEvent::Heartbeat(leader, Some(seen)) => {
+                self.observation.heartbeats.insert(leader, seen);
+            }
+            LeaseEvent::Heartbeat(leader, None) => {
+                self.observation.heartbeats.remove(&leader);
             }
             LeaseEvent::Refused(why) => {
                 tracing::warn!("the leader key belongs to another member: {why}");

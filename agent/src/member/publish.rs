@@ -44,18 +44,18 @@ impl Member {
         let o = &self.observation;
         let age = o.now.since(o.dcs.confirmed_at);
         let fresh = o.dcs.confirmed || age < self.settings.cluster.timing.ttl();
+        let current = o.dcs.view.as_ref().filter(|_| fresh);
+        let before = self.published.borrow().last_view.clone();
+        let changed = current.filter(|view| before.as_deref() != Some(view));
+        let last_view = changed.map(|view| Arc::new(view.clone())).or(before);
         let standing = &decision.standing;
         let micros = clock::now().since(began).as_micros();
         let reason = self.state_log.with_trouble(self.sentence(&decision.reason));
         let snapshot = Published {
             at: o.now,
             settings: Arc::clone(&self.settings),
-            view: o
-                .dcs
-                .view
-                .as_ref()
-                .filter(|_| fresh)
-                .map(|view| Arc::new(view.clone())),
+            view: last_view.clone().filter(|_| current.is_some()),
+            last_view,
             dcs_last_seen: self.last_seen,
             postgres: Arc::new(o.postgres.clone()),
             state: standing.state,

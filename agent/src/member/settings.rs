@@ -120,13 +120,15 @@ impl Member {
 
     fn reload_files(&mut self) -> Result<(), ConfigError> {
         let local = self.loader.load()?;
-        if local.same(&self.local) {
-            tracing::info!("No local configuration items changed.");
-        }
+        let same = local.same(&self.local);
         let generation = self.settings.conf_generation + 1;
         let meaning = meaning(&local, &self.settings.dynamic, generation)?;
         self.local = local;
         self.apply(meaning, true);
+        match same {
+            true => tracing::info!("No local configuration items changed."),
+            false => tracing::info!("the changed configuration was reloaded"),
+        }
         Ok(())
     }
 
@@ -157,6 +159,8 @@ impl Member {
                     "the new ctl settings cannot be used, the old ones stay in force: {err}"
                 );
             }
+            // Only a new login shows whether the members accept these settings.
+            self.etcd.keeper().reach_members(self.peers.dial());
         }
         let restores = waits::restore_command(&config, &settings.cluster);
         let restored = waits::restore_command(&self.config.borrow(), &self.settings.cluster);

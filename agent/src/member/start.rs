@@ -5,6 +5,7 @@ use super::settings::{Meaning, meaning};
 use super::state_log::StateLog;
 use super::tenure::Tenure;
 use super::{DONE_MAX, Done, Inputs, Member, signals};
+use crate::alarm::Alarm;
 use crate::clock;
 use crate::etcd::old_store::OldStoreError;
 use crate::etcd::{Etcd, EtcdError, EtcdEvent};
@@ -93,6 +94,7 @@ pub async fn run(
     let (etcd, etcd_events) = Etcd::connect(&config.etcd, keyspace, timing)?;
     let ttl = timing.ttl();
     etcd.keeper().set(LeaseGoal::Session { ttl });
+    etcd.keeper().reach_members(peers.dial());
     let mut contact = Contact::new(&etcd, etcd_events, &first.settings, &peers);
     let snapshot = contact.at_once().await?;
 
@@ -125,6 +127,7 @@ pub async fn run(
         terminate,
         interrupt,
         hangup,
+        alarm: Alarm::default(),
     };
     if changed {
         member.reload();

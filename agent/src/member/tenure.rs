@@ -226,7 +226,7 @@ fn arm_on_renewal(
         if !cluster.borrow().pause
             && armed.epoch == epoch
             && deadline > armed.deadline
-            && let Err(err) = guardian.arm(epoch, deadline)
+            && let Err(err) = guardian.extend(epoch, deadline)
         {
             tracing::warn!("the guardian could not be told that the lease was renewed: {err}");
         }
@@ -251,6 +251,7 @@ mod tests {
             w_ms: 8600,
             members: Vec::new(),
             challenge_ms: None,
+            vouch_ms: None,
             challenger: None,
             final_position: None,
         };

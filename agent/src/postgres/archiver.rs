@@ -4,6 +4,7 @@
 use super::pgdata;
 use super::probe::SQL_LIMIT;
 use super::shared::Shared;
+use crate::alarm::Alarm;
 use crate::clock;
 use crate::telemetry::Pauses;
 use proto::core::reason::{advice, with_advice};
@@ -54,8 +55,9 @@ struct Backlog {
 pub(super) async fn watch(shared: Arc<Shared>, stop: CancellationToken) {
     let (mut told, archiving) = (Pauses::default(), &shared.ctx.archiving);
     let looks = async {
+        let mut alarm = Alarm::default();
         loop {
-            tokio::time::sleep(EVERY).await;
+            alarm.sleep(EVERY).await;
             let trouble = look(&shared).await;
             if let Some(text) = &trouble
                 && told.problem(text, clock::now(), TELL)

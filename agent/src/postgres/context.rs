@@ -1,6 +1,7 @@
 //! What every part of the driver needs: the configuration in force, and where the programs are.
 
 use super::archiver::Archiving;
+use super::controldata::Known;
 use super::kept::Kept;
 use super::patience::Patience;
 use garden_config::AgentConfig;
@@ -86,6 +87,8 @@ pub struct PgContext {
     pub(super) patience: Patience,
     /// The session that looks at the local server.
     pub(super) kept: Kept,
+    /// The control file as it was read last.
+    pub(super) control: Known,
     cache: Arc<Mutex<Cache>>,
 }
 
@@ -152,6 +155,7 @@ impl PgContext {
             archiving: Archiving::default(),
             patience: Patience::default(),
             kept: Kept::default(),
+            control: Known::default(),
             cache: Arc::default(),
         }
     }

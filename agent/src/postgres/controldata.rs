@@ -2,10 +2,13 @@
 //! every major version.
 
 use super::context::{PgContext, ProgramError, SHORT_PROGRAM_LIMIT};
+use super::pgdata;
 use proto::core::seen::{ControlData, ControlState};
 use proto::ids::SystemId;
 use proto::wal::{Lsn, Timeline};
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use tokio::sync::Mutex;
 
 /// Why the control file could not be read.
 #[derive(Debug, thiserror::Error)]
@@ -41,27 +44,62 @@ pub struct Control {
     pub wal_segment: u64,
 }
 
+/// The last reading of the control file. When a primary has stopped, several parts of the driver ask at once, and writes
+/// wait for the answer. The lock is held while `pg_controldata` runs, so that they all share one run.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Known(Arc<Mutex<Option<Reading>>>);
+
+#[derive(Debug)]
+struct Reading {
+    /// The file; `None` if we could not read it, or it changed meanwhile.
+    bytes: Option<Vec<u8>>,
+    control: Control,
+    checkpoint_end: Option<Lsn>,
+}
+
 /// Reads the control file. After a clean shutdown `checkpoint_end` is filled in, too.
 pub async fn read(ctx: &PgContext) -> Result<ControlData, ControlError> {
-    let control = read_all(ctx).await?;
-    let mut data = control.data.clone();
+    let mut known = ctx.control.0.lock().await;
+    let reading = current(ctx, known.take()).await?;
+    let reading = known.insert(reading);
+    let mut data = reading.control.data.clone();
     if data.state == ControlState::ShutDown {
-        data.checkpoint_end = record_end(ctx, &control).await;
+        if reading.checkpoint_end.is_none() {
+            reading.checkpoint_end = record_end(ctx, &reading.control).await;
+        }
+        data.checkpoint_end = reading.checkpoint_end;
     }
     Ok(data)
 }
 
 /// Reads the control file, without a look at the WAL.
 pub async fn read_all(ctx: &PgContext) -> Result<Control, ControlError> {
+    let mut known = ctx.control.0.lock().await;
+    let reading = current(ctx, known.take()).await?;
+    Ok(known.insert(reading).control.clone())
+}
+
+/// `last` if the file is the same, byte for byte; else what the program says.
+async fn current(ctx: &PgContext, last: Option<Reading>) -> Result<Reading, ControlError> {
     let dir = ctx.data_dir();
+    let file = async || {
+        let path = dir.join("global/pg_control");
+        pgdata::on_disk(move || std::fs::read(path).ok()).await?
+    };
+    let before = file().await;
+    if let Some(last) = last.filter(|last| before.is_some() && last.bytes == before) {
+        return Ok(last);
+    }
+    let args = ["-D", &dir.to_string_lossy()];
     let printed = ctx
-        .run(
-            "pg_controldata",
-            &["-D", &dir.to_string_lossy()],
-            SHORT_PROGRAM_LIMIT,
-        )
+        .run("pg_controldata", &args, SHORT_PROGRAM_LIMIT)
         .await?;
-    parse(&printed.stdout)
+    let unchanged = before.is_some() && before == file().await;
+    Ok(Reading {
+        bytes: before.filter(|_| unchanged),
+        control: parse(&printed.stdout)?,
+        checkpoint_end: None,
+    })
 }
 
 /// Where the latest checkpoint record ends, by `pg_waldump`; `None` when that cannot be said.

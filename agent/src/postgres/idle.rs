@@ -4,12 +4,11 @@
 //! when a standby or a client comes or goes, and for each reload. A commit changes the WAL file. A new slot, `ALTER
 //! SYSTEM` and the agent's own files change a directory. As long as none of that happens, the last sample still holds.
 
-use super::pgdata;
 use crate::clock;
 use proto::core::seen::{AppliedConf, DataDir, LocalPostgres, Process, Sql};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 /// An idle primary is asked this often all the same: a server that hangs leaves no trace either.
@@ -71,17 +70,31 @@ impl Idle {
         };
     }
 
-    /// Whether nothing has happened since the last sample. `conf` is the configuration in force.
-    pub(super) async fn still(&mut self, dir: PathBuf, conf: &AppliedConf) -> bool {
+    /// Returns when the next sample may show something new, and no earlier than after `interval`. Cancel-safe.
+    pub(super) async fn wait(&mut self, dir: PathBuf, interval: Duration) {
         let before = self.traces.take();
         let (Some((pid, file)), Some(last)) = (self.resting.clone(), &self.last) else {
-            return false;
+            return tokio::time::sleep(interval).await;
         };
-        let read = move || Traces::read(&dir, pid, &file);
-        self.traces = pgdata::on_disk(read).await.flatten();
-        before.is_some()
-            && before == self.traces
-            && last.conf == *conf
-            && clock::now().since(last.sql_at) < ASK_EVERY
+        let due = last.sql_at + ASK_EVERY;
+        let (_waits, given_up) = mpsc::channel::<()>();
+        // One thread does all the looks: handing each one over would cost more than the look.
+        let looks = tokio::task::spawn_blocking(move || {
+            while given_up.recv_timeout(interval) == Err(mpsc::RecvTimeoutError::Timeout) {
+                let traces = Traces::read(&dir, pid, &file);
+                if traces.is_none() || traces != before || clock::now() >= due {
+                    return traces;
+                }
+            }
+            None
+        });
+        // A disk that hangs shows in the sample.
+        let looked = tokio::time::timeout(ASK_EVERY + 2 * interval, looks).await;
+        self.traces = looked.ok().and_then(Result::ok).flatten();
+    }
+
+    /// Whether the last sample was taken with this configuration in force.
+    pub(super) fn knows(&self, conf: &AppliedConf) -> bool {
+        self.last.as_ref().is_some_and(|last| last.conf == *conf)
     }
 }

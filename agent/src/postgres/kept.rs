@@ -26,6 +26,16 @@ struct State {
     /// sessions.
     client: Weak<Client>,
     told: Pauses,
+    confirmed: Option<Loaded>,
+}
+
+/// What a session has of the configuration files.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Loaded {
+    /// When it last applied them, `pg_conf_load_time()`. A new session has the time of the postmaster.
+    pub at: String,
+    /// `synchronous_standby_names`.
+    pub names: String,
 }
 
 impl Kept {
@@ -40,6 +50,19 @@ impl Kept {
         let state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let client = state.client.upgrade();
         client.filter(|client| !client.is_closed())
+    }
+
+    /// Notes that a new session has seen these names, too. So they are the postmaster's, as long as the kept session has
+    /// not read the files again.
+    pub fn confirm(&self, loaded: Loaded) {
+        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        state.confirmed = Some(loaded);
+    }
+
+    /// Whether this is what was [confirmed](Self::confirm) last.
+    pub fn is_confirmed(&self, loaded: &Loaded) -> bool {
+        let state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        state.confirmed.as_ref() == Some(loaded)
     }
 
     /// The session, if it still stands, for somebody whose login was refused.

@@ -10,6 +10,7 @@ use super::connect::{self, ConnectError};
 use super::context::PgContext;
 use super::controldata;
 use super::history;
+use super::kept::Loaded;
 use super::monitor::{self, MonitorError};
 use super::pgdata::{self, DurableState, FoundState, KeptTime};
 use super::refusals::Refusals;
@@ -39,7 +40,8 @@ const UNCHANGED_CONTROL_AGE_MAX: Duration = Duration::from_secs(60);
 /// How old the list of settings that wait for a restart may be. After a reload it is read at once.
 const PENDING_AGE_MAX: Duration = Duration::from_secs(30);
 
-/// How old the history may be while the timeline stays: looking for it lists all of `pg_wal`.
+/// How old the history may be while the timeline stays and no file of the next one comes: looking for it lists all of
+/// `pg_wal`.
 const HISTORY_AGE_MAX: Duration = Duration::from_secs(10);
 
 /// What lives between two samples. The public fields are inputs that the caller keeps current.
@@ -98,8 +100,11 @@ struct DiskFacts {
 }
 
 impl DiskFacts {
-    /// Blocks.
-    fn read(dir: &Path, known: Option<i32>, with_history: bool) -> Self {
+    /// Blocks. `newest`: the history is known up to this timeline, and is not read unless a later one has come. A standby
+    /// fetches the files of all numbers in between, so the next number tells.
+    fn read(dir: &Path, known: Option<i32>, newest: Option<Timeline>) -> Self {
+        let with_history = newest
+            .is_none_or(|newest| history::is_there(dir, Timeline(newest.0.saturating_add(1))));
         let alive = known.filter(|pid| pgdata::is_alive(*pid));
         let control = std::fs::metadata(dir.join("global/pg_control"));
         Self {
@@ -219,9 +224,13 @@ impl ProbeState {
         let fresh = self
             .history
             .as_ref()
-            .is_some_and(|h| now.since(h.at) < HISTORY_AGE_MAX && h.timeline == self.timeline());
+            .filter(|h| now.since(h.at) < HISTORY_AGE_MAX && h.timeline == self.timeline());
+        let newest = fresh.map(|h| {
+            let found = h.found.as_ref().map(|(history, _)| history.timeline);
+            found.max(h.timeline).unwrap_or(Timeline::FIRST)
+        });
         let known = self.postmaster;
-        tokio::task::spawn_blocking(move || DiskFacts::read(&dir, known, !fresh))
+        tokio::task::spawn_blocking(move || DiskFacts::read(&dir, known, newest))
     }
 
     /// The timeline as last seen, by whichever source.
@@ -353,13 +362,20 @@ impl ProbeState {
         ctx: &PgContext,
         sample: &mut SqlSample,
     ) -> Result<(), MonitorError> {
-        let confirmed = self.last.as_ref().is_some_and(|last| {
+        let seen = Loaded {
+            at: self.loaded.clone(),
+            names: sample.synchronous_standby_names.clone(),
+        };
+        let unchanged = self.last.as_ref().is_some_and(|last| {
             last.postmaster_start_time == sample.postmaster_start_time
-                && last.synchronous_standby_names == sample.synchronous_standby_names
+                && last.synchronous_standby_names == seen.names
         });
-        if !confirmed {
+        if !unchanged && !ctx.kept.is_confirmed(&seen) {
             let fresh = connect::superuser(ctx).await?;
             sample.synchronous_standby_names = monitor::sync_names(&fresh).await?;
+        }
+        if sample.synchronous_standby_names == seen.names {
+            ctx.kept.confirm(seen);
         }
         Ok(())
     }
@@ -449,5 +465,30 @@ fn verdict(err: &MonitorError) -> Sql {
             | ConnectError::NoAddress(_),
         )
         | MonitorError::Answer(_) => Sql::Silent,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A standby may go to the next timeline and lose its receiver between two samples. Then only that file tells.
+    #[tokio::test]
+    async fn a_new_history_file_is_seen_at_the_next_look() {
+        let dir = std::env::temp_dir().join(format!("garden-probe-{}", std::process::id()));
+        std::fs::create_dir_all(dir.join("pg_wal")).expect("create");
+        let (mut state, mut switches) = (ProbeState::default(), String::new());
+        for number in [2, 3] {
+            state.look_at_disk(&dir).await.expect("an answer");
+            let again = state.look_at_disk(&dir).await.expect("an answer");
+            assert!(again.history.is_none(), "pg_wal was listed without need");
+            switches += &format!("{}\t0/{number}000000\twhy\n", number - 1);
+            let file = dir.join("pg_wal").join(history::name(Timeline(number)));
+            std::fs::write(file, &switches).expect("write");
+            state.look_at_disk(&dir).await.expect("an answer");
+            let found = state.history.as_ref().and_then(|h| h.found.as_ref());
+            assert_eq!(found.map(|(h, _)| h.timeline), Some(Timeline(number)));
+        }
+        std::fs::remove_dir_all(&dir).expect("remove");
     }
 }

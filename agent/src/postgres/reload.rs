@@ -8,6 +8,7 @@
 use super::conf::{self, ConfState};
 use super::connect::{self, ConnectError};
 use super::gaps;
+use super::kept::Loaded;
 use super::pgdata;
 use super::shared::{POLL, Shared, chain};
 use super::stop;
@@ -15,7 +16,8 @@ use nix::sys::signal::Signal;
 use proto::core::judge::sync::SETTLE_TIME;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
+use tokio_postgres::Client;
 
 /// How long a reload may take to reach new sessions. The postmaster reads its files between two
 /// connections; only a stuck disk makes that slow.
@@ -24,13 +26,8 @@ const LIMIT: Duration = Duration::from_secs(2);
 /// A reload that is not seen by then may have been refused. Milliseconds are normal.
 const SUSPICIOUS: Duration = Duration::from_millis(200);
 
-/// What a new session sees.
-struct Seen {
-    /// When the postmaster last applied its files.
-    loaded: String,
-    /// `synchronous_standby_names`.
-    names: String,
-}
+/// How long the kept session may take for an answer, before new ones are used.
+const KEPT_LIMIT: Duration = Duration::from_millis(200);
 
 /// Sends SIGHUP and waits until new sessions see the new files; then every other process has been told,
 /// too, since the postmaster passes the signal on before it accepts the next session.
@@ -43,16 +40,44 @@ pub(super) async fn reload(shared: &Shared, state: &ConfState) -> Result<(), Con
 }
 
 async fn reload_and_prove(shared: &Shared, state: &ConfState) -> Result<(), ConnectError> {
-    let before = look(shared).await?;
-    let names = state.sync_names.as_deref().unwrap_or_default();
-    if state.standby && before.names.is_empty() && !names.is_empty() {
-        shared.names_unproved.store(true, Ordering::Relaxed);
+    if load_with_one_login(shared, state).await.is_none() {
+        let before = look(shared).await?;
+        note_first_names(shared, state, &before);
+        load(shared, &before.at).await?;
     }
-    load(shared, &before.loaded).await?;
     if !state.standby {
         gaps::fill(shared);
     }
     prove_names(shared).await
+}
+
+/// The usual way: writes may be waiting for this reload, and a login takes longer than all the rest. `None` if it proves
+/// nothing.
+///
+/// `pg_reload_conf()` returns when the signal is sent, so the postmaster reads its files and signals its children before
+/// it starts the next session. The kept session then has read them, too, and says whether they were applied.
+async fn load_with_one_login(shared: &Shared, state: &ConfState) -> Option<()> {
+    let kept = &shared.ctx.kept;
+    let session = kept.session()?;
+    let look_over_kept = async || timeout(KEPT_LIMIT, loaded(&session)).await.ok()?.ok();
+    // After somebody else's signal it may have read the new files already, and tells nothing of what was in force.
+    let before = look_over_kept()
+        .await
+        .filter(|seen| kept.is_confirmed(seen))?;
+    note_first_names(shared, state, &before);
+    let signal = session.batch_execute("SELECT pg_catalog.pg_reload_conf()");
+    timeout(KEPT_LIMIT, signal).await.ok()?.ok()?;
+    let new = look(shared).await.ok()?;
+    let after = look_over_kept().await?;
+    (after.at != before.at && after.names == new.names).then(|| kept.confirm(after))
+}
+
+/// See [`prove_names`].
+fn note_first_names(shared: &Shared, state: &ConfState, before: &Loaded) {
+    let names = state.sync_names.as_deref().unwrap_or_default();
+    if state.standby && before.names.is_empty() && !names.is_empty() {
+        shared.names_unproved.store(true, Ordering::Relaxed);
+    }
 }
 
 /// Whether commits wait for standbys at all is a flag that the checkpointer sets when it has read the names, which
@@ -106,7 +131,7 @@ async fn applied(shared: &Shared, before: &str, limit: Duration) -> Result<bool,
         .map_err(|err| ConnectError::Other(chain(&err)))?;
     let until = Instant::now() + limit;
     while Instant::now() < until {
-        if look(shared).await?.loaded != before {
+        if look(shared).await?.at != before {
             return Ok(true);
         }
         tokio::time::sleep(POLL / 2).await;
@@ -114,27 +139,24 @@ async fn applied(shared: &Shared, before: &str, limit: Duration) -> Result<bool,
     Ok(false)
 }
 
-async fn look(shared: &Shared) -> Result<Seen, ConnectError> {
-    let row = ask(
-        shared,
-        "SELECT pg_catalog.pg_conf_load_time()::text, \
-         pg_catalog.current_setting('synchronous_standby_names')",
-    )
-    .await?;
-    let text = |i: usize| -> Result<String, ConnectError> {
-        let row = row
-            .first()
-            .ok_or_else(|| ConnectError::Other("no answer".into()))?;
-        row.try_get(i)
-            .map_err(|err| ConnectError::Other(chain(&err)))
-    };
-    Ok(Seen {
-        loaded: text(0)?,
-        names: text(1)?,
+/// What a new session sees: it is forked by the postmaster as it is now.
+async fn look(shared: &Shared) -> Result<Loaded, ConnectError> {
+    let client = connect::superuser(&shared.ctx).await?;
+    let seen = loaded(&client).await;
+    seen.map_err(|err| ConnectError::Other(chain(&err)))
+}
+
+async fn loaded(client: &Client) -> Result<Loaded, tokio_postgres::Error> {
+    let sql = "SELECT pg_catalog.pg_conf_load_time()::text, \
+               pg_catalog.current_setting('synchronous_standby_names')";
+    let row = client.query_typed_one(sql, &[]).await?;
+    Ok(Loaded {
+        at: row.try_get(0)?,
+        names: row.try_get(1)?,
     })
 }
 
-/// Asks over a session of its own: it is forked by the postmaster as it is now.
+/// Asks over a new session.
 async fn ask(shared: &Shared, sql: &str) -> Result<Vec<tokio_postgres::Row>, ConnectError> {
     let client = connect::superuser(&shared.ctx).await?;
     let rows = client.query(sql, &[]).await;

@@ -124,12 +124,20 @@ pub(super) async fn sampler(shared: Arc<Shared>, pace: Arc<Pace>, stop: Cancella
 
 /// Returns when the next sample is due, and may show something new.
 async fn next_look(shared: &Shared, pace: &Pace, idle: &mut Idle) {
-    loop {
-        let interval = pace.interval();
-        tokio::time::sleep(interval).await;
-        let conf = shared.applied.borrow().clone();
-        if interval < ROUTINE_INTERVAL_MIN || !idle.still(shared.ctx.data_dir(), &conf).await {
-            return;
+    let interval = pace.interval();
+    if interval < ROUTINE_INTERVAL_MIN {
+        return tokio::time::sleep(interval).await;
+    }
+    let mut applied = shared.applied.subscribe();
+    let known = idle.knows(&applied.borrow());
+    let configured = async {
+        if known {
+            let _ = applied.changed().await;
         }
+        tokio::time::sleep(interval).await;
+    };
+    tokio::select! {
+        () = idle.wait(shared.ctx.data_dir(), interval) => {}
+        () = configured => {}
     }
 }

@@ -19,12 +19,14 @@ use proto::core::seen::{ControlState, JobEnd, STOPPING, StopMode, StopReason};
 use proto::wal::{Lsn, Timeline};
 use std::convert::Infallible;
 use std::time::Duration;
+use tokio::time::Instant;
 
 /// The checkpoint before a stop is a courtesy: what it does not write, the shutdown checkpoint will.
 const CHECKPOINT_LIMIT: Duration = Duration::from_secs(300);
 
-/// How soon the control file is looked at after the signal, and how seldom at last.
-const END_POLL: Duration = Duration::from_millis(30);
+/// How often the control file is looked at after the signal, and how seldom at last. Only a look that finds it changed
+/// costs a process.
+const END_POLL: Duration = Duration::from_millis(3);
 const END_POLL_MAX: Duration = Duration::from_millis(250);
 
 /// After SIGQUIT the postmaster itself kills its children after five seconds (PostgreSQL source,
@@ -134,10 +136,9 @@ pub(super) async fn halt(job: &JobCx, stop: &Stop) -> Result<(), JobError> {
 /// of a server that was stopped while it was starting may tell of the stop before: that was
 /// `before`.
 async fn tell_end(job: &JobCx, before: Option<Lsn>) -> Infallible {
-    let mut wait = END_POLL;
+    let began = Instant::now();
     while let Some(before) = before {
-        tokio::time::sleep(wait).await;
-        wait = (wait * 2).min(END_POLL_MAX);
+        tokio::time::sleep((began.elapsed() / 16).clamp(END_POLL, END_POLL_MAX)).await;
         let Ok(control) = controldata::read(job.ctx()).await else {
             continue;
         };

@@ -64,6 +64,9 @@ async fn versions(config: &RestApiConfig) -> Vec<Version> {
 
 /// Returns when one of the files has changed.
 pub(super) async fn change(config: &RestApiConfig, before: &[Version]) {
+    if config.tls.is_none() {
+        return std::future::pending().await;
+    }
     loop {
         tokio::time::sleep(POLL).await;
         if versions(config).await != before {
@@ -80,12 +83,16 @@ const TELL: Duration = Duration::from_secs(600);
 
 /// Warns while the certificate is about to run out, and when it has. Only those who ask this member would notice.
 pub(super) async fn warn_before_end(
-    config: watch::Receiver<Arc<AgentConfig>>,
+    mut config: watch::Receiver<Arc<AgentConfig>>,
     stop: CancellationToken,
 ) {
     let mut told = Pauses::default();
     let looks = async {
-        loop {
+        while config
+            .wait_for(|now| now.restapi.tls.is_some())
+            .await
+            .is_ok()
+        {
             let tls = config.borrow().restapi.tls.clone();
             if let Some(ServerTls { certfile, .. }) = tls {
                 let found = tokio::task::spawn_blocking(move || warning(&certfile)).await;
@@ -109,6 +116,7 @@ fn warning(certfile: &Path) -> Option<String> {
     let left = until.checked_sub(now.ok()?.as_secs());
     let end = match left.map(|seconds| seconds / (24 * 3600)) {
         Some(days) if days >= DAYS_BEFORE => return None,
+        Some(0 | 1) => String::from("runs out within two days"),
         Some(days) => format!("runs out in {days} days"),
         None => String::from("has run out"),
     };

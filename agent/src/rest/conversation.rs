@@ -214,7 +214,8 @@ where
         .header_read_timeout(HEAD_LIMIT + HEAD_LIMIT_SPREAD.mul_f32(fastrand::f32()))
         .max_buf_size(HEAD_BYTES_MAX)
         .title_case_headers(true)
-        .serve_connection(TokioIo::new(Careful::new(stream)), service);
+        .serve_connection(TokioIo::new(Careful::new(stream)), service)
+        .with_upgrades();
     let mut connection = pin!(connection);
     let mut stopping = false;
     loop {

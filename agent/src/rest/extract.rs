@@ -53,7 +53,7 @@ impl FromRequestParts<Arc<Shared>> for InFailsafeMode {
         let published = shared.published();
         let config = &published.settings.cluster;
         let on = match shared.last_seen() {
-            Some(seen) => failsafe::is_on(config, Some(&seen.view)),
+            Some(seen) => failsafe::is_on(config, Some(&seen)),
             // At the start no record is known yet. A promise does no harm.
             None => config.failsafe_mode != Some(false),
         };

@@ -19,6 +19,9 @@ use std::time::Duration;
 /// How long a candidate may take to answer whether it could lead.
 const CANDIDATE_LIMIT: Duration = Duration::from_secs(2);
 
+/// How long the answer waits for a promotion that has begun. A tenth of it is usual.
+const PROMOTION_LIMIT: Duration = Duration::from_secs(1);
+
 /// `POST /switchover`.
 pub(super) async fn switchover(
     State(shared): State<Arc<Shared>>,
@@ -134,10 +137,25 @@ async fn outcome_of(
     let patience = HandoverRequest::patience(config);
     let result = follow(shared, request, view.leader_name(), written);
     match tokio::time::timeout(patience, result).await {
-        Ok(Some(reply)) if reply.code == 200 => Ok(reply),
+        Ok(Some(reply)) if reply.code == 200 => {
+            until_promoted(shared).await;
+            Ok(reply)
+        }
         Ok(Some(reply)) => Err(with_reason(shared, reply, view, written).await),
         Ok(None) | Err(_) => Err(request.undecided(patience)),
     }
+}
+
+/// Whoever hears of the success may write at once, or look at the members. A promotion that has much WAL to replay is
+/// a success all the same.
+async fn until_promoted(shared: &Shared) {
+    let mut published = shared.state.published.clone();
+    let promoted = published.wait_for(|now| {
+        let view = now.view.as_ref();
+        let leader = view.and_then(|view| view.member(view.leader_name()?));
+        leader.is_none_or(|leader| leader.role.as_deref() != Some("promoted"))
+    });
+    let _ = tokio::time::timeout(PROMOTION_LIMIT, promoted).await;
 }
 
 /// Adds why the leader has refused. That is not in etcd, so the leader is asked; a member of Patroni does not tell.

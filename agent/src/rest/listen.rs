@@ -98,7 +98,6 @@ pub async fn serve(state: RestState) -> Result<RestHandle, RestError> {
         kill: kill.clone(),
         tasks: tasks.clone(),
     };
-    tasks.spawn(remember_records(shared.clone(), stop.clone()));
     let configured = shared.state.config.clone();
     tasks.spawn(certificates::warn_before_end(configured, stop.clone()));
     tasks.spawn(supervise(door, listeners, tls, config, files));
@@ -108,19 +107,6 @@ pub async fn serve(state: RestState) -> Result<RestHandle, RestError> {
         kill,
         tasks,
     })
-}
-
-/// Keeps the last records of the cluster that were read, for the time when etcd is away.
-async fn remember_records(shared: Arc<Shared>, stop: CancellationToken) {
-    let mut published = shared.state.published.clone();
-    loop {
-        let snapshot = published.borrow_and_update().clone();
-        shared.remember(&snapshot);
-        tokio::select! {
-            () = stop.cancelled() => return,
-            changed = published.changed() => if changed.is_err() { return },
-        }
-    }
 }
 
 /// Keeps the accepting tasks, and takes over each new configuration.

@@ -25,7 +25,7 @@ pub(super) async fn logins(State(shared): State<Arc<Shared>>) -> Answer {
     if let Some(tried) = last.as_ref().filter(|tried| tried.at >= asked) {
         return Answer::json(200, tried.document.clone());
     }
-    let refused = try_all(&shared.state.postgres, &servers(&seen.view)).await;
+    let refused = try_all(&shared.state.postgres, &servers(&seen)).await;
     let refused = refused
         .iter()
         .map(|(name, found)| (name.as_str(), told(found)));

@@ -22,6 +22,7 @@ mod connections;
 mod conversation;
 mod extract;
 mod handover;
+mod heartbeats;
 mod jobs;
 mod listen;
 mod logins;

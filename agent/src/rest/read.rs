@@ -183,6 +183,9 @@ pub(super) async fn garden(State(shared): State<Arc<Shared>>, Now(published): No
         &settings.scope,
         settings.me.as_str(),
     );
+    let mut refusing = shared.state.etcd.refusing_members();
+    let view = published.view.as_deref().filter(|_| left.is_some());
+    refusing.retain(|name, _| view.is_some_and(|view| view.members.contains_key(name)));
     let doc = json!({
         "name": published.settings.me,
         "scope": published.settings.scope,
@@ -197,6 +200,7 @@ pub(super) async fn garden(State(shared): State<Arc<Shared>>, Now(published): No
         "goal": published.goal,
         "job": published.job,
         "refused": published.refused,
+        "refusing_members": Some(refusing).filter(|members| !members.is_empty()),
         "failure": shared.state.postgres.failure.text(),
         "archiving": shared.state.postgres.archiving.trouble(),
         "not_reloaded": *shared.state.not_reloaded.borrow(),
@@ -221,7 +225,7 @@ pub(super) async fn records(State(shared): State<Arc<Shared>>) -> Answer {
     // Not when the view was published last: it counts as current for a while after etcd has fallen silent.
     let age = clock::wall().0 - shared.published().dcs_last_seen.0;
     let age = age.max(0) / 1000;
-    let doc = json!({"age_seconds": age, "records": records_of::texts(&seen.view)});
+    let doc = json!({"age_seconds": age, "records": records_of::texts(&seen)});
     Answer::json(200, to_text(&doc))
 }
 

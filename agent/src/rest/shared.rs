@@ -1,15 +1,16 @@
 //! What all requests share: the state of the agent as the server sees it, and the caller.
 
 use super::access::Allowlist;
-use super::{RestRequest, RestState};
+use super::{RestRequest, RestState, heartbeats};
 use crate::clock;
 use garden_config::AgentConfig;
 use proto::dcs::{ClusterView, FailsafeRecord};
 use proto::rest::Published;
 use proto::time::MonoTime;
 use std::net::IpAddr;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::{Semaphore, watch};
 
 /// Who sent a request, as far as the connection tells. An extension of every request.
 #[derive(Clone, Copy, Debug)]
@@ -26,10 +27,11 @@ pub(super) struct Caller {
 pub(super) struct Shared {
     /// From the agent.
     pub(super) state: RestState,
-    allowlist: RwLock<Arc<Allowlist>>,
-    last_seen: RwLock<Option<Records>>,
+    allowlist: watch::Sender<Arc<Allowlist>>,
     /// The last answer of `/garden/logins`. Whoever makes the next one holds the lock.
     pub(super) logins: tokio::sync::Mutex<Option<Tried>>,
+    /// One permit for each connection of heartbeats.
+    pub(super) heartbeats: Arc<Semaphore>,
 }
 
 /// Where this member could log in.
@@ -41,23 +43,14 @@ pub(super) struct Tried {
     pub(super) at: MonoTime,
 }
 
-/// The records of the cluster as they were last read from etcd.
-#[derive(Clone)]
-pub(super) struct Records {
-    pub(super) view: Arc<ClusterView>,
-}
-
 impl Shared {
     pub(super) fn new(state: RestState, allowlist: Allowlist) -> Self {
-        let published = state.published.borrow().clone();
-        let shared = Self {
+        Self {
             state,
-            allowlist: RwLock::new(Arc::new(allowlist)),
-            last_seen: RwLock::new(None),
+            allowlist: watch::Sender::new(Arc::new(allowlist)),
             logins: tokio::sync::Mutex::new(None),
-        };
-        shared.remember(&published);
-        shared
+            heartbeats: Arc::new(Semaphore::new(heartbeats::CONNECTIONS_MAX)),
+        }
     }
 
     /// The published status, as far as it still counts.
@@ -88,40 +81,26 @@ impl Shared {
 
     /// The last `/failsafe` that was seen.
     pub(super) fn failsafe(&self) -> Option<FailsafeRecord> {
-        self.last_seen()?.view.failsafe.clone()
+        self.last_seen()?.failsafe.clone()
     }
 
     /// The records of the cluster as they were last seen, however long ago.
-    pub(super) fn last_seen(&self) -> Option<Records> {
-        self.last_seen
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+    pub(super) fn last_seen(&self) -> Option<Arc<ClusterView>> {
+        self.state.published.borrow().last_view.clone()
     }
 
-    /// Keeps the records for the time when etcd is away.
-    pub(super) fn remember(&self, published: &Published) {
-        if let Some(view) = published.view.clone() {
-            *self
-                .last_seen
-                .write()
-                .unwrap_or_else(PoisonError::into_inner) = Some(Records { view });
-        }
-    }
-
-    /// Takes over a new allowlist.
+    /// Takes over a new allowlist. That is the last step of a reload.
     pub(super) fn allow(&self, allowlist: Allowlist) {
-        *self
-            .allowlist
-            .write()
-            .unwrap_or_else(PoisonError::into_inner) = Arc::new(allowlist);
+        self.allowlist.send_replace(Arc::new(allowlist));
     }
 
     /// Who may send requests that change something.
     pub(super) fn allowlist(&self) -> Arc<Allowlist> {
-        self.allowlist
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        self.allowlist.borrow().clone()
+    }
+
+    /// Returns when passwords, certificates and the allowlist have been read again.
+    pub(super) async fn reloaded(&self) {
+        let _ = self.allowlist.subscribe().changed().await;
     }
 }

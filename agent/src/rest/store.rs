@@ -1,7 +1,10 @@
 //! What the server needs from etcd, as a trait, so that its tests need no etcd.
 
+use crate::etcd::Stream;
 use proto::dcs::txn::TxnOutcome;
 use proto::dcs::{Snapshot, Txn};
+use proto::ids::MemberName;
+use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::time::Duration;
 
@@ -19,5 +22,15 @@ pub trait Store: Send + Sync {
     /// What this member has last read as the leader, for the watches of the others.
     fn reading(&self) -> Option<String> {
         None
+    }
+
+    /// The members that refused this one's heartbeats when it last tried, each with its answer.
+    fn refusing_members(&self) -> BTreeMap<MemberName, String> {
+        BTreeMap::new()
+    }
+
+    /// Takes a leader's heartbeats from this connection and answers them as `me`, until it ends.
+    fn listen<'a>(&'a self, _me: &'a MemberName, _stream: Box<dyn Stream>) -> StoreFuture<'a, ()> {
+        Box::pin(async {})
     }
 }

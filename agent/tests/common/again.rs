@@ -2,12 +2,31 @@
 
 use std::process::Command;
 
-/// If we are root, this starts the test program again as the user `postgres`, with only the test of this name. Returns
+/// The full name of the running test, which the harness gives to its thread. With another name, a program that is
+/// started again would run nothing, and pass.
+pub fn this_test() -> String {
+    let thread = std::thread::current();
+    let name = thread.name().unwrap_or_default();
+    let listed = Command::new(std::env::current_exe().expect("the path of this program"))
+        .args([name, "--exact", "--list"])
+        .output()
+        .expect("list the tests");
+    assert!(
+        listed
+            .stdout
+            .starts_with(format!("{name}: test").as_bytes()),
+        "the thread {name:?} is not that of a test"
+    );
+    name.to_owned()
+}
+
+/// If we are root, this starts the test program again as the user `postgres`, with only the running test. Returns
 /// `true` if it did so and the test passed. Otherwise the caller runs the test itself.
-pub fn done_as_postgres(test: &str) -> bool {
+pub fn done_as_postgres() -> bool {
     if !nix::unistd::geteuid().is_root() {
         return false;
     }
+    let test = this_test();
     let status = Command::new("setpriv")
         .args([
             "--reuid=postgres",
@@ -16,7 +35,7 @@ pub fn done_as_postgres(test: &str) -> bool {
             "--",
         ])
         .arg(std::env::current_exe().expect("the path of this program"))
-        .args([test, "--exact", "--nocapture"])
+        .args([&test, "--exact", "--nocapture"])
         .current_dir("/")
         .env("HOME", "/tmp")
         .status()

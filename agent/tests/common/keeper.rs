@@ -3,15 +3,16 @@
 
 use super::common::{PATIENCE, keyspace, wait_for};
 use garden_agent::clock;
-use garden_agent::etcd::{Etcd, EtcdEvent, LeaseEvent};
+use garden_agent::etcd::{Dial, Etcd, EtcdEvent, LeaseEvent, NoLine, Stream};
 use garden_config::EtcdConfig;
 use proto::config::Timing;
 use proto::core::decision::LeaseGoal;
 use proto::core::seen::{HeldRecord, Session};
 use proto::dcs::txn::TxnOutcome;
 use proto::dcs::{Compare, Key, LeaseRecord, Op, RECORD_VERSION, RecordState, Txn};
-use proto::ids::{Epoch, Revision};
+use proto::ids::{Epoch, MemberName, Revision};
 use proto::time::MonoTime;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -161,6 +162,7 @@ pub fn record(length: Duration) -> LeaseRecord {
         w_ms: millis(length) + 600,
         members: vec!["a".into()],
         challenge_ms: None,
+        vouch_ms: None,
         challenger: None,
         final_position: None,
     }
@@ -176,5 +178,32 @@ pub fn record_goal(length: Duration, every: Duration) -> LeaseGoal {
         members: vec!["a".into(), "b".into()],
         quiet: false,
         challenged: Revision(0),
+        heartbeat: Duration::ZERO,
+        vouched: Duration::ZERO,
     }
+}
+
+fn api_url(name: &str) -> String {
+    format!("http://{name}.invalid/patroni")
+}
+
+/// The value of a member's key, of the usual size.
+pub fn member_key(name: &str) -> String {
+    serde_json::json!({ "api_url": api_url(name), "filler": "x".repeat(250) }).to_string()
+}
+
+/// Leads heartbeats to these members, which have a [`member_key`] and listen on the thread of the leader's keeper.
+pub fn in_memory(members: &[(&str, &Etcd)]) -> Box<Dial> {
+    let by_url = |(name, etcd): &(&str, &Etcd)| {
+        (api_url(name), (MemberName::from(*name), Etcd::clone(etcd)))
+    };
+    let members: BTreeMap<_, _> = members.iter().map(by_url).collect();
+    Box::new(move |url| {
+        let opened = members.get(&url).cloned().map(|(name, etcd)| {
+            let (ours, theirs) = tokio::io::duplex(1024);
+            tokio::spawn(async move { etcd.listen(&name, Box::new(theirs)).await });
+            Box::new(ours) as Box<dyn Stream>
+        });
+        Box::pin(std::future::ready(opened.ok_or(NoLine::Failed(url))))
+    })
 }

@@ -1,7 +1,7 @@
 //! Members without an etcd: a driver, a guardian and a PostgreSQL 15 each, run as the user `postgres`.
 
 #[path = "again.rs"]
-mod again;
+pub mod again;
 
 use garden_agent::guardian::{AttachOptions, GuardianClient};
 use garden_agent::postgres::{PgContext, PgEvent, Postgres, connect, pgdata};
@@ -33,12 +33,12 @@ const LOG_LINES: usize = 15;
 /// The tests of one program run one after the other, because each starts several servers.
 static ALONE: Mutex<()> = Mutex::new(());
 
-/// Runs a test as the user `postgres`, because PostgreSQL refuses to run as root. `test` is the name of that test.
-pub fn as_postgres(test: &str, body: impl Future<Output = ()>) {
+/// Runs a test as the user `postgres`, because PostgreSQL refuses to run as root.
+pub fn as_postgres(body: impl Future<Output = ()>) {
     let _alone = ALONE
         .lock()
         .unwrap_or_else(std::sync::PoisonError::into_inner);
-    if !again::done_as_postgres(test) {
+    if !again::done_as_postgres() {
         run(body);
     }
 }
@@ -69,8 +69,7 @@ const MOUNTED: &str = "GARDEN_TEST_MOUNTED";
 
 /// As [`as_postgres`], but the data directory of the member `name` is a mount point. The mount exists only for this
 /// test.
-#[allow(dead_code, reason = "not every program needs it")]
-pub fn as_postgres_on_a_mount(test: &str, name: &str, body: impl Future<Output = ()>) {
+pub fn as_postgres_on_a_mount(name: &str, body: impl Future<Output = ()>) {
     let _alone = ALONE
         .lock()
         .unwrap_or_else(std::sync::PoisonError::into_inner);
@@ -85,7 +84,7 @@ pub fn as_postgres_on_a_mount(test: &str, name: &str, body: impl Future<Output =
         )
     };
     let exe = std::env::current_exe().expect("the path of this program");
-    let exe = exe.display();
+    let (exe, test) = (exe.display(), again::this_test());
     let (unshare, script): (&[&str], String) = if nix::unistd::geteuid().is_root() {
         let mount = prepare(",uid=postgres,gid=postgres");
         let drop = "setpriv --reuid=postgres --regid=postgres --init-groups --";
@@ -257,7 +256,6 @@ impl Node {
         .await
     }
 
-    #[allow(dead_code, reason = "not every program needs it")]
     pub async fn phase_of(&mut self, id: JobId, wanted: &str) {
         let wanted = wanted.to_owned();
         self.next(move |event| match event {

@@ -25,15 +25,15 @@ pub const LIMIT: Duration = Duration::from_secs(20);
 /// How long processes of PostgreSQL may run after the deadline (`garden.fence_ms`, by default).
 pub const FENCE_BOUND: Duration = Duration::from_millis(500);
 
-/// Runs a test as the user `postgres`. `test` is the name of that test.
-pub fn as_postgres(test: &str, body: impl FnOnce()) {
+/// Runs a test as the user `postgres`.
+pub fn as_postgres(body: impl FnOnce()) {
     // The lock is per process, so take it here while the test runs in another process.
     let alone = nix::unistd::geteuid().is_root().then(|| {
         ALONE
             .lock()
             .unwrap_or_else(std::sync::PoisonError::into_inner)
     });
-    let done = again::done_as_postgres(test);
+    let done = again::done_as_postgres();
     drop(alone);
     if !done {
         body();

@@ -189,6 +189,7 @@ fn published(etcd: &FakeEtcd) -> Published {
     let dynamic = view.config.document().cloned().unwrap_or_default();
     let mut published = Published::starting(Arc::new(settings(dynamic)), clock::now());
     published.view = Some(view);
+    published.last_view = published.view.clone();
     published.next_run = clock::now() + Duration::from_secs(10);
     published
 }
@@ -253,6 +254,10 @@ impl Server {
 
     /// Changes the state that the server shows.
     pub fn publish(&self, edit: impl FnOnce(&mut Published)) {
+        let edit = |published: &mut Published| {
+            edit(published);
+            published.last_view = published.view.clone().or(published.last_view.take());
+        };
         self.published
             .send_modify(|current| edit(Arc::make_mut(current)));
     }

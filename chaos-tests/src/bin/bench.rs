@@ -75,9 +75,11 @@ fn run(args: &Args) -> Result<()> {
         |binaries, rounds| runtime.block_on(bench::run(builder(binaries), &args.parts, rounds));
     let mut theirs = None;
     if let Some(patroni) = &args.patroni {
+        // A member is started in its own directory.
+        let patroni = std::path::absolute(patroni).context("--patroni")?;
         let mut binaries = ours.clone();
         binaries.ctl = patroni.with_file_name("patronictl");
-        binaries.agent.clone_from(patroni);
+        binaries.agent = patroni;
         let rounds = args.patroni_rounds.unwrap_or(args.rounds);
         theirs = Some(one(binaries, rounds).context("Patroni")?);
     }

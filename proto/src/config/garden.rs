@@ -119,13 +119,13 @@ settings! {
         fence_ms: u64 = 500,
         /// W: milliseconds for which a candidate must see no renewal, after it has challenged the leader, before it takes over.
         wait_ms: u64 = 5600,
-        /// Milliseconds between two renewals of a record that is not quiet. A quiet one is checked four times in L.
+        /// Milliseconds between two renewals of a record that is not quiet. The lease of a quiet one is extended four times in L.
         renew_ms: u64 = 500,
         /// Write the leader's record into etcd only when a member doubts the leader.
         quiet_lease: bool = true,
         /// With synchronous replication, let the standbys cut a silent leader off and take over at once.
         quorum_failover: bool = true,
-        /// Milliseconds without a renewal after which a standby suspects the leader. It asks a leader with a quiet record four times in that time.
+        /// Milliseconds without a renewal after which a standby suspects the leader. A leader with a quiet record sends at least two heartbeats in that time.
         suspect_ms: u64 = 1500,
     }
 }

@@ -271,6 +271,12 @@ pub enum LeaseGoal {
         /// The revision of a challenge that waits for an answer; zero without one.
         #[serde(default)]
         challenged: Revision,
+        /// Time between two heartbeats to the other members; zero for none.
+        #[serde(default)]
+        heartbeat: Duration,
+        /// For how long after a check the word of all members takes the place of the next ones; zero: not at all.
+        #[serde(default)]
+        vouched: Duration,
     },
 }
 

@@ -45,6 +45,9 @@ pub struct Published {
     pub settings: Arc<Settings>,
     /// The records of the cluster, when they were current less than `ttl` ago.
     pub view: Option<Arc<ClusterView>>,
+    /// The records as they were last read, however long ago.
+    #[serde(default)]
+    pub last_view: Option<Arc<ClusterView>>,
     /// When the records were last known to be current; zero before the first time.
     pub dcs_last_seen: WallTime,
     /// The local PostgreSQL.
@@ -100,6 +103,7 @@ impl Published {
             at,
             settings,
             view: None,
+            last_view: None,
             dcs_last_seen: WallTime::default(),
             postgres: Arc::default(),
             state: PgState::Stopped,

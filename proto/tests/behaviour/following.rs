@@ -268,7 +268,7 @@ fn told(timeline: u32, position: u64) -> impl Fn(&mut Scene) {
 
 /// What a WAL receiver reports first is how far it has replayed, and its source counts that, on whatever timeline it
 /// was: a standby that was ahead of the new leader acknowledged commits that it did not have
-/// (`postgres_jobs.rs::a_diverged_standby_acknowledges_what_it_does_not_have`).
+/// (`real_postgres/jobs.rs::a_diverged_standby_acknowledges_what_it_does_not_have`).
 #[test]
 fn a_leader_is_connected_to_only_when_it_is_known_to_have_as_much() {
     let alone = Job::Follow {

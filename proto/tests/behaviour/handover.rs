@@ -44,6 +44,69 @@ fn a_member_that_lags_is_refused_before_anything_is_stopped() {
     }
 }
 
+/// The names that node2 loads for its promotion while node1 still leads; `None` if it stays configured as a standby.
+fn prepared(dynamic: Value, request: &str, sync: &str) -> Option<Option<String>> {
+    let scene = scene("node2", dynamic, json!({}))
+        .key("failover", Some(request))
+        .key("sync", Some(sync));
+    let for_primary = |action| match action {
+        Action::Configure(conf) if conf.as_primary => Some(conf.sync_names),
+        _ => None,
+    };
+    scene.decide().0.actions.into_iter().find_map(for_primary)
+}
+
+#[test]
+fn the_candidate_loads_the_configuration_of_its_promotion_early() {
+    let now = r#"{"leader": "node1", "member": "node2"}"#;
+    let other = r#"{"leader": "node1", "member": "node3"}"#;
+    let later =
+        r#"{"leader": "node1", "member": "node2", "scheduled_at": "2099-01-01T00:00:00+00:00"}"#;
+    let voters = r#"{"leader": "node1", "sync_standby": "node2,node3", "quorum": 1}"#;
+    let quorum = || json!({"synchronous_mode": "quorum"});
+    let names = Some(String::from("ANY 1 (node1,node3)"));
+    assert_eq!(prepared(quorum(), now, voters), Some(names));
+    assert_eq!(prepared(json!({}), now, "{}"), Some(None));
+    for (dynamic, request, sync) in [
+        (quorum(), other, voters),
+        (quorum(), later, voters),
+        (quorum(), now, "{}"),
+        (json!({"synchronous_mode": true}), now, voters),
+        (json!({"pause": true}), now, "{}"),
+        (json!({"standby_cluster": {"host": "far"}}), now, "{}"),
+    ] {
+        let found = prepared(dynamic.clone(), request, sync);
+        assert_eq!(found, None, "{dynamic} {request} {sync}");
+    }
+}
+
+#[test]
+fn another_standby_lets_go_of_the_leader_when_its_stream_has_ended() {
+    let record = json!({"v": 1, "owner": "node1", "epoch": 3, "state": "held", "seq": 3, "session": "other",
+        "members": ["node1", "node2", "node3"], "l_ms": 5000, "w_ms": 5600});
+    let job = |request: Option<&str>, streams: bool, source: Upstream| {
+        let scene = scene("node2", json!({"synchronous_mode": "quorum"}), json!({}))
+            .key("record", Some(&record.to_string()))
+            .key("failover", request)
+            .with(|scene| {
+                scene.o.postgres.conf.upstream = source;
+                if let (Sql::Sample(sample), false) = (&mut scene.o.postgres.sql, streams) {
+                    sample.receiver = None;
+                }
+            });
+        scene.job().1
+    };
+    let other = Some(r#"{"leader": "node1", "member": "node3"}"#);
+    let us = Some(r#"{"leader": "node1", "member": "node2"}"#);
+    let follow = Upstream::None;
+    let lets_go = Some(Job::Follow { follow });
+    assert_eq!(job(other, false, follows("node1")), lets_go);
+    assert_eq!(job(other, false, Upstream::None), None, "and stays away");
+    assert_eq!(job(other, true, follows("node1")), None);
+    assert_eq!(job(us, false, follows("node1")), None);
+    assert_eq!(job(None, false, follows("node1")), None);
+}
+
 /// node1 was told to become the primary, and its `restore_command` has hung since then.
 fn promotion_hangs(request: Option<&str>, seconds: u64) -> Scene {
     asked(request.unwrap_or("{}"), json!({})).with(|scene| {

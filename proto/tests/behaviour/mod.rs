@@ -4,6 +4,7 @@ mod copying;
 mod failsafe;
 mod following;
 mod handover;
+mod heartbeats;
 mod journal;
 mod leading;
 mod lost_etcd;

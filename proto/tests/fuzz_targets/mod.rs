@@ -37,7 +37,7 @@ const fn all(name: &'static str, read: fn(&[u8]) -> Seen, thousands: u64) -> Tar
 }
 
 #[rustfmt::skip]
-pub const TARGETS: [Target; 23] = [
+pub const TARGETS: [Target; 24] = [
     both("dcs_member", dcs::member, dcs::MEMBER_WORDS, 30),
     both("dcs_initialize", dcs::initialize, &[], 20),
     both("dcs_config", dcs::config, dcs::CONFIG_WORDS, 60),
@@ -58,6 +58,7 @@ pub const TARGETS: [Target; 23] = [
     both("size", texts::size, &["kB", "MB", "GB", "TB", "ms", "us", "min", "0x"], 40),
     both("guardian_request", texts::guardian_request, &[], 40),
     both("guardian_message", texts::guardian_message, &[], 40),
+    both("heartbeat", texts::heartbeat, &["null"], 20),
     all("query", requests::query, 30),
     both("restart_body", requests::restart, requests::WORDS, 30),
     both("handover_body", requests::handover, requests::WORDS, 30),

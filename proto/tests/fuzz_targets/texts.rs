@@ -1,9 +1,10 @@
-//! Small languages: PostgreSQL's, people's, and that between agent and guardian.
+//! Small languages: PostgreSQL's, people's, and those between agents, and between agent and guardian.
 
 use super::text;
 use crate::fuzz::Seen;
 use proto::config::SECONDS_MAX;
 use proto::core::judge::standby_names::{Form, parse_names, render_names};
+use proto::core::judge::vouching::Heartbeat;
 use proto::fence::wire::{MAX_MESSAGE, Message, Request};
 use proto::rest::size;
 use proto::rest::stamp::{Stamp, status_form};
@@ -159,5 +160,16 @@ pub fn guardian_message(input: &[u8]) -> Seen {
         .expect("no longer than what it was read from");
     assert!(written.len() <= input.len().min(MAX_MESSAGE));
     assert_eq!(Message::decode(&written), Ok((id, message)));
+    Seen::Accepted
+}
+
+pub fn heartbeat(input: &[u8]) -> Seen {
+    let Ok(heartbeat) = serde_json::from_slice::<Heartbeat>(input) else {
+        return Seen::Refused;
+    };
+    assert!(!heartbeat.agrees_with(None), "a member that sees nothing");
+    let written = serde_json::to_vec(&heartbeat).expect("plain data");
+    assert!(!written.contains(&b'\n'), "a line is one message");
+    assert_eq!(serde_json::from_slice(&written).ok(), Some(heartbeat));
     Seen::Accepted
 }

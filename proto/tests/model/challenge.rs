@@ -35,6 +35,8 @@
 //! 5. A leader that does not reach etcd gets L for a promise of *every* other member, counted from when it asked. Who has
 //!    promised takes nothing for W from then on; for `ttl`, if the one that asked runs the released version. Only the second
 //!    promise is kept on disk: who begins anew has to see the record stand still for W anyway.
+//! 6. For G after a check or a renewal, a leader whose lease still runs gets L, counted from when it asked, for the word
+//!    of every member in its record that it has seen no later revision. Who is not in the record waits W + G.
 //!
 //! Why two cannot lead: a check that saw no challenge was committed before the challenge, so it was sent before, and what
 //! it earned has ended when W has. One that sees the challenge earns nothing, and a renewal makes the takeover fail.
@@ -71,6 +73,10 @@ pub struct Challenge {
     pub restarts: u8,
     /// Whether a leader may ask the others for time.
     pub promises: bool,
+    /// G: for how long after a check the others may vouch.
+    pub vouched: u8,
+    /// The second member is not in the record. The third one vouches, and never sees anything.
+    pub newcomer: bool,
     pub mutation: Option<Mutation>,
 }
 
@@ -86,6 +92,8 @@ impl Challenge {
             released: 0,
             restarts: 0,
             promises: false,
+            vouched: 0,
+            newcomer: false,
             mutation: None,
         }
     }
@@ -142,6 +150,24 @@ impl Challenge {
         }
     }
 
+    /// The other member vouches for the leader.
+    pub fn vouching() -> Self {
+        Self {
+            vouched: 6,
+            ..Self::faulty()
+        }
+    }
+
+    /// A member vouches for the leader, and another one, which the leader does not know of, takes over.
+    pub fn vouching_beside() -> Self {
+        Self {
+            vouched: 3,
+            newcomer: true,
+            restarts: 0,
+            ..Self::faulty()
+        }
+    }
+
     /// The size at which a mutation is looked for.
     pub fn with(mutation: Mutation) -> Self {
         Self {
@@ -171,6 +197,9 @@ impl Challenge {
     fn stands(&self, form: Form) -> u8 {
         match form {
             Form::Quiet if !self.is(Mutation::QuietStandsShort) => self.still,
+            Form::Challenged if self.newcomer && !self.is(Mutation::NewcomerWaitsShort) => {
+                self.wait + self.vouched
+            }
             Form::Quiet | Form::Challenged | Form::Visible => self.waits(),
             Form::Released => 0,
         }
@@ -183,7 +212,7 @@ impl Challenge {
         } else {
             self.lease
         };
-        since.max(self.reach())
+        since.max(self.reach()).max(self.vouched)
     }
 
     /// Whether some member may run the released version.
@@ -212,6 +241,8 @@ pub struct Hold {
     current: bool,
     /// For how many ticks more checks count: from the last renewal of a quiet record that was answered.
     reach: u8,
+    /// For how many ticks more the others may be asked to vouch.
+    vouched: u8,
 }
 
 /// What a request is for.
@@ -264,6 +295,8 @@ pub struct Node {
     promised: u8,
     /// A question to all others: its age, and who has agreed.
     asked: Option<(u8, u8)>,
+    /// It has seen a later revision than the last one that the leader wrote.
+    ahead: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -286,7 +319,7 @@ pub enum Seen {
     /// The record was taken for a challenge, or because it stood still.
     Challenged,
     StoodStill,
-    /// All others have promised the leader time.
+    /// All others have promised the leader time, or vouched for it.
     Agreed,
 }
 
@@ -332,6 +365,7 @@ fn beginning(model: &Challenge) -> State {
         stood: (model.still > 0).then_some(0),
         promised: 0,
         asked: None,
+        ahead: false,
     };
     let mut nodes = [node(0), node(1), node(2)];
     let form = if nodes[0].released {
@@ -350,6 +384,7 @@ fn beginning(model: &Challenge) -> State {
             } else {
                 0
             },
+            vouched: model.vouched,
         }),
         stood: None,
         ..nodes[0]
@@ -411,9 +446,9 @@ impl Model for Challenge {
                 |_, s: &State| s.seen == Seen::StoodStill && leads(&s.nodes[1]),
             ));
         }
-        if self.promises {
+        if self.promises || self.vouched > 0 {
             properties.push(Property::sometimes(
-                "a leader goes on with what was promised",
+                "a leader goes on by the word of the others",
                 |_, s: &State| s.seen == Seen::Agreed && s.nodes[0].writable,
             ));
         }

@@ -172,6 +172,7 @@ impl Rec {
             w_ms: in_ms(self.w),
             members: names_of(self.members),
             challenge_ms: None,
+            vouch_ms: None,
             challenger: None,
             final_position: None,
         }

@@ -1,10 +1,13 @@
 //! Schedules that are aimed at one mistake: what must meet for it to do harm is written down, random times
 //! within that do the rest. Without the mistake each of them must pass, like any other.
 
+mod shapes;
+
 use super::clock::{MS, T};
 use super::faults::{Fault, Kind};
 use super::mutation::Mutation;
 use super::run::{Nursery, Plan, Shape};
+use shapes::*;
 
 /// A plan in the making.
 struct Aim<'r> {
@@ -61,39 +64,6 @@ impl Aim<'_> {
     }
 }
 
-const PLAIN: Shape = Shape {
-    nodes: 3,
-    sync: "off",
-    strict: false,
-    count: 1,
-    native: true,
-    quorum_failover: false,
-    profile: "tuned",
-    failsafe: false,
-    start_timeout: 300,
-    rewind: true,
-    wipe: true,
-    backoff: 0,
-    quiet: false,
-};
-
-/// A long lease, so that a primary without its agent lives on for long.
-const PATIENT: Shape = Shape {
-    profile: "safe",
-    ..PLAIN
-};
-
-const FENCED: Shape = Shape {
-    sync: "quorum",
-    quorum_failover: true,
-    ..PATIENT
-};
-
-const FAILSAFE: Shape = Shape {
-    failsafe: true,
-    ..PATIENT
-};
-
 /// The answers of a renewal are late by seconds; then the agent stands still, which would stop PostgreSQL in
 /// order before its deadline.
 fn late_answer(aim: &mut Aim<'_>) {
@@ -107,6 +77,23 @@ fn late_answer(aim: &mut Aim<'_>) {
 fn frozen(aim: &mut Aim<'_>) {
     let from = aim.ms(200, 3_000);
     aim.on(Kind::AgentFreeze, aim.p, (from, 9_000));
+}
+
+/// The leader's loop hangs and sees no challenge, while its keeper goes on checking for a while.
+fn unseen_challenge(aim: &mut Aim<'_>) {
+    let (cut, hangs) = (aim.ms(200, 1_000), aim.ms(800, 1_400));
+    aim.cut(Kind::CutAgents, aim.p, aim.a, (cut, 9_000));
+    aim.on(Kind::LoopStall, aim.p, (hangs, 9_000));
+}
+
+/// The leader and one standby lose etcd and the other standby, so the two do not see its challenge.
+fn two_against_one(aim: &mut Aim<'_>) {
+    let span = (aim.ms(200, 10_000), 18_000);
+    for node in [aim.p, aim.a] {
+        aim.on(Kind::CutEtcd, node, span);
+        aim.cut(Kind::CutAgents, node, aim.b, span);
+        aim.cut(Kind::CutPg, node, aim.b, span);
+    }
 }
 
 /// The first leader writes the record and does not hear that it has: from then on `/leader` is on no lease.
@@ -366,45 +353,6 @@ fn site_without_power(aim: &mut Aim<'_>) {
     aim.on(Kind::PowerLoss, aim.b, (lost, later));
 }
 
-/// The cluster holds its lock on an etcd lease, as with Patroni.
-const COMPATIBLE: Shape = Shape {
-    native: false,
-    ..PLAIN
-};
-
-const FAILSAFE_COMPATIBLE: Shape = Shape {
-    native: false,
-    ..FAILSAFE
-};
-
-/// A member that has diverged stays as it is.
-const FENCED_UNREPAIRED: Shape = Shape {
-    rewind: false,
-    wipe: false,
-    ..FENCED
-};
-
-/// A primary that has crashed is not waited for.
-const FENCED_AT_ONCE: Shape = Shape {
-    start_timeout: 0,
-    ..FENCED
-};
-
-const SYNCHRONOUS: Shape = Shape {
-    sync: "on",
-    ..PLAIN
-};
-
-const STRICT: Shape = Shape {
-    strict: true,
-    ..SYNCHRONOUS
-};
-
-const QUORUM: Shape = Shape {
-    sync: "quorum",
-    ..PLAIN
-};
-
 type Family = fn(&mut Aim<'_>);
 
 /// The cluster and the schedules that are aimed at a mistake; the others are found by chance.
@@ -416,6 +364,8 @@ fn family(mutation: Mutation) -> Option<(Shape, Family)> {
         Mutation::StaleViewTrusted => (FAILSAFE_COMPATIBLE, etcd_alone),
         Mutation::LeaderWithoutCompare => (COMPATIBLE, late_claims),
         Mutation::RenewWithoutCompare => (PLAIN, late_renewal),
+        Mutation::CheckWithoutCompare => (QUIET, unseen_challenge),
+        Mutation::VouchedByOne => (QUIET, two_against_one),
         Mutation::HoldBackIgnored => (FENCED, alone_after_recovery),
         Mutation::LatestTimeline => (PLAIN, by_hand_with_an_archive),
         Mutation::FenceNotCompared => (FENCED, crossing),

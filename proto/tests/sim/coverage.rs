@@ -33,6 +33,11 @@ const MARKS: &[(&str, &str)] = &[
         "a renewal of unknown outcome had been committed",
     ),
     ("lease-checked", "a lease was extended without a write"),
+    ("lease-vouched", "a lease was extended without etcd"),
+    (
+        "vouch-refused",
+        "a member saw something else than the leader",
+    ),
     ("challenge-answered", "a leader that was doubted answered"),
     (
         "read-after-crash",

@@ -1,9 +1,10 @@
 //! The keeper of leases: the etcd session and the record, each renewed at its own interval, and only while the member
-//! loop makes progress. Follows `agent/src/etcd/{keeper,session}.rs`; the rules of a renewal are that code itself.
+//! loop makes progress. Follows `agent/src/etcd/{keeper,session,renewals}.rs`; the rules of a renewal are that code itself.
 
 use super::clock::{MS, SEC, T, dur, nanos};
 use super::mutation::Mutation;
 use super::record::{Renewal, Resolved, Terms};
+use super::shell::Question;
 use super::story::Tag;
 use super::wire::{For, Req};
 use super::world::{ToAgent, World};
@@ -40,6 +41,11 @@ pub struct Keeper {
     pub leader_moved: bool,
     pub renewing: bool,
     pub dead_session: LeaseId,
+    pub heartbeat_tok: u64,
+    /// What the members were asked, while their answers are waited for.
+    pub question: Option<Question>,
+    /// They have not vouched, so etcd is asked next.
+    pub unvouched: bool,
 }
 
 impl Keeper {
@@ -58,6 +64,9 @@ impl Keeper {
             leader_moved: false,
             renewing: false,
             dead_session: LeaseId(0),
+            heartbeat_tok: 0,
+            question: None,
+            unvouched: false,
         }
     }
 
@@ -78,7 +87,7 @@ impl Keeper {
     }
 }
 
-fn attempt_limit(length: Duration) -> T {
+pub fn attempt_limit(length: Duration) -> T {
     nanos((length / 6).min(ATTEMPT_LIMIT))
 }
 
@@ -92,7 +101,7 @@ impl World {
         self.agent_after(n, wait, ToAgent::SessionTick { tok });
     }
 
-    fn progressing(&mut self, n: usize, length: Duration) -> bool {
+    pub fn progressing(&mut self, n: usize, length: Duration) -> bool {
         let now = self.local(n);
         now.since(self.agent(n).keeper.progress) <= (length / 3).max(PROGRESS_LIMIT_MIN)
     }
@@ -112,10 +121,12 @@ impl World {
             return;
         }
         let left = Terms::of(&keeper.goal).map(|t| t.epoch) != Terms::of(&goal).map(|t| t.epoch);
+        let beats = |goal| Terms::of(goal).map(|terms| terms.heartbeat);
+        let other_beats = beats(&keeper.goal) != beats(&goal);
         keeper.goal = goal;
         if left && keeper.renewing {
             // An attempt for another goal is abandoned; its outcome stays unknown.
-            keeper.renewing = false;
+            (keeper.renewing, keeper.question) = (false, None);
             let agent = self.agent(n);
             agent.pending.retain(|(_, what)| !{
                 matches!(
@@ -123,6 +134,9 @@ impl World {
                     For::Renew(..) | For::CheckRecord(..) | For::ReadRecord(_)
                 )
             });
+        }
+        if other_beats {
+            self.heartbeat_again(n, 0);
         }
         self.nudge_keeper(n);
     }
@@ -317,6 +331,9 @@ impl World {
         let limit = attempt_limit(terms.length);
         if !missing && renewal.may_check(&terms, now) {
             let txn = renewal.check();
+            if self.ask_members(n, &terms) {
+                return;
+            }
             let txn = self.mistaken_check(txn);
             let what = For::CheckRecord(terms, now);
             return self.request(n, Req::Txn(txn, LeaseId(0)), limit, what);
@@ -398,7 +415,8 @@ impl World {
         }
     }
 
-    fn record_earned(&mut self, n: usize, epoch: Epoch, held: HeldRecord) {
+    pub fn record_earned(&mut self, n: usize, epoch: Epoch, held: HeldRecord) {
+        self.agent(n).keeper.unvouched = false;
         self.earned(n, Some(epoch), held.sent_at + held.length);
         self.loop_fact(n, |agent| {
             let dcs = &mut agent.o.dcs;

@@ -28,6 +28,7 @@ mutations! {
     KeepaliveTrusted = "an answered keepalive earns a deadline",
     ReleaseBeforeEmpty = "the lock is released before the last process is gone",
     StaleViewTrusted = "a view counts as confirmed however old it is",
+    VouchedByOne = "one member vouches for the leader in the place of all",
     // Compares.
     ClaimWithoutCompare = "a record is taken whatever it says",
     LeaderWithoutCompare = "/leader is taken whatever it says",
@@ -80,9 +81,6 @@ const LEASES: &[Kind] = &[
     Kind::AgentCrash,
 ];
 
-/// What makes members doubt a leader that can reach etcd.
-const CONTACTS: &[Kind] = &[Kind::CutAgents, Kind::AgentFreeze, Kind::LoopStall];
-
 impl Mutation {
     /// The plan of a seed with this mistake in it: one that is aimed at it, or one that chance makes of faults
     /// that concern it.
@@ -94,11 +92,7 @@ impl Mutation {
         let mut shape = Shape::random(&mut rng);
         // Nobody's help is waited for.
         shape.wipe = true;
-        shape.quiet |= self == Self::CheckWithoutCompare;
-        let kinds = if self == Self::CheckWithoutCompare {
-            shape.native = true;
-            CONTACTS
-        } else if self == Self::ReleaseBeforeEmpty {
+        let kinds = if self == Self::ReleaseBeforeEmpty {
             Kind::ALL
         } else {
             shape.native = true;

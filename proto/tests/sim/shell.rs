@@ -1,9 +1,12 @@
 //! The agent around the real `decide`: what `agent/src/member/` does with events, orders and answers.
 
+mod heartbeats;
 mod orders;
 mod peers;
 mod promises;
 mod view;
+
+pub use heartbeats::Question;
 
 use super::clock::{MS, SEC, T, nanos};
 use super::jobs::JobRun;
@@ -68,6 +71,8 @@ pub struct Agent {
     backward: u32,
     pub cluster_id: u64,
     alive_at: Option<MonoTime>,
+    /// When etcd itself last confirmed the watch.
+    checked_at: MonoTime,
     behind_since: Option<MonoTime>,
     pub keeper: Keeper,
     claimed: Option<(LeaseRecord, MonoTime)>,
@@ -135,6 +140,7 @@ impl World {
             backward: 0,
             cluster_id: self.store.snap.cluster_id,
             alive_at: None,
+            checked_at: now,
             behind_since: None,
             keeper: Keeper::new(now, ttl),
             claimed: None,
@@ -163,6 +169,7 @@ impl World {
     pub fn end_agent(&mut self, n: usize) {
         if self.nodes[n].agent.take().is_some() {
             self.nodes[n].inc += 1;
+            self.end_heartbeats(n);
             if self.config.pause && self.nodes[n].pg.writable() {
                 self.checks.left_alone.insert(n);
             }

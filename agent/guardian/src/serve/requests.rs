@@ -216,9 +216,13 @@ impl Guardian {
 
     fn disarm(&mut self, epoch: Epoch, basis: Basis) -> Message {
         let alive = self.postmaster.is_some() || self.sweep.is_some();
+        // The agent asks again until it has the answer.
+        let first = self.clock.armed().is_some();
         match self.clock.disarm(epoch, basis, alive) {
             Ok(()) => {
-                note!("INFO", "disarmed");
+                if first {
+                    note!("INFO", "disarmed");
+                }
                 Message::Disarmed
             }
             Err(why) => {

@@ -42,9 +42,13 @@ fn report(certificates: &[Certificate], now: u64, notes: &mut Notes) {
                 format!("the certificate of {of} has run out: renew it"),
             );
         } else if days < DAYS_BEFORE {
+            let when = match days {
+                0 | 1 => String::from("within two days"),
+                _ => format!("in {days} days"),
+            };
             notes.warn(
                 CHECK,
-                format!("the certificate of {of} runs out in {days} days: renew it"),
+                format!("the certificate of {of} runs out {when}: renew it"),
             );
         }
     }

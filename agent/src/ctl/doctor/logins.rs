@@ -5,6 +5,8 @@ use super::{Agent, Patient};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
+const CHECK: &str = "logins";
+
 /// Who is refused: the user, what for, and what PostgreSQL says.
 type Problem<'p> = (&'p str, &'p str, &'p str);
 
@@ -13,7 +15,6 @@ type Pairs<'p> = BTreeSet<(&'p str, &'p str)>;
 
 /// What the members have tried.
 pub fn check(patient: &Patient<'_>, notes: &mut Notes) {
-    const CHECK: &str = "logins";
     let tried = patient
         .agents
         .iter()
@@ -49,6 +50,7 @@ pub fn check(patient: &Patient<'_>, notes: &mut Notes) {
     for (problem, pairs) in found {
         notes.warn(CHECK, sentence(&patient.cluster.scope, problem, &pairs));
     }
+    refused_leader(patient, notes);
     notes.else_ok(
         CHECK,
         match nobody {
@@ -58,6 +60,27 @@ pub fn check(patient: &Patient<'_>, notes: &mut Notes) {
             false => "the members can log in to each other",
         },
     );
+}
+
+/// Members whose REST API does not let the leader in.
+fn refused_leader(patient: &Patient<'_>, notes: &mut Notes) {
+    for (leader, agent) in &patient.agents {
+        let Agent::Answers(documents) = agent else {
+            continue;
+        };
+        let refusing = documents.garden.get("refusing_members");
+        for (member, why) in refusing.and_then(Value::as_object).into_iter().flatten() {
+            let why = why.as_str().unwrap_or_default();
+            notes.warn(
+                CHECK,
+                format!(
+                    "the REST API of {member} refuses the leader {leader}: {why}. So failsafe_mode cannot keep the \
+                     primary running while etcd is away. Check restapi.authentication, restapi.allowlist and the \
+                     certificates of {member} and the section ctl of {leader}, then run `systemctl reload garden-agent` there"
+                ),
+            );
+        }
+    }
 }
 
 fn problem(refusal: &Value) -> Option<Problem<'_>> {

@@ -153,7 +153,7 @@ pub fn agents(patient: &Patient<'_>, notes: &mut Notes) {
             Agent::Silent(why) => {
                 // An agent that shows a certificate runs.
                 let what = if why.contains("certificate") {
-                    "renew the certificate, or correct section ctl of the configuration"
+                    "renew the certificate, or correct its restapi.cafile or section ctl of the configuration"
                 } else {
                     "start it, or see its log"
                 };

@@ -273,7 +273,7 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    /// What the released `patronictl` prints; `ctl_query.rs` asks it, where there is one.
+    /// What the released `patronictl` prints; `ctl_runs/query.rs` asks it, where there is one.
     #[test]
     fn values_have_the_forms_of_python() {
         for (text, kind, expected) in [

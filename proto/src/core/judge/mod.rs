@@ -17,3 +17,4 @@ pub mod standby_names;
 pub mod sync;
 pub mod tenure;
 pub mod transactions;
+pub mod vouching;

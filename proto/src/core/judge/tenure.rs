@@ -208,7 +208,7 @@ fn foreign_record(o: &Observation, view: &ClusterView, m: &Memory, s: &Settings)
         };
     }
     // W counts from our own first sight of this revision, on our own clock; no etcd timing enters (S1).
-    let wait = Duration::from_millis(record.w_ms.max(s.cluster.native.wait_ms));
+    let wait = Duration::from_millis(record.stands_ms(&s.me).max(s.cluster.native.wait_ms));
     let stood = o
         .dcs
         .record_seen

@@ -39,6 +39,7 @@ impl Claimant<'_> {
             w_ms: self.s.cluster.native.wait_ms,
             members: self.members.clone(),
             challenge_ms: None,
+            vouch_ms: None,
             challenger: None,
             final_position: None,
         }

@@ -200,13 +200,13 @@ pub const ABOUT_RULES: &[(&str, &str, &str)] = &[
     (
         "lease-spent",
         "",
-        "Bring etcd back. PostgreSQL needs nothing",
+        "Bring etcd back. If etcd is well, this machine or its agent has stood still. PostgreSQL needs nothing",
     ),
     ("failsafe", "", "Bring etcd back. PostgreSQL needs nothing"),
     (
         "leading-blind",
         "",
-        "Bring etcd back. PostgreSQL needs nothing",
+        "Bring etcd back. If etcd is well, this machine or its agent has stood still. PostgreSQL needs nothing",
     ),
     (
         "following-blind",

@@ -15,8 +15,8 @@ use super::{
 use crate::config::Settings;
 use crate::core::decision::{Action, Decision, LeaseGoal, Standing};
 use crate::core::judge::old_store::{Elsewhere, lives_elsewhere};
-use crate::core::judge::protocol;
 use crate::core::judge::tenure::{self, Lock, Tenure, Unknown};
+use crate::core::judge::{protocol, vouching};
 use crate::core::reason::Reason;
 use crate::core::seen::{
     Armed, DataDir, Job, Memory, Observation, Process, RunningJob, Sql, StopMode, StopReason,
@@ -108,20 +108,29 @@ fn lease_goal(cx: &mut Context) -> LeaseGoal {
         Duration::from_millis(native.renew_ms),
     );
     let quiet = native.quiet_lease && protocol::all_challenge(view);
+    let (every, heartbeat, vouched) = if quiet {
+        // Nobody waits for a check: who doubts the leader asks it.
+        let (config, every) = (&cx.settings.cluster, renew.max(length / 4));
+        let heartbeat = vouching::heartbeat_every(config, every);
+        (every, heartbeat, vouching::vouched_for(config, view))
+    } else {
+        (renew, Duration::ZERO, Duration::ZERO)
+    };
     match &view.record {
         Some(entry) if entry.record.state == RecordState::Held => LeaseGoal::Record {
             ttl,
             epoch: tenure.epoch,
             length,
             wait: Duration::from_millis(native.wait_ms),
-            // Nobody waits for a check: who doubts the leader asks it.
-            every: if quiet { renew.max(length / 4) } else { renew },
+            every,
             members: epochs::record_members(cx),
             quiet,
             challenged: match entry.record.challenger {
                 Some(_) => entry.modified,
                 None => Revision::default(),
             },
+            heartbeat,
+            vouched,
         },
         _ => LeaseGoal::Leader { ttl },
     }

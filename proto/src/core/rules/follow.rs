@@ -2,12 +2,12 @@
 
 pub mod logical_slots;
 mod quorum_failover;
+mod switchover;
 
 use super::context::Context;
 use super::steps::{stop, upstream};
 use super::{rejoin, requests};
 use crate::core::decision::Action;
-use crate::core::judge::sync;
 use crate::core::reason::Reason;
 use crate::core::seen::{Job, SqlSample, StopMode, StopReason, Upstream};
 use crate::dcs::PgRole;
@@ -62,6 +62,9 @@ pub fn decide(cx: &mut Context, leader: &MemberName) -> Reason {
     if let Some(reason) = quorum_failover::consider(cx, leader, sample) {
         return reason;
     }
+    if let Some(reason) = switchover::let_go(cx, leader, sample) {
+        return reason;
+    }
     stream(cx, leader, sample)
 }
 
@@ -98,7 +101,7 @@ fn stream(cx: &mut Context, leader: &MemberName, sample: &SqlSample) -> Reason {
     if sample.replay_paused && !cx.paused() {
         cx.push(Action::ResumeReplay);
     }
-    let configured = cx.configured(Some(sync::standby_names(&cx.settings.cluster)), false);
+    let configured = switchover::configure(cx);
     if cx.paused() {
         return Reason::PausedFollowing {
             me: cx.settings.me.clone(),

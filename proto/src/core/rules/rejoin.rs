@@ -178,7 +178,7 @@ fn carry_out(cx: &mut Context, leader: &MemberName, found: Remedy) -> Option<Rea
 ///
 /// S3, S18: the first thing that a WAL receiver tells its new source is how far *it* has replayed, whatever timeline
 /// that was on, and the source counts that as flushed before it has found out that there is nothing to stream
-/// (`postgres_jobs.rs::a_diverged_standby_acknowledges_what_it_does_not_have`). A standby beyond the place where the
+/// (`real_postgres/jobs.rs::a_diverged_standby_acknowledges_what_it_does_not_have`). A standby beyond the place where the
 /// leader's timeline begins would acknowledge commits that it does not have. So nobody connects to a leader before it is
 /// known that the leader had as much.
 pub fn may_be_ahead(

@@ -39,6 +39,9 @@ pub struct Observation {
     pub outcomes: BTreeMap<Task, Outcome>,
     /// What the peers answered when they were last asked.
     pub peers: BTreeMap<MemberName, PeerAnswer>,
+    /// The last heartbeat of each member that sends us some, until its connection ends.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub heartbeats: BTreeMap<MemberName, HeartbeatSeen>,
     /// The leader's lineage as it was last read from the leader itself.
     pub lineage: Option<Lineage>,
     /// What operators asked this member for.
@@ -256,6 +259,17 @@ pub enum TaskResult {
         /// When the first request was sent.
         sent_at: MonoTime,
     },
+}
+
+/// A heartbeat of a leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HeartbeatSeen {
+    /// When it came.
+    pub at: MonoTime,
+    /// After this long the next one is due.
+    pub next: Duration,
+    /// For how long its sender could still lead without another renewal.
+    pub lease_left: Duration,
 }
 
 /// What a peer answered to `GET <api_url>`.

@@ -59,6 +59,9 @@ pub struct LeaseRecord {
     /// Of a quiet record: how long a candidate must see it stand still once it was challenged, in milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub challenge_ms: Option<u64>,
+    /// Of a quiet record: for how long after a check the word of all `members` extends the owner's lease, in milliseconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub vouch_ms: Option<u64>,
     /// Who has challenged the owner, which has not answered yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub challenger: Option<MemberName>,
@@ -99,13 +102,27 @@ impl RecordEntry {
 impl LeaseRecord {
     /// The same record as `by` writes it to challenge its owner; `None` where that is of no use: the owner writes it
     /// all the time, is challenged already, or has left.
+    ///
+    /// Its `w_ms` is for members that do not vouch. The others may not see the challenge, and vouch until the next
+    /// check is due. A quarter more is for the owner's clock, which time synchronisation may slow down.
     pub fn challenged(&self, by: &MemberName) -> Option<Self> {
-        let wait = self.challenge_ms?;
+        let vouched = self.vouch_ms.unwrap_or(0).saturating_mul(5) / 4;
+        let wait = self.challenge_ms?.saturating_add(vouched);
         (self.state == RecordState::Held && self.challenger.is_none()).then(|| Self {
             w_ms: wait,
             challenger: Some(by.clone()),
             ..self.clone()
         })
+    }
+
+    /// How long `member` must see this revision stand still before it takes over, in milliseconds. One that the record
+    /// names has stopped to vouch for the owner when it saw the challenge.
+    pub fn stands_ms(&self, member: &MemberName) -> u64 {
+        let vouches = self.challenger.is_some() && self.members.contains(member);
+        match self.vouch_ms {
+            Some(_) if vouches => self.wait_ms(),
+            _ => self.w_ms,
+        }
     }
 
     /// How long a candidate must wait at least before the owner is known to have ended, in milliseconds.

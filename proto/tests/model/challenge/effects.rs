@@ -46,6 +46,11 @@ fn at_node(model: &Challenge, state: &mut State, action: Act) {
             restart(model, state, n, released);
         }
         Act::Question(n) => state.node(n).asked = Some((0, 0)),
+        // Who vouches remembers nothing.
+        Act::Agree(n, peer) if model.vouched > 0 => {
+            let asked = &mut state.node(n).asked;
+            *asked = asked.map(|(age, yes)| (age, yes | 1 << peer));
+        }
         Act::Agree(n, peer) => {
             let long = state.node(n).released && !model.is(Mutation::ShortPromise);
             let node = state.node(peer);
@@ -63,11 +68,12 @@ fn at_node(model: &Challenge, state: &mut State, action: Act) {
             let Some((age, _)) = node.asked.take() else {
                 return;
             };
-            let age = if model.is(Mutation::PromiseFromAnswer) {
-                0
-            } else {
-                age
-            };
+            let age =
+                if model.is(Mutation::PromiseFromAnswer) || model.is(Mutation::VouchFromAnswer) {
+                    0
+                } else {
+                    age
+                };
             let time = if node.released {
                 model.reach()
             } else {
@@ -95,12 +101,22 @@ fn pass(model: &Challenge, state: &mut State, by: impl Fn(u8) -> u8) {
         {
             hold.reach = hold.reach.saturating_sub(by);
         }
+        if let Some(hold) = &mut node.hold
+            && !model.is(Mutation::VouchedForEver)
+        {
+            hold.vouched = hold.vouched.saturating_sub(by);
+        }
         if let Way::Sent(_, age) | Way::Committed(_, age, _) = &mut node.way {
             *age = older(*age);
         }
-        node.stood = node
-            .stood
-            .map(|age| (age + by).min(model.still.max(model.wait)));
+        node.stood = node.stood.map(|age| {
+            (age + by).min(
+                model
+                    .still
+                    .max(model.wait)
+                    .max(model.stands(Form::Challenged)),
+            )
+        });
         node.promised = node.promised.saturating_sub(by);
         node.asked = node.asked.map(|(age, yes)| (older(age), yes));
     }
@@ -118,6 +134,7 @@ fn observe(state: &mut State, n: u8) {
         node.hold = Some(Hold {
             current: true,
             reach: 0,
+            vouched: 0,
         });
         return;
     }
@@ -150,6 +167,7 @@ fn commit(model: &Challenge, state: &mut State, n: u8, sent: Sent) -> bool {
                 state.seen = Seen::Answered;
             }
             record_written(state, n, form);
+            state.node(1).ahead = false;
         }
         Ask::Challenge if record => record_written(state, state.owner, Form::Challenged),
         Ask::Claim(form) if record || model.is(Mutation::ClaimWithoutRecord) => {
@@ -225,6 +243,8 @@ fn answer(model: &Challenge, state: &mut State, n: u8) {
             let time = model.lease.saturating_sub(if late { 0 } else { age });
             if let Some(hold) = node.hold {
                 earn(node, time.min(hold.reach));
+                let vouched = model.vouched.saturating_sub(age);
+                node.hold = Some(Hold { vouched, ..hold });
             }
         }
         Way::Committed(Ask::Renew(form), age, current) => {
@@ -250,6 +270,7 @@ fn answer(model: &Challenge, state: &mut State, n: u8) {
             node.hold = ours.then_some(Hold {
                 current: true,
                 reach: 0,
+                vouched: 0,
             });
         }
         _ => {}
@@ -259,13 +280,18 @@ fn answer(model: &Challenge, state: &mut State, n: u8) {
 /// What an answered renewal or takeover says about the checks that follow.
 fn renewed(model: &Challenge, form: Form, age: u8, current: bool) -> Hold {
     let quiet = form == Form::Quiet || model.is(Mutation::CheckOfVisible);
+    let vouched = model.vouched.saturating_sub(age);
     let age = if model.beside() { age } else { 0 };
     let reach = if quiet {
         model.reach().saturating_sub(age)
     } else {
         0
     };
-    Hold { current, reach }
+    Hold {
+        current,
+        reach,
+        vouched,
+    }
 }
 
 /// A new process of the agent: it knows what the guardian keeps, and the disk what was promised.
@@ -275,7 +301,8 @@ fn restart(model: &Challenge, state: &mut State, n: u8, released: bool) {
         give_up(model, node);
     }
     node.released = released;
-    (node.hold, node.asked) = (None, None);
+    // Its first read may be older than what the agent before has seen (etcd 20418).
+    (node.hold, node.asked, node.ahead) = (None, None, false);
     if !model.is(Mutation::SightOutlivesRestart) {
         node.stood = None;
     }
@@ -327,8 +354,15 @@ pub fn settle(model: &Challenge, state: &mut State) {
         if node.hold.is_none() && !node.writable && owner != n {
             (node.left, node.kept) = (-F, false);
         }
-        if node.hold.is_none() || !node.writable {
+        let goes_on = match model.vouched {
+            0 => node.writable,
+            _ => node.way == Way::Idle,
+        };
+        if node.hold.is_none() || !goes_on {
             node.asked = None;
+        }
+        if model.vouched > 0 && n == 1 && !model.newcomer {
+            node.ahead |= node.hold.is_some() || (node.stood.is_some() && form != Form::Quiet);
         }
         if form == Form::Quiet && !model.beside() {
             // Nobody takes it for standing still.

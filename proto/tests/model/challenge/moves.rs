@@ -42,6 +42,9 @@ pub fn offer(model: &Challenge, state: &State, n: u8, actions: &mut Vec<Act>) {
     if model.promises {
         promises(model, state, n, actions);
     }
+    if model.vouched > 0 && n == 0 {
+        vouching(model, state, actions);
+    }
 }
 
 /// What the agent may write now.
@@ -108,6 +111,26 @@ fn promises(model: &Challenge, state: &State, n: u8, actions: &mut Vec<Act>) {
     actions.extend(silent.iter().map(|peer| Act::Agree(n, *peer)));
     if silent.is_empty() || (yes != 0 && model.is(Mutation::MajorityIsEnough)) {
         actions.push(Act::Agreed(n));
+    }
+}
+
+/// The first leader asks the others to vouch, in the place of a check.
+fn vouching(model: &Challenge, state: &State, actions: &mut Vec<Act>) {
+    let [leader, other, _] = &state.nodes;
+    let Some(hold) = leader.hold.filter(|_| leader.way == Way::Idle) else {
+        return;
+    };
+    match leader.asked {
+        None if hold.reach > 0 && hold.vouched > 0 => actions.push(Act::Question(0)),
+        None => {}
+        Some((_, 0)) if !model.newcomer => {
+            let agrees = !other.ahead || model.is(Mutation::VouchesAfterChallenge);
+            actions.extend(agrees.then_some(Act::Agree(0, 1)));
+        }
+        Some(_) if leader.left > 0 || model.is(Mutation::VouchingRevives) => {
+            actions.push(Act::Agreed(0));
+        }
+        Some(_) => {}
     }
 }
 

@@ -25,6 +25,11 @@ pub enum Mutation {
     PromiseFromAnswer,
     ShortPromise,
     MajorityIsEnough,
+    VouchesAfterChallenge,
+    VouchFromAnswer,
+    VouchingRevives,
+    VouchedForEver,
+    NewcomerWaitsShort,
 }
 
 pub const MUTATIONS: &[(Mutation, &str)] = &[
@@ -108,6 +113,26 @@ pub const MUTATIONS: &[(Mutation, &str)] = &[
         Mutation::MajorityIsEnough,
         "a leader goes on with a majority of the answers",
     ),
+    (
+        Mutation::VouchesAfterChallenge,
+        "a member vouches although it has seen a challenge",
+    ),
+    (
+        Mutation::VouchFromAnswer,
+        "what the members vouch for counts from their answer",
+    ),
+    (
+        Mutation::VouchingRevives,
+        "members vouch for a lease that has ended",
+    ),
+    (
+        Mutation::VouchedForEver,
+        "members vouch however old the last check is",
+    ),
+    (
+        Mutation::NewcomerWaitsShort,
+        "a member that is not asked to vouch waits only W",
+    ),
 ];
 
 impl Mutation {
@@ -124,6 +149,10 @@ impl Mutation {
             | Self::PromiseFromAnswer
             | Self::MajorityIsEnough => Challenge::promised(),
             Self::PromiseForgottenAtRestart | Self::ShortPromise => Challenge::promised_beside(),
+            Self::VouchesAfterChallenge | Self::VouchFromAnswer | Self::VouchingRevives => {
+                Challenge::vouching()
+            }
+            Self::VouchedForEver | Self::NewcomerWaitsShort => Challenge::vouching_beside(),
             _ => Challenge::faulty(),
         }
     }

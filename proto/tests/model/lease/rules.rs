@@ -174,6 +174,8 @@ fn terms(model: &Lease, changed: bool, hold: &Hold) -> Terms {
         members: names_of(7),
         quiet: false,
         challenged: Revision(0),
+        heartbeat: std::time::Duration::ZERO,
+        vouched: std::time::Duration::ZERO,
     }
 }
 
@@ -211,6 +213,8 @@ fn renewal(n: u8, hold: &Hold) -> Renewal {
             members: Vec::new(),
             quiet: false,
             challenged: Revision(0),
+            heartbeat: std::time::Duration::ZERO,
+            vouched: std::time::Duration::ZERO,
         };
         renewal.attempt(&terms, ago(age), None);
     }

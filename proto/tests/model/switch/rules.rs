@@ -178,6 +178,8 @@ fn build(model: &Switch, n: u8, ask: Ask, node: &Node, highest: u8) -> Option<Tx
                 members: names_of(3),
                 quiet: false,
                 challenged: Revision(0),
+                heartbeat: std::time::Duration::ZERO,
+                vouched: std::time::Duration::ZERO,
             };
             Some(renewal.attempt(&terms, NOW, compare).1)
         }

@@ -59,7 +59,7 @@ impl World {
         agent.cursor = log;
         agent.watched.list(snapshot.clone(), same && !back);
         agent.o.dcs.view = Some(ClusterView::read(agent.watched.snapshot()));
-        agent.alive_at = Some(now);
+        (agent.alive_at, agent.checked_at) = (Some(now), now);
         self.agent_after(n, CHECK_EVERY, ToAgent::Check);
         // What was committed while the watch was being opened comes at once.
         self.tell_watches();
@@ -217,7 +217,7 @@ impl World {
         let same = world == agent.cluster_id;
         if same && !agent.watch_broken && agent.watched.upto() == revision {
             agent.behind_since = None;
-            agent.alive_at = Some(now);
+            (agent.alive_at, agent.checked_at) = (Some(now), now);
             self.agent_after(n, CHECK_EVERY, ToAgent::Check);
             return self.decide(n);
         }

@@ -102,11 +102,19 @@ impl World {
             ToAgent::RecordTick { tok } if self.agent(n).keeper.record_tok == tok => {
                 self.record_step(n);
             }
+            ToAgent::HeartbeatTick { tok } if self.agent(n).keeper.heartbeat_tok == tok => {
+                self.send_heartbeats(n, None);
+            }
             // Another timer has taken its place.
             ToAgent::Wake { .. }
             | ToAgent::Probe { .. }
             | ToAgent::SessionTick { .. }
-            | ToAgent::RecordTick { .. } => {}
+            | ToAgent::RecordTick { .. }
+            | ToAgent::HeartbeatTick { .. } => {}
+            ToAgent::Heartbeat { from, heartbeat } => self.heartbeat_came(n, from, &heartbeat),
+            ToAgent::HeartbeatsEnd { from } => self.heartbeats_ended(n, from),
+            ToAgent::Vouch(answer) => self.vouch_came(n, &answer),
+            ToAgent::VouchLimit { question } => self.not_vouched(n, question),
             ToAgent::Reply { id, rep, .. } => self.etcd_answers(n, id, Some(*rep)),
             ToAgent::Timeout { id, .. } => self.etcd_answers(n, id, None),
             ToAgent::Watch { watch, upto } => self.watch_brings(n, watch, upto),

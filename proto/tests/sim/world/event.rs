@@ -4,6 +4,7 @@ use super::super::clock::T;
 use super::super::jobs::Stage;
 use super::super::postgres::Step;
 use super::super::wire::{Rep, Req};
+use proto::core::judge::vouching::{Answer, Heartbeat};
 use proto::core::seen::{Lineage, PeerStatus, Task, TaskResult};
 
 #[derive(Clone, Debug)]
@@ -120,6 +121,22 @@ pub enum ToAgent {
     RecordTick {
         tok: u64,
     },
+    HeartbeatTick {
+        tok: u64,
+    },
+    /// From this life of the agent on that node.
+    Heartbeat {
+        from: (usize, u32),
+        heartbeat: Box<Heartbeat>,
+    },
+    /// The agent on that node has ended, and its connection with it.
+    HeartbeatsEnd {
+        from: usize,
+    },
+    Vouch(Answer),
+    VouchLimit {
+        question: u64,
+    },
     PeerReply {
         ask: u64,
         to: usize,
@@ -157,6 +174,10 @@ impl ToAgent {
             Self::Reply { keeper, .. } | Self::Timeout { keeper, .. } => !keeper,
             Self::SessionTick { .. }
             | Self::RecordTick { .. }
+            | Self::HeartbeatTick { .. }
+            | Self::Heartbeat { .. }
+            | Self::Vouch(_)
+            | Self::VouchLimit { .. }
             | Self::Job { .. }
             | Self::Configured
             | Self::Cut { .. } => false,

@@ -46,6 +46,7 @@ fn native(record_owner: &str, history: &str, published: u32) -> ClusterView {
         w_ms: 8600,
         members: vec!["a".into(), "b".into()],
         challenge_ms: None,
+        vouch_ms: None,
         challenger: None,
         final_position: None,
     };

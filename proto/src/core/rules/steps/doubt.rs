@@ -1,16 +1,16 @@
 //! Watching the leader while its record is quiet: as long as it says that it leads, nobody needs to see renewals.
 //!
 //! ```text
-//! standby: asks the leader ── it leads ──▶ asks again
-//!              └── no answer ──▶ challenge ── record renewed ──▶ asks again
-//!                                    └── record stands still for W ──▶ the lock is free
+//! standby: no heartbeat ──▶ asks the leader ── it leads ──▶ asks again
+//!                               └── no answer ──▶ challenge ── record renewed ──▶ asks again
+//!                                                     └── record stands still for W ──▶ the lock is free
 //! ```
 
 use super::ask;
 use crate::core::judge::tenure::Lock;
 use crate::core::judge::transactions;
 use crate::core::rules::context::Context;
-use crate::core::seen::{PeerAnswer, Task};
+use crate::core::seen::{HeartbeatSeen, PeerAnswer, Task};
 use crate::dcs::LeaseRecord;
 use crate::ids::MemberName;
 use crate::time::MonoTime;
@@ -21,7 +21,7 @@ use std::time::Duration;
 /// ordinary pause.
 const PAUSE_FACTOR_MAX: u32 = 4;
 
-/// Asks the leader whether it leads, and challenges it when it does not say so. Every member does, whatever it is doing,
+/// Listens whether the leader says that it leads, and challenges it when it does not. Every member does, whatever it is doing,
 /// also in pause: who may take over is another question, and a person may name somebody.
 pub fn watch_leader(cx: &mut Context) {
     let Lock::Other(leader) = cx.lock.clone() else {
@@ -38,7 +38,8 @@ pub fn watch_leader(cx: &mut Context) {
     let seen = cx.seen.dcs.record_seen.map(|seen| seen.since);
     if entry.record.challenger.is_some() {
         // The lock is free as soon as the record has stood for so long, after a pause from its end on.
-        let wait = entry.record.w_ms.max(cx.settings.cluster.native.wait_ms);
+        let wait = entry.record.stands_ms(&cx.settings.me);
+        let wait = wait.max(cx.settings.cluster.native.wait_ms);
         let since = seen.max(cx.memory.paused_at).unwrap_or(cx.seen.now);
         let free = since + Duration::from_millis(wait);
         if free > cx.seen.now {
@@ -59,11 +60,14 @@ pub fn watch_leader(cx: &mut Context) {
     let patience = Duration::from_millis(cx.settings.cluster.native.suspect_ms / 2);
     let challenges = cx.memory.doubt.challenges;
     let asked = cx.seen.peers.get(&leader).map(|answer| answer.asked_at);
+    let heartbeat = heartbeat(cx, &leader, &entry.record);
+    let due = heartbeat.map(|heartbeat| heartbeat.at + heartbeat.next.min(patience));
     let until = if challenges == 0 && asked > Some(heard) {
         // It was asked since then, and did not say that it leads.
         heard
     } else {
-        heard + patience * (challenges + 1).min(PAUSE_FACTOR_MAX)
+        let until = heard + patience * (challenges + 1).min(PAUSE_FACTOR_MAX);
+        due.map_or(until, |due| until.max(due + patience / 3))
     };
     if cx.seen.now >= until {
         if cx.write(Task::Challenge, challenge) {
@@ -72,19 +76,32 @@ pub fn watch_leader(cx: &mut Context) {
         return;
     }
     cx.wake(until);
-    ask_leader(cx, &leader, patience / 2);
+    match due.map(|due| due + patience / 6) {
+        Some(at) if cx.seen.now < at => cx.wake(at),
+        _ => ask_leader(cx, &leader, patience / 2),
+    }
 }
 
-/// When the leader was asked that has answered that it leads. One whose lease has not been renewed for half of its length,
-/// which is two checks, may be about to lose it.
+/// When the leader has last told us that it leads, by a heartbeat or in an answer.
 pub fn told_at(cx: &Context, leader: &MemberName, record: &LeaseRecord) -> Option<MonoTime> {
-    let half = Duration::from_millis(record.l_ms / 2);
     let leads = |answer: &&PeerAnswer| {
         let left = answer.status.as_ref().and_then(|status| status.lease_left);
-        left.is_some_and(|left| left >= half)
+        left.is_some_and(|left| is_enough(left, record))
     };
-    let answer = cx.seen.peers.get(leader).filter(leads)?;
-    Some(answer.asked_at)
+    let answer = cx.seen.peers.get(leader).filter(leads);
+    let asked_at = answer.map(|answer| answer.asked_at);
+    asked_at.max(heartbeat(cx, leader, record).map(|heartbeat| heartbeat.at))
+}
+
+/// The leader's last heartbeat, if it says that it leads.
+fn heartbeat(cx: &Context, leader: &MemberName, record: &LeaseRecord) -> Option<HeartbeatSeen> {
+    let heartbeat = cx.seen.heartbeats.get(leader)?;
+    is_enough(heartbeat.lease_left, record).then_some(*heartbeat)
+}
+
+/// A leader whose lease has not been extended for half of its length, which is two checks, may be about to lose it.
+fn is_enough(lease_left: Duration, record: &LeaseRecord) -> bool {
+    lease_left >= Duration::from_millis(record.l_ms / 2)
 }
 
 fn ask_leader(cx: &mut Context, leader: &MemberName, every: Duration) {

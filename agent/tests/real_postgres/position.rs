@@ -1,0 +1,186 @@
+//! How far a standby's WAL goes after a crash, and how far that of an idle primary, with PostgreSQL 15.
+
+use crate::postgres::{Node, TIMEOUT, as_postgres, clone_of, primary, sql_of};
+use garden_agent::clock;
+use garden_agent::postgres::{PgEvent, connect};
+use proto::core::seen::{
+    Failure, Job, JobEnd, Process, StopMode, StopReason, Task, TaskResult, TimePromised, Upstream,
+};
+use proto::dcs::FencePromise;
+use proto::ids::Epoch;
+use proto::time::MonoTime;
+use proto::wal::{Lsn, Timeline};
+use std::time::Duration;
+
+/// Settings without checkpoints in between, so that replay takes long after a crash.
+const LONG_REPLAY: &str =
+    "{postgresql: {parameters: {checkpoint_timeout: 30min, max_wal_size: 4GB}}}";
+
+/// Kills all processes of the server at once, as in a power failure.
+async fn crash(node: &mut Node) {
+    node.guardian.fence().expect("told");
+    node.sample(|pg| pg.process == Process::Gone).await;
+}
+
+/// Starts the server without an upstream. The driver may not know yet that the old one has ended, so this tries again.
+async fn start_alone(node: &mut Node) {
+    let alone = Job::StartStandby {
+        follow: Upstream::None,
+        timeout: TIMEOUT,
+    };
+    loop {
+        match node.job(alone.clone()).await {
+            JobEnd::Done => return,
+            JobEnd::Failed(Failure::Other(why)) if why.contains("runs already") => {}
+            other => panic!("{other:?}"),
+        }
+    }
+}
+
+/// Gets the promise of a standby. While it is replaying WAL, that may need several attempts.
+async fn promise(node: &mut Node, epoch: Epoch) -> FencePromise {
+    loop {
+        node.driver.promise(epoch);
+        match node.task(Task::Promise).await {
+            TaskResult::Promised(promise) => return promise,
+            TaskResult::Failed(why) => assert!(why.contains("not replayed to its end"), "{why}"),
+            other => panic!("{other:?}"),
+        }
+    }
+}
+
+/// A standby accepts connections long before it has replayed all the WAL that it acknowledged before the crash. The
+/// promise must count all of that WAL.
+#[test]
+fn a_promise_after_a_crash_counts_all_acknowledged_wal() {
+    as_postgres(async {
+        let a = primary("a", 21600, LONG_REPLAY).await;
+        let mut b = Node::new("b", 21601, LONG_REPLAY);
+        assert_eq!(b.job(clone_of(&a)).await, JobEnd::Done);
+        b.streams_from(&a).await;
+        a.query("CREATE TABLE t AS SELECT id, 0 AS n FROM generate_series(1, 300000) AS id")
+            .await;
+        for _ in 0..3 {
+            a.query("UPDATE t SET n = n + 1").await;
+        }
+        let acknowledged = a.query("SELECT pg_current_wal_flush_lsn()").await;
+        let acknowledged = acknowledged.expect("a position");
+        let flushed =
+            format!("SELECT count(*) FROM pg_stat_replication WHERE flush_lsn >= '{acknowledged}'");
+        a.query_until(&flushed, "1").await;
+        crash(&mut b).await;
+        start_alone(&mut b).await;
+        let promise = promise(&mut b, Epoch(4)).await;
+        let acknowledged: Lsn = acknowledged.parse().expect("a position");
+        assert!(
+            promise.lsn >= acknowledged,
+            "{} was acknowledged, and {} promised",
+            acknowledged,
+            promise.lsn
+        );
+        let known = b.sample(|pg| sql_of(pg).is_some_and(|sql| !sql.lower_bound));
+        let known = known.await;
+        let replayed = sql_of(&known).expect("just checked").replay_lsn;
+        assert!(replayed >= acknowledged, "{replayed}");
+    });
+}
+
+/// Until the next restartpoint, the control file still names the old timeline.
+#[test]
+fn a_standby_that_crashed_after_a_failover_is_on_the_new_timeline() {
+    as_postgres(async {
+        let mut a = primary("a", 21610, "").await;
+        let mut b = Node::new("b", 21611, "");
+        assert_eq!(b.job(clone_of(&a)).await, JobEnd::Done);
+        b.streams_from(&a).await;
+        let mut c = Node::new("c", 21612, "");
+        assert_eq!(c.job(clone_of(&a)).await, JobEnd::Done);
+        c.streams_from(&a).await;
+        let stop = Job::Stop {
+            mode: StopMode::Fast,
+            checkpoint_first: true,
+            timeout: Some(TIMEOUT),
+            why: StopReason::Shutdown,
+        };
+        a.job(stop).await;
+        let promote = Job::Promote {
+            epoch: Epoch(1),
+            above: Timeline(1),
+        };
+        assert_eq!(b.job(promote).await, JobEnd::Done);
+        let follow = Job::Follow {
+            follow: b.upstream(),
+        };
+        assert_eq!(c.job(follow).await, JobEnd::Done);
+        c.streams_from(&b).await;
+        b.query("CREATE TABLE on_the_new_timeline()").await;
+        c.query_until(
+            "SELECT count(*) FROM pg_class WHERE relname = 'on_the_new_timeline'",
+            "1",
+        )
+        .await;
+        crash(&mut c).await;
+        start_alone(&mut c).await;
+        let known = c.sample(|pg| sql_of(pg).is_some_and(|sql| !sql.lower_bound));
+        let known = known.await;
+        let timeline = sql_of(&known).expect("just checked").timeline;
+        assert_eq!(timeline, Some(Timeline(2)));
+    });
+}
+
+#[test]
+fn the_next_agent_knows_for_how_long_it_must_not_stand_for_election() {
+    as_postgres(async {
+        let mut a = primary("a", 21620, "").await;
+        a.sample(|pg| pg.time_promised == TimePromised::Unknown)
+            .await;
+        let now = clock::now();
+        a.driver.promise_time(now).await.expect("stored");
+        // Each look reads the disk, as a new agent does.
+        a.sample(|pg| pg.time_promised == TimePromised::At(now))
+            .await;
+        a.driver.forget_time_promised(now - Duration::from_secs(1));
+        a.driver.forget_time_promised(now);
+        a.sample(|pg| pg.time_promised == TimePromised::Nothing)
+            .await;
+    });
+}
+
+/// An idle primary is asked this often.
+const REST: Duration = Duration::from_secs(5);
+
+/// When the first sample was taken for which `fits` holds, given the time since the one before.
+async fn sampled(node: &mut Node, mut last: MonoTime, fits: fn(Duration) -> bool) -> MonoTime {
+    node.next(|event| match event {
+        PgEvent::Sample(pg) => {
+            let pause = pg.sql_at.since(std::mem::replace(&mut last, pg.sql_at));
+            fits(pause).then_some(last)
+        }
+        _ => None,
+    })
+    .await
+}
+
+#[test]
+fn an_idle_primary_is_left_alone_until_something_happens() {
+    as_postgres(async {
+        let mut a = primary(
+            "a",
+            21630,
+            "{postgresql: {parameters: {autovacuum: 'off'}}}",
+        )
+        .await;
+        let client = connect::superuser(&a.ctx).await.expect("a session");
+        client
+            .batch_execute("SET statement_timeout = 0")
+            .await
+            .expect("set");
+        a.driver.probe_every(Duration::from_millis(500));
+        for sql in ["CREATE TABLE t ()", "SELECT pg_reload_conf()"] {
+            let rested = sampled(&mut a, clock::now(), |pause| pause >= REST).await;
+            client.batch_execute(sql).await.expect(sql);
+            let next = sampled(&mut a, rested, |_| true).await;
+            assert!(next.since(rested) < REST, "{sql} did not end the rest");
+        }
+    });
+}

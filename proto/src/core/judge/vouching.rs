@@ -1,0 +1,207 @@
+//! Heartbeats, and members that vouch for their leader: what spares etcd most checks of a quiet record.
+//!
+//! ```text
+//! leader ── heartbeat: "I lead, and this is what I see in etcd" ──▶ member: asks no question, writes no challenge
+//!        ◀── "I see the same" (when the heartbeat has a question) ──┘
+//! ```
+//!
+//! A member counts W from its own first sight of a challenge. One that says after the moment s that it sees none
+//! cannot take over before s + W, just as after a check that was sent at s. So the word of every member in the record
+//! extends the lease as a check does. Members that the record does not name are not asked. They wait longer
+//! ([`LeaseRecord::challenged`](crate::dcs::LeaseRecord::challenged)), by as much as may pass between two checks.
+
+use crate::config::ClusterConfig;
+use crate::dcs::{ClusterView, Key, Watched};
+use crate::ids::{MemberName, Revision};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// The longest time between two checks, whatever `loop_wait` is.
+const CHECK_EVERY_MAX: Duration = Duration::from_secs(10);
+
+/// What a member sees of the cluster's keys, in short. Every write and every deletion changes it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Sight {
+    /// etcd's cluster id.
+    pub cluster_id: u64,
+    /// The revision of `/record`.
+    pub record: Revision,
+    /// The newest revision of any key.
+    pub newest: Revision,
+    /// The number of keys.
+    pub keys: i64,
+}
+
+impl Sight {
+    /// `None` while the watch is interrupted, and without a record. `watched` must be what the member's decisions get
+    /// their view from, so that they have seen nothing newer.
+    pub fn of(watched: &Watched) -> Option<Self> {
+        let snapshot = watched.is_live().then(|| watched.snapshot())?;
+        let entries = &snapshot.entries;
+        Some(Self {
+            cluster_id: snapshot.cluster_id,
+            record: entries.get(&Key::Record.to_string())?.modified,
+            newest: entries.values().map(|entry| entry.modified).max()?,
+            keys: i64::try_from(entries.len()).ok()?,
+        })
+    }
+}
+
+/// What the leader sends to each other member.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Heartbeat {
+    /// Who sends it.
+    pub leader: MemberName,
+    /// Milliseconds for which it may still lead without another renewal.
+    pub lease_ms: u64,
+    /// Milliseconds until the next heartbeat, at most.
+    pub next_ms: u64,
+    /// What it sees; `None` while etcd does not answer it.
+    pub sight: Option<Sight>,
+    /// The number of a question, if it wants an [`Answer`].
+    pub question: Option<u64>,
+}
+
+impl Heartbeat {
+    /// Whether a member that sees `own` sees what the leader does.
+    pub fn agrees_with(&self, own: Option<Sight>) -> bool {
+        own.is_some() && own == self.sight
+    }
+}
+
+/// A member's answer to a heartbeat with a question.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Answer {
+    /// Who answers. An address may lead to another member than the one that the leader means.
+    pub member: MemberName,
+    /// The number of the question.
+    pub question: u64,
+    /// See [`Heartbeat::agrees_with`].
+    pub agrees: bool,
+}
+
+/// The members to which the leader has a connection, each with its last answer.
+pub type Heard = BTreeMap<MemberName, Option<Answer>>;
+
+/// Whether all of `members` have agreed to this question, each in its own name; `None` while that is open. Without
+/// another member nobody vouches.
+pub fn verdict(heard: &Heard, members: &[MemberName], question: u64) -> Option<bool> {
+    let mut verdict = Some(!members.is_empty());
+    for member in members {
+        match heard.get(member) {
+            None => return Some(false),
+            Some(Some(answer)) if answer.question == question => {
+                if !answer.agrees || answer.member != *member {
+                    return Some(false);
+                }
+            }
+            Some(_) => verdict = None,
+        }
+    }
+    verdict
+}
+
+/// The time between two heartbeats: a whole part of `every`, the time between two extensions of the lease, so that the
+/// leader wakes up once for both. It is less than half of `suspect_ms`; the rest is for a question and a challenge.
+pub fn heartbeat_every(config: &ClusterConfig, every: Duration) -> Duration {
+    let most = (u128::from(config.native.suspect_ms) * 5 / 12).max(1);
+    let parts = u32::try_from(every.as_millis().div_ceil(most)).unwrap_or(u32::MAX);
+    every / parts.max(1)
+}
+
+/// For how long after a check the members may vouch for the leader of a quiet record: `loop_wait`, in which Patroni
+/// looks at etcd, too. Zero where the owner wants no primary without etcd, and where the leader is about to replace
+/// the record by `/leader`, for which nobody waits longer.
+pub fn vouched_for(config: &ClusterConfig, view: &ClusterView) -> Duration {
+    let on = config.failsafe_mode != Some(false) && config.native.record_lease;
+    match on && view.members.len() > 1 {
+        true => config.timing.loop_wait().min(CHECK_EVERY_MAX),
+        false => Duration::ZERO,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::dcs::{Entry, Snapshot};
+    use crate::ids::LeaseId;
+    use serde_json::json;
+
+    fn watched(keys: &[(&str, i64)]) -> Watched {
+        let mut watched = Watched::default();
+        watched.list(Snapshot::default(), true);
+        for (key, at) in keys {
+            let entry = Entry {
+                value: String::new(),
+                lease: LeaseId(0),
+                created: Revision(1),
+                modified: Revision(*at),
+            };
+            watched.put(key, &entry);
+        }
+        watched
+    }
+
+    #[test]
+    fn a_member_agrees_only_while_its_watch_stands_and_shows_the_same() {
+        let keys = [("record", 5), ("leader", 5), ("status", 7)];
+        let mut heartbeat = Heartbeat {
+            leader: "a".into(),
+            lease_ms: 5_000,
+            next_ms: 400,
+            sight: Sight::of(&watched(&keys)),
+            question: Some(1),
+        };
+        let mut same = watched(&keys);
+        assert!(heartbeat.agrees_with(Sight::of(&same)));
+        for other in [
+            &[("record", 6), ("leader", 5), ("status", 7)][..],
+            &[("record", 5), ("leader", 5), ("status", 8)],
+            &[("record", 5), ("status", 7)],
+            &[("leader", 5), ("status", 7)],
+        ] {
+            let sight = Sight::of(&watched(other));
+            assert!(!heartbeat.agrees_with(sight), "{other:?}");
+        }
+        same.gap();
+        assert!(!heartbeat.agrees_with(Sight::of(&same)));
+        heartbeat.sight = None;
+        assert!(!heartbeat.agrees_with(None), "neither sees anything");
+    }
+
+    #[test]
+    fn every_member_must_agree_to_this_question_in_its_own_name() {
+        let said = |member: &str, question, agrees| {
+            Some(Answer {
+                member: member.into(),
+                question,
+                agrees,
+            })
+        };
+        let members = ["b".into(), "c".into()];
+        for (of_c, expected) in [
+            (Some(said("c", 7, true)), Some(true)),
+            (Some(said("c", 7, false)), Some(false)),
+            (Some(said("b", 7, true)), Some(false)),
+            (Some(said("c", 6, true)), None),
+            (Some(None), None),
+            (None, Some(false)),
+        ] {
+            let mut open = BTreeMap::from([("b".into(), said("b", 7, true))]);
+            open.extend(of_c.clone().map(|answer| ("c".into(), answer)));
+            assert_eq!(verdict(&open, &members, 7), expected, "{of_c:?}");
+        }
+        assert_eq!(verdict(&BTreeMap::new(), &[], 7), Some(false));
+    }
+
+    #[test]
+    fn heartbeats_divide_the_time_between_two_extensions() {
+        for (profile, every, expected) in [("fast", 1_250, 625), ("safe", 2_000, 500)] {
+            let document = json!({"garden": {"profile": profile}});
+            let config = ClusterConfig::parse(document.as_object().expect("an object"));
+            let found = heartbeat_every(&config, Duration::from_millis(every));
+            assert_eq!(found.as_millis(), expected);
+        }
+    }
+}

@@ -1,0 +1,62 @@
+//! What standbys do while the leader stops for a switchover. Each step is a reload of PostgreSQL, which the first write
+//! on the new primary would otherwise wait for.
+
+use super::super::context::Context;
+use crate::config::SyncMode;
+use crate::core::judge::{quorum, sync};
+use crate::core::reason::Reason;
+use crate::core::seen::{Job, SqlSample, Upstream};
+use crate::ids::MemberName;
+use std::time::Duration;
+
+/// The member that is to be promoted now, by a request.
+fn candidate<'a>(cx: &Context<'a>) -> Option<&'a MemberName> {
+    let request = cx.view()?.failover.as_ref()?;
+    let promotes = !cx.paused() && cx.settings.cluster.standby_cluster.is_none();
+    let now = request.scheduled_at.is_none();
+    request.candidate.as_ref().filter(|_| promotes && now)
+}
+
+/// Returns whether the configuration is in force: that of a standby, or for the candidate that of its promotion.
+pub fn configure(cx: &mut Context) -> bool {
+    let (me, cluster) = (&cx.settings.me, &cx.settings.cluster);
+    let view = cx.view().filter(|_| candidate(cx) == Some(me));
+    let names = match (view, cluster.synchronous_mode) {
+        (Some(_), SyncMode::Off) => return cx.configured(None, true),
+        (Some(view), SyncMode::Quorum) => {
+            quorum::pre_promotion(view, me, cluster.synchronous_mode_strict)
+        }
+        // In mode `on` the names depend on a write of `/sync`, which needs the lock.
+        (Some(_), SyncMode::On) | (None, _) => String::new(),
+    };
+    // In synchronous mode a standby's names are never empty (S3).
+    match names.is_empty() {
+        true => cx.configured(Some(sync::standby_names(cluster)), false),
+        false => cx.configured(Some(names), true),
+    }
+}
+
+/// Another standby must disconnect from the leader before its WAL is compared with the candidate's
+/// ([`may_be_ahead`](super::rejoin::may_be_ahead)), and commits wait for it. So it does that as soon as the leader has
+/// ended the stream. It connects again if the request ends without a new leader.
+pub fn let_go(cx: &mut Context, leader: &MemberName, sample: &SqlSample) -> Option<Reason> {
+    let next = candidate(cx).filter(|name| **name != cx.settings.me && *name != leader)?;
+    // With quorum commits the first commit waits for another standby. Beside Patroni a switchover takes seconds anyway.
+    if cx.settings.cluster.synchronous_mode != SyncMode::Quorum || !cx.is_native() {
+        return None;
+    }
+    cx.probe(Duration::from_millis(20));
+    if sample.receiver.is_some() {
+        return None;
+    }
+    match &cx.seen.postgres.conf.upstream {
+        Upstream::Member { name, .. } if name == leader => {
+            let follow = Upstream::None;
+            cx.start(Job::Follow { follow });
+        }
+        Upstream::None => {}
+        Upstream::Member { .. } | Upstream::Remote { .. } => return None,
+    }
+    let leader = next.clone();
+    Some(Reason::CheckLineage { leader })
+}

@@ -1,0 +1,68 @@
+//! What a standby does while the leader's heartbeats come, and when they do not.
+
+use super::scene::*;
+
+fn ago(millis: u64) -> MonoTime {
+    NOW - Duration::from_millis(millis)
+}
+
+/// node1 leads by a quiet record, which has stood for `stood` milliseconds.
+fn under_quiet_record(me: &str, more: Value, stood: u64) -> Scene {
+    let mut record = json!({"v": 1, "owner": "node1", "epoch": 3, "state": "held", "seq": 3,
+        "session": "other", "members": ["node1", "node2"], "l_ms": 5000, "w_ms": 604_800_000,
+        "challenge_ms": 5600, "vouch_ms": 10_000});
+    for (key, value) in object(more) {
+        record[key] = value;
+    }
+    scene(me, json!({}), json!({}))
+        .key("record", Some(&record.to_string()))
+        .with(|scene| {
+            scene.o.dcs.record_seen = Some(RecordSeen {
+                modified: Revision(5),
+                since: ago(stood),
+            });
+        })
+}
+
+/// What node2 does about the leader, who was last heard of so many milliseconds ago.
+fn reaction(heard: u64, lease_left: Option<u64>) -> &'static str {
+    let scene = under_quiet_record("node2", json!({}), 60_000).with(|scene| {
+        scene.m.doubt.heard = Some(ago(heard));
+        let seen = lease_left.map(|left| HeartbeatSeen {
+            at: ago(heard),
+            next: Duration::from_millis(625),
+            lease_left: Duration::from_millis(left),
+        });
+        let heartbeats = &mut scene.o.heartbeats;
+        heartbeats.extend(seen.map(|seen| ("node1".into(), seen)));
+    });
+    let reacts = |action: &Action| match action {
+        Action::AskPeers { .. } => Some("asks"),
+        Action::Write { task, .. } if *task == Task::Challenge => Some("challenges"),
+        _ => None,
+    };
+    let actions = scene.decide().0.actions;
+    actions.iter().find_map(reacts).unwrap_or("waits")
+}
+
+#[test]
+fn a_standby_asks_the_leader_only_when_its_heartbeat_is_missing() {
+    assert_eq!(reaction(740, Some(4_000)), "waits");
+    assert_eq!(reaction(750, Some(4_000)), "asks");
+    assert_eq!(reaction(875, Some(4_000)), "challenges");
+    assert_eq!(reaction(10, None), "asks", "the connection has ended");
+    assert_eq!(reaction(10, Some(2_000)), "asks", "its lease runs out");
+}
+
+#[test]
+fn a_member_that_the_record_does_not_name_waits_longer_after_a_challenge() {
+    let races = |me, stood| {
+        let challenged = json!({"challenger": "node2", "w_ms": 18_100});
+        let (rule, _) = under_quiet_record(me, challenged, stood).job();
+        rule.starts_with("race")
+    };
+    assert!(!races("node2", 5_500));
+    assert!(races("node2", 5_600));
+    assert!(!races("node3", 18_000));
+    assert!(races("node3", 18_100));
+}

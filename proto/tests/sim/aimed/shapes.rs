@@ -1,0 +1,80 @@
+//! The clusters that aimed schedules run on.
+
+use super::Shape;
+
+pub const PLAIN: Shape = Shape {
+    nodes: 3,
+    sync: "off",
+    strict: false,
+    count: 1,
+    native: true,
+    quorum_failover: false,
+    profile: "tuned",
+    failsafe: false,
+    start_timeout: 300,
+    rewind: true,
+    wipe: true,
+    backoff: 0,
+    quiet: false,
+};
+
+/// A long lease, so that a primary without its agent lives on for long.
+pub const PATIENT: Shape = Shape {
+    profile: "safe",
+    ..PLAIN
+};
+
+pub const FENCED: Shape = Shape {
+    sync: "quorum",
+    quorum_failover: true,
+    ..PATIENT
+};
+
+pub const FAILSAFE: Shape = Shape {
+    failsafe: true,
+    ..PATIENT
+};
+
+/// The cluster holds its lock on an etcd lease, as with Patroni.
+pub const COMPATIBLE: Shape = Shape {
+    native: false,
+    ..PLAIN
+};
+
+pub const FAILSAFE_COMPATIBLE: Shape = Shape {
+    native: false,
+    ..FAILSAFE
+};
+
+/// A member that has diverged stays as it is.
+pub const FENCED_UNREPAIRED: Shape = Shape {
+    rewind: false,
+    wipe: false,
+    ..FENCED
+};
+
+/// A primary that has crashed is not waited for.
+pub const FENCED_AT_ONCE: Shape = Shape {
+    start_timeout: 0,
+    ..FENCED
+};
+
+pub const SYNCHRONOUS: Shape = Shape {
+    sync: "on",
+    ..PLAIN
+};
+
+pub const STRICT: Shape = Shape {
+    strict: true,
+    ..SYNCHRONOUS
+};
+
+pub const QUORUM: Shape = Shape {
+    sync: "quorum",
+    ..PLAIN
+};
+
+pub const QUIET: Shape = Shape {
+    quiet: true,
+    ..PLAIN
+};
