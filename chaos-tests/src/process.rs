@@ -25,7 +25,7 @@ use std::time::{Duration, Instant};
 const POLL: Duration = Duration::from_millis(10);
 /// How often the test program collects orphans that have ended.
 const REAP: Duration = Duration::from_millis(50);
-/// Limit for ending all processes. Only a process that hangs in the kernel takes longer.
+/// Limit for stopping or ending processes. Only a process that hangs in the kernel takes longer.
 const SWEEP_LIMIT: Duration = Duration::from_secs(15);
 
 /// Length of the ticks in `/proc/PID/stat`; Linux has had 100 per second everywhere for decades.
@@ -135,16 +135,20 @@ impl Process {
         self.status
     }
 
-    /// Sends a signal, unless it has ended.
+    /// Sends a signal, unless it has ended. After `SIGSTOP` it has stopped when this returns.
     ///
     /// # Errors
-    /// When the kernel refuses.
+    /// When the kernel refuses, or the process does not stop.
     pub fn signal(&mut self, signal: Signal) -> Result<()> {
         if self.ended().is_some() {
             return Ok(());
         }
         kill(Pid::from_raw(self.pid()), signal)
-            .with_context(|| format!("send {signal} to {}", self.pid()))
+            .with_context(|| format!("send {signal} to {}", self.pid()))?;
+        match signal {
+            Signal::SIGSTOP => wait_stopped(self.pid()),
+            _ => Ok(()),
+        }
     }
 
     /// Waits until it has ended.
@@ -271,6 +275,22 @@ pub fn stat(pid: i32) -> Option<(char, i32)> {
 /// Whether the process exists and is not a zombie.
 pub fn alive(pid: i32) -> bool {
     stat(pid).is_some_and(|(state, _)| state != 'Z')
+}
+
+/// Waits until a process has stopped or ended. One thread gets `SIGSTOP`, and the others go on working until that one has
+/// had a processor.
+///
+/// # Errors
+/// When it still runs after some seconds.
+pub fn wait_stopped(pid: i32) -> Result<()> {
+    let until = Instant::now() + SWEEP_LIMIT;
+    while stat(pid).is_some_and(|(state, _)| !matches!(state, 'T' | 'Z')) {
+        if Instant::now() > until {
+            bail!("process {pid} did not stop");
+        }
+        std::thread::sleep(Duration::from_millis(1));
+    }
+    Ok(())
 }
 
 /// CPU time that a process and its threads have used, user and system.

@@ -5,6 +5,7 @@
 use garden_agent::etcd::{Etcd, EtcdEvent};
 use garden_config::EtcdConfig;
 use nix::sys::signal::{Signal, kill};
+use nix::sys::wait::{Id, WaitPidFlag, waitid};
 use nix::unistd::Pid;
 use proto::dcs::Keyspace;
 use std::net::TcpListener;
@@ -79,21 +80,24 @@ impl Server {
         self.child = Some(command.spawn().expect("start etcd"));
     }
 
-    fn signal(&self, signal: Signal) {
-        if let Some(child) = &self.child {
-            let pid = Pid::from_raw(i32::try_from(child.id()).expect("pids are positive"));
-            kill(pid, signal).expect("signal etcd");
-        }
+    fn pid(&self) -> Option<Pid> {
+        let child = self.child.as_ref()?;
+        Some(Pid::from_raw(child.id().cast_signed()))
     }
 
     /// Stops the process (`SIGSTOP`). The kernel still accepts connections, but nothing answers.
     pub fn freeze(&self) {
-        self.signal(Signal::SIGSTOP);
+        let Some(pid) = self.pid() else { return };
+        kill(pid, Signal::SIGSTOP).expect("stop etcd");
+        // One thread gets the signal. Until that one has had a processor, the others go on answering.
+        let stopped = WaitPidFlag::WSTOPPED | WaitPidFlag::WEXITED | WaitPidFlag::WNOWAIT;
+        waitid(Id::Pid(pid), stopped).expect("wait until etcd has stopped");
     }
 
     /// Continues the process (`SIGCONT`).
     pub fn thaw(&self) {
-        self.signal(Signal::SIGCONT);
+        let Some(pid) = self.pid() else { return };
+        kill(pid, Signal::SIGCONT).expect("continue etcd");
     }
 
     /// Kills the process (`SIGKILL`).

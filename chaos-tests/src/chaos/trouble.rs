@@ -22,7 +22,6 @@ use anyhow::{Context, Result, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use std::path::PathBuf;
-use std::time::Duration;
 
 /// The node that a fault hits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -185,12 +184,5 @@ pub(super) fn send(pids: &[i32], signal: Signal) -> Result<()> {
 pub(super) fn stop(pids: &[i32]) -> Result<()> {
     ensure!(!pids.is_empty(), "there is nothing to stop");
     send(pids, Signal::SIGSTOP)?;
-    std::thread::sleep(Duration::from_millis(5));
-    for pid in pids {
-        ensure!(
-            is_stopped(*pid) || !process::alive(*pid),
-            "process {pid} did not stop"
-        );
-    }
-    Ok(())
+    pids.iter().try_for_each(|pid| process::wait_stopped(*pid))
 }
