@@ -72,6 +72,8 @@ fn without_failsafe_mode_a_long_outage_stops_writes_and_ends_with_a_leader() {
         ensure!(late == 0, "without a leader nobody acknowledges");
         let after = cluster.settle(SETTLE_LIMIT).await?;
         writer.wait_ack_after(Instant::now(), SETTLE_LIMIT).await?;
+        let log = cluster.member(after.leader)?.log_since(0);
+        ensure!(log.contains("etcd answers again"), "{log}");
         println!(
             "etcd frozen for 26 s: write gap {:?}",
             writer.ledger().gap(from, Instant::now())

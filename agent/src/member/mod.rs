@@ -173,6 +173,8 @@ struct Member {
     alive_at: Option<MonoTime>,
     /// The watch was interrupted. The next snapshot comes from a new read, and so counts as a sign of life.
     gap: bool,
+    /// The last thing that the log has said of etcd is that it does not answer.
+    etcd_logged_away: bool,
     last_seen: WallTime,
     next_job: u64,
     next_wish: u64,

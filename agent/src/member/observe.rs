@@ -36,6 +36,9 @@ impl Member {
                 self.alive_at = Some(now);
                 // Alerts look at how long ago this was, and a quiet cluster may change nothing for hours.
                 self.last_seen = clock::wall();
+                if std::mem::take(&mut self.etcd_logged_away) {
+                    tracing::info!("etcd answers again");
+                }
             }
             EtcdEvent::Gap => {
                 // The leader may renew its record while we do not see it, so we begin again to measure for how long the
@@ -49,6 +52,7 @@ impl Member {
                 let text = format!("Error communicating with DCS: {why}");
                 if self.problems.problem(&text, now, PROBLEM_PAUSE) {
                     tracing::error!("{text}");
+                    self.etcd_logged_away = true;
                 }
             }
             EtcdEvent::OtherCluster { was, is } => {

@@ -7,6 +7,7 @@ use garden_config::{AgentConfig, ConfigError, LocalConfig, WatchdogMode, dynamic
 use proto::config::{ClusterConfig, Settings};
 use proto::ids::MemberName;
 use serde_json::{Map, Value};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// What the two documents mean together.
@@ -65,6 +66,20 @@ pub(super) fn meaning(
     })
 }
 
+/// The keys that were added, removed or changed, as `edit-config --set` spells them. Without values, which may be passwords.
+fn changed_keys(old: &Map<String, Value>, new: &Map<String, Value>) -> Vec<String> {
+    let keys: BTreeSet<&String> = old.keys().chain(new.keys()).collect();
+    let below = |key: &String| match (old.get(key), new.get(key)) {
+        (old, new) if old == new => Vec::new(),
+        (Some(Value::Object(old)), Some(Value::Object(new))) => {
+            let inner = changed_keys(old, new).into_iter();
+            inner.map(|inner| format!("{key}.{inner}")).collect()
+        }
+        _ => vec![key.clone()],
+    };
+    keys.into_iter().flat_map(below).collect()
+}
+
 impl Member {
     /// Applies `/config` from etcd if it has changed. A setting that cannot be used keeps its last good value, and the
     /// others take effect (S12).
@@ -98,7 +113,13 @@ impl Member {
             return;
         }
         match meaning(&self.local, &usable, self.settings.conf_generation + 1) {
-            Ok(meaning) => self.apply(meaning, false),
+            Ok(meaning) => {
+                if !self.settings.dynamic.is_empty() {
+                    let keys = changed_keys(&self.settings.dynamic, &usable).join(", ");
+                    tracing::info!("the dynamic configuration has changed: {keys}");
+                }
+                self.apply(meaning, false);
+            }
             Err(err) if is_new => {
                 tracing::error!("Exception when setting dynamic_configuration: {err}");
             }
@@ -177,5 +198,22 @@ impl Member {
             self.postgres.save_dynamic(settings.dynamic.clone());
         }
         self.settings = Arc::new(settings);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn a_change_is_told_by_its_keys() {
+        let map = |value: Value| value.as_object().cloned().expect("a map");
+        let old = json!({"ttl": 30, "pause": true, "postgresql": {"parameters": {"a": 1, "b": 1}}});
+        let new = json!({"ttl": 30, "slots": {}, "postgresql": {"parameters": {"a": 1, "b": 2}}});
+        assert_eq!(
+            changed_keys(&map(old), &map(new)),
+            ["pause", "postgresql.parameters.b", "slots"]
+        );
     }
 }

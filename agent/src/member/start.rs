@@ -278,6 +278,7 @@ fn assemble(parts: Parts) -> (Member, Channels) {
         old_store: parts.old_store,
         alive_at: None,
         gap: true,
+        etcd_logged_away: false,
         last_seen: proto::time::WallTime::default(),
         next_job: 0,
         next_wish: 0,
