@@ -1,10 +1,8 @@
 //! Synchronous replication.
 
 use anyhow::{Context, Result, ensure};
-use chaos_tests::mixed::held;
 use chaos_tests::steps::{BOOTSTRAP_LIMIT, SETTLE_LIMIT};
-use chaos_tests::store::Way;
-use chaos_tests::{Builder, Fault, Member, Writer, checker, report, session, story};
+use chaos_tests::{Builder, Fault, Member, Writer, checker, report, session, store, story, wait};
 use serde_json::json;
 use std::time::{Duration, Instant};
 
@@ -62,8 +60,14 @@ fn the_doctor_measures_what_synchronous_commits_would_cost() {
         let cluster = builder.start().await?;
         let settled = cluster.settle(BOOTSTRAP_LIMIT).await?;
         let leader = cluster.member(settled.leader)?;
-        // A new cluster is led by `/leader` at first, and then the doctor rightly says that a failover takes `ttl`.
-        held(&cluster, Way::Native, SETTLE_LIMIT).await?;
+        // In a new cluster a failover takes `ttl` until the record has been renewed once, and the doctor says so.
+        wait::until("a quiet record", SETTLE_LIMIT, || async {
+            match store::document(&cluster, "record").await {
+                Ok(record) if record["challenge_ms"].is_u64() => Ok(()),
+                other => Err(format!("{other:?}")),
+            }
+        })
+        .await?;
         let before = cluster.dynamic().await?;
         let alone = commit_time(leader).await?;
         let said = cluster.ctl_ok(&["doctor", "--commits"]).await?;
@@ -84,6 +88,8 @@ fn the_doctor_measures_what_synchronous_commits_would_cost() {
         for index in &settled.replicas {
             cluster.member(*index)?.check_until("/quorum", 200).await?;
         }
+        let (log, told) = (leader.log_since(0), "has changed: synchronous_mode\n");
+        ensure!(log.contains(told), "{log}");
         let with_standby = commit_time(leader).await?;
         println!(
             "a commit takes {alone:.2} ms, then {with_standby:.2} ms; the doctor said {cost} ms more"
