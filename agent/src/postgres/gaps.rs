@@ -13,6 +13,7 @@ use super::connect;
 use super::context::PgContext;
 use super::history;
 use super::pgdata;
+use super::promote::FIRST_COMMITS;
 use super::shared::{Shared, chain};
 use super::tool;
 use proto::wal::Timeline;
@@ -46,6 +47,7 @@ pub(super) fn fill(shared: &Shared) {
     }
     let (ctx, filling) = (shared.ctx.clone(), shared.filling.clone());
     tokio::spawn(async move {
+        tokio::time::sleep(FIRST_COMMITS).await;
         until_whole(&ctx).await;
         filling.store(false, Ordering::Relaxed);
     });

@@ -23,6 +23,10 @@ use tokio_postgres::Client;
 /// How often the server is asked whether it is out of recovery: 50 ms is what a promotion takes.
 const OUT_POLL: Duration = Duration::from_millis(10);
 
+/// Work that the first commits of a new primary do not need waits this long. Meanwhile clients log in, and a synchronous
+/// standby receives the current WAL segment again.
+pub(super) const FIRST_COMMITS: Duration = Duration::from_millis(200);
+
 /// How long the kept session may take for an answer before a new one is opened.
 const KEPT_LIMIT: Duration = Duration::from_millis(50);
 

@@ -1,6 +1,7 @@
 //! Short work that the member loop orders beside a job, and whose end it is told.
 
 use super::pgdata;
+use super::promote::FIRST_COMMITS;
 use super::shared::{ProcessSet, Shared, chain};
 use super::{bootstrap, connect, lineage, promise, receiver, reload, slots, stop};
 use proto::core::decision::WantedConf;
@@ -45,8 +46,9 @@ pub(super) async fn configure(shared: Arc<Shared>, wanted: WantedConf) -> TaskRe
     TaskResult::Done
 }
 
-/// `CHECKPOINT`.
+/// The `CHECKPOINT` after a promotion.
 pub(super) async fn checkpoint(shared: Arc<Shared>) -> TaskResult {
+    tokio::time::sleep(FIRST_COMMITS).await;
     done(stop::checkpoint(&shared, CHECKPOINT_LIMIT).await)
 }
 
