@@ -25,7 +25,7 @@ pub(super) async fn run(job: &JobCx, follow: &Upstream) -> Result<JobEnd, JobErr
     let state = job.shared.conf_state(true, follow);
     job.shared.write_conf(&state).await?;
     // Even when no file changed: an earlier write may not have been loaded.
-    reload::reload(&job.shared, &state).await?;
+    reload::for_source(&job.shared, &state).await?;
     job.shared.loaded(&state);
     if *follow != Upstream::None {
         job.shared.tell_reload(true, follow);

@@ -50,6 +50,7 @@ mod last_words;
 mod logins;
 mod monitor;
 mod patience;
+mod pending;
 mod place;
 mod promise;
 mod promote;

@@ -12,6 +12,7 @@ use super::controldata;
 use super::history;
 use super::kept::Loaded;
 use super::monitor::{self, MonitorError};
+use super::pending::PendingRestart;
 use super::pgdata::{self, DurableState, FoundState, KeptTime};
 use super::refusals::Refusals;
 use super::walsender;
@@ -22,7 +23,6 @@ use proto::core::seen::{
 use proto::ids::Epoch;
 use proto::time::MonoTime;
 use proto::wal::{Timeline, TimelineHistory};
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 use tokio::task::JoinHandle;
@@ -36,9 +36,6 @@ const CONTROL_AGE_MAX: Duration = Duration::from_secs(10);
 
 /// The same while the file's time is unchanged, which is too coarse on some file systems to be trusted for ever.
 const UNCHANGED_CONTROL_AGE_MAX: Duration = Duration::from_secs(60);
-
-/// How old the list of settings that wait for a restart may be. After a reload it is read at once.
-const PENDING_AGE_MAX: Duration = Duration::from_secs(30);
 
 /// How old the history may be while the timeline stays and no file of the next one comes: looking for it lists all of
 /// `pg_wal`.
@@ -55,6 +52,8 @@ pub struct ProbeState {
     pub conf: AppliedConf,
     /// Somebody waits for this sample: PostgreSQL is asked, however long it has refused.
     pub asked_for: bool,
+    /// The loop wants samples often, because it waits for something.
+    pub hurried: bool,
     /// Where a primary writes its WAL, according to the last sample.
     pub(super) wal_file: Option<String>,
     /// When PostgreSQL last read its configuration.
@@ -64,8 +63,7 @@ pub struct ProbeState {
     last_disk: Option<DiskFacts>,
     control: Option<Control>,
     history: Option<History>,
-    pending: Option<(MonoTime, u64)>,
-    without_effect: BTreeMap<String, String>,
+    pending: PendingRestart,
     last: Option<SqlSample>,
     backlog: Backlog,
     refusals: Refusals,
@@ -253,7 +251,7 @@ impl ProbeState {
     fn forget_server(&mut self) {
         self.session = None;
         self.last = None;
-        self.pending = None;
+        self.pending.forget();
         self.refusals.forget();
     }
 
@@ -314,7 +312,12 @@ impl ProbeState {
         let (mut sample, details) = session.sample().await?;
         self.wal_file = details.wal_file;
         if self.loaded != details.loaded {
-            (self.loaded, self.pending) = (details.loaded, None);
+            self.loaded = details.loaded;
+            self.pending.reloaded(self.hurried);
+        }
+        let started = &sample.postmaster_start_time;
+        if (self.last.as_ref()).is_none_or(|last| last.postmaster_start_time != *started) {
+            self.pending.forget();
         }
         sample.lower_bound = sample.in_recovery
             && self
@@ -322,7 +325,7 @@ impl ProbeState {
                 .remains(sample.receive_lsn, sample.replay_lsn, details.startup);
         self.settle_timeline(ctx, &mut sample).await;
         self.confirm_sync_names(ctx, &mut sample).await?;
-        self.pending_restart(session, &mut sample).await?;
+        sample.pending_restart = self.pending.settings(session, self.conf.generation).await?;
         Ok(sample)
     }
 
@@ -378,44 +381,6 @@ impl ProbeState {
             ctx.kept.confirm(seen);
         }
         Ok(())
-    }
-
-    async fn pending_restart(
-        &mut self,
-        session: &monitor::Session,
-        sample: &mut SqlSample,
-    ) -> Result<(), MonitorError> {
-        let now = clock::now();
-        let same_server = self
-            .last
-            .as_ref()
-            .filter(|last| last.postmaster_start_time == sample.postmaster_start_time);
-        let fresh = self.pending.is_some_and(|(at, generation)| {
-            now.since(at) < PENDING_AGE_MAX && generation == self.conf.generation
-        });
-        match same_server {
-            Some(last) if fresh => sample.pending_restart = last.pending_restart.clone(),
-            Some(_) | None => {
-                let pending = session.pending_restart().await?;
-                self.tell_without_effect(pending.without_effect);
-                sample.pending_restart = pending.settings;
-                self.pending = Some((now, self.conf.generation));
-            }
-        }
-        Ok(())
-    }
-
-    /// Somebody waits for a change that will never come.
-    fn tell_without_effect(&mut self, found: BTreeMap<String, String>) {
-        for (name, value) in &found {
-            if self.without_effect.get(name) != Some(value) {
-                tracing::warn!(
-                    "ALTER SYSTEM SET {name} = '{value}' has no effect, since the agent starts PostgreSQL with a value of its \
-                     own: use gardenctl edit-config, and ALTER SYSTEM RESET {name}"
-                );
-            }
-        }
-        self.without_effect = found;
     }
 
     /// While PostgreSQL is down the file is read again whenever it changed.

@@ -29,6 +29,11 @@ const SUSPICIOUS: Duration = Duration::from_millis(200);
 /// How long the kept session may take for an answer, before new ones are used.
 const KEPT_LIMIT: Duration = Duration::from_millis(200);
 
+/// How often the kept session is asked whether it has read the files.
+const KEPT_POLL: Duration = Duration::from_millis(3);
+
+const RELOAD: &str = "SELECT pg_catalog.pg_reload_conf()";
+
 /// Sends SIGHUP and waits until new sessions see the new files; then every other process has been told,
 /// too, since the postmaster passes the signal on before it accepts the next session.
 pub(super) async fn reload(shared: &Shared, state: &ConfState) -> Result<(), ConnectError> {
@@ -37,6 +42,36 @@ pub(super) async fn reload(shared: &Shared, state: &ConfState) -> Result<(), Con
         shared.unread();
     }
     done
+}
+
+/// [`reload`] of a standby for another source of WAL. A stream that is cut must be known to stay cut. One that begins shows
+/// by itself, so it is enough that the files were applied, and that takes no login.
+pub(super) async fn for_source(shared: &Shared, state: &ConfState) -> Result<(), ConnectError> {
+    let proved = !shared.names_unproved.load(Ordering::Relaxed);
+    if state.upstream.streams() && proved && load_with_same_names(shared, state).await.is_some() {
+        return Ok(());
+    }
+    reload(shared, state).await
+}
+
+/// `None` unless the kept session applies the files, and its synchronous standby names stay as they are.
+async fn load_with_same_names(shared: &Shared, state: &ConfState) -> Option<()> {
+    let kept = &shared.ctx.kept;
+    let session = kept.session()?;
+    let load = async {
+        let before = loaded(&session).await.ok()?;
+        let same = state.sync_names.as_ref().is_none_or(|n| *n == before.names);
+        (same && kept.is_confirmed(&before)).then_some(())?;
+        session.batch_execute(RELOAD).await.ok()?;
+        loop {
+            tokio::time::sleep(KEPT_POLL).await;
+            let after = loaded(&session).await.ok()?;
+            if after.at != before.at {
+                return (after.names == before.names).then(|| kept.confirm(after));
+            }
+        }
+    };
+    timeout(KEPT_LIMIT, load).await.ok()?
 }
 
 async fn reload_and_prove(shared: &Shared, state: &ConfState) -> Result<(), ConnectError> {
@@ -65,7 +100,7 @@ async fn load_with_one_login(shared: &Shared, state: &ConfState) -> Option<()> {
         .await
         .filter(|seen| kept.is_confirmed(seen))?;
     note_first_names(shared, state, &before);
-    let signal = session.batch_execute("SELECT pg_catalog.pg_reload_conf()");
+    let signal = session.batch_execute(RELOAD);
     timeout(KEPT_LIMIT, signal).await.ok()?.ok()?;
     let new = look(shared).await.ok()?;
     let after = look_over_kept().await?;

@@ -92,6 +92,7 @@ pub(super) async fn sampler(shared: Arc<Shared>, pace: Arc<Pace>, stop: Cancella
     while !stop.is_cancelled() {
         let number = *asked.borrow_and_update();
         state.asked_for = number != *pace.served.borrow();
+        state.hurried = pace.interval() < ROUTINE_INTERVAL_MIN;
         (state.postmaster, state.orphans) = match *shared.processes.borrow() {
             ProcessSet::Alive(pid) => (Some(pid), false),
             ProcessSet::Orphans => (None, true),

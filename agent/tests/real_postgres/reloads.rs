@@ -1,11 +1,14 @@
 //! What a reload costs, and what is known when it has ended.
 
-use crate::postgres::{Node, as_postgres, clone_of, primary};
+use crate::postgres::{Node, as_postgres, clone_of, primary, sql_of};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use proto::core::decision::WantedConf;
-use proto::core::seen::{JobEnd, Task, TaskResult};
+use proto::core::seen::{Job, JobEnd, LocalPostgres, Task, TaskResult, Upstream};
 use std::time::Duration;
+
+const RELOADS: i32 = 10;
+const SESSIONS: &str = "SELECT sum(sessions) FROM pg_stat_database";
 
 fn with_names(names: &str, as_primary: bool) -> WantedConf {
     WantedConf {
@@ -33,8 +36,6 @@ async fn with_standby(port: u16) -> (Node, Node) {
 /// A failover has three reloads of standbys, and writes wait for each login.
 #[test]
 fn a_reload_takes_one_login() {
-    const RELOADS: i32 = 10;
-    const SESSIONS: &str = "SELECT sum(sessions) FROM pg_stat_database";
     as_postgres(async {
         let (_primary, mut b) = with_standby(23900).await;
         b.driver.configure(with_names("first", true));
@@ -50,6 +51,49 @@ fn a_reload_takes_one_login() {
         assert!((RELOADS / 2..2 * RELOADS).contains(&logins), "{logins}");
         let shown = b.query("SHOW synchronous_standby_names").await;
         assert_eq!(shown.as_deref(), Some("standby9"));
+    });
+}
+
+/// A login proves that a stream stays cut. One that begins needs no proof.
+#[test]
+fn only_the_end_of_a_stream_takes_a_login() {
+    as_postgres(async {
+        let (a, mut b) = with_standby(23920).await;
+        let mut logins = Vec::new();
+        for follow in [Upstream::None, a.upstream()] {
+            let before = number(&b, SESSIONS).await;
+            for _ in 0..RELOADS {
+                let follow = follow.clone();
+                assert_eq!(b.job(Job::Follow { follow }).await, JobEnd::Done);
+            }
+            logins.push(number(&b, SESSIONS).await - before);
+            let source = b.query("SHOW primary_conninfo").await.expect("a row");
+            assert_eq!(source.is_empty(), follow == Upstream::None, "{source}");
+        }
+        // On a busy machine the kept session may be too slow now and then.
+        assert!(
+            logins[0] >= RELOADS - 2 && logins[1] < RELOADS - 2,
+            "{logins:?}"
+        );
+        b.driver.probe_every(Duration::from_millis(100));
+        b.streams_from(&a).await;
+    });
+}
+
+/// A sample in a hurry may put the question off, but not for long.
+#[test]
+fn a_setting_that_waits_for_a_restart_shows_in_a_hurry_too() {
+    as_postgres(async {
+        let mut a = primary("a", 23930, "").await;
+        a.driver.probe_every(Duration::from_millis(50));
+        a.query("ALTER SYSTEM SET max_files_per_process = 777")
+            .await;
+        a.query("SELECT pg_reload_conf()").await;
+        let pending = |pg: &LocalPostgres| {
+            sql_of(pg).is_some_and(|sql| sql.pending_restart.contains_key("max_files_per_process"))
+        };
+        let shown = tokio::time::timeout(Duration::from_secs(20), a.sample(pending));
+        shown.await.expect("before the list is too old anyway");
     });
 }
 
