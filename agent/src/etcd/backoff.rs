@@ -18,11 +18,6 @@ pub(super) struct Backoff {
 }
 
 impl Backoff {
-    /// Whether a request has waited in vain since the last answer.
-    pub(super) fn has_grown(&self) -> bool {
-        self.slow > 0
-    }
-
     /// The pause after a request that has failed after `took`.
     pub(super) fn after(&mut self, took: Duration) -> Duration {
         if took < REFUSED_WITHIN {

@@ -274,8 +274,6 @@ impl Watcher {
                     }
                 },
                 Some(checked) = checks.join_next() => {
-                    // The first answer after an outage has waited for its end, and says nothing about etcd's load.
-                    let after_outage = backoff.has_grown();
                     pause = match self.judge(checked, &mut behind_since, &mut backoff) {
                         Ok(pause) => pause,
                         Err(lost) => {
@@ -286,8 +284,7 @@ impl Watcher {
                     checked_at = clock::now();
                     self.view.doubt(pause != CHECK_EVERY);
                     let expects_reading = pause == CHECK_EVERY && self.view.has_readings(READING_LASTS);
-                    let own_pause = if after_outage { pause } else { self.gently(pause) };
-                    next_check = checked_at + if expects_reading { READING_LASTS } else { own_pause };
+                    next_check = checked_at + if expects_reading { READING_LASTS } else { self.gently(pause) };
                 }
                 // After a check that has failed, only another check can confirm the view.
                 Ok(()) = readings.changed(), if checks.is_empty() && pause == CHECK_EVERY => {
