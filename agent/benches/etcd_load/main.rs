@@ -10,9 +10,14 @@ mod clusters;
 mod common;
 #[path = "../../tests/common/keeper.rs"]
 mod keeper;
+mod load;
 mod logins;
+mod members;
+mod share;
 
 use clap::{Parser, Subcommand};
+use std::process::ExitCode;
+use std::time::Duration;
 
 /// What many agents cost one etcd.
 #[derive(Parser)]
@@ -26,10 +31,10 @@ struct Args {
 
 #[derive(Subcommand)]
 enum What {
-    /// So many idle clusters of three members use one etcd of three servers for a minute.
+    /// So many idle clusters of three members use one etcd of three servers for a minute. Exit code 1 if it does not carry them.
     Clusters {
         count: usize,
-        /// All servers stand still for so many seconds, and then have a minute to recover before the measurement.
+        /// All servers stand still for so many seconds, and the measurement begins when the clusters are calm again.
         #[arg(long, value_name = "SECONDS")]
         stall: Option<u64>,
     },
@@ -45,16 +50,20 @@ enum What {
 }
 
 #[tokio::main(flavor = "current_thread")]
-async fn main() {
+async fn main() -> ExitCode {
     match Args::parse().what {
         What::Clusters { count, stall } => {
-            clusters::measure(count, stall.map(std::time::Duration::from_secs)).await
+            if let Err(why) = clusters::measure(count, stall.map(Duration::from_secs)).await {
+                println!("this etcd does not carry {count} clusters: {why}");
+                return ExitCode::FAILURE;
+            }
         }
         What::Logins { count } => logins::measure(count).await,
         What::Share {
             first,
             count,
             endpoints,
-        } => clusters::share(first..first + count, endpoints).await,
+        } => share::run(first..first + count, endpoints).await,
     }
+    ExitCode::SUCCESS
 }

@@ -1,0 +1,154 @@
+//! Idle clusters with the default times. Each member has its own connections, watch, session and key, and each leader
+//! extends its lease as the agent does. Its heartbeats go through memory instead of TCP, and only those are sent that
+//! have a question: the others concern no etcd.
+
+use crate::common::config;
+use crate::keeper::{in_memory, member_key, record};
+use garden_agent::clock;
+use garden_agent::etcd::{Etcd, EtcdEvent, LeaseEvent};
+use proto::config::{NativeConfig, Timing};
+use proto::core::decision::LeaseGoal;
+use proto::core::seen::HeldRecord;
+use proto::dcs::txn::TxnOutcome;
+use proto::dcs::{Key, Keyspace, Op, Txn};
+use proto::ids::Revision;
+use std::sync::{LazyLock, Mutex, MutexGuard};
+use std::time::{Duration, Instant};
+use tokio::sync::mpsc;
+
+pub const NAMES: [&str; 3] = ["a", "b", "c"];
+
+/// What members have seen within some time.
+#[derive(Clone, Copy, Default, serde::Serialize, serde::Deserialize)]
+pub struct Report {
+    /// How many clusters have started.
+    pub clusters: usize,
+    /// The longest time without a confirmation of a watch.
+    pub unconfirmed: Duration,
+    /// The longest time without an extension of a lease.
+    pub unchecked: Duration,
+    /// Lost sessions, records and watches.
+    pub losses: u64,
+}
+
+impl Report {
+    pub fn add(&mut self, other: Self) {
+        self.clusters += other.clusters;
+        self.unconfirmed = self.unconfirmed.max(other.unconfirmed);
+        self.unchecked = self.unchecked.max(other.unchecked);
+        self.losses += other.losses;
+    }
+
+    /// Whether no member has lost anything, and no lease has ended.
+    pub fn is_calm(&self) -> bool {
+        self.losses == 0 && self.unchecked < lease()
+    }
+}
+
+/// What the members of this process have seen since somebody took it.
+pub fn report() -> MutexGuard<'static, Report> {
+    static REPORT: LazyLock<Mutex<Report>> = LazyLock::new(Mutex::default);
+    REPORT.lock().expect("no panic")
+}
+
+/// The default length of a leader's lease.
+pub fn lease() -> Duration {
+    Duration::from_millis(NativeConfig::default().lease_ms)
+}
+
+/// Starts one cluster, which then idles until the process ends.
+pub async fn start(number: usize, mut endpoints: Vec<String>) {
+    let mut members = Vec::new();
+    for name in NAMES {
+        fastrand::shuffle(&mut endpoints);
+        let keyspace = Keyspace::new("service", &format!("cluster{number}"));
+        let config = config(endpoints.clone());
+        let started = tokio::task::spawn_blocking(move || {
+            // The keeper's thread inherits this. Our main thread does the work of hundreds of others, and must not wait
+            // in line with as many keepers.
+            rustix::process::setpriority_process(None, 19).expect("lower the priority");
+            Etcd::connect(&config, keyspace, Timing::default())
+        });
+        let (etcd, events) = started.await.expect("no panic").expect("start a member");
+        write(
+            &etcd,
+            vec![Op::put_leased(Key::Member(name.into()), member_key(name))],
+        )
+        .await;
+        members.push((etcd, events));
+    }
+    let (leader, record, sent_at) = (&members[0].0, record(lease()), clock::now());
+    let others = [
+        Key::Config,
+        Key::Initialize,
+        Key::Status,
+        Key::History,
+        Key::Failsafe,
+    ];
+    let mut keys = Vec::from(others.map(|key| Op::put(key, "x".repeat(200))));
+    keys.push(Op::put(Key::Record, record.to_value()));
+    let held = HeldRecord {
+        epoch: record.epoch,
+        sent_at,
+        length: lease(),
+        modified: write(leader, keys).await,
+        seq: record.seq,
+    };
+    leader.keeper().set(LeaseGoal::Record {
+        ttl: Timing::default().ttl(),
+        epoch: record.epoch,
+        length: lease(),
+        wait: Duration::from_millis(record.w_ms),
+        every: lease() / 4,
+        members: NAMES.map(Into::into).into(),
+        quiet: true,
+        challenged: Revision(0),
+        heartbeat: lease() / 4,
+        vouched: Timing::default().loop_wait(),
+    });
+    let standbys = members[1..].iter().map(|(etcd, _)| etcd);
+    let standbys = NAMES[1..].iter().copied().zip(standbys).collect::<Vec<_>>();
+    leader.keeper().reach_members(in_memory(&standbys));
+    leader.keeper().adopt_record(record, held);
+    report().clusters += 1;
+    tokio::spawn(idle(members));
+}
+
+async fn write(etcd: &Etcd, keys: Vec<Op>) -> Revision {
+    let txn = Txn::always(keys);
+    loop {
+        tokio::time::sleep(Duration::from_millis(200)).await;
+        if let TxnOutcome::Committed(revision) = etcd.commit(&txn, lease()).await {
+            return revision;
+        }
+    }
+}
+
+/// Does for one cluster what its member loops would do. The first member leads.
+async fn idle(mut members: Vec<(Etcd, mpsc::Receiver<EtcdEvent>)>) {
+    let (mut confirmed, mut checked) = ([Instant::now(); NAMES.len()], clock::now());
+    loop {
+        tokio::time::sleep(lease() / 4).await;
+        let mut seen = Report::default();
+        for ((etcd, events), confirmed) in members.iter_mut().zip(&mut confirmed) {
+            etcd.keeper().progress();
+            seen.unconfirmed = seen.unconfirmed.max(confirmed.elapsed());
+            while let Ok(event) = events.try_recv() {
+                match event {
+                    EtcdEvent::Alive => *confirmed = Instant::now(),
+                    EtcdEvent::Lease(LeaseEvent::Record(held)) => {
+                        seen.unchecked = seen.unchecked.max(held.sent_at.since(checked));
+                        checked = held.sent_at;
+                    }
+                    EtcdEvent::Gap
+                    | EtcdEvent::Lease(
+                        LeaseEvent::SessionLost(_) | LeaseEvent::RecordLost { .. },
+                    ) => seen.losses += 1,
+                    _ => {}
+                }
+            }
+        }
+        seen.unchecked = seen.unchecked.max(clock::now().since(checked));
+        report().add(seen);
+    }
+}
