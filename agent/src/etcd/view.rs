@@ -109,6 +109,8 @@ impl View {
             return;
         }
         self.outbox.send(EtcdEvent::Alive);
+        // Whoever looks at a reading may want the snapshot, too, so the two are never locked together here.
+        drop(inner);
         self.leaders.send_if_modified(|known| {
             *known = Some(reading);
             false
@@ -220,5 +222,35 @@ impl View {
     pub(crate) fn current(&self) -> Option<Arc<Snapshot>> {
         let inner = self.lock();
         inner.is_live().then(|| Arc::new(inner.snapshot().clone()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::sync::mpsc;
+    use std::thread;
+
+    /// The leader's keeper and its watch run on two threads. If each waits for the other, the primary is stopped.
+    #[test]
+    fn the_keeper_does_not_lock_the_snapshot_while_it_waits_for_the_watch() {
+        let (outbox, mut events) = Outbox::channel();
+        let view = Arc::new(View::new(outbox));
+        view.list(Snapshot::default(), true);
+        let sight = Sight {
+            cluster_id: 1,
+            record: Revision(1),
+            newest: Revision(1),
+            keys: 1,
+        };
+        let readings = view.readings();
+        let _looking = readings.borrow();
+        let keeper = view.clone();
+        // Dated ahead, so that it is fresh however late the thread runs.
+        thread::spawn(move || keeper.agreed(sight, clock::now() + Duration::from_secs(60)));
+        while !matches!(events.blocking_recv(), Some(EtcdEvent::Alive)) {}
+        let (sender, got) = mpsc::channel();
+        thread::spawn(move || sender.send(view.watched()));
+        assert!(got.recv_timeout(Duration::from_secs(10)).is_ok());
     }
 }

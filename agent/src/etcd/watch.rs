@@ -299,7 +299,8 @@ impl Watcher {
                 }
                 () = alarm.sleep(clock::now().until(next_check)), if checks.is_empty() => {
                     self.outbox.flush();
-                    let reading = readings.borrow().filter(|r| pause == CHECK_EVERY && self.has_reached(r));
+                    let reading = *readings.borrow();
+                    let reading = reading.filter(|r| pause == CHECK_EVERY && self.has_reached(r));
                     next_check = reading.map_or(next_check, |r| self.check_after_reading(r.sent_at, checked_at, own_every));
                     if next_check > clock::now() {
                         continue;
