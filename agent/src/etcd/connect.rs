@@ -8,6 +8,7 @@ use crate::tls::{ClientFiles, explain};
 use etcd_client::{Channel, Client, ConnectOptions};
 use hyper::{Request, Response, Uri};
 use hyper_util::rt::TokioIo;
+use nix::sys::socket::{setsockopt, sockopt};
 use rustls_pki_types::ServerName;
 use std::future::Future;
 use std::io;
@@ -25,10 +26,15 @@ use tower::util::BoxCloneSyncService;
 use tower::{BoxError, Service};
 
 /// HTTP/2 pings on a connection whose streams are silent for this long. They end connections to servers that hang or have
-/// disappeared. Our own checks find a dead server earlier whenever something changes in the cluster. The limit
-/// outlasts an election of etcd, after which thousands of members would otherwise read and watch anew.
-const PING_EVERY: Duration = Duration::from_secs(16);
+/// disappeared, and keep a proxy from closing an idle one. Our own checks find a dead server earlier whenever something
+/// changes in the cluster. The limit outlasts an election of etcd, after which thousands of members would otherwise read
+/// and watch anew.
+const PING_EVERY: Duration = Duration::from_secs(40);
 const PING_LIMIT: Duration = Duration::from_secs(15);
+
+/// The kernel ends a connection when the other host has not acknowledged our data for so many milliseconds. That tells a
+/// broken network, after which an old connection would stay silent for long, from a server that is only slow.
+const TCP_USER_TIMEOUT_MS: u32 = 3_000;
 
 /// How long TCP may take to connect, to all addresses of a name together.
 const CONNECT_LIMIT: Duration = Duration::from_secs(1);
@@ -137,6 +143,7 @@ impl Connector {
         let stream = connect(host, port).await?;
         // Otherwise a small request may wait until the one before it was acknowledged. It works without this, too.
         let _ = stream.set_nodelay(true);
+        let _ = setsockopt(&stream, sockopt::TcpUserTimeout, &TCP_USER_TIMEOUT_MS);
         let stream: Box<dyn Stream> = match self.tls.as_ref().filter(|_| secure) {
             None => Box::new(stream),
             Some(files) => {

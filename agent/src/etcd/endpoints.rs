@@ -25,8 +25,9 @@ pub(crate) const ATTEMPT_LIMIT: Duration = Duration::from_secs(1);
 /// A transaction is sent only to an endpoint that has answered within this time.
 const PROVEN_FOR: Duration = Duration::from_secs(2);
 
-/// Pause after all endpoints have failed, because "connection refused" comes at once.
-const ROUND_PAUSE: Duration = Duration::from_millis(100);
+/// A connection that was opened in search of an answer takes memory of etcd. It is closed when another endpoint answers,
+/// and it has not been used for this long.
+const SPARE_FOR: Duration = Duration::from_secs(60);
 
 /// An answer of etcd. Its header says which cluster has answered.
 pub(crate) trait Answer {
@@ -69,6 +70,7 @@ struct Slot {
     client: Option<Client>,
     finding: Finding,
     proven_at: Option<MonoTime>,
+    used_at: MonoTime,
 }
 
 #[derive(Default)]
@@ -113,6 +115,7 @@ impl Endpoints {
                     client: None,
                     finding: Finding::default(),
                     proven_at: None,
+                    used_at: MonoTime::default(),
                 },
             })
             .collect();
@@ -151,15 +154,16 @@ impl Endpoints {
             .map(f)
     }
 
-    /// Goes on to the next endpoint. The connection to this one is dropped, because the streams of a server that hung
-    /// stay dead when it works again.
+    /// Goes on to the next endpoint. The connection to this one is kept: a new one costs a busy etcd more than a request,
+    /// and [`connect`] ends those that are dead. Only a proxy, which a single address may be, too, can lead a new
+    /// connection to a better server.
     pub(crate) fn leave(&self, url: &str) {
         let mut slots = self.slots();
         let count = slots.list.len();
         if let Some(at) = slots.list.iter().position(|slot| &*slot.url == url) {
             if let Some(slot) = slots.list.get_mut(at) {
                 // One that has never answered may be in its first TLS handshake, which goes on with the next request.
-                if slot.proven_at.take().is_some() {
+                if slot.proven_at.take().is_some() && (self.directory.use_proxies || count == 1) {
                     slot.client = None;
                 }
             }
@@ -170,7 +174,10 @@ impl Endpoints {
     }
 
     async fn client(&self, url: &Arc<str>) -> Result<Client, Fault> {
-        let known = self.with_slot(url, |slot| (slot.client.clone(), slot.finding.clone()));
+        let known = self.with_slot(url, |slot| {
+            slot.used_at = clock::now();
+            (slot.client.clone(), slot.finding.clone())
+        });
         let (client, finding) = known.unwrap_or_default();
         if let Some(client) = client {
             return Ok(client);
@@ -194,6 +201,25 @@ impl Endpoints {
         F: Fn(Client) -> Fut,
         Fut: Future<Output = Result<T, Error>>,
     {
+        let give_up = async {
+            tokio::time::sleep(limit).await;
+            limit
+        };
+        self.attempt_until(url, give_up, request).await
+    }
+
+    /// The same, until `give_up` returns how long it has waited.
+    pub(crate) async fn attempt_until<T, F, Fut>(
+        &self,
+        url: &Arc<str>,
+        give_up: impl Future<Output = Duration>,
+        request: &F,
+    ) -> Result<T, Fault>
+    where
+        T: Answer,
+        F: Fn(Client) -> Fut,
+        Fut: Future<Output = Result<T, Error>>,
+    {
         let (login, began) = (&self.directory.login, clock::now());
         let one = async || {
             let client = self.client(url).await?;
@@ -210,15 +236,13 @@ impl Endpoints {
                 result => result,
             }
         };
-        let answer = match timeout(limit, both).await {
-            Ok(answer) => answer,
-            Err(_) if login.is_pending(url) => {
-                Err(Fault::Busy(format!("{url} has not answered our login yet")))
-            }
-            Err(_) => Err(Fault::Away(format!(
-                "{url} did not answer within {:?}",
-                Duration::from_millis(u64::try_from(limit.as_millis()).unwrap_or(u64::MAX))
-            ))),
+        let answer = tokio::select! {
+            biased;
+            answer = both => answer,
+            waited = give_up => Err(match login.is_pending(url) {
+                true => Fault::Busy(format!("{url} has not answered our login yet")),
+                false => Fault::Away(no_answer(url, waited)),
+            }),
         };
         let answer = answer.and_then(|answer| {
             self.directory.check(answer.head())?;
@@ -234,27 +258,31 @@ impl Endpoints {
         if matches!(answer, Err(Fault::Other { .. })) {
             self.with_slot(url, |slot| slot.client = None);
         }
+        let now = clock::now();
         if answered {
-            self.with_slot(url, |slot| slot.proven_at = Some(clock::now()));
+            self.with_slot(url, |slot| slot.proven_at = Some(now));
             let mut slots = self.slots();
-            if slots.patience.answered(took) {
-                // They were opened in search of an answer, and each takes memory of etcd.
-                let spare = |slot: &&mut Slot| slot.url != *url && slot.proven_at.is_none();
-                let spare = slots.list.iter_mut().filter(spare);
-                spare.for_each(|slot| slot.client = None);
-            }
+            slots.patience.answered(took, now);
+            let spare = |slot: &&mut Slot| slot.url != *url && now.since(slot.used_at) > SPARE_FOR;
+            let spare = slots.list.iter_mut().filter(spare);
+            spare.for_each(|slot| slot.client = None);
         } else if !matches!(answer, Err(Fault::Busy(_))) || self.directory.login.is_slow(url) {
             self.leave(url);
             let mut slots = self.slots();
             let servers = slots.list.len();
-            slots.patience.failed(took, servers);
+            slots.patience.failed(took, servers, now);
         }
     }
 
     /// This limit for one attempt, or more while all servers are slow ([`super::patience`]). For requests that every member
     /// sends again and again until they are answered.
     pub(crate) fn patient(&self, limit: Duration) -> Duration {
-        self.slots().patience.stretch(limit)
+        self.slots().patience.stretch(limit, clock::now())
+    }
+
+    /// The pause before such a request is sent again, when no server has answered it.
+    pub(crate) fn pause(&self) -> Duration {
+        self.slots().patience.pause(clock::now())
     }
 
     /// Adds the address to the fault, and what is known about the connection.
@@ -304,7 +332,7 @@ impl Endpoints {
                     Err(fault) => last = Some(worse(last, fault)),
                 }
             }
-            tokio::time::sleep(ROUND_PAUSE.min(clock::now().until(deadline))).await;
+            tokio::time::sleep(self.pause().min(clock::now().until(deadline))).await;
             let left = clock::now().until(deadline);
             last = self.find_servers(left, true).await.or(last);
         }
@@ -400,6 +428,15 @@ impl Endpoints {
             },
         }
     }
+}
+
+/// A timeout in words.
+pub(super) fn no_answer(url: &str, limit: Duration) -> String {
+    let millis = u64::try_from(limit.as_millis()).unwrap_or(u64::MAX);
+    format!(
+        "{url} did not answer within {:?}",
+        Duration::from_millis(millis)
+    )
 }
 
 /// A linearizable read of one key. A server that answers it is alive and can reach etcd's leader, and its answer names

@@ -178,6 +178,9 @@ impl Heartbeats {
             sight: sight.filter(|_| plan.has_etcd),
             question,
         });
+        if let Some(heartbeat) = &heartbeat {
+            self.view.heartbeat(heartbeat.sight.is_some());
+        }
         self.latest.send_replace(heartbeat);
     }
 

@@ -29,7 +29,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
 /// The leadership is not renewed any more when the member loop has made no progress for a third of the lease, or for
@@ -56,6 +56,8 @@ pub(crate) struct Shared {
     changes: watch::Sender<u64>,
     /// When the member loop last made progress, as a [`MonoTime`].
     progress: AtomicU64,
+    /// It has made progress again, after none for [`PROGRESS_LIMIT_MIN`].
+    pub(crate) resumed: Notify,
     /// The id of the session, or zero.
     session: AtomicI64,
     /// The members that refuse our heartbeats, each with its answer.
@@ -129,9 +131,11 @@ impl Keeper {
 
     /// Notes that the member loop is alive. It calls this about once a second; see [`PROGRESS_LIMIT_MIN`].
     pub fn progress(&self) {
-        self.shared
-            .progress
-            .store(clock::now().0, Ordering::Release);
+        let now = clock::now();
+        let before = MonoTime(self.shared.progress.swap(now.0, Ordering::AcqRel));
+        if now.since(before) > PROGRESS_LIMIT_MIN {
+            self.shared.resumed.notify_one();
+        }
     }
 
     /// Sets the function that is called after each renewal. It runs on the keeper's thread and must not block.
@@ -181,6 +185,7 @@ impl Shared {
             }),
             changes: watch::Sender::new(0),
             progress: AtomicU64::new(clock::now().0),
+            resumed: Notify::new(),
             session: AtomicI64::new(0),
             refusals: Mutex::default(),
         }

@@ -127,6 +127,7 @@ pub(super) async fn listen(stream: Box<dyn Stream>, me: &MemberName, view: &View
                 break;
             }
         }
+        view.heartbeat(heartbeat.sight.is_some());
         match heartbeat.sight.filter(|_| agrees) {
             Some(sight) => view.agreed(sight, at),
             None => view.heard(None),

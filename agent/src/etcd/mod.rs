@@ -14,9 +14,10 @@
 //! |---|---|
 //! | [`error`] | which answers of etcd are definite |
 //! | `directory`, `srv`, `endpoints` | which server to ask |
+//! | `patience`, `outage` | how long to wait for it |
 //! | `connect`, `login` | connections and authentication |
 //! | `store` | reads and transactions |
-//! | `watch`, `view`, `reading` | an up-to-date copy of the cluster's keys |
+//! | `watch`, `check`, `view`, `reading` | an up-to-date copy of the cluster's keys |
 //! | [`keeper`], `session`, `renewals`, `record` | renewing the leases |
 //! | `heartbeats`, `line` | what the leader tells the other members, so that nobody has to ask etcd |
 //! | `outbox` | events for the member loop |
@@ -26,7 +27,7 @@
 //! This module decides nothing, never sends a transaction twice if its outcome is unknown, and never makes the keeper
 //! wait.
 
-mod backoff;
+mod check;
 mod compact;
 mod connect;
 mod directory;
@@ -37,6 +38,7 @@ pub mod keeper;
 mod line;
 mod login;
 pub mod old_store;
+mod outage;
 mod outbox;
 mod patience;
 mod reading;

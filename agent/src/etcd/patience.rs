@@ -1,55 +1,91 @@
-//! How long to wait for an etcd whose servers are all slow.
+//! How long to wait for an etcd whose servers are all slow, and how soon to ask it again.
 //!
 //! A short limit finds another server soon when one hangs. But an etcd that has more requests than it can answer within
 //! that limit works only for clients that have given up, and they all ask again: it never recovers. So the limit grows
 //! once every server has failed, and follows the time of the answers until they are quick again. Waiting costs little,
 //! because a server that stood still answers as soon as it runs.
 
+use proto::time::MonoTime;
 use std::time::Duration;
 
 /// Whatever takes less shows no overload.
 const QUICK: Duration = Duration::from_millis(500);
 
+/// An answer that takes so long shows one, even if no request has failed.
+const SLOW: Duration = Duration::from_secs(2);
+
 /// So long a member may wait for a server that hangs, while the others have recovered.
 const LONGEST: Duration = Duration::from_secs(8);
+
+/// An idle member may send no request for minutes, and must not meet the next failure with the limit of the last one.
+const FORGOTTEN_AFTER: Duration = Duration::from_secs(30);
+
+/// The pause after servers have refused, as they do during an election, is a tenth of the time for which they have,
+/// within these bounds. So it adds little to a failover that waits for that election.
+const PAUSE_MIN: Duration = Duration::from_millis(100);
+const PAUSE_MAX: Duration = Duration::from_secs(2);
+
+/// Between half of `pause` and all of it, so that members that have failed at one moment do not ask at one moment.
+pub(super) fn spread(pause: Duration) -> Duration {
+    pause.mul_f32(0.5 + fastrand::f32() / 2.0)
+}
 
 /// What the last requests of one thread have shown.
 #[derive(Default)]
 pub(super) struct Patience {
     /// Requests in a row without an answer.
     failed: usize,
+    /// When the first of them failed.
+    failing_since: Option<MonoTime>,
     /// Zero while there is no sign of overload.
     limit: Duration,
+    /// When the last such sign was.
+    slow_at: MonoTime,
 }
 
 impl Patience {
     /// The limit for the next request, whose usual one is `limit`.
-    pub(super) fn stretch(&self, limit: Duration) -> Duration {
-        limit.max(self.limit)
+    pub(super) fn stretch(&self, limit: Duration, now: MonoTime) -> Duration {
+        match now.since(self.slow_at) < FORGOTTEN_AFTER {
+            true => limit.max(self.limit),
+            false => limit,
+        }
+    }
+
+    /// The pause before a request is sent again that no server has answered.
+    pub(super) fn pause(&self, now: MonoTime) -> Duration {
+        let failing = now.since(self.failing_since.unwrap_or(now));
+        let overload = self.stretch(Duration::ZERO, now) / 2;
+        spread((failing / 10).min(PAUSE_MAX).max(overload)).max(PAUSE_MIN)
     }
 
     /// A request has failed after `took`, at one of so many `servers`.
-    pub(super) fn failed(&mut self, took: Duration, servers: usize) {
+    pub(super) fn failed(&mut self, took: Duration, servers: usize, now: MonoTime) {
         self.failed = self.failed.saturating_add(1);
+        self.failing_since.get_or_insert(now);
         if self.failed >= servers && took >= QUICK {
-            self.limit = self.limit.max(took * 3).min(LONGEST);
+            self.limit = self.stretch(took * 3, now).min(LONGEST);
+            self.slow_at = now;
         }
     }
 
-    /// A request was answered after `took`. Returns whether that ends a time of trouble.
-    pub(super) fn answered(&mut self, took: Duration) -> bool {
-        let trouble = self.failed > 0 || !self.limit.is_zero();
-        self.failed = 0;
-        if !self.limit.is_zero() {
-            // A busy server answers some requests at once, so one of those does not end it.
-            let limit = (took * 3).clamp(self.limit / 2, LONGEST);
-            self.limit = if limit < QUICK * 3 {
-                Duration::ZERO
-            } else {
-                limit
-            };
+    /// A request was answered after `took`.
+    pub(super) fn answered(&mut self, took: Duration, now: MonoTime) {
+        (self.failed, self.failing_since) = (0, None);
+        let before = self.stretch(Duration::ZERO, now);
+        if before.is_zero() && took < SLOW {
+            return;
         }
-        trouble && self.limit.is_zero()
+        // A busy server answers some requests at once, so one of those does not end it.
+        let limit = (took * 3).clamp(before / 2, LONGEST);
+        self.limit = if limit < QUICK * 3 {
+            Duration::ZERO
+        } else {
+            limit
+        };
+        if took >= QUICK {
+            self.slow_at = now;
+        }
     }
 }
 
@@ -58,37 +94,62 @@ mod tests {
     use super::*;
 
     const USUAL: Duration = Duration::from_secs(1);
+    const AT_ONCE: Duration = Duration::from_millis(2);
+    const NOW: MonoTime = MonoTime(0);
 
     #[test]
     fn servers_that_hang_or_refuse_are_left_as_soon_as_ever_while_one_may_answer() {
         let mut patience = Patience::default();
         for _ in 0..3 {
-            patience.failed(USUAL, 3);
-            patience.failed(USUAL, 3);
-            assert_eq!(patience.stretch(USUAL), USUAL);
-            assert!(patience.answered(QUICK));
+            patience.failed(USUAL, 3, NOW);
+            patience.failed(USUAL, 3, NOW);
+            assert_eq!(patience.stretch(USUAL, NOW), USUAL);
+            patience.answered(QUICK, NOW);
         }
         for _ in 0..10 {
-            patience.failed(Duration::from_millis(2), 3);
+            patience.failed(AT_ONCE, 3, NOW);
         }
-        assert_eq!(patience.stretch(USUAL), USUAL);
+        assert_eq!(patience.stretch(USUAL, NOW), USUAL);
     }
 
     #[test]
     fn the_limit_grows_when_all_are_slow_and_falls_with_their_answers() {
         let mut patience = Patience::default();
         let limits = [(); 6].map(|()| {
-            let limit = patience.stretch(USUAL);
-            patience.failed(limit, 3);
+            let limit = patience.stretch(USUAL, NOW);
+            patience.failed(limit, 3, NOW);
             limit.as_secs()
         });
         assert_eq!(limits, [1, 1, 1, 3, 8, 8]);
-        assert!(!patience.answered(2 * USUAL));
-        assert_eq!(patience.stretch(USUAL), 6 * USUAL);
-        assert!(!patience.answered(Duration::from_millis(5)));
-        assert_eq!(patience.stretch(USUAL), 3 * USUAL);
-        assert!(!patience.answered(Duration::from_millis(5)));
-        assert!(patience.answered(Duration::from_millis(5)));
-        assert_eq!(patience.stretch(USUAL), USUAL);
+        assert!(patience.pause(NOW) >= LONGEST / 4);
+        let limits = [2 * USUAL, AT_ONCE, AT_ONCE, AT_ONCE].map(|took| {
+            patience.answered(took, NOW);
+            patience.stretch(USUAL, NOW).as_millis()
+        });
+        assert_eq!(limits, [6000, 3000, 1500, 1000]);
+    }
+
+    #[test]
+    fn a_late_answer_raises_the_limit_for_a_while() {
+        let mut patience = Patience::default();
+        patience.answered(SLOW, NOW);
+        assert_eq!(patience.stretch(USUAL, NOW + USUAL), 3 * SLOW);
+        let later = NOW + FORGOTTEN_AFTER;
+        assert_eq!(patience.stretch(USUAL, later), USUAL);
+        patience.answered(QUICK, later);
+        assert_eq!(patience.stretch(USUAL, later), USUAL);
+    }
+
+    #[test]
+    fn pauses_after_refusals_grow_with_the_outage() {
+        let mut patience = Patience::default();
+        patience.failed(AT_ONCE, 1, NOW);
+        assert_eq!(patience.pause(NOW + USUAL), PAUSE_MIN);
+        let pauses = [(); 20].map(|()| patience.pause(NOW + 10 * USUAL));
+        assert!(pauses.iter().all(|p| (USUAL / 2..=USUAL).contains(p)));
+        assert!(pauses.iter().any(|pause| *pause != pauses[0]));
+        assert!(patience.pause(NOW + 3600 * USUAL) <= PAUSE_MAX);
+        patience.answered(AT_ONCE, NOW + 10 * USUAL);
+        assert_eq!(patience.pause(NOW + 11 * USUAL), PAUSE_MIN);
     }
 }

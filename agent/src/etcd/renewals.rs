@@ -18,8 +18,9 @@ use proto::ids::{Epoch, LeaseId};
 use proto::time::MonoTime;
 use std::time::Duration;
 use tokio::sync::watch;
+use tokio::time::timeout;
 
-/// Pause after no endpoint has answered, and while the member loop makes no progress.
+/// Pause after no endpoint has answered while the lease runs.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// The longest wait. New orders end it earlier.
@@ -38,6 +39,8 @@ pub(super) struct RecordLoop<'a> {
     leader_moved: bool,
     /// How many attempts in a row had no answer.
     silent: usize,
+    /// All members have vouched, and since then etcd has not answered a check. They would agree to go on without it.
+    backed: bool,
 }
 
 impl<'a> RecordLoop<'a> {
@@ -52,6 +55,7 @@ impl<'a> RecordLoop<'a> {
             dead_session: LeaseId(0),
             leader_moved: false,
             silent: 0,
+            backed: false,
         }
     }
 
@@ -80,12 +84,17 @@ impl<'a> RecordLoop<'a> {
     async fn step(&mut self) -> Duration {
         let (Some(terms), Some(renewal)) = (self.terms(), self.renewal.as_mut()) else {
             self.heartbeats.plan(None);
+            self.backed = false;
             return IDLE;
         };
         self.heartbeats
             .plan(Plan::of(&terms, renewal, self.silent == 0));
         if !self.tools.shared.progressing(terms.length) {
-            return RETRY_PAUSE;
+            tokio::select! {
+                () = self.tools.shared.resumed.notified() => {}
+                () = rest(&mut self.changes, &mut self.alarm, terms.every) => {}
+            }
+            return Duration::ZERO;
         }
         let now = clock::now();
         let early = now.until(renewal.due(&terms));
@@ -108,7 +117,7 @@ impl<'a> RecordLoop<'a> {
         }
         let (written, txn) = renewal.attempt(&terms, now, leader);
         let request = store::to_etcd(&txn, &self.tools.keyspace, session);
-        let limit = attempt_limit(terms.length);
+        let limit = self.limit(&terms);
         let Some(sent) = self.send(&terms, &request, limit).await else {
             return Duration::ZERO;
         };
@@ -141,6 +150,7 @@ impl<'a> RecordLoop<'a> {
         };
         let held = agreed.then(|| renewal.vouched(now, clock::now()));
         let Some(held) = held.flatten() else {
+            self.backed = false;
             return false;
         };
         self.earned(terms.epoch, held);
@@ -152,18 +162,44 @@ impl<'a> RecordLoop<'a> {
     /// alarms nobody: they would all ask an etcd that is slow already.
     async fn check(&mut self, terms: &Terms, check: &Txn, vouched: bool) -> Duration {
         let request = store::check(&check.when, &self.tools.keyspace);
-        let limit = match self.renewal.as_ref().filter(|_| vouched) {
-            Some(renewal) => {
-                self.heartbeats.plan(Plan::of(terms, renewal, true));
-                terms.every.max(attempt_limit(terms.length))
-            }
-            None => attempt_limit(terms.length),
+        if let Some(renewal) = &self.renewal {
+            let has_etcd = vouched || (self.silent == 0 && !self.backed);
+            self.heartbeats.plan(Plan::of(terms, renewal, has_etcd));
+        }
+        let (usual, sent_at) = (attempt_limit(terms.length), clock::now());
+        let round = terms.every.max(usual);
+        let sent = match (vouched, self.backed) {
+            // A server that is late once is not left, since it may just be collecting its garbage.
+            (true, false) => timeout(round, self.send(terms, &request, 2 * round))
+                .await
+                .unwrap_or_else(|_| Some(Err(Fault::Away(String::from("no answer yet"))))),
+            (true, true) => self.send(terms, &request, round).await,
+            (false, _) => self.send(terms, &request, self.limit(terms)).await,
         };
-        let sent_at = clock::now();
-        match self.send(terms, &request, limit).await {
+        match sent {
             Some(Ok(response)) => self.checked(terms, sent_at, &response).await,
             Some(Err(fault)) if !vouched => self.unanswered(&fault),
-            Some(Err(_)) | None => Duration::ZERO,
+            Some(Err(_)) => {
+                self.backed = true;
+                Duration::ZERO
+            }
+            None => Duration::ZERO,
+        }
+    }
+
+    /// Whether the primary stops unless etcd answers soon. Then each server gets its turn in time, however slow they are.
+    fn is_urgent(&self) -> bool {
+        let runs = |renewal: &Renewal| renewal.deadline() > clock::now();
+        !self.backed && self.renewal.as_ref().is_some_and(runs)
+    }
+
+    /// The limit for one attempt.
+    fn limit(&self, terms: &Terms) -> Duration {
+        let usual = attempt_limit(terms.length);
+        match (self.is_urgent(), self.backed) {
+            (true, _) => usual,
+            (false, true) => self.tools.endpoints.patient(terms.length / 2),
+            (false, false) => self.tools.endpoints.patient(usual),
         }
     }
 
@@ -176,12 +212,6 @@ impl<'a> RecordLoop<'a> {
         limit: Duration,
     ) -> Option<Result<TxnResponse, Fault>> {
         let url = self.tools.endpoints.current();
-        // While there is a lease to lose, each server gets its turn in time.
-        let lapsed = |renewal: &Renewal| renewal.deadline() <= clock::now();
-        let limit = match self.renewal.as_ref().is_some_and(lapsed) {
-            true => self.tools.endpoints.patient(limit),
-            false => limit,
-        };
         let mut changes = self.tools.shared.changes();
         tokio::select! {
             sent = self.tools.attempt(&url, limit, request) => Some(sent),
@@ -196,6 +226,7 @@ impl<'a> RecordLoop<'a> {
         sent_at: MonoTime,
         response: &TxnResponse,
     ) -> Duration {
+        self.backed = false;
         self.tools.view.checked(store::reading(response, sent_at));
         match (store::outcome(response), self.renewal.as_mut()) {
             (TxnOutcome::Committed(_), Some(renewal)) => {
@@ -231,7 +262,7 @@ impl<'a> RecordLoop<'a> {
         session: LeaseId,
         response: &TxnResponse,
     ) -> Duration {
-        self.silent = 0;
+        (self.silent, self.backed) = (0, false);
         let Some(renewal) = self.renewal.as_mut() else {
             return Duration::ZERO;
         };
@@ -291,10 +322,10 @@ impl<'a> RecordLoop<'a> {
             "the renewal of the record was not answered"
         );
         let round = self.tools.endpoints.urls().len().max(1);
-        if self.silent.is_multiple_of(round) {
-            RETRY_PAUSE
-        } else {
-            Duration::ZERO
+        match self.silent.is_multiple_of(round) {
+            true if self.is_urgent() => RETRY_PAUSE,
+            true => self.tools.endpoints.pause(),
+            false => Duration::ZERO,
         }
     }
 }

@@ -2,7 +2,6 @@
 //! loop keeps it alive, and asks for a new one when etcd has lost it or when `ttl` has changed.
 
 use super::LeaseEvent;
-use super::backoff::Backoff;
 use super::endpoints::ATTEMPT_LIMIT;
 use super::error::{Fault, classify};
 use super::keeper::{COMPATIBLE_MARGIN, Tools, attempt_limit, rest};
@@ -73,7 +72,6 @@ pub(crate) struct SessionLoop {
     led: bool,
     /// At the last look it was not.
     doubted: bool,
-    backoff: Backoff,
 }
 
 fn ttl_of(goal: &LeaseGoal) -> Duration {
@@ -107,7 +105,6 @@ impl SessionLoop {
             stream: None,
             led: false,
             doubted: false,
-            backoff: Backoff::default(),
         }
     }
 
@@ -141,7 +138,7 @@ impl SessionLoop {
             Ok(granted) => granted,
             Err(fault) => {
                 tracing::debug!(error = fault.text(), "etcd has not granted a session");
-                return RETRY_PAUSE;
+                return endpoints.pause();
             }
         };
         let id = LeaseId(granted.id());
@@ -194,8 +191,8 @@ impl SessionLoop {
             true => (self.tools.endpoints).patient(attempt_limit(length).max(length / 10)),
             false => attempt_limit(length),
         };
-        let began = clock::now();
-        let beat = match self.beat_somewhere(lease.session.id, limit).await {
+        let stay = by_record.then(|| lease.session.sent_at + length * 3 / 4);
+        let beat = match self.beat_somewhere(lease.session.id, limit, stay).await {
             Ok(beat) => beat,
             Err(Fault::LeaseGone) => {
                 self.lose(lease.session.id);
@@ -207,15 +204,11 @@ impl SessionLoop {
                     "the session's keepalive was not answered"
                 );
                 return match by_record {
-                    true => self
-                        .backoff
-                        .after(clock::now().since(began))
-                        .min(length / 10),
+                    true => self.tools.endpoints.pause().min(length / 10),
                     false => RETRY_PAUSE,
                 };
             }
         };
-        self.backoff = Backoff::default();
         self.tools.view.kept_alive();
         let session = Session {
             sent_at: beat.sent_at,
@@ -224,7 +217,12 @@ impl SessionLoop {
         self.lease = Some(Lease { session, ..lease });
         if !self.led {
             self.tools.tell(LeaseEvent::Session(session));
-            return beat_every(length, by_record);
+            // After a late answer a part of the lease is over already.
+            let every = beat_every(length, by_record);
+            return match by_record {
+                true => clock::now().until(session.sent_at + every).max(every / 3),
+                false => every,
+            };
         }
         self.prove_leadership(&beat, session, goal).await
     }
@@ -280,14 +278,20 @@ impl SessionLoop {
         self.tools.tell(LeaseEvent::SessionLost(id));
     }
 
-    /// Sends a keepalive, to one endpoint after the other until one answers.
-    async fn beat_somewhere(&mut self, id: LeaseId, limit: Duration) -> Result<Beat, Fault> {
+    /// Sends a keepalive, to one endpoint after the other until one answers. A server with an open stream is
+    /// waited for until `stay`, if that is later than `limit`.
+    async fn beat_somewhere(
+        &mut self,
+        id: LeaseId,
+        limit: Duration,
+        stay: Option<MonoTime>,
+    ) -> Result<Beat, Fault> {
         let mut last = Fault::Away(String::from("there is no endpoint"));
         for _ in 0..self.tools.endpoints.urls().len() {
-            match self.beat(id, limit).await {
+            match self.beat(id, limit, stay).await {
                 Err(Fault::LeaseGone) => {
                     tokio::time::sleep(GONE_AGAIN).await;
-                    match self.beat(id, limit).await {
+                    match self.beat(id, limit, stay).await {
                         Err(fault @ Fault::Away(_)) => last = fault,
                         other => return other,
                     }
@@ -299,7 +303,12 @@ impl SessionLoop {
         Err(last)
     }
 
-    async fn beat(&mut self, id: LeaseId, limit: Duration) -> Result<Beat, Fault> {
+    async fn beat(
+        &mut self,
+        id: LeaseId,
+        limit: Duration,
+        stay: Option<MonoTime>,
+    ) -> Result<Beat, Fault> {
         let url = self.tools.endpoints.current();
         let mut stream = match self.stream.take() {
             Some(stream) if stream.url == url && stream.lease == id => stream,
@@ -329,6 +338,7 @@ impl SessionLoop {
             Err(_) => {
                 stream.owed = true;
                 self.stream = Some(stream);
+                let limit = stay.map_or(limit, |stay| clock::now().until(stay).max(limit));
                 return self.remaining(&url, id, limit).await;
             }
         };

@@ -1,6 +1,7 @@
 //! The watched snapshot ([`Watched`]): the watch and our own commits change it, and others read it.
 
 use super::EtcdEvent;
+use super::outage::Outage;
 use super::outbox::Outbox;
 use super::reading::Reading;
 use super::store::Milestone;
@@ -38,6 +39,7 @@ pub(crate) struct View {
     kept_alive: AtomicU64,
     /// The watch's own last check has failed or found it behind, so only another one can confirm it.
     doubted: AtomicBool,
+    outage: Mutex<Outage>,
 }
 
 impl View {
@@ -50,6 +52,7 @@ impl View {
             leaders: watch::Sender::new(None),
             kept_alive: AtomicU64::new(0),
             doubted: AtomicBool::new(false),
+            outage: Mutex::default(),
         }
     }
 
@@ -115,6 +118,20 @@ impl View {
             *known = Some(reading);
             false
         });
+    }
+
+    /// Notes whether the leader has etcd, according to a heartbeat that we have just sent or received.
+    pub(crate) fn heartbeat(&self, has_etcd: bool) {
+        self.outage().heard(has_etcd, clock::now());
+    }
+
+    /// See [`Outage::lasts`].
+    pub(crate) fn leader_lacks_etcd(&self) -> bool {
+        self.outage().lasts(clock::now())
+    }
+
+    fn outage(&self) -> MutexGuard<'_, Outage> {
+        self.outage.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Notes whether the watch's own last check leaves a doubt.

@@ -13,12 +13,13 @@
 //! that it sees the same, that takes the place of most of these reads.
 
 use super::EtcdEvent;
-use super::backoff::Backoff;
+use super::check::Checked;
 use super::endpoints::{ATTEMPT_LIMIT, Endpoints};
 use super::error::{Fault, classify};
 use super::outbox::Outbox;
+use super::patience::spread;
 use super::reading::Reading;
-use super::store::{self, Milestone};
+use super::store;
 use super::view::{Change, View};
 use crate::alarm::Alarm;
 use crate::clock;
@@ -35,9 +36,12 @@ use tokio_util::sync::CancellationToken;
 /// 1.7 s old: a later answer confirms nothing. The first read may be older while etcd is slow ([`super::patience`]).
 const CHECK_EVERY: Duration = Duration::from_millis(700);
 
+/// The same while the leader waits for etcd. The view still counts as confirmed all the time.
+const CHECK_SELDOM: Duration = Duration::from_millis(1800);
+
 /// The next reading of the leader is waited for this long after the last one came. There is one every 1.25 s by default,
 /// and one may be missed: more checks would only slow down a slow etcd. A view counts as confirmed for 3 s.
-const READING_LASTS: Duration = Duration::from_millis(2600);
+pub(super) const READING_LASTS: Duration = Duration::from_millis(2600);
 
 /// The leader's readings do not show that this member reaches etcd. So it checks when it has had no answer of its own
 /// for this long, not even to a keepalive. With the default `ttl` those come every 10 s.
@@ -59,7 +63,7 @@ const LIST_LIMIT: Duration = Duration::from_secs(3);
 /// Pause after a failed first read.
 const LIST_PAUSE: Duration = Duration::from_millis(200);
 
-/// Pause after the list of etcd's servers could not be read.
+/// Pause after the list of etcd's servers could not be read for the first time.
 const DISCOVER_AGAIN: Duration = Duration::from_secs(5);
 
 /// A single answer that is older than what the watch has seen is a stale read (etcd issue 20418). This many in a row
@@ -71,6 +75,7 @@ const BACKWARD_READS_MAX: u32 = 3;
 const REPLACED_AFTER: Duration = Duration::from_secs(30);
 
 /// The task that watches.
+#[derive(Clone)]
 pub(crate) struct Watcher {
     pub(crate) endpoints: Arc<Endpoints>,
     pub(crate) keyspace: Keyspace,
@@ -78,11 +83,6 @@ pub(crate) struct Watcher {
     pub(crate) outbox: Outbox,
     /// How often the list of etcd's servers is read again.
     pub(crate) refresh_every: Duration,
-}
-
-/// Between half of `pause` and all of it, so that members that have connected at one moment do not ask at one moment.
-fn spread(pause: Duration) -> Duration {
-    pause.mul_f32(0.5 + fastrand::f32() / 2.0)
 }
 
 /// Why the watch was interrupted.
@@ -95,16 +95,6 @@ struct Doubts {
     backward: u32,
     /// If only servers of another cluster answer: which cluster, and since when.
     other: Option<(u64, MonoTime)>,
-}
-
-/// What a check found.
-enum Checked {
-    /// The endpoint has answered how far the watch should be, after so long.
-    Reached(Milestone, Revision, Duration),
-    /// The endpoint does not answer, but another one does.
-    EndpointDead(String),
-    /// No endpoint answers, because of an election or a network failure. The watch may survive that.
-    NobodyAnswers { why: String, took: Duration },
 }
 
 impl Watcher {
@@ -131,6 +121,7 @@ impl Watcher {
         if self.endpoints.directory.use_proxies {
             return std::future::pending().await;
         }
+        let mut known = false;
         loop {
             let ask = |mut client: Client| async move { client.member_list().await };
             let [all, one] = [LIST_LIMIT, ATTEMPT_LIMIT].map(|limit| self.endpoints.patient(limit));
@@ -139,10 +130,12 @@ impl Watcher {
                     let members = response.members().iter();
                     let urls = members.flat_map(|m| m.client_urls().to_vec()).collect();
                     self.endpoints.directory.discovered(urls);
+                    known = true;
                     spread(self.refresh_every)
                 }
                 // Newer releases of etcd show the list only to root. The configured endpoints are enough then.
                 Err(Fault::Denied(_)) => self.refresh_every,
+                Err(_) if known => spread(self.refresh_every),
                 Err(_) => DISCOVER_AGAIN,
             };
             tokio::time::sleep(pause).await;
@@ -153,7 +146,7 @@ impl Watcher {
         let (snapshot, url) = match self.list(doubts).await {
             Ok(found) => found,
             Err(why) => {
-                tokio::time::sleep(LIST_PAUSE).await;
+                tokio::time::sleep(self.endpoints.pause().max(LIST_PAUSE)).await;
                 return Lost(why);
             }
         };
@@ -252,7 +245,7 @@ impl Watcher {
     async fn follow(&self, mut stream: WatchStream, url: &Arc<str>) -> Lost {
         let mut checks: JoinSet<Checked> = JoinSet::new();
         let mut behind_since: Option<MonoTime> = None;
-        let (mut backoff, mut alarm) = (Backoff::default(), Alarm::default());
+        let mut alarm = Alarm::default();
         let mut readings = self.view.readings();
         // When our own check was answered last, and the pause after it.
         let (mut checked_at, mut pause) = (clock::now(), CHECK_EVERY);
@@ -274,7 +267,7 @@ impl Watcher {
                     }
                 },
                 Some(checked) = checks.join_next() => {
-                    pause = match self.judge(checked, &mut behind_since, &mut backoff) {
+                    pause = match self.judge(checked, &mut behind_since) {
                         Ok(pause) => pause,
                         Err(lost) => {
                             self.endpoints.leave(url);
@@ -305,8 +298,7 @@ impl Watcher {
                     if next_check > clock::now() {
                         continue;
                     }
-                    let (endpoints, keyspace) = (self.endpoints.clone(), self.keyspace.clone());
-                    checks.spawn(check(endpoints, keyspace, url.clone()));
+                    checks.spawn(self.clone().check(url.clone()));
                 }
             }
         }
@@ -315,10 +307,14 @@ impl Watcher {
     /// This pause, or a longer one while etcd is overloaded. Without a leader's readings every member checks, which is
     /// ten times the usual load, and the leaders have to get through.
     fn gently(&self, pause: Duration) -> Duration {
-        match pause == CHECK_EVERY {
-            true => pause.max(spread(self.endpoints.patient(Duration::ZERO) / 2)),
-            false => pause,
+        if pause != CHECK_EVERY {
+            return pause;
         }
+        let least = match self.view.leader_lacks_etcd() {
+            true => CHECK_SELDOM,
+            false => pause,
+        };
+        least.max(spread(self.endpoints.patient(Duration::ZERO) / 2))
     }
 
     /// When to check, if a reading has confirmed the watch at `confirmed_at` and no other one comes.
@@ -378,12 +374,11 @@ impl Watcher {
         &self,
         checked: Result<Checked, tokio::task::JoinError>,
         behind_since: &mut Option<MonoTime>,
-        backoff: &mut Backoff,
     ) -> Result<Duration, Lost> {
         let now = clock::now();
         match checked {
             Ok(Checked::Reached(milestone, at, took)) if self.view.reached(milestone, at) => {
-                (*behind_since, *backoff) = (None, Backoff::default());
+                *behind_since = None;
                 if took <= ATTEMPT_LIMIT {
                     self.outbox.send(EtcdEvent::Alive);
                 }
@@ -400,34 +395,11 @@ impl Watcher {
                 )))
             }
             Ok(Checked::EndpointDead(text)) => Err(Lost(text)),
-            Ok(Checked::NobodyAnswers { why, took }) => {
+            Ok(Checked::NobodyAnswers(why)) => {
                 self.outbox.send(EtcdEvent::Unreachable(why));
-                Ok(backoff.after(took))
+                Ok(self.endpoints.pause())
             }
             Err(err) => Err(Lost(format!("the check ended: {err}"))),
         }
-    }
-}
-
-/// Asks the endpoint of the watch how far it should be. If it does not answer, finds out whether another one does.
-async fn check(endpoints: Arc<Endpoints>, keyspace: Keyspace, url: Arc<str>) -> Checked {
-    let ask = |client: Client| store::milestone(client, keyspace.clone());
-    let (began, limit) = (clock::now(), endpoints.patient(ATTEMPT_LIMIT));
-    let silent = match endpoints.attempt(&url, limit, &ask).await {
-        Ok(response) => {
-            let revision = response.header().map_or(0, ResponseHeader::revision);
-            let took = clock::now().since(began);
-            return Checked::Reached(store::read_milestone(&response), Revision(revision), took);
-        }
-        Err(fault) => fault.text(),
-    };
-    for other in endpoints.urls().into_iter().filter(|other| *other != url) {
-        if endpoints.attempt(&other, limit, &ask).await.is_ok() {
-            return Checked::EndpointDead(silent);
-        }
-    }
-    Checked::NobodyAnswers {
-        why: silent,
-        took: clock::now().since(began),
     }
 }

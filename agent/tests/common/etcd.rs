@@ -12,6 +12,7 @@ use std::net::TcpListener;
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 use tokio::net::TcpStream;
@@ -80,7 +81,8 @@ impl Server {
         self.child = Some(command.spawn().expect("start etcd"));
     }
 
-    fn pid(&self) -> Option<Pid> {
+    /// `None` while it is down.
+    pub fn pid(&self) -> Option<Pid> {
         let child = self.child.as_ref()?;
         Some(Pid::from_raw(child.id().cast_signed()))
     }
@@ -304,6 +306,7 @@ pub struct Relay {
     pub port: u16,
     /// The port that it leads to, from its next start on.
     pub target: u16,
+    accepted: Arc<AtomicU16>,
     task: Option<tokio::task::JoinHandle<()>>,
 }
 
@@ -313,10 +316,21 @@ impl Relay {
         let mut relay = Self {
             port: free_port(),
             target,
+            accepted: Arc::default(),
             task: None,
         };
         relay.mend().await;
         relay
+    }
+
+    /// Its address.
+    pub fn url(&self) -> String {
+        format!("http://127.0.0.1:{}", self.port)
+    }
+
+    /// How many connections it has accepted so far.
+    pub fn connections(&self) -> u16 {
+        self.accepted.load(Ordering::Relaxed)
     }
 
     /// Ends all connections and refuses new ones.
@@ -332,10 +346,11 @@ impl Relay {
         let listener = tokio::net::TcpListener::bind(("127.0.0.1", self.port))
             .await
             .expect("bind");
-        let target = self.target;
+        let (target, accepted) = (self.target, self.accepted.clone());
         self.task = Some(tokio::spawn(async move {
             let mut pairs = JoinSet::new();
             while let Ok((mut inside, _)) = listener.accept().await {
+                accepted.fetch_add(1, Ordering::Relaxed);
                 pairs.spawn(async move {
                     if let Ok(mut outside) = TcpStream::connect(("127.0.0.1", target)).await {
                         let _ = tokio::io::copy_bidirectional(&mut inside, &mut outside).await;

@@ -1,6 +1,6 @@
 //! An etcd that answers everything, but later than a member waits at first.
 
-use crate::common::{Cluster, config, keyspace};
+use crate::common::{Cluster, PATIENCE, Relay, config, keyspace};
 use garden_agent::etcd::{Etcd, EtcdEvent, LeaseEvent};
 use proto::config::Timing;
 use std::time::Duration;
@@ -60,4 +60,31 @@ async fn a_member_waits_longer_when_no_server_answers_in_time() {
     });
     let done = both.await;
     assert!(done.is_ok(), "view: {view}, session: {session}");
+}
+
+/// After a stall of some seconds, etcd would otherwise have tens of thousands of connections to accept. But a proxy may
+/// lead a new connection to another server.
+#[tokio::test]
+async fn only_a_connection_to_a_proxy_is_replaced_after_a_timeout() {
+    let cluster = Cluster::start(1).await;
+    let server = &cluster.servers[0];
+    for use_proxies in [false, true] {
+        let relays = [
+            Relay::start(server.port).await,
+            Relay::start(server.port).await,
+        ];
+        let mut config = config(relays.iter().map(Relay::url));
+        config.use_proxies = use_proxies;
+        let etcd = Etcd::open(&config, keyspace()).expect("fine");
+        etcd.read(PATIENCE).await.expect("it runs");
+        for _ in 0..3 {
+            server.freeze();
+            let read = etcd.read(Duration::from_millis(500)).await;
+            read.expect_err("it stands still");
+            server.thaw();
+            etcd.read(PATIENCE).await.expect("it runs again");
+        }
+        let opened: u16 = relays.iter().map(Relay::connections).sum();
+        assert_eq!(opened > 2, use_proxies, "{opened} connections");
+    }
 }

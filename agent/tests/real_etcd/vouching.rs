@@ -1,10 +1,11 @@
 //! Members that vouch for their leader, with a real etcd. It is frozen, so only they can extend the lease.
 
-use crate::common::{Cluster, stays_quiet, wait_for};
-use crate::holder::{Agent, held, in_memory, member_key, record_goal};
+use crate::common::{Cluster, Relay, config, stays_quiet, wait_for};
+use crate::holder::{Agent, LIMIT, held, in_memory, member_key, record_goal};
 use garden_agent::clock;
 use garden_agent::etcd::{EtcdEvent, LeaseEvent};
 use proto::core::decision::LeaseGoal;
+use proto::dcs::txn::TxnOutcome;
 use proto::dcs::{Key, Op, Txn};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -115,4 +116,58 @@ async fn a_leader_whose_loop_hangs_falls_silent_and_is_heard_again_afterwards() 
     stays_quiet(&mut other.events, 5 * EVERY, |event| came(event).is_some()).await;
     leader.hung.store(false, Ordering::Relaxed);
     wait_for(&mut other.events, "heartbeat", came).await;
+}
+
+/// A member that knows only these two addresses of etcd, and uses the first.
+async fn member_with(urls: [String; 2]) -> Agent {
+    let mut config = config(urls);
+    config.use_proxies = true;
+    let mut member = Agent::start(&config);
+    member.session().await;
+    member
+}
+
+#[tokio::test]
+async fn a_member_looks_for_no_other_server_while_its_leader_finds_none() {
+    let cluster = Cluster::start(1).await;
+    let server = &cluster.servers[0];
+    let relays = [
+        Relay::start(server.port).await,
+        Relay::start(server.port).await,
+    ];
+    let mut other = member_with(relays.each_ref().map(Relay::url)).await;
+    let _leader = lead(&cluster, ("b", &other)).await;
+    for _ in 0..10 {
+        wait_for(&mut other.events, "heartbeat", heartbeat).await;
+    }
+    let opened = || relays.each_ref().map(Relay::connections);
+    let before = opened();
+    server.freeze();
+    let away = |event: &_| matches!(event, EtcdEvent::Unreachable(_)).then_some(());
+    wait_for(&mut other.events, "report", away).await;
+    assert_eq!(opened(), before);
+    server.thaw();
+    let alive = |event: &_| matches!(event, EtcdEvent::Alive).then_some(());
+    wait_for(&mut other.events, "confirmation", alive).await;
+}
+
+#[tokio::test]
+async fn a_member_leaves_its_silent_server_when_the_leader_sees_more() {
+    let (cluster, frozen) = (Cluster::start(3).await, 2);
+    let urls = [frozen, 1].map(|at| cluster.servers[at].url());
+    let mut other = member_with(urls).await;
+    let leader = lead(&cluster, ("b", &other)).await;
+    wait_for(&mut other.events, "heartbeat", heartbeat).await;
+    cluster.servers[frozen].freeze();
+    // The first attempts fail if that was etcd's leader.
+    let put = Txn::always(vec![Op::put(Key::Status, "new")]);
+    while !matches!(
+        leader.etcd.commit(&put, LIMIT).await,
+        TxnOutcome::Committed(_)
+    ) {}
+    let has_it = |event: &_| match event {
+        EtcdEvent::Snapshot(snapshot) => snapshot.entries.get("status").map(|_| ()),
+        _ => None,
+    };
+    wait_for(&mut other.events, "new key", has_it).await;
 }

@@ -1,0 +1,57 @@
+//! Whether the leader has lost etcd, according to its heartbeats.
+//!
+//! A member whose server of etcd is silent looks for another one. If the leader finds none, it would not either, and
+//! thousands of members that all open new connections keep an etcd from recovering. So it waits for its own server.
+
+use proto::time::MonoTime;
+use std::time::Duration;
+
+/// One heartbeat without etcd counts for this long: it may be about a single server.
+const FIRST: Duration = Duration::from_secs(2);
+
+/// Several count for so many times as long as they have come, because the heartbeats end with the leader's lease.
+const TIMES: u32 = 5;
+
+/// They count for no longer than this after the last one.
+const LONGEST: Duration = Duration::from_secs(20);
+
+/// The first and the last of the heartbeats in a row in which the leader had no etcd.
+#[derive(Default)]
+pub(super) struct Outage(Option<(MonoTime, MonoTime)>);
+
+impl Outage {
+    /// Notes a heartbeat.
+    pub(super) fn heard(&mut self, has_etcd: bool, now: MonoTime) {
+        let first = match self.0 {
+            Some((first, _)) if self.lasts(now) => first,
+            _ => now,
+        };
+        self.0 = (!has_etcd).then_some((first, now));
+    }
+
+    /// Whether the leader is probably still without etcd.
+    pub(super) fn lasts(&self, now: MonoTime) -> bool {
+        self.0.is_some_and(|(first, last)| {
+            now.since(last) < (FIRST + last.since(first) * TIMES).min(LONGEST)
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn it_counts_the_longer_the_more_heartbeats_have_told_of_it() {
+        let at = |seconds| MonoTime(0) + Duration::from_secs(seconds);
+        let mut outage = Outage::default();
+        outage.heard(false, at(0));
+        assert!(outage.lasts(at(1)) && !outage.lasts(at(2)));
+        (10..=12).for_each(|second| outage.heard(false, at(second)));
+        assert!(outage.lasts(at(23)) && !outage.lasts(at(24)));
+        (13..=100).for_each(|second| outage.heard(false, at(second)));
+        assert!(outage.lasts(at(119)) && !outage.lasts(at(120)));
+        outage.heard(true, at(101));
+        assert!(!outage.lasts(at(101)));
+    }
+}
