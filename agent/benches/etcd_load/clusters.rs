@@ -1,28 +1,28 @@
 //! Starts many [idle clusters](crate::members) on one etcd, and finds out whether it carries them.
 
 use crate::common::{Cluster, Server};
-use crate::load::{Cores, Counters, run_on};
+use crate::load::{Counters, cores, move_to, run_on};
 use crate::members::{NAMES, Report, lease};
-use crate::share::{CLUSTERS_MAX, Share};
+use crate::share::{CLUSTERS_MAX, STEP, Share};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};
 
-/// The time between two lines of progress.
-const STEP: Duration = Duration::from_secs(10);
 const MEASURED: Duration = Duration::from_secs(60);
 
-/// The run ends when a process has not started its clusters, or they have not been calm, within this time.
+/// The run ends when no further cluster could be started, or they have not been calm, within this time.
 const LIMIT: Duration = Duration::from_secs(180);
+
+const ENDED: &str = "a process of members has ended, or hangs";
 
 /// One etcd and its members.
 struct Run {
     /// Before the servers, so that the members end first.
     shares: Vec<Share>,
     cluster: Cluster,
-    cores: Cores,
     began: Instant,
-    /// How many clusters have started.
+    /// How many clusters were ordered, and how many of them have started.
+    ordered: usize,
     running: usize,
     counters: Counters,
 }
@@ -34,9 +34,7 @@ struct Run {
 pub async fn measure(count: usize, stall: Option<Duration>) -> Result<(), String> {
     let mut run = Run::start().await;
     eprintln!(" time  clusters  cores: etcd  members  requests/s  unextended  unconfirmed  losses");
-    while run.running < count {
-        run.add(CLUSTERS_MAX.min(count - run.running)).await?;
-    }
+    run.grow(count).await?;
     run.calm_down().await?;
     if let Some(stall) = stall {
         run.stall(stall).await?;
@@ -68,36 +66,59 @@ impl Run {
         let (_, files) = getrlimit(Resource::RLIMIT_NOFILE).expect("read the limit of files");
         setrlimit(Resource::RLIMIT_NOFILE, files, files).expect("raise the limit of files");
         // Real members have machines of their own. Here their thousands of threads would leave etcd's few no CPU,
-        // whenever many of them wake at once.
-        let cores = Cores::split();
-        run_on(&cores.etcd);
+        // whenever many of them wake at once. So they get only half of the cores.
+        let cores = cores();
+        let (for_etcd, for_members) = cores.split_at(cores.len() / 2);
+        run_on(for_etcd);
         let mut cluster = Cluster::start(3).await;
         for server in &mut cluster.servers {
             server.restart_with_default_times();
         }
         cluster.ready(&cluster.config()).await;
-        run_on(&cores.members);
+        // etcd may use all of them: on one core, a server that collects its garbage holds up the other two.
+        for server in &cluster.servers {
+            move_to(server, &cores);
+        }
+        run_on(for_members);
         Self {
-            counters: Counters::read(&cluster, &cores).await,
+            counters: Counters::read(&cluster, &[]).await,
             shares: Vec::new(),
             cluster,
-            cores,
             began: Instant::now(),
+            ordered: 0,
             running: 0,
         }
     }
 
-    /// Starts so many more clusters.
-    async fn add(&mut self, count: usize) -> Result<(), String> {
-        let (wanted, end) = (self.running + count, Instant::now() + LIMIT);
-        let endpoints = self.cluster.config().endpoints;
-        self.shares
-            .push(Share::spawn(self.running..wanted, endpoints));
-        while self.running < wanted {
-            if Instant::now() > end {
-                return Err(format!("only {} have started", self.running));
+    /// A start costs as much as a minute of idling. So they come more slowly as the processors get busy, and none comes
+    /// while leaders are late.
+    async fn grow(&mut self, count: usize) -> Result<(), String> {
+        let (mut grown, mut late) = (Instant::now(), false);
+        while self.running < count {
+            if !late && self.ordered < count {
+                let more = 110usize.saturating_sub(self.ordered / 21).max(15);
+                self.order(more.min(count - self.ordered)).await?;
+                grown = Instant::now();
             }
-            self.step().await?;
+            if grown.elapsed() > LIMIT {
+                return Err(format!("it is overloaded with {}", self.running));
+            }
+            late = self.step().await?.unchecked > lease() / 2;
+        }
+        Ok(())
+    }
+
+    /// Has so many clusters started, by the last process or by a new one.
+    async fn order(&mut self, mut count: usize) -> Result<(), String> {
+        while count > 0 {
+            if self.ordered == self.shares.len() * CLUSTERS_MAX {
+                let endpoints = self.cluster.config().endpoints;
+                self.shares.push(Share::spawn(self.ordered, endpoints));
+            }
+            let more = count.min(self.shares.len() * CLUSTERS_MAX - self.ordered);
+            let share = self.shares.last_mut().expect("one has room");
+            share.start(more).await.ok_or(ENDED)?;
+            (self.ordered, count) = (self.ordered + more, count - more);
         }
         Ok(())
     }
@@ -133,10 +154,10 @@ impl Run {
         let mut seen = Report::default();
         for share in &mut self.shares {
             let report = timeout(LIMIT, share.report()).await.ok().flatten();
-            seen.add(report.ok_or("a process of members does not answer")?);
+            seen.add(report.ok_or(ENDED)?);
         }
         self.running += seen.clusters;
-        let counters = Counters::read(&self.cluster, &self.cores).await;
+        let counters = Counters::read(&self.cluster, &self.shares).await;
         let load = counters.since(&std::mem::replace(&mut self.counters, counters));
         let requests = load.served.map(|[requests, _]| format!("{requests:.0}"));
         eprintln!(

@@ -1,45 +1,60 @@
-//! How busy etcd and the members are. Each of the two has half of the cores.
+//! Where etcd and the members run, and how busy they are.
 
-use crate::common::Cluster;
+use crate::common::{Cluster, Server};
+use crate::share::Share;
 use garden_agent::http::{HttpClient, HttpOptions};
 use nix::sched::{CpuSet, sched_getaffinity, sched_setaffinity};
+use nix::time::{ClockId, clock_getcpuclockid};
 use nix::unistd::Pid;
 use std::time::{Duration, Instant};
 
 /// An etcd that is overloaded does not show its metrics, either.
 const METRICS_LIMIT: Duration = Duration::from_secs(3);
 
-/// The cores that this process may use, in two halves.
-pub struct Cores {
-    pub etcd: Vec<usize>,
-    pub members: Vec<usize>,
+/// Priorities, as for nice(1). The few threads of etcd come before the thousands of the members, but do not starve them.
+const ETCD_NICE: i32 = 12;
+pub const MEMBERS_NICE: i32 = 19;
+
+/// The cores that this process may use.
+pub fn cores() -> Vec<usize> {
+    let allowed = sched_getaffinity(Pid::from_raw(0)).expect("read the affinity");
+    let cores = (0..CpuSet::count()).filter(|core| allowed.is_set(*core) == Ok(true));
+    cores.collect()
 }
 
-impl Cores {
-    pub fn split() -> Self {
-        let allowed = sched_getaffinity(Pid::from_raw(0)).expect("read the affinity");
-        let cores = (0..CpuSet::count()).filter(|core| allowed.is_set(*core) == Ok(true));
-        let mut etcd: Vec<usize> = cores.collect();
-        let members = etcd.split_off(etcd.len() / 2);
-        Self { etcd, members }
-    }
-}
-
-/// Keeps this thread, and the processes that it starts from now on, on these cores.
-pub fn run_on(cores: &[usize]) {
+fn set_of(cores: &[usize]) -> CpuSet {
     let mut set = CpuSet::new();
     for core in cores {
         set.set(*core).expect("a core");
     }
-    sched_setaffinity(Pid::from_raw(0), &set).expect("etcd and the members need a core each");
+    set
+}
+
+/// Keeps this thread, and the processes that it starts from now on, on these cores.
+pub fn run_on(cores: &[usize]) {
+    sched_setaffinity(Pid::from_raw(0), &set_of(cores)).expect("two cores or more");
+}
+
+/// Lets a running server use these cores, beside the members. It still runs as many threads at once as it had cores at its start.
+pub fn move_to(server: &Server, cores: &[usize]) {
+    let threads = format!("/proc/{}/task", server.pid().expect("it runs"));
+    for thread in std::fs::read_dir(threads)
+        .expect("list its threads")
+        .flatten()
+    {
+        let id = thread.file_name().to_string_lossy().parse().expect("an id");
+        sched_setaffinity(Pid::from_raw(id), &set_of(cores)).expect("move a thread");
+        let thread = rustix::process::Pid::from_raw(id);
+        rustix::process::setpriority_process(thread, ETCD_NICE).expect("lower its priority");
+    }
 }
 
 /// Counters at one moment.
 #[derive(Clone, Copy)]
 pub struct Counters {
     at: Instant,
-    /// Seconds for which the cores of etcd, and those of the members, have been idle, and the number of each.
-    idle: [(f64, f64); 2],
+    /// CPU seconds of etcd's servers, and of the members' processes.
+    cpu: [f64; 2],
     /// Requests and writes of all servers.
     served: Option<[f64; 2]>,
 }
@@ -53,39 +68,33 @@ pub struct Load {
 }
 
 impl Counters {
-    pub async fn read(cluster: &Cluster, cores: &Cores) -> Self {
+    pub async fn read(cluster: &Cluster, shares: &[Share]) -> Self {
         let served = served(cluster).await;
-        let stat = std::fs::read_to_string("/proc/stat").expect("read /proc/stat");
-        let idle = [&cores.etcd, &cores.members].map(|cores| {
-            let seconds = cores.iter().map(|core| idle_seconds(&stat, *core));
-            (seconds.sum(), cores.len() as f64)
-        });
-        let at = Instant::now();
-        Self { at, idle, served }
+        let etcd = cluster.servers.iter().filter_map(Server::pid);
+        let members = shares.iter().filter_map(Share::pid);
+        Self {
+            at: Instant::now(),
+            cpu: [etcd.map(cpu_seconds).sum(), members.map(cpu_seconds).sum()],
+            served,
+        }
     }
 
     pub fn since(&self, before: &Self) -> Load {
         let seconds = (self.at - before.at).as_secs_f64();
-        let [etcd_cores, member_cores] = [0, 1].map(|half| {
-            let ((idle, cores), (earlier, _)) = (self.idle[half], before.idle[half]);
-            (cores - (idle - earlier) / seconds).max(0.0)
-        });
+        let rates = |now: [f64; 2], then: [f64; 2]| [0, 1].map(|at| (now[at] - then[at]) / seconds);
+        let [etcd_cores, member_cores] = rates(self.cpu, before.cpu);
         let both = self.served.zip(before.served);
         Load {
             etcd_cores,
             member_cores,
-            served: both.map(|(now, then)| [0, 1].map(|at| (now[at] - then[at]) / seconds)),
+            served: both.map(|(now, then)| rates(now, then)),
         }
     }
 }
 
-/// `idle` and `iowait` of proc_stat(5), which counts in hundredths.
-fn idle_seconds(stat: &str, core: usize) -> f64 {
-    let name = format!("cpu{core} ");
-    let line = stat.lines().find_map(|line| line.strip_prefix(&name));
-    let columns = line.expect("a line for each core").split(' ');
-    let idle = columns.skip(3).take(2).flat_map(str::parse::<f64>);
-    idle.sum::<f64>() / 100.0
+fn cpu_seconds(process: Pid) -> f64 {
+    let spent = clock_getcpuclockid(process).and_then(ClockId::now);
+    Duration::from(spent.expect("the process runs")).as_secs_f64()
 }
 
 async fn served(cluster: &Cluster) -> Option<[f64; 2]> {

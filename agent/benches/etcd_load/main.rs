@@ -44,7 +44,6 @@ enum What {
     #[command(hide = true)]
     Share {
         first: usize,
-        count: usize,
         endpoints: Vec<String>,
     },
 }
@@ -59,11 +58,7 @@ async fn main() -> ExitCode {
             }
         }
         What::Logins { count } => logins::measure(count).await,
-        What::Share {
-            first,
-            count,
-            endpoints,
-        } => share::run(first..first + count, endpoints).await,
+        What::Share { first, endpoints } => share::run(first, endpoints).await,
     }
     ExitCode::SUCCESS
 }

@@ -12,7 +12,7 @@ use proto::core::seen::HeldRecord;
 use proto::dcs::txn::TxnOutcome;
 use proto::dcs::{Key, Keyspace, Op, Txn};
 use proto::ids::Revision;
-use std::sync::{LazyLock, Mutex, MutexGuard};
+use proto::time::MonoTime;
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 
@@ -45,10 +45,11 @@ impl Report {
     }
 }
 
-/// What the members of this process have seen since somebody took it.
-pub fn report() -> MutexGuard<'static, Report> {
-    static REPORT: LazyLock<Mutex<Report>> = LazyLock::new(Mutex::default);
-    REPORT.lock().expect("no panic")
+/// The members of one cluster. The first one leads.
+pub struct Members {
+    drivers: Vec<(Etcd, mpsc::Receiver<EtcdEvent>)>,
+    confirmed: [Instant; NAMES.len()],
+    extended: MonoTime,
 }
 
 /// The default length of a leader's lease.
@@ -56,20 +57,15 @@ pub fn lease() -> Duration {
     Duration::from_millis(NativeConfig::default().lease_ms)
 }
 
-/// Starts one cluster, which then idles until the process ends.
-pub async fn start(number: usize, mut endpoints: Vec<String>) {
+/// Starts one cluster.
+pub async fn start(number: usize, mut endpoints: Vec<String>) -> Members {
     let mut members = Vec::new();
     for name in NAMES {
         fastrand::shuffle(&mut endpoints);
         let keyspace = Keyspace::new("service", &format!("cluster{number}"));
         let config = config(endpoints.clone());
-        let started = tokio::task::spawn_blocking(move || {
-            // The keeper's thread inherits this. Our main thread does the work of hundreds of others, and must not wait
-            // in line with as many keepers.
-            rustix::process::setpriority_process(None, 19).expect("lower the priority");
-            Etcd::connect(&config, keyspace, Timing::default())
-        });
-        let (etcd, events) = started.await.expect("no panic").expect("start a member");
+        let started = Etcd::connect(&config, keyspace, Timing::default());
+        let (etcd, events) = started.expect("start a member");
         write(
             &etcd,
             vec![Op::put_leased(Key::Member(name.into()), member_key(name))],
@@ -109,9 +105,13 @@ pub async fn start(number: usize, mut endpoints: Vec<String>) {
     let standbys = members[1..].iter().map(|(etcd, _)| etcd);
     let standbys = NAMES[1..].iter().copied().zip(standbys).collect::<Vec<_>>();
     leader.keeper().reach_members(in_memory(&standbys));
+    leader.keeper().progress();
     leader.keeper().adopt_record(record, held);
-    report().clusters += 1;
-    tokio::spawn(idle(members));
+    Members {
+        drivers: members,
+        confirmed: [Instant::now(); NAMES.len()],
+        extended: clock::now(),
+    }
 }
 
 async fn write(etcd: &Etcd, keys: Vec<Op>) -> Revision {
@@ -124,21 +124,19 @@ async fn write(etcd: &Etcd, keys: Vec<Op>) -> Revision {
     }
 }
 
-/// Does for one cluster what its member loops would do. The first member leads.
-async fn idle(mut members: Vec<(Etcd, mpsc::Receiver<EtcdEvent>)>) {
-    let (mut confirmed, mut checked) = ([Instant::now(); NAMES.len()], clock::now());
-    loop {
-        tokio::time::sleep(lease() / 4).await;
+impl Members {
+    /// Does what their member loops would do about once a second.
+    pub fn look(&mut self) -> Report {
         let mut seen = Report::default();
-        for ((etcd, events), confirmed) in members.iter_mut().zip(&mut confirmed) {
+        for ((etcd, events), confirmed) in self.drivers.iter_mut().zip(&mut self.confirmed) {
             etcd.keeper().progress();
             seen.unconfirmed = seen.unconfirmed.max(confirmed.elapsed());
             while let Ok(event) = events.try_recv() {
                 match event {
                     EtcdEvent::Alive => *confirmed = Instant::now(),
                     EtcdEvent::Lease(LeaseEvent::Record(held)) => {
-                        seen.unchecked = seen.unchecked.max(held.sent_at.since(checked));
-                        checked = held.sent_at;
+                        seen.unchecked = seen.unchecked.max(held.sent_at.since(self.extended));
+                        self.extended = held.sent_at;
                     }
                     EtcdEvent::Gap
                     | EtcdEvent::Lease(
@@ -148,7 +146,7 @@ async fn idle(mut members: Vec<(Etcd, mpsc::Receiver<EtcdEvent>)>) {
                 }
             }
         }
-        seen.unchecked = seen.unchecked.max(clock::now().since(checked));
-        report().add(seen);
+        seen.unchecked = seen.unchecked.max(clock::now().since(self.extended));
+        seen
     }
 }

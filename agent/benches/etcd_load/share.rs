@@ -1,14 +1,20 @@
-//! A process with some of the clusters. It answers each line of input with a [`Report`], and ends with its input.
+//! A process with some of the clusters. A line of input is a number of clusters to start within the next [`STEP`], or is
+//! empty and asks for a [`Report`]. The process ends with its input.
 
-use crate::members::{Report, report, start};
-use std::ops::Range;
+use crate::load::MEMBERS_NICE;
+use crate::members::{Members, Report, lease, start};
+use nix::unistd::Pid;
 use std::process::Stdio;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
 
 /// A member needs about eleven file descriptors, and one process may not have enough for all.
 pub const CLUSTERS_MAX: usize = 250;
+
+/// The time between two reports.
+pub const STEP: Duration = Duration::from_secs(10);
 
 /// The process, as its parent sees it.
 pub struct Share {
@@ -17,11 +23,10 @@ pub struct Share {
 }
 
 impl Share {
-    /// Starts a process for these clusters.
-    pub fn spawn(numbers: Range<usize>, endpoints: Vec<String>) -> Self {
+    /// Starts a process whose first cluster will have this number.
+    pub fn spawn(first: usize, endpoints: Vec<String>) -> Self {
         let mut child = Command::new(std::env::current_exe().expect("our path"))
-            .arg("share")
-            .args([numbers.start, numbers.len()].map(|number| number.to_string()))
+            .args(["share", &first.to_string()])
             .args(endpoints)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -32,30 +37,66 @@ impl Share {
         Self { child, reports }
     }
 
+    pub fn pid(&self) -> Option<Pid> {
+        Some(Pid::from_raw(self.child.id()?.cast_signed()))
+    }
+
+    /// Has so many more clusters started; `None` if the process has ended.
+    pub async fn start(&mut self, more: usize) -> Option<()> {
+        self.send(&format!("{more}\n")).await
+    }
+
+    async fn send(&mut self, line: &str) -> Option<()> {
+        let input = self.child.stdin.as_mut()?;
+        input.write_all(line.as_bytes()).await.ok()
+    }
+
     /// What its members have seen since the last call; `None` if it has ended.
     pub async fn report(&mut self) -> Option<Report> {
-        self.child.stdin.as_mut()?.write_all(b"\n").await.ok()?;
+        self.send("\n").await?;
         serde_json::from_str(&self.reports.next_line().await.ok()??).ok()
     }
 }
 
-/// The process itself.
-pub async fn run(numbers: Range<usize>, endpoints: Vec<String>) {
-    std::thread::spawn(|| {
-        for _ in std::io::stdin().lines() {
-            let taken = std::mem::take(&mut *report());
-            println!("{}", serde_json::json!(taken));
-        }
-        std::process::exit(0);
-    });
-    for number in numbers {
-        tokio::spawn(start(number, endpoints.clone()));
-        tokio::time::sleep(start_pause(number)).await;
-    }
-    std::future::pending().await
+#[derive(Default)]
+struct Running {
+    clusters: Vec<Members>,
+    seen: Report,
 }
 
-/// A start costs as much as a minute of idling, so they come more slowly as the processors get busy.
-fn start_pause(number: usize) -> Duration {
-    Duration::from_millis((70 + number as u64 / 12).min(400))
+/// The process itself.
+pub async fn run(mut next: usize, endpoints: Vec<String>) {
+    let running = Arc::<Mutex<Running>>::default();
+    // This thread does the work of hundreds of member loops, and must not wait in line with as many keepers.
+    let loops = running.clone();
+    std::thread::spawn(move || {
+        loop {
+            std::thread::sleep(lease() / 4);
+            let Running { clusters, seen } = &mut *loops.lock().expect("no panic");
+            clusters.iter_mut().for_each(|one| seen.add(one.look()));
+        }
+    });
+    // The keepers inherit this. If the watches on this thread came before them, a watch that finds its leader late would
+    // make it later still by asking etcd.
+    rustix::process::setpriority_process(None, MEMBERS_NICE).expect("lower the priority");
+    let line = || tokio::task::spawn_blocking(|| std::io::stdin().lines().next());
+    while let Some(line) = line().await.expect("no panic") {
+        let Ok(more) = line.expect("read").parse::<u32>() else {
+            let seen = std::mem::take(&mut running.lock().expect("no panic").seen);
+            println!("{}", serde_json::json!(seen));
+            continue;
+        };
+        for turn in 0..more {
+            let (running, started) = (running.clone(), start(next, endpoints.clone()));
+            next += 1;
+            tokio::spawn(async move {
+                tokio::time::sleep(STEP * turn / more).await;
+                let members = started.await;
+                let mut running = running.lock().expect("no panic");
+                running.clusters.push(members);
+                running.seen.clusters += 1;
+            });
+        }
+    }
+    std::process::exit(0);
 }
