@@ -26,11 +26,13 @@ use tower::util::BoxCloneSyncService;
 use tower::{BoxError, Service};
 
 /// HTTP/2 pings on a connection whose streams are silent for this long. They end connections to servers that hang or have
-/// disappeared, and keep a proxy from closing an idle one. Our own checks find a dead server earlier whenever something
-/// changes in the cluster. The limit outlasts an election of etcd, after which thousands of members would otherwise read
-/// and watch anew.
+/// disappeared. Our own checks find a dead server earlier whenever something changes in the cluster. The limit
+/// outlasts an election of etcd, after which thousands of members would otherwise read and watch anew.
 const PING_EVERY: Duration = Duration::from_secs(40);
 const PING_LIMIT: Duration = Duration::from_secs(15);
+
+/// The same where a proxy may stand between, which closes a connection that is silent for as little as 20 or 30 s.
+const PING_PROXY_EVERY: Duration = Duration::from_secs(16);
 
 /// The kernel ends a connection when the other host has not acknowledged our data for so many milliseconds. That tells a
 /// broken network, after which an old connection would stay silent for long, from a server that is only slow.
@@ -60,13 +62,18 @@ impl Finding {
 /// A client for one server. It connects with the first request, and again when the connection is lost.
 pub(super) async fn client(
     url: &str,
+    by_proxy: bool,
     tls: Option<&ClientFiles>,
     login: &Arc<Login>,
     finding: &Finding,
 ) -> Result<Client, Fault> {
     let endpoint = Endpoint::from_shared(url.to_owned())
         .map_err(|err| Fault::Away(format!("{url} is no address of a server: {err}")))?
-        .http2_keep_alive_interval(PING_EVERY)
+        .http2_keep_alive_interval(if by_proxy {
+            PING_PROXY_EVERY
+        } else {
+            PING_EVERY
+        })
         .keep_alive_timeout(PING_LIMIT)
         .keep_alive_while_idle(false);
     let channel = endpoint.connect_with_connector_lazy(Connector {

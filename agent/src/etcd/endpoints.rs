@@ -155,8 +155,8 @@ impl Endpoints {
     }
 
     /// Goes on to the next endpoint. The connection to this one is kept: a new one costs a busy etcd more than a request,
-    /// and [`connect`] ends those that are dead. Only a proxy, which a single address may be, too, can lead a new
-    /// connection to a better server.
+    /// and [`connect`] ends those that are dead. With a proxy it is dropped, because a new one may reach a better server.
+    /// The only address that we know may be a proxy, too.
     pub(crate) fn leave(&self, url: &str) {
         let mut slots = self.slots();
         let count = slots.list.len();
@@ -183,7 +183,8 @@ impl Endpoints {
             return Ok(client);
         }
         let Directory { tls, login, .. } = &*self.directory;
-        let client = connect::client(url, tls.as_ref(), login, &finding).await?;
+        let by_proxy = self.directory.use_proxies || self.directory.configured().len() == 1;
+        let client = connect::client(url, by_proxy, tls.as_ref(), login, &finding).await?;
         self.with_slot(url, |slot| slot.client = Some(client.clone()));
         Ok(client)
     }
