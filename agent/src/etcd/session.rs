@@ -70,8 +70,8 @@ pub(crate) struct SessionLoop {
     stream: Option<Stream>,
     /// The member loop may believe that `/leader` is on this lease.
     led: bool,
-    /// At the last look it was not.
-    doubted: bool,
+    /// Since when each look has found that it is not.
+    doubted_since: Option<MonoTime>,
 }
 
 fn ttl_of(goal: &LeaseGoal) -> Duration {
@@ -104,7 +104,7 @@ impl SessionLoop {
             lease: None,
             stream: None,
             led: false,
-            doubted: false,
+            doubted_since: None,
         }
     }
 
@@ -166,6 +166,7 @@ impl SessionLoop {
         });
         self.stream = None;
         self.led = false;
+        self.doubted_since = None;
         self.tools.shared.set_session(id);
         self.tools.tell(LeaseEvent::Session(session));
         // No pause, because a leader must check at once that its key is attached to the new lease.
@@ -239,7 +240,9 @@ impl SessionLoop {
         let ours = self
             .leader_is_ours(beat, session.id, attempt_limit(length))
             .await;
-        let doubted = std::mem::replace(&mut self.doubted, matches!(ours, Ok(false)));
+        let now = clock::now();
+        let since = self.doubted_since.unwrap_or(now);
+        self.doubted_since = matches!(ours, Ok(false)).then_some(since);
         match ours {
             Ok(true) => {
                 let deadline = session.sent_at + length.saturating_sub(COMPATIBLE_MARGIN);
@@ -248,8 +251,9 @@ impl SessionLoop {
                 beat_every(length, false)
             }
             Ok(false) if leads(goal) => {
-                // The member loop may be about to write the key, so look again soon.
-                if doubted {
+                // The member loop may be about to write the key, so look again soon. New orders may bring that look at
+                // once, which is why the time counts and not the number of looks.
+                if now.since(since) >= BEAT_EVERY_MIN {
                     let why = format!("/leader is not on our etcd lease {}", session.id);
                     self.tools.tell(LeaseEvent::Refused(why));
                 }

@@ -49,15 +49,35 @@ fn refused(event: &EtcdEvent) -> bool {
     matches!(event, EtcdEvent::Lease(LeaseEvent::Refused(_)))
 }
 
+/// The key of a new leader is written a moment after the goal is set.
+#[tokio::test]
+async fn a_missing_leader_key_is_told_only_after_a_while_however_often_the_keeper_looks() {
+    let cluster = Cluster::start(1).await;
+    let mut agent = Agent::start(&cluster.config());
+    agent.short_session().await;
+    let began = clock::now();
+    agent.etcd.keeper().set(LeaseGoal::Leader { ttl: TTL });
+    let wake = async {
+        loop {
+            agent.etcd.keeper().reach_members(in_memory(&[]));
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::select! {
+        () = wake => {}
+        () = wait_for(&mut agent.events, "refusal", |event| refused(event).then_some(())) => {}
+    }
+    let after = clock::now().since(began);
+    assert!(after >= Duration::from_millis(500), "told after {after:?}");
+}
+
 #[tokio::test]
 async fn a_leader_gets_new_deadlines_only_while_its_key_is_on_its_lease() {
     let cluster = Cluster::start(1).await;
     let mut agent = Agent::start(&cluster.config());
     let session = agent.short_session().await;
-    agent.etcd.keeper().set(LeaseGoal::Leader { ttl: TTL });
-    // The key of a new leader is written a moment later, which is no complaint.
-    stays_quiet(&mut agent.events, Duration::from_millis(200), refused).await;
     agent.lead().await;
+    agent.etcd.keeper().set(LeaseGoal::Leader { ttl: TTL });
     for _ in 0..3 {
         let (epoch, deadline) = agent.renewal().await;
         let left = clock::now().until(deadline);
