@@ -1,7 +1,8 @@
 //! One check of the watch: how far should it have come, and does its server still answer?
 
 use super::EtcdEvent;
-use super::endpoints::{ATTEMPT_LIMIT, no_answer};
+use super::endpoints::ATTEMPT_LIMIT;
+use super::failures::{among, no_answer};
 use super::patience::spread;
 use super::store::{self, Milestone};
 use super::watch::{READING_LASTS, Watcher};
@@ -42,12 +43,14 @@ impl Watcher {
             }
             Err(fault) => fault.text(),
         };
-        for other in endpoints.urls().into_iter().filter(|other| *other != url) {
-            if endpoints.attempt(&other, limit, &ask).await.is_ok() {
+        let mut others = endpoints.urls();
+        others.retain(|other| *other != url);
+        for other in &others {
+            if endpoints.attempt(other, limit, &ask).await.is_ok() {
                 return Checked::EndpointDead(silent);
             }
         }
-        Checked::NobodyAnswers(silent)
+        Checked::NobodyAnswers(among(silent, others.len() + 1))
     }
 
     /// Waits for `limit`, and then for as long as the leader sees what we do, or [has no etcd either](super::outage).
@@ -59,7 +62,8 @@ impl Watcher {
             let outage = self.view.leader_lacks_etcd();
             if outage && !std::mem::replace(&mut told, true) {
                 self.view.doubt(true);
-                let why = no_answer(url, limit);
+                let silent = no_answer(url, limit);
+                let why = format!("{silent}, and the leader has no answer from etcd either");
                 self.outbox.send(EtcdEvent::Unreachable(why));
             }
             if !outage && !self.view.has_readings(READING_LASTS) {

@@ -9,6 +9,7 @@
 use super::connect::{self, Finding};
 use super::directory::Directory;
 use super::error::{EtcdError, Fault, classify};
+use super::failures::{Failures, no_answer};
 use super::patience::Patience;
 use crate::clock;
 use etcd_client::{Client, Error, GetResponse, ResponseHeader};
@@ -314,15 +315,16 @@ impl Endpoints {
         Fut: Future<Output = Result<T, Error>>,
     {
         let deadline = clock::now() + limit;
-        let mut last = self.find_servers(limit, false).await;
+        let mut failures = Failures::default();
+        failures.note_dns(self.find_servers(limit, false).await);
         loop {
             if clock::now() >= deadline {
-                return Err(last.unwrap_or_else(|| Fault::Away(String::from("no time left"))));
+                return Err(failures.fault());
             }
             for url in self.urls() {
                 let left = clock::now().until(deadline);
                 if left.is_zero() {
-                    return Err(last.unwrap_or_else(|| Fault::Away(String::from("no time left"))));
+                    return Err(failures.fault());
                 }
                 match self.attempt(&url, left.min(attempt_limit), &request).await {
                     Ok(answer) => return Ok((answer, url)),
@@ -330,12 +332,12 @@ impl Endpoints {
                     Err(fault @ (Fault::LeaseGone | Fault::Denied(_) | Fault::Compacted)) => {
                         return Err(fault);
                     }
-                    Err(fault) => last = Some(worse(last, fault)),
+                    Err(fault) => failures.note(url, fault),
                 }
             }
             tokio::time::sleep(self.pause().min(clock::now().until(deadline))).await;
             let left = clock::now().until(deadline);
-            last = self.find_servers(left, true).await.or(last);
+            failures.note_dns(self.find_servers(left, true).await);
         }
     }
 
@@ -431,15 +433,6 @@ impl Endpoints {
     }
 }
 
-/// A timeout in words.
-pub(super) fn no_answer(url: &str, limit: Duration) -> String {
-    let millis = u64::try_from(limit.as_millis()).unwrap_or(u64::MAX);
-    format!(
-        "{url} did not answer within {:?}",
-        Duration::from_millis(millis)
-    )
-}
-
 /// A linearizable read of one key. A server that answers it is alive and can reach etcd's leader, and its answer names
 /// the cluster.
 fn probe(key: &str) -> impl Fn(Client) -> BoxedGet + use<> {
@@ -451,15 +444,6 @@ fn probe(key: &str) -> impl Fn(Client) -> BoxedGet + use<> {
 }
 
 type BoxedGet = Pin<Box<dyn Future<Output = Result<GetResponse, Error>> + Send>>;
-
-/// Which of two faults to report. An operator has to do something about a refused password or another cluster, so a
-/// missing answer of the next endpoint must not hide them.
-fn worse(last: Option<Fault>, fault: Fault) -> Fault {
-    match last {
-        Some(kept @ (Fault::Credentials(_) | Fault::Other { .. })) => kept,
-        _ => fault,
-    }
-}
 
 #[cfg(test)]
 mod tests {

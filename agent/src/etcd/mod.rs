@@ -12,7 +12,7 @@
 //!
 //! | files | job |
 //! |---|---|
-//! | [`error`] | which answers of etcd are definite |
+//! | [`error`], `failures` | which answers of etcd are definite, and which error is reported |
 //! | `directory`, `srv`, `endpoints` | which server to ask |
 //! | `patience`, `outage` | how long to wait for it |
 //! | `connect`, `login` | connections and authentication |
@@ -33,6 +33,7 @@ mod connect;
 mod directory;
 mod endpoints;
 pub mod error;
+mod failures;
 mod heartbeats;
 pub mod keeper;
 mod line;

@@ -131,6 +131,27 @@ async fn an_etcd_on_new_hosts_is_accepted_when_its_name_has_moved() {
     commit(&etcd, "1").await;
 }
 
+/// With one address in the message, an operator looks for the fault on that host alone.
+#[tokio::test]
+async fn an_outage_of_all_servers_is_not_told_as_that_of_one() {
+    let cluster = Cluster::start(3).await;
+    let started = Etcd::connect(&cluster.config(), keyspace(), Timing::default());
+    let (etcd, mut events) = started.expect("fine");
+    let alive = |event: &EtcdEvent| matches!(event, EtcdEvent::Alive).then_some(());
+    wait_for(&mut events, "view", alive).await;
+    for server in &cluster.servers {
+        server.freeze();
+    }
+    let told = |event: &EtcdEvent| match event {
+        EtcdEvent::Unreachable(why) => why.contains("3 addresses were tried").then_some(()),
+        _ => None,
+    };
+    wait_for(&mut events, "word of all servers", told).await;
+    let read = etcd.read(Duration::from_secs(5)).await;
+    let error = read.expect_err("they stand still").to_string();
+    assert!(error.contains("3 addresses were tried"), "{error}");
+}
+
 #[tokio::test]
 async fn without_an_endpoint_that_answers_there_is_an_error_in_time() {
     let dead = format!("http://127.0.0.1:{}", free_port());

@@ -1,0 +1,58 @@
+//! What to report when one server after the other has failed.
+
+use super::error::Fault;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The failed attempts of one request.
+#[derive(Default)]
+pub(super) struct Failures {
+    urls: BTreeSet<Arc<str>>,
+    worst: Option<Fault>,
+}
+
+impl Failures {
+    /// An attempt at `url` has failed. An operator has to do something about a refused password or another cluster, so a
+    /// missing answer of the next endpoint does not hide them.
+    pub(super) fn note(&mut self, url: Arc<str>, fault: Fault) {
+        self.urls.insert(url);
+        if !matches!(
+            self.worst,
+            Some(Fault::Credentials(_) | Fault::Other { .. })
+        ) {
+            self.worst = Some(fault);
+        }
+    }
+
+    /// Notes why DNS has not named the servers, if it has not. That may explain all attempts so far.
+    pub(super) fn note_dns(&mut self, fault: Option<Fault>) {
+        self.worst = fault.or(self.worst.take());
+    }
+
+    /// The fault to report.
+    pub(super) fn fault(self) -> Fault {
+        match self.worst {
+            Some(Fault::Away(text)) => Fault::Away(among(text, self.urls.len())),
+            Some(fault) => fault,
+            None => Fault::Away(String::from("no time left")),
+        }
+    }
+}
+
+/// The failure of one of so many `tried` addresses. Alone, it would send an operator to look at that host only.
+pub(super) fn among(text: String, tried: usize) -> String {
+    match tried {
+        0 | 1 => text,
+        _ => format!("{text} ({tried} addresses were tried, and all failed)"),
+    }
+}
+
+/// A timeout in words.
+pub(super) fn no_answer(url: &str, limit: Duration) -> String {
+    let millis = u64::try_from(limit.as_millis()).unwrap_or(u64::MAX);
+    format!(
+        "{url} did not answer within {:?}",
+        Duration::from_millis(millis)
+    )
+}
