@@ -66,6 +66,16 @@ impl Change {
         let at = |step: Option<&(Step, Entry)>| step.map_or(0, |(_, entry)| entry.wall_ms);
         at(self.steps.last()).saturating_sub(at(self.steps.first()))
     }
+
+    /// If the new leader had to leave the free lock alone for a while: for how many milliseconds, and its first such
+    /// decision.
+    pub fn held_back(&self) -> Option<(i64, &Entry)> {
+        let held = |entry: &Entry| HELD_BACK.contains(&entry.rule.as_str());
+        let mut own = self.entries.iter().filter(|entry| entry.member == self.to);
+        let first = own.find(|entry| held(entry))?;
+        let next = own.find(|entry| !held(entry))?;
+        Some((next.wall_ms.saturating_sub(first.wall_ms), first))
+    }
 }
 
 /// Rules by which a member goes on as before.
@@ -130,6 +140,8 @@ const DETECTED: &[&str] = &[
     "leading-blind",
     "shutdown-stop",
     "shutdown-release",
+    "race-not-allowed",
+    "race-backoff",
     "race-ask",
     "race-claim",
     "race-candidate",
@@ -152,6 +164,9 @@ const FENCED: &[&str] = &[
     "wait-promises",
     "race-ask",
 ];
+
+/// Rules by which a member leaves a free lock alone, whatever the others do.
+const HELD_BACK: &[&str] = &["race-not-allowed", "race-backoff"];
 
 const ELECTED: &[&str] = &["race-claim", "race-candidate", "fenced-claim"];
 
@@ -275,7 +290,7 @@ mod tests {
     fn every_rule_that_is_named_exists() {
         let known: Vec<&str> = Reason::RULES.iter().map(|(id, _)| *id).collect();
         for rule in [
-            STEADY, FOLLOWING, LEADING, LED, DETECTED, FENCED, ELECTED, PROMOTED,
+            STEADY, FOLLOWING, LEADING, LED, DETECTED, FENCED, HELD_BACK, ELECTED, PROMOTED,
         ]
         .concat()
         {

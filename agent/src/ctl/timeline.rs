@@ -42,6 +42,11 @@ pub async fn timeline(session: &Session, args: Timeline) -> CtlResult<()> {
             outlook::after_loss(&cluster)
         );
     }
+    if let Some((waited, entry)) = change.held_back() {
+        // The sentence begins with Patroni's words, but there was no leader to follow.
+        let why = (entry.reason).trim_start_matches("following a different leader because ");
+        say!("{} had to wait for {waited} ms: {why}", change.to);
+    }
     if args.all {
         sayn!("{}", everything(&change).draw(None, screen));
     }

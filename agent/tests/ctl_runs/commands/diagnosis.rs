@@ -41,6 +41,26 @@ async fn timeline_uses_the_journals_that_it_can_read() {
 }
 
 #[tokio::test]
+async fn timeline_counts_and_names_the_wait_of_a_member_that_had_promised_not_to_lead() {
+    let stage = usual().await;
+    let journal = [
+        r#"{"wall_ms":1000,"rule":"following","reason":"as ever"}"#,
+        r#"{"wall_ms":2000,"rule":"race-not-allowed","reason":"following a different leader because I am not allowed to promote (I promised to wait)"}"#,
+        r#"{"wall_ms":4900,"rule":"race-ask","reason":"asking"}"#,
+        r#"{"wall_ms":4910,"rule":"race-claim","reason":"taking over"}"#,
+        r#"{"wall_ms":4920,"rule":"promote","reason":"promoted"}"#,
+        r#"{"wall_ms":5000,"rule":"leading","reason":"I lead"}"#,
+    ];
+    let (agents, route) = (&stage.agents, "GET /garden/journal?limit=500");
+    agents.answer("", route, 404, "");
+    agents.answer("gd-b", route, 200, &journal.join("\n"));
+    let told = stage.gardenctl(&["timeline"], "").stdout;
+    assert!(told.contains("gd-b took over in 3000 ms"), "{told}");
+    let wait = "gd-b had to wait for 2900 ms: I am not allowed to promote (I promised to wait)";
+    assert!(told.contains(wait), "{told}");
+}
+
+#[tokio::test]
 async fn explain_asks_the_members_and_reads_etcd_for_the_others() {
     let stage = usual().await;
     stage.agents.answer("", "GET /garden", 404, "");
