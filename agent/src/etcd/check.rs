@@ -62,8 +62,7 @@ impl Watcher {
             let outage = self.view.leader_lacks_etcd();
             if outage && !std::mem::replace(&mut told, true) {
                 self.view.doubt(true);
-                let silent = no_answer(url, limit);
-                let why = format!("{silent}, and the leader has no answer from etcd either");
+                let why = no_answer(url, limit);
                 self.outbox.send(EtcdEvent::Unreachable(why));
             }
             if !outage && !self.view.has_readings(READING_LASTS) {

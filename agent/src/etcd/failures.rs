@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The failed attempts of one request.
+/// Attempts in a row that have failed.
 #[derive(Default)]
 pub(super) struct Failures {
     urls: BTreeSet<Arc<str>>,
@@ -28,6 +28,11 @@ impl Failures {
     /// Notes why DNS has not named the servers, if it has not. That may explain all attempts so far.
     pub(super) fn note_dns(&mut self, fault: Option<Fault>) {
         self.worst = fault.or(self.worst.take());
+    }
+
+    /// How many different addresses have failed.
+    pub(super) fn tried(&self) -> usize {
+        self.urls.len()
     }
 
     /// The fault to report.

@@ -1,12 +1,13 @@
 //! The keeper's loop for the record: it asks the members to vouch, checks the record or renews it, as
 //! [`super::record`] allows.
 
-use super::LeaseEvent;
 use super::error::Fault;
+use super::failures::Failures;
 use super::heartbeats::{Heartbeats, Plan};
 use super::keeper::{Shared, Tools, attempt_limit, rest};
 use super::record::{Renewal, Resolved, Terms};
 use super::store;
+use super::{EtcdEvent, LeaseEvent};
 use crate::alarm::Alarm;
 use crate::clock;
 use etcd_client::TxnResponse;
@@ -41,6 +42,8 @@ pub(super) struct RecordLoop<'a> {
     silent: usize,
     /// All members have vouched, and since then etcd has not answered a check. They would agree to go on without it.
     backed: bool,
+    /// The checks without an answer that were not reported yet.
+    failures: Failures,
 }
 
 impl<'a> RecordLoop<'a> {
@@ -56,6 +59,7 @@ impl<'a> RecordLoop<'a> {
             leader_moved: false,
             silent: 0,
             backed: false,
+            failures: Failures::default(),
         }
     }
 
@@ -85,6 +89,7 @@ impl<'a> RecordLoop<'a> {
         let (Some(terms), Some(renewal)) = (self.terms(), self.renewal.as_mut()) else {
             self.heartbeats.plan(None);
             self.backed = false;
+            self.failures = Failures::default();
             return IDLE;
         };
         self.heartbeats
@@ -167,7 +172,7 @@ impl<'a> RecordLoop<'a> {
             self.heartbeats.plan(Plan::of(terms, renewal, has_etcd));
         }
         let (usual, sent_at) = (attempt_limit(terms.length), clock::now());
-        let round = terms.every.max(usual);
+        let (round, url) = (terms.every.max(usual), self.tools.endpoints.current());
         let sent = match (vouched, self.backed) {
             // A server that is late once is not left, since it may just be collecting its garbage.
             (true, false) => timeout(round, self.send(terms, &request, 2 * round))
@@ -178,12 +183,27 @@ impl<'a> RecordLoop<'a> {
         };
         match sent {
             Some(Ok(response)) => self.checked(terms, sent_at, &response).await,
-            Some(Err(fault)) if !vouched => self.unanswered(&fault),
-            Some(Err(_)) => {
+            Some(Err(fault)) if !vouched => {
+                let pause = self.unanswered(&fault);
+                self.failures.note(url, fault);
+                self.tell_if_all_failed();
+                pause
+            }
+            Some(Err(fault)) => {
+                self.failures.note(url, fault);
                 self.backed = true;
                 Duration::ZERO
             }
             None => Duration::ZERO,
+        }
+    }
+
+    /// Each member's watch waits for its own server while the leader has no etcd. So only the leader can tell an outage of
+    /// all servers from that of one.
+    fn tell_if_all_failed(&mut self) {
+        if self.failures.tried() >= self.tools.endpoints.urls().len().max(2) {
+            let why = std::mem::take(&mut self.failures).fault().text();
+            self.tools.outbox.send(EtcdEvent::Unreachable(why));
         }
     }
 
@@ -227,6 +247,7 @@ impl<'a> RecordLoop<'a> {
         response: &TxnResponse,
     ) -> Duration {
         self.backed = false;
+        self.failures = Failures::default();
         self.tools.view.checked(store::reading(response, sent_at));
         match (store::outcome(response), self.renewal.as_mut()) {
             (TxnOutcome::Committed(_), Some(renewal)) => {
@@ -263,6 +284,7 @@ impl<'a> RecordLoop<'a> {
         response: &TxnResponse,
     ) -> Duration {
         (self.silent, self.backed) = (0, false);
+        self.failures = Failures::default();
         let Some(renewal) = self.renewal.as_mut() else {
             return Duration::ZERO;
         };

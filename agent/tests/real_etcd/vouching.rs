@@ -16,13 +16,17 @@ const EVERY: Duration = Duration::from_millis(300);
 const VOUCHED: Duration = Duration::from_secs(4);
 
 /// `a` leads, and the address of `b` leads to this member, which calls itself `name`.
-async fn lead(cluster: &Cluster, (name, other): (&str, &Agent)) -> Agent {
+async fn lead(cluster: &Cluster, other: (&str, &Agent)) -> Agent {
+    lead_for(LENGTH, cluster, other).await
+}
+
+async fn lead_for(length: Duration, cluster: &Cluster, (name, other): (&str, &Agent)) -> Agent {
     let mut leader = Agent::start(&cluster.config());
     leader.session().await;
     let key = Op::put(Key::Member("b".into()), member_key(name));
     leader.commit(Txn::always(vec![key])).await;
-    leader.take_record(LENGTH).await;
-    let mut goal = record_goal(LENGTH, EVERY);
+    leader.take_record(length).await;
+    let mut goal = record_goal(length, EVERY);
     if let LeaseGoal::Record {
         ttl,
         quiet,
@@ -116,6 +120,25 @@ async fn a_leader_whose_loop_hangs_falls_silent_and_is_heard_again_afterwards() 
     stays_quiet(&mut other.events, 5 * EVERY, |event| came(event).is_some()).await;
     leader.hung.store(false, Ordering::Relaxed);
     wait_for(&mut other.events, "heartbeat", came).await;
+}
+
+/// The other members wait for their own server meanwhile, so nobody else can tell.
+#[tokio::test]
+async fn the_leader_tells_when_it_has_tried_all_servers() {
+    let cluster = Cluster::start(3).await;
+    let mut other = Agent::start(&cluster.config());
+    let mut leader = lead_for(Duration::from_secs(3), &cluster, ("b", &other)).await;
+    for _ in 0..3 {
+        wait_for(&mut other.events, "heartbeat", heartbeat).await;
+    }
+    for server in &cluster.servers {
+        server.freeze();
+    }
+    let told = |event: &_| match event {
+        EtcdEvent::Unreachable(why) => why.contains("3 addresses were tried").then_some(()),
+        _ => None,
+    };
+    wait_for(&mut leader.events, "word of all servers", told).await;
 }
 
 /// A member that knows only these two addresses of etcd, and uses the first.
