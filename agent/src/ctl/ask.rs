@@ -94,10 +94,11 @@ impl Session {
         let answers = judged(self.ask_all(&urls, None, ASK_LIMIT).await.iter())?;
         cluster.heard = live::refresh(&mut cluster.view, &answers);
         live::name_leader(&mut cluster.view);
+        // For some seconds the members confirm each other's records without etcd, so the last reading may be older.
         let age = match newest {
             None => String::new(),
-            Some((0, _)) => String::from(". They last read etcd a moment ago"),
-            Some((age, _)) => format!(". They last read etcd {age} s ago"),
+            Some((0, _)) => String::from(". They last read etcd some seconds ago"),
+            Some((age, _)) => format!(". They last read etcd {age} s ago or earlier"),
         };
         let writes = match cluster.leader() {
             Some(_) => "",

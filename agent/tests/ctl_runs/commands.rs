@@ -96,7 +96,9 @@ async fn without_etcd_the_members_are_asked() {
         assert!(outcome.stdout.contains(row), "{outcome:?}");
     }
     assert!(
-        outcome.stderr.contains("They last read etcd 40 s ago"),
+        outcome
+            .stderr
+            .contains("They last read etcd 40 s ago or earlier"),
         "{outcome:?}"
     );
     let outcome = stage.gardenctl(&["explain"], "");
