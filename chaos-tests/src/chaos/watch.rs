@@ -6,7 +6,7 @@ use crate::process;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -118,18 +118,24 @@ impl DeathWatch {
             died: died.clone(),
             stop: stop.clone(),
         };
+        let old = postmaster_in(&data_dir);
         std::thread::spawn(move || {
             let mut known = process::below(&data_dir);
+            let mut first = known.clone();
             while !stop.load(Ordering::Relaxed) {
                 known.retain(|pid| process::alive(*pid));
+                first.retain(|pid| process::alive(*pid));
+                let now = boot_time();
                 if known.is_empty() {
-                    let now = boot_time();
                     // Look for processes that have started since the last look.
                     known = process::below(&data_dir);
-                    if known.is_empty() {
-                        *died.lock().unwrap_or_else(PoisonError::into_inner) = Some(now);
-                        return;
-                    }
+                }
+                // These may belong to the next server, which can follow between two looks. It puts its pid into the file
+                // only when no process uses the old shared memory (PostgreSQL source, `CreateLockFile`).
+                let replaced = || postmaster_in(&data_dir).is_some_and(|pid| Some(pid) != old);
+                if known.is_empty() || (first.is_empty() && replaced()) {
+                    *died.lock().unwrap_or_else(PoisonError::into_inner) = Some(now);
+                    return;
                 }
                 std::thread::sleep(LOOK_EVERY);
             }
@@ -143,6 +149,12 @@ impl DeathWatch {
     }
 }
 
+/// The pid in the lock file of this data directory.
+fn postmaster_in(data_dir: &Path) -> Option<i32> {
+    let file = std::fs::read_to_string(data_dir.join("postmaster.pid")).ok()?;
+    file.lines().next()?.trim().parse().ok()
+}
+
 impl Drop for DeathWatch {
     fn drop(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
@@ -152,6 +164,37 @@ impl Drop for DeathWatch {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// The agent starts a standby within milliseconds after the guardian has ended the primary.
+    #[test]
+    fn a_server_is_dead_although_the_next_one_follows_without_a_pause() {
+        let dir = std::env::temp_dir().join(format!("garden-death-{}", std::process::id()));
+        std::fs::create_dir_all(&dir).expect("a directory");
+        let start = || {
+            let mut sleep = std::process::Command::new("sleep");
+            sleep.arg("60").current_dir(&dir).spawn().expect("sleep")
+        };
+        let name = |pid: u32| std::fs::write(dir.join("postmaster.pid"), format!("{pid}\n"));
+        let end = |mut child: std::process::Child| child.kill().and_then(|()| child.wait());
+        let old = start();
+        name(old.id()).expect("written");
+        let watch = DeathWatch::start(dir.clone());
+        std::thread::sleep(20 * LOOK_EVERY);
+        let new = start();
+        end(old).expect("ended");
+        std::thread::sleep(20 * LOOK_EVERY);
+        let early = watch.died();
+        name(new.id()).expect("written");
+        let until = boot_time() + Duration::from_secs(10);
+        while watch.died().is_none() && boot_time() < until {
+            std::thread::sleep(LOOK_EVERY);
+        }
+        let died = watch.died();
+        end(new).expect("ended");
+        std::fs::remove_dir_all(&dir).expect("removed");
+        assert_eq!(early, None, "it may be a child of the old server");
+        assert!(died.is_some());
+    }
 
     #[test]
     fn record_is_found_in_an_answer_of_etcd() {
