@@ -90,6 +90,27 @@ fn orders_for_another_epoch_or_without_a_reason_are_refused() {
     });
 }
 
+/// The member loop decides after each event, and gives the order again. Both would spin, and flood the log.
+#[test]
+fn a_refusal_that_repeats_at_once_is_no_new_event() {
+    as_postgres(|| {
+        let cluster = Cluster::new("refused-again", 27036);
+        let mut agent = cluster.agent();
+        cluster.start(&agent);
+        agent.arm(5, Duration::from_secs(20));
+        for _ in 0..20 {
+            agent.client.disarm(Epoch(5)).expect("sent");
+        }
+        let last = agent.client.disarm_because(Epoch(5), Basis::InRecovery);
+        last.expect("sent");
+        let seen = agent.wait_for(|event| *event == GuardianEvent::Disarmed);
+        let refused = |event: &&GuardianEvent| matches!(event, GuardianEvent::Refused(_));
+        // A busy machine may stand still in between.
+        let count = seen.iter().filter(refused).count();
+        assert!((1..=3).contains(&count), "{seen:?}");
+    });
+}
+
 fn refuses(
     agent: &mut Agent,
     order: impl Fn(&garden_agent::guardian::GuardianClient) -> Result<(), GuardianError>,

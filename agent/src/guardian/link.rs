@@ -58,6 +58,8 @@ pub(super) struct Link {
     /// Signs of life that were sent since the last message came. Not a time, so that an agent that was
     /// stopped itself blames nobody.
     unanswered: u32,
+    /// The last refusal that was passed on, and when.
+    refused: Option<(String, MonoTime)>,
 }
 
 /// Why a connection ended.
@@ -97,6 +99,7 @@ impl Link {
                 guardian,
                 asked,
                 unanswered: 0,
+                refused: None,
             },
             hello,
         ))
@@ -208,7 +211,7 @@ impl Link {
     }
 
     /// Updates what is known, answers whoever asked, tells the rest to the member loop.
-    fn pass(&self, shared: &Shared, id: u32, message: Message) {
+    fn pass(&mut self, shared: &Shared, id: u32, message: Message) {
         let mut state = shared.lock();
         let hello = &mut state.hello;
         match &message {
@@ -242,15 +245,28 @@ impl Link {
             Message::Orphans { count } => GuardianEvent::Orphans(count),
             Message::Empty => GuardianEvent::Empty,
             Message::Fenced { took, count } => GuardianEvent::Fenced { took, count },
-            Message::Refused { why } => GuardianEvent::Refused(why),
+            Message::Refused { why } if self.is_news(&why) => GuardianEvent::Refused(why),
             Message::Postmaster { pid } => GuardianEvent::PostmasterFound(pid),
             Message::Hello(_)
             | Message::Heartbeat
             | Message::Done
             | Message::Replaced
+            | Message::Refused { .. }
             | Message::Busy { .. } => return,
         };
         let _ = self.events.blocking_send(event);
+    }
+
+    /// Whether to pass this refusal on. Each event makes the member loop give its order again, so both would spin for as
+    /// long as the guardian refuses it.
+    fn is_news(&mut self, why: &str) -> bool {
+        let now = crate::clock::now();
+        let same = |(last, at): &(String, MonoTime)| last == why && now.since(*at) < HEARTBEAT;
+        let news = !self.refused.as_ref().is_some_and(same);
+        if news {
+            self.refused = Some((why.to_owned(), now));
+        }
+        news
     }
 
     /// Takes the connection out of the handles' reach; returns what the guardian was like.

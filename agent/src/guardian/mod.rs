@@ -87,7 +87,8 @@ pub enum GuardianEvent {
         /// How many processes it has ended: none, if PostgreSQL was stopped in time.
         count: u32,
     },
-    /// The guardian refused an order that has no other answer: arming and disarming, above all.
+    /// The guardian refused an order that has no other answer: arming and disarming, above all. A refusal that repeats is
+    /// told once a second.
     Refused(String),
     /// The guardian has not answered for a while: stopped, or starved. It still fences.
     Silent,
