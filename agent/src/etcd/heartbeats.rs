@@ -4,12 +4,12 @@
 
 use super::keeper::Shared;
 use super::line::{Line, Stream};
-use super::record::{Renewal, Terms};
 use super::view::View;
 use crate::alarm::Alarm;
 use crate::clock;
 use proto::core::judge::vouching::{Answer, Heard, Heartbeat, Sight, verdict};
 use proto::ids::MemberName;
+use proto::lease::record::{Renewal, Terms};
 use proto::time::MonoTime;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

@@ -43,7 +43,6 @@ mod outage;
 mod outbox;
 mod patience;
 mod reading;
-mod record;
 mod renewals;
 mod session;
 mod srv;

@@ -1,6 +1,6 @@
 use super::*;
-use proto::dcs::RECORD_VERSION;
-use proto::ids::LeaseId;
+use crate::dcs::RECORD_VERSION;
+use crate::ids::LeaseId;
 
 const L: Duration = Duration::from_secs(8);
 

@@ -1,14 +1,14 @@
 //! The scripts in the simulator.
 
 use super::{Ask, Do, Standing, World};
-use crate::sim::bare::{PRIMARY, STANDBY};
-use crate::sim::clock::{MS, SEC, T};
-use crate::sim::wire::{Rep, Req};
-use crate::sim::world::World as Simulated;
 use proto::core::seen::{ControlState, LocalPostgres, Sql};
 use proto::dcs::Key;
 use proto::dcs::txn::{Compare, LeaseRef, Op, Txn, TxnOutcome};
 use proto::ids::LeaseId;
+use sim::bare::{PRIMARY, STANDBY};
+use sim::clock::{MS, SEC, T};
+use sim::wire::{Rep, Req};
+use sim::world::World as Simulated;
 use std::rc::Rc;
 use std::time::Duration;
 

@@ -2,7 +2,6 @@
 
 use super::super::etcd::{At, NOW, Sent, Store, TICK, Val, ago, name, names_of, settings, ticks};
 use super::super::kit::{Memo, memo};
-use super::super::record::{Renewal, Terms};
 use super::{Ask, HELD, Hold, Mutation, Node, Switch};
 use proto::config::Settings;
 use proto::core::Memory;
@@ -12,6 +11,7 @@ use proto::core::seen::{self, HeldRecord, Observation, Process, RecordSeen, Sql,
 use proto::dcs::Txn;
 use proto::fence::{FenceClock, Moment};
 use proto::ids::{Epoch, LeaseId, Revision};
+use proto::lease::record::{Renewal, Terms};
 use proto::time::MonoTime;
 use serde_json::json;
 use std::cell::RefCell;

@@ -1,21 +1,15 @@
-//! The protocol, checked exhaustively at small sizes (layer 1): every order of events that
+//! The protocol, checked exhaustively at small sizes: every order of events that
 //! the bounds of a model allow is visited. Each model also runs with one rule taken out after the other,
 //! and must find what that breaks. `docs/explanation/model.md` has sizes, counts and what is left out.
 //!
 //! `GARDEN_LONG=1` runs larger sizes besides.
-#![allow(missing_docs, reason = "a test")]
 
-extern crate garden_proto as proto;
-
-#[path = "model/mod.rs"]
-mod parts;
-
-use parts::challenge::{self, Challenge};
-use parts::failsafe::{self, Failsafe};
-use parts::kit;
-use parts::lease::{self, Lease};
-use parts::switch::{self, Switch};
-use parts::votes::{self, Votes};
+use sim::model::challenge::{self, Challenge};
+use sim::model::failsafe::{self, Failsafe};
+use sim::model::kit;
+use sim::model::lease::{self, Lease};
+use sim::model::switch::{self, Switch};
+use sim::model::votes::{self, Votes};
 
 #[test]
 fn lease_and_guardian_keep_s1_s2_s4_and_s10() {

@@ -3,7 +3,6 @@
 
 use super::clock::{MS, SEC, T, dur, nanos};
 use super::mutation::Mutation;
-use super::record::{Renewal, Resolved, Terms};
 use super::shell::Question;
 use super::story::Tag;
 use super::wire::{For, Req};
@@ -14,6 +13,7 @@ use proto::core::seen::{HeldRecord, Session};
 use proto::dcs::txn::{Compare, LeaseRef, Op, Txn, TxnOutcome};
 use proto::dcs::{Entry, Key, LeaseRecord};
 use proto::ids::{Epoch, LeaseId, MemberName};
+use proto::lease::record::{Renewal, Resolved, Terms};
 use proto::time::MonoTime;
 use std::time::Duration;
 

@@ -1,10 +1,5 @@
 //! Stories with an exact course: what must happen, and what must not. The first ones are the life of a
 //! healthy cluster; those after them were failures once, found by the random runs.
-#![allow(missing_docs, reason = "a test")]
-
-extern crate garden_proto as proto;
-
-mod sim;
 
 use sim::clock::{MS, SEC, T};
 use sim::faults::{Fault, Kind};

@@ -15,32 +15,37 @@
 //! If all members challenge a leader that they doubt, the record is quiet: it is written when somebody asks. Between that, a
 //! *check* extends the lease: a transaction that etcd commits, which writes nothing, and which fails if the
 //! record is not as we wrote it. A check that was not answered is forgotten, since nothing depends on it. For a while after a
-//! check, the other members may [vouch](proto::core::judge::vouching) in its place.
+//! check, the other members may [vouch](crate::core::judge::vouching) in its place.
 
-use proto::core::decision::LeaseGoal;
-use proto::core::judge::vouching::Sight;
-use proto::core::seen::HeldRecord;
-use proto::dcs::{Compare, Entry, Key, LeaseRecord, Op, RecordEntry, RecordState, Txn};
-use proto::ids::{Epoch, MemberName, Revision};
-use proto::time::MonoTime;
+use crate::core::decision::LeaseGoal;
+use crate::core::judge::vouching::Sight;
+use crate::core::seen::HeldRecord;
+use crate::dcs::{Compare, Entry, Key, LeaseRecord, Op, RecordEntry, RecordState, Txn};
+use crate::ids::{Epoch, MemberName, Revision};
+use crate::time::MonoTime;
 use std::time::Duration;
 
 /// What a renewal writes, from [`LeaseGoal::Record`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Terms {
-    pub(crate) epoch: Epoch,
-    pub(crate) length: Duration,
-    pub(crate) wait: Duration,
-    pub(crate) every: Duration,
-    pub(crate) members: Vec<MemberName>,
+pub struct Terms {
+    /// The epoch in which this member leads.
+    pub epoch: Epoch,
+    /// How long the lease counts after a renewal was sent.
+    pub length: Duration,
+    /// How long other members must see the record unchanged before they take over.
+    pub wait: Duration,
+    /// The time between two renewals.
+    pub every: Duration,
+    /// The members that the record lists.
+    pub members: Vec<MemberName>,
     /// Write the record seldom, and check it between.
-    pub(crate) quiet: bool,
+    pub quiet: bool,
     /// The revision of a challenge that waits for an answer; zero without one.
-    pub(crate) challenged: Revision,
+    pub challenged: Revision,
     /// Time between two heartbeats; zero for none.
-    pub(crate) heartbeat: Duration,
+    pub heartbeat: Duration,
     /// For how long after a check the members may vouch.
-    pub(crate) vouched: Duration,
+    pub vouched: Duration,
 }
 
 /// A quiet record may be taken over without a challenge after so many milliseconds: a week. Only a member of version 0.1.0
@@ -50,7 +55,7 @@ const QUIET_WAIT_MS: u64 = 7 * 24 * 3600 * 1000;
 
 impl Terms {
     /// From a goal that holds a record.
-    pub(crate) fn of(goal: &LeaseGoal) -> Option<Self> {
+    pub fn of(goal: &LeaseGoal) -> Option<Self> {
         let LeaseGoal::Record {
             epoch,
             length,
@@ -82,7 +87,7 @@ impl Terms {
 
 /// The record as this process holds it.
 #[derive(Clone, Debug)]
-pub(crate) struct Renewal {
+pub struct Renewal {
     /// The last record that is known to be committed.
     base: LeaseRecord,
     held: HeldRecord,
@@ -101,7 +106,7 @@ pub(crate) struct Renewal {
 
 /// What the record shows after the condition of a renewal failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Resolved {
+pub enum Resolved {
     /// The renewal had been committed.
     Renewed(HeldRecord),
     /// The record is ours, but not as we thought. Send the renewal again.
@@ -114,7 +119,7 @@ pub(crate) enum Resolved {
 
 impl Renewal {
     /// Starts from a record that this member has just won, or that the previous agent held.
-    pub(crate) fn adopt(base: LeaseRecord, held: HeldRecord) -> Self {
+    pub fn adopt(base: LeaseRecord, held: HeldRecord) -> Self {
         Self {
             base,
             held,
@@ -126,17 +131,18 @@ impl Renewal {
         }
     }
 
-    pub(crate) fn epoch(&self) -> Epoch {
+    /// The epoch of the record.
+    pub fn epoch(&self) -> Epoch {
         self.held.epoch
     }
 
     /// The member that holds the record.
-    pub(crate) fn owner(&self) -> &MemberName {
+    pub fn owner(&self) -> &MemberName {
         &self.base.owner
     }
 
     /// When the next renewal or check is due. While a renewal or a challenge has not been answered, that is at once.
-    pub(crate) fn due(&self, terms: &Terms) -> MonoTime {
+    pub fn due(&self, terms: &Terms) -> MonoTime {
         let challenged = self.base.challenger.is_some() || terms.challenged > self.held.modified;
         match self.first_send {
             Some(at) => at,
@@ -147,7 +153,7 @@ impl Renewal {
 
     /// Whether a check is enough, sent at `now`: the record is quiet, it says what it should, and nobody can take it over
     /// for standing still before the lease ends that the check would earn.
-    pub(crate) fn may_check(&self, terms: &Terms, now: MonoTime) -> bool {
+    pub fn may_check(&self, terms: &Terms, now: MonoTime) -> bool {
         let as_written = LeaseRecord {
             seq: self.base.seq,
             ..self.next(terms, now)
@@ -162,7 +168,7 @@ impl Renewal {
     }
 
     /// The transaction of a check.
-    pub(crate) fn check(&self) -> Txn {
+    pub fn check(&self) -> Txn {
         Txn::when(
             vec![Compare::Unchanged(Key::Record, self.held.modified)],
             Vec::new(),
@@ -170,24 +176,24 @@ impl Renewal {
     }
 
     /// A check that was sent at this moment was committed.
-    pub(crate) fn checked(&mut self, sent_at: MonoTime) -> HeldRecord {
+    pub fn checked(&mut self, sent_at: MonoTime) -> HeldRecord {
         self.checked_at = self.checked_at.max(sent_at);
         self.extend(sent_at)
     }
 
     /// The members that get heartbeats, and must all vouch.
-    pub(crate) fn others(&self) -> impl Iterator<Item = &MemberName> {
+    pub fn others(&self) -> impl Iterator<Item = &MemberName> {
         let members = self.base.members.iter();
         members.filter(|member| **member != self.base.owner)
     }
 
     /// When the lease ends, unless it is extended.
-    pub(crate) fn deadline(&self) -> MonoTime {
+    pub fn deadline(&self) -> MonoTime {
         self.held.sent_at + self.held.length
     }
 
     /// Whether the word of [`Self::others`] is enough, that they see what we do: `sight`, at `now`.
-    pub(crate) fn may_ask_members(&self, terms: &Terms, now: MonoTime, sight: &Sight) -> bool {
+    pub fn may_ask_members(&self, terms: &Terms, now: MonoTime, sight: &Sight) -> bool {
         let vouched = Duration::from_millis(self.base.vouch_ms.unwrap_or(0));
         self.may_check(terms, now)
             && now < self.checked_at + vouched
@@ -195,14 +201,14 @@ impl Renewal {
     }
 
     /// Whether to check although the members have vouched. The last quarter of their time is for an etcd that is slow.
-    pub(crate) fn checks_early(&self, now: MonoTime) -> bool {
+    pub fn checks_early(&self, now: MonoTime) -> bool {
         let vouched = Duration::from_millis(self.base.vouch_ms.unwrap_or(0));
         now >= self.checked_at + vouched / 4 * 3
     }
 
     /// By `now`, all others have vouched in answer to a question of this moment. That brings back no lease that has ended:
     /// a member may have sent its takeover since, and its next agent may not see that yet.
-    pub(crate) fn vouched(&mut self, asked_at: MonoTime, now: MonoTime) -> Option<HeldRecord> {
+    pub fn vouched(&mut self, asked_at: MonoTime, now: MonoTime) -> Option<HeldRecord> {
         (now < self.deadline()).then(|| self.extend(asked_at))
     }
 
@@ -244,7 +250,7 @@ impl Renewal {
     /// The attempt also writes `/leader`, for those who read that key, under the condition `leader`. So it never
     /// replaces the key of a member that took it by Patroni's rules. Without a session, or after that condition has
     /// failed, `leader` is `None`, because the record must not wait for `/leader`.
-    pub(crate) fn attempt(
+    pub fn attempt(
         &mut self,
         terms: &Terms,
         now: MonoTime,
@@ -262,7 +268,7 @@ impl Renewal {
     }
 
     /// The renewal was committed. The new deadline counts from the first attempt.
-    pub(crate) fn committed(&mut self, written: LeaseRecord, modified: Revision) -> HeldRecord {
+    pub fn committed(&mut self, written: LeaseRecord, modified: Revision) -> HeldRecord {
         let sent_at = self.first_send.take().unwrap_or(self.held.sent_at);
         let length = Duration::from_millis(written.l_ms);
         self.held = HeldRecord {
@@ -280,7 +286,7 @@ impl Renewal {
     }
 
     /// The condition failed, and this is what etcd has.
-    pub(crate) fn resolve(&mut self, found: Option<&Entry>) -> Resolved {
+    pub fn resolve(&mut self, found: Option<&Entry>) -> Resolved {
         let Some(entry) = found else {
             return Resolved::Lost(String::from("the record was deleted"));
         };
@@ -321,7 +327,5 @@ impl Renewal {
     }
 }
 
-// With its path, because the simulator includes this file.
 #[cfg(test)]
-#[path = "record/tests.rs"]
 mod tests;

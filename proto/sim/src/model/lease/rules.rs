@@ -2,7 +2,6 @@
 
 use super::super::etcd::{At, NOW, Rec, Sent, Store, TICK, Val, ago, names_of, settings, ticks};
 use super::super::kit::{Memo, memo};
-use super::super::record::{Renewal, Resolved, Terms};
 use super::{Hold, Lease, Mutation, Node, Pg, State};
 use proto::config::Settings;
 use proto::core::Memory;
@@ -12,6 +11,7 @@ use proto::core::seen::{HeldRecord, Observation, Process, RecordSeen, Sql, SqlSa
 use proto::dcs::{Entry, Txn};
 use proto::fence::{FenceClock, Moment, Verdict};
 use proto::ids::{Epoch, LeaseId, Revision};
+use proto::lease::record::{Renewal, Resolved, Terms};
 use proto::time::MonoTime;
 use serde_json::json;
 use std::cell::RefCell;

@@ -1,4 +1,4 @@
-//! The mutation table (layer 6): each known mistake is put back into the simulated agent, and
+//! The mutation table: each known mistake is put back into the simulated agent, and
 //! the schedules must find it. Prints the mistake, how many schedules it took, and what broke. One that is not
 //! found fails the test.
 //!
@@ -6,11 +6,6 @@
 //! others are found by chance, among faults that concern them. `MUTATION=Name` hunts one alone,
 //! `MUTATION_RUNS=k` sets how long; with `MUTATION_SEED=n` it tells the story of one schedule, and with
 //! `MUTATION_WITHOUT=1` that of the same one without the mistake.
-#![allow(missing_docs, reason = "a test")]
-
-extern crate garden_proto as proto;
-
-mod sim;
 
 use sim::aimed;
 use sim::effort::{Effort, number, threads};
@@ -18,9 +13,6 @@ use sim::mutation::Mutation;
 use sim::run::{Nursery, run};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
-
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Schedules for each mistake. The rarest is shown by one in sixty.
 const SCHEDULES_MAX: u64 = 1_000;

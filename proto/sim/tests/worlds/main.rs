@@ -4,11 +4,7 @@
 //!
 //! `GARDEN_POSTGRES` and `GARDEN_ETCD_BIN` say where other programs are; `GARDEN_WORLDS` lists several of both, with
 //! colons between them. Where there are none, only the simulator runs.
-#![allow(missing_docs, reason = "a test")]
 
-extern crate garden_proto as proto;
-
-mod sim;
 mod worlds;
 
 use std::collections::BTreeSet;

@@ -5,11 +5,6 @@
 //! `SIM_FROM=n` the first, `SIM_SECONDS=s` a limit of time; `SIM_SEED=n` tells the story of one, and with
 //! `SIM_SHRINK=1` that of the fewest faults with which it still fails; `SIM_BIRTH=1` runs only those whose faults
 //! come while the cluster is being made.
-#![allow(missing_docs, reason = "a test")]
-
-extern crate garden_proto as proto;
-
-mod sim;
 
 use sim::coverage;
 use sim::effort::{Effort, number, threads};
@@ -18,10 +13,6 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
-
-/// A run allocates a few hundred thousand small pieces and frees them on the same thread.
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Schedules of a run that must reach everything.
 const FULL_RUNS: u64 = 200_000;

@@ -7,12 +7,6 @@
 //! - times are ages in ticks, cut off where nothing can depend on them any more;
 //! - an agent that does nothing is any agent that is slow, frozen or cut off: nobody has to act, only the
 //!   guardian and the kernel are driven by time.
-#![allow(dead_code, reason = "each model uses its part of the kit")]
-#![allow(
-    missing_docs,
-    clippy::unwrap_used,
-    reason = "a model fails loudly; its parts are explained at their modules"
-)]
 
 pub mod challenge;
 pub mod etcd;
@@ -21,8 +15,3 @@ pub mod kit;
 pub mod lease;
 pub mod switch;
 pub mod votes;
-
-/// The rules by which the record is renewed are the agent's own: its module knows nothing but `proto`.
-#[path = "../../../agent/src/etcd/record.rs"]
-#[allow(unreachable_pub, reason = "it belongs to another crate")]
-pub mod record;

@@ -1,5 +1,5 @@
 //! A whole cluster in one thread: the real `decide` of every member, over a simulated etcd, PostgreSQL,
-//! network, guardian and clocks, with seeded faults (layer 2).
+//! network, guardian and clocks, with seeded faults.
 //!
 //! ```text
 //!  faults ──▶ World { queue of events in virtual time }
@@ -12,7 +12,6 @@
 //!
 //! One seed is one run, exactly repeatable. [`run::run`] runs one; [`run::shrink`] finds the fewest
 //! faults with which it still fails.
-#![allow(dead_code, reason = "each test binary uses its part of the simulator")]
 #![allow(
     missing_docs,
     clippy::unwrap_used,
@@ -32,6 +31,7 @@ pub mod jobs;
 pub mod keeper;
 pub mod kept;
 pub mod mistakes;
+pub mod model;
 pub mod mutation;
 pub mod network;
 pub mod people;
@@ -43,8 +43,3 @@ pub mod story;
 pub mod wire;
 pub mod workload;
 pub mod world;
-
-/// The rules by which the record is renewed are the agent's own: its module knows nothing but `proto`.
-#[path = "../../../agent/src/etcd/record.rs"]
-#[allow(dead_code, unreachable_pub, reason = "it belongs to another crate")]
-pub mod record;

@@ -4,13 +4,13 @@ use super::super::clock::{T, nanos};
 use super::super::keeper::attempt_limit;
 use super::super::mutation::Mutation;
 use super::super::network::Plane;
-use super::super::record::{Renewal, Terms};
 use super::super::wire::{For, Req};
 use super::super::world::{Ev, ToAgent, World};
 use super::index_of;
 use proto::core::judge::vouching::{Answer, Heard, Heartbeat, Sight, verdict};
 use proto::core::seen::HeartbeatSeen;
 use proto::ids::{LeaseId, MemberName};
+use proto::lease::record::{Renewal, Terms};
 use proto::time::MonoTime;
 use std::time::Duration;
 

@@ -1,0 +1,9 @@
+//! Simulated clusters: written scenarios, random schedules, and known mistakes that the schedules must find.
+
+mod mutations;
+mod random;
+mod scenarios;
+
+/// A run allocates a few hundred thousand small pieces and frees them on the same thread.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
