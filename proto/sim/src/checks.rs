@@ -259,7 +259,7 @@ impl World {
 
     // --- who was told what ------------------------------------------------------------------------
 
-    fn sync_key(&self) -> SyncRecord {
+    pub fn sync_key(&self) -> SyncRecord {
         self.store
             .get("sync")
             .map(|entry| self.reader.sync(entry))

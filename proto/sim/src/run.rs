@@ -97,7 +97,7 @@ pub struct Plan {
 }
 
 /// A run as it ended.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Outcome {
     pub failed: Option<String>,
     pub story: Story,
@@ -106,6 +106,22 @@ pub struct Outcome {
     pub acks: u64,
     pub strict_acks: u64,
     pub time: T,
+    /// The primary at the end, its timeline, and the epoch of the record.
+    pub leader: Option<usize>,
+    pub timeline: u32,
+    pub epoch: u64,
+}
+
+impl Outcome {
+    /// How often a rule decided, or a marked moment occurred.
+    pub fn count(&self, what: &str) -> u64 {
+        let same = self.story.reached.iter().filter(|(id, _)| *id == what);
+        same.map(|(_, count)| count).sum()
+    }
+
+    pub fn reached(&self, what: &str) -> bool {
+        self.count(what) > 0
+    }
 }
 
 impl Plan {
@@ -258,12 +274,7 @@ pub fn run(plan: &Plan, nursery: &mut Nursery, told: bool) -> Outcome {
         let text = text.or_else(|| panic.downcast_ref::<&str>().map(|s| (*s).to_owned()));
         Outcome {
             failed: Some(format!("panic: {}", text.unwrap_or_default())),
-            story: Story::default(),
-            promotions: 0,
-            events: 0,
-            acks: 0,
-            strict_acks: 0,
-            time: 0,
+            ..Outcome::default()
         }
     })
 }
@@ -311,7 +322,11 @@ fn prepare(plan: &Plan, nursery: &mut Nursery, told: bool) -> Result<World, (Box
 }
 
 fn outcome(world: World, failed: Option<String>) -> Outcome {
+    let leader = world.leader().ok();
     Outcome {
+        leader,
+        timeline: leader.map_or(0, |n| world.branches[world.nodes[n].disk.branch].tli),
+        epoch: world.record().map_or(0, |record| record.epoch.0),
         failed: world.failed.or(failed),
         promotions: world.promotions,
         events: world.events,

@@ -8,7 +8,7 @@
 //! `MUTATION_WITHOUT=1` that of the same one without the mistake.
 
 use sim::aimed;
-use sim::effort::{Effort, number, threads};
+use sim::effort::{number, threads};
 use sim::mutation::Mutation;
 use sim::run::{Nursery, run};
 use std::sync::Mutex;
@@ -103,11 +103,7 @@ fn every_known_mistake_is_found() {
 /// What is aimed at a mistake is a schedule like any other: the agent without it passes.
 #[test]
 fn schedules_that_are_aimed_at_a_mistake_pass_without_it() {
-    let most = match Effort::asked() {
-        Effort::Quick => 15,
-        Effort::Full => 300,
-        Effort::Long => 10_000,
-    };
+    let most = number("MUTATION_RUNS").unwrap_or(15);
     each(Mutation::ALL, |mutation, nursery| {
         for seed in 0..most {
             let Some(mut plan) = aimed::plan(mutation, seed, nursery) else {

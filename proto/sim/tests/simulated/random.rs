@@ -1,29 +1,21 @@
-//! Seeded random runs of the simulator: a schedule is one cluster, its faults, and the peace after them.
+//! Seeded random runs of the simulator: a schedule is one cluster, its faults, and the recovery after them.
 //!
-//! A few by default, which an unoptimised build can do in seconds; `GARDEN_FULL=1` runs 200 000 and asks that
-//! they reach every rule and every fault; `GARDEN_LONG=1` runs 20 million. `SIM_RUNS=k` sets the number,
-//! `SIM_FROM=n` the first, `SIM_SECONDS=s` a limit of time; `SIM_SEED=n` tells the story of one, and with
-//! `SIM_SHRINK=1` that of the fewest faults with which it still fails; `SIM_BIRTH=1` runs only those whose faults
-//! come while the cluster is being made.
+//! `SIM_RUNS=k` sets the number of schedules, `SIM_FROM=n` the first seed, `SIM_SECONDS=s` a time limit. `SIM_SEED=n`
+//! prints the events of one schedule, and with `SIM_SHRINK=1` those of the fewest faults with which it still fails.
+//! `SIM_BIRTH=1` runs only schedules whose faults come while the cluster is being created.
 
 use sim::coverage;
-use sim::effort::{Effort, number, threads};
+use sim::effort::{number, threads};
 use sim::run::{Nursery, Plan, run, shrink};
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
-/// Schedules of a run that must reach everything.
-const FULL_RUNS: u64 = 200_000;
+const DEFAULT_RUNS: u64 = 2_000;
 
-fn runs_of(effort: Effort) -> u64 {
-    match effort {
-        Effort::Quick => 400,
-        Effort::Full => FULL_RUNS,
-        Effort::Long => 100 * FULL_RUNS,
-    }
-}
+/// Enough to reach every rule.
+const LONG_RUNS: u64 = 200_000;
 
 /// After so many failures more of them say nothing new.
 const FAILURES_MAX: usize = 40;
@@ -141,13 +133,11 @@ fn plans_that_failed_once_pass() {
     }
 }
 
-#[test]
-fn no_seed_breaks_a_promise() {
-    if let Some(seed) = number("SIM_SEED") {
-        return tell(seed);
-    }
-    let from = number("SIM_FROM").unwrap_or(0);
-    let runs = number("SIM_RUNS").unwrap_or_else(|| runs_of(Effort::asked()));
+/// Runs `runs` schedules from seed `from` on, unless the environment says otherwise, and fails if one of them does.
+fn run_schedules(from: u64, runs: u64) -> Total {
+    let from = number("SIM_FROM").unwrap_or(from);
+    let runs = number("SIM_RUNS").unwrap_or(runs);
+    println!("seeds from SIM_FROM={from}");
     let began = Instant::now();
     let until = number("SIM_SECONDS").map(|s| began + Duration::from_secs(s));
     let next = AtomicU64::new(from);
@@ -170,14 +160,30 @@ fn no_seed_breaks_a_promise() {
             total.failures.len()
         );
     }
-    let gaps = coverage::gaps(&total.reached);
-    if total.runs >= FULL_RUNS {
-        assert!(gaps.is_empty(), "{}", gaps.join("\n"));
-    } else {
-        let few = total.runs;
-        println!(
-            "a quick run of {few}: {} things not reached, which only GARDEN_FULL=1 asks for",
-            gaps.len()
-        );
+    total
+}
+
+#[test]
+fn fixed_seeds_break_no_guarantee() {
+    match number("SIM_SEED") {
+        Some(seed) => tell(seed),
+        None => drop(run_schedules(0, DEFAULT_RUNS)),
     }
+}
+
+#[test]
+#[ignore = "long: 200,000 schedules"]
+fn many_schedules_reach_every_rule() {
+    let gaps = coverage::gaps(&run_schedules(0, LONG_RUNS).reached);
+    assert!(gaps.is_empty(), "{}", gaps.join("\n"));
+}
+
+#[test]
+#[ignore = "long: 200,000 schedules that differ from run to run"]
+fn new_seeds_break_no_guarantee() {
+    let now = SystemTime::UNIX_EPOCH
+        .elapsed()
+        .expect("a clock after 1970");
+    // A million seeds for each second, so that two runs do not overlap.
+    run_schedules(now.as_secs() * 1_000_000, LONG_RUNS);
 }

@@ -1,11 +1,14 @@
-//! Stories with an exact course: what must happen, and what must not. The first ones are the life of a
-//! healthy cluster; those after them were failures once, found by the random runs.
+//! Scenarios with a written course of faults. Each one runs with several seeds, must pass the general checks, and
+//! asserts its own outcome for every seed.
 
 use sim::clock::{MS, SEC, T};
 use sim::faults::{Fault, Kind};
 use sim::run::{Nursery, Outcome, Plan, Shape, grow, run};
+use std::cell::Cell;
 
-fn shape() -> Shape {
+const SEEDS: u64 = 8;
+
+pub fn shape() -> Shape {
     Shape {
         nodes: 3,
         sync: "off",
@@ -23,8 +26,8 @@ fn shape() -> Shape {
     }
 }
 
-/// A fault on whoever is the primary at that time.
-fn on_primary(kind: Kind, at: T, lasts: T) -> Fault {
+/// A fault on the member that is the primary at that time.
+pub fn on_primary(kind: Kind, at: T, lasts: T) -> Fault {
     Fault {
         kind,
         at,
@@ -36,7 +39,7 @@ fn on_primary(kind: Kind, at: T, lasts: T) -> Fault {
     }
 }
 
-fn on(node: usize, kind: Kind, at: T, lasts: T) -> Fault {
+pub fn on(node: usize, kind: Kind, at: T, lasts: T) -> Fault {
     Fault {
         node,
         primary: false,
@@ -44,87 +47,106 @@ fn on(node: usize, kind: Kind, at: T, lasts: T) -> Fault {
     }
 }
 
-/// Runs the faults in a cluster of this shape, which must stay safe and become healthy again.
-fn story(shape: Shape, faults: &[Fault]) -> Outcome {
+/// The first primary of a cluster of this shape, and its standbys.
+pub fn roles(shape: &Shape) -> (usize, Vec<usize>) {
+    let primary = Nursery::default().primary(shape);
+    let standbys = (0..shape.nodes).filter(|n| *n != primary);
+    (primary, standbys.collect())
+}
+
+/// Runs the faults with every seed. The cluster must stay safe and become healthy again, and `expected` must hold.
+/// `SIM_TELL=1` prints the events.
+#[track_caller]
+pub fn scenario(shape: &Shape, faults: &[Fault], expected: impl Fn(&Outcome) -> bool) {
+    let plan = Plan {
+        seed: 0,
+        shape: shape.clone(),
+        faults: faults.to_vec(),
+        birth: false,
+        mutation: None,
+        archive: false,
+    };
+    with_every_seed(plan, expected);
+}
+
+#[track_caller]
+fn with_every_seed(mut plan: Plan, expected: impl Fn(&Outcome) -> bool) {
     let told = std::env::var_os("SIM_TELL").is_some();
-    let mut outcome = (0..8).map(|seed| {
-        let plan = Plan {
-            seed,
-            shape: shape.clone(),
-            faults: faults.to_vec(),
-            birth: false,
-            mutation: None,
-            archive: false,
-        };
-        let outcome = run(&plan, &mut Nursery::default(), told);
-        if told || outcome.failed.is_some() {
+    let mut nursery = Nursery::default();
+    for seed in 0..SEEDS {
+        plan.seed = seed;
+        let outcome = run(&plan, &mut nursery, told);
+        if told {
             println!("{}", outcome.story.lines.join("\n"));
         }
-        assert_eq!(outcome.failed, None, "seed {seed}");
-        outcome
-    });
-    outcome.next_back().expect("several seeds")
+        let Outcome {
+            promotions, leader, ..
+        } = outcome;
+        let shape = &plan.shape;
+        assert_eq!(outcome.failed, None, "seed {seed}, {shape:?}");
+        assert!(
+            expected(&outcome),
+            "seed {seed}, {shape:?}: {promotions} promotions, leader {leader:?}, reached {:?}",
+            outcome.story.reached
+        );
+    }
 }
 
 #[test]
 fn a_quiet_cluster_has_no_failover() {
     for sync in ["off", "on", "quorum"] {
-        let outcome = story(Shape { sync, ..shape() }, &[]);
-        assert_eq!(outcome.promotions, 0);
-        assert!(outcome.acks > 20, "clients are served");
+        let shape = Shape { sync, ..shape() };
+        scenario(&shape, &[], |o| o.promotions == 0 && o.acks > 20);
     }
 }
 
-/// The candidate of a switchover waits for its archive, longer than anybody waits for it. Nobody was named in `/sync`
-/// besides it, so nobody else could lead before its archive answered.
+/// The candidate of a switchover waits for its archive. `/sync` names no other member by then, so the candidate has to
+/// name its successors when it gives up.
 #[test]
 fn a_promotion_that_hangs_is_handed_on_with_any_kind_of_commits() {
     for sync in ["off", "on", "quorum"] {
-        let mut handed_on = 0;
-        for other in [0, 1, 2] {
-            let hangs = on(other, Kind::RestoreHangs, SEC, 28 * SEC);
-            let asked = Fault {
-                other,
-                ..on_primary(Kind::SwitchoverTo, SEC, SEC)
-            };
-            let outcome = story(Shape { sync, ..shape() }, &[hangs, asked]);
-            let stuck = |(what, _): &(&str, u64)| *what == "promotion-stuck";
-            handed_on += u32::from(outcome.story.reached.iter().any(stuck));
-        }
-        assert!(handed_on > 0, "{sync}");
+        let shape = Shape { sync, ..shape() };
+        let healthy = grow(&shape, 1, false).expect("a healthy cluster");
+        let (_, standbys) = roles(&shape);
+        let listed = |n: &usize| sync == "off" || healthy.sync_key().lists(&healthy.names[*n]);
+        let other = standbys.into_iter().find(listed).expect("a candidate");
+        let hangs = on(other, Kind::RestoreHangs, SEC, 28 * SEC);
+        let asked = Fault {
+            other,
+            ..on_primary(Kind::SwitchoverTo, SEC, SEC)
+        };
+        scenario(&shape, &[hangs, asked], |o| {
+            o.reached("promotion-stuck") && o.leader != Some(other)
+        });
     }
 }
 
-/// Two members made the cluster at the same time, the first with the claim of the second; the second found
-/// itself with a cluster of its own that only a person could take away. Where it had already been made when the
-/// other appeared, its agent ended and left the server running.
+/// The claim on `/initialize` expires during `initdb`, and a second member creates the cluster too.
 #[test]
 fn a_member_that_lost_its_claim_sets_its_cluster_aside_and_copies_the_other() {
-    for claimant in 0..3 {
-        let lost = on(claimant, Kind::LeaseRevoked, 900 * MS, SEC);
-        for seed in 0..8 {
-            let plan = Plan {
-                seed,
-                shape: shape(),
-                faults: vec![lost.clone()],
-                birth: true,
-                mutation: None,
-                archive: false,
-            };
-            let outcome = run(&plan, &mut Nursery::default(), false);
-            assert_eq!(outcome.failed, None, "seed {seed}");
-            let helped = |(what, _): &(&str, u64)| *what == "operator-empties-directory";
-            assert!(!outcome.story.reached.iter().any(helped), "seed {seed}");
-        }
-    }
+    let lost = |claimant| on(claimant, Kind::LeaseRevoked, 900 * MS, SEC);
+    let plan = Plan {
+        seed: 0,
+        shape: shape(),
+        faults: (0..3).map(lost).collect(),
+        birth: true,
+        mutation: None,
+        archive: false,
+    };
+    let set_aside = Cell::new(0);
+    with_every_seed(plan, |o| {
+        // With other seeds `initdb` ends before the claim does.
+        set_aside.set(set_aside.get() + o.count("bootstrap-set-aside") + o.count("job-cancel"));
+        o.reached("clone") && !o.reached("operator-empties-directory")
+    });
+    assert!(set_aside.get() > 0);
 }
 
 #[test]
 fn a_lost_primary_is_replaced_once() {
     for sync in ["off", "on", "quorum"] {
         let lost = on_primary(Kind::PowerLoss, SEC, 10 * SEC);
-        let outcome = story(Shape { sync, ..shape() }, &[lost]);
-        assert_eq!(outcome.promotions, 1);
+        scenario(&Shape { sync, ..shape() }, &[lost], |o| o.promotions == 1);
     }
 }
 
@@ -135,137 +157,136 @@ fn a_switchover_takes_one_promotion() {
         ("on", Kind::Switchover),
         ("quorum", Kind::SwitchoverTo),
     ] {
-        for other in [0, 1, 2] {
+        let shape = Shape { sync, ..shape() };
+        let (primary, standbys) = roles(&shape);
+        for other in standbys {
             let asked = Fault {
                 other,
-                ..on_primary(kind, SEC, SEC)
+                // Long enough for the request to be carried out before the cluster counts as settled.
+                ..on_primary(kind, SEC, 2 * SEC)
             };
-            let outcome = story(Shape { sync, ..shape() }, &[asked]);
-            assert!(outcome.promotions <= 1);
+            scenario(&shape, &[asked], |o| {
+                let chosen = kind == Kind::Switchover || o.leader == Some(other);
+                o.promotions == 1 && o.leader != Some(primary) && chosen
+            });
         }
     }
 }
 
-/// An agent that found its own record run out waited for ever for what could not come back.
 #[test]
 fn a_leader_that_was_fenced_while_its_agent_was_down_leads_again_if_nobody_else_can() {
+    let alone = Shape {
+        nodes: 1,
+        ..shape()
+    };
     let down = on(0, Kind::AgentCrash, SEC, 9 * SEC);
-    story(
-        Shape {
-            nodes: 1,
-            ..shape()
-        },
-        &[down],
-    );
+    scenario(&alone, &[down], |o| {
+        o.reached("race-claim") && o.promotions == 1 && o.leader == Some(0)
+    });
 }
 
-/// Each answer of the guardian woke the loop, which ordered the same again at once.
+/// Every response of the guardian wakes the loop, so an order that is repeated at once would never end.
 #[test]
 fn a_leader_without_its_record_does_not_keep_asking_the_guardian() {
-    let hangs = on(0, Kind::LoopStall, 3 * SEC, 8 * SEC);
-    let asked = Fault {
-        other: 0,
-        ..on(1, Kind::Switchover, SEC, 4 * SEC)
+    let quorum = Shape {
+        sync: "quorum",
+        ..shape()
     };
-    story(
-        Shape {
-            sync: "quorum",
-            ..shape()
-        },
-        &[hangs, asked],
-    );
+    let (primary, _) = roles(&quorum);
+    let hangs = on_primary(Kind::LoopStall, SEC, 9 * SEC);
+    scenario(&quorum, &[hangs], |o| {
+        o.leader != Some(primary) && o.count("inherit") + o.count("arm-first") < 50
+    });
 }
 
-/// A standby took the lock of an etcd that knew nothing, while the primary still held its lease.
+/// The frozen primary still holds the lease that the lost etcd gave it.
 #[test]
 fn a_standby_does_not_lead_because_etcd_has_forgotten_everything() {
     let frozen = on_primary(Kind::NodeFreeze, SEC, 4 * SEC);
-    let wiped = on(0, Kind::EtcdWiped, 1_500 * MS, SEC);
+    let wiped = on(0, Kind::EtcdWiped, 1_100 * MS, SEC);
     for profile in ["tuned", "fast"] {
-        story(
-            Shape { profile, ..shape() },
-            &[frozen.clone(), wiped.clone()],
-        );
+        let shape = Shape { profile, ..shape() };
+        let (primary, _) = roles(&shape);
+        scenario(&shape, &[frozen.clone(), wiped.clone()], |o| {
+            o.reached("race-not-allowed") && o.leader == Some(primary)
+        });
     }
 }
 
-/// Epochs began again at one; the guardian takes no lower epoch, so PostgreSQL was ended at the old
-/// deadline.
+/// The guardian accepts no lower epoch, so a leader that began again at epoch one would be fenced at its old deadline.
 #[test]
 fn epochs_go_on_after_the_record_or_all_of_etcd_is_lost() {
-    let failover = on_primary(Kind::PowerLoss, SEC, 4 * SEC);
+    let failover = on_primary(Kind::PowerLoss, SEC, 8 * SEC);
     for lost in [Kind::EtcdWiped, Kind::RecordDeleted] {
-        let outcome = story(shape(), &[failover.clone(), on(0, lost, 9 * SEC, SEC)]);
-        assert_eq!(outcome.promotions, 1, "the primary leads on");
+        let faults = [failover.clone(), on(0, lost, 14 * SEC, SEC)];
+        scenario(&shape(), &faults, |o| o.promotions == 1 && o.epoch > 2);
     }
 }
 
-/// pg_rewind was ordered again a thousand times a second while its source refused.
+/// A source that refuses does so within a millisecond, so the attempts need a pause between them.
 #[test]
-fn a_rewind_whose_source_is_not_there_is_tried_again_at_leisure() {
-    let isolated = on_primary(Kind::Isolate, SEC, 7 * SEC);
-    let replication = on(0, Kind::FlapPg, 7 * SEC, 8 * SEC);
-    let more = on(2, Kind::FlapPg, 7 * SEC, 8 * SEC);
-    story(shape(), &[isolated, replication, more]);
+fn a_rewind_that_fails_is_tried_again_at_leisure() {
+    let (primary, _) = roles(&shape());
+    let isolated = Fault {
+        // Clients on its side continue to write, so its WAL diverges.
+        dice: 1,
+        ..on_primary(Kind::Isolate, SEC, 10 * SEC)
+    };
+    let fails = Fault {
+        dice: 2,
+        ..on(primary, Kind::JobFails, 10_900 * MS, 8 * SEC)
+    };
+    scenario(&shape(), &[isolated, fails], |o| {
+        o.reached("job-failed") && (1..10).contains(&o.count("rewind"))
+    });
 }
 
-/// It waited for ever for the stop that was never ordered.
 #[test]
 fn a_primary_that_crashes_while_a_switchover_is_prepared_recovers() {
-    let stopped = on_primary(Kind::AgentFreeze, SEC, 1_300 * MS);
-    let asked = Fault {
-        other: 1,
-        ..on_primary(Kind::Switchover, 1_500 * MS, SEC)
+    let shape = Shape {
+        sync: "on",
+        native: false,
+        ..shape()
     };
+    let stopped = on_primary(Kind::AgentFreeze, SEC, 1_300 * MS);
+    let asked = on_primary(Kind::Switchover, 1_500 * MS, SEC);
     let crash = on_primary(Kind::PgCrash, 1_800 * MS, SEC);
-    story(
-        Shape {
-            sync: "on",
-            native: false,
-            ..shape()
-        },
-        &[stopped, asked, crash],
-    );
+    scenario(&shape, &[stopped, asked, crash], |o| {
+        o.reached("recover-primary") || o.promotions == 1
+    });
 }
 
-/// The record of the agent before it counted for one of an earlier life, whose PostgreSQL was stopped as
-/// soon as the pause ended.
+/// The restarted agent must adopt the record, or it would stop PostgreSQL when the pause ends.
 #[test]
 fn an_agent_restarted_in_pause_leads_on_when_the_pause_ends() {
     let pause = on_primary(Kind::Pause, 2 * SEC, 12 * SEC);
     let restart = on_primary(Kind::AgentCrash, 4 * SEC, 5 * SEC);
     for native in [true, false] {
-        let outcome = story(
-            Shape { native, ..shape() },
-            &[pause.clone(), restart.clone()],
-        );
-        assert_eq!(outcome.promotions, 0);
+        let shape = Shape { native, ..shape() };
+        let (primary, _) = roles(&shape);
+        scenario(&shape, &[pause.clone(), restart.clone()], |o| {
+            o.promotions == 0 && o.leader == Some(primary) && !o.reached("lease-spent")
+        });
     }
 }
 
-/// Two members that led one after the other both made timeline 2 from the same position; the first of
-/// them never streamed again, and nothing could tell why.
+/// Both members are promoted from the same position, and neither has seen the other's timeline.
 #[test]
 fn two_promotions_never_make_the_same_timeline() {
-    let first = on(0, Kind::Shutdown, SEC, 8 * SEC);
-    let second = on(1, Kind::Shutdown, 3 * SEC, 11 * SEC);
     let two = Shape {
         nodes: 2,
-        sync: "quorum",
-        strict: true,
         native: false,
         ..shape()
     };
-    let swapped = [
-        on(1, Kind::Shutdown, SEC, 8 * SEC),
-        on(0, Kind::Shutdown, 3 * SEC, 11 * SEC),
-    ];
-    story(two.clone(), &[first, second]);
-    story(two, &swapped);
+    let (primary, standbys) = roles(&two);
+    let first = on(primary, Kind::Shutdown, SEC, 8 * SEC);
+    let second = on(standbys[0], Kind::Shutdown, 5 * SEC, 11 * SEC);
+    scenario(&two, &[first, second], |o| {
+        o.promotions == 2 && o.timeline == 3
+    });
 }
 
-/// Who is named in /sync under quorum commit may lack what others have acknowledged; the candidate of a
-/// switchover took the lock of a dead leader without asking them.
+/// Under quorum commit a member of `/sync` may lack what the others have acknowledged.
 #[test]
 fn the_candidate_of_a_switchover_needs_votes_when_the_leader_is_gone() {
     let quorum = Shape {
@@ -273,7 +294,7 @@ fn the_candidate_of_a_switchover_needs_votes_when_the_leader_is_gone() {
         start_timeout: 0,
         ..shape()
     };
-    for other in [0, 1, 2] {
+    for other in roles(&quorum).1 {
         let behind = Fault {
             other,
             ..on_primary(Kind::CutPg, SEC, 4 * SEC)
@@ -283,50 +304,48 @@ fn the_candidate_of_a_switchover_needs_votes_when_the_leader_is_gone() {
             ..on_primary(Kind::SwitchoverTo, 3_100 * MS, SEC)
         };
         let gone = on_primary(Kind::Isolate, 3_100 * MS + 1, 8 * SEC);
-        story(quorum.clone(), &[behind, asked, gone]);
+        scenario(&quorum, &[behind, asked, gone], |o| {
+            !o.reached("race-candidate") && o.promotions > 0 && o.leader != Some(other)
+        });
     }
 }
 
-/// A member that had promised a primary without etcd not to lead forgot it when its agent was restarted.
+/// The grant is on disk, so it outlives the agent that gave it.
 #[test]
 fn a_restarted_agent_keeps_out_of_the_race_while_it_may_have_promised_failsafe_time() {
     let failsafe = Shape {
+        nodes: 2,
         failsafe: true,
-        sync: "quorum",
+        native: false,
         ..shape()
     };
-    let unseen = on_primary(Kind::CutEtcd, SEC, 6 * SEC);
-    for node in [0, 1, 2] {
-        let restart = on(node, Kind::AgentCrash, 4 * SEC, 200 * MS);
-        let frozen = on_primary(Kind::NodeFreeze, 5 * SEC, 9 * SEC);
-        story(failsafe.clone(), &[unseen.clone(), restart, frozen]);
-    }
+    let (primary, standbys) = roles(&failsafe);
+    let faults = [
+        on_primary(Kind::CutEtcd, SEC, 28 * SEC),
+        on_primary(Kind::NodeFreeze, 15 * SEC, 14 * SEC),
+        on(standbys[0], Kind::AgentCrash, 16 * SEC, 200 * MS),
+    ];
+    scenario(&failsafe, &faults, |o| {
+        o.reached("failsafe") && o.reached("race-not-allowed") && o.leader == Some(primary)
+    });
 }
 
-/// It took the lock and gave it back a hundred times a second, an epoch each time.
+/// Without a pause between the attempts it would use up an epoch every few milliseconds.
 #[test]
 fn a_member_whose_promotions_fail_steps_aside() {
-    let fails = Fault {
-        dice: 2,
-        ..on(0, Kind::JobFails, SEC, SEC)
+    let alone = Shape {
+        nodes: 1,
+        ..shape()
     };
-    let more = Fault {
-        dice: 2,
-        ..on(0, Kind::JobFails, SEC, SEC)
-    };
-    let crash = on(0, Kind::PgCrash, SEC + 1, SEC);
-    story(
-        Shape {
-            nodes: 1,
-            start_timeout: 0,
-            ..shape()
-        },
-        &[fails, more, crash],
-    );
+    let refused = on(0, Kind::PromotionRefused, SEC, SEC);
+    let restarted = on(0, Kind::PowerLoss, SEC, 3 * SEC);
+    let waits = on(0, Kind::CutClient, SEC, 12 * SEC);
+    scenario(&alone, &[refused, restarted, waits], |o| {
+        o.reached("release-pre-promote") && o.reached("race-not-allowed") && o.epoch < 5
+    });
 }
 
-/// Two standbys were promoted by hand while the primary was away, and stopped again. Everybody left the
-/// lock to them, since the number of their timeline was higher, and they had too few votes: nobody led.
+/// The timelines made by hand have higher numbers, but their members have too few votes.
 #[test]
 fn promotions_by_hand_do_not_keep_the_last_leader_from_leading_again() {
     let five = Shape {
@@ -336,19 +355,16 @@ fn promotions_by_hand_do_not_keep_the_last_leader_from_leading_again() {
         profile: "fast",
         ..shape()
     };
-    story(
-        five,
-        &[
-            on_primary(Kind::PowerLoss, 300 * MS, 1_200 * MS),
-            on_primary(Kind::PowerLoss, 2_600 * MS, 8_700 * MS),
-            on(2, Kind::PromotedByHand, 3_500 * MS, SEC),
-            on(1, Kind::PromotedByHand, 4_300 * MS, SEC),
-        ],
-    );
+    let (primary, standbys) = roles(&five);
+    let faults = [
+        on_primary(Kind::PowerLoss, 300 * MS, 8 * SEC),
+        on(standbys[0], Kind::PromotedByHand, 500 * MS, SEC),
+        on(standbys[1], Kind::PromotedByHand, 700 * MS, SEC),
+    ];
+    scenario(&five, &faults, |o| o.leader == Some(primary));
 }
 
-/// REST sent clients to a primary that was still being recovered: they read commits that no standby had,
-/// and that the next primary never had.
+/// Crash recovery makes commits visible that no standby has, and that the next primary may never have.
 #[test]
 fn clients_are_held_back_from_the_beginning_of_a_crash_recovery() {
     let isolated = Fault {
@@ -357,16 +373,15 @@ fn clients_are_held_back_from_the_beginning_of_a_crash_recovery() {
     };
     let killed = on_primary(Kind::GuardianKilled, 4_500 * MS, SEC);
     for sync in ["on", "quorum"] {
-        story(
-            Shape { sync, ..shape() },
-            &[isolated.clone(), killed.clone()],
-        );
+        let faults = [isolated.clone(), killed.clone()];
+        scenario(&Shape { sync, ..shape() }, &faults, |o| {
+            o.promotions == 1 && !o.reached("read-after-crash")
+        });
     }
 }
 
-/// A leader that was lost soon after a switchover was waited for by everybody: the member that had handed
-/// over had lost its vote while it was on its way back, and then more votes were needed than there were
-/// voters. (In mode `on`, as in Patroni, nobody may lead before the first standby is in the key again.)
+/// The member that has handed over must keep its vote while it rejoins, or more votes are needed than there are voters.
+/// In mode `on`, as in Patroni, no member may lead before the first standby is in `/sync` again.
 #[test]
 fn a_leader_lost_soon_after_a_switchover_is_replaced() {
     for quorum_failover in [true, false] {
