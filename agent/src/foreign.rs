@@ -1,5 +1,5 @@
 //! What this crate reads that others wrote and that no public function reads by itself: programs of PostgreSQL, the
-//! kernel, operators, other members. Only for `tests/fuzz_agent.rs`; nothing is decided here.
+//! kernel, operators, other members. Only for `tests/offline/fuzz`; nothing is decided here.
 #![doc(hidden)]
 #![allow(missing_docs, reason = "the functions behind these are documented")]
 

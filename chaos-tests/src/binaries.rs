@@ -87,7 +87,7 @@ impl Binaries {
     /// # Errors
     /// When it is not installed.
     pub fn all_patroni(mut self) -> Result<Self> {
-        self.agent = patroni().context("there is no patroni; ./deploy/test installs it")?;
+        self.agent = patroni()?;
         self.ctl = self.agent.with_file_name("patronictl");
         self.checked()
     }
@@ -161,28 +161,30 @@ pub fn server_account() -> Result<Option<User>> {
     Ok(Some(user))
 }
 
-/// The released `patronictl`: the one that `GARDEN_PATRONICTL_BIN` names, or the one below `target/` that
-/// `./deploy/test` has installed. If there is none, prints that and returns `None`.
-pub fn patronictl() -> Option<PathBuf> {
+/// The released `patronictl`: the one that `GARDEN_PATRONICTL_BIN` names, or the one below `target/`.
+///
+/// # Errors
+/// When it is not installed.
+pub fn patronictl() -> Result<PathBuf> {
     released("GARDEN_PATRONICTL_BIN", "patronictl")
 }
 
-/// The released `patroni`: the one that `GARDEN_PATRONI` names, otherwise as [`patronictl`].
-pub fn patroni() -> Option<PathBuf> {
+/// The released `patroni`: the one that `GARDEN_PATRONI` names, or the one below `target/`.
+///
+/// # Errors
+/// When it is not installed.
+pub fn patroni() -> Result<PathBuf> {
     released("GARDEN_PATRONI", "patroni")
 }
 
-fn released(variable: &str, name: &str) -> Option<PathBuf> {
+fn released(variable: &str, name: &str) -> Result<PathBuf> {
     let installed = || {
         let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).parent()?;
         Some(workspace.join("target/cache/patroni/bin").join(name))
     };
     let found = chosen(variable).or_else(installed);
     let found = found.filter(|path| path.is_file());
-    if found.is_none() {
-        println!("skipped: there is no {name}; ./deploy/test installs it");
-    }
-    found
+    found.with_context(|| format!("there is no {name}; ./deploy/test --long patroni installs it"))
 }
 
 fn is_patroni(agent: &Path) -> bool {

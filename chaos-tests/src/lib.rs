@@ -74,24 +74,20 @@ use anyhow::Context;
 use nix::fcntl::{Flock, FlockArg};
 use std::future::Future;
 
-/// Runs one test. The tests of all programs on this machine run one after the other, because two clusters at a time
-/// would disturb each other's measurements. A lock on a file in the temporary directory ensures that.
+/// Runs one test, and prints the last lines of the logs if it fails.
 ///
 /// # Panics
 /// When the test fails.
 pub fn story<F: Future<Output = anyhow::Result<()>>>(name: &str, body: F) {
     let _earlier = cluster::last_words();
-    let outcome = (|| {
-        let _turn = turn()?;
-        runtime()?.block_on(body)
-    })();
+    let outcome = runtime().and_then(|runtime| runtime.block_on(body));
     if let Err(error) = outcome {
         eprintln!("{}", cluster::last_words());
         panic!("{name}: {error:#}");
     }
 }
 
-/// Waits until no other test runs a cluster on this machine. The next one may begin when the returned value is dropped.
+/// Waits until no other measurement runs a cluster on this machine. The next one may begin when the returned value is dropped.
 ///
 /// # Errors
 /// When the file of the lock cannot be opened.
@@ -104,7 +100,7 @@ pub fn turn() -> anyhow::Result<Flock<std::fs::File>> {
     let file = file.with_context(|| format!("open {}", path.display()))?;
     Flock::lock(file, FlockArg::LockExclusive)
         .map_err(|(_, error)| error)
-        .context("wait for the other stories of this machine")
+        .context("wait for the other measurements on this machine")
 }
 
 /// The runtime for the tests. It has two threads, so that a writer goes on while the test waits.

@@ -42,10 +42,13 @@ pub enum Tool {
 }
 
 impl Released {
-    /// Finds both programs. If one is missing, prints how to get it and returns `None`.
-    pub fn find() -> Option<Self> {
+    /// Finds both programs.
+    ///
+    /// # Errors
+    /// When one is not installed.
+    pub fn find() -> Result<Self> {
         let (patroni, patronictl) = (binaries::patroni()?, binaries::patronictl()?);
-        Some(Self {
+        Ok(Self {
             patroni,
             patronictl,
         })

@@ -81,6 +81,19 @@ impl Member {
         .await
     }
 
+    /// Waits until the agent's log contains this text.
+    ///
+    /// # Errors
+    /// When it does not.
+    pub async fn logs(&self, text: &str) -> Result<()> {
+        let what = format!("{text:?} in the log of {}", self.name);
+        wait::until(&what, NOTICED, || async {
+            let log = self.log_since(0);
+            log.contains(text).then_some(()).ok_or(log)
+        })
+        .await
+    }
+
     /// Waits until a health check has this status.
     ///
     /// # Errors

@@ -5,8 +5,6 @@ use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::sync::{Mutex, PoisonError};
 
-/// This variable sets the first port for tests.
-pub const PORTS_VARIABLE: &str = "GARDEN_TEST_PORTS";
 /// The first port for tests. It is below the range that Linux uses for outgoing connections.
 const FIRST_BLOCK: u16 = 26_000;
 /// Ports in a block: three for HAProxy, and enough for nine members and nine etcd servers.
@@ -61,7 +59,7 @@ impl Ports {
     /// A block that is free right now.
     ///
     /// # Errors
-    /// When none of the blocks from `GARDEN_TEST_PORTS` (default 26000) on is free.
+    /// When none of the blocks is free.
     pub fn free_block() -> Result<Self> {
         Ok(Self::free_blocks::<1>()?[0])
     }
@@ -69,24 +67,15 @@ impl Ports {
     /// Several blocks that are free right now.
     ///
     /// # Errors
-    /// When there are not so many from `GARDEN_TEST_PORTS` (default 26000) on.
+    /// When there are not so many.
     pub fn free_blocks<const N: usize>() -> Result<[Self; N]> {
-        let first = std::env::var(PORTS_VARIABLE)
-            .ok()
-            .and_then(|text| text.parse().ok());
-        let first = first.unwrap_or(FIRST_BLOCK);
-        // Start with another block each time, because some sockets of the last cluster may still be open.
-        let start = u16::try_from(std::process::id() % u32::from(BLOCKS)).unwrap_or(0);
-        let blocks = (0..BLOCKS).map(|step| Self::block(first + (start + step) % BLOCKS * BLOCK));
+        let blocks = (0..BLOCKS).map(|step| Self::block(FIRST_BLOCK + step * BLOCK));
         let free: Vec<Self> = blocks
             .filter(|ports| ports.taken(3, 3).is_empty())
             .take(N)
             .collect();
-        free.try_into().map_err(|_| {
-            anyhow::anyhow!(
-                "no {N} free blocks of ports from {first}; set {PORTS_VARIABLE} to another start"
-            )
-        })
+        free.try_into()
+            .map_err(|_| anyhow::anyhow!("no {N} free blocks of ports from {FIRST_BLOCK}"))
     }
 
     /// All ports of a cluster of this size, each with the server that uses it.

@@ -12,7 +12,7 @@ source "$(dirname "${BASH_SOURCE[0]}")/common.sh"
 source "$project/deploy/lib/versions.sh"
 
 demo=$(realpath "${1:-$project/target/release/demo}")
-first_port=${GARDEN_TEST_PORTS:-26000}
+first_port=26000
 requests_min=10000
 examples=${GARDEN_EXAMPLES:-250}
 venv=$project/target/cache/schemathesis

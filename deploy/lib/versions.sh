@@ -190,11 +190,24 @@ END
     echo "$dir/rustc"
 }
 
+# shellcheck disable=SC2034 # for the scripts that source this file
+nextest_release=0.9.114 deny_release=0.19.0
+
+# cargo_tool NAME VERSION [OPTION...]: makes a subcommand of Cargo available, unless it is installed. It is built without
+# optimisation, which takes a third of the time.
+cargo_tool() {
+    local dir=$project/target/cache/tools
+    PATH=$PATH:$dir/bin
+    command -v "$1" >/dev/null && return
+    say "installing $1 $2"
+    CARGO_PROFILE_DEV_DEBUG=false CARGO_PROFILE_DEV_OPT_LEVEL=0 CARGO_INCREMENTAL=0 \
+        cargo install --locked --debug --root "$dir" "$1@$2" "${@:3}"
+}
+
 # The release of Patroni that ours is compared with. Another one may say something else.
 patroni_release=4.1.5
 
-# patroni_binaries: the released Patroni, whose programs run against our clusters and beside ours. Without
-# the index the tests that need it say so and are skipped.
+# patroni_binaries: the released Patroni, whose programs run against our clusters and beside ours.
 patroni_binaries() {
     local venv=$project/target/cache/patroni
     if [ ! -x "$venv/bin/patronictl" ]; then

@@ -1,11 +1,11 @@
 //! Starts many [idle clusters](crate::members) on one etcd, and finds out whether it carries them.
 
-use crate::common::{Cluster, Server};
 use crate::load::{Counters, cores, move_to, run_on};
 use crate::members::{NAMES, Report, lease};
 use crate::share::{CLUSTERS_MAX, STEP, Share};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use std::time::{Duration, Instant};
+use support::etcd::{Cluster, Server};
 use tokio::time::{sleep, timeout};
 
 const MEASURED: Duration = Duration::from_secs(60);

@@ -1,12 +1,12 @@
 //! Where etcd and the members run, and how busy they are.
 
-use crate::common::{Cluster, Server};
 use crate::share::Share;
 use garden_agent::http::{HttpClient, HttpOptions};
 use nix::sched::{CpuSet, sched_getaffinity, sched_setaffinity};
 use nix::time::{ClockId, clock_getcpuclockid};
 use nix::unistd::Pid;
 use std::time::{Duration, Instant};
+use support::etcd::{Cluster, Server};
 
 /// An etcd that is overloaded does not show its metrics, either.
 const METRICS_LIMIT: Duration = Duration::from_secs(3);

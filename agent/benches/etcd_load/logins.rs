@@ -1,11 +1,11 @@
 //! After a restart, etcd has forgotten its tokens, and all agents log in at the same time.
 
-use crate::common::Cluster;
-use crate::keeper::Agent;
 use garden_agent::etcd::EtcdEvent;
 use garden_config::EtcdConfig;
 use garden_config::secret::Secret;
 use std::time::{Duration, Instant};
+use support::etcd::Cluster;
+use support::keeper::Agent;
 use tokio::task::JoinSet;
 
 /// An agent that is not in after this long is given up.

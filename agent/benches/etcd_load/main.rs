@@ -6,10 +6,6 @@
 //! ```
 
 mod clusters;
-#[path = "../../tests/common/etcd.rs"]
-mod common;
-#[path = "../../tests/common/keeper.rs"]
-mod keeper;
 mod load;
 mod logins;
 mod members;

@@ -2,8 +2,6 @@
 //! extends its lease as the agent does. Its heartbeats go through memory instead of TCP, and only those are sent that
 //! have a question: the others concern no etcd.
 
-use crate::common::config;
-use crate::keeper::{in_memory, member_key, record};
 use garden_agent::clock;
 use garden_agent::etcd::{Etcd, EtcdEvent, LeaseEvent};
 use proto::config::{NativeConfig, Timing};
@@ -14,6 +12,8 @@ use proto::dcs::{Key, Keyspace, Op, Txn};
 use proto::ids::Revision;
 use proto::time::MonoTime;
 use std::time::{Duration, Instant};
+use support::etcd::config;
+use support::keeper::{in_memory, member_key, record};
 use tokio::sync::mpsc;
 
 pub const NAMES: [&str; 3] = ["a", "b", "c"];

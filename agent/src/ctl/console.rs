@@ -200,9 +200,7 @@ mod tests {
     /// People have `TZ=Asia/Tokyo` in their session. It needs the time zones of the system.
     #[test]
     fn a_zone_has_its_offset_by_name() {
-        let Ok(tokyo) = TimeZone::get("Asia/Tokyo") else {
-            return println!("skipped: this system has no time zones");
-        };
+        let tokyo = TimeZone::get("Asia/Tokyo").expect("the package tzdata is installed");
         let read = parse_moment("2031-01-05 9:00", &tokyo).map(|stamp| stamp.render('T'));
         assert_eq!(read.as_deref(), Some("2031-01-05T09:00:00+09:00"));
     }

@@ -3,7 +3,7 @@
 //! After a restart PostgreSQL takes connections as soon as it is consistent, while it may have minutes of local
 //! WAL to replay. Until then `pg_last_wal_replay_lsn()` says far less than the server holds, and
 //! `pg_last_wal_receive_lsn()` is null: no WAL receiver is started before the end of the local WAL (seen on 14 to
-//! 18, `agent/tests/real_postgres/position.rs`). What is on the disk may have been acknowledged, so a position counts
+//! 18, `agent/tests/drivers/real_postgres/position.rs`). What is on the disk may have been acknowledged, so a position counts
 //! only when that end is reached (S3).
 
 use proto::wal::Lsn;

@@ -2,7 +2,7 @@
 //! garden-agent.
 
 use super::stage::{Stage, seconds};
-use crate::binaries::{self, Binaries};
+use crate::binaries::Binaries;
 use crate::cluster::Settled;
 use anyhow::Result;
 use std::fmt;
@@ -140,15 +140,4 @@ pub fn print(chosen: &[&Situation], theirs: &[Seen], ours: &[Seen]) -> Vec<Strin
         broken.extend(names.map(|one| format!("{}: {one}", situation.name)));
     }
     broken
-}
-
-/// The programs of the released Patroni. If it is not installed, prints that and returns `None`.
-///
-/// # Errors
-/// When a server program is missing.
-pub fn released() -> Result<Option<Binaries>> {
-    match binaries::patroni() {
-        Some(_) => Binaries::find()?.all_patroni().map(Some),
-        None => Ok(None),
-    }
 }

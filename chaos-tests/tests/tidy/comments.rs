@@ -27,6 +27,17 @@ fn nothing_is_left_to_do() {
     none(&found, "unfinished");
 }
 
+/// Patroni asks for a bug report in some situations that have an ordinary cause. Our messages name the cause.
+#[test]
+fn no_source_contains_patronis_request_for_a_bug_report() {
+    let sources = files(&["rs"]).into_iter().filter(|path| !is_a_rule(path));
+    let found = sources.filter(|path| read(path).contains("please report it as a BUG"));
+    none(
+        &found.map(|path| shown(&path)).collect::<Vec<_>>(),
+        "name the cause instead",
+    );
+}
+
 /// Comments refer to guarantees by number (S1, L10). One page defines them all.
 #[test]
 fn numbers_of_promises_are_defined() {

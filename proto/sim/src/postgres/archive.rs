@@ -1,5 +1,5 @@
 //! An archive that all members write to and restore from, as far as the history files in it go. PostgreSQL takes the
-//! highest timeline that has one for the latest, whoever has made it (`agent/tests/real_postgres/promotion.rs`).
+//! highest timeline that has one for the latest, whoever has made it (`agent/tests/drivers/real_postgres/promotion.rs`).
 
 use super::super::mutation::Mutation;
 use super::super::world::World;

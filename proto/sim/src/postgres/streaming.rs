@@ -174,7 +174,7 @@ impl World {
     }
 
     /// The first report of a WAL receiver is how far it has replayed, on whatever timeline; its source takes that for
-    /// flushed until it has found that there is nothing to stream (`agent/tests/real_postgres/jobs.rs`).
+    /// flushed until it has found that there is nothing to stream (`agent/tests/drivers/real_postgres/jobs.rs`).
     fn says_more_than_is_there(&mut self, n: usize, source: usize) {
         let Some(names) = &self.nodes[source].pg.parsed else {
             return;

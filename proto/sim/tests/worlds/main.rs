@@ -3,7 +3,7 @@
 //! can.
 //!
 //! `GARDEN_POSTGRES` and `GARDEN_ETCD_BIN` say where other programs are; `GARDEN_WORLDS` lists several of both, with
-//! colons between them. Where there are none, only the simulator runs.
+//! colons between them.
 
 mod worlds;
 
@@ -39,8 +39,6 @@ fn programs() -> (Vec<PathBuf>, Vec<PathBuf>) {
     if etcd.is_empty() {
         etcd.push(chosen("GARDEN_ETCD_BIN").unwrap_or("/usr/bin/etcd".into()));
     }
-    postgres.retain(|dir| dir.join("postgres").exists());
-    etcd.retain(|program| program.exists());
     (postgres, etcd)
 }
 
@@ -147,9 +145,6 @@ fn the_simulator_answers_as_real_servers_do() {
     let mut real: Vec<(String, BTreeSet<&str>)> = Vec::new();
     real.extend(postgres.iter().map(|dir| on_postgres(&report, dir)));
     real.extend(etcd.iter().map(|program| on_etcd(&report, program)));
-    if real.is_empty() {
-        println!("skipped: there is no PostgreSQL and no etcd; only the simulator is asked");
-    }
     for script in SCRIPTS {
         let shown = match report.simulated(script) {
             Some(seeds) => format!("the simulator can show it, all of it in {seeds} schedules"),

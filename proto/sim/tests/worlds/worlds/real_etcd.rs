@@ -4,7 +4,7 @@ use super::{Ask, Do, World};
 use serde_json::{Value, json};
 use std::fs::File;
 use std::io::{Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU16, Ordering};
@@ -25,19 +25,10 @@ const LEADER: &str = "bGVhZGVy";
 const VALUE: &str = "eA==";
 const NEVER: &str = "Lm5ldmVy";
 
-/// A port of the range that a test may use.
+/// The next unused port. The test has a network of its own, where all of them are free.
 fn free_port() -> u16 {
-    static NEXT: AtomicU16 = AtomicU16::new(0);
-    let first = std::env::var("GARDEN_TEST_PORTS")
-        .ok()
-        .and_then(|text| text.parse().ok());
-    let first: u16 = first.unwrap_or(26_000);
-    loop {
-        let port = first + 900 + NEXT.fetch_add(1, Ordering::Relaxed) % 100;
-        if TcpListener::bind(("127.0.0.1", port)).is_ok() {
-            return port;
-        }
-    }
+    static NEXT: AtomicU16 = AtomicU16::new(26_900);
+    NEXT.fetch_add(1, Ordering::Relaxed)
 }
 
 struct Server {

@@ -1,0 +1,4 @@
+//! Runs of `gardenctl`, with a real etcd.
+
+mod commands;
+mod query;

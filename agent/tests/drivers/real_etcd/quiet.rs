@@ -1,0 +1,124 @@
+//! A quiet lease record with a real etcd: it is checked instead of written, and a challenge is answered.
+
+use garden_agent::clock;
+use garden_agent::etcd::{EtcdEvent, Reading};
+use proto::core::decision::LeaseGoal;
+use proto::dcs::{Compare, Key, Op, RecordEntry, Txn};
+use proto::ids::Revision;
+use std::time::Duration;
+use support::etcd::{Cluster, stays_quiet, wait_for};
+use support::keeper::{Agent, held, record_goal};
+
+const LENGTH: Duration = Duration::from_secs(3);
+const EVERY: Duration = Duration::from_millis(200);
+
+fn quiet_goal(revision: Revision) -> LeaseGoal {
+    let mut goal = record_goal(LENGTH, EVERY);
+    if let LeaseGoal::Record {
+        quiet, challenged, ..
+    } = &mut goal
+    {
+        (*quiet, *challenged) = (true, revision);
+    }
+    goal
+}
+
+async fn stands(agent: &Agent) -> RecordEntry {
+    let entry = agent.entry("record").await.expect("it is there");
+    RecordEntry::parse(&entry.value, entry.modified).expect("a record")
+}
+
+#[tokio::test]
+async fn a_quiet_record_is_checked_and_a_challenge_is_answered() {
+    let cluster = Cluster::start(1).await;
+    let mut agent = Agent::start(&cluster.config());
+    agent.short_session().await;
+    agent.take_record(LENGTH).await;
+    let keeper = agent.etcd.keeper();
+    keeper.set(quiet_goal(Revision(0)));
+    // The first renewal makes the record quiet.
+    let first = wait_for(&mut agent.events, "renewal", held).await;
+    let written = stands(&agent).await;
+    assert_eq!(written.record.challenge_ms, Some(3_600));
+    assert_eq!(written.record.w_ms, 7 * 24 * 3_600_000, "a week");
+    let mut last = first;
+    for _ in 0..5 {
+        let next = wait_for(&mut agent.events, "check", held).await;
+        assert!(next.sent_at >= last.sent_at + EVERY, "{last:?} {next:?}");
+        assert_eq!(next.modified, written.modified);
+        last = next;
+    }
+    let before = agent.etcd.read(LENGTH).await.expect("read").revision;
+    assert_eq!(stands(&agent).await, written, "nothing was written");
+
+    // Another member doubts this one.
+    let doubted = written.record.challenged(&"b".into()).expect("it is quiet");
+    assert_eq!(doubted.w_ms, 3_600);
+    let unchanged = Compare::Unchanged(Key::Record, written.modified);
+    let put = Op::put(Key::Record, doubted.to_value());
+    agent.commit(Txn::when(vec![unchanged], vec![put])).await;
+    agent.etcd.keeper().set(quiet_goal(Revision(before.0 + 1)));
+    let answered = |event: &_| held(event).filter(|held| held.seq == last.seq + 1);
+    wait_for(&mut agent.events, "answer", answered).await;
+    let after = stands(&agent).await.record;
+    assert_eq!((after.challenger, after.w_ms), (None, written.record.w_ms));
+}
+
+/// etcd is frozen in the second half, so each confirmation there can only come from a reading.
+#[tokio::test]
+async fn the_leaders_reading_confirms_only_a_watch_that_has_come_as_far() {
+    let cluster = Cluster::start(1).await;
+    let mut leader = Agent::start(&cluster.config());
+    leader.short_session().await;
+    leader.take_record(LENGTH).await;
+    let mut goal = quiet_goal(Revision(0));
+    if let LeaseGoal::Record { ttl, .. } = &mut goal {
+        // `/leader` must not expire while etcd is frozen.
+        *ttl = Duration::from_secs(120);
+    }
+    leader.etcd.keeper().set(goal);
+    let alive = |event: &EtcdEvent| matches!(event, EtcdEvent::Alive);
+    // On a busy machine the standby's own check may have begun before etcd was frozen; then no reading counts.
+    for _ in 0..10 {
+        let read = wait_for(&mut leader.events, "reading", |_| leader.etcd.reading()).await;
+        let mut standby = Agent::start(&cluster.config());
+        wait_for(&mut standby.events, "watch", |e| alive(e).then_some(())).await;
+        cluster.servers[0].freeze();
+        while standby.events.try_recv().is_ok() {}
+        let header = read.to_header(clock::now());
+        // The numbers are: cluster id, revision, newest revision, keys, age.
+        let hears = |change: fn(&mut [u64])| {
+            let mut numbers: Vec<u64> = header.split(' ').map(|n| n.parse().unwrap()).collect();
+            numbers[4] = 0;
+            change(&mut numbers);
+            let words: Vec<String> = numbers.iter().map(u64::to_string).collect();
+            standby.etcd.heard(None);
+            standby
+                .etcd
+                .heard(Reading::from_header(&words.join(" "), clock::now()));
+        };
+        let wrong: [fn(&mut [u64]); 4] = [
+            |n| n[0] ^= 1,
+            |n| n[2] += 100,
+            |n| n[3] += 100,
+            |n| n[4] = 1_500,
+        ];
+        for change in wrong {
+            hears(change);
+            stays_quiet(&mut standby.events, Duration::from_millis(50), alive).await;
+        }
+        hears(|_| ());
+        let confirmed = wait_for(&mut standby.events, "confirmation", |e| {
+            alive(e).then_some(())
+        });
+        if tokio::time::timeout(EVERY, confirmed).await.is_ok() {
+            // Readings do not hide that this member has lost etcd.
+            let away = |event: &_| matches!(event, EtcdEvent::Unreachable(_)).then_some(());
+            wait_for(&mut standby.events, "own check", away).await;
+            hears(|_| ());
+            return stays_quiet(&mut standby.events, EVERY, alive).await;
+        }
+        cluster.servers[0].thaw();
+    }
+    panic!("the leader's reading never confirmed the watch");
+}

@@ -1,0 +1,90 @@
+//! An etcd that answers everything, but later than a member waits at first.
+
+use garden_agent::etcd::{Etcd, EtcdEvent, LeaseEvent};
+use proto::config::Timing;
+use std::time::Duration;
+use support::etcd::{Cluster, PATIENCE, Relay, config, keyspace};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep_until, timeout};
+
+const LATE: Duration = Duration::from_millis(1300);
+
+/// Passes requests on at once, and answers [`LATE`].
+async fn delay(inside: TcpStream, target: u16) -> std::io::Result<()> {
+    let outside = TcpStream::connect(("127.0.0.1", target)).await?;
+    let ((mut asked, mut client), (mut answered, mut server)) =
+        (inside.into_split(), outside.into_split());
+    tokio::spawn(async move { tokio::io::copy(&mut asked, &mut server).await });
+    let (queue, mut waiting) = mpsc::channel(1024);
+    tokio::spawn(async move {
+        let mut bytes = [0; 4096];
+        while let Ok(count @ 1..) = answered.read(&mut bytes).await {
+            let _ = queue
+                .send((Instant::now() + LATE, bytes[..count].to_vec()))
+                .await;
+        }
+    });
+    while let Some((due, bytes)) = waiting.recv().await {
+        sleep_until(due).await;
+        client.write_all(&bytes).await?;
+    }
+    Ok(())
+}
+
+/// Members that give up each request keep an overloaded etcd busy for ever.
+#[tokio::test]
+async fn a_member_waits_longer_when_no_server_answers_in_time() {
+    let cluster = Cluster::start(1).await;
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind");
+    let url = format!("http://{}", listener.local_addr().expect("an address"));
+    let target = cluster.servers[0].port;
+    tokio::spawn(async move {
+        while let Ok((inside, _)) = listener.accept().await {
+            tokio::spawn(delay(inside, target));
+        }
+    });
+    let mut config = config([url]);
+    config.use_proxies = true;
+    let (_etcd, mut events) = Etcd::connect(&config, keyspace(), Timing::default()).expect("fine");
+    let (mut view, mut session) = (false, false);
+    let both = timeout(Duration::from_secs(60), async {
+        while !(view && session) {
+            match events.recv().await.expect("the driver lives") {
+                EtcdEvent::Snapshot(_) => view = true,
+                EtcdEvent::Lease(LeaseEvent::Session(_)) => session = true,
+                _ => {}
+            }
+        }
+    });
+    let done = both.await;
+    assert!(done.is_ok(), "view: {view}, session: {session}");
+}
+
+/// After a stall of some seconds, etcd would otherwise have tens of thousands of connections to accept. But a proxy may
+/// lead a new connection to another server.
+#[tokio::test]
+async fn only_a_connection_to_a_proxy_is_replaced_after_a_timeout() {
+    let cluster = Cluster::start(1).await;
+    let server = &cluster.servers[0];
+    for use_proxies in [false, true] {
+        let relays = [
+            Relay::start(server.port).await,
+            Relay::start(server.port).await,
+        ];
+        let mut config = config(relays.iter().map(Relay::url));
+        config.use_proxies = use_proxies;
+        let etcd = Etcd::open(&config, keyspace()).expect("fine");
+        etcd.read(PATIENCE).await.expect("it runs");
+        for _ in 0..3 {
+            server.freeze();
+            let read = etcd.read(Duration::from_millis(500)).await;
+            read.expect_err("it stands still");
+            server.thaw();
+            etcd.read(PATIENCE).await.expect("it runs again");
+        }
+        let opened: u16 = relays.iter().map(Relay::connections).sum();
+        assert_eq!(opened > 2, use_proxies, "{opened} connections");
+    }
+}

@@ -1,0 +1,14 @@
+//! The driver of PostgreSQL, with real servers.
+
+mod archive;
+mod habits;
+mod jobs;
+mod owner;
+mod position;
+mod promotion;
+mod reloads;
+mod requests;
+mod rows;
+mod scripts;
+mod timelines;
+mod words;

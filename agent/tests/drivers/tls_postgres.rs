@@ -1,0 +1,190 @@
+//! Connections of the agent to a PostgreSQL with TLS. With each certificate and each `sslmode`, they succeed exactly
+//! when libpq's do.
+
+use crate::pki::{Pki, text};
+use garden_agent::postgres::connect;
+use garden_config::Credentials;
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+const LIMIT: Duration = Duration::from_secs(20);
+const PORT: u16 = 25_210;
+
+fn program(name: &str) -> PathBuf {
+    let bin = std::env::var_os("GARDEN_PG_BIN");
+    PathBuf::from(bin.unwrap_or_else(|| "/usr/lib/postgresql/15/bin".into())).join(name)
+}
+
+/// A server that accepts everybody without a password, but only with TLS.
+struct Server {
+    data: PathBuf,
+}
+
+impl Server {
+    fn start(pki: &Pki) -> Self {
+        let server = Self {
+            data: pki.dir.join("data"),
+        };
+        let data = text(&server.data).to_owned();
+        run(
+            "initdb",
+            &["-D", &data, "-U", "postgres", "-A", "trust", "-N"],
+        );
+        std::fs::write(
+            server.data.join("pg_hba.conf"),
+            "hostssl all all 127.0.0.1/32 trust\n",
+        )
+        .expect("write");
+        let options = format!(
+            "-p {PORT} -h 127.0.0.1 -k {} -c ssl=on -c ssl_cert_file={dir}/now.crt -c ssl_key_file={dir}/now.key",
+            pki.dir.display(),
+            dir = pki.dir.display()
+        );
+        let log = server.data.join("log");
+        run(
+            "pg_ctl",
+            &["-D", &data, "-w", "-l", text(&log), "-o", &options, "start"],
+        );
+        server
+    }
+}
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        run(
+            "pg_ctl",
+            &["-D", text(&self.data), "-m", "immediate", "stop"],
+        );
+    }
+}
+
+fn run(name: &str, args: &[&str]) {
+    let mut command = Command::new(program(name));
+    command
+        .args(args)
+        .stdin(Stdio::null())
+        .stdout(Stdio::null());
+    assert!(
+        command.status().expect("run it").success(),
+        "{name} {args:?}"
+    );
+}
+
+fn libpq(conninfo: &str) -> bool {
+    let mut command = Command::new(program("psql"));
+    command
+        .args(["-Xc", "SELECT 1", conninfo])
+        .env("HOME", "/nowhere");
+    command
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .stderr(Stdio::null());
+    command.status().expect("run psql").success()
+}
+
+async fn ours(host: &str, options: &BTreeMap<String, String>) -> bool {
+    let credentials = Credentials {
+        username: Some("postgres".into()),
+        password: None,
+        options: options.clone(),
+    };
+    connect::direct(&[host.to_owned()], PORT, "postgres", &credentials)
+        .await
+        .is_ok()
+}
+
+/// Changes the server's certificate, and waits until the server uses it.
+fn present(pki: &Pki, server: &Server, name: &str) {
+    std::fs::copy(pki.certificate(name), pki.certificate("now")).expect("copy");
+    std::fs::copy(pki.key(name), pki.key("now")).expect("copy");
+    run("pg_ctl", &["-D", text(&server.data), "reload"]);
+    let begin = Instant::now();
+    let shown = || {
+        let address = format!("127.0.0.1:{PORT}");
+        let args = ["s_client", "-starttls", "postgres", "-connect", &address];
+        let output = Command::new("openssl")
+            .args(args)
+            .stdin(Stdio::null())
+            .output();
+        let output = String::from_utf8_lossy(&output.expect("run openssl").stdout).into_owned();
+        let wanted = std::fs::read_to_string(pki.certificate(name)).expect("read");
+        output.contains(wanted.trim())
+    };
+    while !shown() {
+        assert!(
+            begin.elapsed() < LIMIT,
+            "the server does not present {name}"
+        );
+        std::thread::sleep(Duration::from_millis(50));
+    }
+}
+
+#[test]
+fn connections_succeed_exactly_when_those_of_libpq_do() {
+    if crate::again::done_as_postgres() {
+        return;
+    }
+    let pki = Pki::new("postgres");
+    pki.self_signed("ca", "ca", "P-256", &[]);
+    // Made as PostgreSQL's manual shows it, with a CA and without one.
+    pki.issue("manual", "localhost", "P-256", "ca", &[]);
+    pki.self_signed("self", "localhost", "P-256", &[]);
+    pki.issue(
+        "address",
+        "127.0.0.1",
+        "P-256",
+        "ca",
+        &["basicConstraints=CA:FALSE"],
+    );
+    pki.issue(
+        "p521",
+        "x",
+        "P-521",
+        "ca",
+        &["subjectAltName=DNS:localhost,DNS:127.0.0.1"],
+    );
+    pki.issue(
+        "elsewhere",
+        "localhost",
+        "P-256",
+        "ca",
+        &["subjectAltName=DNS:elsewhere"],
+    );
+    std::fs::copy(pki.certificate("self"), pki.certificate("now")).expect("copy");
+    std::fs::copy(pki.key("self"), pki.key("now")).expect("copy");
+    let server = Server::start(&pki);
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    let mut wrong = Vec::new();
+    for name in ["manual", "self", "address", "p521", "elsewhere"] {
+        present(&pki, &server, name);
+        for (mode, root) in [
+            ("require", None),
+            ("require", Some("ca")),
+            ("verify-ca", Some("ca")),
+            ("verify-ca", Some("self")),
+            ("verify-full", Some("ca")),
+            ("verify-full", Some("self")),
+        ] {
+            for host in ["localhost", "127.0.0.1"] {
+                let mut options = BTreeMap::from([(String::from("sslmode"), mode.to_owned())]);
+                if let Some(root) = root {
+                    let path = text(&pki.certificate(root)).to_owned();
+                    options.insert(String::from("sslrootcert"), path);
+                }
+                let words: Vec<String> = options.iter().map(|(k, v)| format!("{k}={v}")).collect();
+                let conninfo = format!("host={host} port={PORT} user=postgres dbname=postgres");
+                let theirs = libpq(&format!("{conninfo} {}", words.join(" ")));
+                let ours = runtime.block_on(ours(host, &options));
+                if theirs != ours {
+                    wrong.push(format!(
+                        "{name}, {mode}, {root:?}, {host}: libpq {theirs}, ours {ours}"
+                    ));
+                }
+            }
+        }
+    }
+    drop(server);
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}

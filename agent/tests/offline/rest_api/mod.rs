@@ -1,0 +1,7 @@
+//! The REST API, over real sockets.
+
+mod answers;
+mod limits;
+mod requests;
+mod tls;
+mod wire;

@@ -1,0 +1,186 @@
+//! Requests between members.
+
+use super::{GOOD, RECORDS, as_loop, peer};
+use garden_agent::peers::Position;
+use garden_agent::peers::{FailsafeMessage, Peers};
+use garden_agent::rest::RestRequest;
+use proto::ids::{Epoch, MemberName};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use support::rest::{Server, config, leader, replica};
+use tokio::net::TcpListener;
+
+#[tokio::test]
+async fn failsafe_is_accepted_with_our_position() {
+    let mut server = Server::start(config(|_| ()), RECORDS, replica).await;
+    let url = format!("http://{}/patroni", server.address);
+    let peers = Peers::new(&config(|_| ()).ctl).expect("client");
+    let all = BTreeMap::from([(MemberName::from("gd-a"), url)]);
+    let message = FailsafeMessage {
+        name: "gd-b".into(),
+        conn_url: "postgres://b/".into(),
+        api_url: "http://b/".into(),
+        slots: BTreeMap::from([("gd_a".into(), 5)]),
+        hold: Some(Duration::from_millis(8_600)),
+    };
+    let asking = {
+        let (peers, all, message) = (peers.clone(), all.clone(), message.clone());
+        tokio::spawn(async move { peers.failsafe(&all, &message).await })
+    };
+    let seen = as_loop(&mut server, 200, "Accepted").await;
+    let told = ["gd-b", "gd_a", "hold: Some(8.6s)"];
+    assert!(told.iter().all(|text| seen.contains(text)), "{seen}");
+    let verdict = asking.await.expect("no panic");
+    assert!(verdict.accepted, "{verdict:?}");
+    assert_eq!(
+        verdict.positions.get(&"gd-a".into()).map(|lsn| lsn.0),
+        Some(100)
+    );
+    server.publish(|p| *p = leader(&server.etcd));
+    let refused = peers.failsafe(&all, &message).await;
+    assert!(!refused.accepted);
+    assert_eq!(
+        refused.refusals.get(&"gd-a".into()).map(String::as_str),
+        Some("500: Running as a leader")
+    );
+    server.etcd.put("config", "{}");
+    server.publish(|p| *p = replica(&server.etcd));
+    assert_eq!(
+        server
+            .ask("POST", "/failsafe", Some("{\"a\": 1}"))
+            .await
+            .code,
+        502,
+        "switched off"
+    );
+}
+
+/// A candidate must see whether a WAL position is older than the end of the last leadership (S3), and a primary whether
+/// others have led since (S23).
+#[tokio::test]
+async fn a_member_reports_the_age_of_its_position_and_the_highest_epoch() {
+    let server = Server::start(config(|_| ()), RECORDS, replica).await;
+    let url = format!("http://{}/patroni", server.address);
+    let peers = Peers::new(&config(|_| ()).ctl).expect("client");
+    let all = BTreeMap::from([(MemberName::from("gd-a"), url)]);
+    let minute = Duration::from_secs(60);
+    for least in [Duration::ZERO, minute] {
+        server.publish(|p| {
+            let mut postgres = (*p.postgres).clone();
+            postgres.sql_at = garden_agent::clock::now() - least;
+            p.postgres = std::sync::Arc::new(postgres);
+            p.epoch = Epoch(7);
+        });
+        let answers = peers.ask(&all, Duration::from_secs(10)).await;
+        let status = answers.get(&"gd-a".into()).and_then(|a| a.status.clone());
+        let status = status.expect("answered");
+        assert_eq!(status.epoch, Epoch(7));
+        let age = status.age;
+        assert!(age > least && age < least + minute, "{age:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_position_counts_as_fresh_only_if_it_was_read_after_the_question_came() {
+    let mut server = Server::start(config(|_| ()), RECORDS, replica).await;
+    let url = format!("http://{}/patroni", server.address);
+    let peers = Peers::new(&config(|_| ()).ctl).expect("client");
+    let all = BTreeMap::from([(MemberName::from("gd-a"), url)]);
+    let mut is_fresh = async |postgres_answers: bool| {
+        let question = peers.ask_with_reading(&all, Position::Fresh, Duration::from_secs(10));
+        let member_loop = async {
+            let request = server.requests.recv().await;
+            assert!(matches!(request, Some(RestRequest::Sample)));
+            if postgres_answers {
+                server.publish(|p| {
+                    Arc::make_mut(&mut p.postgres).sql_at = garden_agent::clock::now()
+                });
+            }
+        };
+        let ((answers, _), ()) = tokio::join!(question, member_loop);
+        let answer = answers.values().next().expect("one was asked");
+        assert!(answer.status.is_some());
+        answer.tells_since(answer.asked_at)
+    };
+    assert!(!is_fresh(false).await);
+    // On a busy machine the sample may come too late.
+    assert!(is_fresh(true).await || is_fresh(true).await || is_fresh(true).await);
+}
+
+#[tokio::test]
+async fn members_are_asked_at_the_same_time_and_within_the_limit() {
+    let silent = TcpListener::bind("127.0.0.1:0").await.expect("binds");
+    let silent_url = format!("http://{}/patroni", silent.local_addr().expect("address"));
+    let urls = [
+        ("good", peer(GOOD).await),
+        (
+            "agent",
+            peer("HTTP/1.0 200 OK\r\n\r\n{\"state\": \"crashed\", \"role\": \"primary\"}").await,
+        ),
+        ("garbage", peer("HTTP/1.0 200 OK\r\n\r\nhello").await),
+        (
+            "primary",
+            peer("HTTP/1.0 200 OK\r\n\r\n{\"role\": \"master\", \"wal\": {\"location\": 7}}").await,
+        ),
+        ("silent", silent_url),
+        ("nobody", "http://127.0.0.1:1/patroni".to_owned()),
+        ("nonsense", "not a url".to_owned()),
+    ];
+    let asked: BTreeMap<MemberName, String> = urls
+        .into_iter()
+        .map(|(name, url)| (name.into(), url))
+        .collect();
+    let peers = Peers::new(&config(|_| ()).ctl).expect("client");
+    let answers = peers.ask(&asked, Duration::from_secs(3)).await;
+    assert_eq!(answers.len(), asked.len());
+    let status = |name: &str| {
+        answers
+            .get(&name.into())
+            .and_then(|answer| answer.status.clone())
+    };
+    let good = status("good").expect("answered");
+    assert_eq!(
+        (good.position.0, good.streaming, good.is_primary),
+        (100, true, false)
+    );
+    assert_eq!(good.timeline.map(|t| t.0), Some(5));
+    assert!(status("agent").is_some_and(|s| s.agent_only));
+    assert!(status("garbage").is_some_and(|s| s.agent_only));
+    assert!(status("primary").is_some_and(|s| s.is_primary && s.position.0 == 7));
+    for name in ["silent", "nobody", "nonsense"] {
+        assert_eq!(status(name), None, "{name}");
+    }
+    assert!(
+        peers
+            .answers(asked.get(&"good".into()).expect("there"))
+            .await
+    );
+    assert!(!peers.answers("http://127.0.0.1:1/patroni").await);
+}
+
+#[tokio::test]
+async fn repeated_questions_share_a_connection_and_outlive_it() {
+    let server = Server::start(config(|_| ()), RECORDS, leader).await;
+    let relay = TcpListener::bind("127.0.0.1:0").await.expect("listen");
+    let url = format!("http://{}/patroni", relay.local_addr().expect("bound"));
+    let all = BTreeMap::from([(MemberName::from("gd-a"), url)]);
+    let peers = Peers::new(&config(|_| ()).ctl).expect("client");
+    for _ in 0..2 {
+        let one_connection = async {
+            let (mut inside, _) = relay.accept().await?;
+            let mut outside = tokio::net::TcpStream::connect(server.address).await?;
+            tokio::io::copy_bidirectional(&mut inside, &mut outside).await
+        };
+        let three_questions = async {
+            for _ in 0..3 {
+                let answers = peers.ask(&all, Duration::from_secs(10)).await;
+                assert!(answers.values().all(|answer| answer.status.is_some()));
+            }
+        };
+        tokio::select! {
+            ended = one_connection => panic!("the connection was not kept: {ended:?}"),
+            () = three_questions => {}
+        }
+    }
+}

@@ -1,0 +1,43 @@
+//! People and scripts search the log for some of Patroni's sentences. Running agents must write them word for word.
+
+use anyhow::Context;
+use chaos_tests::steps::BOOTSTRAP_LIMIT;
+use chaos_tests::{Builder, Fault, story};
+use serde_json::json;
+
+#[test]
+fn agents_log_the_sentences_that_scripts_search_for() {
+    story("log_phrases", async {
+        let dynamic = json!({ "synchronous_mode_strict": true, "failsafe_mode": false });
+        let builder = Builder::from_environment()?.quick().members(2).etcds(1);
+        let builder = builder.configure(|settings| settings.dynamic = dynamic);
+        let cluster = builder.start().await?;
+        let before = cluster.settle(BOOTSTRAP_LIMIT).await?;
+        let old = cluster.member(before.leader)?;
+        let new = cluster.member(*before.replicas.first().context("a standby")?)?;
+        let name = &old.name;
+        old.logs(&format!("Lock owner: {name}; I am {name}"))
+            .await?;
+        old.logs(&format!(
+            "no action. I am ({name}), the leader with the lock"
+        ))
+        .await?;
+
+        Fault::LoseNode(before.leader).inject(&cluster)?;
+        new.logs("promoted self to leader").await?;
+        new.logs("No active replication connections from Patroni members and synchronous_mode_strict is requested").await?;
+
+        old.edit(&json!({ "name": new.name }))?;
+        old.start()?;
+        old.logs(&format!(
+            "Can't start; there is already a node named '{}' running",
+            new.name
+        ))
+        .await?;
+
+        Fault::FreezeEtcd.inject(&cluster)?;
+        new.logs("Error communicating with DCS").await?;
+        new.logs("demoted self because DCS is not accessible and I was a leader")
+            .await
+    });
+}

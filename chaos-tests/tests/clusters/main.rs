@@ -1,0 +1,25 @@
+//! Real clusters with real faults. `.config/nextest.toml` says which of these tests each command runs.
+//!
+//! Each test has a network of its own (`deploy/lib/isolate`), so all tests can use the same ports.
+
+mod bootstrap;
+mod configuration;
+mod crash_restart;
+mod emergencies;
+mod etcd_outage;
+mod failover;
+mod log_phrases;
+mod pages;
+mod patroni;
+mod pause;
+mod quiet_lease;
+mod random;
+mod restore;
+mod routing;
+mod rows;
+mod secrets;
+mod slots;
+mod slow_clients;
+mod switchover;
+mod synchronous;
+mod upgrade;

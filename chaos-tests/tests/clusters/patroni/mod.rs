@@ -1,0 +1,8 @@
+//! Clusters beside the released Patroni: `./deploy/test --long patroni`.
+
+mod migration;
+mod mixed;
+mod patroni_tools;
+mod same_file;
+mod side_by_side;
+mod situations;

@@ -1,0 +1,86 @@
+# shellcheck shell=bash
+# The parts of ./deploy/test --long, one function each. Sourced after versions.sh. They run without `set -e`.
+# shellcheck disable=SC2154 # project and targets are set by the script that sources this file
+
+# shellcheck disable=SC2034 # for that script
+long_parts=(models schedules seeds clusters patroni pages upgrades containers openapi dependencies oldest-rust workflows)
+
+# The exit status of a part that cannot run on this machine.
+skipped=77
+
+skip() {
+    say "skipped: $*"
+    return "$skipped"
+}
+
+# long_tests FILTER [OPTION...]: runs these tests with all their rounds, on the optimised programs that are shipped.
+long_tests() {
+    GARDEN_LONG=1 cargo nextest run --release --profile long --run-ignored all "${targets[@]}" --filterset "$@"
+}
+
+long_models() { long_tests 'binary(models)'; }
+
+long_schedules() { long_tests 'binary(simulated) - test(new_seeds)' --success-output final; }
+
+# A failure prints the seed that repeats it.
+long_seeds() {
+    export PROPTEST_RNG_SEED=$SRANDOM
+    say "PROPTEST_RNG_SEED=$PROPTEST_RNG_SEED"
+    long_tests 'kind(lib) | test(new_seeds) | test(/^fuzz::/) | (binary(clusters) & test(/^random::/))'
+}
+
+# Also those of the second tier, since they have more rounds here.
+long_clusters() {
+    long_tests 'binary(worlds) | (binary(clusters) - test(/^(random|patroni|pages|emergencies|upgrade)::/))'
+}
+
+long_patroni() {
+    patroni_binaries || return
+    export GARDEN_PATRONI GARDEN_PATRONICTL_BIN
+    long_tests '(binary(clusters) | binary(drivers)) & test(/^(patroni|ctl_runs::query)::/)'
+}
+
+long_pages() { long_tests 'binary(clusters) & test(/^(pages|emergencies)::/)'; }
+
+long_upgrades() { released_agent && long_tests 'binary(clusters) & test(/^upgrade::/)'; }
+
+release_programs() { cargo build --release --locked --workspace; }
+
+long_containers() {
+    docker info >/dev/null 2>&1 || skip "there is no Docker engine" || return
+    local status=0
+    release_programs || return
+    as_root ./deploy/gardenos-prod/test || status=1
+    ./deploy/package --programs target/release || return
+    as_root ./deploy/packaging/test || status=1
+    as_root ./deploy/ansible/test || status=1
+    return "$status"
+}
+
+long_openapi() { release_programs && ./deploy/lib/schemathesis.sh; }
+
+# Advisories need a database from the internet, so they are checked only with GARDEN_ADVISORIES=1.
+long_dependencies() {
+    cargo_tool cargo-deny "$deny_release" || return
+    cargo deny --locked --all-features check licenses bans sources ${GARDEN_ADVISORIES:+advisories}
+}
+
+long_oldest_rust() {
+    local version dir
+    version=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
+    if command -v micromamba >/dev/null; then
+        dir=$project/target/cache/rust-$version
+        conda "rust=$version" "$dir" && PATH=$dir/bin:$PATH cargo check "${targets[@]}" --bins
+    else
+        rustup toolchain install "$version" --profile minimal && rustup run "$version" cargo check "${targets[@]}" --bins
+    fi
+}
+
+long_workflows() {
+    local dir=$project/target/cache/actionlint
+    if ! command -v actionlint >/dev/null; then
+        command -v micromamba >/dev/null || skip "install actionlint or micromamba" || return
+        conda actionlint "$dir" || return
+    fi
+    PATH=$PATH:$dir/bin actionlint
+}

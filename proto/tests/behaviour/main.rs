@@ -1,0 +1,25 @@
+//! Rows of the behaviour table, each as one decision: what a member sees, and what it orders. The real
+//! clusters of `chaos-tests/tests/clusters/rows` show the same with processes.
+
+extern crate garden_proto as proto;
+
+mod birth;
+mod callbacks;
+mod copying;
+mod failsafe;
+mod following;
+mod handover;
+mod heartbeats;
+mod journal;
+mod leading;
+mod lost_etcd;
+mod members;
+mod old_store;
+mod owner;
+mod pause;
+mod promised_time;
+mod requests;
+mod scene;
+mod slots;
+mod timelines;
+mod unattended;
