@@ -13,7 +13,9 @@ fn check_delays(what: &str, cluster: &Cluster, load: Load, from: MonoTime) {
     let last_ack = load.last_ack();
     let (acked, ended) = (millis(last_ack, from), millis(empty, from));
     println!("{what}: last acknowledgement {acked:+.1} ms, last process {ended:+.1} ms");
-    assert!(empty >= from, "PostgreSQL was stopped too early");
+    // The kernel timer allows for a clock that runs 8 % fast, so it may fire that much of a lease early.
+    let early = Duration::from_millis(400);
+    assert!(empty + early >= from, "PostgreSQL was stopped too early");
     assert!(empty <= from + FENCE_BOUND, "processes outlived the bound");
     assert!(
         last_ack <= from + FENCE_BOUND,

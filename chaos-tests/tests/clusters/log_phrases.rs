@@ -16,7 +16,7 @@ fn agents_log_the_sentences_that_scripts_search_for() {
         let old = cluster.member(before.leader)?;
         let new = cluster.member(*before.replicas.first().context("a standby")?)?;
         let name = &old.name;
-        old.logs(&format!("Lock owner: {name}; I am {name}"))
+        new.logs(&format!("Lock owner: {name}; I am {}", new.name))
             .await?;
         old.logs(&format!(
             "no action. I am ({name}), the leader with the lock"

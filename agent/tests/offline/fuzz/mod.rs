@@ -1,6 +1,6 @@
 //! Feeds damaged examples to everything that reads what others wrote.
 //!
-//! `GARDEN_LONG=1` runs a hundred times as many, with a new seed. `FUZZ_RUNS=n` sets the number for each target,
+//! `GARDEN_LONG=1` runs 2,000 times as many, with a new seed. `FUZZ_RUNS=n` sets the number for each target,
 //! `FUZZ_TARGET=text` runs only the targets with that text in their name, and `FUZZ_SEED=n` repeats a run.
 
 mod agent_targets;

@@ -21,7 +21,7 @@
 //! | takeover | write it for the next epoch |
 //!
 //! The check deletes something because etcd then has to commit it. A leader of etcd that was replaced while it stood still
-//! answers a transaction without writes from its memory (`tests/worlds/facts.rs`), and some releases do so for
+//! answers a transaction without writes from its memory (`worlds/facts.rs`), and some releases do so for
 //! linearizable reads (etcd 20418).
 //!
 //! **Rules.**

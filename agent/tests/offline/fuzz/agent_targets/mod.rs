@@ -12,14 +12,14 @@ const fn both(
     name: &'static str,
     read: fn(&[u8]) -> Seen,
     words: &'static [&'static str],
-    thousands: u64,
+    weight: u64,
 ) -> Target {
     Target {
         name,
         read,
         answers: Answers::Both,
         words,
-        thousands,
+        weight,
     }
 }
 
@@ -27,14 +27,14 @@ const fn all(
     name: &'static str,
     read: fn(&[u8]) -> Seen,
     words: &'static [&'static str],
-    thousands: u64,
+    weight: u64,
 ) -> Target {
     Target {
         name,
         read,
         answers: Answers::AcceptsAll,
         words,
-        thousands,
+        weight,
     }
 }
 

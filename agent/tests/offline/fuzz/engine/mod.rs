@@ -54,8 +54,8 @@ pub struct Target {
     pub answers: Answers,
     /// Pieces of the language that no file of the corpus has.
     pub words: &'static [&'static str],
-    /// Mutations of an ordinary run, in thousands.
-    pub thousands: u64,
+    /// Its share of the mutations of a run.
+    pub weight: u64,
 }
 
 /// How much is run, from the environment.
@@ -63,14 +63,16 @@ pub struct Target {
 pub struct Plan {
     pub only: Option<String>,
     pub runs: Option<u64>,
+    /// Mutations for each unit of a target's weight.
     pub factor: u64,
     pub seed: u64,
     /// Where failing inputs are written.
     pub failures: PathBuf,
 }
 
-/// A long run is so many times an ordinary one.
-const LONG_FACTOR: u64 = 100;
+/// An ordinary run is not optimised, and is part of every `cargo test`.
+const ORDINARY_FACTOR: u64 = 50;
+const LONG_FACTOR: u64 = 100_000;
 
 impl Plan {
     /// An ordinary run has the same seed each time, so that what it finds is a matter of the change under test; a
@@ -83,7 +85,7 @@ impl Plan {
         Self {
             only: text("FUZZ_TARGET"),
             runs: number("FUZZ_RUNS"),
-            factor: if long { LONG_FACTOR } else { 1 },
+            factor: if long { LONG_FACTOR } else { ORDINARY_FACTOR },
             seed: number("FUZZ_SEED").unwrap_or_else(fresh),
             failures: PathBuf::from(failures),
         }
@@ -200,7 +202,7 @@ pub fn run(target: &Target, examples: &[Example], plan: &Plan) -> Report {
     let inputs: Vec<Vec<u8>> = examples.iter().map(|(_, input)| input.clone()).collect();
     let mut mutator = Mutator::new(plan.seed, target.name, target.words, &inputs);
     let mut parents = inputs;
-    let runs = plan.runs.unwrap_or(target.thousands * 1000 * plan.factor);
+    let runs = plan.runs.unwrap_or(target.weight * plan.factor);
     for _ in 0..runs {
         let input = mutator.next(&parents);
         let seen = course.try_one(&input);

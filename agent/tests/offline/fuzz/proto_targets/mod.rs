@@ -15,24 +15,24 @@ const fn both(
     name: &'static str,
     read: fn(&[u8]) -> Seen,
     words: &'static [&'static str],
-    thousands: u64,
+    weight: u64,
 ) -> Target {
     Target {
         name,
         read,
         answers: Answers::Both,
         words,
-        thousands,
+        weight,
     }
 }
 
-const fn all(name: &'static str, read: fn(&[u8]) -> Seen, thousands: u64) -> Target {
+const fn all(name: &'static str, read: fn(&[u8]) -> Seen, weight: u64) -> Target {
     Target {
         name,
         read,
         answers: Answers::AcceptsAll,
         words: &[],
-        thousands,
+        weight,
     }
 }
 

@@ -20,7 +20,7 @@ fn target(read: fn(&[u8]) -> Seen) -> Target {
         read,
         answers: Answers::Both,
         words: &["cascade"],
-        thousands: 1,
+        weight: 1,
     }
 }
 
