@@ -2,7 +2,6 @@
 //! that is asked several times a second.
 
 use crate::clock;
-use crate::etcd::Stream;
 use crate::tls::{ClientFiles, ClientTls, TlsError, explain, validity};
 use base64::Engine as _;
 use garden_config::CtlConfig;
@@ -24,6 +23,10 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
+
+/// A connection, with or without TLS.
+pub trait Stream: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin + Send {}
+impl<S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin + Send> Stream for S {}
 
 /// Largest answer. No document of this interface comes near.
 const ANSWER_BYTES_MAX: usize = 16 << 20;

@@ -10,12 +10,13 @@
 //!
 //! Everything that can hang, fail or lie is here; everything that is judged is in `proto`. Modules in
 //! reading order: [`member`] (the loop), then the drivers [`etcd`], [`guardian`], [`postgres`],
-//! [`peers`] and [`rest`], then what they stand on.
+//! [`peers`], [`heartbeats`] and [`rest`], then what they stand on.
 
 pub mod member;
 
 pub mod etcd;
 pub mod guardian;
+pub mod heartbeats;
 pub mod peers;
 pub mod postgres;
 pub mod rest;

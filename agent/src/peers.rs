@@ -2,13 +2,14 @@
 //! All are asked at once, so that nobody waits for a member that is silent.
 
 use crate::clock;
-use crate::etcd::{Dial, NoLine, Reading};
+use crate::heartbeats::{Dial, NoLine};
 use crate::http::{HttpClient, HttpError, HttpOptions, HttpResponse, sibling_url, tls_failure};
 use crate::tls::TlsError;
 use garden_config::CtlConfig;
 use hyper::{Method, StatusCode};
 use proto::core::seen::{PeerAnswer, PeerStatus, Refusal};
 use proto::ids::{Epoch, MemberName};
+use proto::lease::reading::Reading;
 use proto::rest::json::to_text;
 use proto::time::MonoTime;
 use proto::wal::{Lsn, Timeline};

@@ -6,13 +6,14 @@
 //! Each agent notes etcd's revision once an hour. If a leader can still read the revision of two days ago, nobody
 //! compacts etcd, and the leader removes all revisions that are older than a day.
 
-use super::endpoints::{ATTEMPT_LIMIT, Endpoints};
+use super::endpoints::Endpoints;
 use super::error::Fault;
 use super::keeper::Shared;
 use super::survey::{is_kept, revision};
 use crate::clock;
 use etcd_client::Client;
 use proto::core::decision::LeaseGoal;
+use proto::lease::ATTEMPT_LIMIT;
 use proto::time::MonoTime;
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -2,8 +2,8 @@
 //! This also finds out why a connection fails, because gRPC says little more than "transport error".
 
 use super::error::{Fault, classify};
-use super::line::Stream;
 use super::login::Login;
+use crate::http::Stream;
 use crate::tls::{ClientFiles, explain};
 use etcd_client::{Channel, Client, ConnectOptions};
 use hyper::{Request, Response, Uri};

@@ -10,9 +10,10 @@ use super::connect::{self, Finding};
 use super::directory::Directory;
 use super::error::{EtcdError, Fault, classify};
 use super::failures::{Failures, no_answer};
-use super::patience::Patience;
 use crate::clock;
 use etcd_client::{Client, Error, GetResponse, ResponseHeader};
+use proto::lease::ATTEMPT_LIMIT;
+use proto::lease::patience::Patience;
 use proto::time::MonoTime;
 use std::future::Future;
 use std::pin::Pin;
@@ -20,10 +21,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// How long one endpoint may take for a request that can be repeated on another one.
-pub(crate) const ATTEMPT_LIMIT: Duration = Duration::from_secs(1);
-
-/// A transaction is sent only to an endpoint that has answered within this time.
+/// A transaction is sent only to an endpoint that has answered within this time, or more while etcd is slow.
 const PROVEN_FOR: Duration = Duration::from_secs(2);
 
 /// A connection that was opened in search of an answer takes memory of etcd. It is closed when another endpoint answers,
@@ -276,7 +274,7 @@ impl Endpoints {
         }
     }
 
-    /// This limit for one attempt, or more while all servers are slow ([`super::patience`]). For requests that every member
+    /// This limit for one attempt, or more while all servers are slow ([`Patience`]). For requests that every member
     /// sends again and again until they are answered.
     pub(crate) fn patient(&self, limit: Duration) -> Duration {
         self.slots().patience.stretch(limit, clock::now())
@@ -284,7 +282,14 @@ impl Endpoints {
 
     /// The pause before such a request is sent again, when no server has answered it.
     pub(crate) fn pause(&self) -> Duration {
-        self.slots().patience.pause(clock::now())
+        self.slots().patience.pause(clock::now(), fastrand::u64(..))
+    }
+
+    /// See [`Patience::check_pause`].
+    pub(crate) fn check_pause(&self) -> Duration {
+        self.slots()
+            .patience
+            .check_pause(clock::now(), fastrand::u64(..))
     }
 
     /// Adds the address to the fault, and what is known about the connection.
@@ -302,7 +307,7 @@ impl Endpoints {
     }
 
     /// Sends a request that may be repeated, to one endpoint after the other until one answers or `limit` has passed.
-    /// Returns the answer and the endpoint.
+    /// Each gets `attempt_limit`, or [more](Self::patient). Returns the answer and the endpoint.
     pub(crate) async fn repeat<T, F, Fut>(
         &self,
         limit: Duration,
@@ -326,7 +331,8 @@ impl Endpoints {
                 if left.is_zero() {
                     return Err(failures.fault());
                 }
-                match self.attempt(&url, left.min(attempt_limit), &request).await {
+                let one = left.min(self.patient(attempt_limit));
+                match self.attempt(&url, one, &request).await {
                     Ok(answer) => return Ok((answer, url)),
                     // Another server would say the same.
                     Err(fault @ (Fault::LeaseGone | Fault::Denied(_) | Fault::Compacted)) => {
@@ -397,7 +403,7 @@ impl Endpoints {
 
     fn is_proven(&self, url: &str) -> bool {
         let proven = self.with_slot(url, |slot| slot.proven_at).flatten();
-        proven.is_some_and(|at| clock::now().since(at) <= PROVEN_FOR)
+        proven.is_some_and(|at| clock::now().since(at) <= self.patient(PROVEN_FOR))
     }
 
     /// Which etcd cluster each endpoint belongs to; `None` if it does not answer within [`ATTEMPT_LIMIT`]. This shows

@@ -7,23 +7,26 @@
 //! Three independent loops renew the session (the etcd lease of this process), renew the record and send heartbeats, so
 //! that a lost session does not delay the record, and a slow etcd delays no heartbeat.
 
+use super::EtcdEvent;
 use super::LeaseEvent;
 use super::directory::Directory;
 use super::endpoints::Endpoints;
 use super::error::{EtcdError, Fault};
-use super::heartbeats::{Dial, Heartbeats};
 use super::outbox::Outbox;
 use super::renewals::RecordLoop;
 use super::session::SessionLoop;
 use super::view::View;
-use super::{EtcdEvent, endpoints};
 use crate::alarm::Alarm;
 use crate::clock;
+use crate::heartbeats::{self, Dial, Heartbeats};
 use etcd_client::{Client, TxnResponse};
 use proto::core::decision::LeaseGoal;
+use proto::core::judge::vouching::{Heartbeat, Sight};
 use proto::core::seen::HeldRecord;
 use proto::dcs::{Keyspace, LeaseRecord};
 use proto::ids::{Epoch, LeaseId, MemberName};
+use proto::lease::heartbeat::Plan;
+use proto::lease::{Facts, PROGRESS_LIMIT_MIN};
 use proto::time::MonoTime;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
@@ -32,14 +35,17 @@ use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
-/// The leadership is not renewed any more when the member loop has made no progress for a third of the lease, or for
-/// this long if that is more. The loop wakes up about once a second even if nothing happens.
-pub const PROGRESS_LIMIT_MIN: Duration = Duration::from_secs(2);
+pub use proto::core::judge::tenure::COMPATIBLE_MARGIN;
 
-/// While `/leader` is the lock, PostgreSQL must have ended before etcd gives that key to another member. So the
-/// guardian's deadline comes this long before the end of the etcd lease: half a second for ending the processes, and
-/// half a second for the difference between the clocks.
-pub const COMPATIBLE_MARGIN: Duration = Duration::from_secs(1);
+/// What the keeper needs from the guardian besides [`OnRenewed`]. The methods run on the keeper's thread and must not
+/// block.
+pub trait Guardian: Send + Sync {
+    /// The deadline that it has confirmed; `None` while it is disarmed.
+    fn deadline(&self) -> Option<MonoTime>;
+
+    /// Orders an earlier deadline.
+    fn shorten(&self, deadline: MonoTime);
+}
 
 /// Called after each successful renewal, with the epoch (zero if `/leader` is the lock) and the new deadline.
 pub type OnRenewed = dyn Fn(Epoch, MonoTime) + Send + Sync;
@@ -68,6 +74,7 @@ struct Orders {
     goal: LeaseGoal,
     adopted: Option<(LeaseRecord, HeldRecord)>,
     on_renewed: Option<Arc<OnRenewed>>,
+    guardian: Option<Arc<dyn Guardian>>,
     dial: Option<Arc<Dial>>,
 }
 
@@ -102,7 +109,7 @@ impl Keeper {
         };
         let work = move || {
             runtime.block_on(async {
-                let heartbeats = Heartbeats::new(tools.shared.clone(), tools.view.clone());
+                let heartbeats = Heartbeats::new(Arc::new(tools.clone()));
                 tokio::select! {
                     () = cancel.cancelled() => {}
                     () = SessionLoop::new(tools.clone()).run() => {}
@@ -143,6 +150,11 @@ impl Keeper {
         self.shared.orders().on_renewed = Some(Arc::from(hook));
     }
 
+    /// Sets the guardian whose deadline must fit into a lease before `/leader` moves to that lease.
+    pub fn guarded_by(&self, guardian: Arc<dyn Guardian>) {
+        self.shared.orders().guardian = Some(guardian);
+    }
+
     /// Sets how the leader reaches the other members. Without it, it sends no heartbeats and nobody vouches for it.
     /// Connections that are open are replaced.
     pub fn reach_members(&self, dial: Box<Dial>) {
@@ -181,6 +193,7 @@ impl Shared {
                 goal,
                 adopted: None,
                 on_renewed: None,
+                guardian: None,
                 dial: None,
             }),
             changes: watch::Sender::new(0),
@@ -214,8 +227,8 @@ impl Shared {
         self.refusals.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn dial(&self) -> Option<Arc<Dial>> {
-        self.orders().dial.clone()
+    pub(crate) fn guardian(&self) -> Option<Arc<dyn Guardian>> {
+        self.orders().guardian.clone()
     }
 
     pub(crate) fn session(&self) -> LeaseId {
@@ -230,10 +243,8 @@ impl Shared {
         self.session.store(id.0, Ordering::Release);
     }
 
-    /// Whether the member loop has made progress recently enough to renew a lease of this length.
-    pub(crate) fn progressing(&self, length: Duration) -> bool {
-        let at = MonoTime(self.progress.load(Ordering::Acquire));
-        clock::now().since(at) <= (length / 3).max(PROGRESS_LIMIT_MIN)
+    fn progress(&self) -> MonoTime {
+        MonoTime(self.progress.load(Ordering::Acquire))
     }
 
     /// Passes on a new deadline, if it is not over yet and the current goal satisfies `goal`.
@@ -252,11 +263,6 @@ impl Shared {
     }
 }
 
-/// How long one endpoint may take for one renewal, so that the lease does not expire while we wait for a dead server.
-pub(crate) fn attempt_limit(length: Duration) -> Duration {
-    (length / 6).min(endpoints::ATTEMPT_LIMIT)
-}
-
 /// What both loops work with.
 #[derive(Clone)]
 pub(crate) struct Tools {
@@ -267,7 +273,46 @@ pub(crate) struct Tools {
     pub(crate) outbox: Outbox,
 }
 
+impl heartbeats::Leader for Tools {
+    fn dial(&self) -> Option<Arc<Dial>> {
+        self.shared.orders().dial.clone()
+    }
+
+    fn api_url(&self, member: &MemberName) -> Option<String> {
+        self.view.api_url(member)
+    }
+
+    fn heartbeat(&self, plan: &Plan, question: Option<(u64, Sight)>) -> Option<Heartbeat> {
+        let times = (clock::now(), self.shared.progress());
+        plan.heartbeat(
+            self.keyspace.prefix(),
+            times,
+            &mut self.view.lock(),
+            question,
+        )
+    }
+
+    fn refused(&self, member: &MemberName, why: Option<String>) -> Option<String> {
+        match why {
+            Some(why) => self.shared.refusals().insert(member.clone(), why),
+            None => self.shared.refusals().remove(member),
+        }
+    }
+}
+
 impl Tools {
+    /// Lets a state machine choose its step from the facts of this moment.
+    pub(crate) fn with_facts<T>(&self, goal: &LeaseGoal, step: impl FnOnce(&Facts) -> T) -> T {
+        let guardian = self.shared.guardian().and_then(|it| it.deadline());
+        step(&Facts {
+            now: clock::now(),
+            goal,
+            progress: self.shared.progress(),
+            watch: &self.view.lock(),
+            guardian,
+        })
+    }
+
     /// Sends an event to the member loop.
     pub(crate) fn tell(&self, event: LeaseEvent) {
         self.outbox.send(EtcdEvent::Lease(event));

@@ -14,18 +14,16 @@
 //! |---|---|
 //! | [`error`], `failures` | which answers of etcd are definite, and which error is reported |
 //! | `directory`, `srv`, `endpoints` | which server to ask |
-//! | `patience`, `outage` | how long to wait for it |
 //! | `connect`, `login` | connections and authentication |
 //! | `store` | reads and transactions |
-//! | `watch`, `check`, `view`, `reading` | an up-to-date copy of the cluster's keys |
-//! | [`keeper`], `session`, `renewals`, `record` | renewing the leases |
-//! | `heartbeats`, `line` | what the leader tells the other members, so that nobody has to ask etcd |
+//! | `watch`, `check`, `view` | an up-to-date copy of the cluster's keys |
+//! | [`keeper`], `session`, `renewals` | renewing the leases |
 //! | `outbox` | events for the member loop |
 //! | `survey`, `compact` | the state of etcd itself |
 //! | [`old_store`] | etcd's v2 interface |
 //!
-//! This module decides nothing, never sends a transaction twice if its outcome is unknown, and never makes the keeper
-//! wait.
+//! [`proto::lease`] decides when a lease is extended and what confirms a view; this module chooses the server. It never
+//! makes the keeper wait, and never repeats a transaction of the member loop whose outcome is unknown.
 
 mod check;
 mod compact;
@@ -34,15 +32,10 @@ mod directory;
 mod endpoints;
 pub mod error;
 mod failures;
-mod heartbeats;
 pub mod keeper;
-mod line;
 mod login;
 pub mod old_store;
-mod outage;
 mod outbox;
-mod patience;
-mod reading;
 mod renewals;
 mod session;
 mod srv;
@@ -51,17 +44,16 @@ mod survey;
 mod view;
 mod watch;
 
+pub use crate::heartbeats::{Dial, NoLine};
+pub use crate::http::Stream;
 pub use error::EtcdError;
-pub use heartbeats::{Dial, NoLine};
 pub use keeper::Keeper;
-pub use line::Stream;
-pub use reading::Reading;
+pub use proto::lease::reading::Reading;
 pub use survey::{EtcdMember, EtcdStatus};
 
-use crate::rest::Store;
 use compact::Compactor;
 use directory::Directory;
-use endpoints::{ATTEMPT_LIMIT, Endpoints};
+use endpoints::Endpoints;
 use garden_config::EtcdConfig;
 use outbox::Outbox;
 use proto::config::Timing;
@@ -69,8 +61,8 @@ use proto::core::seen::{HeartbeatSeen, HeldRecord, Session};
 use proto::dcs::txn::TxnOutcome;
 use proto::dcs::{Key, Keyspace, Snapshot, Txn};
 use proto::ids::{Epoch, LeaseId, MemberName};
+use proto::lease::ATTEMPT_LIMIT;
 use std::collections::BTreeMap;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -96,6 +88,8 @@ pub enum EtcdEvent {
     /// The last snapshot was complete at most a second ago. A linearizable read says so, our own or the leader's
     /// ([`Reading`]), or the leader and other members see the same. This comes every 0.4 to 1.8 s.
     Alive,
+    /// The same according to a read that took this long, which is more than a second.
+    Slow(Duration),
     /// No endpoint answers, with the reason. Repeated while that lasts.
     Unreachable(String),
     /// The endpoints belong to another etcd cluster (S23). If both numbers are equal, it is the same cluster, restored
@@ -142,7 +136,6 @@ struct Inner {
     endpoints: Arc<Endpoints>,
     keyspace: Keyspace,
     view: Arc<View>,
-    outbox: Outbox,
     keeper: Keeper,
     _cancel: DropGuard,
 }
@@ -164,7 +157,7 @@ impl Etcd {
         let (outbox, events) = Outbox::channel();
         let cancel = CancellationToken::new();
         let directory = Arc::new(Directory::new(config, keyspace.path(&Key::Leader))?);
-        let view = Arc::new(View::new(outbox.clone()));
+        let view = Arc::new(View::new(outbox.clone(), keyspace.prefix()));
         let endpoints = Arc::new(Endpoints::new(directory.clone()));
         let keeper = Keeper::start(
             directory,
@@ -193,7 +186,6 @@ impl Etcd {
                     endpoints,
                     keyspace,
                     view,
-                    outbox,
                     keeper,
                     _cancel,
                 }),
@@ -210,9 +202,8 @@ impl Etcd {
         let directory = Arc::new(Directory::new(config, keyspace.path(&Key::Leader))?);
         let inner = Inner {
             endpoints: Arc::new(Endpoints::new(directory)),
+            view: Arc::new(View::new(Outbox::nowhere(), keyspace.prefix())),
             keyspace,
-            view: Arc::new(View::new(Outbox::nowhere())),
-            outbox: Outbox::nowhere(),
             keeper: Keeper::idle(),
             _cancel: CancellationToken::new().drop_guard(),
         };
@@ -279,7 +270,7 @@ impl Etcd {
     /// Takes a leader's heartbeats from this connection and answers them as `me`, until it ends or falls silent.
     /// Cancel-safe.
     pub async fn listen(&self, me: &MemberName, stream: Box<dyn Stream>) {
-        line::listen(stream, me, &self.inner.view, &self.inner.outbox).await;
+        crate::heartbeats::listen(stream, me, &*self.inner.view).await;
     }
 
     /// Removes every key of the cluster (`patronictl remove`).
@@ -307,33 +298,18 @@ impl Etcd {
         &self.inner.keeper
     }
 
-    /// The endpoint in use.
-    pub fn endpoint(&self) -> String {
-        self.inner.endpoints.current().to_string()
-    }
-}
-
-type Sending<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
-
-/// What the REST server needs from etcd, so that it does not depend on this driver.
-impl Store for Etcd {
-    fn commit<'a>(&'a self, txn: &'a Txn, limit: Duration) -> Sending<'a, TxnOutcome> {
-        Box::pin(Self::commit(self, txn, limit))
-    }
-
-    fn reading(&self) -> Option<String> {
-        Self::reading(self).map(|reading| reading.to_header(crate::clock::now()))
-    }
-
-    fn refusing_members(&self) -> BTreeMap<MemberName, String> {
+    /// The members that refused our heartbeats at the last attempt, each with its response.
+    pub fn refusing_members(&self) -> BTreeMap<MemberName, String> {
         self.keeper().shared().refusals().clone()
     }
 
-    fn listen<'a>(&'a self, me: &'a MemberName, stream: Box<dyn Stream>) -> Sending<'a, ()> {
-        Box::pin(Self::listen(self, me, stream))
+    /// This limit for a request, or more while all servers of etcd are slow.
+    pub fn patient(&self, limit: Duration) -> Duration {
+        self.inner.endpoints.patient(limit)
     }
 
-    fn read(&self, limit: Duration) -> Sending<'_, Option<Snapshot>> {
-        Box::pin(async move { Self::read(self, limit).await.ok() })
+    /// The endpoint in use.
+    pub fn endpoint(&self) -> String {
+        self.inner.endpoints.current().to_string()
     }
 }

@@ -1,8 +1,7 @@
 //! Translates our reads and transactions into those of etcd, and the answers back.
 
-use super::endpoints::{ATTEMPT_LIMIT, Endpoints};
+use super::endpoints::Endpoints;
 use super::error::Fault;
-use super::reading::Reading;
 use etcd_client::{
     Client, Compare as EtcdCompare, CompareOp, DeleteOptions, Error, GetOptions, GetResponse,
     KeyValue, PutOptions, ResponseHeader, SortOrder, SortTarget, TxnOp, TxnOpResponse, TxnResponse,
@@ -10,6 +9,9 @@ use etcd_client::{
 use proto::dcs::txn::TxnOutcome;
 use proto::dcs::{Compare, Entry, Key, Keyspace, LeaseRef, Op, Snapshot, Txn};
 use proto::ids::{LeaseId, Revision};
+use proto::lease::ATTEMPT_LIMIT;
+use proto::lease::reading::{Milestone, Reading};
+use proto::lease::renewer::Request;
 use proto::time::MonoTime;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -187,17 +189,6 @@ pub(crate) fn entry(kv: &KeyValue, keyspace: &Keyspace) -> Option<(String, Entry
     Some((suffix, entry))
 }
 
-/// How far a watch should have come, according to a linearizable read: the newest revision of all keys below the
-/// prefix, and how many keys there are. A view with the same two numbers is complete, because a write changes the first
-/// one and a deletion the second.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Milestone {
-    /// Newest `mod_revision`; zero without keys.
-    pub(crate) newest: Revision,
-    /// Number of keys.
-    pub(crate) keys: i64,
-}
-
 /// Asks for the [`Milestone`].
 pub(crate) async fn milestone(client: Client, keyspace: Keyspace) -> Result<GetResponse, Error> {
     let mut client = client;
@@ -212,58 +203,58 @@ fn newest_key() -> GetOptions {
         .with_sort(SortTarget::Mod, SortOrder::Descend)
 }
 
-/// A check of the lease: it is committed, writes nothing, and reads the [`Milestone`] if its conditions hold.
-pub(crate) fn check(when: &[Compare], keyspace: &Keyspace) -> etcd_client::Txn {
-    let when = when.iter().flat_map(|one| conditions(one, keyspace));
-    let milestone = TxnOp::get(keyspace.prefix(), Some(newest_key()));
-    etcd_client::Txn::new()
-        .when(when.collect::<Vec<_>>())
-        .and_then([commit_only(keyspace), milestone])
-}
-
-/// What a [`check`] that was sent at `sent_at` has read.
-pub(crate) fn reading(response: &TxnResponse, sent_at: MonoTime) -> Option<Reading> {
-    let header = response.header()?;
-    let TxnOpResponse::Get(found) = response.op_responses().pop()? else {
-        return None;
+/// A check or a renewal. A check is committed, writes nothing, and reads the [`Milestone`]. If a condition fails, either
+/// reads the record, which saves a second request when etcd is slow.
+pub(crate) fn extension(request: &Request, keyspace: &Keyspace) -> etcd_client::Txn {
+    let txn = match request.written {
+        Some(_) => to_etcd(&request.txn, keyspace, request.session),
+        None => {
+            let when = request.txn.when.iter();
+            let when: Vec<_> = when.flat_map(|one| conditions(one, keyspace)).collect();
+            let milestone = TxnOp::get(keyspace.prefix(), Some(newest_key()));
+            let then = [commit_only(keyspace), milestone];
+            etcd_client::Txn::new().when(when).and_then(then)
+        }
     };
-    Some(Reading {
-        cluster_id: header.cluster_id(),
-        revision: Revision(header.revision()),
-        milestone: read_milestone(&found),
-        sent_at,
-    })
+    txn.or_else([TxnOp::get(keyspace.path(&Key::Record), None)])
 }
 
-/// Reads the answer.
-pub(crate) fn read_milestone(response: &GetResponse) -> Milestone {
-    let newest = response.kvs().first().map_or(0, KeyValue::mod_revision);
-    Milestone {
-        newest: Revision(newest),
-        keys: response.count(),
+fn last_read(response: &TxnResponse) -> Option<GetResponse> {
+    match response.op_responses().pop()? {
+        TxnOpResponse::Get(found) => Some(found),
+        _ => None,
     }
 }
 
-/// Reads one key with a linearizable read, from any endpoint that answers.
-pub(crate) async fn read_key(
-    endpoints: &Endpoints,
-    keyspace: &Keyspace,
-    key: &Key,
-    limit: Duration,
-) -> Result<Option<Entry>, Fault> {
-    let path = keyspace.path(key);
-    let ask = |mut client: Client| {
-        let path = path.clone();
-        async move { client.get(path, None).await }
-    };
-    let (response, _) = endpoints
-        .repeat(limit, ATTEMPT_LIMIT.min(limit), ask)
-        .await?;
-    Ok(response
-        .kvs()
-        .first()
-        .and_then(|kv| entry(kv, keyspace))
-        .map(|(_, entry)| entry))
+/// The record according to an [`extension`] that was refused; `None` if the response does not say.
+pub(crate) fn record_found(response: &TxnResponse, keyspace: &Keyspace) -> Option<Option<Entry>> {
+    let found = last_read(response)?;
+    let found = found.kvs().first().and_then(|kv| entry(kv, keyspace));
+    Some(found.map(|(_, entry)| entry))
+}
+
+/// What a check that was sent at `sent_at` has read; `None` if it was refused.
+pub(crate) fn reading(response: &TxnResponse, sent_at: MonoTime) -> Option<Reading> {
+    let found = last_read(response).filter(|_| response.succeeded())?;
+    read_milestone(response.header(), &found, sent_at)
+}
+
+/// Reads the response to a request for the [`milestone`].
+pub(crate) fn read_milestone(
+    header: Option<&ResponseHeader>,
+    found: &GetResponse,
+    sent_at: MonoTime,
+) -> Option<Reading> {
+    let newest = found.kvs().first().map_or(0, KeyValue::mod_revision);
+    Some(Reading {
+        cluster_id: header?.cluster_id(),
+        revision: Revision(header?.revision()),
+        milestone: Milestone {
+            newest: Revision(newest),
+            keys: found.count(),
+        },
+        sent_at,
+    })
 }
 
 /// Removes everything below the prefix. Repeating it does no harm.

@@ -1,9 +1,10 @@
 //! The state of etcd itself, for operators: its servers, the size of their databases, and whether anybody compacts them.
 
-use super::endpoints::{ATTEMPT_LIMIT, Endpoints};
+use super::endpoints::Endpoints;
 use super::error::Fault;
 use super::{Etcd, EtcdError};
 use etcd_client::{Client, GetOptions, ResponseHeader};
+use proto::lease::ATTEMPT_LIMIT;
 use std::sync::Arc;
 use std::time::Duration;
 

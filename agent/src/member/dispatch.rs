@@ -3,20 +3,21 @@
 
 use super::{Done, Member, job_id, label};
 use crate::clock;
-use crate::guardian::{Basis, GuardianError};
+use crate::guardian::GuardianError;
 use crate::peers::{FailsafeMessage, Position};
 use proto::core::Decision;
 use proto::core::decision::{Action, LeaseGoal, Wish, WishOutcome};
 use proto::core::judge::transactions;
 use proto::core::reason::Reason;
-use proto::core::seen::{Failure, Job, Process, RunningJob, Sql, Task, TaskResult};
+use proto::core::seen::{Failure, Job, Process, RunningJob, Task, TaskResult};
 use proto::dcs::Txn;
 use proto::dcs::txn::TxnOutcome;
 use proto::ids::{Epoch, JobId, MemberName};
+use proto::lease::holder;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// After this long without an answer, the outcome of a transaction counts as unknown.
+/// After this long without an answer, the outcome of a transaction counts as unknown. A slow etcd gets more time.
 const COMMIT_LIMIT: Duration = Duration::from_secs(2);
 
 /// Limit of the read that follows when a transaction was not committed, or may not have been.
@@ -48,7 +49,7 @@ impl Member {
                 self.postgres.cancel(id);
             }
             Action::Arm { epoch, deadline } => {
-                self.tenure.armed(epoch);
+                self.deadlines.armed(epoch);
                 told("take a deadline", self.guardian.arm(epoch, deadline));
             }
             Action::Disarm => self.disarm(),
@@ -129,26 +130,14 @@ impl Member {
     /// The watchdog stays on until our PostgreSQL cannot take writes any more, or the cluster is paused.
     fn watchdog_can_be_disabled(&self) -> bool {
         let postgres = &self.observation.postgres;
-        self.settings.cluster.pause || self.is_read_only() || postgres.process == Process::Gone
-    }
-
-    /// PostgreSQL runs but takes no writes: it is in recovery, or has written its shutdown checkpoint.
-    fn is_read_only(&self) -> bool {
-        let job = self.observation.job.as_ref();
-        self.in_recovery() || job.is_some_and(|job| job.ended.is_some())
-    }
-
-    fn in_recovery(&self) -> bool {
-        matches!(&self.observation.postgres.sql, Sql::Sample(sample) if sample.in_recovery)
+        self.settings.cluster.pause
+            || holder::is_read_only(&self.observation)
+            || postgres.process == Process::Gone
     }
 
     fn disarm(&self) {
         let epoch = self.guardian.armed().map_or(Epoch(0), |armed| armed.epoch);
-        let basis = match (self.settings.cluster.pause, self.is_read_only()) {
-            (true, _) => Basis::Paused,
-            (false, true) => Basis::InRecovery,
-            (false, false) => Basis::Unknown,
-        };
+        let basis = holder::disarm_basis(&self.observation, self.settings.cluster.pause);
         told(
             "drop its deadline",
             self.guardian.disarm_because(epoch, basis),
@@ -160,10 +149,11 @@ impl Member {
     pub(super) fn commit(&mut self, task: Task, txn: Txn) {
         self.begin(task);
         let (etcd, done) = (self.etcd.clone(), self.done.clone());
-        let record = self.claim(&txn, clock::now());
+        let (record, orders) = self.holder.sending(&txn, clock::now());
+        self.hold_as_ordered(orders);
         let label = label(task);
         tokio::spawn(async move {
-            let outcome = etcd.commit(&txn, COMMIT_LIMIT).await;
+            let outcome = etcd.commit(&txn, etcd.patient(COMMIT_LIMIT)).await;
             match &outcome {
                 TxnOutcome::Committed(_) => tracing::debug!("{label}: committed"),
                 TxnOutcome::Refused => tracing::info!(
@@ -258,7 +248,7 @@ impl Member {
         self.begin(Task::Promise);
         let (etcd, done, postgres) = (self.etcd.clone(), self.done.clone(), self.postgres.clone());
         tokio::spawn(async move {
-            match etcd.commit(&txn, COMMIT_LIMIT).await {
+            match etcd.commit(&txn, etcd.patient(COMMIT_LIMIT)).await {
                 // The driver reports the end of the task.
                 TxnOutcome::Committed(_) => postgres.withdraw(epoch),
                 other => {

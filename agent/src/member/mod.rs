@@ -40,6 +40,9 @@ use proto::core::decision::LogLevel;
 use proto::core::seen::{OldStore, PeerAnswer, Task, TaskResult};
 use proto::core::{Decision, Memory, Observation};
 use proto::ids::{JobId, MemberName};
+use proto::lease::holder::{Claim, Holder};
+use proto::lease::peer::Grant;
+use proto::lease::trust::Trust;
 use proto::rest::Published;
 use proto::time::{MonoTime, WallTime};
 use proto::wal::Lsn;
@@ -52,9 +55,6 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 /// How many tasks may have ended before the loop reads of the first. Each kind runs once at a time, so this is never full.
 const DONE_MAX: usize = 64;
-
-/// When the watch on etcd has shown no sign of life for this long, what we know of the cluster may be out of date.
-const CONFIRM_LIMIT: Duration = Duration::from_secs(3);
 
 /// The loop makes a round this often even if nothing happens, so that the lease keeper sees it alive. A little more than
 /// the time between two extensions of the default lease, each of which causes a round anyway.
@@ -70,7 +70,7 @@ struct Done {
     /// What the other members answered, if this task asked them.
     peers: Option<BTreeMap<MemberName, PeerAnswer>>,
     /// The lease record that this transaction wrote.
-    record: Option<tenure::Claim>,
+    record: Option<Claim>,
     /// WAL positions that members reported while etcd did not answer.
     positions: BTreeMap<MemberName, Lsn>,
     /// What the log has to say of it, but not each time.
@@ -169,18 +169,15 @@ struct Member {
 
     /// What etcd's v2 store contains of this cluster.
     old_store: watch::Receiver<OldStore>,
-    /// Last sign of life of the watch.
-    alive_at: Option<MonoTime>,
-    /// The watch was interrupted. The next snapshot comes from a new read, and so counts as a sign of life.
-    gap: bool,
+    trust: Trust,
     /// The last thing that the log has said of etcd is that it does not answer.
     etcd_logged_away: bool,
     last_seen: WallTime,
     next_job: u64,
     next_wish: u64,
-    tenure: tenure::Tenure,
-    /// When the revision of the record that stands was first seen.
-    record_first_seen: proto::fence::Moment,
+    holder: Holder,
+    deadlines: Arc<tenure::Deadlines>,
+    grant: Grant,
     /// REST clients that wait for the end of a restart or of a new copy, by the number of their request.
     replies: BTreeMap<u64, ReplyTo>,
     /// Why the last reload has left the old configuration in force.
@@ -340,6 +337,14 @@ fn label(task: Task) -> &'static str {
         Task::ClearMark => "end of the bootstrap",
         Task::Lineage => "comparison with the leader's timelines",
         Task::AskFailsafe => "failsafe question to the other members",
+    }
+}
+
+/// The current time on both clocks.
+fn moment() -> proto::fence::Moment {
+    proto::fence::Moment {
+        boot: clock::now(),
+        raw: clock::raw(),
     }
 }
 

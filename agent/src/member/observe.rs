@@ -1,15 +1,16 @@
 //! Turns the events of the drivers into facts of the observation: what was seen, and when. Nothing is judged here.
 
-use super::{CONFIRM_LIMIT, Done, Member, label};
+use super::{Done, Member, label, moment};
 use crate::clock;
 use crate::etcd::{EtcdEvent, LeaseEvent};
 use crate::guardian::GuardianEvent;
 use crate::postgres::PgEvent;
 use proto::core::judge::{names, transactions};
-use proto::core::seen::{Armed, JobEnd, Outcome, RecordSeen, Sql, Task, TaskResult};
+use proto::core::seen::{Armed, JobEnd, Outcome, Sql, Task, TaskResult};
 use proto::dcs::{ClusterView, Snapshot};
 use proto::fence::Moment;
 use proto::ids::Epoch;
+use proto::lease::holder;
 use proto::time::MonoTime;
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,30 +25,10 @@ impl Member {
     pub(super) fn etcd_event(&mut self, event: EtcdEvent) {
         let now = clock::now();
         match event {
-            EtcdEvent::Snapshot(snapshot) => {
-                // Only the first snapshot after an interruption comes from a new read. A later one may be out of date
-                // when it arrives, for example if this process was stopped for a while.
-                if std::mem::take(&mut self.gap) {
-                    self.alive_at = Some(now);
-                }
-                self.new_view(&snapshot, now);
-            }
-            EtcdEvent::Alive => {
-                self.alive_at = Some(now);
-                // Alerts look at how long ago this was, and a quiet cluster may change nothing for hours.
-                self.last_seen = clock::wall();
-                if std::mem::take(&mut self.etcd_logged_away) {
-                    tracing::info!("etcd answers again");
-                }
-            }
-            EtcdEvent::Gap => {
-                // The leader may renew its record while we do not see it, so we begin again to measure for how long the
-                // record has not changed (S21).
-                self.alive_at = None;
-                self.gap = true;
-                self.observation.dcs.watching_since = None;
-                self.observation.dcs.record_seen = None;
-            }
+            EtcdEvent::Snapshot(snapshot) => self.new_view(&snapshot),
+            EtcdEvent::Alive => self.confirmed(now, Duration::ZERO),
+            EtcdEvent::Slow(took) => self.confirmed(now, took),
+            EtcdEvent::Gap => self.trust.interrupted(&mut self.observation.dcs),
             EtcdEvent::Unreachable(why) => {
                 let text = format!("Error communicating with DCS: {why}");
                 if self.problems.problem(&text, now, PROBLEM_PAUSE) {
@@ -56,20 +37,24 @@ impl Member {
                 }
             }
             EtcdEvent::OtherCluster { was, is } => {
-                // Nothing that we knew from the old etcd counts any more (S23).
                 let how = if was == is {
                     String::from("its revision is lower than before")
                 } else {
                     format!("cluster id {was:x} became {is:x}")
                 };
                 tracing::error!("etcd was replaced or restored from a backup: {how}");
-                self.alive_at = None;
-                self.gap = true;
-                self.observation.dcs.view = None;
-                self.observation.dcs.held = None;
-                self.observation.dcs.record_seen = None;
+                self.trust.replaced(&mut self.observation.dcs);
             }
             EtcdEvent::Lease(event) => self.lease_event(event),
+        }
+    }
+
+    fn confirmed(&mut self, now: MonoTime, took: Duration) {
+        self.trust.confirm(now, took);
+        // Alerts check how long ago this was, and a quiet cluster may change nothing for hours.
+        self.last_seen = clock::wall();
+        if std::mem::take(&mut self.etcd_logged_away) {
+            tracing::info!("etcd answers again");
         }
     }
 
@@ -86,19 +71,12 @@ impl Member {
                 }
             }
             LeaseEvent::Record(held) => {
-                let before = dcs.held;
-                if before.is_none_or(|before| before.epoch <= held.epoch) {
-                    dcs.held = Some(held);
-                }
-                if before.is_some_and(|b| b.epoch == held.epoch && b.length != held.length) {
-                    self.keep_tenure(self.observation.guardian.session.clone(), &held);
-                }
+                let orders = holder::renewed(&mut self.observation, held);
+                self.hold_as_ordered(orders);
             }
             LeaseEvent::RecordLost { epoch, why } => {
                 tracing::error!("the lease record of epoch {epoch} is lost: {why}");
-                if dcs.held.is_some_and(|held| held.epoch == epoch) {
-                    dcs.held = None;
-                }
+                holder::lost(&mut self.observation, epoch);
             }
             LeaseEvent::Heartbeat(leader, Some(seen)) => {
                 self.observation.heartbeats.insert(leader, seen);
@@ -112,28 +90,8 @@ impl Member {
         }
     }
 
-    fn new_view(&mut self, snapshot: &Snapshot, now: MonoTime) {
+    fn new_view(&mut self, snapshot: &Snapshot) {
         let view = ClusterView::read(snapshot);
-        let dcs = &mut self.observation.dcs;
-        dcs.watching_since.get_or_insert(now);
-        match &view.record {
-            Some(entry)
-                if dcs
-                    .record_seen
-                    .is_some_and(|s| s.modified == entry.modified) => {}
-            Some(entry) => {
-                dcs.record_seen = Some(RecordSeen {
-                    modified: entry.modified,
-                    since: now,
-                });
-                self.record_first_seen = Moment {
-                    boot: now,
-                    raw: clock::raw(),
-                };
-            }
-            None => dcs.record_seen = None,
-        }
-        self.adopt_own_record(&view);
         let major = self.observation.postgres.major_version;
         for clash in names::clashes(&view, &self.settings.cluster, major) {
             if self.noted.insert(clash.clone()) {
@@ -141,6 +99,9 @@ impl Member {
             }
         }
         self.observation.dcs.view = Some(view);
+        self.trust.snapshot(&mut self.observation.dcs, moment());
+        let orders = self.holder.adopt(&mut self.observation, &self.settings.me);
+        self.hold_as_ordered(orders);
         self.last_seen = clock::wall();
         self.dynamic_may_have_changed();
     }
@@ -255,7 +216,9 @@ impl Member {
             self.observation.peers.extend(answers);
         }
         if let Some(claim) = record {
-            self.record_written(claim, &result);
+            let (o, me) = (&mut self.observation, &self.settings.me);
+            let orders = self.holder.written(o, me, claim, &result);
+            self.hold_as_ordered(orders);
         }
         if let TaskResult::Failed(why) | TaskResult::Refused(why) = &result {
             problems.push(format!("{}: {why}", label(task)));
@@ -290,17 +253,11 @@ impl Member {
     pub(super) fn look(&mut self, now: MonoTime) {
         let o = &mut self.observation;
         o.now = now;
-        if let Some(seen) = &mut o.dcs.record_seen {
-            let raw = clock::raw();
-            seen.since = standing_since(Moment { boot: now, raw }, self.record_first_seen);
-        }
+        let raw = clock::raw();
+        self.trust.update(&mut o.dcs, Moment { boot: now, raw });
+        self.grant.update(o, Moment { boot: now, raw });
         o.wall = clock::wall();
         o.dice = fastrand::u64(..);
-        o.dcs.confirmed = o.dcs.view.is_some()
-            && self
-                .alive_at
-                .is_some_and(|at| now.since(at) < CONFIRM_LIMIT);
-        o.dcs.confirmed_at = self.alive_at.unwrap_or(o.dcs.confirmed_at);
         let hello = self.guardian.hello();
         o.guardian.alive = self.guardian.is_alive();
         o.guardian.fit = hello.fit;
@@ -326,35 +283,4 @@ fn postgres_ended(pid: i32, status: Option<i32>) {
         Some(status) => format!("by signal {}", status & 0x7f),
     };
     tracing::warn!("PostgreSQL (process {pid}) has ended {how}");
-}
-
-/// Since when a record has not changed. Of the two clocks, the one counts that has seen less time pass: the boot clock
-/// may run several percent too fast while it is being adjusted, and the raw clock stands still while the machine is
-/// suspended.
-fn standing_since(now: Moment, first: Moment) -> MonoTime {
-    now.boot - now.boot.since(first.boot).min(now.raw.since(first.raw))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_slower_clock_says_how_long_a_record_has_not_changed() {
-        let moment = |boot: u64, raw: u64| Moment {
-            boot: MonoTime(boot),
-            raw: MonoTime(raw),
-        };
-        for (now, stood) in [
-            (moment(1_900, 590), 90),
-            // The boot clock ran too fast, then too slowly, and then the machine was suspended.
-            (moment(1_978, 590), 90),
-            (moment(1_900, 670), 100),
-            (moment(9_900, 590), 90),
-        ] {
-            let first = moment(1_800, 500);
-            let since = standing_since(now, first);
-            assert_eq!(now.boot.since(since).as_nanos(), stood);
-        }
-    }
 }

@@ -3,7 +3,7 @@
 use super::contact::Contact;
 use super::settings::{Meaning, meaning};
 use super::state_log::StateLog;
-use super::tenure::Tenure;
+use super::tenure::Deadlines;
 use super::{DONE_MAX, Done, Inputs, Member, signals};
 use crate::alarm::Alarm;
 use crate::clock;
@@ -256,7 +256,7 @@ fn assemble(parts: Parts) -> (Member, Channels) {
     )));
     let (requests, rest_events) = mpsc::channel(REQUESTS_MAX);
     let (done, done_events) = mpsc::channel(DONE_MAX);
-    let tenure = Tenure::new(&etcd, &guardian, cluster.subscribe());
+    let deadlines = Deadlines::connect(&etcd, &guardian, cluster.subscribe());
     let member = Member {
         observation: Observation::default(),
         memory: Memory::default(),
@@ -276,14 +276,14 @@ fn assemble(parts: Parts) -> (Member, Channels) {
         published,
         done,
         old_store: parts.old_store,
-        alive_at: None,
-        gap: true,
+        trust: Default::default(),
         etcd_logged_away: false,
         last_seen: proto::time::WallTime::default(),
         next_job: 0,
         next_wish: 0,
-        tenure,
-        record_first_seen: proto::fence::Moment::default(),
+        holder: Default::default(),
+        deadlines,
+        grant: Default::default(),
         replies: BTreeMap::new(),
         not_reloaded: watch::Sender::new(None),
         refused_dynamic: None,

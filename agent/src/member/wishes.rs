@@ -1,11 +1,10 @@
 //! What operators ask for by REST: a restart, a new copy of the data, a reload. The REST server has already refused
 //! what it can refuse by itself. Here a request is answered, or passed on to the rules as a part of the observation.
 
-use super::Member;
-use crate::clock;
+use super::{Member, moment};
 use crate::rest::{ReplyTo, RestRequest};
 use proto::core::seen::{
-    DataDir, FailsafeCaller, Job, Process, ReinitWish, RestartWish, ScheduledRestart, Sql,
+    FailsafeCaller, Job, Process, ReinitWish, RestartWish, ScheduledRestart, Sql,
 };
 use proto::rest::RestartBody;
 
@@ -121,32 +120,20 @@ impl Member {
         self.replies.insert(self.next_wish, reply);
     }
 
-    /// Answers a primary that cannot reach etcd and asks whether it may go on (`failsafe_mode`). A member that is a
-    /// primary itself refuses. One that agrees does not stand for election for `ttl` (S20). That must also hold for the
-    /// next agent on this node, so the promise is written to disk before the answer. A member without data cannot
-    /// become the leader and need not store anything. A primary that leads by record asks for W only: the next agent
-    /// has to see the record stand still for as long anyway, so that is not stored either.
+    /// Responds to a primary that cannot reach etcd and asks whether it may continue (`failsafe_mode`).
     fn failsafe(&mut self, caller: FailsafeCaller, reply: ReplyTo) {
-        let answer = proto::core::judge::failsafe::answer(
-            &self.observation,
-            &self.memory,
-            &self.settings,
-            &caller.name,
-        );
-        if let Err(why) = answer {
-            return respond(reply, (500, why));
-        }
-        let at = clock::now();
-        let kept =
-            caller.hold.is_none() && self.observation.postgres.data_dir == DataDir::Initialised;
-        self.observation.failsafe_caller = Some(FailsafeCaller { at, ..caller });
+        let (o, now) = (&mut self.observation, moment());
+        let kept = match self.grant.ask(o, &self.memory, &self.settings, caller, now) {
+            Ok(kept) => kept,
+            Err(why) => return respond(reply, (500, why)),
+        };
         let accepted = (200, String::from("Accepted"));
         if !kept {
             return respond(reply, accepted);
         }
         let postgres = self.postgres.clone();
         tokio::spawn(async move {
-            let kept = postgres.promise_time(at).await;
+            let kept = postgres.promise_time(now.boot).await;
             let refused = |why| (500, format!("this member cannot store its promise: {why}"));
             respond(reply, kept.map_or_else(refused, |()| accepted));
         });

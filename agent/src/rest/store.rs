@@ -1,6 +1,7 @@
 //! What the server needs from etcd, as a trait, so that its tests need no etcd.
 
-use crate::etcd::Stream;
+use crate::etcd::Etcd;
+use crate::http::Stream;
 use proto::dcs::txn::TxnOutcome;
 use proto::dcs::{Snapshot, Txn};
 use proto::ids::MemberName;
@@ -32,5 +33,27 @@ pub trait Store: Send + Sync {
     /// Takes a leader's heartbeats from this connection and answers them as `me`, until it ends.
     fn listen<'a>(&'a self, _me: &'a MemberName, _stream: Box<dyn Stream>) -> StoreFuture<'a, ()> {
         Box::pin(async {})
+    }
+}
+
+impl Store for Etcd {
+    fn commit<'a>(&'a self, txn: &'a Txn, limit: Duration) -> StoreFuture<'a, TxnOutcome> {
+        Box::pin(Self::commit(self, txn, limit))
+    }
+
+    fn read(&self, limit: Duration) -> StoreFuture<'_, Option<Snapshot>> {
+        Box::pin(async move { Self::read(self, limit).await.ok() })
+    }
+
+    fn reading(&self) -> Option<String> {
+        Self::reading(self).map(|reading| reading.to_header(crate::clock::now()))
+    }
+
+    fn refusing_members(&self) -> BTreeMap<MemberName, String> {
+        Self::refusing_members(self)
+    }
+
+    fn listen<'a>(&'a self, me: &'a MemberName, stream: Box<dyn Stream>) -> StoreFuture<'a, ()> {
+        Box::pin(Self::listen(self, me, stream))
     }
 }

@@ -5,11 +5,10 @@ use super::clock::{MS, T};
 use super::mutation::Mutation;
 use super::story::Tag;
 use super::world::{Ev, ToAgent, World};
-use proto::core::seen::{Armed, HeldRecord};
+use proto::core::seen::Armed;
 use proto::fence::{Basis, FenceClock, Moment, Verdict};
 use proto::ids::Epoch;
 use proto::time::MonoTime;
-use std::time::Duration;
 
 #[derive(Clone, Debug)]
 pub struct Guard {
@@ -17,7 +16,7 @@ pub struct Guard {
     pub alive: bool,
     pub clock: FenceClock,
     /// What a restarted agent finds.
-    pub kept: Option<(Epoch, Duration)>,
+    pub kept: Vec<u8>,
     pub killing: bool,
     /// What the loop is made to believe, with [`Mutation::NeverArmed`].
     pub pretended: Option<Armed>,
@@ -36,23 +35,10 @@ impl Guard {
     pub fn session(&self) -> String {
         format!("g{}", self.id)
     }
-
-    /// The tenure of the agent before this one, as `member/start.rs` makes it of what was kept.
-    pub fn inherited(&self) -> Option<HeldRecord> {
-        let armed = self.clock.armed()?;
-        let (epoch, length) = self.kept?;
-        (epoch == armed.epoch).then(|| HeldRecord {
-            epoch,
-            sent_at: armed.deadline - length,
-            length,
-            modified: proto::ids::Revision(0),
-            seq: 0,
-        })
-    }
 }
 
 impl World {
-    fn moment(&self, n: usize) -> Moment {
+    pub fn moment(&self, n: usize) -> Moment {
         let boot = self.local(n);
         Moment { boot, raw: boot }
     }
@@ -65,7 +51,7 @@ impl World {
             id,
             alive: true,
             clock: FenceClock::default(),
-            kept: None,
+            kept: Vec::new(),
             killing: false,
             pretended: None,
         });

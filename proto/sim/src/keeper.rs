@@ -1,111 +1,78 @@
-//! The keeper of leases: the etcd session and the record, each renewed at its own interval, and only while the member
-//! loop makes progress. Follows `agent/src/etcd/{keeper,session,renewals}.rs`; the rules of a renewal are that code itself.
+//! The keeper of the leases: performs the steps of the real [`Sessions`] and [`Renewer`], as
+//! `agent/src/etcd/{session,renewals}.rs` do.
 
-use super::clock::{MS, SEC, T, dur, nanos};
+use super::clock::{SEC, T, nanos};
 use super::mutation::Mutation;
 use super::shell::Question;
 use super::story::Tag;
-use super::wire::{For, Req};
+use super::wire::{For, Rep, Req};
 use super::world::{ToAgent, World};
 use proto::core::decision::LeaseGoal;
-use proto::core::judge::transactions;
-use proto::core::seen::{HeldRecord, Session};
+use proto::core::seen::{Armed, HeldRecord};
+use proto::dcs::Key;
 use proto::dcs::txn::{Compare, LeaseRef, Op, Txn, TxnOutcome};
-use proto::dcs::{Entry, Key, LeaseRecord};
-use proto::ids::{Epoch, LeaseId, MemberName};
-use proto::lease::record::{Renewal, Resolved, Terms};
+use proto::ids::{Epoch, LeaseId};
+use proto::lease::heartbeat::Plan;
+use proto::lease::patience::Patience;
+use proto::lease::record::Terms;
+use proto::lease::renewer::{self, Limit, Renewer, Request};
+use proto::lease::session::{self, SHORTEN_EVERY, Sessions};
+use proto::lease::{ATTEMPT_LIMIT, Facts, Pause, RETRY_PAUSE, holder};
 use proto::time::MonoTime;
 use std::time::Duration;
 
-const PROGRESS_LIMIT_MIN: Duration = Duration::from_secs(2);
-pub const COMPATIBLE_MARGIN: Duration = Duration::from_secs(1);
-const ATTEMPT_LIMIT: Duration = Duration::from_secs(1);
-pub const RETRY_PAUSE: T = 100 * MS;
 const IDLE: T = 60 * SEC;
 
 /// The keeper's state.
 #[derive(Clone, Debug)]
 pub struct Keeper {
     pub goal: LeaseGoal,
-    pub adopted: Option<(LeaseRecord, HeldRecord)>,
     pub progress: MonoTime,
-    pub session: Option<(Session, Duration)>,
+    pub patience: Patience,
+    sessions: Sessions,
+    session: LeaseId,
     pub session_tok: u64,
-    pub record_tok: u64,
-    pub session_busy: bool,
-    /// `/leader` has hung on this lease as far as the member loop knew.
-    pub led: bool,
-    /// A server that answers keepalives and commits nothing is asked no more.
+    session_busy: bool,
+    /// The last keepalive went to a server that responds to keepalives and commits nothing.
+    stale: bool,
+    /// Such a server is not asked again.
     pub left: bool,
-    pub renewal: Option<Renewal>,
-    pub leader_moved: bool,
-    pub renewing: bool,
-    pub dead_session: LeaseId,
+    pub renewer: Renewer,
+    pub record_tok: u64,
+    renewing: bool,
+    pub plan: Option<Plan>,
     pub heartbeat_tok: u64,
-    /// What the members were asked, while their answers are waited for.
+    /// What the members were asked, while their responses are awaited.
     pub question: Option<Question>,
-    /// They have not vouched, so etcd is asked next.
-    pub unvouched: bool,
 }
 
 impl Keeper {
     pub fn new(now: MonoTime, ttl: Duration) -> Self {
         Self {
             goal: LeaseGoal::Session { ttl },
-            adopted: None,
             progress: now,
-            session: None,
+            patience: Patience::default(),
+            sessions: Sessions::default(),
+            session: LeaseId(0),
             session_tok: 0,
-            record_tok: 0,
             session_busy: false,
-            led: false,
+            stale: false,
             left: false,
-            renewal: None,
-            leader_moved: false,
+            renewer: Renewer::default(),
+            record_tok: 0,
             renewing: false,
-            dead_session: LeaseId(0),
+            plan: None,
             heartbeat_tok: 0,
             question: None,
-            unvouched: false,
         }
     }
 
     pub fn session_id(&self) -> LeaseId {
-        self.session.map_or(LeaseId(0), |(s, _)| s.id)
+        self.session
     }
-
-    pub fn ttl(&self) -> Duration {
-        match &self.goal {
-            LeaseGoal::Session { ttl }
-            | LeaseGoal::Leader { ttl }
-            | LeaseGoal::Record { ttl, .. } => *ttl,
-        }
-    }
-
-    fn leads(&self) -> bool {
-        matches!(self.goal, LeaseGoal::Leader { .. })
-    }
-}
-
-pub fn attempt_limit(length: Duration) -> T {
-    nanos((length / 6).min(ATTEMPT_LIMIT))
 }
 
 impl World {
-    // --- session ----------------------------------------------------------------------------------
-
-    fn session_again(&mut self, n: usize, wait: T) {
-        let keeper = &mut self.agent(n).keeper;
-        keeper.session_tok += 1;
-        let tok = keeper.session_tok;
-        self.agent_after(n, wait, ToAgent::SessionTick { tok });
-    }
-
-    pub fn progressing(&mut self, n: usize, length: Duration) -> bool {
-        let now = self.local(n);
-        now.since(self.agent(n).keeper.progress) <= (length / 3).max(PROGRESS_LIMIT_MIN)
-    }
-
     pub fn nudge_keeper(&mut self, n: usize) {
         if !self.agent(n).keeper.session_busy {
             self.session_again(n, 0);
@@ -116,349 +83,269 @@ impl World {
     }
 
     pub fn set_goal(&mut self, n: usize, goal: LeaseGoal) {
-        let keeper = &mut self.agent(n).keeper;
+        let agent = self.agent(n);
+        let keeper = &mut agent.keeper;
         if keeper.goal == goal {
             return;
         }
-        let left = Terms::of(&keeper.goal).map(|t| t.epoch) != Terms::of(&goal).map(|t| t.epoch);
-        let beats = |goal| Terms::of(goal).map(|terms| terms.heartbeat);
-        let other_beats = beats(&keeper.goal) != beats(&goal);
-        keeper.goal = goal;
-        if left && keeper.renewing {
+        let epoch = |goal| Terms::of(goal).map(|terms| terms.epoch);
+        if epoch(&keeper.goal) != epoch(&goal) && keeper.renewing {
             // An attempt for another goal is abandoned; its outcome stays unknown.
             (keeper.renewing, keeper.question) = (false, None);
-            let agent = self.agent(n);
-            agent.pending.retain(|(_, what)| !{
-                matches!(
-                    what,
-                    For::Renew(..) | For::CheckRecord(..) | For::ReadRecord(_)
-                )
-            });
+            agent.pending.retain(|(_, sent)| !sent.extends_the_lease());
         }
-        if other_beats {
-            self.heartbeat_again(n, 0);
-        }
+        keeper.goal = goal;
         self.nudge_keeper(n);
     }
 
-    pub fn session_step(&mut self, n: usize) {
+    /// Lets one of the keeper's state machines choose its step.
+    fn with_facts<S>(&mut self, n: usize, step: impl FnOnce(&mut Keeper, &Facts) -> S) -> S {
         let now = self.local(n);
-        let ttl = self.agent(n).keeper.ttl();
-        match self.agent(n).keeper.session {
-            Some((session, asked)) if asked == ttl => {
-                let leads = self.agent(n).keeper.leads();
-                let keeper = &mut self.agent(n).keeper;
-                let by_record = matches!(keeper.goal, LeaseGoal::Record { .. });
-                keeper.led = !by_record && (keeper.led || leads);
-                if leads && !self.progressing(n, session.ttl) {
-                    return self.session_again(n, RETRY_PAUSE);
-                }
-                self.agent(n).keeper.session_busy = true;
-                let limit = attempt_limit(session.ttl);
-                self.request(n, Req::Beat(session.id), limit, For::Beat(now));
-            }
-            _ => {
-                self.agent(n).keeper.session_busy = true;
-                let seconds = ttl.as_secs().max(1);
-                let limit = nanos(ATTEMPT_LIMIT);
-                self.request(n, Req::Grant(seconds), limit, For::Grant(ttl, now));
-            }
-        }
-    }
-
-    pub fn session_done(&mut self, n: usize, pause: T) {
-        self.agent(n).keeper.session_busy = false;
-        self.session_again(n, pause);
-    }
-
-    pub fn granted(&mut self, n: usize, asked: Duration, sent_at: MonoTime, id: LeaseId, ttl: T) {
-        let previous = self.agent(n).keeper.session;
-        let session = Session {
-            id,
-            ttl: dur(ttl),
-            sent_at,
+        let unseen = self.has(Mutation::LongerDeadlineKept);
+        let armed = self.armed(n).filter(|_| !unseen);
+        let agent = self.agent(n);
+        let goal = agent.keeper.goal.clone();
+        let facts = Facts {
+            now,
+            goal: &goal,
+            progress: agent.keeper.progress,
+            watch: &agent.watched,
+            guardian: armed.map(|armed| armed.deadline),
         };
-        self.agent(n).keeper.session = Some((session, asked));
-        self.agent(n).keeper.led = false;
-        if let Some((previous, _)) = previous {
-            let me = self.names[n].as_str().to_owned();
-            let moving = Txn::when(
-                vec![Compare::OnLease(Key::Leader, previous.id)],
-                vec![Op::Put {
-                    key: Key::Leader,
-                    value: me,
-                    lease: LeaseRef::Other(id),
-                }],
-            );
-            let limit = attempt_limit(session.ttl);
-            self.request(n, Req::Txn(moving, id), limit, For::Move);
-        }
-        self.agent(n).o.dcs.session = Some(session);
-        self.session_done(n, 0);
-        self.decide(n);
+        step(&mut agent.keeper, &facts)
     }
 
-    pub fn beat(&mut self, n: usize, sent_at: MonoTime) {
-        let Some((session, asked)) = self.agent(n).keeper.session else {
-            return self.session_done(n, 0);
-        };
-        let session = Session { sent_at, ..session };
-        self.agent(n).keeper.session = Some((session, asked));
-        if self.agent(n).keeper.led && self.has(Mutation::KeepaliveTrusted) {
-            self.leader_is_ours(n, sent_at, Some(true));
-        } else if self.agent(n).keeper.led {
-            let txn = Txn::when(vec![Compare::OnLease(Key::Leader, session.id)], Vec::new());
-            let limit = attempt_limit(session.ttl);
-            self.request(
-                n,
-                Req::Txn(txn, session.id),
-                limit,
-                For::LeaderIsOurs(sent_at),
-            );
-        } else {
-            self.session_done(n, beat_every(session.ttl));
-            self.loop_fact(n, |agent| agent.o.dcs.session = Some(session));
-        }
+    fn armed(&self, n: usize) -> Option<Armed> {
+        self.nodes[n].guard.as_ref()?.shown()
     }
 
-    /// A keepalive that counts for nothing. A leader's proof goes through the same server, which commits nothing.
-    pub fn stale_beat(&mut self, n: usize, sent_at: MonoTime) {
-        if !self.agent(n).keeper.led || self.has(Mutation::KeepaliveTrusted) {
-            return self.beat(n, sent_at);
-        }
-        self.agent(n).keeper.left = true;
-        self.session_done(n, RETRY_PAUSE);
-    }
-
-    pub fn session_lost(&mut self, n: usize) {
-        let id = self.agent(n).keeper.session_id();
-        self.agent(n).keeper.session = None;
-        self.agent(n).keeper.led = false;
-        self.tell(n, Tag::Etcd, || format!("session {id} is gone"));
-        self.session_done(n, 0);
-        self.loop_fact(n, |agent| {
-            if agent.o.dcs.session.is_some_and(|s| s.id == id) {
-                agent.o.dcs.session = None;
-            }
-        });
-    }
-
-    pub fn leader_is_ours(&mut self, n: usize, sent_at: MonoTime, ours: Option<bool>) {
-        let Some((session, _)) = self.agent(n).keeper.session else {
-            return self.session_done(n, 0);
-        };
-        match ours {
-            Some(true) => {
-                let from = match self.mutation {
-                    Some(Mutation::DeadlineFromReply) => self.local(n),
-                    _ => sent_at,
-                };
-                let deadline = from + session.ttl.saturating_sub(COMPATIBLE_MARGIN);
-                if self.agent(n).keeper.leads() {
-                    self.earned(n, None, deadline);
-                }
-                let session = Session { sent_at, ..session };
-                self.session_done(n, beat_every(session.ttl));
-                self.loop_fact(n, |agent| agent.o.dcs.session = Some(session));
-            }
-            Some(false) if self.agent(n).keeper.leads() => self.session_done(n, 500 * MS),
-            Some(false) => self.session_lost(n),
-            None => self.session_done(n, RETRY_PAUSE),
-        }
+    fn length(&mut self, n: usize, pause: Pause) -> T {
+        let (now, dice) = (self.local(n), self.rng.u64(..));
+        nanos(pause.length(self.agent(n).keeper.patience.pause(now, dice)))
     }
 
     /// Right after a renewal: the guardian first.
-    fn earned(&mut self, n: usize, epoch: Option<Epoch>, deadline: MonoTime) {
-        if deadline > self.local(n) {
-            let epoch = epoch.unwrap_or(self.agent(n).tenure_epoch);
+    fn earned(&mut self, n: usize, epoch: Epoch, deadline: MonoTime) {
+        let (armed, paused) = (self.armed(n), self.agent(n).s.cluster.pause);
+        let earned = Armed { epoch, deadline };
+        if deadline > self.local(n) && holder::extension(armed, earned, paused).is_some() {
             self.arm(n, epoch, deadline);
         }
     }
 
+    // --- session ----------------------------------------------------------------------------------
+
+    pub fn session_again(&mut self, n: usize, wait: T) {
+        let keeper = &mut self.agent(n).keeper;
+        keeper.session_busy = false;
+        keeper.session_tok += 1;
+        let tok = keeper.session_tok;
+        self.agent_after(n, wait, ToAgent::SessionTick { tok });
+    }
+
+    pub fn session_step(&mut self, n: usize) {
+        let now = self.local(n);
+        let slow = self.agent(n).keeper.patience.stretch(Duration::ZERO, now);
+        let step = self.with_facts(n, |keeper, facts| keeper.sessions.step(facts, slow));
+        let (req, limit, what) = match step {
+            session::Step::Wait(pause) => return self.session_again(n, nanos(pause)),
+            session::Step::Shorten(deadline) => {
+                self.cover("deadline-shortened");
+                if let Some(armed) = self.armed(n) {
+                    self.arm(n, armed.epoch, deadline);
+                }
+                return self.session_again(n, nanos(SHORTEN_EVERY));
+            }
+            session::Step::Tell(news) => {
+                self.session_again(n, 0);
+                return self.session_news(n, news);
+            }
+            session::Step::Grant(ttl) => {
+                let limit = ATTEMPT_LIMIT.max(slow);
+                (Req::Grant(ttl.as_secs().max(1)), limit, For::Session)
+            }
+            session::Step::Move(from, to, limit) => {
+                let put = Op::Put {
+                    key: Key::Leader,
+                    value: self.agent(n).s.me.as_str().to_owned(),
+                    lease: LeaseRef::Other(to),
+                };
+                let moving = Txn::when(vec![Compare::OnLease(Key::Leader, from)], vec![put]);
+                (Req::Txn(moving, to), limit, For::Move)
+            }
+            session::Step::Beat { id, limit, .. } => (Req::Beat(id), limit, For::Session),
+            session::Step::Prove(id, limit) => return self.prove(n, id, limit),
+        };
+        self.agent(n).keeper.session_busy = true;
+        self.request(n, req, nanos(limit), what);
+    }
+
+    fn prove(&mut self, n: usize, id: LeaseId, limit: Duration) {
+        if self.has(Mutation::KeepaliveTrusted) {
+            return self.session_reply(n, session::Reply::Proof(true));
+        }
+        let keeper = &mut self.agent(n).keeper;
+        if keeper.stale {
+            keeper.left = true;
+            return self.session_reply(n, session::Reply::Failed);
+        }
+        keeper.session_busy = true;
+        let txn = Txn::when(vec![Compare::OnLease(Key::Leader, id)], Vec::new());
+        self.request(n, Req::Txn(txn, id), nanos(limit), For::Session);
+    }
+
+    pub fn session_answered(&mut self, n: usize, sent_at: MonoTime, rep: Option<Rep>) {
+        let (now, late) = (self.local(n), self.has(Mutation::DeadlineFromReply));
+        let agent = self.agent(n);
+        agent.keeper.stale = matches!(rep, Some(Rep::StaleBeat));
+        let reply = match rep {
+            Some(Rep::Granted(id, ttl)) => session::Reply::Granted(id, Duration::from_nanos(ttl)),
+            Some(Rep::Beat(true) | Rep::StaleBeat) => {
+                agent.watched.kept_alive(now);
+                session::Reply::Alive(if late { now } else { sent_at })
+            }
+            Some(Rep::Beat(false)) => session::Reply::Gone,
+            Some(Rep::Txn(outcome)) => {
+                session::Reply::Proof(matches!(outcome, TxnOutcome::Committed(_)))
+            }
+            _ => session::Reply::Failed,
+        };
+        self.session_reply(n, reply);
+    }
+
+    fn session_reply(&mut self, n: usize, reply: session::Reply) {
+        let now = self.local(n);
+        let (news, pause) = self.agent(n).keeper.sessions.answered(reply, now);
+        let pause = self.length(n, pause);
+        self.session_again(n, pause);
+        if let Some(news) = news {
+            self.session_news(n, news);
+        }
+    }
+
+    fn session_news(&mut self, n: usize, news: session::News) {
+        let session = match news {
+            session::News::Session(session) => Some(session),
+            session::News::Leading(session, deadline) => {
+                let agent = self.agent(n);
+                if let (LeaseGoal::Leader { .. }, epoch) = (&agent.keeper.goal, agent.tenure_epoch)
+                {
+                    self.earned(n, epoch, deadline);
+                }
+                Some(session)
+            }
+            session::News::Lost(id) => {
+                self.tell(n, Tag::Etcd, || format!("session {id} is gone"));
+                None
+            }
+            session::News::NotOurs(_) => return,
+        };
+        self.agent(n).keeper.session = session.map_or(LeaseId(0), |session| session.id);
+        self.loop_fact(n, |agent| agent.o.dcs.session = session);
+    }
+
     // --- record -----------------------------------------------------------------------------------
 
-    fn record_again(&mut self, n: usize, wait: T) {
+    pub fn record_again(&mut self, n: usize, wait: T) {
         let keeper = &mut self.agent(n).keeper;
+        keeper.renewing = false;
         keeper.record_tok += 1;
         let tok = keeper.record_tok;
         self.agent_after(n, wait, ToAgent::RecordTick { tok });
     }
 
     pub fn record_step(&mut self, n: usize) {
-        let now = self.local(n);
-        let keeper = &mut self.agent(n).keeper;
-        if let Some((record, held)) = keeper.adopted.take() {
-            keeper.renewal = Some(Renewal::adopt(record, held));
-        }
-        let terms = Terms::of(&keeper.goal);
-        let terms = terms.filter(|t| {
-            keeper
-                .renewal
-                .as_ref()
-                .is_some_and(|r| r.epoch() == t.epoch)
+        let step = self.with_facts(n, |keeper, facts| {
+            keeper.renewer.step(facts, keeper.session)
         });
-        let Some(terms) = terms else {
-            return self.record_again(n, IDLE);
-        };
-        if !self.progressing(n, terms.length) {
-            return self.record_again(n, RETRY_PAUSE);
+        self.plan_heartbeats(n);
+        self.agent(n).keeper.renewing = true;
+        match step {
+            renewer::Step::Idle => self.record_again(n, IDLE),
+            renewer::Step::Stalled(_) => self.record_again(n, nanos(RETRY_PAUSE)),
+            renewer::Step::Wait(pause) => self.record_again(n, nanos(pause)),
+            renewer::Step::Ask(sight, limit) => self.ask_members(n, sight, limit),
+            renewer::Step::Send(request) => self.send_extension(n, request),
         }
-        let keeper = &mut self.agent(n).keeper;
-        let session = keeper.session_id();
-        let moved = std::mem::take(&mut keeper.leader_moved);
-        let with_leader = session.0 != 0 && session != keeper.dead_session && !moved;
-        let agent = self.agent(n);
-        let seen = agent
-            .o
-            .dcs
-            .view
-            .as_ref()
-            .and_then(|v| v.leader_name())
-            .cloned();
-        let keeper = &mut agent.keeper;
-        let Some(renewal) = keeper.renewal.as_mut() else {
-            return;
-        };
-        let early = now.until(renewal.due(&terms));
-        if !early.is_zero() {
-            return self.record_again(n, nanos(early));
-        }
-        let seen = seen.as_ref().map(MemberName::as_str);
-        let leader = with_leader.then(|| transactions::leader_beside_record(seen, renewal.owner()));
-        let leader = leader.flatten();
-        let missing = matches!(leader, Some(Compare::Absent(_)));
-        keeper.renewing = true;
-        let limit = attempt_limit(terms.length);
-        if !missing && renewal.may_check(&terms, now) {
-            let txn = renewal.check();
-            if self.ask_members(n, &terms) {
-                return;
-            }
-            let txn = self.mistaken_check(txn);
-            let what = For::CheckRecord(terms, now);
-            return self.request(n, Req::Txn(txn, LeaseId(0)), limit, what);
-        }
-        let (written, txn) = renewal.attempt(&terms, now, leader);
-        let txn = self.mistaken_renewal(txn);
-        let what = For::Renew(terms, written, txn.clone(), session);
-        self.request(n, Req::Txn(txn, session), limit, what);
     }
 
-    pub fn record_done(&mut self, n: usize, pause: T) {
-        self.agent(n).keeper.renewing = false;
+    fn send_extension(&mut self, n: usize, request: Box<Request>) {
+        let txn = match request.written {
+            Some(_) => self.mistaken_renewal(request.txn.clone()),
+            None => self.mistaken_check(request.txn.clone()),
+        };
+        let (now, impatient) = (self.local(n), self.has(Mutation::SlowEtcdIsAbsent));
+        let (each, total) = match request.limit {
+            Limit::Urgent { next_server, .. } if impatient => (next_server, next_server),
+            Limit::Urgent { next_server, total } => (next_server, total),
+            Limit::Lenient(limit) | Limit::Fixed(limit) => (limit, limit),
+            Limit::Patient(limit) => {
+                let limit = self.agent(n).keeper.patience.stretch(limit, now);
+                (limit, limit)
+            }
+        };
+        let req = Req::Extend(txn, request.session);
+        let what = For::Extend {
+            request,
+            again: (req.clone(), each),
+            until: now + total,
+        };
+        self.request(n, req, nanos(each), what);
+    }
+
+    pub fn extension_answered(&mut self, n: usize, request: &Request, rep: Option<Rep>) {
+        let (now, check) = (self.local(n), request.written.is_none());
+        let (reply, reading) = match rep {
+            Some(Rep::Extended(TxnOutcome::Committed(revision), _, read)) => {
+                (renewer::Reply::Committed(revision), Some(read))
+            }
+            Some(Rep::Extended(TxnOutcome::Refused, found, _)) => {
+                (renewer::Reply::Refused(found), None)
+            }
+            Some(Rep::Extended(TxnOutcome::LeaseGone, ..)) => (renewer::Reply::LeaseGone, None),
+            _ if !check && self.has(Mutation::FailedWriteEndsChecks) => {
+                return self.record_again(n, nanos(RETRY_PAUSE));
+            }
+            _ => (renewer::Reply::Failed(1), None),
+        };
+        let failed = matches!(reply, renewer::Reply::Failed(_));
+        if (failed && !request.vouched) || (check && !failed) {
+            self.heard_reading(n, reading.map(|read| read.sent(request.sent_at)));
+        }
+        let (news, pause) = (self.agent(n).keeper.renewer).answered(request, reply.clone(), now);
+        let pause = self.length(n, pause);
         self.record_again(n, pause);
-    }
-
-    pub fn renewed(
-        &mut self,
-        n: usize,
-        terms: &Terms,
-        written: LeaseRecord,
-        txn: &Txn,
-        session: LeaseId,
-        outcome: TxnOutcome,
-    ) {
-        match outcome {
-            TxnOutcome::Committed(revision) => {
-                let Some(renewal) = self.agent(n).keeper.renewal.as_mut() else {
-                    return self.record_done(n, 0);
-                };
-                let held = renewal.committed(written, revision);
-                let held = self.heard(n, held, terms);
-                self.record_earned(n, terms.epoch, held);
-                self.fold_own(n, txn, session, revision);
-            }
-            TxnOutcome::Refused => self.look_at_record(n, terms),
-            TxnOutcome::LeaseGone => {
-                self.agent(n).keeper.dead_session = session;
-                self.record_done(n, 0);
-                self.nudge_keeper(n);
-            }
-            TxnOutcome::Unknown(_) => self.record_done(n, RETRY_PAUSE),
-        }
-    }
-
-    fn look_at_record(&mut self, n: usize, terms: &Terms) {
-        let limit = attempt_limit(terms.length);
-        self.request(n, Req::Record, limit, For::ReadRecord(terms.clone()));
-    }
-
-    pub fn record_checked(
-        &mut self,
-        n: usize,
-        terms: &Terms,
-        sent_at: MonoTime,
-        outcome: &TxnOutcome,
-    ) {
-        match (outcome, self.agent(n).keeper.renewal.as_mut()) {
-            (TxnOutcome::Committed(_), Some(renewal)) => {
-                let held = renewal.checked(sent_at);
-                self.cover("lease-checked");
-                let held = self.heard(n, held, terms);
-                self.record_earned(n, terms.epoch, held);
-            }
-            (TxnOutcome::Refused, Some(_)) => self.look_at_record(n, terms),
-            _ => self.record_done(n, RETRY_PAUSE),
-        }
-    }
-
-    /// A renewal has succeeded: from when it counts, and the next one.
-    pub fn heard(&mut self, n: usize, held: HeldRecord, terms: &Terms) -> HeldRecord {
-        if !self.has(Mutation::DeadlineFromReply) {
-            self.record_done(n, 0);
-            return held;
-        }
-        self.record_done(n, nanos(terms.every));
-        HeldRecord {
-            sent_at: self.local(n),
-            ..held
-        }
-    }
-
-    pub fn record_earned(&mut self, n: usize, epoch: Epoch, held: HeldRecord) {
-        self.agent(n).keeper.unvouched = false;
-        self.earned(n, Some(epoch), held.sent_at + held.length);
-        self.loop_fact(n, |agent| {
-            let dcs = &mut agent.o.dcs;
-            if dcs.held.is_none_or(|before| before.epoch <= held.epoch) {
-                dcs.held = Some(held);
-            }
-        });
-    }
-
-    pub fn found_record(&mut self, n: usize, terms: &Terms, found: Option<&Entry>) {
-        let Some(renewal) = self.agent(n).keeper.renewal.as_mut() else {
-            return self.record_done(n, 0);
-        };
-        match renewal.resolve(found) {
-            Resolved::Renewed(held) => {
+        match (&reply, &news) {
+            (renewer::Reply::LeaseGone, _) => self.nudge_keeper(n),
+            (renewer::Reply::Committed(_), _) if check => self.cover("lease-checked"),
+            (renewer::Reply::Refused(_), Some(renewer::News::Earned(_))) => {
                 self.cover("renewal-found-in-record");
-                let held = self.heard(n, held, terms);
-                self.record_earned(n, terms.epoch, held);
             }
-            Resolved::Again => {
-                self.agent(n).keeper.leader_moved = true;
-                self.record_done(n, RETRY_PAUSE);
-            }
-            Resolved::Challenged => {
-                self.cover("challenge-answered");
-                self.record_done(n, 0);
-            }
-            Resolved::Lost(why) => {
-                self.agent(n).keeper.renewal = None;
+            (renewer::Reply::Refused(_), None) if pause == 0 => self.cover("challenge-answered"),
+            _ => {}
+        }
+        let inc = self.inc(n);
+        match news {
+            Some(renewer::News::Earned(held)) => self.record_earned(n, held),
+            Some(renewer::News::Lost(why)) => {
                 self.tell(n, Tag::Etcd, || format!("record lost: {why}"));
-                self.record_done(n, 0);
-                let epoch = terms.epoch;
-                self.loop_fact(n, |agent| {
-                    if agent.o.dcs.held.is_some_and(|held| held.epoch == epoch) {
-                        agent.o.dcs.held = None;
-                    }
-                });
+                self.loop_fact(n, |agent| holder::lost(&mut agent.o, request.epoch));
             }
+            None => {}
+        }
+        if let (renewer::Reply::Committed(revision), true) = (reply, self.lives(n, inc)) {
+            self.fold_own(n, &request.txn, request.session, revision);
         }
     }
-}
 
-fn beat_every(ttl: Duration) -> T {
-    nanos((ttl / 10).clamp(Duration::from_millis(500), Duration::from_secs(3)))
+    pub fn record_earned(&mut self, n: usize, mut held: HeldRecord) {
+        if self.has(Mutation::DeadlineFromReply) {
+            held.sent_at = self.local(n);
+            self.record_again(n, nanos(held.length / 4));
+        }
+        self.earned(n, held.epoch, held.sent_at + held.length);
+        let orders = holder::renewed(&mut self.agent(n).o, held);
+        self.hold_as_ordered(n, orders);
+        self.decide(n);
+    }
 }

@@ -29,6 +29,9 @@ mutations! {
     ReleaseBeforeEmpty = "the lock is released before the last process is gone",
     StaleViewTrusted = "a view counts as confirmed however old it is",
     VouchedByOne = "one member vouches for the leader in the place of all",
+    LongerDeadlineKept = "/leader moves to a shorter lease while the guardian has the longer deadline",
+    FailedWriteEndsChecks = "a leader whose write has failed no longer checks its record",
+    SlowEtcdIsAbsent = "a response of etcd that takes more than a second counts for nothing",
     // Compares.
     ClaimWithoutCompare = "a record is taken whatever it says",
     LeaderWithoutCompare = "/leader is taken whatever it says",

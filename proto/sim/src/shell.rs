@@ -14,29 +14,28 @@ use super::keeper::Keeper;
 use super::mistakes::{one_vote_less, pretend_as_much};
 use super::mutation::Mutation;
 use super::story::Tag;
-use super::wire::For;
+use super::wire::Sent;
 use super::world::{Ev, ToAgent, World};
 use proto::config::{ClusterConfig, Settings, Tags};
 use proto::core::decision::{Standing, WantedConf};
-use proto::core::seen::{
-    AppliedConf, HeldRecord, Led, PeerAnswer, Sql, Task, TaskResult, Upstream,
-};
+use proto::core::seen::{AppliedConf, Led, PeerAnswer, Sql, Task, TaskResult, Upstream};
 use proto::core::{Memory, Observation};
-use proto::dcs::{LeaseRecord, PgRole, Watched};
+use proto::dcs::PgRole;
+use proto::fence::Moment;
 use proto::ids::{Epoch, MemberName, Revision};
+use proto::lease::heartbeat::Listener;
+use proto::lease::holder::Holder;
+use proto::lease::patience::Patience;
+use proto::lease::trust::Trust;
+use proto::lease::watch::Watch;
 use proto::time::{MonoTime, WallTime};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-const COMMIT_LIMIT: T = 2 * SEC;
+const COMMIT_LIMIT: Duration = Duration::from_secs(2);
 /// How long the driver waits for a reload to be seen, and for the end of the WAL that a promise names.
 const RELOAD_LIMIT: T = 2 * SEC;
 const PROMISE_LIMIT: T = 10 * SEC;
-const CONFIRM_LIMIT: Duration = Duration::from_secs(3);
-const CHECK_EVERY: T = 700 * MS;
-const CHECK_AGAIN: T = 100 * MS;
-const BACKWARD_READS_MAX: u32 = 3;
-const STARVED_AFTER: Duration = Duration::from_secs(3);
 /// More decisions in one second than this is a loop that does not come to rest.
 const DECISIONS_MAX: u32 = 900;
 
@@ -60,23 +59,22 @@ pub struct Agent {
     probe_every: Duration,
     probe_at: T,
     /// What has been asked of etcd, with its number.
-    pub pending: Vec<(u64, For)>,
+    pub pending: Vec<(u64, Sent)>,
     // The watch.
-    pub watched: Watched,
+    pub watched: Watch,
+    trust: Trust,
+    pub patience: Patience,
+    /// When the timer for the next check of the watch ends.
+    check_at: Option<MonoTime>,
     pub watch: u32,
     pub watch_broken: bool,
     pub watch_last: T,
     cursor: usize,
-    /// Reads in a row that were older than what the watch has brought.
-    backward: u32,
     pub cluster_id: u64,
-    alive_at: Option<MonoTime>,
-    /// When etcd itself last confirmed the watch.
-    checked_at: MonoTime,
-    behind_since: Option<MonoTime>,
+    /// The connections for heartbeats, by the node that sends them.
+    listeners: BTreeMap<usize, Listener>,
     pub keeper: Keeper,
-    claimed: Option<(LeaseRecord, MonoTime)>,
-    inherited: Option<HeldRecord>,
+    holder: Holder,
     pub tenure_epoch: Epoch,
     // The PostgreSQL driver.
     pub job: Option<JobRun>,
@@ -94,7 +92,7 @@ pub struct Agent {
 
 impl Agent {
     /// What this answer is for, once.
-    pub fn answer_of(&mut self, id: u64) -> Option<For> {
+    pub fn answer_of(&mut self, id: u64) -> Option<Sent> {
         let at = self.pending.iter().position(|(asked, _)| *asked == id)?;
         Some(self.pending.swap_remove(at).1)
     }
@@ -113,17 +111,17 @@ impl World {
         let node = &mut self.nodes[n];
         node.inc += 1;
         let now = node.clock.local(self.now);
-        let inherited = node
-            .guard
-            .as_ref()
-            .and_then(super::guardian::Guard::inherited);
+        let mut o = Observation::default();
+        let guard = node.guard.as_ref().expect("it was started above");
+        let armed = guard.clock.armed();
+        let holder = Holder::inherit(&mut o, guard.session(), armed, &guard.kept);
         if forgets {
             node.disk.promised = None;
         }
         let s = settings(&self.names[n], &self.doc, self.use_rewind, self.wipe);
         let ttl = s.cluster.timing.ttl();
         let agent = Agent {
-            o: Observation::default(),
+            o,
             m: Memory::default(),
             s,
             standing: None,
@@ -132,20 +130,19 @@ impl World {
             probe_every: Duration::from_secs(1),
             probe_at: 0,
             pending: Vec::new(),
-            watched: Watched::default(),
+            watched: Watch::default(),
+            trust: Trust::default(),
+            patience: Patience::default(),
+            check_at: None,
             watch: 0,
             watch_broken: false,
             watch_last: 0,
             cursor: 0,
-            backward: 0,
             cluster_id: self.store.snap.cluster_id,
-            alive_at: None,
-            checked_at: now,
-            behind_since: None,
+            listeners: BTreeMap::new(),
             keeper: Keeper::new(now, ttl),
-            claimed: None,
-            inherited,
-            tenure_epoch: Epoch(0),
+            holder,
+            tenure_epoch: armed.map_or(Epoch(0), |armed| armed.epoch),
             job: None,
             next_job: 0,
             applied: AppliedConf::default(),
@@ -216,12 +213,14 @@ impl World {
         if uncompared {
             pretend_as_much(o, &agent.s.me);
         }
-        o.dcs.confirmed = o.dcs.view.is_some()
-            && (trusts
-                || agent
-                    .alive_at
-                    .is_some_and(|at| now.since(at) < CONFIRM_LIMIT));
-        o.dcs.confirmed_at = agent.alive_at.unwrap_or(o.dcs.confirmed_at);
+        agent.trust.update(
+            &mut o.dcs,
+            Moment {
+                boot: now,
+                raw: now,
+            },
+        );
+        o.dcs.confirmed |= trusts && o.dcs.view.is_some();
         o.watchdog_failed = watchdog_failed;
         o.guardian.alive = alive;
         o.guardian.fit = true;

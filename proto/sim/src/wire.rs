@@ -1,16 +1,18 @@
 //! Requests to etcd and their answers, on their way and at the server; what its watches bring; and leases that run out.
 
-use super::clock::{MS, SEC, T};
+use super::clock::{MS, SEC, T, nanos};
 use super::etcd::EXPIRY_SCAN;
-use super::keeper::RETRY_PAUSE;
 use super::network::{ETCD, Plane};
 use super::story::Tag;
 use super::world::{Ev, ToAgent, World};
 use proto::core::seen::{Task, TaskResult};
 use proto::dcs::txn::{Op, Txn, TxnOutcome};
-use proto::dcs::{Entry, Key, LeaseRecord, Snapshot};
+use proto::dcs::{Entry, Key, Snapshot};
 use proto::ids::{Epoch, LeaseId, Revision};
-use proto::lease::record::Terms;
+use proto::lease::ATTEMPT_LIMIT;
+use proto::lease::holder::Claim;
+use proto::lease::reading::{Milestone, Reading};
+use proto::lease::renewer::Request;
 use proto::time::MonoTime;
 use std::rc::Rc;
 use std::time::Duration;
@@ -20,7 +22,8 @@ use std::time::Duration;
 pub enum Req {
     Txn(Txn, LeaseId),
     Read,
-    Record,
+    /// A check or a renewal, which also reads the record and how far a watch should be.
+    Extend(Txn, LeaseId),
     Header,
     Grant(u64),
     Beat(LeaseId),
@@ -31,8 +34,8 @@ pub enum Req {
 pub enum Rep {
     Txn(TxnOutcome),
     Read(Rc<Snapshot>, usize),
-    Record(Option<Entry>),
-    Header(u64, i64),
+    Extended(TxnOutcome, Option<Entry>, Header),
+    Header(Header),
     Granted(LeaseId, T),
     /// Whether the lease is known.
     Beat(bool),
@@ -44,36 +47,63 @@ pub enum Rep {
     Stranger,
 }
 
+/// How far a watch should be.
+#[derive(Clone, Copy, Debug)]
+pub struct Header(Reading);
+
+impl Header {
+    fn of(snapshot: &Snapshot) -> Self {
+        let newest = snapshot.entries.values().map(|entry| entry.modified).max();
+        Self(Reading {
+            cluster_id: snapshot.cluster_id,
+            revision: snapshot.revision,
+            milestone: Milestone {
+                newest: newest.unwrap_or(Revision(0)),
+                keys: i64::try_from(snapshot.entries.len()).unwrap_or(i64::MAX),
+            },
+            sent_at: MonoTime::default(),
+        })
+    }
+
+    /// As the member knows it that has sent the request at this moment.
+    pub fn sent(self, sent_at: MonoTime) -> Reading {
+        Reading { sent_at, ..self.0 }
+    }
+}
+
 /// What an answer is for.
 #[derive(Clone, Debug)]
 pub enum For {
-    Commit(Task, Txn, LeaseId, Option<(LeaseRecord, MonoTime)>),
-    ReadAfter(Task, TaskResult, Option<(LeaseRecord, MonoTime)>),
+    Commit(Task, Txn, LeaseId, Option<Claim>),
+    ReadAfter(Task, TaskResult, Option<Claim>),
     Withdraw(Epoch, Txn, LeaseId),
     List,
-    Check,
-    Grant(Duration, MonoTime),
+    /// A check of the watch with this number.
+    Check(u32),
+    Session,
     Move,
-    Beat(MonoTime),
-    LeaderIsOurs(MonoTime),
-    Renew(Terms, LeaseRecord, Txn, LeaseId),
-    /// The record stands as the leader has written it.
-    CheckRecord(Terms, MonoTime),
-    ReadRecord(Terms),
+    Extend {
+        request: Box<Request>,
+        /// What is sent again after each silence of this length, `until` the limit.
+        again: (Req, Duration),
+        until: MonoTime,
+    },
 }
 
-impl For {
+/// A request whose response is awaited.
+#[derive(Clone, Debug)]
+pub struct Sent {
+    what: For,
+    at: MonoTime,
+}
+
+impl Sent {
+    pub fn extends_the_lease(&self) -> bool {
+        matches!(self.what, For::Extend { .. })
+    }
+
     fn of_keeper(&self) -> bool {
-        matches!(
-            self,
-            Self::Grant(..)
-                | Self::Move
-                | Self::Beat(_)
-                | Self::LeaderIsOurs(_)
-                | Self::Renew(..)
-                | Self::CheckRecord(..)
-                | Self::ReadRecord(_)
-        )
+        matches!(self.what, For::Session | For::Move | For::Extend { .. })
     }
 }
 
@@ -83,8 +113,19 @@ fn adds(txn: &Txn) -> bool {
 
 impl World {
     pub fn request(&mut self, n: usize, req: Req, limit: T, what: For) {
-        let keeper = what.of_keeper();
-        let id = self.pend(n, what);
+        self.requests += 1;
+        let (id, at) = (self.requests, self.local(n));
+        self.send(n, id, req);
+        self.wait_for(n, id, limit, Sent { what, at });
+    }
+
+    fn wait_for(&mut self, n: usize, id: u64, limit: T, sent: Sent) {
+        let keeper = sent.of_keeper();
+        self.agent(n).pending.push((id, sent));
+        self.agent_after(n, limit, ToAgent::Timeout { id, keeper });
+    }
+
+    fn send(&mut self, n: usize, id: u64, req: Req) {
         let inc = self.inc(n);
         let world = self.agent(n).cluster_id;
         if self.net.ok(Plane::Etcd, n, ETCD) && self.nodes[n].powered {
@@ -101,7 +142,6 @@ impl World {
                 },
             );
         }
-        self.agent_after(n, limit, ToAgent::Timeout { id, keeper });
     }
 
     pub fn arrive(&mut self, n: usize, inc: u32, id: u64, req: Req, world: u64) {
@@ -147,18 +187,24 @@ impl World {
         let here = self.store.snap.cluster_id;
         let now = self.now;
         match req {
-            Req::Header => Rep::Header(here, self.read_by(n).0.revision.0),
+            Req::Header => Rep::Header(Header::of(self.read_by(n).0)),
             Req::Read => {
                 let (snapshot, log) = self.read_by(n);
                 Rep::Read(Rc::new(snapshot.clone()), log)
             }
             _ if world != here => Rep::Stranger,
-            Req::Txn(txn, _) if self.store.full > 0 && (self.store.past_quota || adds(&txn)) => {
+            Req::Txn(txn, _) | Req::Extend(txn, _)
+                if self.store.full > 0 && (self.store.past_quota || adds(&txn)) =>
+            {
                 Rep::NoSpace
             }
             Req::Grant(_) if self.store.full > 0 => Rep::NoSpace,
             Req::Txn(txn, session) => Rep::Txn(self.commit_to_etcd(Some(n), &txn, session)),
-            Req::Record => Rep::Record(self.store.get("record").cloned()),
+            Req::Extend(txn, session) => {
+                let outcome = self.commit_to_etcd(Some(n), &txn, session);
+                let record = self.store.get("record").cloned();
+                Rep::Extended(outcome, record, Header::of(&self.store.snap))
+            }
             Req::Grant(seconds) => {
                 let (id, ttl) = self.store.grant(now, seconds);
                 self.expect_expiry(id.0, now + ttl);
@@ -230,7 +276,11 @@ impl World {
         let upto = self.store.log.len();
         for n in 0..self.nodes.len() {
             let inc = self.inc(n);
-            let Some(agent) = self.nodes[n].agent.as_ref().filter(|a| a.watched.is_live()) else {
+            let Some(agent) = self.nodes[n]
+                .agent
+                .as_ref()
+                .filter(|a| a.watched.keys.is_live())
+            else {
                 continue;
             };
             if agent.watch_broken || agent.cluster_id != self.store.snap.cluster_id {
@@ -256,9 +306,40 @@ impl World {
         }
     }
 
-    pub fn answered(&mut self, n: usize, what: For, rep: Option<Rep>) {
-        let rep = rep.filter(|r| !matches!(r, Rep::Stranger));
-        match (what, rep) {
+    /// For how much longer a request without a response stays open. It is sent again: an extension to the next server, and
+    /// a read as TCP would repeat it.
+    fn waits_longer(&mut self, n: usize, id: u64, sent: &Sent) -> Option<Duration> {
+        let now = self.local(n);
+        let (req, more) = match &sent.what {
+            For::Extend { again, until, .. } if now + again.1 / 2 <= *until => {
+                (again.0.clone(), again.1.min(now.until(*until)))
+            }
+            For::Check(_) if self.awaits_read(n, sent.at, true) => (Req::Header, ATTEMPT_LIMIT),
+            For::List if self.awaits_read(n, sent.at, false) => (Req::Read, ATTEMPT_LIMIT),
+            _ => return None,
+        };
+        self.send(n, id, req);
+        Some(more)
+    }
+
+    pub fn answered(&mut self, n: usize, id: u64, sent: Sent, rep: Option<Rep>) {
+        if rep.is_none()
+            && let Some(more) = self.waits_longer(n, id, &sent)
+        {
+            return self.wait_for(n, id, nanos(more), sent);
+        }
+        let rep = rep.filter(|r| !matches!(r, Rep::Stranger | Rep::NoSpace));
+        let now = self.local(n);
+        let agent = self.agent(n);
+        let patience = match sent.of_keeper() {
+            true => &mut agent.keeper.patience,
+            false => &mut agent.patience,
+        };
+        match rep {
+            Some(_) => patience.answered(now.since(sent.at), now),
+            None => patience.failed(now.since(sent.at), 1, now),
+        }
+        match (sent.what, rep) {
             (For::Commit(task, txn, session, record), rep) => {
                 let outcome = match rep {
                     Some(Rep::Txn(outcome)) => outcome,
@@ -277,38 +358,12 @@ impl World {
             }
             (For::List, Some(Rep::Read(snapshot, log))) => self.listed(n, &snapshot, log),
             (For::List, _) => self.list_failed(n),
-            (For::Check, Some(Rep::Header(world, revision))) => {
-                self.checked(n, world, Revision(revision));
-            }
-            (For::Check, _) => self.check_unanswered(n),
-            (For::Grant(asked, sent), Some(Rep::Granted(id, ttl))) => {
-                self.granted(n, asked, sent, id, ttl);
-            }
-            (For::Grant(..), _) => self.session_done(n, RETRY_PAUSE),
-            (For::Move, _) => {}
-            (For::Beat(sent), Some(Rep::Beat(true))) => self.beat(n, sent),
-            (For::Beat(sent), Some(Rep::StaleBeat)) => self.stale_beat(n, sent),
-            (For::Beat(_), Some(Rep::Beat(false))) => self.session_lost(n),
-            (For::Beat(_), _) => self.session_done(n, RETRY_PAUSE),
-            (For::LeaderIsOurs(sent), rep) => {
-                let ours = match rep {
-                    Some(Rep::Txn(outcome)) => Some(matches!(outcome, TxnOutcome::Committed(_))),
-                    _ => None,
-                };
-                self.leader_is_ours(n, sent, ours);
-            }
-            (For::Renew(terms, written, txn, session), Some(Rep::Txn(outcome))) => {
-                self.renewed(n, &terms, written, &txn, session, outcome);
-            }
-            (For::Renew(..), _) => self.record_done(n, RETRY_PAUSE),
-            (For::CheckRecord(terms, sent), Some(Rep::Txn(outcome))) => {
-                self.record_checked(n, &terms, sent, &outcome);
-            }
-            (For::CheckRecord(..), _) => self.record_done(n, RETRY_PAUSE),
-            (For::ReadRecord(terms), Some(Rep::Record(found))) => {
-                self.found_record(n, &terms, found.as_ref());
-            }
-            (For::ReadRecord(_), _) => self.record_done(n, RETRY_PAUSE),
+            (For::Check(watch), _) if watch != self.agent(n).watch => {}
+            (For::Check(_), Some(Rep::Header(read))) => self.checked(n, &read.sent(sent.at)),
+            (For::Check(_), _) => self.check_unanswered(n),
+            (For::Session, rep) => self.session_answered(n, sent.at, rep),
+            (For::Move, _) => self.session_again(n, 0),
+            (For::Extend { request, .. }, rep) => self.extension_answered(n, &request, rep),
         }
     }
 }

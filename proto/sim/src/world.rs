@@ -13,7 +13,6 @@ use super::network::{MAX, Net};
 use super::postgres::{Branch, Commit, Conn, Disk, Pg};
 use super::shell::Agent;
 use super::story::{Story, Tag};
-use super::wire::For;
 pub use event::{Ev, ToAgent};
 use proto::config::ClusterConfig;
 use proto::dcs::Snapshot;
@@ -288,13 +287,5 @@ impl World {
 
     pub fn agent(&mut self, n: usize) -> &mut Agent {
         self.nodes[n].agent.as_mut().expect("checked by the caller")
-    }
-
-    /// Where an answer goes.
-    pub fn pend(&mut self, n: usize, what: For) -> u64 {
-        self.requests += 1;
-        let id = self.requests;
-        self.agent(n).pending.push((id, what));
-        id
     }
 }

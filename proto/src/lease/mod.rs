@@ -1,3 +1,96 @@
-//! The leader's lease: how it is extended, and until when it counts. Callers supply the time and perform the I/O.
+//! The leader's lease, and what a member may believe about etcd and about other members.
+//!
+//! Each module is a small state machine: events and the time go in, orders come out. The agent's drivers and the
+//! simulator perform the I/O around this one copy.
+//!
+//! | module | decides |
+//! |---|---|
+//! | [`holder`] | which record is this member's, what a restarted agent inherits, which deadline the guardian gets |
+//! | [`record`], [`renewer`] | whether the members are asked or the record is checked or written, and what that earns |
+//! | [`session`] | the etcd lease, and the leadership by `/leader` that rests on it |
+//! | [`heartbeat`] | what the leader reports to the members, and whose heartbeats count |
+//! | [`watch`], [`reading`], [`trust`] | what confirms a view of etcd, for how long, and whether etcd was restored |
+//! | [`patience`] | how long to wait for a slow etcd |
+//! | [`peer`] | whose response it is, and what a leader without etcd is granted |
 
+pub mod heartbeat;
+pub mod holder;
+mod outage;
+pub mod patience;
+pub mod peer;
+pub mod reading;
 pub mod record;
+pub mod renewer;
+pub mod session;
+pub mod trust;
+pub mod watch;
+
+use crate::core::decision::LeaseGoal;
+use crate::time::MonoTime;
+use std::time::Duration;
+use watch::Watch;
+
+/// How long one server of etcd may take for a request that can be repeated on another server.
+pub const ATTEMPT_LIMIT: Duration = Duration::from_secs(1);
+
+/// The lease is not extended any more when the member loop has made no progress for a third of the lease, or for this
+/// long if that is more. The loop wakes up about once a second even if nothing happens.
+pub const PROGRESS_LIMIT_MIN: Duration = Duration::from_secs(2);
+
+/// The pause after a failed request while the lease runs.
+pub const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// What the keeper of the leases knows when it chooses its next step.
+#[derive(Clone, Copy, Debug)]
+pub struct Facts<'a> {
+    /// The current time.
+    pub now: MonoTime,
+    /// What the member loop wants to hold.
+    pub goal: &'a LeaseGoal,
+    /// When the member loop last made a decision.
+    pub progress: MonoTime,
+    /// The watched keys.
+    pub watch: &'a Watch,
+    /// The deadline that the guardian has confirmed; `None` while it is disarmed.
+    pub guardian: Option<MonoTime>,
+}
+
+/// How long to wait before the next step. New orders end the wait earlier.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Pause {
+    /// For this long.
+    For(Duration),
+    /// For [`patience::Patience::pause`], but at most for this long.
+    Backoff(Duration),
+}
+
+impl Pause {
+    /// The next step follows at once.
+    pub const NONE: Self = Self::For(Duration::ZERO);
+
+    /// The length, where [`patience::Patience::pause`] is `backoff`.
+    pub fn length(self, backoff: Duration) -> Duration {
+        match self {
+            Self::For(length) => length,
+            Self::Backoff(most) => backoff.min(most),
+        }
+    }
+}
+
+/// Whether a member loop that last decided at `progress` may keep a lease of this `length`. An agent that hangs must
+/// not remain the leader.
+pub fn progressing(progress: MonoTime, now: MonoTime, length: Duration) -> bool {
+    now.since(progress) <= (length / 3).max(PROGRESS_LIMIT_MIN)
+}
+
+/// How long one server may take to extend a lease of this `length` before the next server is asked.
+pub fn attempt_limit(length: Duration) -> Duration {
+    (length / 6).min(ATTEMPT_LIMIT)
+}
+
+fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod fixture;

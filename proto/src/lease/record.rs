@@ -1,4 +1,4 @@
-//! How the lease record is renewed. This is plain data; `renewals` sends the requests.
+//! How the lease record is renewed. [`super::renewer`] chooses among the requests that are built here.
 //!
 //! Each renewal writes the next `seq`, under the condition that the record still has the revision that we know. What
 //! follows depends on the answer:
@@ -16,7 +16,10 @@
 //! *check* extends the lease: a transaction that etcd commits, which writes nothing, and which fails if the
 //! record is not as we wrote it. A check that was not answered is forgotten, since nothing depends on it. For a while after a
 //! check, the other members may [vouch](crate::core::judge::vouching) in its place.
+//!
+//! Checks also continue while a renewal fails, as it does in a full etcd. They fail as soon as that renewal has arrived.
 
+use super::millis;
 use crate::core::decision::LeaseGoal;
 use crate::core::judge::vouching::Sight;
 use crate::core::seen::HeldRecord;
@@ -97,8 +100,12 @@ pub struct Renewal {
     written_at: MonoTime,
     /// When the last check or renewal was sent that etcd has committed.
     checked_at: MonoTime,
-    /// When the first attempt of the current renewal was sent.
+    /// When the first attempt of the current renewal was sent, or a later check that shows that it had not arrived.
     first_send: Option<MonoTime>,
+    /// A check has succeeded since the last attempt, so the next attempt can wait.
+    postponed: bool,
+    /// An attempt of the current renewal has announced a shorter wait, which would not cover what a check earns.
+    shortens: bool,
     /// Whether this process has committed a renewal. Until then, a renewal that the previous agent sent may still
     /// arrive at etcd.
     settled: bool,
@@ -127,6 +134,8 @@ impl Renewal {
             written_at: held.sent_at,
             checked_at: held.sent_at,
             first_send: None,
+            postponed: false,
+            shortens: false,
             settled: false,
         }
     }
@@ -145,26 +154,43 @@ impl Renewal {
     pub fn due(&self, terms: &Terms) -> MonoTime {
         let challenged = self.base.challenger.is_some() || terms.challenged > self.held.modified;
         match self.first_send {
+            Some(at) if self.postponed && !challenged => at + terms.every,
             Some(at) => at,
             None if challenged => self.held.sent_at,
             None => self.held.sent_at + terms.every,
         }
     }
 
-    /// Whether a check is enough, sent at `now`: the record is quiet, it says what it should, and nobody can take it over
-    /// for standing still before the lease ends that the check would earn.
+    /// Whether a check that is sent at `now` would extend the lease: the record in etcd is quiet, and no member can take it
+    /// over as unchanged before the lease ends that the check would earn.
+    pub fn check_counts(&self, terms: &Terms, now: MonoTime) -> bool {
+        let base = &self.base;
+        let stands = base.w_ms.saturating_sub(base.wait_ms().saturating_mul(2));
+        self.settled
+            && !self.may_shorten()
+            && base.challenge_ms.is_some()
+            && base.challenger.is_none()
+            && terms.challenged <= self.held.modified
+            && now < self.written_at + Duration::from_millis(stands)
+    }
+
+    fn may_shorten(&self) -> bool {
+        self.shortens && self.first_send.is_some()
+    }
+
+    /// Whether a check is also enough: the record says what it should, and no renewal is open.
     pub fn may_check(&self, terms: &Terms, now: MonoTime) -> bool {
         let as_written = LeaseRecord {
             seq: self.base.seq,
             ..self.next(terms, now)
         };
-        let stands = Duration::from_millis(self.base.w_ms).saturating_sub(2 * terms.wait);
-        terms.quiet
-            && self.settled
-            && self.first_send.is_none()
-            && terms.challenged <= self.held.modified
-            && as_written == self.base
-            && now < self.written_at + stands
+        self.check_counts(terms, now) && self.first_send.is_none() && as_written == self.base
+    }
+
+    /// Notes the guardian's deadline, which failsafe mode may have moved beyond any that was earned here. The record
+    /// announces a shorter wait only when that deadline is near.
+    pub fn guarded_until(&mut self, deadline: Option<MonoTime>) {
+        self.furthest = self.furthest.max(deadline.unwrap_or_default());
     }
 
     /// The transaction of a check.
@@ -178,6 +204,9 @@ impl Renewal {
     /// A check that was sent at this moment was committed.
     pub fn checked(&mut self, sent_at: MonoTime) -> HeldRecord {
         self.checked_at = self.checked_at.max(sent_at);
+        // An open renewal can only be committed after this check, so others see it no earlier.
+        self.first_send = self.first_send.map(|first| first.max(sent_at));
+        self.postponed = true;
         self.extend(sent_at)
     }
 
@@ -220,7 +249,6 @@ impl Renewal {
 
     /// The record that the renewal writes.
     fn next(&self, terms: &Terms, now: MonoTime) -> LeaseRecord {
-        let millis = |d: Duration| u64::try_from(d.as_millis()).unwrap_or(u64::MAX);
         // When the lease becomes shorter, the others must still wait for the longer one until its deadline is near. We
         // may not learn that this renewal was committed, and then the guardian keeps the old deadline.
         let longer = self.furthest > now + terms.length;
@@ -256,8 +284,10 @@ impl Renewal {
         now: MonoTime,
         leader: Option<Compare>,
     ) -> (LeaseRecord, Txn) {
-        self.first_send.get_or_insert(now);
         let next = self.next(terms, now);
+        self.shortens = self.may_shorten() || next.wait_ms() < self.base.wait_ms();
+        self.first_send.get_or_insert(now);
+        self.postponed = false;
         let mut then = vec![Op::put(Key::Record, next.to_value())];
         let mut when = vec![Compare::Unchanged(Key::Record, self.held.modified)];
         if let Some(compare) = leader {

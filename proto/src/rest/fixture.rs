@@ -14,7 +14,7 @@ use std::time::Duration;
 /// The moment of all fixtures.
 pub(super) const NOW: MonoTime = MonoTime(1_000_000_000_000);
 
-pub(super) fn object(value: Value) -> Map<String, Value> {
+pub(crate) fn object(value: Value) -> Map<String, Value> {
     value.as_object().cloned().unwrap_or_default()
 }
 
@@ -144,6 +144,6 @@ pub(super) fn standby(dynamic: Value, tags: Value, sync: &str) -> Published {
 }
 
 /// An asynchronous standby.
-pub(super) fn replica() -> Published {
+pub(crate) fn replica() -> Published {
     standby(Value::Null, Value::Null, "{}")
 }

@@ -7,7 +7,7 @@
 
 pub mod cluster;
 #[cfg(test)]
-mod fixture;
+pub(crate) mod fixture;
 pub mod handover;
 pub mod health;
 pub mod json;

@@ -1,61 +1,54 @@
-//! The leader's heartbeats, and the members' answers. Follows `agent/src/etcd/{heartbeats,line}.rs`.
+//! The leader's heartbeats, and the members' responses, as `agent/src/heartbeats` carries them.
 
 use super::super::clock::{T, nanos};
-use super::super::keeper::attempt_limit;
 use super::super::mutation::Mutation;
 use super::super::network::Plane;
-use super::super::wire::{For, Req};
 use super::super::world::{Ev, ToAgent, World};
 use super::index_of;
 use proto::core::judge::vouching::{Answer, Heard, Heartbeat, Sight, verdict};
-use proto::core::seen::HeartbeatSeen;
-use proto::ids::{LeaseId, MemberName};
-use proto::lease::record::{Renewal, Terms};
+use proto::ids::MemberName;
+use proto::lease::heartbeat::Listener;
 use proto::time::MonoTime;
 use std::time::Duration;
-
-/// For so long after etcd's last answer, a member that sees the same as others believes that it is up to date.
-const AGREED_FOR: Duration = Duration::from_secs(16);
 
 /// A question to all other members of the record.
 #[derive(Clone, Debug)]
 pub struct Question {
     number: u64,
     at: MonoTime,
-    terms: Terms,
+    sight: Sight,
     asked: Vec<MemberName>,
     heard: Heard,
 }
 
 impl World {
-    pub fn heartbeat_again(&mut self, n: usize, wait: T) {
+    fn heartbeat_again(&mut self, n: usize, wait: T) {
         let keeper = &mut self.agent(n).keeper;
         keeper.heartbeat_tok += 1;
         let tok = keeper.heartbeat_tok;
         self.agent_after(n, wait, ToAgent::HeartbeatTick { tok });
     }
 
-    pub fn send_heartbeats(&mut self, n: usize, question: Option<u64>) {
-        let terms = Terms::of(&self.agent(n).keeper.goal);
-        let Some(terms) = terms.filter(|terms| !terms.heartbeat.is_zero()) else {
-            return;
-        };
-        self.heartbeat_again(n, nanos(terms.heartbeat + Duration::from_millis(3)));
+    pub fn plan_heartbeats(&mut self, n: usize) {
+        let keeper = &mut self.agent(n).keeper;
+        let before = std::mem::replace(&mut keeper.plan, keeper.renewer.plan());
+        if before.map(|plan| plan.every) != keeper.plan.as_ref().map(|plan| plan.every) {
+            self.heartbeat_again(n, 0);
+        }
+    }
+
+    pub fn send_heartbeats(&mut self, n: usize, question: Option<(u64, Sight)>) {
         let (now, from) = (self.local(n), (n, self.inc(n)));
-        let progressing = self.progressing(n, terms.length);
         let agent = self.agent(n);
-        let renewal = agent.keeper.renewal.as_ref();
-        let Some(renewal) = renewal.filter(|r| progressing && now < r.deadline()) else {
+        let Some(plan) = &agent.keeper.plan else {
             return;
         };
-        let heartbeat = Heartbeat {
-            leader: renewal.owner().clone(),
-            lease_ms: now.until(renewal.deadline()).as_millis() as u64,
-            next_ms: terms.heartbeat.as_millis() as u64,
-            sight: Sight::of(&agent.watched),
-            question,
-        };
-        let others: Vec<usize> = renewal.others().filter_map(index_of).collect();
+        let times = (now, agent.keeper.progress);
+        let heartbeat = plan.heartbeat(&agent.s.scope, times, &mut agent.watched, question);
+        let others: Vec<usize> = plan.others.iter().filter_map(index_of).collect();
+        let every = nanos(plan.every);
+        self.heartbeat_again(n, every);
+        let Some(heartbeat) = heartbeat else { return };
         for to in others {
             let heartbeat = Box::new(heartbeat.clone());
             self.send_to_agent(n, to, ToAgent::Heartbeat { from, heartbeat });
@@ -73,7 +66,7 @@ impl World {
     pub fn end_heartbeats(&mut self, from: usize) {
         for n in 0..self.nodes.len() {
             let agent = self.nodes[n].agent.as_ref();
-            let hears = agent.is_some_and(|a| a.o.heartbeats.contains_key(&self.names[from]));
+            let hears = agent.is_some_and(|a| a.listeners.contains_key(&from));
             if hears && self.nodes[from].powered {
                 self.send_to_agent(from, n, ToAgent::HeartbeatsEnd { from });
             }
@@ -81,79 +74,57 @@ impl World {
     }
 
     pub fn heartbeats_ended(&mut self, n: usize, from: usize) {
-        let leader = self.names[from].clone();
-        self.agent(n).o.heartbeats.remove(&leader);
+        let agent = self.agent(n);
+        let listener = agent.listeners.remove(&from);
+        if let Some(leader) = listener.as_ref().and_then(Listener::leader) {
+            agent.o.heartbeats.remove(leader);
+        }
         self.decide(n);
     }
 
     pub fn heartbeat_came(&mut self, n: usize, (from, inc): (usize, u32), heartbeat: &Heartbeat) {
-        let (at, member) = (self.local(n), self.names[n].clone());
-        let same = heartbeat.agrees_with(Sight::of(&self.agent(n).watched));
-        if let Some(question) = heartbeat.question
-            && self.lives(from, inc)
-        {
-            let answer = Answer {
-                member,
-                question,
-                agrees: same,
-            };
+        let at = self.local(n);
+        let agent = self.agent(n);
+        let listener = agent.listeners.entry(from);
+        let listener = listener.or_insert_with(|| Listener::new(at));
+        let me = (&agent.s.me, agent.s.scope.as_str());
+        let Some(received) = listener.receive(heartbeat, me, &mut agent.watched, at) else {
+            return self.heartbeats_ended(n, from);
+        };
+        if received.confirms {
+            agent.trust.confirm(at, Duration::ZERO);
+        }
+        agent
+            .o
+            .heartbeats
+            .insert(heartbeat.leader.clone(), received.seen);
+        if let Some(answer) = received.answer.filter(|_| self.lives(from, inc)) {
             self.send_to_agent(n, from, ToAgent::Vouch(answer));
         }
-        if same {
-            self.agreed(n);
-        }
-        let lease_left = Duration::from_millis(heartbeat.lease_ms);
-        let next = Duration::from_millis(heartbeat.next_ms);
-        let (leader, seen) = (
-            heartbeat.leader.clone(),
-            HeartbeatSeen {
-                at,
-                next,
-                lease_left,
-            },
-        );
-        self.agent(n).o.heartbeats.insert(leader, seen);
+        self.plan_check(n);
         self.decide(n);
     }
 
-    fn agreed(&mut self, n: usize) {
-        let now = self.local(n);
-        let agent = self.agent(n);
-        if now.since(agent.checked_at) < AGREED_FOR {
-            agent.alive_at = Some(now);
-        }
-    }
-
-    /// Asks the members to vouch, if that may take the place of the check that is due. Returns whether it has.
-    pub fn ask_members(&mut self, n: usize, terms: &Terms) -> bool {
+    pub fn ask_members(&mut self, n: usize, sight: Sight, limit: Duration) {
         self.requests += 1;
         let (at, number) = (self.local(n), self.requests);
-        let agent = self.agent(n);
-        let (keeper, sight) = (&mut agent.keeper, Sight::of(&agent.watched));
-        let (Some(renewal), Some(sight)) = (keeper.renewal.as_ref(), sight) else {
-            return false;
-        };
-        let asked: Vec<MemberName> = renewal.others().cloned().collect();
-        if keeper.unvouched || asked.is_empty() || !renewal.may_ask_members(terms, at, &sight) {
-            return false;
-        }
+        let keeper = &mut self.agent(n).keeper;
+        let asked = keeper.plan.as_ref().map(|plan| plan.others.clone());
+        let asked = asked.unwrap_or_default();
         keeper.question = Some(Question {
             number,
             at,
-            terms: terms.clone(),
+            sight,
             heard: asked.iter().map(|name| (name.clone(), None)).collect(),
             asked,
         });
-        self.send_heartbeats(n, Some(number));
-        let limit = attempt_limit(terms.length) / 4;
-        self.agent_after(n, limit, ToAgent::VouchLimit { question: number });
-        true
+        self.send_heartbeats(n, Some((number, sight)));
+        self.agent_after(n, nanos(limit), ToAgent::VouchLimit { question: number });
     }
 
     pub fn vouch_came(&mut self, n: usize, answer: &Answer) {
-        let (now, one_will_do) = (self.local(n), self.has(Mutation::VouchedByOne));
-        let keeper = &mut self.agent(n).keeper;
-        let question = keeper.question.as_mut();
+        let one_will_do = self.has(Mutation::VouchedByOne);
+        let question = self.agent(n).keeper.question.as_mut();
         let Some(question) = question.filter(|asked| asked.number == answer.question) else {
             return;
         };
@@ -162,39 +133,33 @@ impl World {
             question.asked = vec![from.clone()];
         }
         question.heard.insert(from, Some(answer.clone()));
-        match verdict(&question.heard, &question.asked, question.number) {
-            None => return,
-            Some(true) => {}
-            Some(false) => {
-                self.cover("vouch-refused");
-                return self.not_vouched(n, answer.question);
-            }
+        if let Some(agreed) = verdict(&question.heard, &question.asked, question.number) {
+            self.cover(if agreed {
+                "lease-vouched"
+            } else {
+                "vouch-refused"
+            });
+            self.members_answered(n, answer.question, agreed);
         }
-        let (at, epoch) = (question.at, question.terms.epoch);
-        let terms = question.terms.clone();
-        let Some(held) = keeper.renewal.as_mut().and_then(|r| r.vouched(at, now)) else {
-            return self.not_vouched(n, answer.question);
-        };
-        keeper.question = None;
-        self.cover("lease-vouched");
-        self.agreed(n);
-        let renewal = self.agent(n).keeper.renewal.as_ref();
-        match renewal.filter(|r| r.checks_early(at)).map(Renewal::check) {
-            Some(check) => {
-                let request = Req::Txn(self.mistaken_check(check), LeaseId(0));
-                self.request(n, request, nanos(terms.every), For::CheckRecord(terms, now));
-            }
-            None => self.record_done(n, 0),
-        }
-        self.record_earned(n, epoch, held);
     }
 
-    pub fn not_vouched(&mut self, n: usize, question: u64) {
-        let keeper = &mut self.agent(n).keeper;
-        let open = keeper.question.take_if(|asked| asked.number == question);
-        if open.is_some() {
-            keeper.unvouched = true;
-            self.record_done(n, 0);
+    pub fn members_answered(&mut self, n: usize, number: u64, agreed: bool) {
+        let now = self.local(n);
+        let agent = self.agent(n);
+        let Some(asked) = agent
+            .keeper
+            .question
+            .take_if(|asked| asked.number == number)
+        else {
+            return;
+        };
+        let held = agent.keeper.renewer.asked(agreed, asked.at, now);
+        if held.is_some() && agent.watched.agreed(asked.sight, asked.at, now) {
+            agent.trust.confirm(now, Duration::ZERO);
+        }
+        self.record_again(n, 0);
+        if let Some(held) = held {
+            self.record_earned(n, held);
         }
     }
 }

@@ -9,14 +9,11 @@ use super::super::world::{Ev, ToAgent, World};
 use super::COMMIT_LIMIT;
 use proto::core::decision::{Action, Wish};
 use proto::core::judge::transactions;
-use proto::core::seen::{DataDir, HeldRecord, Outcome, Sql, Task, TaskResult, TimePromised};
-use proto::dcs::txn::{Op, Txn, TxnOutcome};
-use proto::dcs::{Key, LeaseRecord, RecordState};
-use proto::fence::Basis;
+use proto::core::seen::{DataDir, Outcome, Task, TaskResult, TimePromised};
+use proto::dcs::txn::{Txn, TxnOutcome};
 use proto::ids::{Epoch, LeaseId};
-use proto::time::MonoTime;
+use proto::lease::holder::{self, Claim, Order};
 use proto::wal::Timeline;
-use std::time::Duration;
 
 impl World {
     pub(super) fn begin(&mut self, n: usize, task: Task) {
@@ -139,22 +136,8 @@ impl World {
     }
 
     fn ordered_disarm(&mut self, n: usize) {
-        let paused = self.agent(n).s.cluster.pause;
-        let recovery = match &self.agent(n).o.postgres.sql {
-            Sql::Sample(sample) => sample.in_recovery,
-            _ => false,
-        };
-        let ended = self
-            .agent(n)
-            .o
-            .job
-            .as_ref()
-            .is_some_and(|job| job.ended.is_some());
-        let basis = match (paused, recovery || ended) {
-            (true, _) => Basis::Paused,
-            (false, true) => Basis::InRecovery,
-            (false, false) => Basis::Unknown,
-        };
+        let agent = self.agent(n);
+        let basis = holder::disarm_basis(&agent.o, agent.s.cluster.pause);
         let epoch = self.nodes[n]
             .guard
             .as_ref()
@@ -168,19 +151,12 @@ impl World {
         self.begin(n, task);
         let txn = self.mistaken(task, txn);
         let sent_at = self.local(n);
-        let record = own_record(&txn).map(|record| (record, sent_at));
-        if let Some((record, sent_at)) = &record {
-            let agent = self.agent(n);
-            let earlier = agent
-                .claimed
-                .take()
-                .filter(|(c, _)| c.epoch == record.epoch);
-            let first = earlier.map_or(*sent_at, |(_, at)| at.min(*sent_at));
-            agent.claimed = Some((record.clone(), first));
-        }
+        let (record, orders) = self.agent(n).holder.sending(&txn, sent_at);
+        self.hold_as_ordered(n, orders);
         let session = self.agent(n).keeper.session_id();
         let what = For::Commit(task, txn.clone(), session, record);
-        self.request(n, Req::Txn(txn, session), COMMIT_LIMIT, what);
+        let limit = self.patient(n, COMMIT_LIMIT);
+        self.request(n, Req::Txn(txn, session), limit, what);
     }
 
     pub fn commit_answered(
@@ -189,7 +165,7 @@ impl World {
         task: Task,
         txn: &Txn,
         session: LeaseId,
-        record: Option<(LeaseRecord, MonoTime)>,
+        record: Option<Claim>,
         outcome: TxnOutcome,
     ) {
         self.tell(n, Tag::Etcd, || match task {
@@ -207,23 +183,21 @@ impl World {
                     self.nudge_keeper(n);
                 }
                 let what = For::ReadAfter(task, TaskResult::Txn(outcome), record);
-                self.request(n, Req::Read, COMMIT_LIMIT, what);
+                self.request(n, Req::Read, nanos(COMMIT_LIMIT), what);
             }
         }
     }
 
-    pub fn task_done(
-        &mut self,
-        n: usize,
-        task: Task,
-        result: TaskResult,
-        record: Option<(LeaseRecord, MonoTime)>,
-    ) {
+    pub fn task_done(&mut self, n: usize, task: Task, result: TaskResult, record: Option<Claim>) {
         if self.nodes[n].agent.is_none() {
             return;
         }
-        if let Some((written, sent_at)) = record {
-            self.record_written(n, written, sent_at, &result);
+        if let Some(claim) = record {
+            let agent = self.agent(n);
+            let orders = agent
+                .holder
+                .written(&mut agent.o, &agent.s.me, claim, &result);
+            self.hold_as_ordered(n, orders);
         }
         if let TaskResult::Promised(promise) = &result {
             let mut promise = promise.clone();
@@ -243,54 +217,16 @@ impl World {
         self.decide(n);
     }
 
-    fn record_written(
-        &mut self,
-        n: usize,
-        written: LeaseRecord,
-        sent_at: MonoTime,
-        result: &TaskResult,
-    ) {
-        let TaskResult::Txn(outcome) = result else {
-            return;
-        };
-        let by_us = written.owner == self.names[n] && written.state == RecordState::Held;
-        match outcome {
-            TxnOutcome::Committed(revision) if by_us => {
-                let held = HeldRecord {
-                    epoch: written.epoch,
-                    sent_at,
-                    length: Duration::from_millis(written.l_ms),
-                    modified: *revision,
-                    seq: written.seq,
-                };
-                self.hold_record(n, written, held);
+    pub fn hold_as_ordered(&mut self, n: usize, orders: Vec<Order>) {
+        for order in orders {
+            match (order, self.nodes[n].guard.as_mut()) {
+                (Order::Keep(kept), Some(guard)) => guard.kept = kept,
+                (Order::Keep(_), None) => {}
+                (Order::Renew(record, held), _) => {
+                    self.agent(n).keeper.renewer.adopt(record, held);
+                    self.nudge_keeper(n);
+                }
             }
-            TxnOutcome::Committed(_) => self.agent(n).o.dcs.held = None,
-            TxnOutcome::Unknown(_) => {}
-            TxnOutcome::Refused | TxnOutcome::LeaseGone => self.agent(n).claimed = None,
         }
     }
-
-    pub(super) fn hold_record(&mut self, n: usize, record: LeaseRecord, held: HeldRecord) {
-        let agent = self.agent(n);
-        agent.keeper.adopted = Some((record, held));
-        agent.o.dcs.held = Some(held);
-        agent.claimed = None;
-        agent.inherited = None;
-        if let Some(guard) = self.nodes[n].guard.as_mut() {
-            guard.kept = Some((held.epoch, held.length));
-        }
-        self.nudge_keeper(n);
-    }
-}
-
-fn own_record(txn: &Txn) -> Option<LeaseRecord> {
-    txn.then.iter().find_map(|op| match op {
-        Op::Put {
-            key: Key::Record,
-            value,
-            ..
-        } => serde_json::from_str(value).ok(),
-        _ => None,
-    })
 }

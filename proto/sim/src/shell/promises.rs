@@ -73,7 +73,8 @@ impl World {
         let txn = self.mistaken_withdrawal(txn);
         let session = self.agent(n).keeper.session_id();
         let what = For::Withdraw(epoch, txn.clone(), session);
-        self.request(n, Req::Txn(txn, session), COMMIT_LIMIT, what);
+        let limit = self.patient(n, COMMIT_LIMIT);
+        self.request(n, Req::Txn(txn, session), limit, what);
     }
 
     pub fn withdraw_on_disk(&mut self, n: usize, epoch: Epoch) {

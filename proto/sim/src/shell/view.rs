@@ -1,51 +1,64 @@
-//! What the loop knows of etcd: reads, the watch, own commits.
+//! What the loop knows of etcd: reads, the watch, own commits. The real [`Watch`](proto::lease::watch::Watch) and
+//! [`Trust`](proto::lease::trust::Trust) judge them.
 
-use super::super::clock::{MS, SEC};
+use super::super::clock::{MS, T, nanos};
 use super::super::mutation::Mutation;
 use super::super::reader::Reader;
 use super::super::story::Tag;
 use super::super::wire::{For, Req};
 use super::super::world::{ToAgent, World};
-use super::{Agent, BACKWARD_READS_MAX, CHECK_AGAIN, CHECK_EVERY, STARVED_AFTER};
+use super::Agent;
 use proto::config::ClusterConfig;
-use proto::core::seen::{HeldRecord, RecordSeen};
 use proto::dcs::txn::Txn;
-use proto::dcs::{ClusterView, Key, RecordState, Snapshot};
+use proto::dcs::{ClusterView, Key, Snapshot};
+use proto::fence::Moment;
 use proto::ids::{LeaseId, Revision};
+use proto::lease::ATTEMPT_LIMIT;
+use proto::lease::reading::Reading;
+use proto::lease::watch::{Listing, Verdict, WAIT_MAX};
 use proto::time::MonoTime;
 use std::rc::Rc;
 use std::time::Duration;
 
 impl World {
+    /// This limit, or more while etcd is slow.
+    pub fn patient(&mut self, n: usize, limit: Duration) -> T {
+        let now = self.local(n);
+        nanos(self.agent(n).patience.stretch(limit, now))
+    }
+
     pub(super) fn list(&mut self, n: usize) {
-        self.agent(n).watched.gap();
-        self.request(n, Req::Read, 3 * SEC, For::List);
+        let agent = self.agent(n);
+        agent.watched.keys.gap();
+        (agent.check_at, agent.watch) = (None, 0);
+        self.request(n, Req::Read, nanos(ATTEMPT_LIMIT), For::List);
     }
 
     pub fn list_failed(&mut self, n: usize) {
-        self.agent_after(n, 200 * MS, ToAgent::Check);
+        let (now, dice) = (self.local(n), self.rng.u64(..));
+        let pause = self.agent(n).patience.pause(now, dice);
+        self.check_at(n, now + pause.max(Duration::from_nanos(200 * MS)));
     }
 
     pub fn listed(&mut self, n: usize, snapshot: &Snapshot, log: usize) {
-        let now = self.local(n);
+        let (now, dice) = (self.local(n), self.rng.u64(..));
         self.watches += 1;
         let watch = self.watches;
         let agent = self.agent(n);
-        // One read of the past is nothing; many in a row mean that the store went back (S23).
-        let same = snapshot.cluster_id == agent.cluster_id;
-        let back = same && snapshot.revision < agent.watched.upto();
-        agent.backward = if back { agent.backward + 1 } else { 0 };
-        if back && agent.backward < BACKWARD_READS_MAX {
+        let (was, is) = (agent.cluster_id, snapshot.cluster_id);
+        let replaced = was != is
+            && agent
+                .watched
+                .is_replaced((was, is), &[(true, Some(is))], now);
+        let listing = agent.watched.listing(snapshot.revision);
+        if listing == Listing::Stale {
             self.cover("read-of-the-past");
             return self.list_failed(n);
         }
-        agent.backward = 0;
-        if !same || back {
-            agent.cluster_id = snapshot.cluster_id;
-            agent.alive_at = None;
-            agent.o.dcs.view = None;
-            agent.o.dcs.held = None;
-            agent.o.dcs.record_seen = None;
+        let same_world = !replaced && listing == Listing::Current;
+        if !same_world {
+            agent.cluster_id = is;
+            agent.trust.replaced(&mut agent.o.dcs);
             self.tell(n, Tag::Etcd, || "etcd is another cluster".into());
             let inc = self.inc(n);
             self.decide(n);
@@ -57,10 +70,11 @@ impl World {
         agent.watch = watch;
         agent.watch_broken = false;
         agent.cursor = log;
-        agent.watched.list(snapshot.clone(), same && !back);
-        agent.o.dcs.view = Some(ClusterView::read(agent.watched.snapshot()));
-        (agent.alive_at, agent.checked_at) = (Some(now), now);
-        self.agent_after(n, CHECK_EVERY, ToAgent::Check);
+        agent
+            .watched
+            .listed(snapshot.clone(), same_world, now, dice);
+        agent.o.dcs.view = Some(ClusterView::read(agent.watched.keys.snapshot()));
+        self.plan_check(n);
         // What was committed while the watch was being opened comes at once.
         self.tell_watches();
         self.new_view(n, now);
@@ -68,7 +82,7 @@ impl World {
 
     pub fn watch_brings(&mut self, n: usize, watch: u32, upto: usize) {
         let now = self.local(n);
-        if !self.agent(n).watched.is_live() || self.agent(n).watch != watch {
+        if !self.agent(n).watched.keys.is_live() || self.agent(n).watch != watch {
             return;
         }
         let from = self.agent(n).cursor;
@@ -84,8 +98,8 @@ impl World {
         let mut news = false;
         for change in changes {
             let changed = match &change.entry {
-                Some(entry) => agent.watched.put(&change.suffix, entry),
-                None => agent.watched.delete(&change.suffix, change.revision),
+                Some(entry) => agent.watched.keys.put(&change.suffix, entry),
+                None => agent.watched.keys.delete(&change.suffix, change.revision),
             };
             if changed {
                 news = true;
@@ -104,7 +118,7 @@ impl World {
         let Some(agent) = nodes[n].agent.as_mut().filter(|_| !txn.then.is_empty()) else {
             return;
         };
-        if !agent.watched.own(txn, session, revision) {
+        if !agent.watched.keys.own(txn, session, revision) {
             return;
         }
         for op in &txn.then {
@@ -119,71 +133,28 @@ impl World {
         let Some(view) = agent.o.dcs.view.as_mut() else {
             return;
         };
-        view.revision = agent.watched.snapshot().revision;
-        view.cluster_id = agent.watched.snapshot().cluster_id;
-        let dcs = &mut agent.o.dcs;
-        dcs.watching_since.get_or_insert(now);
-        match dcs.view.as_ref().and_then(|v| v.record.as_ref()) {
-            Some(entry)
-                if dcs
-                    .record_seen
-                    .is_some_and(|s| s.modified == entry.modified) => {}
-            Some(entry) => {
-                let early = Duration::from_millis(if hasty { entry.record.w_ms / 2 } else { 0 });
-                dcs.record_seen = Some(RecordSeen {
-                    modified: entry.modified,
-                    since: now - early,
-                });
-            }
-            None => dcs.record_seen = None,
+        view.revision = agent.watched.keys.snapshot().revision;
+        view.cluster_id = agent.watched.keys.snapshot().cluster_id;
+        let half = view
+            .record
+            .as_ref()
+            .map_or(0, |entry| entry.record.w_ms / 2);
+        let watching = agent.o.dcs.watching_since.is_some();
+        let seen = now - Duration::from_millis(if hasty && watching { half } else { 0 });
+        agent.trust.snapshot(
+            &mut agent.o.dcs,
+            Moment {
+                boot: seen,
+                raw: seen,
+            },
+        );
+        let orders = agent.holder.adopt(&mut agent.o, &agent.s.me);
+        if !orders.is_empty() {
+            self.cover("own-record-adopted");
         }
-        self.adopt_own_record(n);
+        self.hold_as_ordered(n, orders);
         self.dynamic_may_have_changed(n);
         self.decide(n);
-    }
-
-    pub(super) fn adopt_own_record(&mut self, n: usize) {
-        let me = self.names[n].clone();
-        let session = self.nodes[n]
-            .guard
-            .as_ref()
-            .map(super::super::guardian::Guard::session)
-            .unwrap_or_default();
-        let agent = self.agent(n);
-        let Some(entry) = agent.o.dcs.view.as_ref().and_then(|v| v.record.as_ref()) else {
-            return;
-        };
-        let record = entry.record.clone();
-        let modified = entry.modified;
-        let ours =
-            record.owner == me && record.session == session && record.state == RecordState::Held;
-        if !ours
-            || agent
-                .o
-                .dcs
-                .held
-                .is_some_and(|held| held.epoch == record.epoch)
-        {
-            return;
-        }
-        let claimed = agent
-            .claimed
-            .as_ref()
-            .filter(|(c, _)| c.epoch == record.epoch);
-        let inherited = agent.inherited.filter(|held| held.epoch == record.epoch);
-        let sent_at = claimed
-            .map(|(_, at)| *at)
-            .or(inherited.map(|held| held.sent_at));
-        let Some(sent_at) = sent_at else { return };
-        let held = HeldRecord {
-            epoch: record.epoch,
-            sent_at,
-            length: Duration::from_millis(record.l_ms),
-            modified,
-            seq: record.seq,
-        };
-        self.hold_record(n, record, held);
-        self.cover("own-record-adopted");
     }
 
     pub(super) fn dynamic_may_have_changed(&mut self, n: usize) {
@@ -203,48 +174,92 @@ impl World {
         }
     }
 
-    pub fn check_watch(&mut self, n: usize) {
-        if self.agent(n).watched.is_live() {
-            self.request(n, Req::Header, SEC, For::Check);
-        } else {
-            self.list(n);
+    /// Sets the timer, unless it ends earlier anyway.
+    fn check_at(&mut self, n: usize, at: MonoTime) {
+        let wait = self.nodes[n].clock.truth(at).saturating_sub(self.now);
+        let timer = &mut self.agent(n).check_at;
+        if timer.is_none_or(|set| at < set) {
+            *timer = Some(at);
+            self.agent_after(n, wait + 1, ToAgent::Check);
         }
     }
 
-    pub fn checked(&mut self, n: usize, world: u64, revision: Revision) {
+    pub(super) fn plan_check(&mut self, n: usize) {
+        let watched = &self.agent(n).watched;
+        if let Some(at) = watched.next_check().filter(|_| watched.keys.is_live()) {
+            self.check_at(n, at);
+        }
+    }
+
+    pub fn check_watch(&mut self, n: usize) {
         let now = self.local(n);
         let agent = self.agent(n);
-        let same = world == agent.cluster_id;
-        if same && !agent.watch_broken && agent.watched.upto() == revision {
-            agent.behind_since = None;
-            (agent.alive_at, agent.checked_at) = (Some(now), now);
-            self.agent_after(n, CHECK_EVERY, ToAgent::Check);
-            return self.decide(n);
+        if agent.check_at.take_if(|at| *at <= now).is_none() {
+            return;
         }
-        let since = *agent.behind_since.get_or_insert(now);
-        // A connection that was cut says so soon after packets pass again.
-        let starved = now.since(since) >= STARVED_AFTER || agent.watch_broken || !same;
-        if starved {
-            agent.behind_since = None;
-            self.lose_watch(n);
+        if !agent.watched.keys.is_live() {
+            self.list(n);
+        } else if agent.watched.begin_check(now) {
+            let what = For::Check(agent.watch);
+            self.request(n, Req::Header, nanos(ATTEMPT_LIMIT), what);
         } else {
-            self.agent_after(n, CHECK_AGAIN, ToAgent::Check);
+            self.plan_check(n);
         }
+    }
+
+    /// Whether a read that was sent at this moment is still awaited.
+    pub fn awaits_read(&mut self, n: usize, sent_at: MonoTime, is_check: bool) -> bool {
+        let now = self.local(n);
+        let (agent, waited) = (self.agent(n), now.since(sent_at));
+        waited + ATTEMPT_LIMIT / 2 < agent.patience.stretch(ATTEMPT_LIMIT, now)
+            || (is_check && waited < WAIT_MAX && agent.watched.keeps_waiting(now).is_some())
+    }
+
+    pub fn checked(&mut self, n: usize, read: &Reading) {
+        let (now, dice) = (self.local(n), self.rng.u64(..));
+        let impatient = self.has(Mutation::SlowEtcdIsAbsent);
+        let agent = self.agent(n);
+        // A connection that was cut says so soon after packets pass again.
+        if agent.watch_broken || read.cluster_id != agent.cluster_id {
+            return self.lose_watch(n);
+        }
+        let backoff = agent.patience.check_pause(now, dice);
+        match agent.watched.checked(read, now, backoff) {
+            Verdict::Confirmed(took) if took.is_zero() || !impatient => {
+                agent.trust.confirm(now, took)
+            }
+            Verdict::Confirmed(_) | Verdict::Open => {}
+            Verdict::Stuck => return self.lose_watch(n),
+        }
+        self.plan_check(n);
+        self.decide(n);
+    }
+
+    /// The leader has read this, or has failed to.
+    pub fn heard_reading(&mut self, n: usize, reading: Option<Reading>) {
+        let now = self.local(n);
+        let agent = self.agent(n);
+        if agent.watched.heard(reading, now) {
+            agent.trust.confirm(now, Duration::ZERO);
+        }
+        self.plan_check(n);
     }
 
     pub fn lose_watch(&mut self, n: usize) {
         let agent = self.agent(n);
-        agent.watched.gap();
-        agent.alive_at = None;
-        agent.o.dcs.watching_since = None;
-        agent.o.dcs.record_seen = None;
+        agent.trust.interrupted(&mut agent.o.dcs);
         self.tell(n, Tag::Etcd, || "the watch is lost".into());
         self.list(n);
         self.decide(n);
     }
 
     pub fn check_unanswered(&mut self, n: usize) {
-        self.agent_after(n, CHECK_AGAIN, ToAgent::Check);
+        let (now, dice) = (self.local(n), self.rng.u64(..));
+        let agent = self.agent(n);
+        agent
+            .watched
+            .unanswered(now, agent.patience.pause(now, dice));
+        self.plan_check(n);
     }
 }
 
@@ -256,7 +271,7 @@ fn patch(agent: &mut Agent, suffix: &str, reader: &Reader) {
     let Some(key) = Key::parse(suffix) else {
         return;
     };
-    let fresh = match agent.watched.snapshot().entries.get(suffix) {
+    let fresh = match agent.watched.keys.snapshot().entries.get(suffix) {
         Some(entry) => reader.read(suffix, entry),
         None => Rc::default(),
     };

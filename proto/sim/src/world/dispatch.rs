@@ -114,7 +114,7 @@ impl World {
             ToAgent::Heartbeat { from, heartbeat } => self.heartbeat_came(n, from, &heartbeat),
             ToAgent::HeartbeatsEnd { from } => self.heartbeats_ended(n, from),
             ToAgent::Vouch(answer) => self.vouch_came(n, &answer),
-            ToAgent::VouchLimit { question } => self.not_vouched(n, question),
+            ToAgent::VouchLimit { question } => self.members_answered(n, question, false),
             ToAgent::Reply { id, rep, .. } => self.etcd_answers(n, id, Some(*rep)),
             ToAgent::Timeout { id, .. } => self.etcd_answers(n, id, None),
             ToAgent::Watch { watch, upto } => self.watch_brings(n, watch, upto),
@@ -138,7 +138,7 @@ impl World {
     /// The answer to a request, or the end of its time; whichever comes first counts.
     fn etcd_answers(&mut self, n: usize, id: u64, rep: Option<Rep>) {
         if let Some(what) = self.agent(n).answer_of(id) {
-            self.answered(n, what, rep);
+            self.answered(n, id, what, rep);
         }
     }
 }

@@ -53,6 +53,9 @@ impl Sight {
 pub struct Heartbeat {
     /// Who sends it.
     pub leader: MemberName,
+    /// The prefix of its cluster's keys in etcd. Earlier versions do not send it.
+    #[serde(default)]
+    pub cluster: Option<String>,
     /// Milliseconds for which it may still lead without another renewal.
     pub lease_ms: u64,
     /// Milliseconds until the next heartbeat, at most.
@@ -148,6 +151,7 @@ mod tests {
         let keys = [("record", 5), ("leader", 5), ("status", 7)];
         let mut heartbeat = Heartbeat {
             leader: "a".into(),
+            cluster: None,
             lease_ms: 5_000,
             next_ms: 400,
             sight: Sight::of(&watched(&keys)),

@@ -1,7 +1,7 @@
 //! Our name stands in etcd, from an earlier life of this agent.
 
 use super::context::Context;
-use super::steps::{claim, stop};
+use super::steps::{claim, guard, stop};
 use crate::core::decision::Action;
 use crate::core::judge::transactions;
 use crate::core::reason::Reason;
@@ -36,10 +36,11 @@ pub fn inherit(cx: &mut Context) -> Reason {
         let lease = view.leader.as_ref().map(|leader| leader.lease);
         lease == cx.seen.dcs.session.as_ref().map(|session| session.id)
     };
-    if cx.seen.dcs.session.is_some()
+    if let Some(session) = cx.seen.dcs.session
         && let Some(txn) = view
             .filter(|view| !on_session(view))
             .and_then(|view| transactions::inherit(view, cx.settings))
+        && guard::within(cx, &session)
     {
         cx.write(Task::Lock, txn);
     }

@@ -3,6 +3,7 @@
 use crate::core::decision::Action;
 use crate::core::judge::tenure::Tenure;
 use crate::core::rules::context::Context;
+use crate::core::seen::Session;
 use crate::ids::Epoch;
 use crate::time::MonoTime;
 use std::time::Duration;
@@ -18,9 +19,33 @@ pub fn armed(cx: &mut Context, tenure: &Tenure) -> bool {
         .armed
         .is_some_and(|armed| armed.epoch == tenure.epoch && armed.deadline > cx.seen.now);
     if !confirmed {
-        order_arm(cx, tenure.epoch, tenure.deadline);
+        order_arm(cx, tenure.epoch, first_deadline(cx, tenure));
     }
     confirmed
+}
+
+/// After `ttl` was lowered, the keeper may already be moving `/leader` to a shorter lease than the session that we know.
+fn first_deadline(cx: &Context, tenure: &Tenure) -> MonoTime {
+    let ttl = cx.settings.cluster.timing.ttl();
+    let longer = cx.seen.dcs.session.filter(|session| session.ttl > ttl);
+    match longer.filter(|_| !cx.is_native()) {
+        Some(session) => Tenure::compatible(&Session { ttl, ..session }, tenure.epoch).deadline,
+        None => tenure.deadline,
+    }
+}
+
+/// Whether PostgreSQL is fenced before this session can end, so that `/leader` on it may become the lock (S2). Orders a
+/// shorter deadline if the guardian still has that of a longer lease.
+pub fn within(cx: &mut Context, session: &Session) -> bool {
+    let latest = Tenure::compatible(session, Epoch(0)).deadline;
+    let Some(armed) = cx.seen.guardian.armed.filter(|a| a.deadline > latest) else {
+        return true;
+    };
+    // A session that has nearly ended would stop the primary. Its next keepalive wakes us.
+    if cx.seen.now < session.sent_at + session.ttl / 2 {
+        order_arm(cx, armed.epoch, latest);
+    }
+    false
 }
 
 /// Tells the guardian a deadline. A refusal wakes us as an answer does, so the same is not asked again

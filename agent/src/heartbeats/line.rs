@@ -1,33 +1,21 @@
 //! The connection that carries heartbeats, one JSON document a line, and the member's end of it.
 
-use super::outbox::Outbox;
-use super::view::View;
-use super::{EtcdEvent, LeaseEvent};
 use crate::clock;
+use crate::http::Stream;
 use proto::core::judge::vouching::{Answer, Heartbeat};
-use proto::core::seen::HeartbeatSeen;
 use proto::ids::MemberName;
+use proto::lease::heartbeat::Listener;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
 /// No message is longer.
 const MESSAGE_BYTES_MAX: usize = 4096;
 
-/// A member ends the connection when so many heartbeats in a row have not come.
-const MISSED_MAX: u32 = 3;
-
-/// The same before the first heartbeat has said how often they come, and whatever one says.
-const SILENCE_MAX: Duration = Duration::from_secs(10);
-
 /// A message that cannot be sent within this time has a receiver that reads nothing.
 const SEND_LIMIT: Duration = Duration::from_secs(1);
-
-/// A connection, with or without TLS.
-pub trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
-impl<S: AsyncRead + AsyncWrite + Unpin + Send> Stream for S {}
 
 /// One end of the connection.
 pub(super) struct Line {
@@ -72,72 +60,41 @@ impl Line {
     }
 }
 
-/// Who sends on a connection. However that ends, the member loop hears of it.
-struct Sender<'a> {
-    leader: Option<MemberName>,
-    outbox: &'a Outbox,
+/// Where a member's heartbeats go.
+pub(crate) trait Receiver: Sync {
+    /// Judges a heartbeat with [`Listener::receive`]. Returns the response, if one is wanted; `None` ends the connection.
+    fn receive(
+        &self,
+        listener: &mut Listener,
+        me: &MemberName,
+        heartbeat: &Heartbeat,
+    ) -> Option<Option<Answer>>;
+
+    /// This leader's connection has ended.
+    fn closed(&self, leader: &MemberName);
 }
 
-impl Sender<'_> {
-    fn tell(&self, seen: Option<HeartbeatSeen>) {
-        if let Some(leader) = self.leader.clone() {
-            let event = LeaseEvent::Heartbeat(leader, seen);
-            self.outbox.send(EtcdEvent::Lease(event));
-        }
-    }
-}
+/// Reports the end of the connection, also when its future is dropped.
+struct Listening<'a>(Listener, &'a dyn Receiver);
 
-impl Drop for Sender<'_> {
+impl Drop for Listening<'_> {
     fn drop(&mut self) {
-        self.tell(None);
+        if let Some(leader) = self.0.leader() {
+            self.1.closed(leader);
+        }
     }
 }
 
-/// See [`super::Etcd::listen`].
-pub(super) async fn listen(stream: Box<dyn Stream>, me: &MemberName, view: &View, outbox: &Outbox) {
+/// Takes heartbeats from this connection and responds as `me`, until it ends or falls silent.
+pub(crate) async fn listen(stream: Box<dyn Stream>, me: &MemberName, receiver: &dyn Receiver) {
     let mut line = Line::new(stream);
-    let mut sender = Sender {
-        leader: None,
-        outbox,
-    };
-    let (mut last, mut limit) = (clock::now(), SILENCE_MAX);
-    while let Ok(Some(heartbeat)) = timeout(limit, line.receive::<Heartbeat>()).await {
-        let at = clock::now();
-        // What has waited while this process stood still says nothing about now.
-        let late = at.since(last) > limit;
-        if late
-            || *sender
-                .leader
-                .get_or_insert_with(|| heartbeat.leader.clone())
-                != heartbeat.leader
-        {
-            break;
+    let mut listening = Listening(Listener::new(clock::now()), receiver);
+    while let Ok(Some(heartbeat)) = timeout(listening.0.limit(), line.receive()).await {
+        match receiver.receive(&mut listening.0, me, &heartbeat) {
+            None => break,
+            Some(Some(answer)) if line.send(&answer).await.is_none() => break,
+            Some(_) => {}
         }
-        let next = Duration::from_millis(heartbeat.next_ms).min(SILENCE_MAX);
-        (last, limit) = (at, (next * MISSED_MAX).min(SILENCE_MAX));
-        let agrees = heartbeat.agrees_with(view.sight());
-        if let Some(question) = heartbeat.question {
-            let member = me.clone();
-            let answer = Answer {
-                member,
-                question,
-                agrees,
-            };
-            if line.send(&answer).await.is_none() {
-                break;
-            }
-        }
-        view.heartbeat(heartbeat.sight.is_some());
-        match heartbeat.sight.filter(|_| agrees) {
-            Some(sight) => view.agreed(sight, at),
-            None => view.heard(None),
-        }
-        let lease_left = Duration::from_millis(heartbeat.lease_ms);
-        sender.tell(Some(HeartbeatSeen {
-            at,
-            next,
-            lease_left,
-        }));
     }
 }
 

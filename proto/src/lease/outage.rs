@@ -3,7 +3,7 @@
 //! A member whose server of etcd is silent looks for another one. If the leader finds none, it would not either, and
 //! thousands of members that all open new connections keep an etcd from recovering. So it waits for its own server.
 
-use proto::time::MonoTime;
+use crate::time::MonoTime;
 use std::time::Duration;
 
 /// One heartbeat without etcd counts for this long: it may be about a single server.
@@ -16,7 +16,7 @@ const TIMES: u32 = 5;
 const LONGEST: Duration = Duration::from_secs(20);
 
 /// The first and the last of the heartbeats in a row in which the leader had no etcd.
-#[derive(Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Outage(Option<(MonoTime, MonoTime)>);
 
 impl Outage {

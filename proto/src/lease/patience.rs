@@ -5,7 +5,7 @@
 //! once every server has failed, and follows the time of the answers until they are quick again. Waiting costs little,
 //! because a server that stood still answers as soon as it runs.
 
-use proto::time::MonoTime;
+use crate::time::MonoTime;
 use std::time::Duration;
 
 /// Whatever takes less shows no overload.
@@ -15,7 +15,7 @@ const QUICK: Duration = Duration::from_millis(500);
 const SLOW: Duration = Duration::from_secs(2);
 
 /// So long a member may wait for a server that hangs, while the others have recovered.
-const LONGEST: Duration = Duration::from_secs(8);
+pub(super) const LONGEST: Duration = Duration::from_secs(8);
 
 /// An idle member may send no request for minutes, and must not meet the next failure with the limit of the last one.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(30);
@@ -26,13 +26,15 @@ const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 
 /// Between half of `pause` and all of it, so that members that have failed at one moment do not ask at one moment.
-pub(super) fn spread(pause: Duration) -> Duration {
-    pause.mul_f32(0.5 + fastrand::f32() / 2.0)
+/// `dice` is a random number.
+pub fn spread(pause: Duration, dice: u64) -> Duration {
+    let share = u32::from(dice.to_le_bytes()[0]);
+    pause - pause / 512 * share
 }
 
 /// What the last requests of one thread have shown.
-#[derive(Default)]
-pub(super) struct Patience {
+#[derive(Clone, Debug, Default)]
+pub struct Patience {
     /// Requests in a row without an answer.
     failed: usize,
     /// When the first of them failed.
@@ -45,7 +47,7 @@ pub(super) struct Patience {
 
 impl Patience {
     /// The limit for the next request, whose usual one is `limit`.
-    pub(super) fn stretch(&self, limit: Duration, now: MonoTime) -> Duration {
+    pub fn stretch(&self, limit: Duration, now: MonoTime) -> Duration {
         match now.since(self.slow_at) < FORGOTTEN_AFTER {
             true => limit.max(self.limit),
             false => limit,
@@ -53,14 +55,19 @@ impl Patience {
     }
 
     /// The pause before a request is sent again that no server has answered.
-    pub(super) fn pause(&self, now: MonoTime) -> Duration {
+    pub fn pause(&self, now: MonoTime, dice: u64) -> Duration {
         let failing = now.since(self.failing_since.unwrap_or(now));
         let overload = self.stretch(Duration::ZERO, now) / 2;
-        spread((failing / 10).min(PAUSE_MAX).max(overload)).max(PAUSE_MIN)
+        spread((failing / 10).min(PAUSE_MAX).max(overload), dice).max(PAUSE_MIN)
+    }
+
+    /// The least pause between two checks of the watch; zero unless etcd is overloaded.
+    pub fn check_pause(&self, now: MonoTime, dice: u64) -> Duration {
+        spread(self.stretch(Duration::ZERO, now) / 2, dice)
     }
 
     /// A request has failed after `took`, at one of so many `servers`.
-    pub(super) fn failed(&mut self, took: Duration, servers: usize, now: MonoTime) {
+    pub fn failed(&mut self, took: Duration, servers: usize, now: MonoTime) {
         self.failed = self.failed.saturating_add(1);
         self.failing_since.get_or_insert(now);
         if self.failed >= servers && took >= QUICK {
@@ -70,7 +77,7 @@ impl Patience {
     }
 
     /// A request was answered after `took`.
-    pub(super) fn answered(&mut self, took: Duration, now: MonoTime) {
+    pub fn answered(&mut self, took: Duration, now: MonoTime) {
         (self.failed, self.failing_since) = (0, None);
         let before = self.stretch(Duration::ZERO, now);
         if before.is_zero() && took < SLOW {
@@ -121,7 +128,7 @@ mod tests {
             limit.as_secs()
         });
         assert_eq!(limits, [1, 1, 1, 3, 8, 8]);
-        assert!(patience.pause(NOW) >= LONGEST / 4);
+        assert!(patience.pause(NOW, u64::MAX) >= LONGEST / 4);
         let limits = [2 * USUAL, AT_ONCE, AT_ONCE, AT_ONCE].map(|took| {
             patience.answered(took, NOW);
             patience.stretch(USUAL, NOW).as_millis()
@@ -144,12 +151,12 @@ mod tests {
     fn pauses_after_refusals_grow_with_the_outage() {
         let mut patience = Patience::default();
         patience.failed(AT_ONCE, 1, NOW);
-        assert_eq!(patience.pause(NOW + USUAL), PAUSE_MIN);
-        let pauses = [(); 20].map(|()| patience.pause(NOW + 10 * USUAL));
+        assert_eq!(patience.pause(NOW + USUAL, 0), PAUSE_MIN);
+        let pauses = [0, 100, u64::MAX].map(|dice| patience.pause(NOW + 10 * USUAL, dice));
         assert!(pauses.iter().all(|p| (USUAL / 2..=USUAL).contains(p)));
         assert!(pauses.iter().any(|pause| *pause != pauses[0]));
-        assert!(patience.pause(NOW + 3600 * USUAL) <= PAUSE_MAX);
+        assert!(patience.pause(NOW + 3600 * USUAL, 0) <= PAUSE_MAX);
         patience.answered(AT_ONCE, NOW + 10 * USUAL);
-        assert_eq!(patience.pause(NOW + 11 * USUAL), PAUSE_MIN);
+        assert_eq!(patience.pause(NOW + 11 * USUAL, 0), PAUSE_MIN);
     }
 }

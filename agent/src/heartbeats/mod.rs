@@ -1,15 +1,17 @@
-//! The leader's end of the [heartbeats](proto::core::judge::vouching): one connection to each other member of its record.
-//!
-//! Nothing depends on them. A member that gets none asks the leader, and a leader that gets no answer asks etcd.
+//! The connections for [heartbeats](proto::lease::heartbeat): one from the leader to each other member of its record.
+//! This file is the leader's end, and `line` has the member's.
 
-use super::keeper::Shared;
-use super::line::{Line, Stream};
-use super::view::View;
+mod line;
+
+pub(crate) use line::{Receiver, listen};
+
 use crate::alarm::Alarm;
 use crate::clock;
+use crate::http::Stream;
+use line::Line;
 use proto::core::judge::vouching::{Answer, Heard, Heartbeat, Sight, verdict};
 use proto::ids::MemberName;
-use proto::lease::record::{Renewal, Terms};
+use proto::lease::heartbeat::Plan;
 use proto::time::MonoTime;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -37,44 +39,29 @@ pub enum NoLine {
 const DIAL_PAUSE_MIN: Duration = Duration::from_millis(100);
 const DIAL_PAUSE_MAX: Duration = Duration::from_secs(10);
 
-/// A question takes the place of a heartbeat. This keeps the heartbeat from going out just before it.
-const QUESTION_FIRST: Duration = Duration::from_millis(3);
-
 /// A connection is given up when so many questions in a row have had no answer.
 const UNANSWERED_MAX: u32 = 3;
 
-/// What to tell whom.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Plan {
-    leader: MemberName,
-    others: Vec<MemberName>,
-    every: Duration,
-    length: Duration,
-    deadline: MonoTime,
-    /// etcd has answered the last check or renewal, so what we see is worth comparing.
-    has_etcd: bool,
-}
+/// What the heartbeats need from the leader's keeper.
+pub(crate) trait Leader: Send + Sync {
+    /// How to reach the members. Connections are replaced when this changes.
+    fn dial(&self) -> Option<Arc<Dial>>;
 
-impl Plan {
-    /// `None` if the terms want no heartbeats.
-    pub(super) fn of(terms: &Terms, renewal: &Renewal, has_etcd: bool) -> Option<Self> {
-        (!terms.heartbeat.is_zero()).then(|| Self {
-            leader: renewal.owner().clone(),
-            others: renewal.others().cloned().collect(),
-            every: terms.heartbeat,
-            length: terms.length,
-            deadline: renewal.deadline(),
-            has_etcd,
-        })
-    }
+    /// Where this member's REST API is.
+    fn api_url(&self, member: &MemberName) -> Option<String>;
+
+    /// The heartbeat to send now, if any: a question about a sight, or else what the leader sees at this moment.
+    fn heartbeat(&self, plan: &Plan, question: Option<(u64, Sight)>) -> Option<Heartbeat>;
+
+    /// Notes why the member refuses our requests, or that it does not. Returns the previous note.
+    fn refused(&self, member: &MemberName, why: Option<String>) -> Option<String>;
 }
 
 type Answers = watch::Sender<Heard>;
 
 /// Lives on the keeper's thread.
-pub(super) struct Heartbeats {
-    shared: Arc<Shared>,
-    view: Arc<View>,
+pub(crate) struct Heartbeats {
+    leader: Arc<dyn Leader>,
     plan: RefCell<Option<Plan>>,
     /// The next heartbeat is due at another time now.
     changed: Notify,
@@ -88,10 +75,9 @@ pub(super) struct Heartbeats {
 }
 
 impl Heartbeats {
-    pub(super) fn new(shared: Arc<Shared>, view: Arc<View>) -> Self {
+    pub(crate) fn new(leader: Arc<dyn Leader>) -> Self {
         Self {
-            shared,
-            view,
+            leader,
             plan: RefCell::default(),
             changed: Notify::new(),
             sent_at: Cell::default(),
@@ -105,7 +91,7 @@ impl Heartbeats {
 
     /// Sets what to send from now on. Without a plan the connections fall silent, and the members end them. If we did, they
     /// would doubt a leader that is just handing over.
-    pub(super) fn plan(&self, plan: Option<Plan>) {
+    pub(crate) fn plan(&self, plan: Option<Plan>) {
         if let Some(plan) = &plan {
             self.connect(&plan.others);
         } else {
@@ -118,7 +104,7 @@ impl Heartbeats {
     }
 
     fn connect(&self, members: &[MemberName]) {
-        let Some(dial) = self.shared.dial() else {
+        let Some(dial) = self.leader.dial() else {
             return;
         };
         let before = self.dial.replace(Some(dial.clone()));
@@ -136,8 +122,7 @@ impl Heartbeats {
                 let caller = Caller {
                     member: member.clone(),
                     dial: dial.clone(),
-                    shared: self.shared.clone(),
-                    view: self.view.clone(),
+                    leader: self.leader.clone(),
                     latest: self.latest.subscribe(),
                     answers: self.answers.clone(),
                 };
@@ -147,7 +132,7 @@ impl Heartbeats {
     }
 
     /// Sends heartbeats until the future is dropped.
-    pub(super) async fn run(&self) {
+    pub(crate) async fn run(&self) {
         let mut alarm = Alarm::default();
         loop {
             let every = self.plan.borrow().as_ref().map(|plan| plan.every);
@@ -155,43 +140,32 @@ impl Heartbeats {
                 self.changed.notified().await;
                 continue;
             };
-            let due = self.sent_at.get() + every + QUESTION_FIRST;
+            let due = self.sent_at.get() + every;
             tokio::select! {
                 biased;
                 () = self.changed.notified() => {}
-                () = alarm.sleep(clock::now().until(due)) => self.send(self.view.sight(), None),
+                () = alarm.sleep(clock::now().until(due)) => self.send(None),
             }
         }
     }
 
-    /// An agent that hangs, or has no lease, says nothing.
-    fn send(&self, sight: Option<Sight>, question: Option<u64>) {
-        let now = clock::now();
-        self.sent_at.set(now);
+    fn send(&self, question: Option<(u64, Sight)>) {
+        self.sent_at.set(clock::now());
         let plan = self.plan.borrow();
-        let leads = |plan: &&Plan| now < plan.deadline && self.shared.progressing(plan.length);
-        let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-        let heartbeat = plan.as_ref().filter(leads).map(|plan| Heartbeat {
-            leader: plan.leader.clone(),
-            lease_ms: millis(now.until(plan.deadline)),
-            next_ms: millis(plan.every + QUESTION_FIRST),
-            sight: sight.filter(|_| plan.has_etcd),
-            question,
-        });
-        if let Some(heartbeat) = &heartbeat {
-            self.view.heartbeat(heartbeat.sight.is_some());
-        }
+        let heartbeat = plan
+            .as_ref()
+            .and_then(|plan| self.leader.heartbeat(plan, question));
         self.latest.send_replace(heartbeat);
     }
 
     /// Whether every member of the plan says that it sees this, too. Waits for as long as one is silent.
-    pub(super) async fn ask(&self, sight: Sight) -> bool {
+    pub(crate) async fn ask(&self, sight: Sight) -> bool {
         let Some(members) = self.plan.borrow().as_ref().map(|plan| plan.others.clone()) else {
             return false;
         };
         let question = self.questions.get().wrapping_add(1);
         self.questions.set(question);
-        self.send(Some(sight), Some(question));
+        self.send(Some((question, sight)));
         self.changed.notify_one();
         let mut answers = self.answers.subscribe();
         let decided = answers.wait_for(|open| verdict(open, &members, question).is_some());
@@ -204,8 +178,7 @@ impl Heartbeats {
 struct Caller {
     member: MemberName,
     dial: Arc<Dial>,
-    shared: Arc<Shared>,
-    view: Arc<View>,
+    leader: Arc<dyn Leader>,
     latest: watch::Receiver<Option<Heartbeat>>,
     answers: Answers,
 }
@@ -238,8 +211,8 @@ impl Caller {
 
     /// Notes why the member refuses us, or that it does not, and logs each change.
     fn refused(&self, why: Option<String>) {
-        let (member, mut refusals) = (&self.member, self.shared.refusals());
-        let before = refusals.remove(member);
+        let member = &self.member;
+        let before = self.leader.refused(member, why.clone());
         match &why {
             Some(why) if before.as_ref() != Some(why) => tracing::warn!(
                 "{member} refuses the leader's requests: {why}. So failsafe_mode cannot keep this primary \
@@ -251,11 +224,10 @@ impl Caller {
             }
             Some(_) | None => {}
         }
-        refusals.extend(why.map(|why| (member.clone(), why)));
     }
 
     async fn call(&mut self) -> Result<(), NoLine> {
-        let url = self.view.api_url(&self.member);
+        let url = self.leader.api_url(&self.member);
         let url = url.ok_or_else(|| NoLine::Failed("etcd has no address of it".into()))?;
         let line = Line::new((self.dial)(url).await?);
         self.refused(None);

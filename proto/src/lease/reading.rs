@@ -2,26 +2,38 @@
 //!
 //! The leader's check of its lease also reads how far a watch should have come. The standbys ask the leader anyway
 //! whether it leads, and get this reading with its answer. A watch that has come so far is complete, so its member need
-//! not ask etcd. Without a reading, each member asks for itself (`watch.rs`).
+//! not ask etcd. Without a reading, each member asks for itself ([`super::watch`]).
 
-use super::endpoints::ATTEMPT_LIMIT;
-use super::store::Milestone;
-use proto::ids::Revision;
-use proto::time::MonoTime;
+use super::ATTEMPT_LIMIT;
+use crate::ids::Revision;
+use crate::time::MonoTime;
 use std::time::Duration;
 
 /// A standby hears of the same reading several times, and works out a slightly different moment each time.
 const SAME_WITHIN: Duration = Duration::from_millis(300);
 
-/// What a committed transaction has seen of the cluster's keys.
+/// How far a watch should have come, according to a linearizable read: the newest revision of all keys below the
+/// prefix, and how many keys there are. A view with the same two numbers is complete, because a write changes the first
+/// number and a deletion the second.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Milestone {
+    /// The newest `mod_revision`; zero without keys.
+    pub newest: Revision,
+    /// The number of keys.
+    pub keys: i64,
+}
+
+/// What a committed transaction or a linearizable read has seen of the cluster's keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Reading {
-    pub(super) cluster_id: u64,
+    /// etcd's cluster id.
+    pub cluster_id: u64,
     /// The revision of all of etcd.
-    pub(super) revision: Revision,
-    pub(super) milestone: Milestone,
+    pub revision: Revision,
+    /// The cluster's keys at that revision.
+    pub milestone: Milestone,
     /// The transaction was sent no earlier than this, by our own clock.
-    pub(super) sent_at: MonoTime,
+    pub sent_at: MonoTime,
 }
 
 impl Reading {

@@ -1,0 +1,73 @@
+//! Values for the tests of this folder.
+
+use super::watch::Watch;
+use crate::core::decision::LeaseGoal;
+use crate::dcs::{Entry, Key, LeaseRecord, RECORD_VERSION, RecordState, Snapshot};
+use crate::ids::{Epoch, LeaseId, Revision};
+use crate::time::MonoTime;
+use std::time::Duration;
+
+pub fn second(seconds: u64) -> MonoTime {
+    MonoTime(0) + Duration::from_secs(seconds)
+}
+
+/// Member `a` leads beside `b` in epoch 3, with a lease of 8 s.
+pub fn record() -> LeaseRecord {
+    LeaseRecord {
+        v: RECORD_VERSION,
+        epoch: Epoch(3),
+        owner: "a".into(),
+        session: String::from("s"),
+        seq: 5,
+        state: RecordState::Held,
+        l_ms: 8_000,
+        w_ms: 8_600,
+        members: vec!["a".into(), "b".into()],
+        challenge_ms: None,
+        vouch_ms: None,
+        challenger: None,
+        final_position: None,
+    }
+}
+
+/// A quiet record that is extended every 2 s.
+pub fn goal(length_s: u64, members: &[&str]) -> LeaseGoal {
+    let length = Duration::from_secs(length_s);
+    LeaseGoal::Record {
+        ttl: Duration::from_secs(30),
+        epoch: Epoch(3),
+        length,
+        wait: length + Duration::from_millis(600),
+        every: Duration::from_secs(2),
+        members: members.iter().map(|name| (*name).into()).collect(),
+        quiet: true,
+        challenged: Revision(0),
+        heartbeat: Duration::from_millis(500),
+        vouched: Duration::ZERO,
+    }
+}
+
+pub fn entry(record: &LeaseRecord, modified: i64) -> Entry {
+    Entry {
+        value: record.to_value(),
+        lease: LeaseId(0),
+        created: Revision(1),
+        modified: Revision(modified),
+    }
+}
+
+/// etcd cluster 7, with nothing but this record.
+pub fn snapshot(record: &LeaseRecord, modified: i64) -> Snapshot {
+    Snapshot {
+        cluster_id: 7,
+        revision: Revision(modified),
+        entries: [(Key::Record.to_string(), entry(record, modified))].into(),
+    }
+}
+
+/// A watch that has read [`record`] at revision 10 and time zero.
+pub fn watch() -> Watch {
+    let mut watch = Watch::default();
+    watch.listed(snapshot(&record(), 10), true, second(0), 0);
+    watch
+}

@@ -1,0 +1,191 @@
+//! Both ends of the leader's [heartbeats](crate::core::judge::vouching).
+//!
+//! Nothing depends on them. A member that gets none asks the leader, and a leader that gets no response asks etcd.
+
+use super::record::{Renewal, Terms};
+use super::watch::Watch;
+use super::{millis, progressing};
+use crate::core::judge::vouching::{Answer, Heartbeat, Sight};
+use crate::core::seen::HeartbeatSeen;
+use crate::ids::MemberName;
+use crate::time::MonoTime;
+use std::time::Duration;
+
+/// A question replaces a heartbeat. This delay keeps the heartbeat from going out just before the question.
+const QUESTION_FIRST: Duration = Duration::from_millis(3);
+
+/// A member ends the connection when so many heartbeats in a row have not come.
+const MISSED_MAX: u32 = 3;
+
+/// The same before the first heartbeat has said how often they come, and whatever a heartbeat says.
+const SILENCE_MAX: Duration = Duration::from_secs(10);
+
+/// What the leader reports, and to which members.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Plan {
+    /// The receivers.
+    pub others: Vec<MemberName>,
+    /// The time from one heartbeat or question to the next heartbeat.
+    pub every: Duration,
+    leader: MemberName,
+    length: Duration,
+    deadline: MonoTime,
+    /// etcd has responded to the last check or renewal, so what we see is worth comparing.
+    has_etcd: bool,
+}
+
+impl Plan {
+    /// `None` if the terms want no heartbeats.
+    pub(super) fn of(terms: &Terms, renewal: &Renewal, has_etcd: bool) -> Option<Self> {
+        (!terms.heartbeat.is_zero()).then(|| Self {
+            others: renewal.others().cloned().collect(),
+            every: terms.heartbeat + QUESTION_FIRST,
+            leader: renewal.owner().clone(),
+            length: terms.length,
+            deadline: renewal.deadline(),
+            has_etcd,
+        })
+    }
+
+    /// The heartbeat of this moment in the `cluster` with this prefix in etcd. An agent without a lease sends none, and
+    /// neither does one whose member loop has hung since `progress`. A `question` has its number and the sight that it is about.
+    pub fn heartbeat(
+        &self,
+        cluster: &str,
+        (now, progress): (MonoTime, MonoTime),
+        watch: &mut Watch,
+        question: Option<(u64, Sight)>,
+    ) -> Option<Heartbeat> {
+        if now >= self.deadline || !progressing(progress, now, self.length) {
+            return None;
+        }
+        let sight = question.map(|(_, sight)| sight).or_else(|| watch.sight());
+        let sight = sight.filter(|_| self.has_etcd);
+        watch.heartbeat(sight.is_some(), now);
+        Some(Heartbeat {
+            leader: self.leader.clone(),
+            cluster: Some(cluster.to_owned()),
+            lease_ms: millis(now.until(self.deadline)),
+            next_ms: millis(self.every),
+            sight,
+            question: question.map(|(number, _)| number),
+        })
+    }
+}
+
+/// What a heartbeat means to its receiver.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Received {
+    /// To be sent back.
+    pub answer: Option<Answer>,
+    /// The leader sees the same, which confirms our view.
+    pub confirms: bool,
+    /// For the observation.
+    pub seen: HeartbeatSeen,
+}
+
+/// A member's end of one connection.
+#[derive(Clone, Debug)]
+pub struct Listener {
+    leader: Option<MemberName>,
+    last: MonoTime,
+    limit: Duration,
+}
+
+impl Listener {
+    /// For a connection that was opened `now`.
+    pub fn new(now: MonoTime) -> Self {
+        Self {
+            leader: None,
+            last: now,
+            limit: SILENCE_MAX,
+        }
+    }
+
+    /// How long to wait for the next heartbeat before the connection is closed.
+    pub fn limit(&self) -> Duration {
+        self.limit
+    }
+
+    /// The sender, once one of its heartbeats has counted.
+    pub fn leader(&self) -> Option<&MemberName> {
+        self.leader.as_ref()
+    }
+
+    /// Takes a heartbeat as member `me` of the `cluster` with this prefix in etcd. `None`: close the connection.
+    pub fn receive(
+        &mut self,
+        heartbeat: &Heartbeat,
+        (me, cluster): (&MemberName, &str),
+        watch: &mut Watch,
+        at: MonoTime,
+    ) -> Option<Received> {
+        let own = watch.sight();
+        // Earlier versions do not name their cluster.
+        let foreign = heartbeat.cluster.as_ref().is_some_and(|c| c != cluster)
+            || (own.zip(heartbeat.sight)).is_some_and(|(a, b)| a.cluster_id != b.cluster_id);
+        // A heartbeat that has waited while this process was stopped says nothing about the present.
+        let late = at.since(self.last) > self.limit;
+        if foreign || late || self.leader().is_some_and(|l| *l != heartbeat.leader) {
+            return None;
+        }
+        let next = Duration::from_millis(heartbeat.next_ms).min(SILENCE_MAX);
+        self.leader = Some(heartbeat.leader.clone());
+        (self.last, self.limit) = (at, (next * MISSED_MAX).min(SILENCE_MAX));
+        let agrees = heartbeat.agrees_with(own);
+        watch.heartbeat(heartbeat.sight.is_some(), at);
+        let confirms = match own.filter(|_| agrees) {
+            Some(sight) => watch.agreed(sight, at, at),
+            None => watch.heard(None, at),
+        };
+        let answer = heartbeat.question.map(|question| Answer {
+            member: me.clone(),
+            question,
+            agrees,
+        });
+        let lease_left = Duration::from_millis(heartbeat.lease_ms);
+        Some(Received {
+            answer,
+            confirms,
+            seen: HeartbeatSeen {
+                at,
+                next,
+                lease_left,
+            },
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::fixture::{second, watch};
+    use super::*;
+
+    #[test]
+    fn heartbeats_of_another_cluster_and_late_ones_do_not_count() {
+        let ours = Heartbeat {
+            leader: "a".into(),
+            cluster: Some("/service/demo/".into()),
+            lease_ms: 5_000,
+            next_ms: 600,
+            sight: watch().sight(),
+            question: Some(1),
+        };
+        let counts = |change: fn(&mut Heartbeat), at| {
+            let mut heartbeat = ours.clone();
+            change(&mut heartbeat);
+            let me = (&"b".into(), "/service/demo/");
+            let received =
+                Listener::new(second(0)).receive(&heartbeat, me, &mut watch(), second(at));
+            received.is_some()
+        };
+        assert!(counts(|_| (), 1));
+        assert!(counts(|h| h.cluster = None, 1), "an earlier version");
+        assert!(!counts(|_| (), 11));
+        assert!(!counts(|h| h.cluster = Some("/service/other/".into()), 1));
+        assert!(!counts(
+            |h| h.sight.iter_mut().for_each(|s| s.cluster_id = 8),
+            1
+        ));
+    }
+}

@@ -1,0 +1,234 @@
+//! Requests between members: whose response it is, and what a leader without etcd is granted.
+//!
+//! Containers and DHCP reuse addresses, and the addresses in `/failsafe` outlive their members. So an address may lead to
+//! another member, to another cluster, or back to the caller.
+
+use super::trust::by_slower_clock;
+use crate::config::Settings;
+use crate::core::judge::failsafe;
+use crate::core::seen::{DataDir, FailsafeCaller};
+use crate::core::{Memory, Observation};
+use crate::dcs::{ClusterView, Initialize};
+use crate::fence::Moment;
+use crate::ids::{MemberName, SystemId};
+use serde_json::{Map, Value};
+use std::time::Duration;
+
+/// Who has responded, or for whom a request is meant. What the other side does not state is `None`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Identity {
+    /// The member. Old versions of Patroni do not state it.
+    pub name: Option<MemberName>,
+    /// The cluster.
+    pub scope: Option<String>,
+    /// PostgreSQL's system identifier. A member without data has none.
+    pub system_id: Option<SystemId>,
+}
+
+impl Identity {
+    /// Reads a document of `GET /patroni`.
+    pub fn of_status(status: &Map<String, Value>) -> Self {
+        let own = status.get("patroni").and_then(Value::as_object);
+        let system_id = status.get("database_system_identifier");
+        Self::read(own.unwrap_or(&Map::new()), system_id)
+    }
+
+    /// Reads for whom a body of `POST /failsafe` is meant; `None` if the caller does not say, like Patroni.
+    pub fn of_request(body: &Map<String, Value>) -> Option<Self> {
+        let to = body.get("to")?.as_object()?;
+        Some(Self::read(to, to.get("database_system_identifier")))
+    }
+
+    fn read(fields: &Map<String, Value>, system_id: Option<&Value>) -> Self {
+        let text = |key: &str| fields.get(key)?.as_str().map(str::to_owned);
+        Self {
+            name: text("name").map(MemberName::new),
+            scope: text("scope"),
+            system_id: system_id.and_then(|id| id.as_str()?.parse().ok().map(SystemId)),
+        }
+    }
+}
+
+/// The cluster to which this member belongs.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Cluster {
+    /// Its name.
+    pub scope: String,
+    /// Its identifier according to `/initialize`. Our own data directory is no evidence: it may be the wrong one.
+    pub system_id: Option<SystemId>,
+}
+
+impl Cluster {
+    /// As far as this view shows it.
+    pub fn of(scope: &str, view: Option<&ClusterView>) -> Self {
+        let system_id = match view.and_then(|view| view.initialize.as_ref()) {
+            Some(Initialize::System(id)) => Some(*id),
+            _ => None,
+        };
+        let scope = scope.to_owned();
+        Self { scope, system_id }
+    }
+
+    /// Whether `found` is the member `name` of this cluster. If not, its response counts as no response. Every version
+    /// of Patroni and of this agent states its scope.
+    pub fn is_member(&self, name: &MemberName, found: &Identity) -> bool {
+        let systems = self.system_id.zip(found.system_id);
+        found.scope.as_ref() == Some(&self.scope)
+            && found.name.as_ref().is_none_or(|found| found == name)
+            && systems.is_none_or(|(ours, theirs)| ours == theirs)
+    }
+
+    /// The value of `to` in a body of `POST /failsafe` for the member `name`.
+    pub fn address(&self, name: &MemberName) -> Value {
+        let system_id = self.system_id.map(|id| id.0.to_string());
+        serde_json::json!({"name": name, "scope": self.scope, "database_system_identifier": system_id})
+    }
+}
+
+/// The failsafe grant that this member has given last: it does not take over until the grant ends (S20).
+#[derive(Clone, Debug, Default)]
+pub struct Grant {
+    given: Moment,
+}
+
+impl Grant {
+    /// Judges a request that has arrived `now`, and notes the grant in the observation. A grant never ends earlier than
+    /// the one before.
+    ///
+    /// Returns whether the grant must be on disk before the response is sent, so that it outlives this agent. That is
+    /// needless without data, and when the caller leads by the record: the next agent must watch that record for as long.
+    ///
+    /// # Errors
+    /// Why the request is refused, for the caller's log.
+    pub fn ask(
+        &mut self,
+        o: &mut Observation,
+        m: &Memory,
+        s: &Settings,
+        caller: FailsafeCaller,
+        now: Moment,
+    ) -> Result<bool, String> {
+        failsafe::answer(o, m, s, &caller.name)?;
+        let ttl = s.cluster.timing.ttl();
+        let record = o.dcs.view.as_ref().and_then(|view| view.record.as_ref());
+        let wait_ms = record.map_or(0, |entry| entry.record.wait_ms());
+        let most = Duration::from_millis(wait_ms.max(s.cluster.native.wait_ms)).max(ttl);
+        let asked = caller.hold.unwrap_or(ttl);
+        if asked > most {
+            // A shorter grant would not help, because the caller counts on what it has asked for.
+            let most = most.as_millis();
+            return Err(format!("hold_ms may be {most} at most"));
+        }
+        self.update(o, now);
+        let before = o.failsafe_caller.as_ref();
+        let left = before.map_or(Duration::ZERO, |before| now.boot.until(before.until(ttl)));
+        let store = caller.hold.is_none() && o.postgres.data_dir == DataDir::Initialised;
+        self.given = now;
+        o.failsafe_caller = Some(FailsafeCaller {
+            at: now.boot,
+            // With the length stated, a lower `ttl` does not shorten a grant that was given before.
+            hold: Some(asked.max(left)),
+            ..caller
+        });
+        Ok(store)
+    }
+
+    /// Brings the grant in the observation up to the moment of a decision.
+    pub fn update(&self, o: &mut Observation, now: Moment) {
+        if let Some(caller) = &mut o.failsafe_caller {
+            caller.at = by_slower_clock(self.given, now);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::fixture::second;
+    use super::*;
+    use crate::rest::fixture::{object, replica};
+    use crate::time::MonoTime;
+    use serde_json::json;
+
+    fn cluster() -> Cluster {
+        Cluster {
+            scope: "demo".into(),
+            system_id: Some(SystemId(7)),
+        }
+    }
+
+    #[test]
+    fn a_response_counts_only_with_the_right_name_scope_and_system_identifier() {
+        for (own, system_id, counts) in [
+            (json!({"name": "b", "scope": "demo"}), json!("7"), true),
+            (json!({"name": "b", "scope": "demo"}), Value::Null, true),
+            (json!({"scope": "demo"}), json!("7"), true),
+            (json!({"name": "c", "scope": "demo"}), json!("7"), false),
+            (json!({"name": "b", "scope": "other"}), json!("7"), false),
+            (json!({"name": "b", "scope": "demo"}), json!("8"), false),
+            (Value::Null, Value::Null, false),
+        ] {
+            let status = object(json!({"patroni": own, "database_system_identifier": system_id}));
+            let found = Identity::of_status(&status);
+            assert_eq!(
+                cluster().is_member(&"b".into(), &found),
+                counts,
+                "{found:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_request_names_the_member_that_it_is_meant_for() {
+        let body = object(json!({"to": cluster().address(&"b".into())}));
+        let meant = Identity::of_request(&body).expect("it says so");
+        assert_eq!(meant.system_id, Some(SystemId(7)));
+        assert!(cluster().is_member(&"b".into(), &meant));
+        assert!(!cluster().is_member(&"c".into(), &meant));
+        assert_eq!(Identity::of_request(&Map::new()), None);
+    }
+
+    fn moment(boot: u64, raw: u64) -> Moment {
+        Moment {
+            boot: second(boot),
+            raw: second(raw),
+        }
+    }
+
+    fn ask(grant: &mut Grant, o: &mut Observation, at: u64, hold_s: Option<u64>) -> bool {
+        let caller = FailsafeCaller {
+            name: "a".into(),
+            at: second(at),
+            conn_url: String::new(),
+            api_url: String::new(),
+            slots: Default::default(),
+            hold: hold_s.map(Duration::from_secs),
+        };
+        let (m, s) = (Memory::default(), replica().settings);
+        grant.ask(o, &m, &s, caller, moment(at, at)).is_ok()
+    }
+
+    /// When the grant ends after `ttl` was lowered to a second.
+    fn end(o: &Observation) -> Option<MonoTime> {
+        let caller = o.failsafe_caller.as_ref()?;
+        Some(caller.until(Duration::from_secs(1)))
+    }
+
+    #[test]
+    fn a_grant_is_never_longer_than_ttl_and_is_never_shortened() {
+        let (mut grant, mut o) = (Grant::default(), Observation::default());
+        assert!(!ask(&mut grant, &mut o, 0, Some(86_400)));
+        assert_eq!(end(&o), None);
+        assert!(ask(&mut grant, &mut o, 10, None));
+        assert_eq!(end(&o), Some(second(40)));
+        assert!(ask(&mut grant, &mut o, 11, Some(0)));
+        assert_eq!(end(&o), Some(second(40)));
+    }
+
+    #[test]
+    fn a_fast_boot_clock_does_not_end_a_grant_early() {
+        let (mut grant, mut o) = (Grant::default(), Observation::default());
+        assert!(ask(&mut grant, &mut o, 0, None));
+        grant.update(&mut o, moment(30, 28));
+        assert_eq!(end(&o), Some(second(32)));
+    }
+}

@@ -1,0 +1,267 @@
+//! The session: the etcd lease of this process. `/members/<me>` is attached to it and, on a leader, `/leader`.
+//!
+//! It is kept alive, and replaced when etcd has lost it or when `ttl` has changed. The driver calls [`Sessions::step`],
+//! performs the step, reports the result, and starts over.
+//!
+//! ```text
+//! grant ──▶ (guardian confirms a deadline within the new lease ──▶ /leader moves) ──▶ keepalive ──▶ (proof) ─┐
+//!   ▲                                                                                    ▲                   │
+//!   └──────────────────── lease gone, or another ttl ────────────────────────────────────┴───────────────────┘
+//! ```
+
+use super::{Facts, Pause, RETRY_PAUSE, attempt_limit, progressing};
+use crate::core::decision::LeaseGoal;
+use crate::core::judge::tenure::Tenure;
+use crate::core::seen::Session;
+use crate::ids::{Epoch, LeaseId};
+use crate::time::MonoTime;
+use std::time::Duration;
+
+/// A keepalive is sent ten times within the length of the lease, but never more often or more rarely than this.
+const BEAT_EVERY_MIN: Duration = Duration::from_millis(500);
+const BEAT_EVERY_MAX: Duration = Duration::from_secs(3);
+
+/// How often the guardian is asked for a shorter deadline. It confirms within a millisecond unless it is stalled.
+pub const SHORTEN_EVERY: Duration = Duration::from_millis(20);
+
+/// What the driver has to do next.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// Nothing, for this long.
+    Wait(Duration),
+    /// Ask etcd for a lease of this length. Report [`Reply::Granted`].
+    Grant(Duration),
+    /// Give the guardian this earlier deadline, and wait for [`SHORTEN_EVERY`].
+    Shorten(MonoTime),
+    /// Move `/leader` to the second lease if it is on the first, within this limit. The result does not matter: the member
+    /// loop moves a key that was left behind. The old lease expires by itself, because the member key may be on it.
+    Move(LeaseId, LeaseId, Duration),
+    /// Report this, and take the next step.
+    Tell(News),
+    /// Send a keepalive. Report [`Reply::Alive`] or [`Reply::Gone`].
+    Beat {
+        /// The lease.
+        id: LeaseId,
+        /// The limit for one server.
+        limit: Duration,
+        /// A server with an open stream is awaited until then, if that is later.
+        stay: Option<MonoTime>,
+    },
+    /// Commit a transaction that compares the lease of `/leader` with this one, within this limit, through the server and
+    /// in the raft term of the last keepalive: a deposed leader of etcd responds to keepalives without extending the lease
+    /// (etcd issue 15247). Report [`Reply::Proof`].
+    Prove(LeaseId, Duration),
+}
+
+/// The result of a step.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reply {
+    /// etcd has granted this lease. It raises a length that is too small for it.
+    Granted(LeaseId, Duration),
+    /// The lease lasts for its whole length from this moment.
+    Alive(MonoTime),
+    /// etcd does not know the lease.
+    Gone,
+    /// Whether `/leader` is on our lease.
+    Proof(bool),
+    /// Any other error, or no response.
+    Failed,
+}
+
+/// What the member loop has to know.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum News {
+    /// The session was granted or kept alive. Transactions use it from now on.
+    Session(Session),
+    /// The same, and `/leader` is on it. The guardian first gets this deadline, if the goal is still to lead by that key.
+    Leading(Session, MonoTime),
+    /// This session must not be used any more.
+    Lost(LeaseId),
+    /// This member should hold `/leader`, but the key is not on this lease.
+    NotOurs(LeaseId),
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+enum Phase {
+    /// There is no lease.
+    #[default]
+    Missing,
+    /// The lease is new, and the member loop does not know it yet. `/leader` may be on the previous one.
+    New(Option<LeaseId>),
+    Kept,
+    /// A keepalive was answered, and counts only with a proof.
+    Unproven,
+}
+
+/// The state of the loop.
+#[derive(Clone, Debug, Default)]
+pub struct Sessions {
+    phase: Phase,
+    lease: Option<Session>,
+    /// The length that was requested for `lease`.
+    asked: Duration,
+    /// The length and the time of the request in flight, if that is for a new lease.
+    granting: Option<(Duration, MonoTime)>,
+    /// The record is the lock, so no right to lead depends on the session.
+    by_record: bool,
+    /// The goal is to lead by `/leader`.
+    leads: bool,
+    /// The member loop may believe that `/leader` is on this lease.
+    led: bool,
+    /// Since when each proof has failed.
+    doubted_since: Option<MonoTime>,
+}
+
+impl Sessions {
+    /// The next step. `slow` is how long a request may take while all servers are slow; otherwise zero.
+    pub fn step(&mut self, facts: &Facts, slow: Duration) -> Step {
+        let (LeaseGoal::Session { ttl }
+        | LeaseGoal::Leader { ttl }
+        | LeaseGoal::Record { ttl, .. }) = *facts.goal;
+        self.leads = matches!(facts.goal, LeaseGoal::Leader { .. });
+        // The transaction that makes the record the lock also detaches `/leader` from our lease, and the watch may show
+        // that before the member loop has changed the goal.
+        self.by_record =
+            matches!(facts.goal, LeaseGoal::Record { .. }) || facts.watch.has_record_in_force();
+        match (self.phase, self.lease) {
+            (Phase::New(previous), Some(session)) => self.introduce(facts, session, previous, slow),
+            (Phase::Unproven, Some(session)) => Step::Prove(session.id, limit(&session, slow)),
+            (Phase::Kept, Some(session)) if self.asked == ttl => self.keep(facts, session, slow),
+            _ => {
+                self.granting = Some((ttl, facts.now));
+                Step::Grant(ttl)
+            }
+        }
+    }
+
+    /// Once `/leader` is on a shorter lease, another member may lead when that lease ends. So the guardian must have
+    /// confirmed a deadline within it first (S2). Until then the member loop does not learn of the lease either, because it
+    /// would move the key itself.
+    fn introduce(
+        &mut self,
+        facts: &Facts,
+        session: Session,
+        previous: Option<LeaseId>,
+        slow: Duration,
+    ) -> Step {
+        let Some(previous) = previous else {
+            (self.phase, self.led, self.doubted_since) = (Phase::Kept, false, None);
+            return Step::Tell(News::Session(session));
+        };
+        let latest = deadline(&session);
+        if self.by_record || facts.guardian.is_none_or(|armed| armed <= latest) {
+            self.phase = Phase::New(None);
+            return Step::Move(previous, session.id, limit(&session, slow));
+        }
+        if facts.now < session.sent_at + session.ttl / 2 {
+            return Step::Shorten(latest);
+        }
+        // Too little is left of the new lease. `/leader` is still on the previous one.
+        self.granting = Some((self.asked, facts.now));
+        Step::Grant(self.asked)
+    }
+
+    fn keep(&mut self, facts: &Facts, session: Session, slow: Duration) -> Step {
+        self.led = !self.by_record && (self.led || self.leads);
+        let (id, length) = (session.id, session.ttl);
+        if self.leads && !progressing(facts.progress, facts.now, length) {
+            return Step::Wait(RETRY_PAUSE);
+        }
+        let (limit, stay) = match self.by_record {
+            // There is time, and thousands of members that all try other servers would finish off a slow etcd.
+            true => (
+                attempt_limit(length).max(length / 10).max(slow),
+                Some(session.sent_at + length * 3 / 4),
+            ),
+            false => (limit(&session, slow), None),
+        };
+        Step::Beat { id, limit, stay }
+    }
+
+    /// Takes the result of a step. Returns what to report, and the pause before the next step.
+    pub fn answered(&mut self, reply: Reply, now: MonoTime) -> (Option<News>, Pause) {
+        if let Some((asked, sent_at)) = self.granting.take() {
+            let Reply::Granted(id, ttl) = reply else {
+                return (None, Pause::Backoff(Duration::MAX));
+            };
+            if !matches!(self.phase, Phase::New(_)) {
+                self.phase = Phase::New(self.lease.map(|previous| previous.id));
+            }
+            (self.lease, self.asked) = (Some(Session { id, ttl, sent_at }), asked);
+            return (None, Pause::NONE);
+        }
+        let Some(session) = self.lease else {
+            return (None, Pause::NONE);
+        };
+        self.phase = Phase::Kept;
+        match reply {
+            Reply::Alive(sent_at) => self.alive(Session { sent_at, ..session }, now),
+            Reply::Proof(ours) => self.proved(session, ours, now),
+            Reply::Gone => self.lose(session.id),
+            Reply::Failed | Reply::Granted(..) => {
+                self.doubted_since = None;
+                match self.by_record {
+                    true => (None, Pause::Backoff(session.ttl / 10)),
+                    false => (None, Pause::For(RETRY_PAUSE)),
+                }
+            }
+        }
+    }
+
+    /// A member that leads by `/leader` must prove that the key is still its own before its loop hears of the keepalive.
+    /// The loop's copy of the key may be out of date, and it could restart a primary that the guardian has stopped (S2).
+    fn alive(&mut self, session: Session, now: MonoTime) -> (Option<News>, Pause) {
+        self.lease = Some(session);
+        if self.led {
+            self.phase = Phase::Unproven;
+            return (None, Pause::NONE);
+        }
+        let third = session.ttl / 3;
+        let pause = match self.by_record {
+            // After a late response a part of the lease is over already.
+            true => now.until(session.sent_at + third).max(third / 3),
+            false => beat_every(&session),
+        };
+        (Some(News::Session(session)), Pause::For(pause))
+    }
+
+    fn proved(&mut self, session: Session, ours: bool, now: MonoTime) -> (Option<News>, Pause) {
+        let since = self.doubted_since.unwrap_or(now);
+        self.doubted_since = (!ours).then_some(since);
+        if ours {
+            let news = News::Leading(session, deadline(&session));
+            return (Some(news), Pause::For(beat_every(&session)));
+        }
+        if !self.leads {
+            // The leadership was lost meanwhile. With a new lease the loop cannot conclude otherwise from an old snapshot.
+            return self.lose(session.id);
+        }
+        // The member loop may be about to write the key. New orders may bring the next proof at once, which is why the
+        // time counts and not the number of proofs.
+        let lasts = now.since(since) >= BEAT_EVERY_MIN;
+        let news = lasts.then_some(News::NotOurs(session.id));
+        (news, Pause::For(BEAT_EVERY_MIN))
+    }
+
+    fn lose(&mut self, id: LeaseId) -> (Option<News>, Pause) {
+        (self.phase, self.lease) = (Phase::Missing, None);
+        (Some(News::Lost(id)), Pause::NONE)
+    }
+}
+
+/// Until when `/leader` on this session lets PostgreSQL write.
+fn deadline(session: &Session) -> MonoTime {
+    Tenure::compatible(session, Epoch(0)).deadline
+}
+
+/// The limit for one server while `/leader` is the lock. Several servers get their turn within the lease, however slow.
+fn limit(session: &Session, slow: Duration) -> Duration {
+    attempt_limit(session.ttl).max(slow).min(session.ttl / 6)
+}
+
+fn beat_every(session: &Session) -> Duration {
+    (session.ttl / 10).clamp(BEAT_EVERY_MIN, BEAT_EVERY_MAX)
+}
+
+#[cfg(test)]
+mod tests;
