@@ -226,7 +226,7 @@ impl ClusterView {
                 self.sync.modified = Some(entry.modified);
                 self.sync = SyncRecord::parse(value, entry.modified)?;
             }
-            Key::Failsafe => self.failsafe = Some(FailsafeRecord::parse(value)?),
+            Key::Failsafe => self.failsafe = Some(FailsafeRecord::parse(value, entry.modified)?),
             Key::Record => match RecordEntry::parse(value, entry.modified) {
                 Ok(record) => self.record = Some(record),
                 Err(problem) => {

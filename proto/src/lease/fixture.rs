@@ -25,6 +25,7 @@ pub fn record() -> LeaseRecord {
         members: vec!["a".into(), "b".into()],
         challenge_ms: None,
         vouch_ms: None,
+        api_url: None,
         challenger: None,
         final_position: None,
     }

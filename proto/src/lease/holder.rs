@@ -62,7 +62,9 @@ impl Holder {
 
     /// Notes a transaction that is sent `now`. If it writes the record, pass the claim to [`Self::written`] later.
     pub fn sending(&mut self, txn: &Txn, now: MonoTime) -> (Option<Claim>, Vec<Order>) {
-        let Some(record) = record_in(txn) else {
+        // A challenge repeats the record of its owner, who may be another agent with our name.
+        let challenges = |r: &LeaseRecord| r.state == RecordState::Held && r.challenger.is_some();
+        let Some(record) = record_in(txn).filter(|record| !challenges(record)) else {
             return (None, Vec::new());
         };
         // etcd may have committed an earlier attempt for the same epoch, whose outcome we do not know. So the lease

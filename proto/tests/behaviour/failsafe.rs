@@ -86,19 +86,8 @@ fn a_primary_without_etcd_tells_where_its_slots_are() {
             }];
         }
         scene.o.dcs.confirmed = false;
-        let members = failsafe
-            .as_object()
-            .into_iter()
-            .flatten()
-            .map(|(name, url)| {
-                (
-                    name.as_str().into(),
-                    url.as_str().unwrap_or_default().to_owned(),
-                )
-            })
-            .collect();
-        scene.m.housekeeping.failsafe_members = std::sync::Arc::new(members);
     });
+    let primary = primary.key("failsafe", Some(&failsafe.to_string()));
     let (decision, _) = primary.decide();
     let told = decision.actions.iter().find_map(|action| match action {
         Action::AskFailsafe { slots, .. } => Some(slots.clone()),
@@ -145,9 +134,9 @@ fn alone(mode: Value, challenge: Option<u64>, silent: u64) -> Scene {
         "session": "life", "members": ["node1", "node2"], "w_ms": 700_000, "l_ms": 8_000});
     record["challenge_ms"] = json!(challenge);
     let list = r#"{"node1": "http://node1:8008/patroni", "node2": "http://node2:8008/patroni"}"#;
-    let members = serde_json::from_str::<std::collections::BTreeMap<_, _>>(list).expect("names");
     scene("node1", json!({"failsafe_mode": mode}), json!({}))
         .key("record", Some(&record.to_string()))
+        .key("failsafe", Some(list))
         .with(|scene| {
             scene.o.dcs.confirmed = false;
             scene.o.dcs.held = Some(HeldRecord {
@@ -157,7 +146,6 @@ fn alone(mode: Value, challenge: Option<u64>, silent: u64) -> Scene {
                 modified: Revision(5),
                 seq: 3,
             });
-            scene.m.housekeeping.failsafe_members = std::sync::Arc::new(members);
         })
 }
 

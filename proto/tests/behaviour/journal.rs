@@ -20,6 +20,7 @@ const WRITTEN: &str = r#"{
     "request_seen": [41, 42], "refused": {"request": 43, "why": "no member can take over"},
     "stepping_down": {"since": 44, "shutdown": [45, 46], "unpromoted": [74, 75]},
     "rewind": "Failed", "failed_rewinds": 47, "rewind_again": 48, "not_streaming_since": 49,
+    "etcd": {"newest": [76, 77], "outdated": [78, 79]},
     "doubt": {"heard": 61, "challenges": 2},
     "suspicion": {"since": 50, "promised_at": 51, "sql_asked": 52, "found_alive": 53, "quorum_since": 54},
     "slots_missing_since": 55, "slot_copies": 56, "no_slot_copy_before": 57,

@@ -13,6 +13,7 @@ mod heartbeats;
 mod journal;
 mod leading;
 mod lost_etcd;
+mod member_list;
 mod members;
 mod old_store;
 mod owner;

@@ -162,6 +162,7 @@ pub fn record(length: Duration) -> LeaseRecord {
         members: vec!["a".into()],
         challenge_ms: None,
         vouch_ms: None,
+        api_url: None,
         challenger: None,
         final_position: None,
     }

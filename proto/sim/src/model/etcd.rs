@@ -173,6 +173,7 @@ impl Rec {
             members: names_of(self.members),
             challenge_ms: None,
             vouch_ms: None,
+            api_url: None,
             challenger: None,
             final_position: None,
         }

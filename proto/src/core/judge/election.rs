@@ -18,9 +18,11 @@ use crate::config::{ClusterConfig, SyncMode, Tags};
 use crate::core::seen::{LastLocked, PeerAnswer, PeerStatus};
 use crate::dcs::{ClusterView, FailoverRecord};
 use crate::ids::MemberName;
+use crate::time::WallTime;
 use crate::wal::{Lsn, Timeline};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 /// What a member knows when it considers taking the lock.
 #[derive(Clone, Copy, Debug)]
@@ -33,7 +35,7 @@ pub struct Race<'a> {
     pub position: Lsn,
     /// Its timeline.
     pub timeline: Option<Timeline>,
-    /// The cluster now.
+    /// The cluster now, without a request that is not [due](due_request).
     pub view: &'a ClusterView,
     /// Who held the lock last, and members at that time: they are asked although their keys may have
     /// expired since.
@@ -56,6 +58,28 @@ pub enum Ballot {
 /// Whether synchronous mode is asked for and in force: then only members of `/sync` count.
 pub fn sync_active(view: &ClusterView, config: &ClusterConfig) -> bool {
     config.is_synchronous() && view.sync.is_active()
+}
+
+/// The request in `/failover`, if it counts in an election: one that is scheduled does so only at its time, and not in pause.
+pub fn due_request<'v>(
+    view: &'v ClusterView,
+    config: &ClusterConfig,
+    wall: WallTime,
+) -> Option<&'v FailoverRecord> {
+    let is_now = |at: WallTime| {
+        let left = wall.millis_until(at);
+        left <= 0 && Duration::from_millis(left.unsigned_abs()) <= lateness_max(config)
+    };
+    let due = |request: &&FailoverRecord| match &request.scheduled_at {
+        Some(schedule) => !config.pause && schedule.at.is_some_and(is_now),
+        None => true,
+    };
+    view.failover.as_ref().filter(due)
+}
+
+/// A scheduled switchover that is later than this is not carried out any more.
+pub fn lateness_max(config: &ClusterConfig) -> Duration {
+    config.timing.loop_wait() * 3 / 2
 }
 
 /// Whether a takeover needs votes. A key with a quorum in it needs them in mode `on` too: it was
@@ -95,11 +119,7 @@ fn not_counted_on(
     config: &ClusterConfig,
     name: &MemberName,
 ) -> Option<Verdict> {
-    if failsafe::is_on(config, Some(view))
-        && let Some(failsafe) = &view.failsafe
-        && !failsafe.members.is_empty()
-        && !failsafe.members.contains_key(name)
-    {
+    if failsafe::may_continue_without(view, config, name) {
         return Some(Verdict::NotInFailsafe);
     }
     let listed = sync_active(view, config) && config.synchronous_mode == SyncMode::On;
@@ -199,6 +219,10 @@ pub fn stand(race: &Race<'_>) -> Verdict {
         return Verdict::NoFailover;
     }
     if let Some(request) = &view.failover {
+        let overridden = request.old_primary_is_down && request.candidate.as_ref() == Some(me);
+        if !overridden && failsafe::may_continue_without(view, config, me) {
+            return Verdict::NotInFailsafe;
+        }
         let active = sync_active(view, config);
         if request.is_switchover() && active && !view.sync.involves(me) {
             return Verdict::NotSynchronous;
@@ -294,6 +318,10 @@ pub fn compare(race: &Race<'_>, ballot: Ballot) -> Verdict {
         };
         if status.is_primary {
             return Verdict::PeerIsPrimary { peer };
+        }
+        if !active && failsafe::may_continue_without(view, config, &peer) {
+            // It may not lead, so waiting for it would leave the cluster without a leader.
+            continue;
         }
         let voter = voting && view.sync.lists(&peer);
         if let Some(blocking) = peer_is_better(race, &peer, status) {

@@ -1,13 +1,22 @@
-//! Failsafe mode: a primary without etcd goes on while every member has promised not to lead (S20).
+//! Failsafe mode: a primary without etcd continues while every member has granted it time, in which that member does not
+//! lead (S20).
+//!
+//! `/failsafe` lists the members. The leader needs the grant of each listed member, and a member that is not listed does
+//! not take over from a leader that may be continuing. Patroni and older versions do not always keep the second rule, so
+//! unless the owner has set `failsafe_mode: true`, a member stays listed until an operator removes it with [`forget`].
 
-use super::protocol;
 use super::tenure::{self, Lock};
+use super::{election, protocol};
 use crate::config::{ClusterConfig, Settings};
 use crate::core::seen::{Memory, Observation, Process, Sql};
-use crate::dcs::{ClusterView, RecordState};
+use crate::dcs::{ClusterView, Compare, FailsafeRecord, Key, Op, RecordState, StatusRecord, Txn};
 use crate::ids::MemberName;
 use crate::time::MonoTime;
+use std::collections::BTreeMap;
 use std::time::Duration;
+
+/// Names and REST URLs.
+pub type Members = BTreeMap<MemberName, String>;
 
 /// Whether a primary may go on without etcd while every member agrees. The owner decides. Where nobody has chosen, it may
 /// while the leader's record is quiet: then every member is one of ours, and keeps what it promises.
@@ -58,6 +67,167 @@ pub fn at_most(view: &ClusterView, extended: MonoTime) -> Option<MonoTime> {
     record.challenger.is_none().then_some(extended + stands)
 }
 
+fn listed(view: &ClusterView) -> impl Iterator<Item = (&MemberName, &String)> {
+    view.failsafe.iter().flat_map(|list| &list.members)
+}
+
+fn is_listed(view: &ClusterView, name: &MemberName) -> bool {
+    listed(view).any(|(listed, _)| listed == name)
+}
+
+/// The members that have a key.
+fn present(view: &ClusterView) -> impl Iterator<Item = (&MemberName, &String)> {
+    let members = view.members.iter();
+    members.filter_map(|(name, member)| Some((name, member.record.api_url.as_ref()?)))
+}
+
+/// The members whose grant the leader needs; `None` if it may not continue without etcd.
+///
+/// A member with a key is asked before it is listed, because the response to the write that lists it may be lost
+/// ([`update_list`]). By default a leader that is listed alone stops: no other member could stop it when a copy of it, or
+/// a Patroni, takes over.
+pub fn members_to_ask(view: &ClusterView, s: &Settings) -> Option<Members> {
+    let has_others = listed(view).any(|(name, _)| *name != s.me);
+    let may = is_on(&s.cluster, Some(view))
+        && is_listed(view, &s.me)
+        && (has_others || s.cluster.failsafe_mode == Some(true));
+    let others = listed(view).chain(present(view));
+    let others = others.filter(|(name, _)| **name != s.me);
+    may.then(|| others.map(|(n, url)| (n.clone(), url.clone())).collect())
+}
+
+/// The leader's write of the list, if the list is not as it should be. `last_read` takes the place of a list that was lost.
+///
+/// The write can be committed only while each new member has its key. So whatever the leader learns of its outcome, each
+/// listed member is in the list or among the keys that the leader sees.
+pub fn update_list(view: &ClusterView, s: &Settings, last_read: &Members) -> Option<Txn> {
+    let stored = view.failsafe.as_ref().map(|list| &list.members);
+    let kept = stored.unwrap_or(last_read).iter();
+    let kept = kept.filter(|_| s.cluster.failsafe_mode != Some(true));
+    let wanted: BTreeMap<_, _> = (kept.chain(present(view)))
+        .chain([(&s.me, &s.api_url)])
+        .collect();
+    if wanted.iter().map(|(n, url)| (*n, *url)).eq(listed(view)) {
+        return None;
+    }
+    let leads = Compare::Value(Key::Leader, s.me.as_str().to_owned());
+    let new = view.members.iter().filter(|(n, _)| !is_listed(view, n));
+    let new = new.map(|(name, member)| Compare::OnLease(Key::Member(name.clone()), member.lease));
+    let when = [leads, list_as_read(view)].into_iter().chain(new).collect();
+    let members = wanted.into_iter().map(|(n, url)| (n.clone(), url.clone()));
+    Some(Txn::when(when, vec![put_list(members.collect())]))
+}
+
+fn list_as_read(view: &ClusterView) -> Compare {
+    let key = Key::Failsafe.to_string();
+    let garbled = view.garbled.iter().find(|garbled| garbled.key == key);
+    let read = view.failsafe.as_ref().map(|list| list.modified);
+    match read.or(garbled.map(|garbled| garbled.modified)) {
+        Some(revision) => Compare::Unchanged(Key::Failsafe, revision),
+        None => Compare::Absent(Key::Failsafe),
+    }
+}
+
+fn put_list(members: Members) -> Op {
+    let list = FailsafeRecord {
+        members,
+        ..FailsafeRecord::default()
+    };
+    Op::put(Key::Failsafe, list.to_value())
+}
+
+/// Listed members that have no key.
+pub fn absent(view: &ClusterView) -> impl Iterator<Item = &MemberName> {
+    let names = listed(view).map(|(name, _)| name);
+    names.filter(|name| !view.members.contains_key(*name))
+}
+
+/// The absent members whose silence would stop the leader in an outage of etcd.
+pub fn missing(view: &ClusterView, config: &ClusterConfig) -> Vec<MemberName> {
+    let stay_listed = config.failsafe_mode.is_none() && config.native.record_lease;
+    absent(view).filter(|_| stay_listed).cloned().collect()
+}
+
+/// Removes a member that is gone for good from the list, and gives up its replication slot.
+///
+/// # Errors
+/// Why not, for the operator.
+pub fn forget(view: &ClusterView, name: &MemberName) -> Result<Txn, String> {
+    if view.members.contains_key(name) {
+        return Err(format!(
+            "{name} still has its key in etcd: stop it, and wait until the key has expired"
+        ));
+    }
+    // A leader that has lost etcd relies on the list as it has read it last.
+    let Some(leader) = view.leader.as_ref().filter(|leader| leader.name != *name) else {
+        return Err("the cluster has no leader: members can be removed when it has one".into());
+    };
+    let (mut then, slot) = (Vec::new(), name.slot_name());
+    if is_listed(view, name) {
+        let rest = listed(view).filter(|(listed, _)| *listed != name);
+        let rest = rest.map(|(name, url)| (name.clone(), url.clone()));
+        then.push(put_list(rest.collect()));
+    }
+    if view.status.retain_slots.contains(&slot) {
+        let mut status = StatusRecord::clone(&view.status);
+        status.retain_slots.retain(|retained| *retained != slot);
+        status.slots.remove(&slot);
+        then.push(Op::put(Key::Status, status.to_value()));
+    }
+    if then.is_empty() {
+        return Err(format!("the cluster knows no member {name}"));
+    }
+    let when = vec![
+        Compare::Value(Key::Leader, leader.name.as_str().to_owned()),
+        Compare::Absent(Key::Member(name.clone())),
+        list_as_read(view),
+    ];
+    Ok(Txn::when(when, then))
+}
+
+/// Whether the last leader may be continuing without etcd, and without asking this member.
+pub fn may_continue_without(view: &ClusterView, config: &ClusterConfig, name: &MemberName) -> bool {
+    let record = view.record.as_ref().map(|entry| &entry.record);
+    if record.is_some_and(|record| record.state == RecordState::Released) {
+        return false;
+    }
+    // A leader of an older version, whose record has no address, continues alone by default.
+    let stops_alone = record.filter(|r| r.api_url.is_some() && config.failsafe_mode.is_none());
+    let counts = |listed: &MemberName| stops_alone.is_none_or(|record| record.owner != *listed);
+    is_on(config, Some(view))
+        && !is_listed(view, name)
+        && listed(view).any(|(listed, _)| counts(listed))
+}
+
+/// Why a failover to `candidate` could leave a second primary, if the last leader does not hand over.
+pub fn second_primary(
+    view: &ClusterView,
+    config: &ClusterConfig,
+    candidate: &MemberName,
+) -> Option<String> {
+    let record = view.record.as_ref().map(|entry| &entry.record);
+    let held = record.filter(|record| record.state == RecordState::Held);
+    let leader = held.map_or("the last leader", |record| record.owner.as_str());
+    let why = if may_continue_without(view, config, candidate) {
+        format!(
+            "it continues without etcd by the consent of other members, and does not know {candidate}"
+        )
+    } else if config.pause && held.is_some_and(|record| record.owner != *candidate) {
+        String::from("it has not released the leader lock, and in pause nothing stops it")
+    } else {
+        return None;
+    };
+    Some(refusal(leader, &why))
+}
+
+/// The sentence with which a failover is refused because `leader` may still be the primary.
+pub fn refusal(leader: &str, why: &str) -> String {
+    format!(
+        "{leader} may still take writes: {why}. Make sure that its PostgreSQL is down and stays down, then repeat the \
+         failover with --old-primary-is-down"
+    )
+}
+
 /// Whether `caller` may go on: then we do not stand for election for as long as it asks for.
 ///
 /// # Errors
@@ -69,23 +239,44 @@ pub fn answer(
     caller: &MemberName,
 ) -> Result<(), String> {
     let lock = tenure::lock(o, m, s);
-    let primary = matches!(
-        (&o.postgres.process, &o.postgres.sql),
-        (Process::Alive { .. }, Sql::Sample(sample)) if !sample.in_recovery
-    );
-    if primary || matches!(lock, Lock::Mine(_)) {
+    let sample = match (&o.postgres.process, &o.postgres.sql) {
+        (Process::Alive { .. }, Sql::Sample(sample)) => Some(sample),
+        _ => None,
+    };
+    if sample.is_some_and(|sample| !sample.in_recovery) || matches!(lock, Lock::Mine(_)) {
         return Err("Running as a leader".into());
     }
     let Some(view) = o.dcs.view.as_ref().filter(|_| o.dcs.confirmed) else {
         return Ok(());
     };
-    if let Lock::Other(leader) = lock
-        && leader != *caller
+    if let Lock::Other(leader) = &lock
+        && leader != caller
     {
         return Err(format!("{leader} is the leader"));
     }
-    if s.cluster.failsafe_mode.is_none() && !protocol::all_challenge(view) {
+    let by_default = s.cluster.failsafe_mode.is_none();
+    if by_default && !protocol::all_challenge(view) {
         return Err("a member has joined that keeps no such promise".into());
+    }
+    // A newcomer, or a second agent with the name of a member.
+    let unasked = |member: &(_, _)| !listed(view).any(|listed| listed == *member);
+    if let Some((name, url)) = present(view).find(unasked).filter(|_| by_default) {
+        return Err(format!("{name} at {url} is not in the failsafe key"));
+    }
+    if lock != Lock::Free {
+        return Ok(());
+    }
+    // Only the grants keep us from an election now.
+    let request = election::due_request(view, &s.cluster, o.wall);
+    if request.is_some_and(|request| request.candidate.as_ref() == Some(&s.me)) {
+        return Err("a request names this member as the next leader".into());
+    }
+    let receiver = sample.and_then(|sample| sample.receiver.as_ref());
+    let streams = receiver.is_some_and(|receiver| receiver.status == "streaming");
+    let awaited = election::sync_active(view, &s.cluster) && view.sync.lists(&s.me);
+    if awaited && !streams && !s.cluster.pause {
+        // The caller cannot change `/sync` without etcd.
+        return Err("commits wait for this member, which does not stream".into());
     }
     Ok(())
 }

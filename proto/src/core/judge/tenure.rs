@@ -7,8 +7,8 @@
 //! switch at one revision.
 
 use crate::config::Settings;
-use crate::core::seen::{HeldRecord, Memory, Observation, Process, Session, Sql};
-use crate::dcs::{ClusterView, RecordState};
+use crate::core::seen::{Armed, DataDir, HeldRecord, Memory, Observation, Process, Session, Sql};
+use crate::dcs::{ClusterView, LeaseRecord, RecordState};
 use crate::ids::{Epoch, MemberName};
 use crate::time::MonoTime;
 use serde::{Deserialize, Serialize};
@@ -39,7 +39,7 @@ pub enum Lock {
     /// Our own name stands there, from an earlier life of this agent; to be confirmed by a transaction
     /// before it counts.
     Inherited,
-    /// Somebody else does.
+    /// Somebody else does. With our own name: an agent at another address.
     Other(MemberName),
     /// Nobody does; it may be taken.
     Free,
@@ -125,7 +125,8 @@ pub fn lock(o: &Observation, m: &Memory, s: &Settings) -> Lock {
         return Lock::Unknown(Unknown::RecordGarbled);
     }
     let mine = if is_native(view) {
-        own_record(o, view, s)
+        // A restored etcd may bring back a tenure of ours that another has followed (S23).
+        own_record(o, view, s).filter(|tenure| tenure.epoch >= m.epoch_seen)
     } else {
         own_leader_key(o, view, s)
     };
@@ -182,6 +183,21 @@ fn own_record(o: &Observation, view: &ClusterView, s: &Settings) -> Option<Tenur
     ours.then(|| Tenure::native(held))
 }
 
+/// Whether a record with our name was written at another address. Its owner may be this member before it moved, or a copy
+/// of it that still runs, so the record is challenged and waited for like that of any other member.
+fn is_of_a_namesake(
+    o: &Observation,
+    view: &ClusterView,
+    record: &LeaseRecord,
+    s: &Settings,
+) -> bool {
+    let listed = || view.failsafe.as_ref()?.members.get(&s.me);
+    let address = record.api_url.as_ref().or_else(listed);
+    record.session != o.guardian.session
+        && o.postgres.data_dir == DataDir::Initialised
+        && address.is_some_and(|address| *address != s.api_url)
+}
+
 /// A record that we do not hold: still to be waited for, or free.
 fn foreign_record(o: &Observation, view: &ClusterView, m: &Memory, s: &Settings) -> Lock {
     let Some(entry) = &view.record else {
@@ -199,7 +215,13 @@ fn foreign_record(o: &Observation, view: &ClusterView, m: &Memory, s: &Settings)
     if record.state == RecordState::Released {
         return Lock::Free;
     }
-    if record.owner == s.me {
+    // S23: only an etcd that was restored from a backup has a record older than a lease that still runs.
+    let leads_on = |armed: Armed| armed.epoch > record.epoch && o.now < armed.deadline;
+    let primary = matches!(&o.postgres.sql, Sql::Sample(sample) if !sample.in_recovery);
+    if primary && o.guardian.armed.is_some_and(leads_on) {
+        return Lock::Free;
+    }
+    if record.owner == s.me && !is_of_a_namesake(o, view, record, s) {
         // An earlier life. Its PostgreSQL must be gone or harmless before we take the next epoch.
         return match (&o.postgres.process, &o.postgres.sql) {
             (Process::Gone, _) => Lock::Free,

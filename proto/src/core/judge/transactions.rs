@@ -33,6 +33,7 @@ impl Claimant<'_> {
             epoch: Epoch(last.max(self.highest).0.saturating_add(1)),
             owner: self.s.me.clone(),
             session: self.session.to_owned(),
+            api_url: Some(self.s.api_url.clone()),
             seq: 0,
             state: RecordState::Held,
             l_ms: self.s.cluster.native.lease_ms,

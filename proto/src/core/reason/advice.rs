@@ -189,6 +189,11 @@ pub const ABOUT_RULES: &[(&str, &str, &str)] = &[
     ),
     (
         "handover-refused",
+        "may still take writes",
+        "Until then, start its agent or let it reach etcd again",
+    ),
+    (
+        "handover-refused",
         "",
         "`gardenctl explain` says of each member whether it could take over, and why not",
     ),
@@ -253,8 +258,9 @@ pub const ABOUT_RULES: &[(&str, &str, &str)] = &[
     (
         "race-not-best",
         "in the failsafe key",
-        "Start the members that were there when etcd was lost. If they are lost, run `gardenctl failover {scope} \
-         --candidate {member}`",
+        "The last leader may still take writes without etcd. Let it reach etcd again, or start a member that it knows. \
+         Only if its PostgreSQL is down and stays down, run `gardenctl failover {scope} --candidate {member} \
+         --old-primary-is-down`",
     ),
     (
         "race-not-best",

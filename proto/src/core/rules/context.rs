@@ -2,13 +2,15 @@
 
 use crate::config::Settings;
 use crate::core::decision::{Action, LogLevel, WantedConf};
+use crate::core::judge::election;
 use crate::core::judge::slots::SlotInput;
 use crate::core::judge::tenure::{self, Lock, Tenure};
 use crate::core::seen::{
-    Job, Memory, Observation, Outcome, Process, Sql, SqlSample, Task, TaskResult, Upstream,
+    FailsafeCaller, Job, Memory, Observation, Outcome, Process, Sql, SqlSample, Task, TaskResult,
+    Upstream,
 };
 use crate::dcs::txn::{Txn, TxnOutcome};
-use crate::dcs::{ClusterView, MemberRecord, PgRole};
+use crate::dcs::{ClusterView, FailoverRecord, MemberRecord, PgRole, RecordState};
 use crate::ids::MemberName;
 use crate::time::MonoTime;
 use crate::wal::{Lsn, Timeline};
@@ -31,9 +33,23 @@ pub struct Context<'a> {
     pub keep_leading: bool,
 }
 
+/// The owner of the record, while our failsafe grant to it runs.
+fn granted<'a>(seen: &'a Observation, settings: &Settings) -> Option<&'a FailsafeCaller> {
+    let caller = seen.failsafe_caller.as_ref()?;
+    let record = &seen.dcs.view.as_ref()?.record.as_ref()?.record;
+    let leads = record.state == RecordState::Held && record.owner == caller.name;
+    (leads && seen.now < caller.until(settings.cluster.timing.ttl())).then_some(caller)
+}
+
 impl<'a> Context<'a> {
     pub fn new(seen: &'a Observation, memory: &Memory, settings: &'a Settings) -> Self {
-        let lock = tenure::lock(seen, memory, settings);
+        let mut wake_at = seen.now + settings.cluster.timing.loop_wait();
+        let mut lock = tenure::lock(seen, memory, settings);
+        if let Some(leader) = granted(seen, settings).filter(|_| lock == Lock::Free) {
+            // S20: it leads by our grant, and its commits may wait for us.
+            lock = Lock::Other(leader.name.clone());
+            wake_at = wake_at.min(leader.until(settings.cluster.timing.ttl()));
+        }
         let keep_leading = matches!(lock, Lock::Mine(_));
         Self {
             seen,
@@ -41,7 +57,7 @@ impl<'a> Context<'a> {
             memory: memory.clone(),
             lock,
             actions: Vec::new(),
-            wake_at: seen.now + settings.cluster.timing.loop_wait(),
+            wake_at,
             probe_every: Duration::from_secs(1),
             hold_back: None,
             keep_leading,
@@ -54,6 +70,17 @@ impl<'a> Context<'a> {
 
     pub fn paused(&self) -> bool {
         self.settings.cluster.pause
+    }
+
+    /// The request for another leader, if it is due.
+    pub fn request(&self) -> Option<&'a FailoverRecord> {
+        election::due_request(self.view()?, &self.settings.cluster, self.seen.wall)
+    }
+
+    /// Whether the request that is due names this member.
+    pub fn is_named(&self) -> bool {
+        let candidate = self.request().and_then(|r| r.candidate.as_ref());
+        candidate == Some(&self.settings.me)
     }
 
     pub fn tenure(&self) -> Option<Tenure> {
@@ -182,11 +209,19 @@ impl<'a> Context<'a> {
 
     /// Where a member's PostgreSQL can be reached.
     pub fn upstream_of(&self, name: &MemberName) -> Option<Upstream> {
-        let conn_url = self.member(name)?.conn_url.clone()?;
+        let conn_url = match self.member(name) {
+            Some(member) => member.conn_url.clone()?,
+            None => self.leader_without_key(name)?.conn_url.clone(),
+        };
         Some(Upstream::Member {
             name: name.clone(),
             conn_url,
         })
+    }
+
+    /// What a leader without etcd says of itself when it asks for our grant. Its key expires meanwhile.
+    pub fn leader_without_key(&self, name: &MemberName) -> Option<&'a FailsafeCaller> {
+        granted(self.seen, self.settings).filter(|caller| caller.name == *name)
     }
 
     pub fn member(&self, name: &MemberName) -> Option<&'a MemberRecord> {

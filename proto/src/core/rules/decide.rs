@@ -8,7 +8,7 @@
 
 use super::context::Context;
 use super::lead::{promotion, recovered};
-use super::steps::{ask, doubt, epochs, guard, release, standing, stop};
+use super::steps::{ask, claim, doubt, epochs, guard, outdated, release, standing, stop};
 use super::{
     down, empty, finished, follow, handover, housekeeping, inherit, lead, race, requests, shutdown,
 };
@@ -16,7 +16,7 @@ use crate::config::Settings;
 use crate::core::decision::{Action, Decision, LeaseGoal, Standing};
 use crate::core::judge::old_store::{Elsewhere, lives_elsewhere};
 use crate::core::judge::tenure::{self, Lock, Tenure, Unknown};
-use crate::core::judge::{protocol, vouching};
+use crate::core::judge::{failsafe, protocol, vouching};
 use crate::core::reason::Reason;
 use crate::core::seen::{
     Armed, DataDir, Job, Memory, Observation, Process, RunningJob, Sql, StopMode, StopReason,
@@ -37,6 +37,7 @@ pub fn decide(o: &Observation, memory: &Memory, s: &Settings) -> (Decision, Memo
     finished::take_note(&mut cx);
     requests::take_note(&mut cx);
     epochs::note_epoch(&mut cx);
+    outdated::take_note(&mut cx);
     let record = cx.view().and_then(|view| view.record.as_ref());
     let record = record.map(|entry| entry.modified);
     cx.memory.race.look(cx.lock == Lock::Free, record);
@@ -107,7 +108,11 @@ fn lease_goal(cx: &mut Context) -> LeaseGoal {
         Duration::from_millis(native.lease_ms),
         Duration::from_millis(native.renew_ms),
     );
-    let quiet = native.quiet_lease && protocol::all_challenge(view);
+    let record = view.record.as_ref().map(|entry| &entry.record);
+    // An absent member may be the reason why the record is not quiet, and would wait a week for a quiet one.
+    let was_quiet = record.is_some_and(|record| record.challenge_ms.is_some());
+    let all_known = was_quiet || failsafe::absent(view).next().is_none();
+    let quiet = native.quiet_lease && protocol::all_challenge(view) && all_known;
     let (every, heartbeat, vouched) = if quiet {
         // Nobody waits for a check: who doubts the leader asks it.
         let (config, every) = (&cx.settings.cluster, renew.max(length / 4));
@@ -407,6 +412,10 @@ fn running(cx: &mut Context) -> Reason {
     match cx.lock.clone() {
         Lock::Mine(tenure) => lead::decide(cx, tenure),
         Lock::Free => race::decide(cx),
+        Lock::Other(leader) if leader == cx.settings.me && !cx.may_write() => claim::not_allowed(
+            cx,
+            "an agent with my name at another address may still lead",
+        ),
         Lock::Other(leader) => follow::decide(cx, &leader),
         Lock::Inherited => inherit::inherit(cx),
         Lock::Unknown(_) => blind(cx),

@@ -35,6 +35,7 @@ pub fn decide(cx: &mut Context) -> Reason {
     }
     match cx.lock.clone() {
         Lock::Mine(tenure) => leader_down(cx, tenure),
+        Lock::Other(leader) if leader == cx.settings.me => start_alone(cx),
         Lock::Other(leader) => rejoin(cx, &leader),
         Lock::Free => nobody_leads(cx),
         Lock::Inherited => inherit::inherit(cx),

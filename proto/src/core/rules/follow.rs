@@ -54,8 +54,7 @@ pub fn decide(cx: &mut Context, leader: &MemberName) -> Reason {
     if let Some(reason) = requests::reinit_wish(cx, leader) {
         return reason;
     }
-    let request = cx.view().and_then(|v| v.failover.as_ref());
-    if request.is_some_and(|r| r.candidate.as_ref() == Some(&cx.settings.me)) {
+    if cx.is_named() {
         // The leader hands over as soon as we are known to have everything: be quick to say so.
         cx.probe(Duration::from_millis(20));
     }

@@ -14,7 +14,7 @@ use super::context::Context;
 use super::steps::{ask, release};
 use crate::core::decision::{Action, LogLevel};
 use crate::core::judge::tenure::Lock;
-use crate::core::judge::transactions;
+use crate::core::judge::{election, transactions};
 use crate::core::reason::Reason;
 use crate::core::seen::{Handover, Job, Refusal, RunningJob, Sql, StopMode, StopReason, Task};
 use crate::dcs::{FailoverRecord, PgRole};
@@ -164,7 +164,7 @@ fn admissible(cx: &mut Context, record: &FailoverRecord) -> Admit {
             return Admit::Later;
         }
         let late = Duration::from_millis(left.unsigned_abs());
-        if late > cx.settings.cluster.timing.loop_wait().mul_f32(1.5) {
+        if late > election::lateness_max(&cx.settings.cluster) {
             return Admit::Clear(format!("the scheduled time {} has passed", schedule.text));
         }
     }
@@ -248,7 +248,8 @@ fn prepare(cx: &mut Context, record: &FailoverRecord) -> Option<Reason> {
         }
         Err(nobody) => return Some(refuse(cx, record, nobody.refusal())),
     };
-    if record.candidate.as_ref() != Some(&candidate) {
+    // The schedule is dropped, so that the request is due for every member, whatever its clock shows.
+    if record.candidate.as_ref() != Some(&candidate) || record.scheduled_at.is_some() {
         if let Some(handover) = &mut cx.memory.handover {
             handover.candidate = Some(candidate.clone());
         }

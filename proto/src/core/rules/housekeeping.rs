@@ -7,16 +7,14 @@ mod member_key;
 mod own_slots;
 
 use super::context::Context;
-use super::steps::{claim, epochs, withdraw};
+use super::steps::{claim, epochs, guard, withdraw};
 use crate::core::decision::{Action, LogLevel};
 use crate::core::judge::tenure::Lock;
 use crate::core::judge::{failsafe, history, lag, protocol, slots, tenure, transactions};
 use crate::core::seen::{DataDir, Led, SqlSample, Task, TaskResult, TimePromised};
 use crate::dcs::{
-    ClusterView, Compare, ConfigRecord, FailsafeRecord, Initialize, Key, MemberEntry, Op,
-    StatusRecord, Txn,
+    ClusterView, Compare, ConfigRecord, Initialize, Key, MemberEntry, Op, StatusRecord, Txn,
 };
-use crate::ids::MemberName;
 use serde_json::Value;
 use std::sync::Arc;
 
@@ -58,6 +56,7 @@ fn leader_keys(cx: &mut Context) {
     switch_mode(cx);
     restore_initialize(cx);
     restore_config(cx);
+    list_members(cx);
     let Some(sample) = cx.sample() else { return };
     if sample.in_recovery && cx.settings.cluster.standby_cluster.is_none() {
         return;
@@ -67,7 +66,6 @@ fn leader_keys(cx: &mut Context) {
     }
     checkpoint(cx, sample);
     status(cx, sample);
-    list_for_failsafe(cx);
     if !sample.in_recovery {
         write_history(cx, sample);
         note_own_epoch(cx);
@@ -128,6 +126,7 @@ fn switch_mode(cx: &mut Context) {
         // The disk says first that others may lead in this epoch from now on.
         && cx.seen.postgres.led.is_none_or(|led| !led.native || led.epoch != tenure.epoch)
         && let Some(txn) = transactions::go_compatible(view, cx.settings)
+        && guard::within(cx, session)
     {
         cx.write(Task::Lock, txn);
     }
@@ -246,21 +245,12 @@ fn still_leader(cx: &Context) -> Vec<Compare> {
     )]
 }
 
-fn list_for_failsafe(cx: &mut Context) {
-    if !failsafe::is_on(&cx.settings.cluster, cx.view()) {
-        return;
-    }
+/// Also while failsafe mode is off: it comes on by itself when the last Patroni has left, which may return.
+fn list_members(cx: &mut Context) {
     let Some(view) = cx.view() else { return };
-    let mut members: std::collections::BTreeMap<MemberName, String> = view
-        .members
-        .iter()
-        .filter_map(|(name, m)| Some((name.clone(), m.record.api_url.clone()?)))
-        .collect();
-    members.insert(cx.settings.me.clone(), cx.settings.api_url.clone());
-    let wanted = FailsafeRecord { members };
-    if view.failsafe.as_ref() != Some(&wanted) {
-        let put = Op::put(Key::Failsafe, wanted.to_value());
-        cx.write(Task::Failsafe, Txn::when(still_leader(cx), vec![put]));
+    let last_read = &cx.memory.housekeeping.failsafe_members;
+    if let Some(txn) = failsafe::update_list(view, cx.settings, last_read) {
+        cx.write(Task::Failsafe, txn);
     }
 }
 

@@ -85,11 +85,7 @@ fn paused(cx: &mut Context) -> Reason {
         cx.push(Action::Disarm);
     }
     if !cx.is_primary() && cx.sample().is_some() && cx.settings.cluster.standby_cluster.is_none() {
-        let candidate = cx
-            .view()
-            .and_then(|v| v.failover.as_ref())
-            .and_then(|f| f.candidate.clone());
-        if candidate.as_ref() == Some(&cx.settings.me) || cx.memory.leading.by_request {
+        if cx.is_named() || cx.memory.leading.by_request {
             let Some(tenure) = cx.tenure() else {
                 return Reason::Inherit;
             };

@@ -4,17 +4,17 @@ mod answers;
 mod unknown_etcd;
 
 use super::context::Context;
-use super::steps::{claim, epochs, stop};
+use super::handover;
+use super::steps::{claim, epochs, outdated, stop};
 use crate::core::decision::{Action, LogLevel};
 use crate::core::judge::election::{Race, Verdict};
-use crate::core::judge::{election, lag, transactions};
+use crate::core::judge::{election, failsafe, lag, transactions};
 use crate::core::reason::Reason;
-use crate::core::seen::{
-    Failure, Job, JobEnd, LastLocked, Leading, PeerAnswer, SqlSample, Task, Upstream,
-};
-use crate::dcs::{Initialize, PgRole};
+use crate::core::seen::{Failure, Job, JobEnd, Leading, PeerAnswer, SqlSample, Task, Upstream};
+use crate::dcs::{ClusterView, Initialize, PgRole, RecordState, SyncRecord};
 use crate::ids::MemberName;
 use crate::time::MonoTime;
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -31,6 +31,9 @@ const REPLAY_GRACE: Duration = Duration::from_secs(10);
 /// How long a member of another site leaves the lock to one in the site of the last leader. That one needs a fraction of
 /// it, or does not take part.
 const SITE_GRACE: Duration = Duration::from_secs(2);
+
+/// A stream from a primary that has stopped for a switchover is seen to have ended within this time.
+const STREAM_GRACE: Duration = Duration::from_secs(2);
 
 pub fn decide(cx: &mut Context) -> Reason {
     cx.probe(Duration::from_millis(100));
@@ -49,6 +52,9 @@ pub fn decide(cx: &mut Context) -> Reason {
     if cx.seen.guardian.armed.is_some() && stays_in_recovery(cx) {
         // It was armed for a promotion that does not take place: nobody has to end a standby.
         cx.push(Action::Disarm);
+    }
+    if let Some(reason) = refuse_a_second_primary(cx, sample, since) {
+        return reason;
     }
     if cx.paused() {
         return match claim::failed_lately(cx) {
@@ -123,11 +129,35 @@ fn primary(cx: &mut Context, sample: &SqlSample) -> Reason {
     stop::deposed(cx)
 }
 
+/// A request that names us is refused where the last leader may still take writes, unless the operator has ruled that out.
+fn refuse_a_second_primary(
+    cx: &mut Context,
+    sample: &SqlSample,
+    since: MonoTime,
+) -> Option<Reason> {
+    let (view, request) = (cx.view()?, cx.request()?);
+    if !cx.is_named() || request.old_primary_is_down {
+        return None;
+    }
+    if let Some(why) = failsafe::second_primary(view, &cx.settings.cluster, &cx.settings.me) {
+        return Some(handover::refuse(cx, request, why));
+    }
+    let record = view.record.as_ref().map(|entry| entry.record.state);
+    let leader = unattended_primary(cx, sample, since);
+    let leader = leader.filter(|_| record != Some(RecordState::Released))?;
+    if cx.seen.postgres.sql_at < since + STREAM_GRACE {
+        return Some(Reason::Unattended { leader });
+    }
+    let why = failsafe::refusal(leader.as_str(), "its PostgreSQL still sends WAL");
+    Some(handover::refuse(cx, request, why))
+}
+
 fn paused(cx: &mut Context, sample: &SqlSample, since: MonoTime) -> Reason {
-    let request = cx.view().and_then(|v| v.failover.as_ref());
-    let named = request
-        .is_some_and(|r| r.candidate.as_ref() == Some(&cx.settings.me) && r.scheduled_at.is_none());
-    if named && !cx.settings.tags.nofailover() {
+    if unknown_etcd::is_named(cx) && !cx.settings.tags.nofailover() {
+        // S20: a leader without etcd does not know of the pause.
+        if let Some(reason) = claim::promised_time(cx) {
+            return reason;
+        }
         cx.memory.leading.by_request = true;
         // A switchover is compared as without a pause: the request may have been changed after the leader had waited
         // for another candidate (S3).
@@ -141,8 +171,13 @@ fn paused(cx: &mut Context, sample: &SqlSample, since: MonoTime) -> Reason {
 }
 
 /// S13: a pause leaves a primary running whose agent has ended, and nothing ends that primary when the pause does. As long
-/// as it sends us WAL, nobody takes its place, unless an operator names somebody.
+/// as it sends us WAL, nobody takes its place, unless an operator insists.
 fn unattended(cx: &Context, sample: &SqlSample, since: MonoTime) -> Option<Reason> {
+    let leader = unattended_primary(cx, sample, since).filter(|_| !cx.is_named())?;
+    Some(Reason::Unattended { leader })
+}
+
+fn unattended_primary(cx: &Context, sample: &SqlSample, since: MonoTime) -> Option<MemberName> {
     let record = cx.view().and_then(|view| view.record.as_ref());
     let wait = record.map_or(0, |entry| entry.record.wait_ms());
     let wait = wait.max(cx.settings.cluster.native.wait_ms);
@@ -151,22 +186,18 @@ fn unattended(cx: &Context, sample: &SqlSample, since: MonoTime) -> Option<Reaso
     let in_pause = cx.paused() || cx.memory.paused_at.is_some_and(|at| since <= at + freed);
     let receiver = sample.receiver.as_ref();
     let streams = receiver.is_some_and(|receiver| receiver.status == "streaming");
-    let request = cx.view().and_then(|view| view.failover.as_ref());
-    let named = request.is_some_and(|r| r.candidate.as_ref() == Some(&cx.settings.me));
     let Upstream::Member { name, .. } = &cx.seen.postgres.conf.upstream else {
         return None;
     };
     let led = cx.memory.last_locked.as_ref()?.leader.as_ref() == Some(name);
     let writes = led && cx.settings.cluster.standby_cluster.is_none();
-    (in_pause && streams && writes && !named).then(|| Reason::Unattended {
-        leader: name.clone(),
-    })
+    (in_pause && streams && writes).then(|| name.clone())
 }
 
 /// `primary_race_backoff`: a standby that still receives WAL waits before it races.
 fn race_backoff(cx: &mut Context, sample: &SqlSample) -> Option<Reason> {
     let backoff = cx.settings.cluster.primary_race_backoff;
-    let requested = cx.view().is_some_and(|v| v.failover.is_some());
+    let requested = cx.request().is_some();
     if backoff.is_zero() || requested || cx.settings.cluster.standby_cluster.is_some() {
         return None;
     }
@@ -187,9 +218,19 @@ fn contest(cx: &mut Context, sample: &SqlSample, since: MonoTime) -> Reason {
     let Some(view) = cx.view() else {
         return Reason::EtcdNeverRead;
     };
+    let view = what_counts(cx, view);
     let last = cx.memory.last_locked.clone().unwrap_or_default();
     let none = BTreeMap::new();
-    let race = race(cx, sample, &last, &none);
+    let race = Race {
+        me: &cx.settings.me,
+        tags: &cx.settings.tags,
+        position: lag::position(sample),
+        timeline: sample.timeline,
+        view: &view,
+        last: &last,
+        answers: &none,
+        config: &cx.settings.cluster,
+    };
     // The named candidate needs no comparison at all.
     let request = view.failover.as_ref();
     if request.is_some_and(|r| r.candidate.as_ref() == Some(&cx.settings.me))
@@ -205,11 +246,7 @@ fn contest(cx: &mut Context, sample: &SqlSample, since: MonoTime) -> Reason {
     if let Some(reason) = answers::looks_too_old(cx, since, again) {
         return reason;
     }
-    if cx
-        .view()
-        .is_some_and(|view| !unknown_etcd::knows_cluster(view))
-        && unknown_etcd::later_epoch(cx, since).is_some()
-    {
+    if !unknown_etcd::knows_cluster(cx) && unknown_etcd::later_epoch(cx, since).is_some() {
         // S23: the last primary only as far as we knew.
         cx.memory.leading = Leading::default();
         return claim::not_allowed(cx, "others have led after us in the etcd that was lost");
@@ -229,26 +266,18 @@ fn contest(cx: &mut Context, sample: &SqlSample, since: MonoTime) -> Reason {
     settle(cx, since, verdict)
 }
 
-fn race<'a>(
-    cx: &Context<'a>,
-    sample: &SqlSample,
-    last: &'a LastLocked,
-    answers: &'a BTreeMap<MemberName, PeerAnswer>,
-) -> Race<'a> {
-    Race {
-        me: &cx.settings.me,
-        tags: &cx.settings.tags,
-        position: lag::position(sample),
-        timeline: sample.timeline,
-        view: cx.seen.dcs.view.as_ref().unwrap_or(&EMPTY),
-        last,
-        answers,
-        config: &cx.settings.cluster,
+/// The view without a request that is not due, and without what a restored etcd says about the past.
+fn what_counts<'a>(cx: &Context, view: &'a ClusterView) -> Cow<'a, ClusterView> {
+    let mut view = Cow::Borrowed(view);
+    if view.failover.is_some() && unknown_etcd::request(cx).is_none() {
+        view.to_mut().failover = None;
     }
+    if outdated::is_outdated(cx) {
+        let view = view.to_mut();
+        (view.sync, view.record) = (SyncRecord::default(), None);
+    }
+    view
 }
-
-static EMPTY: std::sync::LazyLock<crate::dcs::ClusterView> =
-    std::sync::LazyLock::new(crate::dcs::ClusterView::default);
 
 fn settle(cx: &mut Context, since: MonoTime, verdict: Verdict) -> Reason {
     if verdict.is_yes() {

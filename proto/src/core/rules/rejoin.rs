@@ -9,7 +9,7 @@ use crate::core::reason::Reason;
 use crate::core::seen::{
     ControlState, Job, Lineage, Receiver, RewindState, SqlSample, Task, TaskResult, Upstream,
 };
-use crate::dcs::MemberRecord;
+
 use crate::ids::MemberName;
 use std::time::Duration;
 
@@ -262,7 +262,10 @@ fn has_told_as_much(cx: &Context, leader: &MemberName, sample: &SqlSample) -> bo
 }
 
 fn runs_as_primary(cx: &Context, member: &MemberName) -> bool {
-    cx.member(member).is_some_and(MemberRecord::is_primary)
+    match cx.member(member) {
+        Some(record) => record.is_primary(),
+        None => cx.leader_without_key(member).is_some(),
+    }
 }
 
 /// The leader's lineage as this tenure of its has it. What the same member answered when it led before

@@ -6,6 +6,7 @@
 
 mod bootstrap;
 mod doubt;
+mod etcd;
 mod handover;
 mod housekeeping;
 mod leading;
@@ -20,6 +21,7 @@ mod sync;
 
 pub use bootstrap::Bootstrap;
 pub use doubt::Doubt;
+pub use etcd::EtcdProgress;
 pub use handover::{Handover, LeaderRequest, Refusal};
 pub use housekeeping::{Checkpoint, Housekeeping};
 pub use leading::{Leading, Recovered, SteppingDown};
@@ -61,6 +63,9 @@ pub struct Memory {
     /// The highest epoch that we have seen in etcd. The record may be deleted by hand.
     #[serde(default)]
     pub epoch_seen: Epoch,
+    /// What shows that etcd was restored from a backup.
+    #[serde(default)]
+    pub etcd: EtcdProgress,
     /// When the cluster was seen paused last.
     #[serde(default)]
     pub paused_at: Option<MonoTime>,

@@ -48,6 +48,9 @@ pub struct LeaseRecord {
     pub owner: MemberName,
     /// Which life of the owner's guardian: a restarted machine is somebody else.
     pub session: String,
+    /// The REST URL of the owner, which tells a restarted machine from a copy of it. Older versions do not write it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub api_url: Option<String>,
     /// Counts renewals, so that each one changes the key.
     pub seq: u64,
     /// Held or released.

@@ -6,6 +6,9 @@ use crate::time::WallTime;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
+/// The field of [`FailoverRecord::old_primary_is_down`], which Patroni ignores.
+const OVERRIDE: &str = "old_primary_is_down";
+
 /// `/failover`: a switchover when it names a leader, else a failover.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FailoverRecord {
@@ -15,6 +18,9 @@ pub struct FailoverRecord {
     pub candidate: Option<MemberName>,
     /// When; switchovers only.
     pub scheduled_at: Option<Schedule>,
+    /// The operator has made sure that the last leader takes no writes, where the members cannot know that.
+    #[serde(default)]
+    pub old_primary_is_down: bool,
     /// For compare-and-set.
     pub modified: Revision,
 }
@@ -32,7 +38,10 @@ impl FailoverRecord {
     /// Reads a value; `None` when it asks for nothing. `leader:candidate` is the legacy form.
     pub fn parse(value: &str, modified: Revision) -> Result<Option<Self>, String> {
         let name = |n: Option<String>| n.filter(|n| !n.is_empty()).map(MemberName::new);
-        let (leader, candidate, scheduled) = match object(value) {
+        let fields = object(value);
+        let is_set = |map: &Map<String, Value>| map.get(OVERRIDE) == Some(&Value::Bool(true));
+        let old_primary_is_down = fields.as_ref().is_ok_and(is_set);
+        let (leader, candidate, scheduled) = match fields {
             Ok(map) => (
                 text(&map, "leader"),
                 text(&map, "member"),
@@ -60,6 +69,7 @@ impl FailoverRecord {
             leader,
             candidate,
             scheduled_at,
+            old_primary_is_down,
             modified,
         }))
     }
@@ -81,6 +91,11 @@ impl FailoverRecord {
             map.insert("scheduled_at".into(), json!(at));
         }
         Value::Object(map).to_string()
+    }
+
+    /// The value to write for a failover that is carried out although it could leave a second primary.
+    pub fn overriding(candidate: &MemberName) -> String {
+        json!({"member": candidate, OVERRIDE: true}).to_string()
     }
 
     /// Whether it names the leader that shall step down.

@@ -76,16 +76,19 @@ impl SyncRecord {
 pub struct FailsafeRecord {
     /// In the order in which they were written.
     pub members: BTreeMap<MemberName, String>,
+    /// For compare-and-set.
+    #[serde(default)]
+    pub modified: Revision,
 }
 
 impl FailsafeRecord {
     /// Reads a value.
-    pub fn parse(value: &str) -> Result<Self, String> {
+    pub fn parse(value: &str, modified: Revision) -> Result<Self, String> {
         let members = object(value)?
             .into_iter()
             .filter_map(|(name, url)| Some((MemberName::new(name), url.as_str()?.to_owned())))
             .collect();
-        Ok(Self { members })
+        Ok(Self { members, modified })
     }
 
     /// The value to write.

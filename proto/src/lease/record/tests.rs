@@ -31,6 +31,7 @@ fn record(seq: u64) -> LeaseRecord {
         members: vec!["a".into(), "b".into()],
         challenge_ms: None,
         vouch_ms: None,
+        api_url: None,
         challenger: None,
         final_position: None,
     }

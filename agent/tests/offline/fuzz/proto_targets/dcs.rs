@@ -216,7 +216,10 @@ pub fn failover(input: &[u8]) -> Seen {
         fits(&written, input);
         assert_eq!(
             FailoverRecord::parse(&written, AT).as_ref(),
-            Ok(&Some(record.clone()))
+            Ok(&Some(FailoverRecord {
+                old_primary_is_down: false,
+                ..record.clone()
+            }))
         );
     }
     Seen::Accepted
@@ -255,13 +258,13 @@ pub fn sync(input: &[u8]) -> Seen {
 
 pub fn failsafe(input: &[u8]) -> Seen {
     let Ok(record) =
-        FailsafeRecord::parse(&text(input)).inspect_err(|problem| told_briefly(problem))
+        FailsafeRecord::parse(&text(input), AT).inspect_err(|problem| told_briefly(problem))
     else {
         return Seen::Refused;
     };
     let written = record.to_value();
     fits(&written, input);
-    assert_eq!(FailsafeRecord::parse(&written), Ok(record));
+    assert_eq!(FailsafeRecord::parse(&written, AT), Ok(record));
     Seen::Accepted
 }
 

@@ -85,6 +85,7 @@ fn view(model: &Failsafe, n: u8, node: &Node, store: &Store) -> ClusterView {
     if !model.is(Mutation::AnybodyStands) {
         view.failsafe = Some(FailsafeRecord {
             members: listed(model),
+            ..FailsafeRecord::default()
         });
     }
     view

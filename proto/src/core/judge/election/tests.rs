@@ -282,6 +282,7 @@ fn a_future_switchover_prefers_its_candidate_as_long_as_it_answers() {
     let planned = || {
         situation(json!({})).optime(10_000_000).with(|s| {
             s.view.failover = Some(FailoverRecord {
+                old_primary_is_down: false,
                 leader: Some("A".into()),
                 candidate: Some("C".into()),
                 scheduled_at: Some(Schedule {
@@ -312,6 +313,7 @@ fn a_stepping_down_leader_takes_the_lock_back_only_if_nobody_else_can() {
     let asked = || {
         situation(json!({})).with(|s| {
             s.view.failover = Some(FailoverRecord {
+                old_primary_is_down: false,
                 leader: Some("A".into()),
                 candidate: None,
                 scheduled_at: None,
@@ -338,6 +340,7 @@ fn a_switchover_needs_a_synchronous_member() {
         .sync("A", &["B"], 0)
         .with(|s| {
             s.view.failover = Some(FailoverRecord {
+                old_primary_is_down: false,
                 leader: Some("A".into()),
                 candidate: Some("C".into()),
                 scheduled_at: None,
@@ -353,7 +356,10 @@ fn members_that_must_not_lead_say_why() {
     assert_eq!(barred.ask("B", 10), Verdict::NoFailover);
     let unlisted = situation(json!({"failsafe_mode": true})).with(|s| {
         let members = BTreeMap::from([("C".into(), String::from("http://C"))]);
-        s.view.failsafe = Some(FailsafeRecord { members });
+        s.view.failsafe = Some(FailsafeRecord {
+            members,
+            ..FailsafeRecord::default()
+        });
     });
     assert_eq!(unlisted.ask("B", 10), Verdict::NotInFailsafe);
     assert_eq!(unlisted.ask("C", 10), Verdict::Best);

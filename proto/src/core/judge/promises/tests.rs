@@ -47,6 +47,7 @@ fn native(record_owner: &str, history: &str, published: u32) -> ClusterView {
         members: vec!["a".into(), "b".into()],
         challenge_ms: None,
         vouch_ms: None,
+        api_url: None,
         challenger: None,
         final_position: None,
     };

@@ -38,6 +38,9 @@ impl SlotMemory {
                 .map(|n| (n.clone(), now))
                 .collect();
         }
+        // An operator has given up the slots that are missing in the key.
+        let published = &view.status.retain_slots;
+        self.seen.retain(|name, _| published.contains(name));
         for (name, entry) in &view.members {
             if !Tags(entry.record.tags.clone()).nostream() {
                 self.seen.insert(name.slot_name(), now);

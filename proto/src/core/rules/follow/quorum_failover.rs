@@ -19,7 +19,7 @@ use crate::core::judge::promises::{may_vote, needed, not_applicable, of_a_leader
 use crate::core::judge::{election, transactions};
 use crate::core::reason::Reason;
 use crate::core::rules::context::Context;
-use crate::core::rules::steps::{ask, claim, doubt, epochs, withdraw};
+use crate::core::rules::steps::{ask, claim, doubt, epochs, outdated, withdraw};
 use crate::core::seen::{SqlSample, Suspicion, Task, TaskResult};
 use crate::dcs::{RecordEntry, RecordState};
 use crate::ids::{Epoch, MemberName};
@@ -43,12 +43,17 @@ pub fn consider(cx: &mut Context, leader: &MemberName, sample: &SqlSample) -> Op
         return Some(reason);
     }
     note_epoch(cx, entry, leader, sample);
-    if not_applicable(view, cx.settings).is_some() || !cx.seen.dcs.confirmed || cx.paused() {
+    if !cx.seen.dcs.confirmed || outdated::is_outdated(cx) {
         cx.memory.suspicion = Suspicion::default();
         return None;
     }
-    let epoch = entry.record.epoch;
-    if cx.seen.postgres.promised == Some(epoch) {
+    let promised = cx.seen.postgres.promised == Some(entry.record.epoch);
+    let paused = cx.paused().then_some("the cluster is paused");
+    if let Some(why) = not_applicable(view, cx.settings).or(paused) {
+        cx.memory.suspicion = Suspicion::default();
+        return promised.then(|| withdraw::withdraw(cx, entry.record.epoch, why.to_owned()));
+    }
+    if promised {
         return Some(promised_state(cx, entry, leader, sample));
     }
     let votes = may_vote(view, &cx.settings.me, cx.seen.postgres.wal_epoch)
@@ -206,6 +211,14 @@ fn promised_state(
     cx.probe(Duration::from_millis(200));
     cx.wake_in(Duration::from_millis(200));
     let promised_at = *cx.memory.suspicion.promised_at.get_or_insert(cx.seen.now);
+    // However many promises there are: their members may all be unable to lead, and commits wait for us.
+    if heard_at(cx, entry, leader) > Some(promised_at)
+        && cx.seen.now.since(promised_at) >= QUORUM_GRACE
+        && cx.may(Task::Promise)
+    {
+        let why = format!("{leader} is alive and no member has taken over");
+        return withdraw::withdraw(cx, epoch, why);
+    }
     if view
         .fences
         .get(&cx.settings.me)
@@ -224,7 +237,10 @@ fn promised_state(
     let config = &cx.settings.cluster;
     if let Err(have) = takeover_set(view, config, epoch, 0) {
         cx.memory.suspicion.quorum_since = None;
-        return wait_or_withdraw(cx, entry, promised_at, have, needed(view), leader);
+        return Reason::WaitPromises {
+            have: u32::try_from(have).unwrap_or(u32::MAX),
+            need: u32::try_from(needed(view)).unwrap_or(u32::MAX),
+        };
     }
     let quorum_since = *cx.memory.suspicion.quorum_since.get_or_insert(cx.seen.now);
     // The most advanced of all promises takes over. If it does not, the next set is asked.
@@ -255,32 +271,11 @@ fn promised_state(
     }
 }
 
-fn wait_or_withdraw(
-    cx: &mut Context,
-    entry: &RecordEntry,
-    promised_at: MonoTime,
-    have: usize,
-    need: usize,
-    leader: &MemberName,
-) -> Reason {
+/// The leader's last sign of life: it has renewed its record, said that it leads, or asked for a failsafe grant.
+fn heard_at(cx: &Context, entry: &RecordEntry, leader: &MemberName) -> Option<MonoTime> {
     let record = cx.seen.dcs.record_seen;
     let renewed = record.filter(|seen| seen.modified == entry.modified);
-    // A quiet record is renewed for no second question: its owner says that it leads.
-    let alive = renewed
-        .map(|seen| seen.since)
-        .max(doubt::told_at(cx, leader, &entry.record));
-    if alive > Some(promised_at)
-        && cx.seen.now.since(promised_at) >= QUORUM_GRACE
-        && cx.may(Task::Promise)
-    {
-        cx.memory.suspicion = Suspicion::default();
-        cx.push(Action::Withdraw(entry.record.epoch));
-        return Reason::Withdraw {
-            why: format!("{leader} is alive and no quorum came together"),
-        };
-    }
-    Reason::WaitPromises {
-        have: u32::try_from(have).unwrap_or(u32::MAX),
-        need: u32::try_from(need).unwrap_or(u32::MAX),
-    }
+    let asked = cx.leader_without_key(leader).map(|caller| caller.at);
+    let told = doubt::told_at(cx, leader, &entry.record);
+    renewed.map(|seen| seen.since).max(told).max(asked)
 }

@@ -17,33 +17,23 @@ const PAUSE_PARTS: u32 = 8;
 
 /// S20: while etcd is out of reach, the promise of every member not to lead moves our deadline on.
 pub fn go_on(cx: &mut Context, tenure: &Tenure) -> Option<Reason> {
-    let members = &cx.memory.housekeeping.failsafe_members;
-    if !failsafe::is_on(&cx.settings.cluster, cx.view()) || !members.contains_key(&cx.settings.me) {
-        return None;
-    }
-    let mut peers = BTreeMap::clone(members);
-    peers.remove(&cx.settings.me);
+    let view = cx.view()?;
+    let peers = failsafe::members_to_ask(view, cx.settings)?;
     let terms = failsafe::terms(cx.seen, cx.settings);
-    if peers.is_empty() {
-        cx.memory.leading.failsafe_until = Some(cx.seen.now + terms.length);
-    }
     let outcome = cx.outcome(Task::AskFailsafe);
     let since_last = outcome.map_or(Duration::MAX, |o| cx.seen.now.since(o.at));
-    if let Some(outcome) = outcome
-        && let TaskResult::Failsafe {
+    let granted_at = match outcome.map(|outcome| &outcome.result) {
+        _ if peers.is_empty() => Some(cx.seen.now),
+        Some(TaskResult::Failsafe {
             accepted: true,
             sent_at,
-        } = outcome.result
-    {
-        let most = cx
-            .view()
-            .and_then(|view| failsafe::at_most(view, tenure.sent_at));
-        let until = sent_at + terms.length;
-        let until = most.map_or(until, |most| until.min(most));
-        if until > cx.memory.leading.failsafe_until.unwrap_or_default() && sent_at > tenure.sent_at
-        {
-            cx.memory.leading.failsafe_until = Some(until);
-        }
+        }) if *sent_at > tenure.sent_at => Some(*sent_at),
+        _ => None,
+    };
+    if let Some(until) = granted_at.map(|at| at + terms.length) {
+        let until = failsafe::at_most(view, tenure.sent_at).map_or(until, |most| until.min(most));
+        let before = cx.memory.leading.failsafe_until;
+        cx.memory.leading.failsafe_until = before.max(Some(until));
     }
     let refused = outcome.is_some_and(|outcome| {
         !matches!(outcome.result, TaskResult::Failsafe { accepted: true, .. })
@@ -58,9 +48,9 @@ pub fn go_on(cx: &mut Context, tenure: &Tenure) -> Option<Reason> {
     let pause = pause.min(terms.length / often);
     if since_last >= pause && cx.may(Task::AskFailsafe) && !peers.is_empty() {
         // As `/status` would have them, so that the others can move theirs along.
-        let slots = match (cx.view(), cx.sample()) {
-            (Some(view), Some(sample)) => slots::status_slots(&cx.slot_input(view, sample)),
-            _ => BTreeMap::new(),
+        let slots = match cx.sample() {
+            Some(sample) => slots::status_slots(&cx.slot_input(view, sample)),
+            None => BTreeMap::new(),
         };
         cx.push(Action::AskFailsafe {
             peers,

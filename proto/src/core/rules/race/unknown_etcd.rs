@@ -1,13 +1,13 @@
-//! S23: etcd was wiped or replaced, and knows nothing of this cluster.
+//! S23: etcd was wiped, replaced or restored from a backup, and knows nothing of the present state of this cluster.
 
 use super::answers;
 use crate::core::decision::LogLevel;
 use crate::core::judge::{election, tenure};
 use crate::core::reason::Reason;
 use crate::core::rules::context::Context;
-use crate::core::rules::steps::{ask, claim, epochs, stop};
+use crate::core::rules::steps::{ask, claim, epochs, outdated, stop};
 use crate::core::seen::{PeerAnswer, SqlSample};
-use crate::dcs::{ClusterView, Initialize};
+use crate::dcs::{ClusterView, FailoverRecord, Initialize};
 use crate::ids::{Epoch, MemberName};
 use crate::time::MonoTime;
 use std::time::Duration;
@@ -17,19 +17,25 @@ use std::time::Duration;
 /// Each of them waits until a lease that was given out in the lost etcd must have ended.
 pub fn unknown_cluster(cx: &mut Context) -> Option<Reason> {
     let view = cx.view()?;
-    let named = view
-        .failover
-        .as_ref()
-        .is_some_and(|r| r.candidate.as_ref() == Some(&cx.settings.me));
-    if knows_cluster(view) {
+    if knows_cluster(cx) {
         return None;
     }
-    let led_last = cx.memory.leading.last_primary && epochs::led_last(cx);
-    if !named && !led_last {
-        return Some(claim::not_allowed(
-            cx,
-            "etcd knows nothing of this cluster: only its last primary may lead, or a member named with gardenctl failover",
-        ));
+    let (what, led_last) = if outdated::is_outdated(cx) {
+        let led = cx.memory.leading.led.or(cx.seen.postgres.led);
+        let led_last = led.is_some_and(|led| led.epoch >= epochs::highest_epoch(cx));
+        let owner = view.record.as_ref().map(|entry| &entry.record.owner);
+        if led_last && owner == Some(&cx.settings.me) {
+            // The lease that was lost with etcd is our own.
+            return None;
+        }
+        ("etcd was restored from a backup", led_last)
+    } else {
+        let led_last = cx.memory.leading.last_primary && epochs::led_last(cx);
+        ("etcd knows nothing of this cluster", led_last)
+    };
+    if !is_named(cx) && !led_last {
+        let who = "only its last primary may lead, or a member named with gardenctl failover";
+        return Some(claim::not_allowed(cx, &format!("{what}: {who}")));
     }
     let native = Duration::from_millis(cx.settings.cluster.native.wait_ms);
     let quarantine = cx.settings.cluster.timing.ttl().max(native);
@@ -38,14 +44,23 @@ pub fn unknown_cluster(cx: &mut Context) -> Option<Reason> {
         return None;
     }
     cx.wake(until);
-    Some(claim::not_allowed(
-        cx,
-        "etcd knows nothing of this cluster: another member may still lead it",
-    ))
+    let why = format!("{what}: another member may still lead it");
+    Some(claim::not_allowed(cx, &why))
 }
 
-pub fn knows_cluster(view: &ClusterView) -> bool {
-    matches!(view.initialize, Some(Initialize::System(_)))
+pub fn knows_cluster(cx: &Context) -> bool {
+    let initialize = cx.view().and_then(|view| view.initialize.as_ref());
+    matches!(initialize, Some(Initialize::System(_))) && !outdated::is_outdated(cx)
+}
+
+/// The request that is due. A switchover in a restored etcd came with the backup, as the leader that it names did.
+pub fn request<'a>(cx: &Context<'a>) -> Option<&'a FailoverRecord> {
+    cx.request()
+        .filter(|request| !request.is_switchover() || !outdated::is_outdated(cx))
+}
+
+pub fn is_named(cx: &Context) -> bool {
+    cx.is_named() && request(cx).is_some()
 }
 
 /// S23: before a running primary leads on in an etcd that knows nothing. While it stood still, a quorum of its
@@ -57,7 +72,7 @@ pub fn led_on_elsewhere(cx: &mut Context) -> Option<Reason> {
     let native = &cx.settings.cluster.native;
     let fenced =
         native.record_lease && native.quorum_failover && cx.settings.cluster.is_synchronous();
-    if !fenced || cx.paused() || cx.view().is_none_or(knows_cluster) {
+    if !fenced || cx.paused() || knows_cluster(cx) {
         return None;
     }
     let since = cx.memory.race.free_since?;
@@ -119,7 +134,7 @@ pub fn promoted_by_hand(cx: &Context, sample: &SqlSample, answer: &PeerAnswer) -
     };
     let newer = status.timeline > sample.timeline;
     let ours = status.epoch > Epoch(0) && status.epoch <= led.epoch;
-    let unknown = |view| !knows_cluster(view) || led_in_the_deleted_record(view, sample);
+    let unknown = |view| !knows_cluster(cx) || led_in_the_deleted_record(view, sample);
     newer && ours && cx.view().is_some_and(unknown) && epochs::led_last(cx)
 }
 

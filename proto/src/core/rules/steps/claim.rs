@@ -1,6 +1,6 @@
 //! Taking the lock, and what keeps us from it that the others cannot see.
 
-use super::epochs;
+use super::{epochs, outdated};
 use crate::config::SyncMode;
 use crate::core::judge::{sync, transactions};
 use crate::core::reason::Reason;
@@ -44,7 +44,7 @@ pub fn not_allowed(cx: &mut Context, why: &str) -> Reason {
 /// it: only its holder can have been promised time, and it lets go when nothing of it is left (S10).
 /// `/leader` alone may as well have run out, and a record older than the WAL that we have received comes from a
 /// backup of etcd.
-fn promised_time(cx: &mut Context) -> Option<Reason> {
+pub fn promised_time(cx: &mut Context) -> Option<Reason> {
     let record = cx.view()?.record.as_ref().map(|entry| &entry.record);
     let known = cx.seen.postgres.wal_epoch;
     if record.is_some_and(|r| r.state == RecordState::Released && r.epoch >= known) {
@@ -88,15 +88,17 @@ pub fn claim(cx: &mut Context) {
     }
     let claimant = epochs::claimant(cx);
     let mut txn = transactions::claim(view, &claimant);
-    if cx.settings.cluster.synchronous_mode == SyncMode::On {
+    let strict = cx.settings.cluster.synchronous_mode_strict;
+    let standbys = match cx.settings.cluster.synchronous_mode {
+        // S3: the standbys of a restored key may lack commits, and the new epoch would make the key count again.
+        _ if view.sync.is_active() && outdated::is_outdated(cx) => Some(Vec::new()),
         // The key must name us before the promotion anyway: at the same
         // revision it costs no round trip, and a change by the old leader fails the claim.
-        let prepared = sync::pre_promotion(
-            view,
-            &cx.settings.me,
-            cx.settings.cluster.synchronous_mode_strict,
-        );
-        let value = SyncRecord::value(&cx.settings.me, &prepared.standbys, 0);
+        SyncMode::On => Some(sync::pre_promotion(view, &cx.settings.me, strict).standbys),
+        SyncMode::Off | SyncMode::Quorum => None,
+    };
+    if let Some(standbys) = standbys {
+        let value = SyncRecord::value(&cx.settings.me, &standbys, 0);
         txn.when.push(transactions::sync_as_read(&view.sync));
         txn.then.push(Op::put(Key::Sync, value));
     }

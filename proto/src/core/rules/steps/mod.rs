@@ -6,6 +6,7 @@ pub mod ask;
 pub mod claim;
 pub mod doubt;
 pub mod guard;
+pub mod outdated;
 pub mod release;
 pub mod standing;
 pub mod stop;

@@ -23,7 +23,7 @@ pub struct Housekeeping {
     pub retained: SlotMemory,
     /// The revision of garbled values that were logged.
     pub logged_garbled: BTreeMap<String, Revision>,
-    /// The member list of `/failsafe` as last read: etcd is away when it is needed.
+    /// The member list of `/failsafe` as last read, for an etcd that has lost it.
     pub failsafe_members: Arc<BTreeMap<MemberName, String>>,
     /// When the disk was last told that no time is promised to a primary without etcd.
     pub time_forgotten: Option<MonoTime>,

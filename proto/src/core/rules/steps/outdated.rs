@@ -1,0 +1,47 @@
+//! S23: noticing that etcd was restored from a backup. Its record and its `/sync` are those of the past then, and a member
+//! that they name may lack what was acknowledged since.
+
+use super::epochs;
+use crate::core::judge::tenure;
+use crate::core::rules::context::Context;
+use crate::dcs::ClusterView;
+use crate::ids::Epoch;
+use crate::wal::Timeline;
+
+/// Keeps the newest state of etcd that this agent has seen, and the record with which etcd went back behind it.
+pub fn take_note(cx: &mut Context) {
+    let Some(view) = cx.view() else { return };
+    let progress = &mut cx.memory.etcd;
+    let Some(entry) = view.record.as_ref().filter(|_| tenure::is_native(view)) else {
+        *progress = Default::default();
+        return;
+    };
+    let (epoch, seq) = (entry.record.epoch, entry.record.seq);
+    // A `/sync` that is absent, because commits are asynchronous, says nothing.
+    let sync = view.sync.modified.unwrap_or(progress.newest.1);
+    let went_back = (epoch, sync) < progress.newest;
+    // A record that changes has a living owner, whose state is the present again.
+    if went_back && *progress.outdated.get_or_insert((epoch, seq)) == (epoch, seq) {
+        return;
+    }
+    (progress.newest, progress.outdated) = ((epoch, sync), None);
+}
+
+/// Whether we know of a later state of the cluster than etcd does: from memory, from our own disk, or from a peer.
+pub fn is_outdated(cx: &Context) -> bool {
+    let Some(view) = cx.view() else { return false };
+    let own = cx.sample().and_then(|sample| sample.timeline);
+    let peers = cx.seen.peers.values().filter_map(|a| a.status.as_ref());
+    let mut known = peers.map(|status| (status.epoch, status.timeline));
+    cx.memory.etcd.outdated.is_some()
+        || is_later(view, epochs::highest_epoch(cx), own)
+        || known.any(|(epoch, timeline)| is_later(view, epoch, timeline))
+}
+
+/// A leader was promoted that etcd does not know of. A timeline alone may come from a promotion by hand, and an epoch
+/// alone from an earlier cluster whose backup this one was made of.
+fn is_later(view: &ClusterView, epoch: Epoch, timeline: Option<Timeline>) -> bool {
+    let record = view.record.as_ref().filter(|_| tenure::is_native(view));
+    record.is_some_and(|entry| entry.record.epoch < epoch)
+        && timeline > Some(view.highest_timeline().unwrap_or(Timeline::FIRST))
+}

@@ -1,0 +1,14 @@
+//! How far etcd has been seen to get.
+
+use crate::ids::{Epoch, Revision};
+use serde::{Deserialize, Serialize};
+
+/// What shows that etcd was restored from a backup (S23).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct EtcdProgress {
+    /// The newest epoch of the record, and in that epoch the newest revision of `/sync`.
+    pub newest: (Epoch, Revision),
+    /// Epoch and `seq` of the record, while etcd is behind that.
+    pub outdated: Option<(Epoch, u64)>,
+}

@@ -1,0 +1,323 @@
+//! `/failsafe` as the list of members: who is in it, whose grant a leader needs, and who may take over (S20).
+
+use super::scene::*;
+use proto::core::judge::failsafe;
+use proto::dcs::{Compare, FailoverRecord, Key};
+
+fn url(name: &str) -> String {
+    format!("http://{name}:8008/patroni")
+}
+
+fn list(names: &[&str]) -> String {
+    let members = names
+        .iter()
+        .map(|name| ((*name).to_owned(), json!(url(name))));
+    Value::Object(members.collect()).to_string()
+}
+
+/// A quiet record of node1 that was challenged, with these fields changed.
+fn record(changes: Value) -> String {
+    let mut record = object(
+        json!({"v": 1, "owner": "node1", "epoch": 4, "state": "held", "seq": 3,
+        "session": "other", "api_url": url("node1"), "members": ["node1", "node2"], "w_ms": 5_600,
+        "l_ms": 5_000, "challenge_ms": 5_600, "challenger": "node2"}),
+    );
+    record.extend(object(changes));
+    Value::Object(record).to_string()
+}
+
+fn agent(name: &str, address: &str) -> String {
+    let mut record: Value = serde_json::from_str(&member(name, "replica").1).expect("JSON");
+    record["api_url"] = json!(url(address));
+    record["garden"] = json!({"protocol": 1, "record": true, "fence": true, "challenge": true});
+    record.to_string()
+}
+
+/// node2 has seen the record of node1 unchanged for a minute. Only node2 has a key.
+fn abandoned(dynamic: Value, listed: &[&str]) -> Scene {
+    scene("node2", dynamic, json!({}))
+        .key("leader", None)
+        .key("members/node1", None)
+        .key("members/node3", None)
+        .key("members/node2", Some(&agent("node2", "node2")))
+        .key("record", Some(&record(json!({}))))
+        .key("failsafe", Some(&list(listed)))
+        .with(|scene| {
+            scene.o.dcs.record_seen = Some(RecordSeen {
+                modified: Revision(5),
+                since: NOW - Duration::from_secs(60),
+            });
+            scene.o.postgres.time_promised = TimePromised::Nothing;
+            sample(scene).receiver = None;
+            for peer in ["node1", "node3"] {
+                let (asked_at, status) = (NOW, None);
+                let silence = PeerAnswer { asked_at, status };
+                scene.o.peers.insert(peer.into(), silence);
+            }
+        })
+}
+
+fn sample(scene: &mut Scene) -> &mut SqlSample {
+    match &mut scene.o.postgres.sql {
+        Sql::Sample(sample) => sample,
+        other => panic!("{other:?}"),
+    }
+}
+
+fn view(scene: &Scene) -> ClusterView {
+    scene.seen().dcs.view.expect("a view")
+}
+
+fn rule(scene: &Scene) -> String {
+    scene.job().0
+}
+
+fn granted(scene: &mut Scene) {
+    scene.o.failsafe_caller = Some(FailsafeCaller {
+        name: "node1".into(),
+        at: NOW,
+        conn_url: conn_url("node1"),
+        api_url: url("node1"),
+        slots: Default::default(),
+        hold: Some(Duration::from_millis(5_600)),
+    });
+}
+
+fn grants(scene: &Scene) -> bool {
+    failsafe::answer(&scene.seen(), &scene.m, &scene.s, &"node1".into()).is_ok()
+}
+
+const FAILOVER: &str = r#"{"member": "node2"}"#;
+
+#[test]
+fn the_list_shrinks_only_in_the_failsafe_mode_of_patroni() {
+    let written = |mode: Value| {
+        let leader = scene("node1", json!({"failsafe_mode": mode}), json!({}))
+            .key("members/node3", None)
+            .key("failsafe", Some(&list(&["node1", "node3"])));
+        let txn = failsafe::update_list(&view(&leader), &leader.s, &Default::default());
+        let txn = txn.expect("node2 is missing");
+        let new = Compare::OnLease(Key::Member("node2".into()), LeaseId(1));
+        assert!(txn.when.contains(&new), "{txn:?}");
+        txn.then
+    };
+    let all = [Op::put(Key::Failsafe, list(&["node1", "node2", "node3"]))];
+    assert_eq!(written(json!(null)), all);
+    assert_eq!(written(json!(false)), all);
+    let present = [Op::put(Key::Failsafe, list(&["node1", "node2"]))];
+    assert_eq!(written(json!(true)), present);
+}
+
+#[test]
+fn a_leader_asks_listed_and_present_members_and_continues_alone_only_if_the_owner_says_so() {
+    let asked = |mode: Value, listed: &[&str]| {
+        let leader = scene("node1", json!({"failsafe_mode": mode}), json!({}))
+            .key("members/node3", None)
+            .key("record", Some(&record(json!({}))))
+            .key("failsafe", Some(&list(listed)));
+        let members = failsafe::members_to_ask(&view(&leader), &leader.s)?;
+        let names: Vec<_> = members.keys().map(|name| name.as_str()).collect();
+        Some(names.join(" "))
+    };
+    let both = Some("node2 node3".into());
+    assert_eq!(asked(json!(null), &["node1", "node3"]), both);
+    assert_eq!(asked(json!(null), &["node1"]), None);
+    assert_eq!(asked(json!(true), &["node1"]), Some("node2".into()));
+    assert_eq!(asked(json!(true), &["node2"]), None);
+}
+
+#[test]
+fn an_unlisted_member_leads_only_if_the_last_leader_cannot_be_continuing() {
+    let after = |listed: &[&str], changes: Value| {
+        rule(&abandoned(json!({}), listed).key("record", Some(&record(changes))))
+    };
+    let others = ["node1", "node3"];
+    assert_eq!(after(&others, json!({})), "race-not-best");
+    assert_eq!(after(&others, json!({"state": "released"})), "race-claim");
+    assert_eq!(after(&["node1"], json!({})), "race-claim");
+    let older_version = json!({"api_url": null});
+    assert_eq!(after(&["node1"], older_version), "race-not-best");
+}
+
+#[test]
+fn no_request_makes_a_second_primary_unless_the_operator_overrides() {
+    let later =
+        r#"{"leader": "node1", "member": "node2", "scheduled_at": "2099-01-01T00:00:00+00:00"}"#;
+    let overriding = FailoverRecord::overriding(&"node2".into());
+    let (unlisted, listed) = (["node1", "node3"], ["node1", "node2"]);
+    for (dynamic, listed, request, expected) in [
+        (json!({}), unlisted, later, "race-not-best"),
+        (json!({}), unlisted, FAILOVER, "handover-refused"),
+        (
+            json!({}),
+            unlisted,
+            r#"{"member": "node3"}"#,
+            "race-not-best",
+        ),
+        (json!({}), unlisted, &overriding, "race-candidate"),
+        (json!({}), listed, later, "race-claim"),
+        (json!({}), listed, FAILOVER, "race-candidate"),
+        (paused(), listed, FAILOVER, "handover-refused"),
+        (paused(), listed, &overriding, "race-candidate"),
+    ] {
+        let scene = abandoned(dynamic.clone(), &listed).key("failover", Some(request));
+        assert_eq!(rule(&scene), expected, "{dynamic} {listed:?} {request}");
+    }
+}
+
+#[test]
+fn a_named_member_stops_granting_and_waits_for_its_last_grant_also_in_pause() {
+    let overriding = FailoverRecord::overriding(&"node2".into());
+    let scene = abandoned(paused(), &["node1", "node2"]).with(granted);
+    assert!(grants(&scene));
+    let named = scene.key("failover", Some(&overriding));
+    assert!(!grants(&named));
+    assert!(!rule(&named).starts_with("race-"), "{}", rule(&named));
+    let by_leader_key = named.key("record", None);
+    assert_eq!(rule(&by_leader_key), "race-not-allowed");
+}
+
+#[test]
+fn a_standby_follows_the_leader_to_which_it_grants_time() {
+    let scene = abandoned(json!({}), &["node1", "node2"]).down();
+    assert_eq!(rule(&scene), "start-alone");
+    let (rule, job) = scene.with(granted).job();
+    assert_eq!(rule, "start-standby");
+    let follows_it =
+        |job| matches!(job, Job::StartStandby { follow, .. } if follow == follows("node1"));
+    assert!(job.is_some_and(follows_it));
+}
+
+#[test]
+fn a_synchronous_standby_with_etcd_grants_time_only_while_it_streams() {
+    let sync = r#"{"leader": "node1", "sync_standby": "node2"}"#;
+    let scene = abandoned(json!({"synchronous_mode": true}), &["node1", "node2"]);
+    assert!(grants(&scene), "no commit waits for it");
+    let scene = scene.key("sync", Some(sync));
+    assert!(!grants(&scene));
+    assert!(grants(&scene.clone().with(|s| s.o.dcs.confirmed = false)));
+    assert!(grants(&scene.with(|scene| {
+        sample(scene).receiver = Some(Receiver {
+            status: "streaming".into(),
+            ..Receiver::default()
+        });
+    })));
+}
+
+#[test]
+fn no_time_is_granted_beside_an_agent_that_the_leader_does_not_ask() {
+    let beside = |name: &str, address: &str| {
+        let scene = abandoned(json!({}), &["node1", "node2"]);
+        grants(&scene.key(&format!("members/{name}"), Some(&agent(name, address))))
+    };
+    assert!(beside("node1", "node1"));
+    assert!(!beside("node1", "copy"));
+    assert!(!beside("node3", "node3"));
+}
+
+#[test]
+fn a_record_with_our_name_from_another_address_is_waited_for() {
+    let after = |address: &str, seconds: u64| {
+        let record = record(json!({"owner": "node2", "api_url": url(address)}));
+        let scene = abandoned(json!({}), &["node2"]).key("record", Some(&record));
+        rule(&scene.with(|scene| {
+            let seen = scene.o.dcs.record_seen.as_mut().expect("seen");
+            seen.since = NOW - Duration::from_secs(seconds);
+        }))
+    };
+    assert_eq!(after("node2", 0), "race-claim");
+    assert_eq!(after("elsewhere", 5), "race-not-allowed");
+    assert_eq!(after("elsewhere", 6), "race-claim");
+}
+
+#[test]
+fn an_absent_member_is_forgotten_with_its_slot() {
+    let status = |slots: &str| format!(r#"{{"optime":100,"retain_slots":[{slots}]}}"#);
+    let leader = scene("node1", json!({}), json!({}))
+        .key("members/node3", None)
+        .key("status", Some(&status(r#""node2","node3""#)))
+        .key("failsafe", Some(&list(&["node1", "node2", "node3"])));
+    let forget = |scene: &Scene, name: &str| failsafe::forget(&view(scene), &name.into());
+    let missing = failsafe::missing(&view(&leader), &leader.s.cluster);
+    assert_eq!(missing, ["node3".into()]);
+    let rest = [
+        Op::put(Key::Failsafe, list(&["node1", "node2"])),
+        Op::put(Key::Status, status(r#""node2""#)),
+    ];
+    assert_eq!(forget(&leader, "node3").expect("absent").then, rest);
+    assert!(forget(&leader, "node2").is_err_and(|why| why.contains("still has its key")));
+    assert!(forget(&leader, "node9").is_err_and(|why| why.contains("knows no member")));
+    let leaderless = leader.clone().key("leader", None);
+    assert!(forget(&leaderless, "node3").is_err_and(|why| why.contains("no leader")));
+
+    let (mut memory, config) = (SlotMemory::default(), &leader.s.cluster);
+    let mut retained = |scene: &Scene| memory.retain(&view(scene), &scene.s.me, config, NOW);
+    assert_eq!(retained(&leader), ["node1", "node2", "node3"]);
+    let forgotten = leader.clone().key("status", Some(&status(r#""node2""#)));
+    assert_eq!(retained(&forgotten), ["node1", "node2"]);
+}
+
+#[test]
+fn a_promise_is_withdrawn_when_a_takeover_by_promises_is_off() {
+    let sync = r#"{"leader": "node1", "sync_standby": "node2"}"#;
+    for (dynamic, expected) in [
+        (json!({"synchronous_mode": true}), "wait-promises"),
+        (json!({"synchronous_mode": true, "pause": true}), "withdraw"),
+        (json!({"synchronous_mode": false}), "withdraw"),
+    ] {
+        let scene = abandoned(dynamic, &["node1", "node2"]).key("sync", Some(sync));
+        let promised = scene.with(|scene| {
+            scene.o.dcs.record_seen = None;
+            scene.o.postgres.promised = Some(Epoch(4));
+        });
+        assert_eq!(rule(&promised), expected);
+    }
+}
+
+/// The record is of epoch 4, and etcd knows of no promotion.
+#[test]
+fn after_a_restore_of_etcd_only_the_last_leader_leads_by_itself() {
+    let after = |epoch: u64, timeline: u32, led: bool| {
+        rule(&abandoned(json!({}), &["node1", "node2"]).with(|scene| {
+            let (epoch, native) = (Epoch(epoch), true);
+            scene.o.postgres.wal_epoch = epoch;
+            scene.o.postgres.led = led.then_some(Led { epoch, native });
+            sample(scene).timeline = Some(Timeline(timeline));
+        }))
+    };
+    assert_eq!(after(5, 2, false), "race-not-allowed");
+    assert_eq!(after(5, 2, true), "race-claim");
+    assert_eq!(
+        after(5, 1, false),
+        "race-claim",
+        "an epoch of another cluster"
+    );
+    assert_eq!(after(4, 2, false), "race-claim", "a promotion by hand");
+}
+
+#[test]
+fn a_record_stays_visible_while_a_listed_member_is_absent() {
+    let quiet = |listed: &[&str]| {
+        let visible = record(json!({"challenge_ms": null, "challenger": null}));
+        let scene = abandoned(json!({}), listed)
+            .key("record", Some(&visible))
+            .key("members/node1", Some(&agent("node1", "node1")));
+        let leader = scene.with(|scene| {
+            scene.s = settings("node1", json!({}), json!({}));
+            scene.o.dcs.held = Some(HeldRecord {
+                epoch: Epoch(4),
+                sent_at: NOW,
+                length: Duration::from_secs(5),
+                modified: Revision(5),
+                seq: 3,
+            });
+        });
+        let goal = leader.decide().0.standing.goal;
+        matches!(
+            goal,
+            proto::core::decision::LeaseGoal::Record { quiet: true, .. }
+        )
+    };
+    assert!(quiet(&["node1", "node2"]));
+    assert!(!quiet(&["node1", "node2", "node3"]));
+}
