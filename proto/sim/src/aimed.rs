@@ -1,6 +1,7 @@
 //! Schedules that are aimed at one mistake: what must meet for it to do harm is written down, random times
 //! within that do the rest. Without the mistake each of them must pass, like any other.
 
+mod lasting;
 mod shapes;
 
 use super::clock::{MS, T};
@@ -393,7 +394,7 @@ fn family(mutation: Mutation) -> Option<(Shape, Family)> {
         Mutation::RequestsKept => (STRICT, asked_without_leader),
         Mutation::UnfinishedHidden => (PLAIN, half_a_copy),
         Mutation::WipeUnchecked => (PLAIN, copy_of_a_standby),
-        _ => return None,
+        _ => return lasting::family(mutation),
     };
     Some(found)
 }

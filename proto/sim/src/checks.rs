@@ -1,16 +1,16 @@
 //! What must hold at every moment.
 
+mod commits;
+mod restored;
 mod settled;
+mod writes;
 
 use super::clock::{SEC, T};
-use super::mutation::Mutation;
 use super::network::{CLIENT, Plane};
 use super::postgres::Branch;
-use super::story::Tag;
 use super::world::World;
-use proto::core::seen::{ControlState, DataDir};
-use proto::dcs::txn::{Compare, Op, Txn};
-use proto::dcs::{Entry, Key, LeaseRecord, RecordState, SyncRecord};
+use proto::core::seen::DataDir;
+use proto::dcs::{RecordState, SyncRecord};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -38,6 +38,19 @@ pub struct Checks {
     pub lease_gone: BTreeSet<usize>,
     /// Systems that were put into `/initialize`.
     systems: BTreeSet<String>,
+    /// etcd was replaced by an empty one, or restored from a snapshot.
+    pub wiped: bool,
+    pub restored: bool,
+    /// The last epoch before the restore.
+    restored_after: u64,
+    /// A member could not know of the restore.
+    pub forgotten: bool,
+    /// An operator has taken a member out of `/failsafe`.
+    pub list_shrank: bool,
+    /// The primary that must outlast a full etcd.
+    pub spared: Option<usize>,
+    /// The last commit, or the last moment at which none could be expected.
+    pub writes_due_from: T,
     pub clean_claims: u64,
     pub acks: u64,
     pub strict_acks: u64,
@@ -101,6 +114,12 @@ impl World {
     /// An agent begins. Epochs are remembered by agents when the record cannot be read.
     pub fn agent_began(&mut self, n: usize) {
         self.agent_is_back(n);
+        let past = self
+            .record()
+            .is_none_or(|r| r.epoch.0 <= self.checks.restored_after);
+        if self.checks.restored && past {
+            self.past_is_forgotten();
+        }
         if self.checks.left_alone.remove(&n) {
             self.checks.by_hand.insert(n, self.now);
         }
@@ -144,7 +163,7 @@ impl World {
         if let Some(other) = others.iter().find(|m| same_system(m)).copied() {
             if self.is_cut_off(other) {
                 self.story.reach("old-primary-cut-off");
-            } else if !self.paused() && !self.checks.lease_broken {
+            } else if !self.is_paused_by_patronis_rules(other) && !self.checks.lease_broken {
                 let names = (&self.names[n], &self.names[other]);
                 self.fail(format!(
                     "S2x: {} {how} while {} is still writable",
@@ -154,6 +173,15 @@ impl World {
         }
         self.checks.latest = Some(n);
         self.holds_everything(n);
+    }
+
+    /// In pause it has no deadline, and without a record no member can tell whether `/leader` was released or has expired.
+    fn is_paused_by_patronis_rules(&self, n: usize) -> bool {
+        let guard = self.nodes[n].guard.as_ref();
+        let native = self
+            .record()
+            .is_some_and(|r| r.state != RecordState::Compatible);
+        self.paused() && !native && guard.is_none_or(|g| g.clock.armed().is_none())
     }
 
     /// What a dead guardian's witness is ending on a machine that stands still runs no more before that is done.
@@ -194,7 +222,10 @@ impl World {
         let taken = self.branches[..ours]
             .iter()
             .any(|b| b.tli == number && made(b));
-        if taken && self.checks.by_hand.is_empty() {
+        // The numbers are kept in etcd, under the name of the member.
+        let lost = self.checks.restored || self.checks.wiped;
+        let cloned = self.nodes.iter().any(|node| node.is_copy);
+        if taken && self.checks.by_hand.is_empty() && !lost && !cloned {
             self.fail(format!(
                 "S4: {} makes timeline {number} a second time",
                 self.names[n]
@@ -225,7 +256,11 @@ impl World {
 
     /// S2: whatever writes does so before its deadline and F have passed.
     pub fn commit_is_guarded(&mut self, n: usize) {
-        if self.paused() || self.excused(n) || self.is_stranger(n) {
+        let unaware = self.nodes[n]
+            .agent
+            .as_ref()
+            .is_some_and(|a| a.s.cluster.pause);
+        if self.paused() || unaware || self.excused(n) || self.is_stranger(n) {
             return;
         }
         let now = self.local(n);
@@ -268,6 +303,7 @@ impl World {
 
     /// PostgreSQL lets a commit return.
     pub fn acknowledge(&mut self, n: usize, commit: usize) {
+        self.checks.writes_due_from = self.now;
         if !self.net.ok(Plane::Client, n, CLIENT) {
             return;
         }
@@ -275,7 +311,7 @@ impl World {
         self.checks.acks += 1;
         // Synchronous mode is in force where the primary and etcd say so.
         let strict = self.config.is_synchronous() && self.sync_key().is_active();
-        if !strict || self.excused(n) || self.is_stranger(n) {
+        if !strict || self.checks.forgotten || self.excused(n) || self.is_stranger(n) {
             return;
         }
         self.commits[commit].strict = true;
@@ -307,6 +343,7 @@ impl World {
         };
         let node = &self.nodes[n];
         let strict = self.config.is_synchronous() && self.sync_key().is_active();
+        let strict = strict && !self.checks.forgotten;
         if !node.pg.writable() || node.frozen > 0 || !strict || !self.announced(n) {
             return;
         }
@@ -322,105 +359,6 @@ impl World {
         }
         self.nodes[n].pg.recovered = None;
         self.story.reach("read-after-crash");
-    }
-
-    // --- etcd -------------------------------------------------------------------------------------
-
-    pub fn record(&self) -> Option<LeaseRecord> {
-        self.reader.record(self.store.get("record")?)
-    }
-
-    /// Every commit to etcd.
-    pub fn committed(&mut self, by: Option<usize>, txn: &Txn, before: Option<&Entry>) {
-        for op in &txn.then {
-            match op {
-                Op::Put {
-                    key: Key::Record,
-                    value,
-                    ..
-                } => {
-                    if let Ok(record) = serde_json::from_str::<LeaseRecord>(value) {
-                        let before = before.and_then(|entry| self.reader.record(entry));
-                        self.record_committed(by, txn, before.as_ref(), &record);
-                    }
-                }
-                Op::Put {
-                    key: Key::Initialize,
-                    value,
-                    ..
-                } if !value.is_empty() && by.is_some() => {
-                    self.checks.systems.insert(value.clone());
-                    if self.checks.systems.len() > 1 {
-                        let systems = self.checks.systems.clone();
-                        self.fail(format!("S22: two clusters were made: {systems:?}"));
-                    }
-                }
-                Op::Delete(Key::Leader) => self.released(by, "deleted /leader"),
-                Op::Put { .. } | Op::Delete(_) => {}
-            }
-        }
-    }
-
-    fn record_committed(
-        &mut self,
-        by: Option<usize>,
-        txn: &Txn,
-        before: Option<&LeaseRecord>,
-        now: &LeaseRecord,
-    ) {
-        if now.epoch.0 < self.checks.highest_epoch {
-            let high = self.checks.highest_epoch;
-            self.fail(format!("S4: epoch {} after {high}", now.epoch));
-        }
-        let other = before.is_some_and(|b| {
-            b.owner != now.owner || (b.session != now.session && now.state == RecordState::Held)
-        });
-        if other && before.is_some_and(|b| b.epoch >= now.epoch) {
-            self.fail(format!("S4: {} took epoch {} over", now.owner, now.epoch));
-        }
-        if now.epoch.0 > self.checks.highest_epoch {
-            self.checks.highest_epoch = now.epoch.0;
-            self.checks.epochs += 1;
-            let fenced = txn
-                .when
-                .iter()
-                .any(|c| matches!(c, Compare::Unchanged(Key::Fence(_), _)));
-            let fenced = fenced
-                || (self.has(Mutation::FenceNotCompared)
-                    && self
-                        .store
-                        .snap
-                        .entries
-                        .keys()
-                        .any(|k| k.starts_with("fence/")));
-            if fenced {
-                self.checks.fenced.insert(now.epoch.0);
-                self.story.reach("fenced-claim-won");
-            }
-            let (epoch, owner) = (now.epoch, now.owner.clone());
-            self.note(Tag::Etcd, || {
-                format!(
-                    "epoch {epoch} goes to {owner}{}",
-                    if fenced { ", by promises" } else { "" }
-                )
-            });
-        }
-        if now.state == RecordState::Released {
-            self.released(by, "released its record");
-        }
-    }
-
-    /// S10: released means that nothing is left which may write, also no end of a stop.
-    fn released(&mut self, by: Option<usize>, what: &str) {
-        let Some(n) = by else { return };
-        let node = &self.nodes[n];
-        let ends = node.pg.run == super::postgres::Run::Stopping && !node.pg.in_recovery;
-        // Whatever outlives a postmaster after its shutdown checkpoint archives or sends.
-        let ended = node.disk.state == ControlState::ShutDown;
-        let may_write = (node.pg.writable() || ends) && !ended;
-        if may_write && !self.paused() && !self.excused(n) {
-            self.fail(format!("S10: {} {what} while it can write", self.names[n]));
-        }
     }
 
     // --- data -------------------------------------------------------------------------------------

@@ -1,6 +1,6 @@
 //! True time, and the clocks of the machines, which start anywhere and drift.
 
-use proto::time::MonoTime;
+use proto::time::{MonoTime, WallTime};
 use std::time::Duration;
 
 /// True time in nanoseconds since the run began. No machine knows it.
@@ -34,6 +34,11 @@ impl Clock {
 fn drifted(t: T, ppm: i64) -> i64 {
     let drift = i64::try_from(t).unwrap_or(0).saturating_mul(ppm) / 1_000_000;
     i64::try_from(t).unwrap_or(0).saturating_add(drift)
+}
+
+/// What every machine's wall clock shows.
+pub fn wall(t: T) -> WallTime {
+    WallTime(1_767_225_600_000 + i64::try_from(t / MS).unwrap_or(0))
 }
 
 pub fn dur(t: T) -> Duration {

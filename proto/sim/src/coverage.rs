@@ -61,6 +61,23 @@ const MARKS: &[(&str, &str)] = &[
         "operator-asks-for-nonsense",
         "a person asked for what cannot be",
     ),
+    (
+        "member-forgotten",
+        "an operator removed an absent member from the list",
+    ),
+    ("member-renamed", "a member started under a new name"),
+    (
+        "patroni-joins-or-leaves",
+        "a member's software was exchanged",
+    ),
+    (
+        "restore-noticed",
+        "etcd was restored under agents that had seen its last state",
+    ),
+    (
+        "response-to-a-write-lost",
+        "a member was isolated just after its write was committed",
+    ),
     ("job-failed", "a job failed"),
     ("operator-copies-anew", "a person had a member copied anew"),
 ];

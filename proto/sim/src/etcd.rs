@@ -65,6 +65,14 @@ impl Store {
         self.log.clear();
     }
 
+    /// Another cluster takes its place, with the keys and leases of a snapshot.
+    pub fn restore(&mut self, snapshot: Self) {
+        self.wipe();
+        self.snap.revision = snapshot.snap.revision;
+        self.snap.entries = snapshot.snap.entries;
+        self.leases = snapshot.leases;
+    }
+
     pub fn grant(&mut self, now: T, seconds: u64) -> (LeaseId, T) {
         let ttl = seconds.max(2) * SEC;
         let id = self.next_lease;

@@ -1,5 +1,6 @@
 //! What goes wrong: a list of faults with times, so that a failing run can be told again with fewer.
 
+mod changes;
 mod effects;
 
 use super::clock::{MS, SEC, T};
@@ -69,6 +70,21 @@ kinds! {
     FilesBroken = "a mistake in a configuration file",
     LoginsRefused = "PostgreSQL refuses logins",
     EtcdFull = "etcd is full",
+    EtcdRestored = "etcd is restored from a snapshot",
+    EtcdLate = "every response of etcd takes 1.2 s",
+    AddressReused = "machine loses power, and another one gets its address",
+    CutAfterWrite = "machine isolated between a write to etcd and its response",
+    Scheduled = "switchover scheduled",
+    NoFailover = "tag nofailover",
+    NoSync = "tag nosync",
+    Ttl = "ttl changes",
+    Profile = "garden.profile changes",
+    SyncMode = "synchronous_mode changes",
+    FailsafeMode = "failsafe_mode changes",
+    Renamed = "a member restarts under a new name",
+    Forget = "gardenctl forget",
+    Cloned = "a copy of the only member starts at another address",
+    Patroni = "a member follows only Patroni's rules",
 }
 
 impl Kind {
@@ -127,6 +143,21 @@ impl Fault {
         }
     }
 
+    /// A fault of a long schedule. It may outlast `ttl` several times, and it often begins just when an earlier one begins
+    /// or ends, while the cluster is reacting to that.
+    pub fn prolonged(mut self, rng: &mut fastrand::Rng, earlier: &[Self]) -> Self {
+        let brief = matches!(self.kind, Kind::EtcdLeaderChange | Kind::StaleReads);
+        if !brief && rng.u32(0..3) > 0 {
+            self.lasts = rng.u64(22_000..70_000) * MS;
+        }
+        if let Some(other) = rng.choice(earlier).filter(|_| rng.bool()) {
+            let edge = other.at + if rng.bool() { other.lasts } else { 0 };
+            let near = (edge + rng.u64(0..4_000) * MS).saturating_sub(2_000 * MS);
+            self.at = near.min(60 * SEC);
+        }
+        self
+    }
+
     /// A site loses power, an update restarts every server, somebody gives all of them the same file: what happens to
     /// one machine may happen to all of them within moments, and not end at once.
     pub fn here_or_everywhere(self, rng: &mut fastrand::Rng, nodes: usize) -> Vec<Self> {
@@ -168,7 +199,7 @@ impl World {
 
     /// Who can write, as far as a fault may aim.
     pub fn primary(&self) -> Option<usize> {
-        (0..self.nodes.len()).find(|n| self.nodes[*n].pg.writable())
+        (0..self.nodes.len()).find(|n| self.nodes[*n].pg.writable() && !self.nodes[*n].is_copy)
     }
 
     pub fn fault(&mut self, index: usize, begins: bool) {
@@ -202,6 +233,11 @@ impl World {
                 fault.dice % 8
             )
         });
+        self.checks.writes_due_from = self.now;
+        if !begins && fault.lasts > 12 * SEC {
+            self.request_is_seen_late();
+        }
+        self.watch_full_etcd(&fault, node, begins);
         self.apply(&fault, node, other, begins);
         self.relink();
     }

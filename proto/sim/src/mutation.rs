@@ -46,6 +46,7 @@ mutations! {
     EpochReused = "a takeover keeps the epoch",
     // Promises and positions.
     PromiseForgotten = "a restarted agent has forgotten its promise",
+    PromiseKept = "a promise is not withdrawn once there are enough of them",
     StreamNotCut = "a promise does not cut the stream",
     WithdrawDiskFirst = "the disk forgets a promise before etcd does",
     EpochUntold = "a primary that finds etcd emptied is not told that others have led since",
@@ -64,7 +65,17 @@ mutations! {
     // Failsafe mode.
     FailsafeMajority = "one member's consent is taken for all",
     FailsafeForgotten = "a member that consented leads all the same",
+    OnlyListedAsked = "a member is not asked while the write that lists it has no response",
+    ListShrinks = "by default a member leaves the list with its key, and a lone leader continues",
+    GrantWithoutStream = "a standby grants time to a leader that it does not follow",
+    PauseBreaksGrant = "in pause a named member takes over in spite of its grant",
+    // Identity, and an etcd of the past.
+    NamesakeTrusted = "a record with our name is ours, wherever it was written",
+    AnswerUnchecked = "whoever responds at a member's address is that member",
+    RestoreUnnoticed = "a /sync that was restored from a snapshot counts",
     // People.
+    ScheduledCounts = "a switchover that is scheduled for later counts in an election",
+    OverrideImplied = "any manual failover makes a member lead that the leader does not ask",
     RequestsKept = "what a member cannot do now waits for a better day",
     // Data.
     UnfinishedHidden = "a copy that was left half done passes for data",

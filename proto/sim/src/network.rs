@@ -9,6 +9,8 @@ pub const MAX: usize = 7;
 pub const ETCD: usize = 5;
 pub const CLIENT: usize = 6;
 
+const LATE: T = 600 * MS;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Plane {
     Etcd,
@@ -17,11 +19,21 @@ pub enum Plane {
     Client,
 }
 
+/// Who responds at a REST address.
+#[derive(Clone, Copy, Debug)]
+pub enum Responder {
+    Member(usize),
+    /// The primary of another cluster, whose members have the same names.
+    Stranger,
+}
+
 #[derive(Clone, Debug, Default)]
 pub struct Net {
     cut: [[[u8; MAX]; MAX]; 4],
     /// Longest extra delay per plane.
     pub slow: [T; 4],
+    /// Faults that delay every message to and from etcd by [`LATE`].
+    pub late: u32,
     /// Chance in percent that an answer of etcd is lost.
     pub lossy: u32,
 }
@@ -45,7 +57,8 @@ impl Net {
     }
 
     pub fn latency(&self, plane: Plane, rng: &mut fastrand::Rng) -> T {
-        let base = rng.u64(MS / 5..2 * MS);
+        let late = plane == Plane::Etcd && self.late > 0;
+        let base = rng.u64(MS / 5..2 * MS) + if late { LATE } else { 0 };
         match self.slow[plane as usize] {
             0 => base,
             extra => base + rng.u64(0..extra),

@@ -4,13 +4,14 @@
 //! They ask in every state, also in the wrong one, twice, and for what cannot be. What they ask for is
 //! done soon or not at all: [`World::is_timely`].
 
-use super::clock::{SEC, T};
-use super::faults::Kind;
+use super::clock::{SEC, T, wall};
+use super::faults::{Fault, Kind};
 use super::postgres::Disk;
 use super::world::World;
+use proto::core::judge::failsafe;
 use proto::core::seen::{DataDir, Job, ReinitWish, RestartWish, StopReason};
 use proto::dcs::txn::{Op, Txn};
-use proto::dcs::{FailoverRecord, Key};
+use proto::dcs::{ClusterView, FailoverRecord, Key};
 use proto::ids::LeaseId;
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -56,6 +57,11 @@ impl World {
             "late: n{n} begins {}, which somebody asked for {ago} s ago",
             job.label()
         ));
+    }
+
+    /// A long fault has ended. The leader may see the request in etcd only now, and cannot tell its age.
+    pub fn request_is_seen_late(&mut self) {
+        self.people.handover = self.people.handover.max(self.now);
     }
 
     /// What this member was asked for and neither does nor refuses.
@@ -209,14 +215,39 @@ impl World {
         let stored = stored.and_then(|entry| serde_json::from_str(&entry.value).ok());
         let mut doc: serde_json::Map<String, Value> = stored.unwrap_or_else(|| self.doc.clone());
         doc.insert(key.to_owned(), value);
+        self.config_is(doc.clone());
+        self.write_by_hand(Op::put(Key::Config, Value::Object(doc).to_string()));
+    }
+
+    /// The checks go by this configuration from now on.
+    pub fn config_is(&mut self, doc: serde_json::Map<String, Value>) {
         let was_paused = self.config.pause;
         self.config = proto::config::ClusterConfig::parse(&doc);
-        self.doc.clone_from(&doc);
+        self.doc = doc;
         if was_paused && !self.config.pause {
             self.pause_ended();
         }
-        let put = Op::put(Key::Config, Value::Object(doc).to_string());
-        self.commit_to_etcd(None, &Txn::always(vec![put]), LeaseId(0));
+        if !self.config.is_synchronous() {
+            // An asynchronous election may choose a standby that lacks them.
+            self.commits.iter_mut().for_each(|c| c.strict = false);
+        }
+    }
+
+    /// For a time within the fault, or for eight hours later. The operator cancels what is left when the fault ends.
+    pub fn schedule_switchover(&mut self, fault: &Fault, to: usize, begins: bool) {
+        let request = self.store.get("failover");
+        if !begins && request.is_some_and(|entry| entry.value.contains("scheduled_at")) {
+            return self.write_by_hand(Op::put(Key::Failover, "{}"));
+        }
+        let leader = self.store.get("leader").filter(|_| begins);
+        let Some(leader) = leader.map(|entry| entry.value.as_str().into()) else {
+            return;
+        };
+        let soon = fault.dice.is_multiple_of(2);
+        let at = self.now + if soon { fault.lasts / 2 } else { 28_800 * SEC };
+        let (candidate, time) = (Some(&self.names[to]), wall(at).to_iso());
+        self.write_request(FailoverRecord::value(Some(&leader), candidate, Some(&time)));
+        self.people.handover = at;
     }
 
     /// What `POST /switchover` and `/failover` write, and what a control tool writes that reaches no
@@ -251,6 +282,19 @@ impl World {
         self.write_request(value);
     }
 
+    /// `gardenctl forget` for a listed member without a key, although it may return.
+    pub fn forget_an_absent_member(&mut self) {
+        let view = ClusterView::read(&self.store.snap);
+        let Some(name) = failsafe::absent(&view).next() else {
+            return;
+        };
+        if let Ok(txn) = failsafe::forget(&view, name) {
+            self.story.reach("member-forgotten");
+            self.checks.list_shrank = true;
+            self.commit_to_etcd(None, &txn, LeaseId(0));
+        }
+    }
+
     fn write_request(&mut self, value: String) {
         self.people.handover = self.now;
         self.write_by_hand(Op::put(Key::Failover, value));
@@ -281,7 +325,7 @@ impl World {
     /// count, if there is another.
     pub fn operator_names_the_best(&mut self) {
         let initialize = self.store.get("initialize");
-        if self.store.get("leader").is_some() || initialize.is_some_and(|e| e.value.is_empty()) {
+        if self.primary().is_some() || initialize.is_some_and(|e| e.value.is_empty()) {
             return;
         }
         let place = |n: &usize| {
@@ -289,12 +333,13 @@ impl World {
             let led = !self.checks.hand_made.contains(&disk.branch);
             (led, self.branches[disk.branch].tli, disk.flush)
         };
-        let has_data = |n: &usize| self.nodes[*n].disk.dir == DataDir::Initialised;
+        let has_data =
+            |n: &usize| self.nodes[*n].disk.dir == DataDir::Initialised && !self.nodes[*n].is_copy;
         let whole = (0..self.nodes.len()).filter(has_data);
         let Some(best) = whole.max_by_key(place) else {
             return;
         };
         self.story.reach("operator-names-candidate");
-        self.write_request(FailoverRecord::value(None, Some(&self.names[best]), None));
+        self.write_request(FailoverRecord::overriding(&self.names[best]));
     }
 }

@@ -1,100 +1,15 @@
 //! One seed, one run: a cluster that is already healthy, faults, then peace, in which it must become
 //! healthy again.
 
+mod plan;
+
+pub use plan::{Plan, Shape};
+
 use super::clock::{SEC, T, nanos};
 use super::faults::{Fault, Kind};
-use super::mutation::Mutation;
 use super::story::Story;
 use super::world::World;
-use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
-
-/// What kind of cluster a seed gets.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Shape {
-    pub nodes: usize,
-    pub sync: &'static str,
-    pub strict: bool,
-    pub count: u32,
-    pub native: bool,
-    pub quorum_failover: bool,
-    pub profile: &'static str,
-    pub failsafe: bool,
-    pub start_timeout: u32,
-    pub rewind: bool,
-    /// Whether a member may throw diverged data away by itself.
-    pub wipe: bool,
-    /// `primary_race_backoff` in seconds.
-    pub backoff: u32,
-    /// The record is written when somebody doubts the leader, and not all the time.
-    pub quiet: bool,
-}
-
-impl Shape {
-    pub fn random(rng: &mut fastrand::Rng) -> Self {
-        let nodes = [3, 3, 3, 3, 3, 3, 3, 3, 3, 3, 3, 3, 3, 3, 2, 2, 2, 2, 5, 1][rng.usize(0..20)];
-        let sync = match nodes {
-            1 => "off",
-            _ => ["off", "on", "quorum", "quorum"][rng.usize(0..4)],
-        };
-        Self {
-            nodes,
-            sync,
-            strict: sync != "off" && rng.u32(0..3) == 0,
-            count: 1 + u32::from(nodes > 2 && rng.u32(0..4) == 0),
-            native: rng.u32(0..5) > 0,
-            quorum_failover: rng.u32(0..4) > 0,
-            profile: ["tuned", "tuned", "fast", "safe"][rng.usize(0..4)],
-            failsafe: rng.u32(0..8) == 0,
-            start_timeout: [300, 300, 0][rng.usize(0..3)],
-            rewind: rng.u32(0..6) > 0,
-            wipe: rng.u32(0..10) > 0,
-            backoff: if rng.u32(0..20) == 0 { 6 } else { 0 },
-            quiet: rng.u32(0..4) > 0,
-        }
-    }
-
-    pub fn document(&self) -> Map<String, Value> {
-        let mode = match self.sync {
-            "on" => json!(true),
-            "quorum" => json!("quorum"),
-            _ => json!(false),
-        };
-        let doc = json!({
-            "ttl": 20,
-            "loop_wait": 5,
-            "retry_timeout": 5,
-            "synchronous_mode": mode,
-            "synchronous_mode_strict": self.strict,
-            "synchronous_node_count": self.count,
-            "primary_start_timeout": self.start_timeout,
-            // Nobody has chosen, where the record is quiet.
-            "failsafe_mode": if self.failsafe || !self.quiet { json!(self.failsafe) } else { Value::Null },
-            "primary_race_backoff": self.backoff,
-            "postgresql": {"use_slots": false},
-            "garden": {
-                "profile": self.profile,
-                "record_lease": self.native,
-                "quorum_failover": self.quorum_failover,
-                "quiet_lease": self.quiet,
-            },
-        });
-        doc.as_object().cloned().unwrap_or_default()
-    }
-}
-
-/// A run as it is asked for.
-#[derive(Clone, Debug)]
-pub struct Plan {
-    pub seed: u64,
-    pub shape: Shape,
-    pub faults: Vec<Fault>,
-    /// The faults come while the cluster is being made.
-    pub birth: bool,
-    pub mutation: Option<Mutation>,
-    /// All members have one WAL archive.
-    pub archive: bool,
-}
 
 /// A run as it ended.
 #[derive(Clone, Debug, Default)]
@@ -122,91 +37,6 @@ impl Outcome {
     pub fn reached(&self, what: &str) -> bool {
         self.count(what) > 0
     }
-}
-
-impl Plan {
-    /// Swarm: each seed mixes a few kinds of faults, so that rare pairs meet.
-    pub fn of_seed(seed: u64) -> Self {
-        let mut rng = fastrand::Rng::with_seed(seed ^ 0x5eed);
-        let shape = Shape::random(&mut rng);
-        let birth = rng.u32(0..40) == 0;
-        Self {
-            archive: seed.is_multiple_of(4),
-            ..Self::among(Kind::ALL, shape, birth, seed, &mut rng)
-        }
-    }
-
-    /// Faults of these kinds only.
-    pub fn among(
-        kinds: &[Kind],
-        shape: Shape,
-        birth: bool,
-        seed: u64,
-        rng: &mut fastrand::Rng,
-    ) -> Self {
-        let mut kinds: Vec<Kind> = kinds.to_vec();
-        kinds.retain(|kind| fits(*kind, &shape) && (!birth || may_meet_a_birth(*kind)));
-        rng.shuffle(&mut kinds);
-        kinds.truncate(rng.usize(1..6));
-        let count = match rng.usize(0..18) {
-            0 => 0,
-            roll => [1, 1, 1, 1, 2, 2, 2, 3, 3, 4, 4, 6][roll % 12],
-        };
-        let window = match (birth, count) {
-            (true, _) => 4 * SEC,
-            (false, 0 | 1) => SEC,
-            (false, _) => rng.u64(1..10) * SEC,
-        };
-        let faults = (0..count)
-            .flat_map(|_| {
-                let kind = kinds[rng.usize(0..kinds.len())];
-                let fault = Fault::random(rng, kind, shape.nodes, window);
-                fault.here_or_everywhere(rng, shape.nodes)
-            })
-            .collect();
-        Self {
-            seed,
-            shape,
-            faults,
-            birth,
-            mutation: None,
-            archive: false,
-        }
-    }
-
-    fn has(&self, kind: Kind) -> bool {
-        self.faults.iter().any(|fault| fault.kind == kind)
-    }
-}
-
-/// Faults that break what this kind of cluster does not promise are left out.
-fn fits(kind: Kind, shape: &Shape) -> bool {
-    match kind {
-        // A compatible lease cannot outlive what etcd does to it.
-        Kind::LeaseRevoked | Kind::LeaderDeleted => shape.native,
-        Kind::RecordDeleted | Kind::RecordGarbled => shape.native,
-        Kind::Switchover | Kind::SwitchoverTo | Kind::Failover => shape.nodes > 1,
-        Kind::CutAgents | Kind::CutPg | Kind::FlapPg | Kind::SlowPg => shape.nodes > 1,
-        Kind::NodeCount => shape.nodes > 2 && shape.sync != "off",
-        _ => true,
-    }
-}
-
-/// What people and etcd do to a cluster that stands is left out while it is being made.
-fn may_meet_a_birth(kind: Kind) -> bool {
-    !matches!(
-        kind,
-        Kind::EtcdWiped
-            | Kind::RecordDeleted
-            | Kind::LeaderDeleted
-            | Kind::RecordGarbled
-            | Kind::OtherSystem
-            | Kind::PromotedByHand
-            | Kind::Reinitialize
-            | Kind::Pause
-            | Kind::NodeCount
-            | Kind::DataHidden
-    )
 }
 
 /// Healthy clusters, one of each shape, made once.
@@ -295,7 +125,15 @@ fn run_plan(plan: &Plan, nursery: &mut Nursery, told: bool) -> Outcome {
     world.plan_faults(&plan.faults);
     let began = world.now;
     let ends = plan.faults.iter().map(|f| f.at + f.lasts);
-    world.run_for(ends.max().unwrap_or(0).min(30 * SEC) + SEC);
+    let end = began + ends.max().unwrap_or(0) + SEC;
+    let (more, unaided) = (more_patience(&world, plan), !needs_an_operator(plan));
+    world.checks.writes_due_from = began;
+    while world.now < end && world.failed.is_none() {
+        world.run_until(end.min(world.now + SEC));
+        if unaided {
+            world.expect_writes(more);
+        }
+    }
     promised_time(&mut world, plan);
     if world.failed.is_none() {
         world.heal();
@@ -337,6 +175,13 @@ fn outcome(world: World, failed: Option<String>) -> Outcome {
     }
 }
 
+/// After these the cluster may wait for an operator, who comes when the faults have ended.
+fn needs_an_operator(plan: &Plan) -> bool {
+    use Kind::*;
+    let kinds = [EtcdWiped, EtcdRestored, PromotedByHand, Pause];
+    plan.birth || kinds.into_iter().any(|kind| plan.has(kind))
+}
+
 /// How long this plan may take to a primary, beyond what any failover takes.
 fn more_patience(world: &World, plan: &Plan) -> T {
     let ttl = nanos(world.config.timing.ttl());
@@ -352,7 +197,13 @@ fn more_patience(world: &World, plan: &Plan) -> T {
         0
     };
     let birth = if plan.birth { 40 * SEC } else { 0 };
-    refused + failing + birth + 2 * u64::from(plan.shape.backoff) * SEC
+    // A lease or a failsafe grant of the settings before may still run.
+    let longer = [Kind::Profile, Kind::FailsafeMode, Kind::Patroni, Kind::Ttl];
+    // A failover takes a dozen requests, one after the other.
+    let late = u64::from(plan.has(Kind::EtcdLate)) * 20 * SEC;
+    let longer = longer.into_iter().filter(|kind| plan.has(*kind)).count() as u64;
+    let changed = (longer + u64::from(plan.has(Kind::Ttl))) * 2 * ttl;
+    refused + failing + birth + changed + late + 2 * u64::from(plan.shape.backoff) * SEC
 }
 
 /// Failsafe mode is for an etcd that is away: while every member promises the primary time, nothing happens.
@@ -369,7 +220,7 @@ fn promised_time(world: &mut World, plan: &Plan) {
 /// L1 and L2 after the faults have ended, and L7.
 fn settle(world: &mut World, plan: &Plan) {
     let healed = world.now;
-    let wiped = plan.has(Kind::EtcdWiped);
+    let wiped = plan.has(Kind::EtcdWiped) || plan.has(Kind::EtcdRestored);
     // After a loss of etcd the last primary waits for leases of the lost one, or an operator decides.
     let quarantine = if wiped {
         nanos(world.config.timing.ttl()) + 5 * SEC
@@ -394,6 +245,10 @@ fn settle(world: &mut World, plan: &Plan) {
             leader_since.get_or_insert(took);
         }
         if nameless && leader_since.is_none() && took > looks && took < looks + 2 * SEC {
+            world.operator_names_the_best();
+        }
+        let unknown = |n| world.is_unknown_to_the_leader(n);
+        if leader_since.is_none() && took == 2 * SEC && (0..plan.shape.nodes).all(unknown) {
             world.operator_names_the_best();
         }
         if wiped && took > 5 * SEC {

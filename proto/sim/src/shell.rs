@@ -11,7 +11,7 @@ pub use heartbeats::Question;
 use super::clock::{MS, SEC, T, nanos};
 use super::jobs::JobRun;
 use super::keeper::Keeper;
-use super::mistakes::{one_vote_less, pretend_as_much};
+use super::mistakes::pretend_as_much;
 use super::mutation::Mutation;
 use super::story::Tag;
 use super::wire::Sent;
@@ -26,9 +26,10 @@ use proto::ids::{Epoch, MemberName, Revision};
 use proto::lease::heartbeat::Listener;
 use proto::lease::holder::Holder;
 use proto::lease::patience::Patience;
+use proto::lease::peer::Grant;
 use proto::lease::trust::Trust;
 use proto::lease::watch::Watch;
-use proto::time::{MonoTime, WallTime};
+use proto::time::MonoTime;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -75,6 +76,7 @@ pub struct Agent {
     listeners: BTreeMap<usize, Listener>,
     pub keeper: Keeper,
     holder: Holder,
+    grant: Grant,
     pub tenure_epoch: Epoch,
     // The PostgreSQL driver.
     pub job: Option<JobRun>,
@@ -118,7 +120,7 @@ impl World {
         if forgets {
             node.disk.promised = None;
         }
-        let s = settings(&self.names[n], &self.doc, self.use_rewind, self.wipe);
+        let s = self.settings_of(n);
         let ttl = s.cluster.timing.ttl();
         let agent = Agent {
             o,
@@ -142,6 +144,7 @@ impl World {
             listeners: BTreeMap::new(),
             keeper: Keeper::new(now, ttl),
             holder,
+            grant: Grant::default(),
             tenure_epoch: armed.map_or(Epoch(0), |armed| armed.epoch),
             job: None,
             next_job: 0,
@@ -160,6 +163,16 @@ impl World {
         self.list(n);
         self.nudge_keeper(n);
         self.probe_now(n);
+    }
+
+    /// Addresses belong to the machine, whatever its member is called.
+    fn settings_of(&self, n: usize) -> Settings {
+        let machine = MemberName::new(format!("n{n}"));
+        Settings {
+            me: self.names[n].clone(),
+            tags: self.nodes[n].tags.clone(),
+            ..settings(&machine, &self.doc, self.use_rewind, self.wipe)
+        }
     }
 
     /// The process of the agent ends; guardian and PostgreSQL do not.
@@ -194,7 +207,7 @@ impl World {
             let m = &mut self.agent(n).m;
             (m.requests.restart, m.requests.copy) = (None, None);
         }
-        let wall = WallTime(1_767_225_600_000 + i64::try_from(self.now / MS).unwrap_or(0));
+        let wall = super::clock::wall(self.now);
         let agent = self.agent(n);
         let o = &mut agent.o;
         o.now = now;
@@ -235,11 +248,14 @@ impl World {
         }
         self.look(n);
         let inc = self.inc(n);
-        let short = self.has(Mutation::QuorumOneShort);
+        let (patroni, mutation) = (self.nodes[n].patroni, self.mutation);
         let agent = self.agent(n);
-        let seen = short.then(|| one_vote_less(&agent.o));
-        let o = seen.as_ref().unwrap_or(&agent.o);
-        let (decision, memory) = proto::core::decide(o, &agent.m, &agent.s);
+        let (o, m, s) = (&agent.o, &agent.m, &agent.s);
+        let (decision, memory) = match mutation {
+            _ if patroni => super::patroni::decide(o, m, s),
+            Some(mutation) => super::former::decide_with(mutation, (o, m, s)),
+            None => proto::core::decide(o, m, s),
+        };
         agent.m = memory;
         agent.standing = Some(decision.standing);
         agent.keeper.progress = agent.o.now;

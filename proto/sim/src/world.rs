@@ -9,12 +9,12 @@ use super::clock::{Clock, T, nanos};
 use super::etcd::Store;
 use super::guardian::Guard;
 use super::mutation::Mutation;
-use super::network::{MAX, Net};
+use super::network::{MAX, Net, Responder};
 use super::postgres::{Branch, Commit, Conn, Disk, Pg};
 use super::shell::Agent;
 use super::story::{Story, Tag};
 pub use event::{Ev, ToAgent};
-use proto::config::ClusterConfig;
+use proto::config::{ClusterConfig, Tags};
 use proto::dcs::Snapshot;
 use proto::ids::{Epoch, MemberName};
 use proto::time::MonoTime;
@@ -67,6 +67,15 @@ pub struct Node {
     pub unread: Option<(String, proto::core::seen::Upstream)>,
     /// PostgreSQL lets nobody in: of sessions, that is. Streams that stand go on.
     pub logins_refused: u32,
+    pub tags: Tags,
+    /// Who has its REST address while it is down.
+    pub address_taken_by: Option<Responder>,
+    /// It follows only Patroni's rules.
+    pub patroni: bool,
+    /// It is a clone of another machine, and no part of a healthy cluster.
+    pub is_copy: bool,
+    /// Faults that isolate it when etcd commits its next write.
+    pub cut_after_write: u32,
 }
 
 impl Node {
@@ -102,6 +111,11 @@ impl Node {
             broken_files: 0,
             unread: None,
             logins_refused: 0,
+            tags: Tags::default(),
+            address_taken_by: None,
+            patroni: false,
+            is_copy: false,
+            cut_after_write: 0,
         }
     }
 }
@@ -115,6 +129,8 @@ pub struct World {
     pub nodes: Vec<Node>,
     pub net: Net,
     pub store: Store,
+    /// What etcd will be restored from.
+    pub snapshot: Option<Store>,
     pub reader: super::reader::Reader,
     pub branches: Vec<Branch>,
     /// All members have one archive; the timelines whose history is in it.
@@ -127,7 +143,9 @@ pub struct World {
     pub watches: u32,
     pub requests: u64,
     pub systems: u64,
-    /// The dynamic configuration that the cluster was made with, and what it means.
+    /// The dynamic configuration that the cluster was created with.
+    pub first_doc: Rc<Map<String, Value>>,
+    /// The present one, and what it means.
     pub doc: Map<String, Value>,
     pub config: ClusterConfig,
     pub mutation: Option<Mutation>,
@@ -163,6 +181,7 @@ impl World {
             nodes,
             net: Net::default(),
             store: Store::new(),
+            snapshot: None,
             reader: super::reader::Reader::default(),
             branches: Vec::new(),
             archives: false,
@@ -174,6 +193,7 @@ impl World {
             watches: 0,
             requests: 0,
             systems: 7_000_000_000_000_000_000,
+            first_doc: Rc::new(doc.clone()),
             doc,
             config,
             mutation: None,

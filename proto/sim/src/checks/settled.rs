@@ -15,7 +15,7 @@ impl World {
             Err(why) => return Some(why),
         };
         let name = &self.names[leader];
-        for n in 0..self.nodes.len() {
+        for n in (0..self.nodes.len()).filter(|n| !self.nodes[*n].is_copy) {
             let me = &self.names[n];
             let Some(agent) = &self.nodes[n].agent else {
                 return Some(format!("{me} has no agent"));
@@ -46,7 +46,8 @@ impl World {
             }
         }
         let mut fences = self.store.snap.entries.iter();
-        if fences.any(|(key, entry)| self.stands(key, entry)) {
+        // A restored etcd has cut-offs of past epochs that their members have withdrawn since.
+        if !self.checks.restored && fences.any(|(key, entry)| self.stands(key, entry)) {
             return Some("a promise stands in etcd".into());
         }
         self.unsettled_keys(name)

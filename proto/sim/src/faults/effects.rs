@@ -1,7 +1,7 @@
 //! What each fault does to the world, and how it is undone when it ends.
 
 use super::super::clock::{MS, T};
-use super::super::network::{CLIENT, ETCD, Plane};
+use super::super::network::{CLIENT, ETCD, Plane, Responder};
 use super::super::postgres::Run;
 use super::super::world::{Ev, ToAgent, World};
 use super::{Fault, Kind};
@@ -33,6 +33,7 @@ impl World {
         self.hit_network(fault, n, other, begins);
         self.hit_etcd(fault, n, begins);
         self.hit_by_people(fault, n, other, begins);
+        self.change(fault, n, begins);
     }
 
     /// The agent, its guardian, and the machine.
@@ -56,7 +57,7 @@ impl World {
                 self.moves_again(n, begins);
             }
             Kind::PowerLoss => self.power(n, begins),
-            Kind::Shutdown => {
+            Kind::Shutdown | Kind::Renamed => {
                 count(&mut node.kept_down, begins);
                 if begins {
                     if let Some(agent) = node.agent.as_mut() {
@@ -120,10 +121,23 @@ impl World {
             Kind::CutPg => self.cut(Plane::Pg, n, other, fault.dice, begins),
             Kind::CutClient => self.cut(Plane::Client, n, CLIENT, fault.dice, begins),
             Kind::Isolate => self.isolate(n, fault.dice, begins),
+            Kind::CutAfterWrite if begins => self.nodes[n].cut_after_write += 1,
+            Kind::CutAfterWrite if self.nodes[n].cut_after_write > 0 => {
+                self.nodes[n].cut_after_write -= 1;
+            }
+            Kind::CutAfterWrite => self.isolate(n, 1, false),
             Kind::FlapPg => {
                 for m in (0..self.nodes.len()).filter(|m| *m != n) {
                     self.cut(Plane::Pg, n, m, 0, begins);
                 }
+            }
+            Kind::EtcdLate => count(&mut self.net.late, begins),
+            Kind::AddressReused => {
+                self.power(n, begins);
+                self.nodes[n].address_taken_by = begins.then_some(match fault.dice % 2 {
+                    0 => Responder::Stranger,
+                    _ => Responder::Member(other),
+                });
             }
             Kind::EtcdSlow => self.slow(Plane::Etcd, u64::from(fault.dice % 2_500), begins),
             Kind::SlowPg => self.slow(Plane::Pg, u64::from(fault.dice % 1_500), begins),
@@ -147,7 +161,10 @@ impl World {
                     agent.watch_broken = true;
                 }
             }
-            Kind::EtcdWiped if begins => self.store.wipe(),
+            Kind::EtcdWiped if begins => {
+                self.checks.wiped = true;
+                self.store.wipe();
+            }
             Kind::StaleLessor => count(&mut self.nodes[n].stale_lessor, begins),
             Kind::StaleReads => {
                 let now = (Rc::new(self.store.snap.clone()), self.store.log.len());
@@ -167,7 +184,9 @@ impl World {
             Kind::Pause => self.set_config("pause", json!(begins)),
             Kind::OtherSystem => self.write_system(begins),
             Kind::RecordGarbled => self.garble_record(begins),
+            Kind::Scheduled => self.schedule_switchover(fault, other, begins),
             _ if !begins => {}
+            Kind::Forget => self.forget_an_absent_member(),
             Kind::RecordDeleted => self.delete(Key::Record),
             Kind::LeaderDeleted => self.delete(Key::Leader),
             Kind::Switchover | Kind::SwitchoverTo | Kind::Failover => {
@@ -212,7 +231,7 @@ impl World {
         }
     }
 
-    fn power(&mut self, n: usize, begins: bool) {
+    pub(super) fn power(&mut self, n: usize, begins: bool) {
         if begins {
             self.nodes[n].powered = false;
             self.relink();
@@ -226,6 +245,7 @@ impl World {
             }
         } else if !self.nodes[n].powered {
             self.nodes[n].powered = true;
+            self.nodes[n].address_taken_by = None;
             self.after(200 * MS, Ev::AgentStart { n });
         }
     }
@@ -245,6 +265,17 @@ impl World {
                 one(a, b);
                 one(b, a);
             }
+        }
+    }
+
+    /// etcd has committed a write of this member that matters for who leads.
+    pub fn has_written(&mut self, n: usize) {
+        if self.nodes[n].cut_after_write > 0 {
+            self.nodes[n].cut_after_write -= 1;
+            self.story.reach("response-to-a-write-lost");
+            self.checks.writes_due_from = self.now;
+            self.isolate(n, 1, true);
+            self.relink();
         }
     }
 

@@ -132,7 +132,8 @@ impl World {
             let twin = self.of_number(theirs.0, self.branches[branch].tli);
             let alike =
                 twin.is_some_and(|t| t != branch && self.history(branch) == self.history(t));
-            self.checks.twins |= alike && !self.checks.by_hand.is_empty();
+            self.checks.twins |= alike
+                && (!self.checks.by_hand.is_empty() || self.checks.wiped || self.checks.restored);
             self.says_more_than_is_there(n, source);
             return;
         }

@@ -2,13 +2,15 @@
 
 use super::super::clock::{MS, SEC, T};
 use super::super::mutation::Mutation;
-use super::super::network::Plane;
+use super::super::network::{Plane, Responder};
 use super::super::world::{Ev, ToAgent, World};
-use super::{Asking, api_url, conn_url, index_of};
+use super::{Agent, Asking, api_url, conn_url, index_of};
 use proto::core::seen::{
     FailsafeCaller, Lineage, PeerAnswer, PeerStatus, Sql, Task, TaskResult, TimePromised, Upstream,
 };
+use proto::fence::Moment;
 use proto::ids::{MemberName, SystemId};
+use proto::lease::peer::{Cluster, Identity};
 use proto::time::MonoTime;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -64,11 +66,36 @@ impl World {
         node.powered && node.frozen + node.agent_frozen == 0 && looked
     }
 
+    /// Who responds to `n` at the address of `to`, if `n` takes that for the response of `to`.
+    fn responder(&self, n: usize, to: usize) -> Option<Responder> {
+        let other = self.nodes[to].address_taken_by;
+        let responder = other.unwrap_or(Responder::Member(to));
+        let (name, scope) = match responder {
+            Responder::Member(m) if !self.answers_rest(m) => return None,
+            Responder::Member(m) => (&self.names[m], "sim"),
+            Responder::Stranger => (&self.names[to], "another"),
+        };
+        let found = Identity {
+            name: Some(name.clone()),
+            scope: Some(scope.into()),
+            system_id: None,
+        };
+        let is_it = Cluster::of("sim", None).is_member(&self.names[to], &found);
+        let counts = is_it || self.has(Mutation::AnswerUnchecked);
+        (counts && self.net.ok(Plane::Agent, to, n)).then_some(responder)
+    }
+
     pub fn peer_asked(&mut self, n: usize, inc: u32, ask: u64, to: usize) {
-        if !self.answers_rest(to) || !self.net.ok(Plane::Agent, to, n) {
+        let Some(responder) = self.responder(n, to) else {
             return;
-        }
-        let status = Box::new(self.status_of(to));
+        };
+        let status = Box::new(match responder {
+            Responder::Member(m) => self.status_of(m),
+            Responder::Stranger => PeerStatus {
+                is_primary: true,
+                ..PeerStatus::default()
+            },
+        });
         let wait = self.net.latency(Plane::Agent, &mut self.rng);
         let what = ToAgent::PeerReply { ask, to, status };
         self.after(wait, Ev::Agent { n, inc, what });
@@ -144,6 +171,10 @@ impl World {
         let inc = self.inc(n);
         let asking = self.asking(n, peers);
         let ask = asking.id;
+        // A former name of a member is listed, too. The response from its address has another name.
+        if peers.keys().any(|name| !self.names.contains(name)) {
+            self.agent_after(n, MS / 10, ToAgent::FailsafeLimit { ask });
+        }
         for to in asking.left.clone() {
             if self.net.ok(Plane::Agent, n, to) {
                 let wait = self.net.latency(Plane::Agent, &mut self.rng);
@@ -170,33 +201,47 @@ impl World {
         to: usize,
         hold: Option<Duration>,
     ) {
-        if !self.answers_rest(to) || !self.net.ok(Plane::Agent, to, n) {
-            return;
-        }
-        let at = self.local(to);
-        let name = self.names[n].clone();
-        let forgets = self.has(Mutation::FailsafeForgotten);
-        let agent = self.agent(to);
-        let accepted =
-            proto::core::judge::failsafe::answer(&agent.o, &agent.m, &agent.s, &name).is_ok();
-        if accepted && !forgets {
-            if hold.is_none() {
-                self.nodes[to].disk.time_promised = TimePromised::At(at);
-                self.agent(to).o.postgres.time_promised = TimePromised::At(at);
-            }
-            let agent = self.agent(to);
-            agent.o.failsafe_caller = Some(FailsafeCaller {
-                at,
-                conn_url: conn_url(&name),
-                api_url: api_url(&name),
-                name,
-                slots: BTreeMap::new(),
-                hold,
-            });
-        }
+        let accepted = match self.responder(n, to) {
+            Some(Responder::Member(m)) => self.grants(m, n, hold),
+            Some(Responder::Stranger) => true,
+            None => return,
+        };
         let wait = self.net.latency(Plane::Agent, &mut self.rng);
         let what = ToAgent::FailsafeReply { ask, accepted };
         self.after(wait, Ev::Agent { n, inc, what });
+    }
+
+    /// `POST /failsafe` from `caller` arrives at `n`.
+    fn grants(&mut self, n: usize, caller: usize, hold: Option<Duration>) -> bool {
+        let (at, patroni) = (self.local(n), self.nodes[n].patroni);
+        let machine = MemberName::new(format!("n{caller}"));
+        let caller = FailsafeCaller {
+            at,
+            name: self.names[caller].clone(),
+            conn_url: conn_url(&machine),
+            api_url: api_url(&machine),
+            slots: BTreeMap::new(),
+            // Patroni knows only of `ttl`.
+            hold: hold.filter(|_| !patroni),
+        };
+        let forgets = self.has(Mutation::FailsafeForgotten);
+        let blind = self.has(Mutation::GrantWithoutStream);
+        let Agent { grant, o, m, s, .. } = self.agent(n);
+        if !s.cluster.failsafe_mode.unwrap_or(!patroni) {
+            return false;
+        }
+        o.now = at;
+        o.dcs.confirmed &= !blind;
+        let Ok(store) = grant.ask(o, m, s, caller, Moment { boot: at, raw: at }) else {
+            return false;
+        };
+        if forgets {
+            o.failsafe_caller = None;
+        } else if store {
+            o.postgres.time_promised = TimePromised::At(at);
+            self.nodes[n].disk.time_promised = TimePromised::At(at);
+        }
+        true
     }
 
     pub fn failsafe_answered(&mut self, n: usize, ask: u64, accepted: bool) {

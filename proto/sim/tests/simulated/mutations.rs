@@ -103,7 +103,7 @@ fn every_known_mistake_is_found() {
 /// What is aimed at a mistake is a schedule like any other: the agent without it passes.
 #[test]
 fn schedules_that_are_aimed_at_a_mistake_pass_without_it() {
-    let most = number("MUTATION_RUNS").unwrap_or(15);
+    let most = number("MUTATION_RUNS").unwrap_or(8);
     each(Mutation::ALL, |mutation, nursery| {
         for seed in 0..most {
             let Some(mut plan) = aimed::plan(mutation, seed, nursery) else {

@@ -2,10 +2,12 @@
 //!
 //! `SIM_RUNS=k` sets the number of schedules, `SIM_FROM=n` the first seed, `SIM_SECONDS=s` a time limit. `SIM_SEED=n`
 //! prints the events of one schedule, and with `SIM_SHRINK=1` those of the fewest faults with which it still fails.
-//! `SIM_BIRTH=1` runs only schedules whose faults come while the cluster is being created.
+//! `SIM_BIRTH=1` runs only schedules whose faults come while the cluster is being created. `SIM_FAILURES=k` stops each thread
+//! after so many failures. `SIM_MUTATION=Name` puts a known mistake in, to see how soon chance finds it.
 
 use sim::coverage;
 use sim::effort::{number, threads};
+use sim::mutation::Mutation;
 use sim::run::{Nursery, Plan, run, shrink};
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -18,7 +20,7 @@ const DEFAULT_RUNS: u64 = 2_000;
 const LONG_RUNS: u64 = 200_000;
 
 /// After so many failures more of them say nothing new.
-const FAILURES_MAX: usize = 40;
+const FAILURES_MAX: u64 = 20;
 
 #[derive(Default)]
 struct Total {
@@ -51,7 +53,7 @@ impl Total {
     }
 
     fn one(&mut self, seed: u64, nursery: &mut Nursery) {
-        let plan = Plan::of_seed(seed);
+        let plan = plan_of(seed);
         let outcome = run(&plan, nursery, false);
         if seed.is_multiple_of(100) {
             let again = run(&plan, nursery, false);
@@ -73,9 +75,21 @@ impl Total {
     }
 }
 
+fn plan_of(seed: u64) -> Plan {
+    let mutation = std::env::var("SIM_MUTATION").ok().map(|name| {
+        let mut all = Mutation::ALL.iter().copied();
+        all.find(|mutation| format!("{mutation:?}") == name)
+            .expect("the name of a mutation")
+    });
+    Plan {
+        mutation,
+        ..Plan::of_seed(seed)
+    }
+}
+
 fn tell(seed: u64) {
     let mut nursery = Nursery::default();
-    let mut plan = Plan::of_seed(seed);
+    let mut plan = plan_of(seed);
     if number("SIM_SHRINK").is_some() {
         plan = shrink(&plan, &mut nursery);
     }
@@ -91,7 +105,8 @@ fn tell(seed: u64) {
 fn work(next: &AtomicU64, end: u64, until: Option<Instant>, total: &Mutex<Total>) {
     let mut nursery = Nursery::default();
     let mut mine = Total::default();
-    while mine.failures.len() < FAILURES_MAX && until.is_none_or(|until| Instant::now() < until) {
+    let most = number("SIM_FAILURES").unwrap_or(FAILURES_MAX);
+    while (mine.failures.len() as u64) < most && until.is_none_or(|until| Instant::now() < until) {
         let seed = next.fetch_add(1, Ordering::Relaxed);
         if seed >= end {
             break;
@@ -149,12 +164,13 @@ fn run_schedules(from: u64, runs: u64) -> Total {
     });
     let total = total.into_inner().expect("no thread panicked");
     report(&total, began.elapsed());
-    for (seed, why) in total.failures.iter().take(30) {
-        println!("seed {seed}: {why}");
+    let mut nursery = Nursery::default();
+    for (seed, why) in &total.failures {
+        let plan = shrink(&plan_of(*seed), &mut nursery);
+        let kinds: Vec<_> = plan.faults.iter().map(|fault| fault.kind).collect();
+        println!("seed {seed}: {kinds:?} in {}: {why}", plan.shape);
     }
     if let Some((seed, why)) = total.failures.iter().next() {
-        let plan = shrink(&Plan::of_seed(*seed), &mut Nursery::default());
-        println!("fewest faults of seed {seed}: {:#?}", plan.faults);
         panic!(
             "{} seeds fail, the first is SIM_SEED={seed}: {why}",
             total.failures.len()

@@ -1,0 +1,138 @@
+//! Aimed schedules whose faults outlast `ttl`.
+
+use super::super::faults::Kind;
+use super::super::mutation::Mutation;
+use super::super::run::Shape;
+use super::shapes::*;
+use super::{Aim, Family};
+
+/// With `failsafe_mode: true` the list shrinks, and a leader that is alone in it continues.
+const PAIR: Shape = Shape {
+    nodes: 2,
+    failsafe: true,
+    ..QUIET
+};
+
+const DEFAULT: Shape = Shape {
+    profile: "fast",
+    ..QUIET
+};
+
+pub fn family(mutation: Mutation) -> Option<(Shape, Family)> {
+    let synchronous = |shape| Shape {
+        sync: "on",
+        ..shape
+    };
+    let of = |nodes| Shape { nodes, ..DEFAULT };
+    let strict_pair = Shape {
+        nodes: 2,
+        strict: true,
+        ..FENCED
+    };
+    let found: (Shape, Family) = match mutation {
+        Mutation::OnlyListedAsked => (PAIR, listed_unheard),
+        Mutation::ScheduledCounts => (PAIR, scheduled_for_later),
+        Mutation::OverrideImplied => (PAIR, named_beside_the_leader),
+        Mutation::ListShrinks => (of(2), patroni_returns),
+        Mutation::NamesakeTrusted => (of(1), copied),
+        Mutation::RestoreUnnoticed => (synchronous(DEFAULT), older_sync_key),
+        Mutation::GrantWithoutStream => (synchronous(DEFAULT), standbys_restart),
+        Mutation::PromiseKept => (strict_pair, barred_standby),
+        Mutation::PauseBreaksGrant => (DEFAULT, named_in_pause),
+        Mutation::AnswerUnchecked => (QUIET, address_reused),
+        Mutation::LongerDeadlineKept => (COMPATIBLE, ttl_lowered),
+        Mutation::FailedWriteEndsChecks => (DEFAULT, key_expires_in_a_full_etcd),
+        Mutation::SlowEtcdIsAbsent => (DEFAULT, failover_with_a_late_etcd),
+        _ => return None,
+    };
+    Some(found)
+}
+
+/// The standby returns after its key has expired, and the leader is isolated while it lists the standby again.
+fn listed_unheard(aim: &mut Aim<'_>) {
+    aim.on(Kind::PowerLoss, aim.a, (500, 25_000));
+    aim.on(Kind::CutAfterWrite, aim.p, (25_000, 25_000));
+}
+
+/// The standby returns after its key has expired, and finds the leader isolated.
+fn returns_unlisted(aim: &mut Aim<'_>) {
+    aim.on(Kind::PowerLoss, aim.a, (500, 25_000));
+    let cut = aim.ms(23_000, 25_000);
+    aim.on(Kind::Isolate, aim.p, (cut, 27_000));
+}
+
+fn scheduled_for_later(aim: &mut Aim<'_>) {
+    aim.fault(Kind::Scheduled, aim.p, aim.a, (200, 50_000), 1);
+    returns_unlisted(aim);
+}
+
+fn named_beside_the_leader(aim: &mut Aim<'_>) {
+    returns_unlisted(aim);
+    let asked = aim.ms(46_500, 48_000);
+    aim.fault(Kind::Failover, aim.p, aim.a, (asked, 100), 0);
+}
+
+/// The Patroni is down for longer than `ttl`, and back when the leader is isolated.
+fn patroni_returns(aim: &mut Aim<'_>) {
+    aim.on(Kind::Patroni, aim.a, (200, 56_000));
+    aim.on(Kind::PowerLoss, aim.a, (4_000, 30_000));
+    let cut = aim.ms(29_000, 33_000);
+    aim.on(Kind::Isolate, aim.p, (cut, 23_000));
+}
+
+fn copied(aim: &mut Aim<'_>) {
+    aim.on(Kind::Cloned, aim.p, (500, 16_000));
+}
+
+/// The synchronous standby changes after the snapshot, and the leader is lost with etcd.
+fn older_sync_key(aim: &mut Aim<'_>) {
+    aim.on(Kind::EtcdRestored, aim.p, (200, 12_000));
+    aim.cut(Kind::CutPg, aim.p, aim.a, (500, 25_000));
+    aim.cut(Kind::CutAgents, aim.a, aim.b, (500, 25_000));
+    aim.on(Kind::PowerLoss, aim.p, (12_100, 14_000));
+}
+
+/// The leader continues without etcd, and its standbys see a free lock when their PostgreSQL restarts.
+fn standbys_restart(aim: &mut Aim<'_>) {
+    aim.on(Kind::CutEtcd, aim.p, (500, 52_000));
+    let crash = aim.ms(12_000, 15_000);
+    aim.on(Kind::PgCrash, aim.a, (crash, 100));
+    aim.on(Kind::PgCrash, aim.b, (crash, 100));
+}
+
+/// The only standby cuts the leader off, and may not take over.
+fn barred_standby(aim: &mut Aim<'_>) {
+    aim.on(Kind::NoFailover, aim.a, (200, 42_000));
+    let gap = aim.ms(2_500, 4_000);
+    aim.on(Kind::Isolate, aim.p, (1_000, gap));
+}
+
+/// The leader continues without etcd, and does not hear of the pause.
+fn named_in_pause(aim: &mut Aim<'_>) {
+    aim.on(Kind::CutEtcd, aim.p, (500, 20_000));
+    aim.on(Kind::Pause, aim.p, (12_000, 9_000));
+    let asked = aim.ms(13_000, 15_000);
+    aim.fault(Kind::Failover, aim.p, aim.a, (asked, 100), 0);
+}
+
+/// The primary of another cluster gets the address of the lost leader.
+fn address_reused(aim: &mut Aim<'_>) {
+    aim.on(Kind::AddressReused, aim.p, (500, 30_000));
+}
+
+fn ttl_lowered(aim: &mut Aim<'_>) {
+    aim.on(Kind::Ttl, aim.p, (200, 8_000));
+    let killed = aim.ms(9_000, 12_000);
+    aim.on(Kind::AgentCrash, aim.p, (killed, 25_000));
+}
+
+fn key_expires_in_a_full_etcd(aim: &mut Aim<'_>) {
+    aim.fault(Kind::EtcdFull, aim.p, aim.p, (200, 32_000), 1);
+    aim.on(Kind::PowerLoss, aim.a, (500, 32_000));
+}
+
+fn failover_with_a_late_etcd(aim: &mut Aim<'_>) {
+    aim.on(Kind::EtcdLate, aim.p, (200, 62_000));
+    let lost = aim.ms(2_000, 5_000);
+    aim.on(Kind::PowerLoss, aim.p, (lost, 60_000));
+}

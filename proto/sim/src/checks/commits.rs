@@ -1,0 +1,123 @@
+//! What must hold for every commit to etcd.
+
+use super::super::mutation::Mutation;
+use super::super::postgres::Run;
+use super::super::story::Tag;
+use super::super::world::{Node, World};
+use proto::core::seen::ControlState;
+use proto::dcs::txn::{Compare, Op, Txn};
+use proto::dcs::{Entry, Key, LeaseRecord, RecordState};
+
+impl World {
+    pub fn record(&self) -> Option<LeaseRecord> {
+        self.reader.record(self.store.get("record")?)
+    }
+
+    /// Every commit to etcd.
+    pub fn committed(&mut self, by: Option<usize>, txn: &Txn, before: Option<&Entry>) {
+        let matters = |op: &Op| !matches!(op.key(), Key::Member(_) | Key::Status);
+        if let Some(n) = by.filter(|_| txn.then.iter().any(matters)) {
+            self.has_written(n);
+        }
+        for op in &txn.then {
+            match op {
+                Op::Put {
+                    key: Key::Record,
+                    value,
+                    ..
+                } => {
+                    if let Ok(record) = serde_json::from_str::<LeaseRecord>(value) {
+                        let before = before.and_then(|entry| self.reader.record(entry));
+                        self.record_committed(by, txn, before.as_ref(), &record);
+                    }
+                }
+                Op::Put {
+                    key: Key::Initialize,
+                    value,
+                    ..
+                } if !value.is_empty() && by.is_some() => {
+                    self.checks.systems.insert(value.clone());
+                    if self.checks.systems.len() > 1 {
+                        let systems = self.checks.systems.clone();
+                        self.fail(format!("S22: two clusters were made: {systems:?}"));
+                    }
+                }
+                Op::Delete(Key::Leader) => self.released(by, "deleted /leader"),
+                Op::Put { .. } | Op::Delete(_) => {}
+            }
+        }
+    }
+
+    fn record_committed(
+        &mut self,
+        by: Option<usize>,
+        txn: &Txn,
+        before: Option<&LeaseRecord>,
+        now: &LeaseRecord,
+    ) {
+        let knows = |node: &Node| {
+            let seen = node.agent.as_ref().map(|a| a.m.epoch_seen.0);
+            seen >= Some(self.checks.highest_epoch)
+        };
+        if before.is_none() && !self.nodes.iter().all(knows) {
+            // The record was lost, and the members that know its epoch may be out of reach.
+            self.checks.highest_epoch =
+                self.checks.highest_epoch.min(now.epoch.0.saturating_sub(1));
+        }
+        // A challenge or a release repeats the epoch of a restored record.
+        let repeats = self.checks.restored && before.is_some_and(|b| b.epoch == now.epoch);
+        if now.epoch.0 < self.checks.highest_epoch && !repeats && !self.checks.forgotten {
+            let high = self.checks.highest_epoch;
+            self.fail(format!("S4: epoch {} after {high}", now.epoch));
+        }
+        let other = before.is_some_and(|b| {
+            b.owner != now.owner || (b.session != now.session && now.state == RecordState::Held)
+        });
+        if other && before.is_some_and(|b| b.epoch >= now.epoch) {
+            self.fail(format!("S4: {} took epoch {} over", now.owner, now.epoch));
+        }
+        if now.epoch.0 > self.checks.highest_epoch {
+            self.checks.highest_epoch = now.epoch.0;
+            self.checks.epochs += 1;
+            let fenced = txn
+                .when
+                .iter()
+                .any(|c| matches!(c, Compare::Unchanged(Key::Fence(_), _)));
+            let fenced = fenced
+                || (self.has(Mutation::FenceNotCompared)
+                    && self
+                        .store
+                        .snap
+                        .entries
+                        .keys()
+                        .any(|k| k.starts_with("fence/")));
+            if fenced {
+                self.checks.fenced.insert(now.epoch.0);
+                self.story.reach("fenced-claim-won");
+            }
+            let (epoch, owner) = (now.epoch, now.owner.clone());
+            self.note(Tag::Etcd, || {
+                format!(
+                    "epoch {epoch} goes to {owner}{}",
+                    if fenced { ", by promises" } else { "" }
+                )
+            });
+        }
+        if now.state == RecordState::Released {
+            self.released(by, "released its record");
+        }
+    }
+
+    /// S10: released means that nothing is left which may write, also no end of a stop.
+    fn released(&mut self, by: Option<usize>, what: &str) {
+        let Some(n) = by else { return };
+        let node = &self.nodes[n];
+        let ends = node.pg.run == Run::Stopping && !node.pg.in_recovery;
+        // Whatever outlives a postmaster after its shutdown checkpoint archives or sends.
+        let ended = node.disk.state == ControlState::ShutDown;
+        let may_write = (node.pg.writable() || ends) && !ended;
+        if may_write && !self.paused() && !self.excused(n) {
+            self.fail(format!("S10: {} {what} while it can write", self.names[n]));
+        }
+    }
+}

@@ -1,0 +1,38 @@
+//! What S3 and S23 guarantee after etcd was restored from a snapshot.
+
+use super::super::etcd::Store;
+use super::super::world::World;
+use proto::dcs::RecordState;
+
+impl World {
+    /// etcd is about to be restored. Members notice that by what they have seen, so the guarantees hold if the cluster
+    /// leads by record, then and now, and every agent has seen the last state (`docs/explanation/guarantees.md`).
+    pub fn etcd_goes_back(&mut self, snapshot: &Store) {
+        let native = |store: &Store| {
+            let record = store.get("record").and_then(|e| self.reader.record(e));
+            record.is_some_and(|record| record.state != RecordState::Compatible)
+        };
+        let last = (self.record().map(|r| r.epoch), self.sync_key().modified);
+        let informed = self.nodes.iter().all(|node| {
+            let view = node.agent.as_ref().and_then(|a| a.o.dcs.view.as_ref());
+            let epoch = view.and_then(|view| Some(view.record.as_ref()?.record.epoch));
+            let seen = (epoch, view.and_then(|view| view.sync.modified));
+            // An agent that starts later is dealt with then.
+            node.agent.is_none() || (node.stalled == 0 && seen == last)
+        });
+        if !informed || !native(snapshot) || !native(&self.store) {
+            self.past_is_forgotten();
+        } else {
+            self.story.reach("restore-noticed");
+        }
+        self.checks.restored = true;
+        self.checks.restored_after = self.checks.highest_epoch;
+    }
+
+    /// A member takes the restored etcd for the present.
+    pub fn past_is_forgotten(&mut self) {
+        self.checks.forgotten = true;
+        self.checks.lease_broken = true;
+        self.commits.iter_mut().for_each(|c| c.strict = false);
+    }
+}

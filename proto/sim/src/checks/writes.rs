@@ -1,0 +1,141 @@
+//! L11: while a good candidate and etcd reach each other, commits succeed within a bound, also while faults last.
+
+use super::super::clock::{SEC, T, nanos};
+use super::super::faults::{Fault, Kind};
+use super::super::network::{ETCD, Plane};
+use super::super::postgres::Run;
+use super::super::world::World;
+use proto::core::seen::DataDir;
+use proto::dcs::RecordState;
+
+/// Faults that take a machine or a link away as a whole, or that are no obstacle. While any other fault lasts, a
+/// leader may be alive and unable to commit.
+fn is_clear_cut(kind: Kind) -> bool {
+    use Kind::*;
+    let machine = [PowerLoss, Shutdown, AgentCrash, NodeFreeze, AgentFreeze];
+    let links = [Isolate, CutAfterWrite, CutEtcd, CutAgents, CutPg, FlapPg];
+    let momentary = [PgCrash, GuardianKilled, WatchLost, LeaseRevoked, Restart];
+    let requests = [Switchover, SwitchoverTo, Failover, Scheduled, Forget];
+    let changes = [NoFailover, Renamed, FailsafeMode, SyncMode, Patroni];
+    let others = [AddressReused, EtcdLate];
+    [
+        &machine[..],
+        &links,
+        &momentary,
+        &requests,
+        &changes,
+        &others,
+    ]
+    .iter()
+    .any(|kinds| kinds.contains(&kind))
+}
+
+impl World {
+    /// Called once a second while the faults last. `more`: what the plan adds to the time that a failover may take.
+    pub fn expect_writes(&mut self, more: T) {
+        let spared = self.checks.spared;
+        if spared.is_some_and(|n| !self.nodes[n].pg.writable()) {
+            self.fail("L5: etcd is full, and the primary has stopped");
+        }
+        let clear = |index: &usize| is_clear_cut(self.faults[*index].kind);
+        if self.config.pause || !self.hits.keys().all(clear) || !self.has_good_candidate() {
+            self.checks.writes_due_from = self.now;
+        }
+        let waited = self.now - self.checks.writes_due_from;
+        // A member that the record does not name waits for the time in which the others may vouch.
+        let unnamed = nanos(self.config.timing.loop_wait()) * 5 / 4;
+        if waited > self.patience() + unnamed + more {
+            let why = self.leader().err().unwrap_or_default();
+            self.fail(format!("L11: no commit for {} s: {why}", waited / SEC));
+        }
+    }
+
+    /// L5: the leader of a healthy cluster outlasts a full etcd that still commits checks, also if standbys are lost.
+    pub fn watch_full_etcd(&mut self, fault: &Fault, n: usize, begins: bool) {
+        let lost = matches!(fault.kind, Kind::PowerLoss | Kind::Shutdown);
+        if fault.kind == Kind::EtcdFull && begins && self.hits.len() == 1 {
+            let quiet = self
+                .record()
+                .is_some_and(|record| record.challenge_ms.is_some() && record.challenger.is_none());
+            let checks = quiet && !fault.dice.is_multiple_of(2);
+            let first = self.faults.iter().all(|other| other.at >= fault.at);
+            self.checks.spared = self.leader().ok().filter(|_| checks && first);
+        } else if !lost || self.checks.spared == Some(n) {
+            self.checks.spared = None;
+        }
+    }
+
+    /// Its agent and PostgreSQL run, and it reaches etcd.
+    fn is_fit(&self, n: usize) -> bool {
+        let node = &self.nodes[n];
+        let stays = node.agent.as_ref().is_some_and(|a| !a.o.wishes.shutdown);
+        let runs = node.pg.run == Run::Running && node.disk.dir == DataDir::Initialised;
+        stays && runs && self.answers_rest(n) && self.net.both(Plane::Etcd, n, ETCD)
+    }
+
+    fn has_good_candidate(&self) -> bool {
+        let fit: Vec<usize> = (0..self.nodes.len()).filter(|n| self.is_fit(*n)).collect();
+        let linked =
+            |a, b| a == b || (self.net.both(Plane::Agent, a, b) && self.net.both(Plane::Pg, a, b));
+        let connected = fit.iter().all(|a| fit.iter().all(|b| linked(*a, *b)));
+        let strict = self.config.is_synchronous() && self.config.synchronous_mode_strict;
+        let streams = |n: &&usize| self.nodes[**n].pg.conn.is_some() || self.may_repair_itself();
+        let standbys = fit.iter().filter(streams).count();
+        let enough = !strict || standbys > self.config.synchronous_node_count as usize;
+        // A leader that reaches etcd is not replaced, whatever keeps it from committing.
+        let owner = self.store.get("leader").map(|entry| entry.value.as_str());
+        let holds = |n: usize| {
+            Some(self.names[n].as_str()) == owner
+                && self.answers_rest(n)
+                && self.net.ok(Plane::Etcd, n, ETCD)
+        };
+        let occupied = (0..self.nodes.len()).any(|n| holds(n) && !fit.contains(&n));
+        connected && enough && !occupied && fit.iter().any(|n| self.may_lead(*n, &fit))
+    }
+
+    fn may_repair_itself(&self) -> bool {
+        self.use_rewind && self.wipe
+    }
+
+    fn may_lead(&self, n: usize, fit: &[usize]) -> bool {
+        if self.nodes[n].pg.writable() {
+            return true;
+        }
+        let place = |n: usize| {
+            let disk = &self.nodes[n].disk;
+            (self.branches[disk.branch].tli, disk.flush)
+        };
+        // As in Patroni, the election waits for a member that answers with more WAL, also if that has no etcd.
+        let ahead = |m: usize| {
+            let answers = self.answers_rest(m) && self.net.both(Plane::Agent, n, m);
+            let more = place(m) > place(n) || self.nodes[m].disk.flush > self.nodes[n].disk.flush;
+            answers && more && self.nodes[m].pg.in_recovery
+        };
+        let sync = self.sync_key();
+        let votes = |m: &&usize| sync.lists(&self.names[**m]) && !self.nodes[**m].tags.nofailover();
+        let has_everything = !self.config.is_synchronous()
+            || !sync.is_active()
+            || (votes(&&n) && fit.iter().filter(votes).count() > sync.quorum as usize);
+        !self.nodes[n].tags.nofailover()
+            && !self.is_unknown_to_the_leader(n)
+            && !(0..self.nodes.len()).any(ahead)
+            && has_everything
+    }
+
+    /// It has a new name, and the last leader, which may continue with other members, has not listed it.
+    pub fn is_unknown_to_the_leader(&self, n: usize) -> bool {
+        let Some(entry) = self.store.get("failsafe") else {
+            return false;
+        };
+        let view = self.reader.read("failsafe", entry);
+        let list = view.failsafe.clone().unwrap_or_default().members;
+        let chosen = self.config.failsafe_mode == Some(true);
+        let is_new = self.checks.list_shrank || !self.names[n].as_str().starts_with('n');
+        let released = self.record().map(|r| r.state) == Some(RecordState::Released);
+        let unlisted = !list.contains_key(&self.names[n]);
+        // With `failsafe_mode: true` a member also leaves the list with its key.
+        let was_chosen = self.first_doc["failsafe_mode"] == true
+            || self.faults.iter().any(|f| f.kind == Kind::FailsafeMode);
+        unlisted && !released && (chosen || was_chosen || (is_new && list.len() > 1))
+    }
+}

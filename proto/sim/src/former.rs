@@ -1,0 +1,98 @@
+//! Rules that the core once had, as mutations: the core is shown what makes it decide as it did then.
+
+use super::mistakes::one_vote_less;
+use super::mutation::Mutation;
+use proto::config::Settings;
+use proto::core::decision::Action;
+use proto::core::judge::{promises, tenure};
+use proto::core::{Decision, Memory, Observation, decide};
+
+pub fn decide_with(
+    mutation: Mutation,
+    (o, m, s): (&Observation, &Memory, &Settings),
+) -> (Decision, Memory) {
+    match mutation {
+        Mutation::QuorumOneShort => decide(&one_vote_less(o), m, s),
+        Mutation::ListShrinks if leads_by_record(o, s) => {
+            let mut s = s.clone();
+            s.cluster.failsafe_mode.get_or_insert(true);
+            decide(o, m, &s)
+        }
+        Mutation::RestoreUnnoticed => {
+            let etcd = Default::default();
+            decide(o, &Memory { etcd, ..m.clone() }, s)
+        }
+        Mutation::PromiseKept if has_enough_promises(o, s) => {
+            let (mut decision, memory) = decide(o, m, s);
+            let stays = |action: &Action| !matches!(action, Action::Withdraw(_));
+            decision.actions.retain(stays);
+            (decision, memory)
+        }
+        Mutation::LongerDeadlineKept => {
+            let (mut decision, memory) = decide(o, m, s);
+            let armed = o.guardian.armed.map(|armed| armed.deadline);
+            let shortens = |action: &Action| matches!(action, Action::Arm { deadline, .. } if Some(*deadline) < armed);
+            decision.actions.retain(|action| !shortens(action));
+            (decision, memory)
+        }
+        Mutation::OnlyListedAsked
+        | Mutation::ScheduledCounts
+        | Mutation::OverrideImplied
+        | Mutation::PauseBreaksGrant
+        | Mutation::NamesakeTrusted
+        | Mutation::GrantWithoutStream => decide(&shown(mutation, o.clone(), s), m, s),
+        _ => decide(o, m, s),
+    }
+}
+
+fn leads_by_record(o: &Observation, s: &Settings) -> bool {
+    let view = o.dcs.view.as_ref().filter(|view| tenure::is_native(view));
+    let record = view.and_then(|view| view.record.as_ref());
+    record.is_some_and(|entry| entry.record.owner == s.me)
+}
+
+fn has_enough_promises(o: &Observation, s: &Settings) -> bool {
+    o.dcs.view.as_ref().is_some_and(|view| {
+        let epoch = view.record.as_ref().map(|entry| entry.record.epoch);
+        epoch.is_some_and(|epoch| promises::takeover_set(view, &s.cluster, epoch, 0).is_ok())
+    })
+}
+
+fn shown(mutation: Mutation, mut o: Observation, s: &Settings) -> Observation {
+    let leads = leads_by_record(&o, s);
+    let held = o
+        .dcs
+        .held
+        .filter(|held| o.now >= held.sent_at + held.length / 2);
+    let Some(view) = o.dcs.view.as_mut() else {
+        return o;
+    };
+    let request = view.failover.as_mut().filter(|_| !leads);
+    match (mutation, request) {
+        (Mutation::OnlyListedAsked, _) if held.is_some() => {
+            let list = view.failsafe.clone().unwrap_or_default().members;
+            view.members.retain(|name, _| list.contains_key(name));
+        }
+        (Mutation::ScheduledCounts, Some(request)) if request.scheduled_at.is_some() => {
+            (request.scheduled_at, request.old_primary_is_down) = (None, true);
+        }
+        (Mutation::OverrideImplied, Some(request)) if !s.cluster.pause => {
+            request.old_primary_is_down = true;
+        }
+        (Mutation::PauseBreaksGrant, Some(request)) if s.cluster.pause => {
+            (request.old_primary_is_down, o.failsafe_caller) = (true, None);
+        }
+        (Mutation::NamesakeTrusted, _) => {
+            for entry in view.record.iter_mut() {
+                entry.record.api_url = Some(s.api_url.clone());
+            }
+        }
+        (Mutation::GrantWithoutStream, _) => {
+            for caller in o.failsafe_caller.iter_mut() {
+                caller.name = "not to be followed".into();
+            }
+        }
+        _ => {}
+    }
+    o
+}
