@@ -82,7 +82,8 @@ fn view(model: &Failsafe, n: u8, node: &Node, store: &Store) -> ClusterView {
             record.challenger = Some(name(2));
         }
     }
-    if !model.is(Mutation::AnybodyStands) {
+    // The first leader reads in the list whom to ask.
+    if n == 0 || !model.is(Mutation::AnybodyStands) {
         view.failsafe = Some(FailsafeRecord {
             members: listed(model),
             ..FailsafeRecord::default()
