@@ -1,5 +1,6 @@
 //! Questions to the agents of the other members: how much WAL they have, and whether this member may go on without etcd.
-//! All are asked at once, so that nobody waits for a member that is silent.
+//! All are asked at once, so that nobody waits for a member that is silent. A response from another member or cluster
+//! than the one that was meant counts as none ([`Cluster::is_member`]).
 
 use crate::clock;
 use crate::heartbeats::{Dial, NoLine};
@@ -9,6 +10,7 @@ use garden_config::CtlConfig;
 use hyper::{Method, StatusCode};
 use proto::core::seen::{PeerAnswer, PeerStatus, Refusal};
 use proto::ids::{Epoch, MemberName};
+use proto::lease::peer::{Cluster, Identity};
 use proto::lease::reading::Reading;
 use proto::rest::json::to_text;
 use proto::time::MonoTime;
@@ -106,15 +108,19 @@ impl Peers {
     /// latest.
     pub async fn ask(
         &self,
+        cluster: &Cluster,
         peers: &BTreeMap<MemberName, String>,
         limit: Duration,
     ) -> BTreeMap<MemberName, PeerAnswer> {
-        self.ask_with_reading(peers, Position::Last, limit).await.0
+        self.ask_with_reading(cluster, peers, Position::Last, limit)
+            .await
+            .0
     }
 
     /// As [`Self::ask`], and what the leader has last read in etcd, if it is one of them.
     pub async fn ask_with_reading(
         &self,
+        cluster: &Cluster,
         peers: &BTreeMap<MemberName, String>,
         position: Position,
         limit: Duration,
@@ -140,14 +146,15 @@ impl Peers {
         }
         while let Some(joined) = questions.join_next().await {
             let Ok((name, answer)) = joined else { continue };
-            match answer {
+            let answer = answer.map_err(|err| chain(&err));
+            match answer.and_then(|response| from_member(cluster, &name, response)) {
                 Ok(response) => {
                     let header = response.headers.get(READING).and_then(|v| v.to_str().ok());
                     reading = reading.or(header.and_then(|h| Reading::from_header(h, asked_at)));
                     let status = Some(parse_status(&response));
                     answers.insert(name, PeerAnswer { asked_at, status });
                 }
-                Err(err) => tracing::debug!("{name} did not answer: {}", chain(&err)),
+                Err(why) => tracing::debug!("{name} did not answer: {why}"),
             }
         }
         (answers, reading)
@@ -156,6 +163,7 @@ impl Peers {
     /// `POST /failsafe` to all in parallel, with one more attempt where no connection came about.
     pub async fn failsafe(
         &self,
+        cluster: &Cluster,
         peers: &BTreeMap<MemberName, String>,
         message: &FailsafeMessage,
     ) -> FailsafeVerdict {
@@ -168,13 +176,16 @@ impl Peers {
         if let Some(hold) = message.hold {
             body["hold_ms"] = json!(u64::try_from(hold.as_millis()).unwrap_or(u64::MAX));
         }
-        let body = to_text(&body);
         let sent_at = clock::now();
         let mut questions = JoinSet::new();
         for (name, url) in peers {
-            let (client, name, url, body) =
-                (self.client(), name.clone(), url.clone(), body.clone());
-            questions.spawn(async move { (name, ask_failsafe(&client, &url, body).await) });
+            body["to"] = cluster.address(name);
+            let (client, body) = (self.client(), to_text(&body));
+            let (cluster, name, url) = (cluster.clone(), name.clone(), url.clone());
+            questions.spawn(async move {
+                let answer = ask_failsafe(&client, (&cluster, &name), &url, body).await;
+                (name, answer)
+            });
         }
         let mut verdict = FailsafeVerdict {
             accepted: true,
@@ -247,8 +258,28 @@ pub const LEASE_LEFT: &str = "garden-lease-ms";
 /// The header of `GET /patroni` with the leader's last [`Reading`] of etcd.
 pub const READING: &str = "garden-etcd";
 
+/// The header with which a response to `POST /failsafe` says that the request has reached the member that it names in `to`.
+pub const ADDRESSEE: &str = "garden-addressee";
+
+/// The response to `GET /patroni`, if it comes from the member `name` of this cluster.
+fn from_member(
+    cluster: &Cluster,
+    name: &MemberName,
+    response: HttpResponse,
+) -> Result<HttpResponse, String> {
+    let found = match response.json() {
+        Ok(Value::Object(status)) => Identity::of_status(&status),
+        _ => Identity::default(),
+    };
+    match cluster.is_member(name, &found) {
+        true => Ok(response),
+        false => Err(format!("its address belongs to {found}")),
+    }
+}
+
 async fn ask_failsafe(
     client: &HttpClient,
+    (cluster, name): (&Cluster, &MemberName),
     api_url: &str,
     body: String,
 ) -> Result<Option<Lsn>, String> {
@@ -261,6 +292,11 @@ async fn ask_failsafe(
     let response = answer.map_err(|err| chain(&err))?;
     if response.status != StatusCode::OK || response.body.as_ref() != b"Accepted" {
         return Err(format!("{}: {}", response.status.as_u16(), response.text()));
+    }
+    if !response.headers.contains_key(ADDRESSEE) {
+        // Patroni and earlier versions accept without checking which member was meant.
+        let status = client.poll_with(api_url, None, FAILSAFE_LIMIT).await;
+        from_member(cluster, name, status.map_err(|err| chain(&err))?)?;
     }
     let lsn = response
         .headers

@@ -35,8 +35,6 @@ use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
-pub use proto::core::judge::tenure::COMPATIBLE_MARGIN;
-
 /// What the keeper needs from the guardian besides [`OnRenewed`]. The methods run on the keeper's thread and must not
 /// block.
 pub trait Guardian: Send + Sync {

@@ -44,13 +44,11 @@ mod survey;
 mod view;
 mod watch;
 
-pub use crate::heartbeats::{Dial, NoLine};
-pub use crate::http::Stream;
 pub use error::EtcdError;
 pub use keeper::Keeper;
-pub use proto::lease::reading::Reading;
 pub use survey::{EtcdMember, EtcdStatus};
 
+use crate::http::Stream;
 use compact::Compactor;
 use directory::Directory;
 use endpoints::Endpoints;
@@ -62,6 +60,7 @@ use proto::dcs::txn::TxnOutcome;
 use proto::dcs::{Key, Keyspace, Snapshot, Txn};
 use proto::ids::{Epoch, LeaseId, MemberName};
 use proto::lease::ATTEMPT_LIMIT;
+use proto::lease::reading::Reading;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;

@@ -14,6 +14,7 @@ use proto::dcs::Txn;
 use proto::dcs::txn::TxnOutcome;
 use proto::ids::{Epoch, JobId, MemberName};
 use proto::lease::holder;
+use proto::lease::peer::Cluster;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -183,6 +184,10 @@ impl Member {
         });
     }
 
+    fn cluster(&self) -> Cluster {
+        Cluster::of(&self.settings.scope, self.observation.dcs.view.as_ref())
+    }
+
     fn ask_peers(
         &mut self,
         peers: BTreeMap<MemberName, String>,
@@ -191,9 +196,11 @@ impl Member {
     ) {
         self.begin(Task::Peers);
         let (client, done) = (self.peers.clone(), self.done.clone());
-        let etcd = self.etcd.clone();
+        let (etcd, cluster) = (self.etcd.clone(), self.cluster());
         tokio::spawn(async move {
-            let (answers, reading) = client.ask_with_reading(&peers, position, limit).await;
+            let (answers, reading) = client
+                .ask_with_reading(&cluster, &peers, position, limit)
+                .await;
             etcd.heard(reading);
             let report = Done {
                 peers: Some(answers),
@@ -218,8 +225,9 @@ impl Member {
             hold,
         };
         let (client, done) = (self.peers.clone(), self.done.clone());
+        let cluster = self.cluster();
         tokio::spawn(async move {
-            let verdict = client.failsafe(&peers, &message).await;
+            let verdict = client.failsafe(&cluster, &peers, &message).await;
             let problem = |(name, why): (&MemberName, &String)| {
                 format!("failsafe: {name} does not let this primary go on: {why}")
             };

@@ -125,7 +125,8 @@ impl Allowlist {
     }
 
     async fn admits(&self, source: IpAddr, access: Access, view: Option<&ClusterView>) -> bool {
-        let members = self.include_members && access != Access::CheckedWithoutMembers;
+        // An agent that has started during an outage of etcd knows no member yet, and its refusal would stop the primary.
+        let members = self.include_members && (access != Access::Members || view.is_some());
         if !self.configured && !members {
             return true;
         }
@@ -137,7 +138,16 @@ impl Allowlist {
                 return true;
             }
         }
-        members && is_member(source, view).await
+        let Some(view) = view.filter(|_| members) else {
+            return false;
+        };
+        let keys = view.members.values();
+        let mut urls: Vec<_> = keys.filter_map(|m| m.record.api_url.as_ref()).collect();
+        if let (Access::Members, Some(listed)) = (access, &view.failsafe) {
+            // The key of a leader without etcd expires.
+            urls.extend(listed.members.values());
+        }
+        is_among(source, &urls).await
     }
 }
 
@@ -149,10 +159,9 @@ async fn resolve(host: &str) -> Vec<IpAddr> {
     }
 }
 
-async fn is_member(source: IpAddr, view: Option<&ClusterView>) -> bool {
-    let urls = view.into_iter().flat_map(|view| view.members.values());
-    let hosts = urls.filter_map(|member| {
-        let url: Uri = member.record.api_url.as_ref()?.parse().ok()?;
+async fn is_among(source: IpAddr, urls: &[&String]) -> bool {
+    let hosts = urls.iter().filter_map(|url| {
+        let url: Uri = url.parse().ok()?;
         Some(
             url.host()?
                 .trim_start_matches('[')
@@ -189,7 +198,11 @@ pub(super) async fn guard(
     next: Next,
 ) -> Response {
     let (published, config) = (shared.published(), shared.config());
-    let (allowlist, view) = (shared.allowlist(), published.view.as_deref());
+    let view = match access {
+        Access::Members => &published.last_view,
+        Access::Open | Access::Checked => &published.view,
+    };
+    let (allowlist, view) = (shared.allowlist(), view.as_deref());
     let (headers, restapi) = (request.headers(), &config.restapi);
     match check(&caller, headers, access, &allowlist, restapi, view).await {
         Ok(()) => next.run(request).await,
@@ -320,6 +333,33 @@ mod tests {
         };
         assert!(list.admits(ip("127.0.0.1"), Access::Checked, None).await);
         assert!(!list.admits(ip("192.0.2.1"), Access::Checked, None).await);
+    }
+
+    #[tokio::test]
+    async fn only_known_members_may_send_the_requests_of_a_leader() {
+        let list = Allowlist {
+            include_members: true,
+            ..Allowlist::default()
+        };
+        let entry = proto::dcs::Entry {
+            value: String::from(r#"{"a": "http://192.0.2.1:8008/patroni"}"#),
+            lease: proto::ids::LeaseId(0),
+            created: proto::ids::Revision(1),
+            modified: proto::ids::Revision(1),
+        };
+        let view = ClusterView::read(&proto::dcs::Snapshot {
+            entries: [(String::from("failsafe"), entry)].into(),
+            ..Default::default()
+        });
+        for (source, access, view, admitted) in [
+            ("192.0.2.1", Access::Members, Some(&view), true),
+            ("192.0.2.9", Access::Members, Some(&view), false),
+            ("192.0.2.1", Access::Checked, Some(&view), false),
+            ("192.0.2.9", Access::Members, None, true),
+        ] {
+            let found = list.admits(ip(source), access, view).await;
+            assert_eq!(found, admitted, "{source} {access:?}");
+        }
     }
 
     #[test]

@@ -10,6 +10,7 @@ use proto::config::ClusterConfig;
 use proto::dcs::txn::TxnOutcome;
 use proto::dcs::{ClusterView, Compare, Key, Op, Txn};
 use proto::ids::{MemberName, Revision};
+use proto::lease::peer::Cluster;
 use proto::rest::requests::Reply;
 use proto::rest::{HandoverKind, HandoverRequest, Published};
 use serde_json::{Map, Value};
@@ -103,7 +104,9 @@ async fn carry_out(
 ) -> Result<Reply, Reply> {
     if request.scheduled_at.is_none() {
         let candidates = request.candidates(view, config)?;
-        request.judge(&shared.state.peers.ask(&candidates, CANDIDATE_LIMIT).await)?;
+        let cluster = Cluster::of(&shared.published().settings.scope, Some(view));
+        let peers = &shared.state.peers;
+        request.judge(&peers.ask(&cluster, &candidates, CANDIDATE_LIMIT).await)?;
     }
     let txn = Txn::always(vec![Op::put(Key::Failover, request.to_value())]);
     let outcome = shared.state.etcd.commit(&txn, shared.etcd_limit()).await;

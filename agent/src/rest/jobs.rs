@@ -6,7 +6,9 @@ use super::extract::{Body, InFailsafeMode, MaybeBody, Now};
 use super::shared::Shared;
 use super::{ReplyTo, RestRequest};
 use crate::clock;
+use crate::peers::ADDRESSEE;
 use axum::extract::State;
+use proto::lease::peer::{Cluster, Identity};
 use proto::rest::RestartBody;
 use proto::rest::requests::{ReinitBody, failsafe_caller, failsafe_obstacle};
 use proto::rest::status::sample;
@@ -127,6 +129,16 @@ pub(super) async fn failsafe(
     let Some(caller) = failsafe_caller(&body, clock::now()) else {
         return Answer::page(400);
     };
+    let (me, scope) = (&published.settings.me, &published.settings.scope);
+    let meant = Identity::of_request(&body);
+    let cluster = Cluster::of(scope, published.last_view.as_deref());
+    if meant
+        .as_ref()
+        .is_some_and(|meant| !cluster.is_member(me, meant))
+    {
+        let why = format!("the request is meant for another member: this is {me} of {scope}");
+        return Answer::text(500, why);
+    }
     if let Some(reply) = failsafe_obstacle(&published) {
         return reply.into();
     }
@@ -136,6 +148,10 @@ pub(super) async fn failsafe(
         503,
         BUSY,
     );
+    let answer = match meant {
+        Some(_) => answer.with(ADDRESSEE, "checked"),
+        None => answer,
+    };
     let position = sample(&published).map(|s| s.receive_lsn.max(s.replay_lsn).0);
     match position.filter(|lsn| *lsn != 0) {
         Some(lsn) => answer.with("lsn", lsn),

@@ -22,9 +22,9 @@ pub(super) enum Access {
     Open,
     /// Callers that pass all checks.
     Checked,
-    /// The same, except that `allowlist_include_members` does not count: the addresses of the members are in etcd, and
-    /// such requests come when etcd is away.
-    CheckedWithoutMembers,
+    /// The same for requests of the leader, which also come while etcd is unavailable. `allowlist_include_members` goes by
+    /// the last known addresses of the members.
+    Members,
 }
 
 /// Whether a request has a body.
@@ -68,7 +68,7 @@ const fn operation(
 /// All operations, for the OpenAPI document.
 pub(super) type Operations = Arc<[Operation]>;
 
-use Access::{Checked, CheckedWithoutMembers, Open};
+use Access::{Checked, Members, Open};
 use BodyRule::{Mandatory, None as NoBody, Optional};
 
 /// The whole interface.
@@ -87,7 +87,7 @@ pub(super) fn router(shared: Arc<Shared>) -> Router {
         .on(operation("GET", "garden/records", Open, NoBody, &[200, 503], "The records of the cluster as this member last read them from etcd."), read::records)
         .on(operation("GET", "garden/journal", Open, NoBody, &[200, 400], "The latest decisions as JSON lines, at most `limit` of them."), read::journal)
         .on(operation("GET", "garden/logins", Checked, NoBody, &[200, 401, 403, 503], "Tries whether this member can log in to PostgreSQL on all members, as a failover needs it."), logins::logins)
-        .on(operation("GET", "garden/heartbeats", CheckedWithoutMembers, NoBody, &[101, 401, 403, 426, 503], "The leader opens the connection for its heartbeats."), heartbeats::open)
+        .on(operation("GET", "garden/heartbeats", Members, NoBody, &[101, 401, 403, 426, 503], "The leader opens the connection for its heartbeats."), heartbeats::open)
         .on(operation("GET", "openapi.json", Open, NoBody, &[200], "This document."), openapi::document)
         .on(operation("PATCH", "config", Checked, Mandatory, &[200, 400, 401, 403, 409, 411, 503], "Merge into the dynamic configuration."), config::patch)
         .on(operation("PUT", "config", Checked, Mandatory, &[200, 400, 401, 403, 411, 502], "Replace the dynamic configuration."), config::put)
@@ -99,7 +99,7 @@ pub(super) fn router(shared: Arc<Shared>) -> Router {
         .on(operation("POST", "switchover", Checked, Mandatory, &[200, 202, 400, 401, 403, 411, 412, 422, 503], "Make another member the leader, now or at a time."), handover::switchover)
         .on(operation("POST", "failover", Checked, Mandatory, &[200, 202, 400, 401, 403, 411, 412, 422, 503], "Make a candidate the leader, also when there is no leader."), handover::failover)
         .on(operation("DELETE", "switchover", Checked, NoBody, &[200, 401, 403, 404, 409], "Cancel the scheduled switchover."), handover::cancel)
-        .on(operation("POST", "failsafe", CheckedWithoutMembers, Mandatory, &[200, 400, 401, 403, 411, 500, 502, 503], "A primary asks whether it may go on without etcd."), jobs::failsafe)
+        .on(operation("POST", "failsafe", Members, Mandatory, &[200, 400, 401, 403, 411, 500, 502, 503], "A primary asks whether it may go on without etcd."), jobs::failsafe)
         .on(operation("POST", "citus", Checked, Mandatory, &[200, 400, 401, 403, 411], "Kept for compatibility; does nothing."), jobs::other_clusters)
         .on(operation("POST", "mpp", Open, Mandatory, &[200, 400, 411], "Kept for compatibility; does nothing."), jobs::other_clusters)
         .into_router()
@@ -143,7 +143,7 @@ impl Table {
         let methods = methods.unwrap_or_else(|| any(anything_else).head(anything_else));
         let methods = match operation.access {
             Open => methods.on(filter, handler),
-            Checked | CheckedWithoutMembers => methods.on(
+            Checked | Members => methods.on(
                 filter,
                 handler.layer(from_fn_with_state(gate, access::guard)),
             ),

@@ -49,6 +49,20 @@ impl Identity {
     }
 }
 
+impl std::fmt::Display for Identity {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let Some(scope) = &self.scope else {
+            return f.write_str("a server that is no member of any cluster");
+        };
+        let name = self.name.as_ref().map_or("a member", MemberName::as_str);
+        write!(f, "{name:?} of cluster {scope:?}")?;
+        match self.system_id {
+            Some(id) => write!(f, " with system identifier {id}"),
+            None => Ok(()),
+        }
+    }
+}
+
 /// The cluster to which this member belongs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Cluster {

@@ -2,16 +2,21 @@
 //! servers die or hang, or when somebody else writes these keys.
 
 use garden_agent::clock;
-use garden_agent::etcd::keeper::COMPATIBLE_MARGIN;
+use garden_agent::etcd::keeper::Guardian;
 use garden_agent::etcd::{EtcdEvent, LeaseEvent};
 use proto::core::decision::LeaseGoal;
+use proto::core::judge::tenure::COMPATIBLE_MARGIN;
 use proto::core::seen::HeldRecord;
 use proto::dcs::{Key, LeaseRecord, Op, RecordEntry, Txn};
 use proto::ids::Epoch;
+use proto::time::MonoTime;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use support::etcd::PATIENCE;
 use support::etcd::{Cluster, config, free_port, stays_quiet, wait_for};
 use support::keeper::*;
+use tokio::sync::mpsc;
 
 #[tokio::test]
 async fn a_session_is_kept_alive_and_replaced_when_etcd_loses_it() {
@@ -132,6 +137,51 @@ async fn another_length_moves_the_leader_key_to_the_new_lease() {
     assert!(clock::now().until(deadline) > TTL);
     let leader = agent.entry("leader").await.expect("it is there");
     assert_eq!((leader.value.as_str(), leader.lease), ("a", second.id));
+}
+
+/// A guardian that confirms nothing by itself.
+struct Stalled {
+    confirmed: Mutex<MonoTime>,
+    ordered: mpsc::UnboundedSender<MonoTime>,
+}
+
+impl Guardian for Stalled {
+    fn deadline(&self) -> Option<MonoTime> {
+        Some(*self.confirmed.lock().expect("no panic"))
+    }
+
+    fn shorten(&self, deadline: MonoTime) {
+        let _ = self.ordered.send(deadline);
+    }
+}
+
+#[tokio::test]
+async fn the_leader_key_stays_on_the_longer_lease_until_the_guardian_has_the_shorter_deadline() {
+    let cluster = Cluster::start(1).await;
+    let mut agent = Agent::start(&cluster.config());
+    let first = agent.session().await;
+    agent.lead().await;
+    let (ordered, mut orders) = mpsc::unbounded_channel();
+    let confirmed = Mutex::new(clock::now() + Duration::from_secs(600));
+    let guardian = Arc::new(Stalled { confirmed, ordered });
+    agent.etcd.keeper().guarded_by(guardian.clone());
+    let ttl = Duration::from_secs(20);
+    agent.etcd.keeper().set(LeaseGoal::Leader { ttl });
+    let order = tokio::time::timeout(PATIENCE, orders.recv()).await;
+    let deadline = order.expect("an order").expect("the keeper lives");
+    assert_eq!(
+        agent.entry("leader").await.map(|key| key.lease),
+        Some(first.id)
+    );
+    assert_eq!(agent.etcd.keeper().session_id(), first.id);
+    *guardian.confirmed.lock().expect("no panic") = deadline;
+    let shorter = |event: &EtcdEvent| session(event).filter(|s| s.ttl == ttl);
+    let second = wait_for(&mut agent.events, "shorter session", shorter).await;
+    assert!(deadline <= second.sent_at + (ttl - COMPATIBLE_MARGIN));
+    assert_eq!(
+        agent.entry("leader").await.map(|key| key.lease),
+        Some(second.id)
+    );
 }
 
 #[tokio::test]

@@ -1,10 +1,12 @@
 //! A quiet lease record with a real etcd: it is checked instead of written, and a challenge is answered.
 
+use etcd_client::{AlarmAction, AlarmOptions, AlarmType};
 use garden_agent::clock;
-use garden_agent::etcd::{EtcdEvent, Reading};
+use garden_agent::etcd::EtcdEvent;
 use proto::core::decision::LeaseGoal;
 use proto::dcs::{Compare, Key, Op, RecordEntry, Txn};
 use proto::ids::Revision;
+use proto::lease::reading::Reading;
 use std::time::Duration;
 use support::etcd::{Cluster, stays_quiet, wait_for};
 use support::keeper::{Agent, held, record_goal};
@@ -62,6 +64,39 @@ async fn a_quiet_record_is_checked_and_a_challenge_is_answered() {
     wait_for(&mut agent.events, "answer", answered).await;
     let after = stands(&agent).await.record;
     assert_eq!((after.challenger, after.w_ms), (None, written.record.w_ms));
+}
+
+#[tokio::test]
+async fn checks_extend_the_lease_while_a_full_etcd_refuses_the_new_list_of_members() {
+    let cluster = Cluster::start(1).await;
+    let mut agent = Agent::start(&cluster.config());
+    agent.short_session().await;
+    agent.take_record(LENGTH).await;
+    let mut goal = quiet_goal(Revision(0));
+    agent.etcd.keeper().set(goal.clone());
+    let quiet = wait_for(&mut agent.events, "renewal", held).await;
+    let mut admin = cluster.admin().await;
+    let mut server = AlarmOptions::new();
+    server.with_member(admin.member_list().await.expect("members").members()[0].id());
+    let full = admin.alarm(
+        AlarmAction::Activate,
+        AlarmType::Nospace,
+        Some(server.clone()),
+    );
+    full.await.expect("the alarm is raised");
+    if let LeaseGoal::Record { members, .. } = &mut goal {
+        members.pop();
+    }
+    agent.etcd.keeper().set(goal);
+    let changed = clock::now();
+    let later = |event: &_| held(event).filter(|held| held.sent_at > changed + 3 * EVERY);
+    let checked = wait_for(&mut agent.events, "check", later).await;
+    assert_eq!(checked.seq, quiet.seq, "nothing was written");
+    let space = admin.alarm(AlarmAction::Deactivate, AlarmType::Nospace, Some(server));
+    space.await.expect("the alarm is cleared");
+    let written = |event: &_| held(event).filter(|held| held.seq > quiet.seq);
+    wait_for(&mut agent.events, "renewal", written).await;
+    assert_eq!(stands(&agent).await.record.members, ["a".into()]);
 }
 
 /// etcd is frozen in the second half, so each confirmation there can only come from a reading.

@@ -1,9 +1,11 @@
 //! An etcd that answers everything, but later than a member waits at first.
 
 use garden_agent::etcd::{Etcd, EtcdEvent, LeaseEvent};
+use garden_config::EtcdConfig;
 use proto::config::Timing;
 use std::time::Duration;
 use support::etcd::{Cluster, PATIENCE, Relay, config, keyspace};
+use support::keeper::Agent;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
@@ -33,10 +35,8 @@ async fn delay(inside: TcpStream, target: u16) -> std::io::Result<()> {
     Ok(())
 }
 
-/// Members that give up each request keep an overloaded etcd busy for ever.
-#[tokio::test]
-async fn a_member_waits_longer_when_no_server_answers_in_time() {
-    let cluster = Cluster::start(1).await;
+/// The configuration for a proxy that delays every response of this etcd.
+async fn delayed(cluster: &Cluster) -> EtcdConfig {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind");
     let url = format!("http://{}", listener.local_addr().expect("an address"));
     let target = cluster.servers[0].port;
@@ -47,6 +47,33 @@ async fn a_member_waits_longer_when_no_server_answers_in_time() {
     });
     let mut config = config([url]);
     config.use_proxies = true;
+    config
+}
+
+/// These are the steps of a failover: a confirmed view, a claim, and a lease that is extended before it ends.
+#[tokio::test]
+async fn a_member_can_take_over_and_lead_although_every_response_is_late() {
+    let cluster = Cluster::start(1).await;
+    let mut agent = Agent::start(&delayed(&cluster).await);
+    let confirmed =
+        async { while !matches!(agent.events.recv().await, Some(EtcdEvent::Slow(_))) {} };
+    let confirmed = timeout(Duration::from_secs(60), confirmed).await;
+    confirmed.expect("a late response confirms the view");
+    let length = Duration::from_secs(8);
+    agent.hold_record(length, Duration::from_secs(1)).await;
+    let (_, mut deadline) = agent.renewal().await;
+    for _ in 0..3 {
+        let (_, next) = agent.renewal().await;
+        assert!(next - length < deadline, "the lease was interrupted");
+        deadline = next;
+    }
+}
+
+/// Members that give up each request keep an overloaded etcd busy for ever.
+#[tokio::test]
+async fn a_member_waits_longer_when_no_server_answers_in_time() {
+    let cluster = Cluster::start(1).await;
+    let config = delayed(&cluster).await;
     let (_etcd, mut events) = Etcd::connect(&config, keyspace(), Timing::default()).expect("fine");
     let (mut view, mut session) = (false, false);
     let both = timeout(Duration::from_secs(60), async {

@@ -37,8 +37,10 @@ async fn peer(response: &'static str) -> String {
 
 const GOOD: &str = "HTTP/1.0 503 Service Unavailable\r\n\r\n\
     {\"state\": \"running\", \"role\": \"replica\", \"timeline\": 5, \"replication_state\": \"streaming\", \
-      \"xlog\": {\"received_location\": 100, \"replayed_location\": 90}}";
-const LIMITED: &str = "HTTP/1.0 200 OK\r\n\r\n{\"xlog\": {}, \"tags\": {\"nofailover\": true}}";
+      \"xlog\": {\"received_location\": 100, \"replayed_location\": 90}, \
+      \"patroni\": {\"scope\": \"garden\"}}";
+const LIMITED: &str = "HTTP/1.0 200 OK\r\n\r\n{\"xlog\": {}, \"tags\": {\"nofailover\": true}, \
+    \"patroni\": {\"scope\": \"garden\"}}";
 
 fn member(url: &str) -> String {
     format!(r#"{{"api_url":"{url}","state":"running"}}"#)

@@ -1,6 +1,6 @@
 //! TLS of the REST server and client, with certificates that the tests make.
 
-use garden_agent::etcd::NoLine;
+use garden_agent::heartbeats::NoLine;
 use garden_agent::http::{HttpClient, HttpError, HttpOptions};
 use garden_agent::peers::Peers;
 use garden_agent::tls::{ClientTls, Trust};

@@ -2,7 +2,9 @@
 
 use super::etcd::{PATIENCE, keyspace, wait_for};
 use garden_agent::clock;
-use garden_agent::etcd::{Dial, Etcd, EtcdEvent, LeaseEvent, NoLine, Stream};
+use garden_agent::etcd::{Etcd, EtcdEvent, LeaseEvent};
+use garden_agent::heartbeats::{Dial, NoLine};
+use garden_agent::http::Stream;
 use garden_config::EtcdConfig;
 use proto::config::Timing;
 use proto::core::decision::LeaseGoal;

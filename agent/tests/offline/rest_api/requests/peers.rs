@@ -5,11 +5,16 @@ use garden_agent::peers::Position;
 use garden_agent::peers::{FailsafeMessage, Peers};
 use garden_agent::rest::RestRequest;
 use proto::ids::{Epoch, MemberName};
+use proto::lease::peer::Cluster;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use support::rest::{Server, config, leader, replica};
 use tokio::net::TcpListener;
+
+fn garden() -> Cluster {
+    Cluster::of("garden", None)
+}
 
 #[tokio::test]
 async fn failsafe_is_accepted_with_our_position() {
@@ -26,7 +31,7 @@ async fn failsafe_is_accepted_with_our_position() {
     };
     let asking = {
         let (peers, all, message) = (peers.clone(), all.clone(), message.clone());
-        tokio::spawn(async move { peers.failsafe(&all, &message).await })
+        tokio::spawn(async move { peers.failsafe(&garden(), &all, &message).await })
     };
     let seen = as_loop(&mut server, 200, "Accepted").await;
     let told = ["gd-b", "gd_a", "hold: Some(8.6s)"];
@@ -38,7 +43,7 @@ async fn failsafe_is_accepted_with_our_position() {
         Some(100)
     );
     server.publish(|p| *p = leader(&server.etcd));
-    let refused = peers.failsafe(&all, &message).await;
+    let refused = peers.failsafe(&garden(), &all, &message).await;
     assert!(!refused.accepted);
     assert_eq!(
         refused.refusals.get(&"gd-a".into()).map(String::as_str),
@@ -72,7 +77,7 @@ async fn a_member_reports_the_age_of_its_position_and_the_highest_epoch() {
             p.postgres = std::sync::Arc::new(postgres);
             p.epoch = Epoch(7);
         });
-        let answers = peers.ask(&all, Duration::from_secs(10)).await;
+        let answers = peers.ask(&garden(), &all, Duration::from_secs(10)).await;
         let status = answers.get(&"gd-a".into()).and_then(|a| a.status.clone());
         let status = status.expect("answered");
         assert_eq!(status.epoch, Epoch(7));
@@ -88,7 +93,9 @@ async fn a_position_counts_as_fresh_only_if_it_was_read_after_the_question_came(
     let peers = Peers::new(&config(|_| ()).ctl).expect("client");
     let all = BTreeMap::from([(MemberName::from("gd-a"), url)]);
     let mut is_fresh = async |postgres_answers: bool| {
-        let question = peers.ask_with_reading(&all, Position::Fresh, Duration::from_secs(10));
+        let cluster = garden();
+        let question =
+            peers.ask_with_reading(&cluster, &all, Position::Fresh, Duration::from_secs(10));
         let member_loop = async {
             let request = server.requests.recv().await;
             assert!(matches!(request, Some(RestRequest::Sample)));
@@ -116,12 +123,12 @@ async fn members_are_asked_at_the_same_time_and_within_the_limit() {
         ("good", peer(GOOD).await),
         (
             "agent",
-            peer("HTTP/1.0 200 OK\r\n\r\n{\"state\": \"crashed\", \"role\": \"primary\"}").await,
+            peer("HTTP/1.0 200 OK\r\n\r\n{\"state\": \"crashed\", \"patroni\": {\"scope\": \"garden\"}}").await,
         ),
         ("garbage", peer("HTTP/1.0 200 OK\r\n\r\nhello").await),
         (
             "primary",
-            peer("HTTP/1.0 200 OK\r\n\r\n{\"role\": \"master\", \"wal\": {\"location\": 7}}").await,
+            peer("HTTP/1.0 200 OK\r\n\r\n{\"role\": \"master\", \"wal\": {\"location\": 7}, \"patroni\": {\"scope\": \"garden\"}}").await,
         ),
         ("silent", silent_url),
         ("nobody", "http://127.0.0.1:1/patroni".to_owned()),
@@ -132,7 +139,7 @@ async fn members_are_asked_at_the_same_time_and_within_the_limit() {
         .map(|(name, url)| (name.into(), url))
         .collect();
     let peers = Peers::new(&config(|_| ()).ctl).expect("client");
-    let answers = peers.ask(&asked, Duration::from_secs(3)).await;
+    let answers = peers.ask(&garden(), &asked, Duration::from_secs(3)).await;
     assert_eq!(answers.len(), asked.len());
     let status = |name: &str| {
         answers
@@ -146,9 +153,8 @@ async fn members_are_asked_at_the_same_time_and_within_the_limit() {
     );
     assert_eq!(good.timeline.map(|t| t.0), Some(5));
     assert!(status("agent").is_some_and(|s| s.agent_only));
-    assert!(status("garbage").is_some_and(|s| s.agent_only));
     assert!(status("primary").is_some_and(|s| s.is_primary && s.position.0 == 7));
-    for name in ["silent", "nobody", "nonsense"] {
+    for name in ["garbage", "silent", "nobody", "nonsense"] {
         assert_eq!(status(name), None, "{name}");
     }
     assert!(
@@ -174,7 +180,7 @@ async fn repeated_questions_share_a_connection_and_outlive_it() {
         };
         let three_questions = async {
             for _ in 0..3 {
-                let answers = peers.ask(&all, Duration::from_secs(10)).await;
+                let answers = peers.ask(&garden(), &all, Duration::from_secs(10)).await;
                 assert!(answers.values().all(|answer| answer.status.is_some()));
             }
         };
@@ -182,5 +188,67 @@ async fn repeated_questions_share_a_connection_and_outlive_it() {
             ended = one_connection => panic!("the connection was not kept: {ended:?}"),
             () = three_questions => {}
         }
+    }
+}
+
+fn request_of_the_leader() -> FailsafeMessage {
+    FailsafeMessage {
+        name: "gd-b".into(),
+        conn_url: "postgres://b/".into(),
+        api_url: "http://b/".into(),
+        slots: BTreeMap::new(),
+        hold: None,
+    }
+}
+
+/// The server is gd-a of the cluster `garden`.
+#[tokio::test]
+async fn another_member_at_the_address_neither_votes_nor_grants_time() {
+    let server = Server::start(config(|_| ()), RECORDS, replica).await;
+    let url = format!("http://{}/patroni", server.address);
+    let peers = Peers::new(&config(|_| ()).ctl).expect("client");
+    for (scope, name) in [("garden", "gd-c"), ("other", "gd-a")] {
+        let cluster = Cluster::of(scope, None);
+        let all = BTreeMap::from([(MemberName::from(name), url.clone())]);
+        let answers = peers.ask(&cluster, &all, Duration::from_secs(10)).await;
+        assert_eq!(answers[&name.into()].status, None, "{name} of {scope}");
+        let verdict = peers
+            .failsafe(&cluster, &all, &request_of_the_leader())
+            .await;
+        assert!(!verdict.accepted);
+        let why = &verdict.refusals[&name.into()];
+        assert!(why.ends_with("this is gd-a of garden"), "{why}");
+    }
+}
+
+/// Like Patroni, this member accepts every failsafe request, and names itself only in its status.
+#[tokio::test]
+async fn the_grant_of_an_older_member_counts_only_if_its_status_has_the_right_name() {
+    let status = r#"{"patroni": {"scope": "garden", "name": "gd-c"}}"#;
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("binds");
+    let url = format!("http://{}/patroni", listener.local_addr().expect("bound"));
+    let routes = axum::Router::new()
+        .route(
+            "/patroni",
+            axum::routing::get(move || async move { status }),
+        )
+        .route(
+            "/failsafe",
+            axum::routing::post(|_: String| async { "Accepted" }),
+        );
+    tokio::spawn(async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            let service = hyper_util::service::TowerToHyperService::new(routes.clone());
+            let server = hyper::server::conn::http1::Builder::new();
+            tokio::spawn(server.serve_connection(hyper_util::rt::TokioIo::new(stream), service));
+        }
+    });
+    let peers = Peers::new(&config(|_| ()).ctl).expect("client");
+    for (name, counts) in [("gd-c", true), ("gd-d", false)] {
+        let all = BTreeMap::from([(MemberName::from(name), url.clone())]);
+        let verdict = peers
+            .failsafe(&garden(), &all, &request_of_the_leader())
+            .await;
+        assert_eq!(verdict.accepted, counts, "{verdict:?}");
     }
 }
