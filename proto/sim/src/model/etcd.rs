@@ -23,6 +23,16 @@ pub const NOW: MonoTime = MonoTime(1_000_000_000_000_000);
 
 const NAMES: [&str; 4] = ["a", "b", "c", "d"];
 
+/// Whether the keeper passes a deadline in `left` ticks on to a guardian that is `armed` so, by the real rule.
+pub fn extends(armed: Option<(u8, i8)>, epoch: u8, left: u8) -> bool {
+    let real = |(epoch, left): (u8, i8)| proto::core::seen::Armed {
+        epoch: Epoch(epoch.into()),
+        deadline: NOW + ticks(left.max(0).unsigned_abs()),
+    };
+    let earned = real((epoch, i8::try_from(left).unwrap_or(i8::MAX)));
+    proto::lease::holder::extension(armed.map(real), earned, false).is_some()
+}
+
 pub fn ticks(n: u8) -> Duration {
     TICK * u32::from(n)
 }

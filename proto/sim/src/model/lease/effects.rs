@@ -1,6 +1,6 @@
 //! What each action does to a state.
 
-use super::super::etcd::{At, HELD, RELEASED, Rec, Sent, Val};
+use super::super::etcd::{At, HELD, RELEASED, Rec, Sent, Val, extends};
 use super::moves::fences;
 use super::{Act, Ask, Guard, Hold, Lease, Mutation, Node, Pg, SEQ, State, Way, rules};
 
@@ -332,7 +332,12 @@ fn earned(model: &Lease, node: &mut Node) {
 fn arm(node: &mut Node) {
     let Some(hold) = node.hold else { return };
     let left = rules::left(&hold);
-    if left > 0 && !node.guard.frozen {
+    // The member loop sets the first deadline of an epoch, and the keeper the later ones.
+    let first = node
+        .guard
+        .armed
+        .is_none_or(|(epoch, _)| epoch != hold.epoch);
+    if left > 0 && !node.guard.frozen && (first || extends(node.guard.armed, hold.epoch, left)) {
         node.guard.armed = rules::arm(node.guard.armed, hold.epoch, left);
     }
 }

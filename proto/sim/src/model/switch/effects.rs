@@ -1,6 +1,6 @@
 //! What each action does to a state.
 
-use super::super::etcd::{At, HELD, Is, Sent, Store, Val};
+use super::super::etcd::{At, HELD, Is, Sent, Store, Val, extends};
 use super::moves::{by_leader, confirmed};
 use super::rules::{self, Judged};
 use super::{
@@ -249,7 +249,7 @@ fn heard(model: &Switch, state: &mut State, n: u8, ask: Ask, sent: &Sent, age: u
         }
         (Ask::Renew, Some(epoch)) => {
             node.hold = Some(Hold { epoch, sent: age });
-            if model.l > age {
+            if model.l > age && extends(node.armed, epoch, model.l - age) {
                 node.armed = rules::arm(node.armed, epoch, model.l - age);
             }
         }
@@ -300,8 +300,10 @@ fn beat(model: &Switch, state: &mut State, n: u8) {
     }
     let node = &mut state.nodes[usize::from(n)];
     node.session = kept;
-    if let (true, true, Judged::Mine { epoch, .. }) = (ours, leads, judged) {
+    if let (true, true, Judged::Mine { epoch, .. }) = (ours, leads, judged)
         // The real margin is two ticks.
+        && extends(node.armed, epoch, model.ttl - 2)
+    {
         node.armed = rules::arm(node.armed, epoch, model.ttl - 2);
     }
 }
