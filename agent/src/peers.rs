@@ -231,6 +231,12 @@ impl Peers {
         serde_json::from_value(refused).ok()
     }
 
+    /// Whether the agent at this `api_url` says that it is another than the member `name` of this cluster.
+    pub async fn is_stranger(&self, cluster: &Cluster, name: &MemberName, api_url: &str) -> bool {
+        let status = self.client().poll_with(api_url, None, LIVENESS_LIMIT).await;
+        status.is_ok_and(|status| cluster.is_stranger(name, &identity(&status)))
+    }
+
     /// Whether anything answers at this `api_url`: then a member of this name is already running.
     pub async fn answers(&self, api_url: &str) -> bool {
         let Ok(url) = sibling_url(api_url, "liveness") else {
@@ -261,16 +267,20 @@ pub const READING: &str = "garden-etcd";
 /// The header with which a response to `POST /failsafe` says that the request has reached the member that it names in `to`.
 pub const ADDRESSEE: &str = "garden-addressee";
 
+fn identity(response: &HttpResponse) -> Identity {
+    match response.json() {
+        Ok(Value::Object(status)) => Identity::of_status(&status),
+        _ => Identity::default(),
+    }
+}
+
 /// The response to `GET /patroni`, if it comes from the member `name` of this cluster.
 fn from_member(
     cluster: &Cluster,
     name: &MemberName,
     response: HttpResponse,
 ) -> Result<HttpResponse, String> {
-    let found = match response.json() {
-        Ok(Value::Object(status)) => Identity::of_status(&status),
-        _ => Identity::default(),
-    };
+    let found = identity(&response);
     match cluster.is_member(name, &found) {
         true => Ok(response),
         false => Err(format!("its address belongs to {found}")),

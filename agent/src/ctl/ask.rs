@@ -11,6 +11,7 @@ use crate::http::{HttpError, HttpResponse, sibling_url};
 use hyper::Method;
 use proto::dcs::Snapshot;
 use proto::ids::MemberName;
+use proto::lease::peer::{self, Identity};
 use proto::rest::live::{self, Answer};
 use proto::rest::records;
 use serde_json::{Map, Value, json};
@@ -35,13 +36,13 @@ impl Session {
         let urls = cluster.contacts().into_iter();
         let (mut ours, others): (Contacts, Contacts) = urls.partition(|(name, _)| is_ours(name));
         let (told, mut statuses) = tokio::join!(
-            self.ask_all(&ours, Some("garden"), ASK_LIMIT),
-            self.ask_all(&others, None, ASK_LIMIT)
+            self.ask_all(&cluster.scope, &ours, Some("garden"), ASK_LIMIT),
+            self.ask_all(&cluster.scope, &others, None, ASK_LIMIT)
         );
         // Version 0.1.0 tells its status only where Patroni does.
         ours.retain(|name, _| told.get(name).is_some_and(lacks_status));
         if !ours.is_empty() {
-            statuses.extend(self.ask_all(&ours, None, ASK_LIMIT).await);
+            statuses.extend(self.ask_all(&cluster.scope, &ours, None, ASK_LIMIT).await);
         }
         let answers = told.iter().filter(|(name, _)| !ours.contains_key(*name));
         match judged(answers.chain(&statuses)) {
@@ -78,7 +79,7 @@ impl Session {
             known.insert(MemberName::from(""), own.to_owned());
         }
         let remembered = self
-            .ask_all(&known, Some("garden/records"), ASK_LIMIT)
+            .ask_all(scope, &known, Some("garden/records"), ASK_LIMIT)
             .await;
         let newest = remembered
             .values()
@@ -91,7 +92,7 @@ impl Session {
         );
         let mut cluster = Cluster::new(scope, group.group, snapshot, etcd);
         let urls = cluster.contacts();
-        let answers = judged(self.ask_all(&urls, None, ASK_LIMIT).await.iter())?;
+        let answers = judged(self.ask_all(scope, &urls, None, ASK_LIMIT).await.iter())?;
         cluster.heard = live::refresh(&mut cluster.view, &answers);
         live::name_leader(&mut cluster.view);
         // For some seconds the members confirm each other's records without etcd, so the last reading may be older.
@@ -111,9 +112,10 @@ impl Session {
         Some(cluster)
     }
 
-    /// `GET` of all at the same time. `endpoint` replaces the path.
+    /// `GET` of all at the same time. `endpoint` replaces the path. The status of another member or cluster is an error.
     pub async fn ask_all(
         &self,
+        scope: &str,
         urls: &Contacts,
         endpoint: Option<&str>,
         limit: Duration,
@@ -132,9 +134,25 @@ impl Session {
         }
         let mut answers = BTreeMap::new();
         while let Some(joined) = questions.join_next().await {
-            answers.extend(joined.ok());
+            let Ok((name, answer)) = joined else { continue };
+            let answer = answer.and_then(|response| from_member(scope, &name, response));
+            answers.insert(name, answer);
         }
         answers
+    }
+}
+
+fn from_member(
+    scope: &str,
+    name: &MemberName,
+    response: HttpResponse,
+) -> Result<HttpResponse, HttpError> {
+    let found = Identity::of_status(&status(&response).unwrap_or_default());
+    match peer::Cluster::of(scope, None).is_stranger(name, &found) {
+        true => Err(HttpError::Broken(
+            format!("its address belongs to {found}").into(),
+        )),
+        false => Ok(response),
     }
 }
 

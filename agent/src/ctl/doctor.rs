@@ -200,9 +200,9 @@ async fn ask_agents(
 ) -> (BTreeMap<MemberName, Agent>, Vec<Certificate>) {
     let urls = cluster.contacts();
     let (statuses, gardens, logins) = tokio::join!(
-        session.ask_all(&urls, None, QUESTION_LIMIT),
-        session.ask_all(&urls, Some("garden"), QUESTION_LIMIT),
-        session.ask_all(&urls, Some("garden/logins"), LOGINS_LIMIT)
+        session.ask_all(&cluster.scope, &urls, None, QUESTION_LIMIT),
+        session.ask_all(&cluster.scope, &urls, Some("garden"), QUESTION_LIMIT),
+        session.ask_all(&cluster.scope, &urls, Some("garden/logins"), LOGINS_LIMIT)
     );
     let document = |answers: &Answers, name: &MemberName| {
         let answer = answers.get(name)?.as_ref().ok()?;

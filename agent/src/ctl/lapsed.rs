@@ -21,8 +21,8 @@ const RETURN_LIMIT: Duration = Duration::from_secs(5);
 const READ_EVERY: Duration = Duration::from_millis(200);
 
 /// Puts the missing keys into the view, if the owner of the record says that it still has its lease.
-pub async fn complete(session: &Session, view: &mut ClusterView) {
-    let Some(owner) = leader(session, view).await else {
+pub async fn complete(session: &Session, scope: &str, view: &mut ClusterView) {
+    let Some(owner) = leader(session, scope, view).await else {
         return;
     };
     for (name, url) in listed(view) {
@@ -41,7 +41,7 @@ pub async fn complete(session: &Session, view: &mut ClusterView) {
 /// # Errors
 /// When the leader still has its lease after [`RETURN_LIMIT`], and no keys.
 pub async fn wait_for_keys(session: &Session, mut cluster: Cluster) -> CtlResult<Cluster> {
-    let Some(owner) = leader(session, &cluster.view).await else {
+    let Some(owner) = leader(session, &cluster.scope, &cluster.view).await else {
         return Ok(cluster);
     };
     console::note(&format!(
@@ -55,7 +55,7 @@ pub async fn wait_for_keys(session: &Session, mut cluster: Cluster) -> CtlResult
         sleep(READ_EVERY).await;
         cluster = cluster.read_again().await?;
     }
-    if let Some(owner) = leader(session, &cluster.view).await {
+    if let Some(owner) = leader(session, &cluster.scope, &cluster.view).await {
         return says(
             format!("{owner} leads, but has not written its keys into etcd again"),
             "try again in a moment; if this lasts, `gardenctl doctor` says what is wrong with etcd",
@@ -66,7 +66,7 @@ pub async fn wait_for_keys(session: &Session, mut cluster: Cluster) -> CtlResult
 }
 
 /// The owner of the record, if its keys have lapsed and it says that it still has its lease.
-async fn leader(session: &Session, view: &ClusterView) -> Option<MemberName> {
+async fn leader(session: &Session, scope: &str, view: &ClusterView) -> Option<MemberName> {
     let held = view.record.as_ref().map(|entry| &entry.record);
     let owner = &held
         .filter(|record| record.state == RecordState::Held)?
@@ -80,7 +80,9 @@ async fn leader(session: &Session, view: &ClusterView) -> Option<MemberName> {
     }
     let url = view.member(owner).and_then(|own| own.api_url.clone());
     let url = url.or_else(|| listed(view).remove(owner))?;
-    has_lease(session, owner, &url).await.then(|| owner.clone())
+    has_lease(session, scope, owner, &url)
+        .await
+        .then(|| owner.clone())
 }
 
 /// The members by `/failsafe`, which hangs on no lease.
@@ -89,9 +91,11 @@ fn listed(view: &ClusterView) -> Contacts {
     listed.unwrap_or_default()
 }
 
-async fn has_lease(session: &Session, name: &MemberName, url: &str) -> bool {
+async fn has_lease(session: &Session, scope: &str, name: &MemberName, url: &str) -> bool {
     let contact = Contacts::from([(name.clone(), url.to_owned())]);
-    let mut answers = session.ask_all(&contact, Some("garden"), ASK_LIMIT).await;
+    let mut answers = session
+        .ask_all(scope, &contact, Some("garden"), ASK_LIMIT)
+        .await;
     let words = answers
         .remove(name)
         .and_then(|answer| answer.ok()?.json().ok());

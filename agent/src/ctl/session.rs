@@ -136,7 +136,7 @@ impl Session {
         match etcd.read(LOOK_LIMIT).await {
             Ok(snapshot) => {
                 let mut cluster = Cluster::new(scope, group.group, snapshot, etcd.clone());
-                lapsed::complete(self, &mut cluster.view).await;
+                lapsed::complete(self, &cluster.scope, &mut cluster.view).await;
                 let ((), full) = tokio::join!(self.refresh(&mut cluster), etcd.is_full());
                 cluster.etcd_full = full;
                 self.keep_contacts(&cluster);

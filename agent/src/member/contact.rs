@@ -7,6 +7,7 @@ use crate::peers::Peers;
 use proto::config::Settings;
 use proto::dcs::{ClusterView, Snapshot};
 use proto::ids::MemberName;
+use proto::lease::peer::Cluster;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,6 +34,7 @@ pub(super) struct Contact {
     etcd: Etcd,
     events: mpsc::Receiver<EtcdEvent>,
     me: MemberName,
+    scope: String,
     /// Our own `api_url`.
     api_url: String,
     peers: Peers,
@@ -51,6 +53,7 @@ impl Contact {
             etcd: etcd.clone(),
             events,
             me: settings.me.clone(),
+            scope: settings.scope.clone(),
             api_url: settings.api_url.clone(),
             peers: peers.clone(),
             serving: false,
@@ -134,13 +137,15 @@ impl Contact {
     }
 
     /// Fails if another agent with our name is running. We know that if anything answers HTTP at the address that our
-    /// member key in etcd has, unless it is where we serve.
+    /// member key in etcd has, unless it is where we serve, or another member has taken that address.
     async fn name_is_free(&self, snapshot: &Snapshot) -> Result<(), StartError> {
         let view = ClusterView::read(snapshot);
-        let member = view.member(&self.me);
+        let (member, cluster) = (view.member(&self.me), Cluster::of(&self.scope, None));
         match member.and_then(|member| member.api_url.as_deref()) {
             Some(url)
-                if !(self.serving && url == self.api_url) && self.peers.answers(url).await =>
+                if !(self.serving && url == self.api_url)
+                    && self.peers.answers(url).await
+                    && !self.peers.is_stranger(&cluster, &self.me, url).await =>
             {
                 Err(StartError::NameTaken(self.me.clone()))
             }

@@ -92,6 +92,11 @@ impl Cluster {
             && systems.is_none_or(|(ours, theirs)| ours == theirs)
     }
 
+    /// Whether `found` states that it is another than the member `name` of this cluster.
+    pub fn is_stranger(&self, name: &MemberName, found: &Identity) -> bool {
+        found.scope.is_some() && !self.is_member(name, found)
+    }
+
     /// The value of `to` in a body of `POST /failsafe` for the member `name`.
     pub fn address(&self, name: &MemberName) -> Value {
         let system_id = self.system_id.map(|id| id.0.to_string());

@@ -212,6 +212,7 @@ async fn another_member_at_the_address_neither_votes_nor_grants_time() {
         let all = BTreeMap::from([(MemberName::from(name), url.clone())]);
         let answers = peers.ask(&cluster, &all, Duration::from_secs(10)).await;
         assert_eq!(answers[&name.into()].status, None, "{name} of {scope}");
+        assert!(peers.is_stranger(&cluster, &name.into(), &url).await);
         let verdict = peers
             .failsafe(&cluster, &all, &request_of_the_leader())
             .await;
