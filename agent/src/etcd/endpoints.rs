@@ -307,7 +307,8 @@ impl Endpoints {
     }
 
     /// Sends a request that may be repeated, to one endpoint after the other until one answers or `limit` has passed.
-    /// Each gets `attempt_limit`, or [more](Self::patient). Returns the answer and the endpoint.
+    /// Each gets `attempt_limit`, or [more](Self::patient) as far as that leaves time for the others.
+    /// Returns the answer and the endpoint.
     pub(crate) async fn repeat<T, F, Fut>(
         &self,
         limit: Duration,
@@ -326,12 +327,14 @@ impl Endpoints {
             if clock::now() >= deadline {
                 return Err(failures.fault());
             }
-            for url in self.urls() {
+            let urls = self.urls();
+            let share = limit / u32::try_from(urls.len().max(1)).unwrap_or(u32::MAX);
+            for url in urls {
                 let left = clock::now().until(deadline);
                 if left.is_zero() {
                     return Err(failures.fault());
                 }
-                let one = left.min(self.patient(attempt_limit));
+                let one = left.min(self.patient(attempt_limit).min(share).max(attempt_limit));
                 match self.attempt(&url, one, &request).await {
                     Ok(answer) => return Ok((answer, url)),
                     // Another server would say the same.
@@ -380,7 +383,7 @@ impl Endpoints {
         if !self.is_proven(&url) {
             let probe = probe(&self.directory.probe_key);
             url = self
-                .repeat(limit, ATTEMPT_LIMIT, probe)
+                .repeat(limit, self.patient(ATTEMPT_LIMIT), probe)
                 .await
                 .map_err(|fault| (false, fault))?
                 .1;

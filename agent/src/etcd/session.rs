@@ -153,8 +153,8 @@ impl SessionLoop {
             .max(1);
         let ask = |mut client: Client| async move { client.lease_grant(seconds, None).await };
         let endpoints = &self.tools.endpoints;
-        let all = endpoints.patient(GRANT_LIMIT);
-        let (granted, _) = endpoints.repeat(all, ATTEMPT_LIMIT, ask).await?;
+        let [all, one] = [GRANT_LIMIT, ATTEMPT_LIMIT].map(|limit| endpoints.patient(limit));
+        let (granted, _) = endpoints.repeat(all, one, ask).await?;
         let ttl = Duration::from_secs(u64::try_from(granted.ttl()).unwrap_or(0));
         Ok(Reply::Granted(LeaseId(granted.id()), ttl))
     }

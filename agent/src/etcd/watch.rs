@@ -77,8 +77,8 @@ impl Watcher {
         let mut known = false;
         loop {
             let ask = |mut client: Client| async move { client.member_list().await };
-            let all = self.endpoints.patient(LIST_LIMIT);
-            let pause = match self.endpoints.repeat(all, ATTEMPT_LIMIT, ask).await {
+            let [all, one] = [LIST_LIMIT, ATTEMPT_LIMIT].map(|limit| self.endpoints.patient(limit));
+            let pause = match self.endpoints.repeat(all, one, ask).await {
                 Ok((response, _)) => {
                     let members = response.members().iter();
                     let urls = members.flat_map(|m| m.client_urls().to_vec()).collect();
@@ -130,8 +130,8 @@ impl Watcher {
     async fn list(&self) -> Result<(Snapshot, Arc<str>), String> {
         let keyspace = self.keyspace.clone();
         let ask = |client: Client| store::range(client, keyspace.clone());
-        let all = self.endpoints.patient(LIST_LIMIT);
-        match self.endpoints.repeat(all, ATTEMPT_LIMIT, ask).await {
+        let [all, one] = [LIST_LIMIT, ATTEMPT_LIMIT].map(|limit| self.endpoints.patient(limit));
+        match self.endpoints.repeat(all, one, ask).await {
             Ok((response, url)) => Ok((store::snapshot(&response, &self.keyspace), url)),
             Err(Fault::Other { is }) => {
                 self.other_cluster(is).await;

@@ -59,6 +59,10 @@ async fn extensions_without_etcd(cluster: &Cluster, leader: &mut Agent, other: &
     for _ in 0..3 {
         wait_for(&mut other.events, "heartbeat", heartbeat).await;
     }
+    extensions_after_freeze(cluster, leader).await
+}
+
+async fn extensions_after_freeze(cluster: &Cluster, leader: &mut Agent) -> u32 {
     cluster.servers[0].freeze();
     let (frozen, mut count) = (clock::now(), 0);
     let end = tokio::time::Instant::now() + VOUCHED + 5 * EVERY;
@@ -91,10 +95,14 @@ async fn members_extend_the_lease_until_the_next_check_is_due() {
 async fn a_member_that_sees_something_else_does_not_vouch() {
     let (cluster, elsewhere) = (Cluster::start(1).await, Cluster::start(1).await);
     let mut other = Agent::start(&elsewhere.config());
+    other.session().await;
     other.take_record(LENGTH).await;
     let mut leader = lead(&cluster, ("b", &other)).await;
-    let extended = extensions_without_etcd(&cluster, &mut leader, &mut other);
-    assert_eq!(extended.await, 0);
+    // A member refuses the heartbeats of another etcd cluster, so there are none to wait for.
+    for _ in 0..3 {
+        wait_for(&mut leader.events, "extension", held).await;
+    }
+    assert_eq!(extensions_after_freeze(&cluster, &mut leader).await, 0);
 }
 
 #[tokio::test]
