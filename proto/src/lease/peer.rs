@@ -49,6 +49,20 @@ impl Identity {
     }
 }
 
+impl std::fmt::Display for Identity {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let Some(scope) = &self.scope else {
+            return f.write_str("a server that is no member of any cluster");
+        };
+        let name = self.name.as_ref().map_or("a member", MemberName::as_str);
+        write!(f, "{name:?} of cluster {scope:?}")?;
+        match self.system_id {
+            Some(id) => write!(f, " with system identifier {id}"),
+            None => Ok(()),
+        }
+    }
+}
+
 /// The cluster to which this member belongs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Cluster {
@@ -76,6 +90,11 @@ impl Cluster {
         found.scope.as_ref() == Some(&self.scope)
             && found.name.as_ref().is_none_or(|found| found == name)
             && systems.is_none_or(|(ours, theirs)| ours == theirs)
+    }
+
+    /// Whether `found` states that it is another than the member `name` of this cluster.
+    pub fn is_stranger(&self, name: &MemberName, found: &Identity) -> bool {
+        found.scope.is_some() && !self.is_member(name, found)
     }
 
     /// The value of `to` in a body of `POST /failsafe` for the member `name`.
