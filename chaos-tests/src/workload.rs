@@ -247,7 +247,11 @@ fn lock(ledger: &Mutex<Ledger>) -> MutexGuard<'_, Ledger> {
     ledger.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-pub(crate) async fn create_table(port: u16) -> Result<()> {
+/// Creates the table of the writers on the primary behind this port.
+///
+/// # Errors
+/// When no primary accepts the statement in time.
+pub async fn create_table(port: u16) -> Result<()> {
     let ddl = format!(
         "CREATE TABLE IF NOT EXISTS {TABLE} (writer int NOT NULL, seq bigint NOT NULL, \
          at timestamptz NOT NULL DEFAULT clock_timestamp())"

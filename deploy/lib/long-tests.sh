@@ -31,13 +31,13 @@ long_seeds() {
 
 # Also those of the second tier, since they have more rounds here.
 long_clusters() {
-    long_tests 'binary(worlds) | (binary(clusters) - test(/^(random|patroni|pages|emergencies|upgrade)::/))'
+    long_tests 'binary(worlds) | (binary(clusters) - test(/^(random|patroni|pages|emergencies|upgrade)::/) - test(a_patroni_member))'
 }
 
 long_patroni() {
     patroni_binaries || return
     export GARDEN_PATRONI GARDEN_PATRONICTL_BIN
-    long_tests '(binary(clusters) | binary(drivers)) & test(/^(patroni|ctl_runs::query)::/)'
+    long_tests '(binary(clusters) | binary(drivers)) & test(/^(patroni|ctl_runs::query)::|a_patroni_member/)'
 }
 
 long_pages() { long_tests 'binary(clusters) & test(/^(pages|emergencies)::/)'; }

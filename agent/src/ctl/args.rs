@@ -108,6 +108,9 @@ pub enum Command {
     /// Show the versions of this program and of the members
     #[command(after_help = "Example:\n  gardenctl version demo")]
     Version(Version),
+    /// Remove a member that is gone for good from the cluster, and drop its replication slot
+    #[command(after_help = "Example:\n  gardenctl forget node3")]
+    Forget(Forget),
     /// Delete everything that etcd holds about a cluster
     #[command(after_help = "Example:\n  gardenctl remove demo")]
     Remove(Remove),

@@ -12,6 +12,7 @@ use crate::http::{HttpError, HttpResponse};
 use garden_config::value::python_repr;
 use hyper::Method;
 use proto::config::Tags;
+use proto::core::judge::failsafe;
 use proto::dcs::{FailoverRecord, Key, MemberRecord, Op, Txn};
 use proto::ids::MemberName;
 use proto::rest::json::to_text;
@@ -47,6 +48,7 @@ struct Wish {
     leader: Option<String>,
     candidate: Option<String>,
     scheduled: Option<Stamp>,
+    old_primary_is_down: bool,
 }
 
 /// `switchover`.
@@ -81,6 +83,7 @@ pub async fn switchover(session: &Session, args: Switchover) -> CtlResult<()> {
         leader: Some(leader),
         candidate,
         scheduled,
+        old_primary_is_down: false,
     };
     go(session, &cluster, wish, force).await
 }
@@ -103,8 +106,23 @@ pub async fn failover(session: &Session, args: Failover) -> CtlResult<()> {
         leader: None,
         candidate,
         scheduled: None,
+        old_primary_is_down: args.old_primary_is_down,
     };
+    if cluster.leader().is_none() {
+        refuse_second_primary(&cluster, &wish)?;
+    }
     go(session, &cluster, wish, force).await
+}
+
+/// For a request that no leader will carry out. The candidate refuses it, too, unless it is Patroni or an old version.
+fn refuse_second_primary(cluster: &Cluster, wish: &Wish) -> CtlResult<()> {
+    let checked = wish.kind == Kind::Failover && !wish.old_primary_is_down;
+    let candidate = wish.candidate.as_deref().filter(|_| checked);
+    let risk = |name: &str| failsafe::second_primary(&cluster.view, &cluster.config, &name.into());
+    match candidate.and_then(risk) {
+        Some(why) => says(why, "nothing was changed"),
+        None => Ok(()),
+    }
 }
 
 fn switchover_leader(cluster: &Cluster, named: Option<String>, force: bool) -> CtlResult<String> {
@@ -239,6 +257,7 @@ async fn go(session: &Session, cluster: &Cluster, wish: Wish, force: bool) -> Ct
         Ok(answer) => answer,
         Err(err) => {
             tracing::error!("{}", chain(&err));
+            refuse_second_primary(cluster, &wish)?;
             tracing::warn!("Failing over to DCS");
             write_key(cluster, &wish).await?;
             say!(
@@ -348,6 +367,9 @@ async fn ask(session: &Session, cluster: &Cluster, wish: &Wish) -> Result<HttpRe
     if let Some(at) = &wish.scheduled {
         body.insert("scheduled_at".into(), Value::from(at.render('T')));
     }
+    if wish.old_primary_is_down {
+        body.insert("old_primary_is_down".into(), json!(true));
+    }
     let send = |endpoint| {
         session.request(
             record,
@@ -377,11 +399,14 @@ async fn write_key(cluster: &Cluster, wish: &Wish) -> CtlResult<()> {
             .map(MemberName::from)
     };
     let at = wish.scheduled.as_ref().map(|at| at.render('T'));
-    let value = FailoverRecord::value(
-        name(&wish.leader).as_ref(),
-        name(&wish.candidate).as_ref(),
-        at.as_deref(),
-    );
+    let value = match name(&wish.candidate) {
+        Some(candidate) if wish.old_primary_is_down => FailoverRecord::overriding(&candidate),
+        candidate => FailoverRecord::value(
+            name(&wish.leader).as_ref(),
+            candidate.as_ref(),
+            at.as_deref(),
+        ),
+    };
     let txn = Txn::always(vec![Op::put(Key::Failover, value)]);
     cluster.commit(&txn).await.map(|_| ())
 }

@@ -5,7 +5,7 @@
 //!            ├─▶ members, show, sheet       list, topology, history, dsn, version: tables and other formats
 //!            ├─▶ select, member_actions     restart, reload, reinit, flush: requests to each member
 //!            ├─▶ handover, pause            switchover, failover, pause, resume: requests to one agent
-//!            ├─▶ edit, remove, copy_keys    changes in etcd
+//!            ├─▶ edit, forget, remove, …    changes in etcd
 //!            ├─▶ query                      SQL
 //!            └─▶ timeline, explain, doctor  our own; journals, outlook and remarks hold their conclusions
 //! ```
@@ -24,6 +24,7 @@ mod doctor;
 mod edit;
 mod error;
 mod explain;
+mod forget;
 mod handover;
 pub(crate) mod journals;
 mod lapsed;
@@ -184,6 +185,7 @@ async fn run(cli: Cli) -> CtlResult<()> {
         Command::EditConfig(args) => edit::edit(session, args).await,
         Command::History(args) => show::history(session, args).await,
         Command::Version(args) => show::version(Some(session), args, &own_version()).await,
+        Command::Forget(args) => forget::forget(session, args).await,
         Command::Remove(args) => remove::remove(session, args).await,
         Command::CopyKeys(args) => copy_keys::copy_keys(session, args).await,
         Command::DemoteCluster(args) => pause::demote(session, args).await,

@@ -98,7 +98,7 @@ fn barred(verdict: &Verdict) -> Option<String> {
             "it is not a synchronous standby, so it may lack commits that clients know of",
         ),
         Verdict::NotInFailsafe => {
-            String::from("the last leader did not count on it (failsafe_mode)")
+            String::from("the leader has not added it to its list of members yet (/failsafe)")
         }
         Verdict::NotEnoughVotes { .. } => String::from(
             "too few of the synchronous standbys run, so commits that clients know of may be on the others alone",

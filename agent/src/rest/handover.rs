@@ -107,6 +107,11 @@ async fn carry_out(
         let cluster = Cluster::of(&shared.published().settings.scope, Some(view));
         let peers = &shared.state.peers;
         request.judge(&peers.ask(&cluster, &candidates, CANDIDATE_LIMIT).await)?;
+        if let Some(refusal) = request.second_primary(view, config)
+            && !leader_responds(shared, &cluster, view).await
+        {
+            return Err(refusal);
+        }
     }
     let txn = Txn::always(vec![Op::put(Key::Failover, request.to_value())]);
     let outcome = shared.state.etcd.commit(&txn, shared.etcd_limit()).await;
@@ -124,6 +129,17 @@ async fn carry_out(
     };
     let with_it = |reply: Reply| Reply::new(reply.code, format!("{}; {dropped}", reply.text));
     told.map(with_it).map_err(with_it)
+}
+
+async fn leader_responds(shared: &Shared, cluster: &Cluster, view: &ClusterView) -> bool {
+    let address = |name: &MemberName| Some((name.clone(), view.member(name)?.api_url.clone()?));
+    let leader = view.leader_name().and_then(address).into_iter().collect();
+    let answers = shared
+        .state
+        .peers
+        .ask(cluster, &leader, CANDIDATE_LIMIT)
+        .await;
+    answers.values().any(|answer| answer.status.is_some())
 }
 
 /// Waits for the result of a request that is in etcd.
@@ -144,7 +160,9 @@ async fn outcome_of(
             until_promoted(shared).await;
             Ok(reply)
         }
-        Ok(Some(reply)) => Err(with_reason(shared, reply, view, written).await),
+        Ok(Some(reply)) => {
+            Err(with_reason(shared, reply, view, request.candidate.as_ref(), written).await)
+        }
         Ok(None) | Err(_) => Err(request.undecided(patience)),
     }
 }
@@ -161,14 +179,16 @@ async fn until_promoted(shared: &Shared) {
     let _ = tokio::time::timeout(PROMOTION_LIMIT, promoted).await;
 }
 
-/// Adds why the leader has refused. That is not in etcd, so the leader is asked; a member of Patroni does not tell.
+/// Adds why the leader has refused, or without a leader the candidate. That is not in etcd, so the member is asked;
+/// Patroni does not say.
 async fn with_reason(
     shared: &Shared,
     reply: Reply,
     view: &ClusterView,
+    candidate: Option<&MemberName>,
     written: Revision,
 ) -> Reply {
-    let Some(leader) = view.leader_name() else {
+    let Some(leader) = view.leader_name().or(candidate) else {
         return reply;
     };
     let published = shared.published();

@@ -9,6 +9,7 @@ mod emergencies;
 mod etcd_outage;
 mod failover;
 mod log_phrases;
+mod one_primary;
 mod pages;
 mod patroni;
 mod pause;

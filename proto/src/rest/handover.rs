@@ -3,6 +3,7 @@
 
 use super::requests::{Reply, Scheduled, schedule};
 use crate::config::{ClusterConfig, SyncMode, Tags};
+use crate::core::judge::failsafe;
 use crate::core::seen::PeerAnswer;
 use crate::dcs::{ClusterView, FailoverRecord};
 use crate::ids::{MemberName, Revision};
@@ -61,6 +62,8 @@ pub struct HandoverRequest {
     pub candidate: Option<MemberName>,
     /// When, in the form that is stored. `None`: now.
     pub scheduled_at: Option<String>,
+    /// Of a failover: the operator has made sure that the last leader takes no writes.
+    pub old_primary_is_down: bool,
 }
 
 impl HandoverRequest {
@@ -115,16 +118,29 @@ impl HandoverRequest {
             leader,
             candidate,
             scheduled_at,
+            old_primary_is_down: kind == HandoverKind::Failover
+                && body.get("old_primary_is_down") == Some(&Value::Bool(true)),
         })
     }
 
     /// The value of `/failover`.
     pub fn to_value(&self) -> String {
+        if let Some(candidate) = self.candidate.as_ref().filter(|_| self.old_primary_is_down) {
+            return FailoverRecord::overriding(candidate);
+        }
         FailoverRecord::value(
             self.leader.as_ref(),
             self.candidate.as_ref(),
             self.scheduled_at.as_deref(),
         )
+    }
+
+    /// The refusal of a failover that could leave a second primary. It applies unless the leader responds, and so can hand
+    /// over in order.
+    pub fn second_primary(&self, view: &ClusterView, config: &ClusterConfig) -> Option<Reply> {
+        let checked = self.kind == HandoverKind::Failover && !self.old_primary_is_down;
+        let candidate = self.candidate.as_ref().filter(|_| checked)?;
+        failsafe::second_primary(view, config, candidate).map(|why| Reply::new(412, why))
     }
 
     /// What this request ends: etcd holds one, so a switchover that somebody has scheduled goes when another is written.

@@ -183,6 +183,9 @@ pub struct Failover {
     /// The next leader
     #[arg(long)]
     pub candidate: Option<String>,
+    /// Fail over although the last leader may still take writes. Only when its PostgreSQL is down and stays down
+    #[arg(long)]
+    pub old_primary_is_down: bool,
     #[command(flatten)]
     pub force: Force,
 }
@@ -259,6 +262,20 @@ pub struct Version {
     pub member_names: Vec<String>,
     #[command(flatten)]
     pub group: Group,
+}
+
+/// `forget`.
+#[derive(Clone, Debug, Args)]
+pub struct Forget {
+    /// The member
+    pub member_name: String,
+    /// Cluster. Default: scope in the configuration
+    #[arg(long, value_name = "NAME")]
+    pub cluster: Option<String>,
+    #[command(flatten)]
+    pub group: Group,
+    #[command(flatten)]
+    pub force: Force,
 }
 
 #[derive(Clone, Debug, Args)]

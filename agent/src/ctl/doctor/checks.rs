@@ -8,7 +8,7 @@ use super::{
 type Check = fn(&Patient<'_>, &mut Notes);
 
 /// In the order in which a person would look.
-const CHECKS: [Check; 19] = [
+const CHECKS: [Check; 20] = [
     records::configuration,
     store::etcd,
     records::records,
@@ -17,6 +17,7 @@ const CHECKS: [Check; 19] = [
     members::leader,
     members::lease,
     members::agents,
+    records::member_list,
     members::servers,
     members::candidates,
     members::restarts,

@@ -4,6 +4,7 @@ use super::super::edit::slips;
 use super::checks::Notes;
 use super::{Agent, Level, Patient};
 use proto::cluster_table::identity;
+use proto::core::judge::failsafe;
 use proto::dcs::{ConfigRecord, Initialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -35,6 +36,24 @@ pub fn records(patient: &Patient<'_>, notes: &mut Notes) {
     notes.else_ok(
         CHECK,
         format!("{count} keys at revision {}, all readable", view.revision),
+    );
+}
+
+/// Members without which the leader cannot continue in an outage of etcd.
+pub fn member_list(patient: &Patient<'_>, notes: &mut Notes) {
+    const CHECK: &str = "list of members";
+    for name in failsafe::missing(&patient.cluster.view, &patient.cluster.config) {
+        notes.warn(
+            CHECK,
+            format!(
+                "{name} is missing, so an outage of etcd would stop the primary. Start {name}, or run `gardenctl \
+                 forget {name}` if it is gone for good"
+            ),
+        );
+    }
+    notes.else_ok(
+        CHECK,
+        "no missing member would stop the primary in an outage of etcd",
     );
 }
 

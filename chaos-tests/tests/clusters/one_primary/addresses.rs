@@ -1,0 +1,83 @@
+//! Containers and DHCP reuse addresses. A response counts only if it comes from the member that was asked.
+
+use super::BEYOND_TTL;
+use anyhow::{Context, ensure};
+use chaos_tests::steps::{BOOTSTRAP_LIMIT, REST, SETTLE_LIMIT};
+use chaos_tests::{Builder, Fault, Writer, checker, ports, story};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use serde_json::json;
+use std::time::Instant;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpListener;
+
+#[test]
+fn a_member_at_another_members_address_does_not_vote_twice() {
+    story("own_vote", async {
+        let builder = Builder::from_environment()?.quick().etcds(1);
+        let builder = builder.configure(|settings| settings.synchronous_mode = json!("quorum"));
+        let cluster = builder.start().await?;
+        let before = cluster.steady(REST, BOOTSTRAP_LIMIT).await?;
+        let [ahead, behind] = before.replicas[..] else {
+            anyhow::bail!("two standbys, not {before:?}");
+        };
+        let writer = Writer::through_haproxy(&cluster).await?;
+        let stale = cluster.member(behind)?;
+        let receiver = stale.sql("SELECT pid FROM pg_stat_wal_receiver").await?;
+        kill(Pid::from_raw(receiver.parse()?), Signal::SIGSTOP)?;
+        for _ in 0..10 {
+            writer.wait_ack_after(Instant::now(), SETTLE_LIMIT).await?;
+        }
+        for member in [before.leader, ahead, behind] {
+            Fault::LoseNode(member).inject(&cluster)?;
+        }
+        let ledger = writer.stop().await;
+        let at = |port| {
+            let address = ports::address(port);
+            json!({ "restapi": { "listen": address, "connect_address": address } })
+        };
+        stale.edit(&at(cluster.member(ahead)?.rest_port))?;
+        stale.start()?;
+        tokio::time::sleep(BEYOND_TTL).await;
+        let recovering = stale.sql("SELECT pg_is_in_recovery()::text").await?;
+        ensure!(
+            recovering == "true",
+            "it was promoted without the last commits"
+        );
+        stale.stop_agent()?;
+        stale.edit(&at(stale.rest_port))?;
+        cluster
+            .members()
+            .iter()
+            .try_for_each(|member| member.start())?;
+        let after = cluster.settle(SETTLE_LIMIT).await?;
+        let verdict = checker::check(&cluster, after.leader, &[ledger]).await?;
+        ensure!(verdict.clean(), "{verdict}");
+        Ok(())
+    });
+}
+
+#[test]
+fn another_clusters_primary_at_the_old_leaders_address_prevents_no_election() {
+    story("foreign_primary", async {
+        let builder = Builder::from_environment()?.quick().members(2).etcds(1);
+        let builder = builder.configure(|settings| settings.synchronous_mode = json!(false));
+        let cluster = builder.start().await?;
+        let before = cluster.steady(REST, BOOTSTRAP_LIMIT).await?;
+        let old = cluster.member(before.leader)?;
+        let mut status = old.document("/patroni").await?;
+        status["patroni"]["scope"] = json!("another");
+        status["database_system_identifier"] = json!("1");
+        old.lose()?;
+        let listener = TcpListener::bind(ports::loopback(old.rest_port)).await?;
+        let response = format!("HTTP/1.0 200 OK\r\n\r\n{status}");
+        tokio::spawn(async move {
+            while let Ok((mut stream, _)) = listener.accept().await {
+                let _ = stream.read(&mut [0; 4096]).await;
+                let _ = stream.write_all(response.as_bytes()).await;
+            }
+        });
+        let standby = cluster.member(*before.replicas.first().context("a standby")?)?;
+        standby.check_until("/primary", 200).await
+    });
+}

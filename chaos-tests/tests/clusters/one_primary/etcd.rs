@@ -1,0 +1,135 @@
+//! An etcd that is restored, slow or full.
+
+use super::{BEYOND_TTL, scene};
+use anyhow::{Context, Result, ensure};
+use chaos_tests::etcd::QUOTA;
+use chaos_tests::netns::Cut;
+use chaos_tests::ports::{self, Ports};
+use chaos_tests::steps::{BOOTSTRAP_LIMIT, REST};
+use chaos_tests::{Builder, Fault, etcd_api, process, story};
+use serde_json::{Value, json};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::time::{Instant, sleep, sleep_until};
+
+#[test]
+fn an_etcd_that_is_restored_under_running_agents_loses_no_synchronous_commit() {
+    scene(3, json!({ "synchronous_mode": true }), async |scene| {
+        let cluster = &scene.cluster;
+        let (data, backup) = (
+            cluster.dir().join("etcd1/data"),
+            cluster.dir().join("backup"),
+        );
+        Fault::FreezeEtcd.inject(cluster)?;
+        let mut copy = std::process::Command::new("cp");
+        copy.arg("-a").arg(&data).arg(&backup);
+        process::tool(copy, "")?;
+        Fault::ThawEtcd.inject(cluster)?;
+
+        let new = scene.synchronous()?;
+        let candidate = &scene.member(new)?.name;
+        cluster
+            .ctl_ok(&["switchover", "--force", "--candidate", candidate])
+            .await?;
+        cluster.led_by(new).await?;
+        scene.network.cut(0, Cut::Members)?;
+        let third = json!(scene.member(3 - new)?.name);
+        let replaced = |sync: &Value| sync["sync_standby"] == third;
+        cluster
+            .key_until("sync", "the third member", replaced)
+            .await?;
+        scene.writes_on(&[new]).await?;
+
+        let etcd = cluster.etcds().first().context("etcd")?;
+        etcd.stop()?;
+        etcd.wipe(false)?;
+        std::fs::rename(&backup, &data)?;
+        cluster.start_etcd().await?;
+        sleep(BEYOND_TTL).await;
+        scene.finish().await
+    });
+}
+
+#[test]
+fn a_full_etcd_and_a_standby_that_stops_leave_the_primary_running() {
+    scene(3, json!({}), async |scene| {
+        let (etcd, text) = ([scene.cluster.ports().etcd], vec![b'x'; 1 << 20]);
+        let mut number = 0;
+        while etcd_api::put(&etcd, &format!("/another/{number}"), &text)
+            .await
+            .is_ok()
+        {
+            number += 1;
+            ensure!(number < 2 * (QUOTA >> 20), "etcd is never full");
+        }
+        let postmaster = scene.member(0)?.postmaster();
+        scene.member(2)?.lose()?;
+        sleep(BEYOND_TTL * 3 / 2).await;
+        ensure!(
+            scene.member(0)?.postmaster() == postmaster,
+            "the primary was stopped"
+        );
+        scene.writes_on(&[0]).await
+    });
+}
+
+#[test]
+fn a_lost_leader_is_replaced_while_etcd_responds_slowly() {
+    story("slow_etcd", async {
+        let (ports, delay_ms) = (Ports::free_block()?, Arc::new(AtomicU64::new(0)));
+        let listener = TcpListener::bind(ports::loopback(0)).await?;
+        let hosts = json!({ "etcd3": { "hosts": [listener.local_addr()?.to_string()] } });
+        let delay = delay_ms.clone();
+        tokio::spawn(async move {
+            while let Ok((client, _)) = listener.accept().await {
+                tokio::spawn(relay(client, ports.etcd, delay.clone()));
+            }
+        });
+        let builder = Builder::from_environment()?
+            .members(2)
+            .etcds(1)
+            .ports(ports);
+        let builder = builder.configure(|settings| {
+            settings.synchronous_mode = json!(false);
+            settings.local = hosts;
+        });
+        let cluster = builder.start().await?;
+        let before = cluster.steady(REST, BOOTSTRAP_LIMIT).await?;
+        delay_ms.store(1200, Ordering::Relaxed);
+        sleep(BEYOND_TTL).await;
+        Fault::LoseNode(before.leader).inject(&cluster)?;
+        let standby = cluster.member(*before.replicas.first().context("a standby")?)?;
+        standby.check_until("/primary", 200).await
+    });
+}
+
+/// Passes requests on at once, and every response after the delay.
+async fn relay(client: TcpStream, port: u16, delay_ms: Arc<AtomicU64>) -> Result<()> {
+    let server = TcpStream::connect(ports::loopback(port)).await?;
+    let ((mut requests, mut to_client), (mut responses, mut to_server)) =
+        (client.into_split(), server.into_split());
+    let (queue, mut delayed) = tokio::sync::mpsc::unbounded_channel::<(Instant, Vec<u8>)>();
+    let receive = async {
+        loop {
+            let mut bytes = Vec::with_capacity(1 << 16);
+            ensure!(responses.read_buf(&mut bytes).await? > 0, "closed");
+            let delay = Duration::from_millis(delay_ms.load(Ordering::Relaxed));
+            queue.send((Instant::now() + delay, bytes))?;
+        }
+    };
+    let deliver = async {
+        while let Some((at, bytes)) = delayed.recv().await {
+            sleep_until(at).await;
+            to_client.write_all(&bytes).await?;
+        }
+        Ok(())
+    };
+    tokio::select! {
+        sent = tokio::io::copy(&mut requests, &mut to_server) => Ok(sent.map(drop)?),
+        received = receive => received,
+        delivered = deliver => delivered,
+    }
+}
