@@ -22,10 +22,10 @@ fn agents_log_the_sentences_that_scripts_search_for() {
             "no action. I am ({name}), the leader with the lock"
         ))
         .await?;
+        old.logs("No active replication connections from Patroni members and synchronous_mode_strict is requested").await?;
 
         Fault::LoseNode(before.leader).inject(&cluster)?;
         new.logs("promoted self to leader").await?;
-        new.logs("No active replication connections from Patroni members and synchronous_mode_strict is requested").await?;
 
         old.edit(&json!({ "name": new.name }))?;
         old.start()?;

@@ -37,6 +37,12 @@ pub struct Store {
     pub past_quota: bool,
 }
 
+impl Default for Store {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
 impl Store {
     pub fn new() -> Self {
         Self {

@@ -72,6 +72,12 @@ pub struct Pg {
     pub writable_since: Option<T>,
 }
 
+impl Default for Pg {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
 impl Pg {
     pub fn new() -> Self {
         Self {

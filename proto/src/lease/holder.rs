@@ -24,6 +24,10 @@ struct Kept {
 
 /// What the driver has to do.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(
+    clippy::large_enum_variant,
+    reason = "an order is carried out at once, and never stored"
+)]
 pub enum Order {
     /// Give the guardian these bytes for the next agent; no bytes make it forget the tenure.
     Keep(Vec<u8>),

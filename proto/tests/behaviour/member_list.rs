@@ -90,7 +90,7 @@ fn grants(scene: &Scene) -> bool {
 const FAILOVER: &str = r#"{"member": "node2"}"#;
 
 #[test]
-fn the_list_shrinks_only_in_the_failsafe_mode_of_patroni() {
+fn the_list_shrinks_only_if_the_owner_has_set_failsafe_mode() {
     let written = |mode: Value| {
         let leader = scene("node1", json!({"failsafe_mode": mode}), json!({}))
             .key("members/node3", None)
@@ -103,9 +103,9 @@ fn the_list_shrinks_only_in_the_failsafe_mode_of_patroni() {
     };
     let all = [Op::put(Key::Failsafe, list(&["node1", "node2", "node3"]))];
     assert_eq!(written(json!(null)), all);
-    assert_eq!(written(json!(false)), all);
     let present = [Op::put(Key::Failsafe, list(&["node1", "node2"]))];
     assert_eq!(written(json!(true)), present);
+    assert_eq!(written(json!(false)), present);
 }
 
 #[test]
@@ -293,6 +293,54 @@ fn after_a_restore_of_etcd_only_the_last_leader_leads_by_itself() {
         "an epoch of another cluster"
     );
     assert_eq!(after(4, 2, false), "race-claim", "a promotion by hand");
+}
+
+/// node2 has restarted, and finds its own record of epoch 4. node3 has a key, and is not in `/sync`.
+fn restored_owner() -> Scene {
+    let own = record(json!({"owner": "node2", "api_url": url("node2")}));
+    let sync = r#"{"leader": "node2", "sync_standby": "node1"}"#;
+    abandoned(
+        json!({"synchronous_mode": true}),
+        &["node1", "node2", "node3"],
+    )
+    .key("record", Some(&own))
+    .key("sync", Some(sync))
+    .key("members/node3", Some(&agent("node3", "node3")))
+    .with(|scene| {
+        let (epoch, native) = (Epoch(4), true);
+        scene.o.postgres.led = Some(Led { epoch, native });
+    })
+}
+
+#[test]
+fn a_leader_that_has_restarted_also_asks_members_outside_sync() {
+    let unasked = restored_owner().with(|scene| scene.o.peers.clear());
+    let (decision, _) = unasked.decide();
+    let asks = |action: &Action| matches!(action, Action::AskPeers { peers, .. } if peers.contains_key(&"node3".into()));
+    assert!(decision.actions.iter().any(asks), "{decision:?}");
+}
+
+#[test]
+fn a_later_leader_that_a_peer_has_reported_is_remembered_when_the_peer_falls_silent() {
+    let silent = restored_owner();
+    assert_eq!(rule(&silent), "race-claim");
+    let informed = silent.clone().with(|scene| {
+        scene
+            .o
+            .peers
+            .get_mut(&"node3".into())
+            .expect("asked")
+            .status = Some(PeerStatus {
+            timeline: Some(Timeline(2)),
+            epoch: Epoch(5),
+            ..PeerStatus::default()
+        });
+    });
+    let (_, memory) = informed.decide();
+    assert_eq!(
+        rule(&silent.with(|scene| scene.m = memory)),
+        "race-not-allowed"
+    );
 }
 
 #[test]

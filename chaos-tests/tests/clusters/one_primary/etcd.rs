@@ -5,7 +5,7 @@ use anyhow::{Context, Result, ensure};
 use chaos_tests::etcd::QUOTA;
 use chaos_tests::netns::Cut;
 use chaos_tests::ports::{self, Ports};
-use chaos_tests::steps::{BOOTSTRAP_LIMIT, REST};
+use chaos_tests::steps::{BOOTSTRAP_LIMIT, REST, SETTLE_LIMIT};
 use chaos_tests::{Builder, Fault, etcd_api, process, story};
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -89,7 +89,7 @@ fn a_lost_leader_is_replaced_while_etcd_responds_slowly() {
             }
         });
         let builder = Builder::from_environment()?
-            .members(2)
+            .members(3)
             .etcds(1)
             .ports(ports);
         let builder = builder.configure(|settings| {
@@ -101,8 +101,7 @@ fn a_lost_leader_is_replaced_while_etcd_responds_slowly() {
         delay_ms.store(1200, Ordering::Relaxed);
         sleep(BEYOND_TTL).await;
         Fault::LoseNode(before.leader).inject(&cluster)?;
-        let standby = cluster.member(*before.replicas.first().context("a standby")?)?;
-        standby.check_until("/primary", 200).await
+        cluster.settle(SETTLE_LIMIT).await.map(drop)
     });
 }
 

@@ -97,7 +97,21 @@ fn a_copy_of_the_only_member_under_its_name_leaves_one_primary() {
         copy.edit(&json!({ "name": "node1" }))?;
         copy.start()?;
         scene.writes_on(&[1]).await?;
-        scene.one_primary()
+        // Both copies may choose the same timeline number, so only the members tell the primaries apart.
+        let acks = scene.probes.acks();
+        let first = acks
+            .iter()
+            .filter(|ack| ack.member == 1)
+            .map(|ack| ack.at)
+            .min();
+        let late = acks
+            .iter()
+            .filter(|ack| ack.member == 0 && Some(ack.sent) > first);
+        ensure!(
+            late.count() == 0,
+            "the original acknowledged beside its copy"
+        );
+        Ok(())
     });
 }
 

@@ -20,7 +20,13 @@ fn a_leader_without_etcd_does_not_stall_when_its_synchronous_standby_restarts() 
 #[test]
 fn a_leader_without_etcd_does_not_stall_after_a_gap_to_its_standbys() {
     scene(3, json!({ "synchronous_mode": true }), async |scene| {
-        scene.cut_off(0)?;
+        scene.network.cut(0, Cut::Etcd)?;
+        let challenged = |record: &Value| record["challenger"].is_string();
+        scene
+            .cluster
+            .key_until("record", "a challenge", challenged)
+            .await?;
+        scene.network.cut(0, Cut::Members)?;
         let key = format!("fence/{}", scene.member(scene.synchronous()?)?.name);
         scene
             .cluster

@@ -3,7 +3,7 @@
 //!
 //! `/failsafe` lists the members. The leader needs the grant of each listed member, and a member that is not listed does
 //! not take over from a leader that may be continuing. Patroni and older versions do not always keep the second rule, so
-//! unless the owner has set `failsafe_mode: true`, a member stays listed until an operator removes it with [`forget`].
+//! unless the owner has set `failsafe_mode`, a member stays listed until an operator removes it with [`forget`].
 
 use super::tenure::{self, Lock};
 use super::{election, protocol};
@@ -103,7 +103,7 @@ pub fn members_to_ask(view: &ClusterView, s: &Settings) -> Option<Members> {
 pub fn update_list(view: &ClusterView, s: &Settings, last_read: &Members) -> Option<Txn> {
     let stored = view.failsafe.as_ref().map(|list| &list.members);
     let kept = stored.unwrap_or(last_read).iter();
-    let kept = kept.filter(|_| s.cluster.failsafe_mode != Some(true));
+    let kept = kept.filter(|_| s.cluster.failsafe_mode.is_none());
     let wanted: BTreeMap<_, _> = (kept.chain(present(view)))
         .chain([(&s.me, &s.api_url)])
         .collect();

@@ -11,7 +11,7 @@ use super::steps::{claim, epochs, guard, withdraw};
 use crate::core::decision::{Action, LogLevel};
 use crate::core::judge::tenure::Lock;
 use crate::core::judge::{failsafe, history, lag, protocol, slots, tenure, transactions};
-use crate::core::seen::{DataDir, Led, SqlSample, Task, TaskResult, TimePromised};
+use crate::core::seen::{DataDir, Led, Session, SqlSample, Task, TaskResult, TimePromised};
 use crate::dcs::{
     ClusterView, Compare, ConfigRecord, Initialize, Key, MemberEntry, Op, StatusRecord, Txn,
 };
@@ -110,6 +110,11 @@ fn switch_mode(cx: &mut Context) {
     if wanted == native || cx.seen.job.is_some() {
         return;
     }
+    // The keeper may already be moving `/leader` to a lease of a lowered `ttl`.
+    let shortest = cx.seen.dcs.session.map(|session| Session {
+        ttl: session.ttl.min(cx.settings.cluster.timing.ttl()),
+        ..session
+    });
     if wanted {
         let (Some(session), Some(leader)) = (cx.seen.dcs.session, view.leader.as_ref()) else {
             return;
@@ -121,7 +126,7 @@ fn switch_mode(cx: &mut Context) {
             Task::Lock,
             transactions::go_native(view, &epochs::claimant(cx), &session),
         );
-    } else if let (Some(session), Some(tenure)) = (&cx.seen.dcs.session, cx.tenure())
+    } else if let (Some(session), Some(tenure)) = (&shortest, cx.tenure())
         && tenure.ends_before(session, cx.settings)
         // The disk says first that others may lead in this epoch from now on.
         && cx.seen.postgres.led.is_none_or(|led| !led.native || led.epoch != tenure.epoch)

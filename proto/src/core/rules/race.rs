@@ -5,7 +5,7 @@ mod unknown_etcd;
 
 use super::context::Context;
 use super::handover;
-use super::steps::{claim, epochs, outdated, stop};
+use super::steps::{ask, claim, epochs, outdated, stop};
 use crate::core::decision::{Action, LogLevel};
 use crate::core::judge::election::{Race, Verdict};
 use crate::core::judge::{election, failsafe, lag, transactions};
@@ -239,14 +239,22 @@ fn contest(cx: &mut Context, sample: &SqlSample, since: MonoTime) -> Reason {
         claim::claim(cx);
         return Reason::ClaimAsCandidate;
     }
-    let peers = election::peers_to_ask(&race);
+    let mut peers = election::peers_to_ask(&race);
+    let owner = view.record.as_ref().map(|entry| &entry.record.owner);
+    if owner == Some(&cx.settings.me) && cx.is_native() {
+        // S23: if etcd was restored, its `/sync` does not name the members that know of a later leader.
+        peers.extend(ask::peers(cx));
+    }
     let Some(again) = answers::asked(cx, peers, since) else {
         return Reason::AskPeers;
     };
     if let Some(reason) = answers::looks_too_old(cx, since, again) {
         return reason;
     }
-    if !unknown_etcd::knows_cluster(cx) && unknown_etcd::later_epoch(cx, since).is_some() {
+    if !unknown_etcd::knows_cluster(cx)
+        && let Some((_, epoch)) = unknown_etcd::later_epoch(cx, since)
+    {
+        outdated::remember(cx, epoch);
         // S23: the last primary only as far as we knew.
         cx.memory.leading = Leading::default();
         return claim::not_allowed(cx, "others have led after us in the etcd that was lost");

@@ -27,6 +27,14 @@ pub fn take_note(cx: &mut Context) {
     (progress.newest, progress.outdated) = ((epoch, sync), None);
 }
 
+/// Keeps the later epoch that a peer has reported after a restore, because the peer may not respond again.
+pub fn remember(cx: &mut Context, epoch: Epoch) {
+    if is_outdated(cx) {
+        cx.memory.epoch_seen = cx.memory.epoch_seen.max(epoch);
+        cx.memory.etcd.newest = cx.memory.etcd.newest.max((epoch, Default::default()));
+    }
+}
+
 /// Whether we know of a later state of the cluster than etcd does: from memory, from our own disk, or from a peer.
 pub fn is_outdated(cx: &Context) -> bool {
     let Some(view) = cx.view() else { return false };
