@@ -42,7 +42,15 @@ long_patroni() {
 
 long_pages() { long_tests 'binary(clusters) & test(/^(pages|emergencies)::/)'; }
 
-long_upgrades() { released_agent && long_tests 'binary(clusters) & test(/^upgrade::/)'; }
+long_upgrades() {
+    local commit status=0 tests='binary(clusters) & test(/^upgrade::/)'
+    for commit in "${released_commits[@]}"; do
+        GARDEN_RELEASED=$(released_agent "$commit") && export GARDEN_RELEASED && long_tests "$tests" || status=1
+        # Only the first version fills etcd.
+        tests+=' - test(/::space::/)'
+    done
+    return "$status"
+}
 
 release_programs() { cargo build --release --locked --workspace; }
 

@@ -224,13 +224,14 @@ patroni_binaries() {
         die "$GARDEN_PATRONI is $found, not $patroni_release; remove $venv"
 }
 
-# The released version that upgrades are tried from, and back to.
-released_commit=6a737b5
+# The released versions that upgrades are tried from, and back to.
+# shellcheck disable=SC2034 # for the scripts that source this file
+released_commits=(6a737b5 27c19b9)
 
-# released_agent: prints the directory of its programs. They are built once, from the repository's own history; that
+# released_agent COMMIT: prints the directory of its programs. They are built once, from the repository's own history; that
 # takes ten minutes.
 released_agent() {
-    local dir=$project/target/cache/garden-agent-$released_commit
+    local released_commit=$1 dir=$project/target/cache/garden-agent-$1
     if [ ! -e "$dir/.complete" ]; then
         git -C "$project" cat-file -e "$released_commit^{commit}" ||
             die "commit $released_commit is not in this clone: git fetch --unshallow"

@@ -19,8 +19,6 @@ use std::time::{Duration, Instant};
 /// What a member runs. The harness knows two programs for each; the second one is the released agent here, not Patroni.
 const PRESENT: Software = Software::Own;
 const RELEASED: Software = Software::Patroni;
-/// Where `deploy/lib/versions.sh` puts the released programs.
-const BUILT: &str = "target/cache/garden-agent-6a737b5";
 /// A killed agent is gone within this time.
 const END_LIMIT: Duration = Duration::from_secs(10);
 /// Writers of the sessions that ask every member directly.
@@ -28,13 +26,8 @@ const FIRST_PROBE: i32 = 100;
 
 /// The directory of the released programs.
 fn released() -> PathBuf {
-    let found = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(BUILT);
-    let built = found.join("garden-agent").is_file();
-    assert!(
-        built,
-        "./deploy/test --long upgrades builds the released version"
-    );
-    found
+    let found = std::env::var_os("GARDEN_RELEASED").map(PathBuf::from);
+    found.expect("GARDEN_RELEASED is not set: run ./deploy/test --long upgrades")
 }
 
 /// A cluster in which these members run the released version.
