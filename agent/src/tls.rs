@@ -4,8 +4,8 @@
 //! same mode, also where `rustls` alone would not: X.509 version 1, one self-signed certificate for everything, the host
 //! in the common name only, keys on P-521, encrypted keys.
 //!
-//! [`keys`] reads files, [`provider`] has the cryptography, [`verify`] judges the other side with the help of [`chain`],
-//! [`names`] and [`certificate`], [`explain`] says why it was refused, and [`files`] notices that files have changed.
+//! `keys` reads files, `provider` has the cryptography, `verify` judges the other side with the help of `chain`,
+//! `names` and `certificate`, `explain` says why it was refused, and `files` notices that files have changed.
 
 mod certificate;
 mod chain;

@@ -90,7 +90,7 @@ pub enum Verdict {
     Wait {
         /// At most this long.
         wake: Duration,
-        /// From now; see [`FenceClock::backstop`].
+        /// From now; see `FenceClock::backstop`.
         backstop: Duration,
     },
     /// End every process of the cluster, and go on until none is left.

@@ -34,7 +34,7 @@ use Form::{
 
 const ROLES: &[&str] = &["superuser", "replication", "rewind"];
 
-/// All keys but those of [`own`], sections before their contents.
+/// All keys but those of `own`, sections before their contents.
 #[rustfmt::skip]
 pub const KEYS: &[Key] = &[
     key("name", Text, "required", "Name of this member, unique in the cluster."),
@@ -280,7 +280,7 @@ pub struct Described {
     pub key: Key,
 }
 
-/// All keys with their paths, those that repeat and [`OWN`] included; sections before their contents.
+/// All keys with their paths, those that repeat and `OWN` included; sections before their contents.
 pub fn all() -> Vec<Described> {
     let plain = KEYS.iter().map(|key| Described {
         path: key.path.to_owned(),

@@ -71,7 +71,7 @@ pub enum StartError {
 /// Runs the member until it ends, and returns the exit status.
 ///
 /// # Errors
-/// See [`StartError`]; nothing was changed then.
+/// See `StartError`; nothing was changed then.
 pub async fn run(
     loader: Loader,
     local: LocalConfig,

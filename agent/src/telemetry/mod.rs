@@ -8,7 +8,7 @@
 //!
 //! Who logs never waits: not for a disk, not for a pipe that nobody reads. An event's message is the
 //! sentence; its fields follow as `key=value`. The field `critical = true` on an error prints as
-//! `CRITICAL`. The guardian writes its own lines, in the same form ([`guardian`]).
+//! `CRITICAL`. The guardian writes its own lines, in the same form (`guardian`).
 
 mod format;
 mod guardian;

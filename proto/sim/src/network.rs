@@ -32,7 +32,7 @@ pub struct Net {
     cut: [[[u8; MAX]; MAX]; 4],
     /// Longest extra delay per plane.
     pub slow: [T; 4],
-    /// Faults that delay every message to and from etcd by [`LATE`].
+    /// Faults that delay every message to and from etcd by `LATE`.
     pub late: u32,
     /// Chance in percent that an answer of etcd is lost.
     pub lossy: u32,

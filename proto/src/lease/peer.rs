@@ -5,7 +5,7 @@
 
 use super::trust::by_slower_clock;
 use crate::config::Settings;
-use crate::core::judge::failsafe;
+use crate::core::judge::grant;
 use crate::core::seen::{DataDir, FailsafeCaller};
 use crate::core::{Memory, Observation};
 use crate::dcs::{ClusterView, Initialize};
@@ -127,7 +127,7 @@ impl Grant {
         caller: FailsafeCaller,
         now: Moment,
     ) -> Result<bool, String> {
-        failsafe::answer(o, m, s, &caller.name)?;
+        grant::answer(o, m, s, &caller.name)?;
         let ttl = s.cluster.timing.ttl();
         let record = o.dcs.view.as_ref().and_then(|view| view.record.as_ref());
         let wait_ms = record.map_or(0, |entry| entry.record.wait_ms());

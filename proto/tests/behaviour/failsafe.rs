@@ -1,7 +1,7 @@
 //! Without etcd: promised time, and slots.
 
 use super::scene::*;
-use proto::core::judge::failsafe;
+use proto::core::judge::grant;
 
 #[test]
 fn time_that_was_promised_ends_with_a_record_that_was_released() {
@@ -225,7 +225,7 @@ fn nobody_promises_time_beside_a_member_that_would_not() {
     let answer = |mode: Value, etcd: bool| {
         let mut scene = scene("node2", json!({"failsafe_mode": mode}), json!({}));
         scene.o.dcs.confirmed = etcd;
-        failsafe::answer(&scene.seen(), &scene.m, &scene.s, &"node1".into()).is_ok()
+        grant::answer(&scene.seen(), &scene.m, &scene.s, &"node1".into()).is_ok()
     };
     assert!(!answer(json!(null), true));
     assert!(answer(json!(null), false), "nobody is known to have come");

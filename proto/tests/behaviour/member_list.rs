@@ -2,6 +2,7 @@
 
 use super::scene::*;
 use proto::core::judge::failsafe;
+use proto::core::judge::grant;
 use proto::dcs::{Compare, FailoverRecord, Key};
 
 fn url(name: &str) -> String {
@@ -84,7 +85,7 @@ fn granted(scene: &mut Scene) {
 }
 
 fn grants(scene: &Scene) -> bool {
-    failsafe::answer(&scene.seen(), &scene.m, &scene.s, &"node1".into()).is_ok()
+    grant::answer(&scene.seen(), &scene.m, &scene.s, &"node1".into()).is_ok()
 }
 
 const FAILOVER: &str = r#"{"member": "node2"}"#;

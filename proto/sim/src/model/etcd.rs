@@ -4,6 +4,10 @@
 //! never comes back, so a compare with one is true until the key is written again and false for ever
 //! after: [`Sent::written`] marks the request as refused then, and no revision has to be kept.
 
+mod sent;
+
+pub use sent::{Is, Sent};
+
 use proto::config::{ClusterConfig, Settings, Tags};
 use proto::dcs::{
     ClusterView, Compare, Entry, FenceEntry, FencePromise, HistoryLine, HistoryRecord, Key,
@@ -404,107 +408,5 @@ impl Store {
             Is::Still => slot.is_some(),
             Is::OnLease(lease) => slot.is_some_and(|(_, l)| l == lease),
         }
-    }
-}
-
-/// A compare of a request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub enum Is {
-    Absent,
-    Present,
-    Value(Val),
-    /// At the revision at which the sender has seen it.
-    Still,
-    OnLease(u8),
-}
-
-/// A transaction on its way, which can still be committed.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct Sent {
-    pub when: Vec<(At, Is)>,
-    /// `None` deletes.
-    pub then: Vec<(At, Option<(Val, u8)>)>,
-    /// A key that was compared has been written since.
-    pub refused: bool,
-}
-
-impl Sent {
-    /// A request that was refused, or will be.
-    pub fn refused() -> Self {
-        Self {
-            when: Vec::new(),
-            then: Vec::new(),
-            refused: true,
-        }
-    }
-
-    /// Translates a real transaction that was built on [`Store::view`].
-    pub fn of(txn: &Txn, session: u8) -> Self {
-        let compare = |compare: &Compare| {
-            let (key, is) = match compare {
-                Compare::Absent(key) => (key, Is::Absent),
-                Compare::Present(key) => (key, Is::Present),
-                Compare::Value(key, text) => {
-                    let at = At::of(key)?;
-                    return Some((at, Is::Value(Val::read(at, text))));
-                }
-                Compare::Unchanged(key, revision) => {
-                    let at = At::of(key)?;
-                    assert_eq!(*revision, at.revision(), "compares with what was seen");
-                    return Some((at, Is::Still));
-                }
-                Compare::OnLease(key, lease) => (key, Is::OnLease(u8::try_from(lease.0).unwrap())),
-            };
-            Some((At::of(key)?, is))
-        };
-        let write = |op: &Op| {
-            let at = At::of(op.key())?;
-            Some(match op {
-                Op::Put { value, lease, .. } => {
-                    let lease = match lease {
-                        LeaseRef::None => 0,
-                        LeaseRef::Session => session,
-                        LeaseRef::Other(id) => u8::try_from(id.0).unwrap(),
-                    };
-                    (at, Some((Val::read(at, value), lease)))
-                }
-                Op::Delete(_) => (at, None),
-            })
-        };
-        Self {
-            when: txn.when.iter().filter_map(compare).collect(),
-            then: txn.then.iter().filter_map(write).collect(),
-            refused: false,
-        }
-    }
-
-    /// Takes the compares of one key out: a mutation.
-    pub fn without(mut self, at: At) -> Self {
-        self.when.retain(|(key, _)| *key != at);
-        self
-    }
-
-    /// Whether it compares the revision of a key.
-    pub fn compares_revision(&self, at: At) -> bool {
-        self.when.contains(&(at, Is::Still))
-    }
-
-    /// A key was written.
-    pub fn written(&mut self, at: At) {
-        if self.compares_revision(at) {
-            *self = Self::refused();
-        }
-    }
-
-    pub fn holds(&self, store: &Store) -> bool {
-        !self.refused && self.when.iter().all(|(at, is)| store.holds(*at, *is))
-    }
-
-    /// Writes, and names the keys that were written.
-    pub fn apply(&self, store: &mut Store) -> Vec<At> {
-        for (at, write) in &self.then {
-            store.slots[at.index()] = *write;
-        }
-        self.then.iter().map(|(at, _)| *at).collect()
     }
 }

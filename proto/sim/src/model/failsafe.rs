@@ -10,7 +10,7 @@
 //! that may forget it with a restart, since it then has to see the record stand still for W once more.
 //!
 //! Real: `decide()` as a whole, as the primary that counts answers and as the member that may stand or not;
-//! `core::failsafe::answer`, `tenure::lock`, `transactions::claim`. A tick is 10 s and `ttl` three of them, so what the
+//! `core::grant::answer`, `tenure::lock`, `transactions::claim`. A tick is 10 s and `ttl` three of them, so what the
 //! guardian needs lies within the tick in which a deadline passes. Nobody can reach the primary but for its
 //! questions: what a candidate sees of it elsewhere must not be needed.
 

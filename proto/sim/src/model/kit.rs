@@ -38,7 +38,7 @@ fn story<S, A: Debug>(path: Path<S, A>) -> String {
 }
 
 /// Visits every state. All properties must hold, and whatever is *sometimes* so must have been seen. What is
-/// too large even for the long mode ends after [`MOST`] transitions, breadth first, and says so.
+/// too large even for the long mode ends after `MOST` transitions, breadth first, and says so.
 pub fn exhaust<M>(name: &str, model: M)
 where
     M: Model + Send + Sync + 'static,

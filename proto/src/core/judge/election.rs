@@ -302,10 +302,9 @@ pub fn compare(race: &Race<'_>, ballot: Ballot) -> Verdict {
     }
     let active = sync_active(view, config);
     let voting = needs_votes(view, config);
-    let former = if active {
-        view.sync.leader.as_ref()
-    } else {
-        race.last.leader.as_ref()
+    let former = match active {
+        true => view.sync.leader.as_ref(),
+        false => race.last.leader.as_ref(),
     };
     let is_former = |peer: &MemberName| former.is_some_and(|f| f.same_standby(peer.as_str()));
     let mut votes = initial_votes(view, me);

@@ -5,10 +5,9 @@
 //! not take over from a leader that may be continuing. Patroni and older versions do not always keep the second rule, so
 //! unless the owner has set `failsafe_mode`, a member stays listed until an operator removes it with [`forget`].
 
-use super::tenure::{self, Lock};
-use super::{election, protocol};
+use super::tenure;
 use crate::config::{ClusterConfig, Settings};
-use crate::core::seen::{Memory, Observation, Process, Sql};
+use crate::core::seen::Observation;
 use crate::dcs::{ClusterView, Compare, FailsafeRecord, Key, Op, RecordState, StatusRecord, Txn};
 use crate::ids::MemberName;
 use crate::time::MonoTime;
@@ -67,7 +66,7 @@ pub fn at_most(view: &ClusterView, extended: MonoTime) -> Option<MonoTime> {
     record.challenger.is_none().then_some(extended + stands)
 }
 
-fn listed(view: &ClusterView) -> impl Iterator<Item = (&MemberName, &String)> {
+pub(super) fn listed(view: &ClusterView) -> impl Iterator<Item = (&MemberName, &String)> {
     view.failsafe.iter().flat_map(|list| &list.members)
 }
 
@@ -76,7 +75,7 @@ fn is_listed(view: &ClusterView, name: &MemberName) -> bool {
 }
 
 /// The members that have a key.
-fn present(view: &ClusterView) -> impl Iterator<Item = (&MemberName, &String)> {
+pub(super) fn present(view: &ClusterView) -> impl Iterator<Item = (&MemberName, &String)> {
     let members = view.members.iter();
     members.filter_map(|(name, member)| Some((name, member.record.api_url.as_ref()?)))
 }
@@ -226,57 +225,4 @@ pub fn refusal(leader: &str, why: &str) -> String {
         "{leader} may still take writes: {why}. Make sure that its PostgreSQL is down and stays down, then repeat the \
          failover with --old-primary-is-down"
     )
-}
-
-/// Whether `caller` may go on: then we do not stand for election for as long as it asks for.
-///
-/// # Errors
-/// Why not, as the caller is told.
-pub fn answer(
-    o: &Observation,
-    m: &Memory,
-    s: &Settings,
-    caller: &MemberName,
-) -> Result<(), String> {
-    let lock = tenure::lock(o, m, s);
-    let sample = match (&o.postgres.process, &o.postgres.sql) {
-        (Process::Alive { .. }, Sql::Sample(sample)) => Some(sample),
-        _ => None,
-    };
-    if sample.is_some_and(|sample| !sample.in_recovery) || matches!(lock, Lock::Mine(_)) {
-        return Err("Running as a leader".into());
-    }
-    let Some(view) = o.dcs.view.as_ref().filter(|_| o.dcs.confirmed) else {
-        return Ok(());
-    };
-    if let Lock::Other(leader) = &lock
-        && leader != caller
-    {
-        return Err(format!("{leader} is the leader"));
-    }
-    let by_default = s.cluster.failsafe_mode.is_none();
-    if by_default && !protocol::all_challenge(view) {
-        return Err("a member has joined that keeps no such promise".into());
-    }
-    // A newcomer, or a second agent with the name of a member.
-    let unasked = |member: &(_, _)| !listed(view).any(|listed| listed == *member);
-    if let Some((name, url)) = present(view).find(unasked).filter(|_| by_default) {
-        return Err(format!("{name} at {url} is not in the failsafe key"));
-    }
-    if lock != Lock::Free {
-        return Ok(());
-    }
-    // Only the grants keep us from an election now.
-    let request = election::due_request(view, &s.cluster, o.wall);
-    if request.is_some_and(|request| request.candidate.as_ref() == Some(&s.me)) {
-        return Err("a request names this member as the next leader".into());
-    }
-    let receiver = sample.and_then(|sample| sample.receiver.as_ref());
-    let streams = receiver.is_some_and(|receiver| receiver.status == "streaming");
-    let awaited = election::sync_active(view, &s.cluster) && view.sync.lists(&s.me);
-    if awaited && !streams && !s.cluster.pause {
-        // The caller cannot change `/sync` without etcd.
-        return Err("commits wait for this member, which does not stream".into());
-    }
-    Ok(())
 }

@@ -3,6 +3,7 @@
 pub mod cascade;
 pub mod election;
 pub mod failsafe;
+pub mod grant;
 pub mod history;
 pub mod lag;
 pub mod names;

@@ -289,7 +289,7 @@ pub struct PeerStatus {
     pub is_primary: bool,
     /// Its position.
     pub position: Lsn,
-    /// It holds more WAL than `position` says, [`SqlSample::lower_bound`]. Patroni does not tell.
+    /// It holds more WAL than `position` says, `SqlSample::lower_bound`. Patroni does not tell.
     #[serde(default)]
     pub lower_bound: bool,
     /// Its timeline.

@@ -4,7 +4,7 @@ use super::super::etcd::{At, NOW, Sent, Store, ago, name, settings};
 use super::super::kit::{Memo, memo};
 use super::{Failsafe, Mutation, Node, State, TTL};
 use proto::config::Settings;
-use proto::core::judge::failsafe;
+use proto::core::judge::grant;
 use proto::core::judge::tenure::{self, Lock};
 use proto::core::seen::{
     ControlData, DataDir, FailsafeCaller, Guardian, HeldRecord, Housekeeping, Leading,
@@ -256,7 +256,7 @@ pub fn promises(model: &Failsafe, state: &State, n: u8, caller: u8) -> bool {
     let question = (n, node.clone(), state.store);
     memo(&ANSWERS, (question, caller), || {
         let (o, m) = seen(model, n, node, &state.store);
-        failsafe::answer(&o, &m, &member(model, n), &name(caller)).is_ok()
+        grant::answer(&o, &m, &member(model, n), &name(caller)).is_ok()
     })
 }
 

@@ -208,6 +208,7 @@ fn promised_state(
         return Reason::EtcdNeverRead;
     };
     let epoch = entry.record.epoch;
+    let need = u32::try_from(needed(view)).unwrap_or(u32::MAX);
     cx.probe(Duration::from_millis(200));
     cx.wake_in(Duration::from_millis(200));
     let promised_at = *cx.memory.suspicion.promised_at.get_or_insert(cx.seen.now);
@@ -229,17 +230,14 @@ fn promised_state(
         if !sample.lower_bound && cx.may(Task::Promise) {
             cx.push(Action::Promise(epoch));
         }
-        return Reason::WaitPromises {
-            have: 0,
-            need: u32::try_from(needed(view)).unwrap_or(u32::MAX),
-        };
+        return Reason::WaitPromises { have: 0, need };
     }
     let config = &cx.settings.cluster;
     if let Err(have) = takeover_set(view, config, epoch, 0) {
         cx.memory.suspicion.quorum_since = None;
         return Reason::WaitPromises {
             have: u32::try_from(have).unwrap_or(u32::MAX),
-            need: u32::try_from(needed(view)).unwrap_or(u32::MAX),
+            need,
         };
     }
     let quorum_since = *cx.memory.suspicion.quorum_since.get_or_insert(cx.seen.now);

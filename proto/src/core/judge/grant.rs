@@ -1,0 +1,61 @@
+//! Whether a member grants time to a leader without etcd (S20).
+
+use super::failsafe::{listed, present};
+use super::tenure::{self, Lock};
+use super::{election, protocol};
+use crate::config::Settings;
+use crate::core::seen::{Memory, Observation, Process, Sql};
+use crate::ids::MemberName;
+
+/// Whether `caller` may go on: then we do not stand for election for as long as it asks for.
+///
+/// # Errors
+/// Why not, as the caller is told.
+pub fn answer(
+    o: &Observation,
+    m: &Memory,
+    s: &Settings,
+    caller: &MemberName,
+) -> Result<(), String> {
+    let lock = tenure::lock(o, m, s);
+    let sample = match (&o.postgres.process, &o.postgres.sql) {
+        (Process::Alive { .. }, Sql::Sample(sample)) => Some(sample),
+        _ => None,
+    };
+    if sample.is_some_and(|sample| !sample.in_recovery) || matches!(lock, Lock::Mine(_)) {
+        return Err("Running as a leader".into());
+    }
+    let Some(view) = o.dcs.view.as_ref().filter(|_| o.dcs.confirmed) else {
+        return Ok(());
+    };
+    if let Lock::Other(leader) = &lock
+        && leader != caller
+    {
+        return Err(format!("{leader} is the leader"));
+    }
+    let by_default = s.cluster.failsafe_mode.is_none();
+    if by_default && !protocol::all_challenge(view) {
+        return Err("a member has joined that keeps no such promise".into());
+    }
+    // A newcomer, or a second agent with the name of a member.
+    let unasked = |member: &(_, _)| !listed(view).any(|listed| listed == *member);
+    if let Some((name, url)) = present(view).find(unasked).filter(|_| by_default) {
+        return Err(format!("{name} at {url} is not in the failsafe key"));
+    }
+    if lock != Lock::Free {
+        return Ok(());
+    }
+    // Only the grants keep us from an election now.
+    let request = election::due_request(view, &s.cluster, o.wall);
+    if request.is_some_and(|request| request.candidate.as_ref() == Some(&s.me)) {
+        return Err("a request names this member as the next leader".into());
+    }
+    let receiver = sample.and_then(|sample| sample.receiver.as_ref());
+    let streams = receiver.is_some_and(|receiver| receiver.status == "streaming");
+    let awaited = election::sync_active(view, &s.cluster) && view.sync.lists(&s.me);
+    if awaited && !streams && !s.cluster.pause {
+        // The caller cannot change `/sync` without etcd.
+        return Err("commits wait for this member, which does not stream".into());
+    }
+    Ok(())
+}
