@@ -81,7 +81,8 @@ fn a_lost_leader_is_replaced_while_etcd_responds_slowly() {
     story("slow_etcd", async {
         let (ports, delay_ms) = (Ports::free_block()?, Arc::new(AtomicU64::new(0)));
         let listener = TcpListener::bind(ports::loopback(0)).await?;
-        let hosts = json!({ "etcd3": { "hosts": [listener.local_addr()?.to_string()] } });
+        // Without `use_proxies` the agents would discover the address of the server, and bypass the relay.
+        let hosts = json!({ "etcd3": { "hosts": [listener.local_addr()?.to_string()], "use_proxies": true } });
         let delay = delay_ms.clone();
         tokio::spawn(async move {
             while let Ok((client, _)) = listener.accept().await {
