@@ -20,7 +20,7 @@ const SHIPPED_MEMBERS: u16 = 3;
 /// The servers that HAProxy uses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct View {
-    /// For writes.
+    /// For new connections to the port for writes.
     pub writes: BTreeSet<String>,
     /// For reads.
     pub reads: BTreeSet<String>,
@@ -123,7 +123,7 @@ impl Haproxy {
             let field = |index: usize| fields.get(index).copied().unwrap_or_default();
             let up = field(status).starts_with("UP") && !field(server).ends_with("END");
             match field(proxy) {
-                "writes" if up => view.writes.insert(field(server).to_owned()),
+                "current_primary" if up => view.writes.insert(field(server).to_owned()),
                 "reads" if up => view.reads.insert(field(server).to_owned()),
                 _ => false,
             };
@@ -136,7 +136,7 @@ impl Haproxy {
 fn render(members: u16) -> String {
     let mut text = String::new();
     for line in SHIPPED.lines() {
-        let is_server = line.trim_start().starts_with("server node");
+        let is_server = line.contains("server node");
         if !is_server || members == SHIPPED_MEMBERS {
             text.push_str(line);
             text.push('\n');
@@ -156,13 +156,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn five_members_get_five_servers_for_writes_and_for_reads() {
+    fn five_members_get_five_servers_in_each_section() {
         let text = render(5);
         let servers = text
             .lines()
             .filter(|line| line.trim_start().starts_with("server "))
             .count();
-        assert_eq!(servers, 10);
+        assert_eq!(servers, 15);
+        assert_eq!(text.matches("use-server node").count(), 5);
+        assert!(text.contains("node5 if one_primary { srv_is_up(current_primary/node5) }"));
         assert!(
             text.contains(r#"server node5 "${GARDEN_NODE5}" check port "${GARDEN_NODE5_REST}""#)
         );

@@ -6,7 +6,9 @@ use std::time::Duration;
 use support::clock::without_timers;
 use support::etcd::free_port;
 use support::rest::{Server, config, exchange, leader, replica};
-use tokio::net::TcpStream;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
 
 /// The program and its configuration. Both are removed when the test ends, also when it fails.
 struct Haproxy(Child, PathBuf);
@@ -19,7 +21,7 @@ impl Drop for Haproxy {
     }
 }
 
-/// The states of the servers in each backend, from HAProxy's statistics.
+/// The state of the server `node1` in each backend, from HAProxy's statistics.
 async fn states(port: u16) -> Option<Vec<(String, String)>> {
     let stream = TcpStream::connect(("127.0.0.1", port)).await.ok()?;
     let reply = exchange(stream, "GET /stats;csv HTTP/1.0\r\n\r\n").await;
@@ -27,7 +29,7 @@ async fn states(port: u16) -> Option<Vec<(String, String)>> {
         .body
         .lines()
         .map(|line| line.split(',').collect::<Vec<_>>());
-    let servers = rows.filter(|row| row.get(1) == Some(&"s"));
+    let servers = rows.filter(|row| row.get(1) == Some(&"node1"));
     Some(
         servers
             .map(|row| (row[0].to_owned(), row[17].to_owned()))
@@ -70,7 +72,7 @@ fn start_haproxy(check: u16) -> (Haproxy, u16) {
     let backend = |name: &str, lines: &str| {
         format!(
             "listen {name}\n  bind 127.0.0.1:{}\n{lines}  http-check expect status 200\n  \
-             default-server inter 100 fall 1 rise 1\n  server s 127.0.0.1:9 check port {check}\n",
+             default-server inter 100 fall 1 rise 1\n  server node1 127.0.0.1:9 check port {check}\n",
             free_port()
         )
     };
@@ -79,7 +81,13 @@ fn start_haproxy(check: u16) -> (Haproxy, u16) {
          listen stats\n  mode http\n  bind 127.0.0.1:{stats}\n  stats enable\n  stats uri /stats\n"
     );
     text.extend(CHECKS.map(|(name, lines)| backend(name, lines)));
-    let file = std::env::temp_dir().join(format!("garden-haproxy-{}.cfg", std::process::id()));
+    (spawn(&text, &[]), stats)
+}
+
+/// Runs HAProxy with this configuration and these environment variables.
+fn spawn(text: &str, environment: &[(String, String)]) -> Haproxy {
+    let name = format!("garden-haproxy-{}-{}.cfg", std::process::id(), free_port());
+    let file = std::env::temp_dir().join(name);
     std::fs::write(&file, text).expect("written");
     let started = ["haproxy", "/usr/sbin/haproxy"].iter().find_map(|program| {
         let mut command = Command::new(program);
@@ -87,11 +95,12 @@ fn start_haproxy(check: u16) -> (Haproxy, u16) {
             .arg("-db")
             .arg("-f")
             .arg(&file)
+            .envs(environment.iter().cloned())
             .stdout(Stdio::null())
             .stderr(Stdio::null());
         command.spawn().ok()
     });
-    (Haproxy(started.expect("haproxy is installed"), file), stats)
+    Haproxy(started.expect("haproxy is installed"), file)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -134,4 +143,94 @@ async fn a_check_that_comes_just_before_the_promotion_finds_the_new_primary() {
         };
         assert_eq!(code, expected, "{method} with {request}");
     }
+}
+
+/// Starts a mock of a member, and returns the variables that name it in the shipped file. Its database responds to each
+/// byte with `number`. Its health check passes while `primary` is `number`, and stalls while `primary` is `None`.
+async fn mock_member(number: u8, primary: watch::Receiver<Option<u8>>) -> [(String, String); 2] {
+    let database = TcpListener::bind("127.0.0.1:0").await.expect("binds");
+    let rest = TcpListener::bind("127.0.0.1:0").await.expect("binds");
+    let address = database.local_addr().expect("an address").to_string();
+    let port = rest.local_addr().expect("an address").port().to_string();
+    tokio::spawn(async move {
+        while let Ok((mut session, _)) = database.accept().await {
+            tokio::spawn(async move {
+                while session.read_u8().await.is_ok() {
+                    let _ = session.write_u8(number).await;
+                }
+            });
+        }
+    });
+    tokio::spawn(async move {
+        while let Ok((mut check, _)) = rest.accept().await {
+            let mut primary = primary.clone();
+            tokio::spawn(async move {
+                let _ = check.read(&mut [0; 1024]).await;
+                let current = primary.wait_for(Option::is_some).await.map(|now| *now);
+                let code = match current {
+                    Ok(current) if current == Some(number) => 200,
+                    _ => 503,
+                };
+                let response = format!("HTTP/1.0 {code} Mock\r\n\r\n");
+                let _ = check.write_all(response.as_bytes()).await;
+            });
+        }
+    });
+    [
+        (format!("GARDEN_NODE{number}"), address),
+        (format!("GARDEN_NODE{number}_REST"), port),
+    ]
+}
+
+/// The number of the member that serves this session, or `None` if HAProxy has closed the session.
+async fn served_by(session: &mut TcpStream) -> Option<u8> {
+    session.write_u8(0).await.ok()?;
+    let response = tokio::time::timeout(Duration::from_secs(30), session.read_u8());
+    response.await.expect("a response in time").ok()
+}
+
+/// Connects until a session reaches this member.
+async fn session_on(member: u8, port: u16) -> TcpStream {
+    for _ in 0..300 {
+        let connected = TcpStream::connect(("127.0.0.1", port)).await;
+        let mut session = connected.expect("HAProxy listens");
+        if served_by(&mut session).await == Some(member) {
+            return session;
+        }
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    panic!("no new connection reaches member {member}");
+}
+
+#[tokio::test]
+async fn the_shipped_file_keeps_sessions_through_a_stall_and_follows_the_primary() {
+    let (primary, seen) = watch::channel(Some(1));
+    let (writes, stats) = (free_port(), free_port());
+    let mut environment = Vec::new();
+    for (name, port) in [
+        ("GARDEN_WRITES", writes),
+        ("GARDEN_READS", free_port()),
+        ("GARDEN_STATISTICS", stats),
+    ] {
+        environment.push((name.to_owned(), format!("127.0.0.1:{port}")));
+    }
+    for number in 1..=3 {
+        environment.extend(mock_member(number, seen.clone()).await);
+    }
+    let shipped = include_str!("../../../deploy/haproxy/haproxy.cfg");
+    let _haproxy = spawn(shipped, &environment);
+    // Until its first check has passed, a server is "UP 1/5", and one failure takes it down.
+    wait_for(stats, &[("writes", "UP")]).await;
+    let mut session = session_on(1, writes).await;
+
+    primary.send_replace(None);
+    tokio::time::sleep(Duration::from_millis(3500)).await;
+    primary.send_replace(Some(1));
+    wait_for(stats, &[("writes", "UP")]).await;
+    assert_eq!(served_by(&mut session).await, Some(1), "after the stall");
+
+    primary.send_replace(Some(2));
+    session_on(2, writes).await;
+    wait_for(stats, &[("writes", "DOWN")]).await;
+    assert_eq!(served_by(&mut session).await, None, "on the former primary");
 }
