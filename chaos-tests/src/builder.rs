@@ -28,6 +28,7 @@ pub struct Builder {
     settings: Settings,
     prefix: String,
     networks: Vec<Arc<File>>,
+    etcd_networks: Vec<Arc<File>>,
     patroni: Vec<u16>,
     disks: bool,
 }
@@ -44,6 +45,7 @@ impl Builder {
             settings,
             prefix,
             networks: Vec::new(),
+            etcd_networks: Vec::new(),
             patroni: Vec::new(),
             disks: false,
         }
@@ -100,6 +102,12 @@ impl Builder {
     /// Network namespaces of the members, in their order; see [`crate::netns`].
     pub fn networks(mut self, networks: Vec<Arc<File>>) -> Self {
         self.networks = networks;
+        self
+    }
+
+    /// Network namespaces of the etcd servers, in their order.
+    pub fn etcd_networks(mut self, networks: Vec<Arc<File>>) -> Self {
+        self.etcd_networks = networks;
         self
     }
 
@@ -160,6 +168,7 @@ impl Builder {
                 etcd,
                 home,
                 user.clone(),
+                self.etcd_networks.get(usize::from(index)).cloned(),
             ))
         });
         let etcds = etcds.collect::<Result<Vec<_>>>()?;

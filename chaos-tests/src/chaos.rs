@@ -14,6 +14,7 @@
 mod chapter;
 mod episode;
 mod load;
+mod options;
 mod plan;
 mod plot;
 mod record;
@@ -22,6 +23,7 @@ mod rows;
 mod trouble;
 mod watch;
 
+pub use options::{ETCDS, Options};
 pub use plot::html;
 pub use record::{Chapter, Run, Session};
 pub use rows::{Expect, Hold, Mode, Row, all};
@@ -32,7 +34,7 @@ use crate::exclusivity::Delivery;
 use crate::netns::{Network, SUBNET};
 use crate::ports::Ports;
 use crate::steps::{BOOTSTRAP_LIMIT, SETTLE_LIMIT};
-use crate::{Binaries, Builder, clients, post_mortem, workload};
+use crate::{Builder, clients, post_mortem, workload};
 use anyhow::{Context, Result};
 use chapter::Closing;
 use episode::{Episode, Stage};
@@ -46,55 +48,9 @@ use watch::LeaseWatch;
 
 /// The beginning of the directories' names.
 const PREFIX: &str = "garden-row-";
-/// The number of members and of etcd servers.
-const SIZE: u16 = 3;
 /// The length of a chapter in a random session. It is long enough for several faults, and short enough to read all its
 /// rows at the end.
 const CHAPTER: Duration = Duration::from_secs(300);
-/// The length of the lease, for garden-agent with its default profile and for Patroni (`ttl`).
-const LEASE: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(30));
-
-/// The options of a session.
-#[derive(Clone, Debug)]
-pub struct Options {
-    /// The programs.
-    pub binaries: Binaries,
-    /// How commits are replicated.
-    pub mode: Mode,
-    /// First port.
-    pub ports: u16,
-    /// Whether each data directory has a disk of its own.
-    pub disks: bool,
-    /// The directory for the agents' logs of runs that went wrong.
-    pub logs: Option<PathBuf>,
-}
-
-impl Options {
-    /// The length of the agents' lease.
-    pub fn lease(&self) -> Duration {
-        if self.binaries.is_patroni() {
-            LEASE.1
-        } else {
-            LEASE.0
-        }
-    }
-
-    /// The rows that are possible with these options.
-    pub fn rows(&self, network: bool) -> Vec<Row> {
-        let as_configured = |row: Row| match self.binaries.is_patroni() {
-            true => row,
-            false => row.in_failsafe_mode(self.lease()),
-        };
-        let all = all(self.lease()).into_iter().map(as_configured);
-        let fits = |row: &Row| {
-            let trouble = row.trouble;
-            (network || !trouble.needs_network())
-                && (self.disks || !trouble.needs_disks())
-                && !(self.binaries.is_patroni() && trouble.only_ours())
-        };
-        all.filter(fits).collect()
-    }
-}
 
 /// A running session.
 pub struct Chaos {
@@ -136,6 +92,8 @@ impl Chaos {
             postgres: version(&options.binaries.postgres.join("postgres"))?,
             etcd: version(&options.binaries.etcd)?,
             mode: options.mode.name().to_owned(),
+            nodes: Some(options.nodes),
+            long_faults: options.long_faults,
             seed,
             ..Session::default()
         };
@@ -165,6 +123,10 @@ impl Chaos {
         let episode = Episode {
             rows: vec![(Duration::ZERO, *row)],
             hold: row.hold,
+            at_least: match self.options.long_faults && row.trouble.lasts() {
+                true => self.options.ttl() * 2,
+                false => Duration::ZERO,
+            },
             random: false,
         };
         let mut left = runs;
@@ -183,7 +145,8 @@ impl Chaos {
     /// # Errors
     /// When a cluster cannot be used any more, and a new one neither.
     pub async fn random(&mut self, rows: &[Row], time: Duration) -> Result<()> {
-        let mut plan = Plan::new(self.session.seed, rows);
+        let outlast = self.options.long_faults.then(|| self.options.ttl());
+        let mut plan = Plan::new(self.session.seed, rows, outlast);
         let end = Instant::now() + time;
         while Instant::now() < end {
             let chapter_end = end.min(Instant::now() + CHAPTER);
@@ -387,14 +350,18 @@ async fn build(options: &Options, network: Option<&Network>) -> Result<Cluster> 
     };
     let subnet = network.map_or("127.0.0.1/32", |_| SUBNET);
     let builder = Builder::new(options.binaries.clone())
-        .members(SIZE)
-        .etcds(SIZE)
+        .members(options.nodes)
+        .etcds(ETCDS)
         .ports(Chaos::ports(options))
         .networks(network.map(Network::namespaces).unwrap_or_default())
+        .etcd_networks(network.map(Network::etcd_namespaces).unwrap_or_default())
         .disks(options.disks)
         .prefix(PREFIX)
         .configure(|settings| {
             settings.synchronous_mode = options.mode.setting();
+            settings.ttl = options.ttl().as_secs();
+            // The agents demand `loop_wait + 2 * retry_timeout <= ttl`.
+            settings.retry_timeout = (settings.ttl - settings.loop_wait) / 2;
             // Callbacks hang while a certain file exists beside the member's directory.
             let hang = trouble::HANG;
             let script = format!("sh -c 'while [ -e ../{hang} ]; do sleep 1; done' callback");

@@ -8,9 +8,11 @@ use nix::sys::signal::Signal;
 use nix::unistd::User;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
+use std::fs::File;
+use std::os::fd::AsRawFd;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 /// An etcd that has not ended within this time after SIGTERM is killed.
@@ -27,6 +29,7 @@ pub struct Etcd {
     args: Vec<OsString>,
     dir: PathBuf,
     user: Option<User>,
+    network: Option<Arc<File>>,
     process: Mutex<Option<Process>>,
     /// Whether it was removed from the etcd cluster, and must join as a new member when it starts.
     joins: AtomicBool,
@@ -42,6 +45,7 @@ impl Etcd {
         program: PathBuf,
         dir: PathBuf,
         user: Option<User>,
+        network: Option<Arc<File>>,
     ) -> Self {
         let name = format!("etcd{}", index + 1);
         let client = format!("http://{}", address(ports.etcd + index));
@@ -78,6 +82,7 @@ impl Etcd {
             args,
             dir,
             user,
+            network,
             process,
             joins: AtomicBool::new(false),
         }
@@ -118,7 +123,7 @@ impl Etcd {
             cwd,
             log: &log,
             user,
-            network: None,
+            network: self.network.as_ref().map(AsRawFd::as_raw_fd),
         };
         let process = Process::spawn(&launch).with_context(|| format!("start {}", self.name))?;
         *self.process() = Some(process);

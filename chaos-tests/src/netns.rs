@@ -7,6 +7,9 @@
 //!                                 └──veth── eth0 10.77.0.12 (node2) …
 //! ```
 //!
+//! The etcd servers can have namespaces of their own as well ([`Network::with_etcd_hosts`]), so that a partition can
+//! separate them from each other.
+//!
 //! The test program itself enters a new namespace, too. So nothing here changes the machine's network, and everything
 //! disappears with the last process, also after a SIGKILL.
 
@@ -38,6 +41,12 @@ pub enum Cut {
     Etcd,
     /// All packets to and from the other members.
     Members,
+    /// All packets to and from etcd and the other members. Clients still reach it.
+    Cluster,
+    /// All packets that it sends to etcd and to the other members.
+    ClusterOutbound,
+    /// All packets that it receives from etcd and from the other members.
+    ClusterInbound,
     /// All packets that it sends.
     Outbound,
     /// All packets that it receives.
@@ -63,7 +72,9 @@ impl Cut {
 /// The network of one cluster.
 #[derive(Debug)]
 pub struct Network {
-    members: Vec<Arc<File>>,
+    /// The namespaces of the members, followed by those of the etcd servers if they have any.
+    hosts: Vec<Arc<File>>,
+    members: usize,
     etcd: (u16, u16),
 }
 
@@ -92,17 +103,40 @@ impl Network {
         }
         let mut all = Vec::new();
         for index in 0..members {
-            all.push(Arc::new(member(index)?));
+            all.push(Arc::new(host(index)?));
             crate::ports::place(ports.postgres + index, address(index));
             crate::ports::place(ports.rest + index, address(index));
         }
         let etcd = (ports.etcd, ports.etcd + etcds.saturating_sub(1));
-        Ok(Self { members: all, etcd })
+        Ok(Self {
+            hosts: all,
+            members: members.into(),
+            etcd,
+        })
+    }
+
+    /// Like [`Network::build`], but each etcd server has a namespace, too.
+    ///
+    /// # Errors
+    /// When `ip` fails.
+    pub fn with_etcd_hosts(ports: &Ports, members: u16, etcds: u16) -> Result<Self> {
+        let mut network = Self::build(ports, members, etcds)?;
+        for index in 0..etcds {
+            network.hosts.push(Arc::new(host(members + index)?));
+            crate::ports::place(ports.etcd + index, address(members + index));
+            crate::ports::place(ports.etcd_peer + index, address(members + index));
+        }
+        Ok(network)
     }
 
     /// The namespaces, for [`crate::Builder::networks`].
     pub fn namespaces(&self) -> Vec<Arc<File>> {
-        self.members.clone()
+        self.hosts.iter().take(self.members).cloned().collect()
+    }
+
+    /// The namespaces of the etcd servers, for [`crate::Builder::etcd_networks`].
+    pub fn etcd_namespaces(&self) -> Vec<Arc<File>> {
+        self.hosts.iter().skip(self.members).cloned().collect()
     }
 
     /// Drops packets of this member.
@@ -114,21 +148,23 @@ impl Network {
         if cut == Cut::Link {
             return ip(None, &["link", "set", &outer(member), "down"]);
         }
-        let mut rules = String::from("*filter\n");
-        for rule in self.rules(member, cut)? {
-            rules.push_str(&rule);
-            rules.push('\n');
-        }
-        rules.push_str("COMMIT\n");
-        filter(namespace, &rules)
+        filter(namespace, &self.rules(member, cut)?)
     }
 
     fn rules(&self, member: usize, cut: Cut) -> Result<Vec<String>> {
         let (first, last) = self.etcd;
-        let to_etcd = format!("-A OUTPUT -d {HUB} -p tcp --dport {first}:{last}");
-        let from_etcd = format!("-A INPUT -s {HUB} -p tcp --sport {first}:{last}");
+        let to_etcd = format!("-A OUTPUT -p tcp --dport {first}:{last}");
+        let from_etcd = format!("-A INPUT -p tcp --sport {first}:{last}");
         let out = "-A OUTPUT -o eth0 -j DROP".to_owned();
         let into = "-A INPUT -i eth0 -j DROP".to_owned();
+        let (mut to_members, mut from_members) = (Vec::new(), Vec::new());
+        for other in (0..self.members).filter(|other| *other != member) {
+            let [to, from] = dropping(other)?;
+            to_members.push(to);
+            from_members.push(from);
+        }
+        let to_cluster = [to_members.clone(), vec![format!("{to_etcd} -j DROP")]].concat();
+        let from_cluster = [from_members.clone(), vec![format!("{from_etcd} -j DROP")]].concat();
         Ok(match cut {
             Cut::Link => Vec::new(),
             Cut::Everything => vec![out, into],
@@ -149,15 +185,10 @@ impl Network {
                     format!("-A INPUT -i eth0 {chance} -j DROP"),
                 ]
             }
-            Cut::Members => {
-                let mut rules = Vec::new();
-                for other in (0..self.members.len()).filter(|other| *other != member) {
-                    let other = address(u16::try_from(other)?);
-                    rules.push(format!("-A OUTPUT -d {other} -j DROP"));
-                    rules.push(format!("-A INPUT -s {other} -j DROP"));
-                }
-                rules
-            }
+            Cut::Members => [to_members, from_members].concat(),
+            Cut::Cluster => [to_cluster, from_cluster].concat(),
+            Cut::ClusterOutbound => to_cluster,
+            Cut::ClusterInbound => from_cluster,
         })
     }
 
@@ -166,10 +197,30 @@ impl Network {
     /// # Errors
     /// When `iptables` fails.
     pub fn part(&self, one: usize, other: usize) -> Result<()> {
-        let far = address(u16::try_from(other)?);
-        let rules =
-            format!("*filter\n-A OUTPUT -d {far} -j DROP\n-A INPUT -s {far} -j DROP\nCOMMIT\n");
-        filter(self.namespace(one)?, &rules)
+        filter(self.namespace(one)?, &dropping(other)?)
+    }
+
+    /// Separates a member and an etcd server from all other members and etcd servers. Clients reach both sides.
+    ///
+    /// # Errors
+    /// When the etcd servers have no namespaces, or `iptables` fails.
+    pub fn minority(&self, member: usize, etcd: usize) -> Result<()> {
+        let side = [member, self.members + etcd];
+        let mut rules = Vec::new();
+        for other in (0..self.hosts.len()).filter(|other| !side.contains(other)) {
+            rules.extend(dropping(other)?);
+        }
+        side.iter()
+            .try_for_each(|host| filter(self.namespace(*host)?, &rules))
+    }
+
+    /// Drops the packets that this member sends to one port.
+    ///
+    /// # Errors
+    /// When `iptables` fails.
+    pub fn block(&self, member: usize, port: u16) -> Result<()> {
+        let rule = format!("-A OUTPUT -p tcp --dport {port} -j DROP");
+        filter(self.namespace(member)?, &[rule])
     }
 
     /// All packets of all members arrive again.
@@ -177,22 +228,31 @@ impl Network {
     /// # Errors
     /// When `ip` or `iptables` fails.
     pub fn heal(&self) -> Result<()> {
-        for (index, namespace) in self.members.iter().enumerate() {
-            filter(namespace, "*filter\n-F INPUT\n-F OUTPUT\nCOMMIT\n")?;
+        for (index, namespace) in self.hosts.iter().enumerate() {
+            filter(namespace, &["-F INPUT".to_owned(), "-F OUTPUT".to_owned()])?;
             ip(None, &["link", "set", &outer(index), "up"])?;
         }
         Ok(())
     }
 
     fn namespace(&self, member: usize) -> Result<&File> {
-        let found = self.members.get(member);
+        let found = self.hosts.get(member);
         found
             .map(AsRef::as_ref)
             .with_context(|| format!("there is no node{}", member + 1))
     }
 }
 
-/// Address of a member.
+/// The rules that drop all packets to a host, and all packets from it.
+fn dropping(host: usize) -> Result<[String; 2]> {
+    let far = address(u16::try_from(host)?);
+    Ok([
+        format!("-A OUTPUT -d {far} -j DROP"),
+        format!("-A INPUT -s {far} -j DROP"),
+    ])
+}
+
+/// Address of a host.
 fn address(index: u16) -> Ipv4Addr {
     let [a, b, c, _] = HUB.octets();
     Ipv4Addr::new(a, b, c, 11 + u8::try_from(index).unwrap_or(u8::MAX - 11))
@@ -205,7 +265,7 @@ fn outer(index: usize) -> String {
 
 /// Creates a namespace with a link to the bridge. It has no name, and exists as long as its descriptor or a process in
 /// it.
-fn member(index: u16) -> Result<File> {
+fn host(index: u16) -> Result<File> {
     let made = std::thread::spawn(|| {
         unshare(CloneFlags::CLONE_NEWNET).context("make a network namespace")?;
         File::open("/proc/thread-self/ns/net").context("open the network namespace")
@@ -242,10 +302,11 @@ fn ip(namespace: Option<BorrowedFd>, args: &[&str]) -> Result<()> {
     run(command, namespace, "")
 }
 
-fn filter(namespace: &File, rules: &str) -> Result<()> {
+fn filter(namespace: &File, rules: &[String]) -> Result<()> {
+    let rules = format!("*filter\n{}\nCOMMIT\n", rules.join("\n"));
     let mut command = Command::new("iptables-restore");
     command.arg("--noflush");
-    run(command, Some(namespace.as_fd()), rules)
+    run(command, Some(namespace.as_fd()), &rules)
 }
 
 /// Runs a tool, in this namespace if there is one.

@@ -2,13 +2,14 @@
 //!
 //! ```text
 //! chaos --minutes 60 --seed 7 --json run.json --html run.html
+//! chaos --minutes 60 --nodes 2 --long-faults
 //! chaos --row node-loss,network --runs 10 --mode on
 //! chaos --patroni --row node-loss --runs 5 --json patroni.json
 //! chaos report run.json patroni.json
 //! ```
 
 use anyhow::{Context, Result, ensure};
-use chaos_tests::chaos::{self, Chaos, Mode, Options, Row, Session, report};
+use chaos_tests::chaos::{self, Chaos, ETCDS, Mode, Options, Row, Session, report};
 use chaos_tests::netns::Network;
 use chaos_tests::{Binaries, disks};
 use clap::{Parser, Subcommand};
@@ -16,10 +17,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-/// The number of members and of etcd servers.
-const SIZE: u16 = 3;
-
-/// Breaks a three-node cluster under load, in every way that one machine can, and checks what its
+/// Breaks a cluster under load, in every way that one machine can, and checks what its
 /// clients saw.
 #[derive(Debug, Parser)]
 #[command(version)]
@@ -41,6 +39,12 @@ struct Args {
     /// How commits are replicated.
     #[arg(long, value_enum, default_value = "quorum")]
     mode: Mode,
+    /// Number of members. There are always three etcd servers.
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(2..=3))]
+    nodes: u16,
+    /// Set `ttl` to 20 s, and let random faults last 1.5 to 3 times as long (those of `--row`: twice).
+    #[arg(long)]
+    long_faults: bool,
     /// Directory of PostgreSQL's programs.
     #[arg(long, value_name = "DIR")]
     postgres: Option<PathBuf>,
@@ -126,6 +130,8 @@ fn run(args: &Args) -> Result<bool> {
     let options = Options {
         binaries,
         mode: args.mode,
+        nodes: args.nodes,
+        long_faults: args.long_faults,
         ports: args.ports,
         disks: args.disks,
         logs: args.logs.clone(),
@@ -143,13 +149,17 @@ fn run(args: &Args) -> Result<bool> {
     }
     let _turn = chaos_tests::turn()?;
     let network = match apart {
-        Ok(()) => Some(Network::build(&Chaos::ports(&options), SIZE, SIZE)?),
+        Ok(()) => Some(Network::with_etcd_hosts(
+            &Chaos::ports(&options),
+            args.nodes,
+            ETCDS,
+        )?),
         Err(error) => {
             println!("no network of its own, rows that need one are left out: {error:#}");
             None
         }
     };
-    let rows = chosen(&args.row, options.rows(network.is_some()))?;
+    let rows = chosen(&args.row, &options, network.is_some())?;
     let session = chaos_tests::runtime()?.block_on(session(args, options, network, &rows))?;
     let sessions = [session];
     println!("\n{}", report::table(&sessions));
@@ -181,19 +191,22 @@ async fn session(
     chaos.finish().await
 }
 
-/// The rows with these names, or all rows that these options allow.
-fn chosen(names: &[String], fitting: Vec<Row>) -> Result<Vec<Row>> {
-    if names.is_empty() || names.iter().any(|name| name == "all") {
-        return Ok(fitting);
+/// The rows with these names, or all rows. Those that the options do not allow are reported and left out.
+fn chosen(names: &[String], options: &Options, network: bool) -> Result<Vec<Row>> {
+    let known = chaos::all(options.lease());
+    let names: Vec<&str> = match names.is_empty() || names.iter().any(|name| name == "all") {
+        true => known.iter().map(|row| row.name).collect(),
+        false => names.iter().map(String::as_str).collect(),
+    };
+    let (possible, mut rows) = (options.rows(network), Vec::new());
+    for name in names {
+        let row = known.iter().find(|row| row.name == name);
+        let row = row.with_context(|| format!("there is no fault {name}; see --list"))?;
+        if let Some(why) = options.obstacle(row, network) {
+            println!("skipped: {name} {why}");
+        }
+        rows.extend(possible.iter().find(|row| row.name == name).copied());
     }
-    let known = |name: &&String| fitting.iter().any(|row| row.name == **name);
-    let unknown = names.iter().find(|name| !known(name));
-    ensure!(
-        unknown.is_none(),
-        "there is no row {unknown:?} here; see --list, and --disks"
-    );
-    let wanted = names
-        .iter()
-        .filter_map(|name| fitting.iter().find(|row| row.name == *name));
-    Ok(wanted.copied().collect())
+    ensure!(!rows.is_empty(), "all faults were skipped");
+    Ok(rows)
 }

@@ -57,14 +57,16 @@ impl Closing<'_> {
         chapter.acked = verdict.acked;
         chapter.unknown = verdict.unknown;
         self.rows(&verdict, &ledgers, runs, &mut chapter);
-        self.exclusive(runs, &mut chapter);
         self.lists(&mut chapter).await?;
         self.registers(&mut chapter);
         let promotions: u64 = runs.iter().map(|run| run.promotions).sum();
-        if self.is_async && promotions > 0 || self.by_hand {
-            for text in std::mem::take(&mut chapter.wrong) {
-                println!("  (not held against anybody: {text})");
-            }
+        if self.is_async && promotions > 0 {
+            excuse(&mut chapter);
+        }
+        // Asynchronous replication excuses lost commits, but never two primaries.
+        self.exclusive(runs, &mut chapter);
+        if self.by_hand {
+            excuse(&mut chapter);
         }
         if !verdict.doubled.is_empty() || !verdict.differing.is_empty() {
             chapter.wrong.push(format!("{verdict}"));
@@ -201,6 +203,13 @@ impl Closing<'_> {
                 println!("    {operation:?}");
             }
         }
+    }
+}
+
+/// Prints what was found so far, without counting it as an error.
+fn excuse(chapter: &mut Chapter) {
+    for text in std::mem::take(&mut chapter.wrong) {
+        println!("  (not held against anybody: {text})");
     }
 }
 

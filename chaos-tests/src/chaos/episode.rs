@@ -23,8 +23,10 @@ const BACK_LIMIT: Duration = Duration::from_secs(20);
 pub(super) struct Episode {
     /// The faults, each with the pause before it.
     pub(super) rows: Vec<(Duration, Row)>,
-    /// How long they last after the last one was injected.
+    /// How long they last, from the first one on.
     pub(super) hold: Hold,
+    /// They last at least this long after the last one was injected.
+    pub(super) at_least: Duration,
     pub(super) random: bool,
 }
 
@@ -65,6 +67,7 @@ impl Episode {
         let from = Instant::now();
         run.at = (from - stage.begun).as_secs_f64();
         self.inject(stage, held, &before, &mut run).await;
+        let earliest_end = tokio::time::Instant::now() + self.at_least;
         if self.only() == Some(Trouble::Process(ProcessFault::AgentRestarted(Who::Primary))) {
             let back = answers(cluster, before.leader).await?;
             run.back_ms = Some(back.as_secs_f64() * 1e3);
@@ -76,6 +79,7 @@ impl Episode {
         let load = stage.load;
         load.hold(self.hold, from, primary.postgres_port, limit)
             .await;
+        tokio::time::sleep_until(earliest_end).await;
         let fenced = self.fenced();
         if fenced {
             let deadline = epoch.and_then(|epoch| stage.lease.deadline(epoch));
@@ -137,11 +141,7 @@ impl Episode {
             let now = if number == 0 {
                 before.clone()
             } else {
-                stage
-                    .cluster
-                    .look()
-                    .await
-                    .unwrap_or_else(|_| before.clone())
+                roles(stage, before).await
             };
             let mut scene = Scene {
                 cluster: stage.cluster,
@@ -199,6 +199,25 @@ impl Episode {
                 .push(format!("{} promotions for one fault", run.promotions));
         }
     }
+}
+
+/// The roles while a fault lasts. The cluster is seldom healthy then, so the leader is the member that has acknowledged
+/// a row last.
+async fn roles(stage: &Stage<'_>, before: &Settled) -> Settled {
+    if let Ok(now) = stage.cluster.look().await {
+        return now;
+    }
+    let leader = stage.load.last_primary().unwrap_or(before.leader);
+    let mut now = Settled {
+        leader,
+        ..before.clone()
+    };
+    now.synchronous.retain(|member| *member != leader);
+    now.replicas.retain(|member| *member != leader);
+    if leader != before.leader {
+        now.replicas.push(before.leader);
+    }
+    now
 }
 
 /// Measures how long the agent takes to answer.

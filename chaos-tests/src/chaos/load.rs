@@ -80,6 +80,12 @@ impl Load {
         })
     }
 
+    /// The member that has acknowledged a row last.
+    pub(super) fn last_primary(&self) -> Option<usize> {
+        let acks = self.probes.acks();
+        acks.iter().max_by_key(|ack| ack.at).map(|ack| ack.member)
+    }
+
     /// Waits as long as the fault is to last.
     pub(super) async fn hold(&self, hold: Hold, from: Instant, old: u16, limit: Duration) {
         let (least, limit) = match hold {

@@ -13,15 +13,23 @@ const PAUSE_MAX_MS: u64 = 6_000;
 pub(super) struct Plan {
     dice: fastrand::Rng,
     rows: Vec<Row>,
+    /// The `ttl` that the faults must outlast, if they must.
+    outlast: Option<Duration>,
+    /// The partitions of the leader that this round has not had yet.
+    partitions: Vec<Row>,
+    episodes: usize,
 }
 
 impl Plan {
     /// Uses only the rows that can be combined with any other one. Faults that stand for an operator's mistakes are
     /// measured alone.
-    pub(super) fn new(seed: u64, rows: &[Row]) -> Self {
+    pub(super) fn new(seed: u64, rows: &[Row], outlast: Option<Duration>) -> Self {
         Self {
             dice: fastrand::Rng::with_seed(seed),
             rows: rows.iter().filter(|row| !row.by_hand).copied().collect(),
+            outlast,
+            partitions: Vec::new(),
+            episodes: 0,
         }
     }
 
@@ -32,6 +40,9 @@ impl Plan {
             5..=8 => 2,
             _ => 3,
         };
+        if let Some(ttl) = self.outlast {
+            return self.long(count, ttl);
+        }
         let mut rows = Vec::new();
         for number in 0..count {
             let row = *self.dice.choice(&self.rows)?;
@@ -43,8 +54,49 @@ impl Plan {
             rows.push((Duration::from_millis(pause), row));
         }
         let hold = Hold::For(Duration::from_millis(self.dice.u64(0..HOLD_MAX_MS)));
-        let random = true;
-        Some(Episode { rows, hold, random })
+        Some(Episode {
+            rows,
+            hold,
+            at_least: Duration::ZERO,
+            random: true,
+        })
+    }
+
+    /// An episode that lasts 1.5 to 3 times `ttl` after its last fault. The pauses are up to 1.5 times `ttl`, so that a
+    /// fault may hit a cluster whose keys have expired because of the previous one.
+    fn long(&mut self, count: usize, ttl: Duration) -> Option<Episode> {
+        let lasting = self.rows.iter().filter(|row| row.trouble.lasts());
+        let lasting: Vec<Row> = lasting.copied().collect();
+        let mut rows = vec![(Duration::ZERO, *self.dice.choice(&lasting)?)];
+        for _ in 1..count {
+            let pause = ttl.mul_f64(1.5 * self.dice.f64());
+            rows.push((pause, *self.dice.choice(&self.rows)?));
+        }
+        self.episodes += 1;
+        if self.episodes % 2 == 1
+            && let Some(partition) = self.partition()
+        {
+            rows.get_mut(self.dice.usize(..count))?.1 = partition;
+        }
+        Some(Episode {
+            rows,
+            hold: Hold::For(Duration::ZERO),
+            at_least: ttl.mul_f64(1.5 + 1.5 * self.dice.f64()),
+            random: true,
+        })
+    }
+
+    /// The partitions of the leader take turns. An hour has only about 50 long episodes, so chance would miss some.
+    fn partition(&mut self) -> Option<Row> {
+        if self.partitions.is_empty() {
+            let all = self
+                .rows
+                .iter()
+                .filter(|row| row.trouble.partitions_leader());
+            self.partitions = all.copied().collect();
+            self.dice.shuffle(&mut self.partitions);
+        }
+        self.partitions.pop()
     }
 }
 
@@ -57,7 +109,7 @@ mod tests {
     fn same_seed_makes_the_same_schedule_and_another_one_another() {
         let rows = rows::all(Duration::from_secs(8));
         let schedule = |seed| {
-            let mut plan = Plan::new(seed, &rows);
+            let mut plan = Plan::new(seed, &rows, None);
             let names = std::iter::repeat_with(|| plan.next().map(|e| e.name()));
             names.take(50).collect::<Vec<_>>()
         };
@@ -66,9 +118,25 @@ mod tests {
     }
 
     #[test]
+    fn long_faults_outlast_ttl_and_soon_include_every_partition_of_the_leader() {
+        let (rows, ttl) = (rows::all(Duration::from_secs(5)), Duration::from_secs(20));
+        let mut missing = rows.clone();
+        missing.retain(|row| row.trouble.partitions_leader());
+        assert_eq!(missing.len(), 13);
+        let mut plan = Plan::new(7, &rows, Some(ttl));
+        for _ in 0..2 * missing.len() {
+            let episode = plan.next().expect("an episode");
+            assert!((ttl * 3 / 2..=ttl * 3).contains(&episode.at_least));
+            assert!(episode.rows.iter().any(|(_, row)| row.trouble.lasts()));
+            missing.retain(|one| episode.rows.iter().all(|(_, row)| row.name != one.name));
+        }
+        assert!(missing.is_empty(), "{missing:?}");
+    }
+
+    #[test]
     fn every_row_is_reached_and_none_that_a_person_breaks() {
         let rows = rows::all(Duration::from_secs(8));
-        let mut plan = Plan::new(7, &rows);
+        let mut plan = Plan::new(7, &rows, None);
         let mut seen = std::collections::BTreeSet::new();
         for _ in 0..2000 {
             let episode = plan.next().expect("an episode");

@@ -25,7 +25,7 @@ pub fn html(sessions: &[Session]) -> String {
             "<h2>{}, {}, PostgreSQL {}, etcd {}, seed {}</h2>\n<p>Rows acknowledged per second through \
              HAProxy. Red: from the fault to its end; orange: until the cluster is at rest.</p>",
             escape(&session.agent),
-            escape(&session.mode),
+            escape(&session.setup()),
             escape(&session.postgres),
             escape(&session.etcd),
             session.seed

@@ -81,6 +81,11 @@ pub struct Session {
     pub etcd: String,
     /// `quorum`, `on` or `async`.
     pub mode: String,
+    /// The number of members. Older files do not have it.
+    pub nodes: Option<u16>,
+    /// Whether the faults outlasted `ttl`.
+    #[serde(default)]
+    pub long_faults: bool,
     /// Seed of the schedule.
     pub seed: u64,
     /// How long it lasted.
@@ -96,6 +101,21 @@ pub struct Session {
 }
 
 impl Session {
+    /// The mode, and what else is unusual. Results are comparable only if this is the same.
+    pub fn setup(&self) -> String {
+        let nodes = if self.nodes == Some(2) {
+            ", two nodes"
+        } else {
+            ""
+        };
+        let long = if self.long_faults {
+            ", long faults"
+        } else {
+            ""
+        };
+        format!("{}{nodes}{long}", self.mode)
+    }
+
     /// Whether no guarantee was violated.
     pub fn clean(&self) -> bool {
         let runs = self.runs.iter().all(|run| run.wrong.is_empty());

@@ -94,15 +94,15 @@ fn line_of(run: &Run) -> (String, String) {
     match (run.random, run.faults) {
         (true, 2) => (
             "random-two".to_owned(),
-            "two random faults within 6 s".to_owned(),
+            "two random faults that overlap".to_owned(),
         ),
         (true, 3..) => (
             "random-three".to_owned(),
-            "three random faults within 12 s".to_owned(),
+            "three random faults that overlap".to_owned(),
         ),
         (true, _) => (
             format!("{} (random)", run.row),
-            format!("{}, for up to 20 s", run.what),
+            format!("{}, for a random time", run.what),
         ),
         _ => (run.row.clone(), run.what.clone()),
     }
@@ -117,7 +117,7 @@ pub fn table(sessions: &[Session]) -> String {
         let side = usize::from(session.agent == "patroni");
         for run in &session.runs {
             let (name, what) = line_of(run);
-            let key = (run.random, session.mode.clone(), name);
+            let key = (run.random, session.setup(), name);
             let (_, sides) = lines.entry(key).or_insert((what, Default::default()));
             if let Some(line) = sides.get_mut(side) {
                 line.runs.push(run);
@@ -165,7 +165,10 @@ fn totals(sessions: &[Session]) -> String {
     for session in sessions {
         let name = format!(
             "{}, {}, PostgreSQL {}, etcd {}",
-            session.agent, session.mode, session.postgres, session.etcd
+            session.agent,
+            session.setup(),
+            session.postgres,
+            session.etcd
         );
         groups.entry(name).or_default().push(session);
     }
@@ -204,7 +207,12 @@ fn totals(sessions: &[Session]) -> String {
 fn troubles(sessions: &[Session]) -> String {
     let mut text = String::new();
     for session in sessions {
-        let on = format!("{}, {}, seed {}", session.agent, session.mode, session.seed);
+        let on = format!(
+            "{}, {}, seed {}",
+            session.agent,
+            session.setup(),
+            session.seed
+        );
         for run in &session.runs {
             for wrong in run.wrong.iter().chain(&run.inconclusive) {
                 let first = wrong.lines().next().unwrap_or_default();

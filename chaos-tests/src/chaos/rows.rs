@@ -1,10 +1,10 @@
 //! All faults: what is done, for how long, and what must happen then.
 
 mod etcd;
+mod network;
 mod servers;
 
-use super::trouble::{PacketFault, ProcessFault, Trouble, Who};
-use crate::netns::Cut;
+use super::trouble::{ProcessFault, Trouble, Who};
 use etcd::{etcd_contents, etcds};
 use serde_json::Value;
 use std::time::Duration;
@@ -139,6 +139,25 @@ impl Row {
         }
     }
 
+    /// Drops the limits of the write gap, which were chosen for three nodes and the row's own length.
+    pub(super) fn without_limits(self) -> Self {
+        Self {
+            limit: [None; 2],
+            ..self
+        }
+    }
+
+    /// What must happen if the fault outlasts `ttl`. Whether a leader survives a short outage of etcd says nothing about
+    /// a long one.
+    pub(super) fn prolonged(self) -> Self {
+        match self.trouble {
+            Trouble::Etcd(_) if self.trouble.lasts() && !self.without_etcd => {
+                self.expect(Expect::Either)
+            }
+            _ => self,
+        }
+    }
+
     fn limit(self, limit: [u32; 2]) -> Self {
         Self {
             limit: limit.map(Some),
@@ -152,8 +171,9 @@ pub fn all(lease: Duration) -> Vec<Row> {
     let mut all = agents(lease);
     all.extend(nodes(lease));
     all.extend(standbys());
-    all.extend(cuts(lease));
-    all.extend(packets(lease));
+    all.extend(network::cuts(lease));
+    all.extend(network::minorities(lease));
+    all.extend(network::packets(lease));
     all.extend(etcds(lease));
     all.extend(etcd_contents());
     all.extend(servers::servers());
@@ -326,96 +346,6 @@ fn standbys() -> Vec<Row> {
             "walreceiver-stop",
             "SIGSTOP of a synchronous standby's walreceiver",
             P::WalreceiverStopped,
-        ),
-    ]
-}
-
-/// The primary's node is cut off, completely or in part.
-fn cuts(lease: Duration) -> Vec<Row> {
-    let isolated = Hold::UntilMoved(lease + Duration::from_millis(2500));
-    let cut = |name, what, cut| {
-        let trouble = Trouble::Packets(PacketFault::Cut(Who::Primary, cut));
-        let row = Row::new(name, what, trouble, isolated);
-        row.expect(Expect::Failover).fenced()
-    };
-    vec![
-        cut("network", "the node's packets are dropped", Cut::Everything).limit([3000, 9500]),
-        cut("network-link", "the node's link is down", Cut::Link).limit([3000, 9500]),
-        cut(
-            "one-way-out",
-            "what the primary's node sends is dropped",
-            Cut::Outbound,
-        ),
-        cut(
-            "one-way-in",
-            "what is sent to the primary's node is dropped",
-            Cut::Inbound,
-        ),
-        cut("cut-etcd", "the primary is cut from etcd only", Cut::Etcd).without_etcd(),
-        cut(
-            "one-way-etcd",
-            "what the primary sends to etcd is dropped",
-            Cut::EtcdOutbound,
-        )
-        .without_etcd(),
-        cut(
-            "refuse-etcd",
-            "the primary's connections to etcd are reset",
-            Cut::EtcdRefused,
-        )
-        .without_etcd(),
-    ]
-}
-
-/// Packets are lost on other nodes, or only now and then.
-fn packets(lease: Duration) -> Vec<Row> {
-    use Who::{Primary, Standby};
-    let row = |name, what, fault, hold| Row::new(name, what, Trouble::Packets(fault), hold);
-    let past_wait = Hold::For(lease + Duration::from_secs(2));
-    let quiet = |name, what, fault| row(name, what, fault, past_wait).expect(Expect::Nothing);
-    vec![
-        quiet(
-            "cut-standbys",
-            "the primary is cut from the standbys only",
-            PacketFault::Cut(Primary, Cut::Members),
-        ),
-        quiet(
-            "cut-clients",
-            "clients and HAProxy are cut from the primary only",
-            PacketFault::Cut(Primary, Cut::Clients),
-        ),
-        quiet(
-            "standby-network",
-            "a standby's packets are dropped",
-            PacketFault::Cut(Standby, Cut::Everything),
-        ),
-        quiet(
-            "standby-cut-etcd",
-            "a standby is cut from etcd only",
-            PacketFault::Cut(Standby, Cut::Etcd),
-        ),
-        quiet(
-            "standbys-apart",
-            "the standbys do not reach each other",
-            PacketFault::StandbysApart,
-        ),
-        row(
-            "loss-5",
-            "5 of 100 packets of all nodes are lost",
-            PacketFault::LossEverywhere(5),
-            seconds(15),
-        ),
-        row(
-            "loss-30",
-            "30 of 100 packets of the primary's node are lost",
-            PacketFault::Cut(Primary, Cut::Loss(30)),
-            seconds(15),
-        ),
-        row(
-            "flapping",
-            "the primary's link fails six times for up to 2.5 s",
-            PacketFault::Flapping,
-            seconds(0),
         ),
     ]
 }

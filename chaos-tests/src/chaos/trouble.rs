@@ -16,7 +16,7 @@ pub use processes::ProcessFault;
 use crate::cluster::{Cluster, Settled};
 use crate::etcd_api;
 use crate::member::Member;
-use crate::netns::Network;
+use crate::netns::{Cut, Network};
 use crate::process;
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::{Signal, kill};
@@ -83,6 +83,52 @@ impl Trouble {
         matches!(self, Self::Disk(_))
     }
 
+    /// Whether it needs two standbys. With one it is impossible, or the same as another fault.
+    pub fn needs_two_standbys(self) -> bool {
+        matches!(
+            self,
+            Self::Packets(PacketFault::StandbysApart)
+                | Self::Operator(OperatorFault::SwitchoverTwice)
+                | Self::Process(ProcessFault::StandbysLost | ProcessFault::TwoLost)
+        )
+    }
+
+    /// Whether it stays until it is repaired. The other faults are single events, which have no length.
+    pub fn lasts(self) -> bool {
+        use EtcdFault as E;
+        use ProcessFault as P;
+        match self {
+            Self::Process(fault) => !matches!(
+                fault,
+                P::AgentRestarted(_)
+                    | P::AgentCrashLoop
+                    | P::GuardianKilled
+                    | P::PostmasterGone(_)
+                    | P::BackendKilled
+                    | P::CheckpointerKilled
+                    | P::WalsenderKilled
+            ),
+            Self::Packets(fault) => fault != PacketFault::Flapping,
+            Self::Etcd(fault) => matches!(
+                fault,
+                E::LeaderGone | E::LeaderStopped | E::AllStopped | E::QuorumGone | E::AllGone
+            ),
+            Self::Disk(_) => true,
+            Self::Operator(_) => false,
+        }
+    }
+
+    /// Whether it separates the leader from etcd, from the other members, or from both.
+    pub fn partitions_leader(self) -> bool {
+        match self {
+            Self::Packets(PacketFault::Cut(Who::Primary, cut)) => {
+                !matches!(cut, Cut::Clients | Cut::Loss(_))
+            }
+            Self::Packets(PacketFault::Minority { who, .. }) => who == Who::Primary,
+            _ => false,
+        }
+    }
+
     /// Whether it concerns something that Patroni does not have.
     pub fn only_ours(self) -> bool {
         use EtcdFault as E;
@@ -114,11 +160,14 @@ impl Trouble {
 
 impl Scene<'_> {
     pub(super) fn member(&self, who: Who) -> Result<&Member> {
-        let index = match who {
-            Who::Primary => self.now.leader,
-            Who::Standby => self.standby()?,
-        };
-        self.cluster.member(index)
+        self.cluster.member(self.index(who)?)
+    }
+
+    pub(super) fn index(&self, who: Who) -> Result<usize> {
+        match who {
+            Who::Primary => Ok(self.now.leader),
+            Who::Standby => self.standby(),
+        }
     }
 
     pub(super) fn standby(&self) -> Result<usize> {

@@ -1,7 +1,9 @@
 //! Faults of the network.
 
 use super::{Scene, Who};
+use crate::etcd_api;
 use crate::netns::Cut;
+use crate::template::SCOPE;
 use anyhow::{Context, Result, ensure};
 use std::time::Duration;
 
@@ -19,6 +21,13 @@ pub enum PacketFault {
     Flapping,
     /// The standbys reach the primary, but not each other.
     StandbysApart,
+    /// A node and one etcd server reach each other and the clients, but nothing else.
+    Minority {
+        /// The node.
+        who: Who,
+        /// Whether that server is etcd's leader, which serves requests until it notices that it has lost its quorum.
+        etcd_leader: bool,
+    },
 }
 
 impl PacketFault {
@@ -27,11 +36,7 @@ impl PacketFault {
         let network = network.context("the nodes have no network of their own")?;
         match self {
             Self::Cut(who, cut) => {
-                let index = match who {
-                    Who::Primary => scene.now.leader,
-                    Who::Standby => scene.standby()?,
-                };
-                network.cut(index, cut)?;
+                network.cut(scene.index(who)?, cut)?;
                 let hidden = scene.member(who)?.check("/liveness").await.is_none();
                 // With random loss, some requests still get through.
                 let bites = hidden == cut.hides() || matches!(cut, Cut::Loss(_));
@@ -58,6 +63,17 @@ impl PacketFault {
                     anyhow::bail!("there are not two standbys");
                 };
                 network.part(*one, *other)
+            }
+            Self::Minority { who, etcd_leader } => {
+                let ports = scene.etcd_ports();
+                // After another fault etcd may have no leader. Any server will do then.
+                let leader = etcd_api::leader(&ports).await.unwrap_or(0);
+                let etcd = (leader + usize::from(!etcd_leader)) % ports.len();
+                network.minority(scene.index(who)?, etcd)?;
+                let port = ports.get(etcd).context("an etcd vanished")?;
+                let read = etcd_api::get(&[*port], &format!("/service/{SCOPE}/config")).await;
+                ensure!(read.is_err(), "the etcd server still has a quorum");
+                Ok(())
             }
         }
     }

@@ -97,11 +97,7 @@ impl ProcessFault {
             }
             Self::AllLost => scene.cluster.members().iter().try_for_each(Member::lose),
             Self::PostmasterGone(who) => {
-                let index = match who {
-                    Who::Primary => scene.now.leader,
-                    Who::Standby => scene.standby()?,
-                };
-                Fault::KillPostmaster(index).inject(scene.cluster)
+                Fault::KillPostmaster(scene.index(who)?).inject(scene.cluster)
             }
             Self::PostmasterStopped(who) => {
                 let postmaster = scene.member(who)?.postmaster();
