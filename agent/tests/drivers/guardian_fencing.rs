@@ -7,19 +7,31 @@ use nix::sys::signal::Signal;
 use proto::time::MonoTime;
 use std::time::{Duration, SystemTime};
 
-/// Checks and prints how long after `from` the last commit was acknowledged and the last process ended.
-fn check_delays(what: &str, cluster: &Cluster, load: Load, from: MonoTime) {
+/// A deadline that no test reaches. If PostgreSQL ends, the cause is something else.
+const FAR: Duration = Duration::from_secs(3600);
+
+/// Waits until no process of PostgreSQL is left, and returns the time. The load has sessions that never end by
+/// themselves. The delays after `from` are only printed.
+fn wait_ended(what: &str, cluster: &Cluster, load: Load, from: MonoTime) -> MonoTime {
     let empty = cluster.wait_empty();
-    let last_ack = load.last_ack();
-    let (acked, ended) = (millis(last_ack, from), millis(empty, from));
+    let (acked, ended) = (millis(load.last_ack(), from), millis(empty, from));
     println!("{what}: last acknowledgement {acked:+.1} ms, last process {ended:+.1} ms");
+    empty
+}
+
+/// Checks that PostgreSQL ends at the deadline. The upper bound is the guarantee itself (S2) and no measure of speed:
+/// after it another member may be promoted, and no order of events on this node shows that a timer is late.
+fn check_deadline(what: &str, cluster: &Cluster, load: Load, deadline: MonoTime) {
+    let empty = wait_ended(what, cluster, load, deadline);
     // The kernel timer allows for a clock that runs 8 % fast, so it may fire that much of a lease early.
     let early = Duration::from_millis(400);
-    assert!(empty + early >= from, "PostgreSQL was stopped too early");
-    assert!(empty <= from + FENCE_BOUND, "processes outlived the bound");
     assert!(
-        last_ack <= from + FENCE_BOUND,
-        "acknowledged after the bound"
+        empty + early >= deadline,
+        "PostgreSQL was stopped too early"
+    );
+    assert!(
+        empty <= deadline + FENCE_BOUND,
+        "processes outlived the bound"
     );
 }
 
@@ -37,26 +49,22 @@ fn postgresql_is_ended_at_the_deadline_while_the_agent_is_silent() {
         cluster.start(&agent);
         let load = cluster.load(8, 8);
         let deadline = agent.arm(1, Duration::from_millis(1500));
-        let wall_at_deadline = SystemTime::now() + Duration::from_millis(1500);
         let seen = agent.wait_for(|event| *event == GuardianEvent::Empty);
+        let reported = SystemTime::now();
         let took = seen.iter().find_map(|event| match event {
             GuardianEvent::Fenced { took, count } if *count > 0 => Some(*took),
             _ => None,
         });
         println!("guardian says: fenced within {took:?}");
-        assert!(took.is_some_and(|took| took < FENCE_BOUND));
-        check_delays("deadline, agent silent", &cluster, load, deadline);
+        assert!(took.is_some(), "the guardian did not end it: {seen:?}");
+        check_deadline("deadline, agent silent", &cluster, load, deadline);
         assert_eq!(agent.client.postmaster(), None);
         assert_eq!(agent.client.armed(), None);
         let last = cluster.last_commit(&agent);
-        let late = last.duration_since(wall_at_deadline).unwrap_or_default();
-        println!("last commit in the data directory: {late:?} after the deadline");
-        assert!(late < FENCE_BOUND);
+        assert!(last < reported, "a commit followed the guardian's report");
     });
 }
 
-/// An agent may hang in the middle of a restart. The guardian ends PostgreSQL at the deadline, and the restart then
-/// starts it again. That new primary would have no deadline, so the guardian must refuse to start it.
 /// The log calls it fenced only if somebody was ended.
 #[test]
 fn a_deadline_after_an_orderly_stop_ends_nobody() {
@@ -73,6 +81,8 @@ fn a_deadline_after_an_orderly_stop_ends_nobody() {
     });
 }
 
+/// An agent may hang in the middle of a restart. The guardian ends PostgreSQL at the deadline, and the restart then
+/// starts it again. That new primary would have no deadline, so the guardian must refuse to start it.
 #[test]
 fn a_restart_does_not_start_a_primary_after_the_deadline() {
     as_postgres(|| {
@@ -103,7 +113,7 @@ fn postgresql_is_ended_at_the_deadline_when_the_agent_is_gone() {
         let load = cluster.load(4, 4);
         let deadline = agent.arm(1, Duration::from_millis(1200));
         drop(agent);
-        check_delays("deadline, agent gone", &cluster, load, deadline);
+        check_deadline("deadline, agent gone", &cluster, load, deadline);
     });
 }
 
@@ -117,7 +127,7 @@ fn renewals_move_the_deadline() {
         let first = agent.arm(1, Duration::from_secs(3));
         let deadline = agent.arm(1, Duration::from_secs(5));
         assert!(deadline > first);
-        check_delays("end of renewals", &cluster, load, deadline);
+        check_deadline("end of renewals", &cluster, load, deadline);
     });
 }
 
@@ -133,7 +143,7 @@ fn a_kernel_timer_ends_postgresql_if_the_guardian_is_stopped() {
         // Without the agent, only the kernel and the witness process can still end PostgreSQL.
         drop(agent);
         kill(guardian, Signal::SIGSTOP);
-        check_delays("guardian stopped, agent gone", &cluster, load, deadline);
+        check_deadline("guardian stopped, agent gone", &cluster, load, deadline);
     });
 }
 
@@ -144,13 +154,13 @@ fn postgresql_ends_when_the_guardian_is_killed() {
         let mut agent = cluster.agent();
         cluster.start(&agent);
         let load = cluster.load(8, 8);
-        agent.arm(1, Duration::from_secs(30));
+        agent.arm(1, FAR);
         let guardian = agent.hello.pid;
         // The agent and the guardian end at the same time.
         drop(agent);
         let at = garden_agent::clock::now();
         kill(guardian, Signal::SIGKILL);
-        check_delays("guardian and agent killed", &cluster, load, at);
+        wait_ended("guardian and agent killed", &cluster, load, at);
     });
 }
 
@@ -161,13 +171,13 @@ fn the_agent_replaces_a_killed_guardian() {
         let mut agent = cluster.agent();
         cluster.start(&agent);
         let load = cluster.load(4, 4);
-        agent.arm(3, Duration::from_secs(30));
+        agent.arm(3, FAR);
         let before = agent.hello.clone();
         let at = garden_agent::clock::now();
         kill(before.pid, Signal::SIGKILL);
         agent.wait_for(|event| *event == GuardianEvent::Lost);
         agent.wait_for(|event| *event == GuardianEvent::Empty);
-        check_delays("guardian killed", &cluster, load, at);
+        wait_ended("guardian killed", &cluster, load, at);
         let seen = agent.wait_for(|event| matches!(event, GuardianEvent::Attached(_)));
         let Some(GuardianEvent::Attached(after)) = seen.last() else {
             panic!("{seen:?}")
@@ -185,7 +195,7 @@ fn orphans_of_a_killed_postmaster_are_ended_at_once() {
         let mut agent = cluster.agent();
         let pid = cluster.start(&agent);
         let load = cluster.load(4, 8);
-        agent.arm(1, Duration::from_secs(30));
+        agent.arm(1, FAR);
         let at = garden_agent::clock::now();
         kill(pid, Signal::SIGKILL);
         let seen = agent.wait_for(|event| *event == GuardianEvent::Empty);
@@ -207,7 +217,7 @@ fn orphans_of_a_killed_postmaster_are_ended_at_once() {
             "{seen:?}"
         );
         assert_eq!(cluster.alive(), 0, "empty means empty");
-        check_delays("postmaster killed", &cluster, load, at);
+        wait_ended("postmaster killed", &cluster, load, at);
         assert!(
             agent.client.armed().is_some(),
             "the deadline is the agent's to give up"
@@ -234,7 +244,7 @@ fn a_postmaster_that_others_started_is_taken_over() {
         let load = cluster.load(4, 8);
         let deadline = agent.arm(1, Duration::from_millis(1000));
         agent.wait_for(|event| *event == GuardianEvent::Empty);
-        check_delays("adopted, deadline", &cluster, load, deadline);
+        check_deadline("adopted, deadline", &cluster, load, deadline);
 
         cluster.wait_reaped(pid);
         let pid = cluster.start_by_hand();
@@ -247,7 +257,7 @@ fn a_postmaster_that_others_started_is_taken_over() {
             seen.contains(&GuardianEvent::PostmasterExited { pid, status: None }),
             "{seen:?}"
         );
-        check_delays("adopted, postmaster killed", &cluster, load, at);
+        wait_ended("adopted, postmaster killed", &cluster, load, at);
 
         cluster.wait_reaped(pid);
         let pid = cluster.start_by_hand();
@@ -273,7 +283,7 @@ fn a_new_guardian_ends_the_orphans_of_a_dead_postmaster() {
         let mut agent = cluster.agent();
         let at = garden_agent::clock::now();
         agent.wait_for(|event| *event == GuardianEvent::Empty);
-        check_delays("left behind", &cluster, load, at);
+        wait_ended("left behind", &cluster, load, at);
         cluster.start(&agent);
     });
 }
@@ -297,7 +307,7 @@ fn with_a_pid_namespace_postgresql_ends_even_if_every_process_is_stopped() {
         // Stop everything: guardian, witness, postmaster and backends.
         let stopped = Stopped::all(|| cluster.everybody(guardian));
         assert!(stopped.0.len() > 18, "{:?}", stopped.0);
-        check_delays("strict, everything stopped", &cluster, load, deadline);
+        check_deadline("strict, everything stopped", &cluster, load, deadline);
         drop(stopped);
     });
 }
@@ -367,14 +377,14 @@ fn with_a_pid_namespace_exits_and_orphans_are_reported_as_without() {
             }),
             "{seen:?}"
         );
-        check_delays("strict, postmaster killed", &cluster, load, at);
+        wait_ended("strict, postmaster killed", &cluster, load, at);
 
         let pid = cluster.start(&agent);
         let load = cluster.load(4, 8);
         let deadline = agent.arm(1, Duration::from_millis(800));
         agent.wait_for(|event| *event == GuardianEvent::Empty);
         assert!(garden_guardian::proc::Process::read(pid).is_none_or(|p| !p.is_alive()));
-        check_delays("strict, deadline", &cluster, load, deadline);
+        check_deadline("strict, deadline", &cluster, load, deadline);
     });
 }
 

@@ -13,7 +13,6 @@ use std::ffi::OsString;
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::net::UnixDatagram;
-use std::time::Duration;
 
 #[test]
 fn servers_and_data_directories_of_before_are_taken_over() {
@@ -157,7 +156,6 @@ async fn somebody_elses_data(cluster: &Cluster) -> Result<()> {
         member.data_dir().join("global/pg_control").is_file(),
         "the data is still there"
     );
-    tokio::time::sleep(Duration::from_millis(500)).await;
     let listed = cluster.key("members/node3").await?;
     let joined = listed.is_some_and(|key| {
         let key: Value = serde_json::from_str(&key).unwrap_or_default();

@@ -95,7 +95,7 @@ async fn all_refuse(stage: &Stage, before: &Settled, seen: &mut Seen) -> Result<
     stage.lay(&stage.shared("refuse_all"))?;
     let from = Instant::now();
     Fault::LoseNode(before.leader).inject(&stage.cluster)?;
-    // Wait until the lease has expired and both standbys have run the script.
+    // The fault outlasts the lease, so that the standbys are observed while the scripts keep refusing.
     tokio::time::sleep(Duration::from_secs(25)).await;
     let marks = [stage.member(a)?.log_bytes(), stage.member(b)?.log_bytes()];
     let (mut asked, mut answered) = (0_u32, 0_u32);

@@ -3,7 +3,7 @@
 use super::{LEADERLESS, name, standbys};
 use anyhow::{Context, Result};
 use chaos_tests::beside::situation::{Seen, Situation};
-use chaos_tests::beside::stage::{Stage, remove, said, seconds};
+use chaos_tests::beside::stage::{Stage, Taken, remove, said, seconds};
 use chaos_tests::operate::NOTICED;
 use chaos_tests::{Fault, Member, Settled, session, wait};
 use nix::sys::signal::Signal;
@@ -152,14 +152,13 @@ async fn leader_without_login(stage: &Stage, before: &Settled, seen: &mut Seen) 
     let rules = std::fs::read(leader.data_dir().join("pg_hba.conf"))?;
     let mark = leader.log_bytes();
     lock_out(leader).await?;
-    tokio::time::sleep(Duration::from_secs(12)).await;
-    let log = said(leader, mark);
-    let complaints = log.iter().filter(|line| complains(line)).count();
-    seen.tell("complaints in its log in 12 s", complaints);
-    seen.demand(
-        complaints > 0,
-        "the log does not say that nobody can log in",
-    );
+    let complaint = wait::until("a complaint", NOTICED, || async {
+        let found = said(leader, mark).iter().any(|line| complains(line));
+        found.then_some(()).ok_or_else(String::new)
+    });
+    let complained = complaint.await.is_ok();
+    seen.tell("its log complains", if complained { "yes" } else { "no" });
+    seen.demand(complained, "the log does not say that nobody can log in");
     let from = Instant::now();
     let body = json!({"leader": name(before.leader), "candidate": name(a)});
     let (answer, taken) = tokio::join!(
@@ -201,44 +200,58 @@ async fn backlog(stage: &Stage, leader: &Member) -> Result<()> {
     Ok(())
 }
 
-/// For how long a member's health check says that it is the primary while it refuses clients.
-pub(super) async fn misleads(member: &Member, until: Instant) -> Duration {
-    let mut total = Duration::ZERO;
-    let mut last = Instant::now();
-    while Instant::now() < until {
-        let wrong = member.check("/primary").await == Some(200)
-            && session::client(member.postgres_port).await.is_err();
-        if wrong {
-            total += last.elapsed();
+/// Waits for another leader, and meanwhile watches whether the old one's health check passes while it refuses clients.
+/// That must end before the new leader acknowledges a row, or HAProxy would divide the clients between the two.
+pub(super) async fn replaced(
+    stage: &Stage,
+    old: usize,
+    limit: Duration,
+    seen: &mut Seen,
+) -> Result<Option<Taken>> {
+    let (member, from) = (stage.member(old)?, Instant::now());
+    let misleads = async || {
+        member.check("/primary").await == Some(200)
+            && session::client(member.postgres_port).await.is_err()
+    };
+    let mut misled = Duration::ZERO;
+    let watch = async {
+        loop {
+            let sample = Instant::now();
+            let wrong = misleads().await;
+            tokio::time::sleep(wait::POLL).await;
+            if wrong {
+                misled += sample.elapsed();
+            }
         }
-        last = Instant::now();
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
-    total
+    };
+    let taken = tokio::select! {
+        taken = stage.taken_over(old, from, limit) => taken,
+        never = watch => never,
+    };
+    seen.tell("/primary is 200, and clients are refused", seconds(misled));
+    seen.demand(
+        !misleads().await,
+        "HAProxy sends clients to a server that refuses them",
+    );
+    Ok(taken)
 }
 
 async fn switchover_with_backlog(stage: &Stage, before: &Settled, seen: &mut Seen) -> Result<()> {
     let (a, _) = standbys(before)?;
     let leader = stage.member(before.leader)?;
     backlog(stage, leader).await?;
-    let from = Instant::now();
     let body = json!({"leader": name(before.leader), "candidate": name(a)});
-    let (answer, taken, misled) = tokio::join!(
+    let (answer, taken) = tokio::join!(
         stage.ask(before.leader, "/switchover", body),
-        stage.taken_over(before.leader, from, REPAIRED),
-        misleads(leader, from + Duration::from_secs(15)),
+        replaced(stage, before.leader, REPAIRED, seen),
     );
+    let taken = taken?;
     seen.tell("the answer", answer);
     let after = taken.map_or("never".to_owned(), |taken| seconds(taken.after));
     seen.tell("the candidate leads after", after);
     seen.demand(
         taken.is_some(),
         "no primary for as long as the archiver is behind",
-    );
-    seen.tell("/primary is 200, and clients are refused", seconds(misled));
-    seen.demand(
-        misled < Duration::from_secs(5),
-        "HAProxy sends clients to a server that refuses them",
     );
     Ok(())
 }

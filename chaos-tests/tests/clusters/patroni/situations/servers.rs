@@ -1,6 +1,6 @@
 //! Problems with servers and their data directories.
 
-use super::requests::misleads;
+use super::requests::replaced;
 use super::{LEADERLESS, standbys};
 use anyhow::{Context, Result, ensure};
 use chaos_tests::beside::situation::{Seen, Situation};
@@ -31,21 +31,15 @@ async fn unreadable(stage: &Stage, before: &Settled, seen: &mut Seen) -> Result<
     let mark = leader.log_bytes();
     let from = Instant::now();
     std::fs::set_permissions(leader.data_dir(), PermissionsExt::from_mode(0o000))?;
-    let (taken, misled) = tokio::join!(
-        stage.taken_over(before.leader, from, LEADERLESS),
-        misleads(leader, from + Duration::from_secs(25)),
-    );
+    let taken = replaced(stage, before.leader, LEADERLESS, seen).await?;
     let after = taken.map_or("never".to_owned(), |taken| seconds(taken.after));
     seen.tell("another member leads after", after);
     seen.demand(
         taken.is_some(),
         "a server that takes no connections keeps the lock",
     );
-    seen.tell("/primary is 200, and clients are refused", seconds(misled));
-    seen.demand(
-        misled < Duration::from_secs(15),
-        "HAProxy sends clients to a server that refuses them",
-    );
+    // The rate of log lines needs a period of fixed length, however soon the takeover was.
+    tokio::time::sleep_until((from + Duration::from_secs(25)).into()).await;
     let lines = said(leader, mark).len();
     let lines = f64::from(u32::try_from(lines)?) / from.elapsed().as_secs_f64();
     seen.tell("lines a second in its log", format!("{lines:.0}"));
