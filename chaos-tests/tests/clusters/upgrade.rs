@@ -3,6 +3,7 @@
 //!
 //! `./deploy/test --long` builds the released version once, from the repository's history.
 
+mod absent;
 mod space;
 
 use anyhow::{Context, Result, ensure};

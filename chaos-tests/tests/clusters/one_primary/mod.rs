@@ -55,11 +55,7 @@ fn scene_with(
                 let mode = dynamic.get("synchronous_mode").cloned();
                 settings.synchronous_mode = mode.unwrap_or(json!(false));
                 settings.dynamic = dynamic;
-                settings.local["postgresql"]["pg_hba"] = json!([
-                    "local all all trust",
-                    format!("host replication replicator {SUBNET} scram-sha-256"),
-                    format!("host all all {SUBNET} scram-sha-256"),
-                ]);
+                settings.local["postgresql"]["pg_hba"] = pg_hba();
             });
         let cluster = builder.prepare()?;
         cluster.start_etcd().await?;
@@ -82,6 +78,15 @@ fn scene_with(
         scene.writes_on(&[0]).await?;
         body(scene).await
     });
+}
+
+/// Lets clients and standbys log in from every namespace.
+fn pg_hba() -> Value {
+    json!([
+        "local all all trust",
+        format!("host replication replicator {SUBNET} scram-sha-256"),
+        format!("host all all {SUBNET} scram-sha-256"),
+    ])
 }
 
 impl Scene {
