@@ -86,6 +86,9 @@ pub enum HttpError {
     /// Nothing complete within the limit.
     #[error("no answer within {0:?}")]
     Timeout(Duration),
+    /// The same, although the other machine has accepted a new connection. Only [`HttpClient::poll`] tells that apart.
+    #[error("no answer within {0:?}")]
+    Stalled(Duration),
 }
 
 /// An answer, whatever its status.
@@ -172,8 +175,12 @@ impl HttpClient {
         header: Option<(&'static str, &'static str)>,
         limit: Duration,
     ) -> Result<HttpResponse, HttpError> {
-        let asked = tokio::time::timeout(limit, self.ask_again(url, header)).await;
-        let (response, connection) = asked.map_err(|_| HttpError::Timeout(limit))??;
+        let mut accepted = false;
+        let asked = tokio::time::timeout(limit, self.ask_again(url, header, &mut accepted)).await;
+        let (response, connection) = asked.map_err(|_| match accepted {
+            true => HttpError::Stalled(limit),
+            false => HttpError::Timeout(limit),
+        })??;
         self.kept()
             .insert(url.to_owned(), (connection, clock::now()));
         Ok(response)
@@ -200,6 +207,7 @@ impl HttpClient {
         &self,
         url: &str,
         header: Option<(&'static str, &'static str)>,
+        accepted: &mut bool,
     ) -> Result<(HttpResponse, Connection), HttpError> {
         let target = Target::parse(url)?;
         let mut request = self.build(Method::GET, &target, None)?;
@@ -216,7 +224,9 @@ impl HttpClient {
         {
             return Ok((response, connection));
         }
-        let mut connection = self.connect(url, &target).await?;
+        let stream = target.connect().await?;
+        *accepted = true;
+        let mut connection = self.begin(url, &target, stream).await?;
         Ok((connection.send(request).await?, connection))
     }
 
@@ -238,15 +248,15 @@ impl HttpClient {
     }
 
     async fn connect(&self, url: &str, target: &Target) -> Result<Connection, HttpError> {
-        let connect_error = |source| HttpError::Connect {
-            address: target.address(),
-            source,
-        };
-        let stream = TcpStream::connect((target.host.as_str(), target.port))
-            .await
-            .map_err(connect_error)?;
-        // Without this a small request may wait for the acknowledgement of the one before.
-        let _ = stream.set_nodelay(true);
+        self.begin(url, target, target.connect().await?).await
+    }
+
+    async fn begin(
+        &self,
+        url: &str,
+        target: &Target,
+        stream: TcpStream,
+    ) -> Result<Connection, HttpError> {
         if !target.secure {
             return Connection::over(stream, None).await;
         }
@@ -255,7 +265,7 @@ impl HttpClient {
         let stream = TlsConnector::from(self.tls.current().await)
             .connect(name, stream)
             .await
-            .map_err(|err| connect_error(std::io::Error::new(err.kind(), explain(&err))))?;
+            .map_err(|err| target.failed(std::io::Error::new(err.kind(), explain(&err))))?;
         let certificates = stream.get_ref().1.peer_certificates();
         let validity = certificates.and_then(|all| validity(all.first()?));
         Connection::over(stream, validity.map(|(_, until)| until)).await
@@ -320,6 +330,19 @@ impl Target {
                 .path_and_query()
                 .map_or_else(|| "/".into(), ToString::to_string),
         })
+    }
+
+    async fn connect(&self) -> Result<TcpStream, HttpError> {
+        let stream = TcpStream::connect((self.host.as_str(), self.port)).await;
+        let stream = stream.map_err(|err| self.failed(err))?;
+        // Without this a small request may wait for the acknowledgement of the one before.
+        let _ = stream.set_nodelay(true);
+        Ok(stream)
+    }
+
+    fn failed(&self, source: std::io::Error) -> HttpError {
+        let address = self.address();
+        HttpError::Connect { address, source }
     }
 
     fn address(&self) -> String {

@@ -8,7 +8,7 @@ use crate::http::{HttpClient, HttpError, HttpOptions, HttpResponse, sibling_url,
 use crate::tls::TlsError;
 use garden_config::CtlConfig;
 use hyper::{Method, StatusCode};
-use proto::core::seen::{PeerAnswer, PeerStatus, Refusal};
+use proto::core::seen::{Host, PeerAnswer, PeerStatus, Refusal};
 use proto::ids::{Epoch, MemberName};
 use proto::lease::peer::{Cluster, Identity};
 use proto::lease::reading::Reading;
@@ -17,6 +17,7 @@ use proto::time::MonoTime;
 use proto::wal::{Lsn, Timeline};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
+use std::io::ErrorKind;
 use std::sync::{Arc, RwLock};
 use std::time::Duration;
 use tokio::task::JoinSet;
@@ -131,6 +132,7 @@ impl Peers {
         let silent = PeerAnswer {
             asked_at,
             status: None,
+            ..PeerAnswer::default()
         };
         let mut answers: BTreeMap<_, _> = peers
             .keys()
@@ -146,13 +148,23 @@ impl Peers {
         }
         while let Some(joined) = questions.join_next().await {
             let Ok((name, answer)) = joined else { continue };
+            if let (Err(err), Some(silent)) = (&answer, answers.get_mut(&name)) {
+                silent.host = host(err);
+            }
             let answer = answer.map_err(|err| chain(&err));
             match answer.and_then(|response| from_member(cluster, &name, response)) {
                 Ok(response) => {
                     let header = response.headers.get(READING).and_then(|v| v.to_str().ok());
                     reading = reading.or(header.and_then(|h| Reading::from_header(h, asked_at)));
                     let status = Some(parse_status(&response));
-                    answers.insert(name, PeerAnswer { asked_at, status });
+                    answers.insert(
+                        name,
+                        PeerAnswer {
+                            asked_at,
+                            status,
+                            ..PeerAnswer::default()
+                        },
+                    );
                 }
                 Err(why) => tracing::debug!("{name} did not answer: {why}"),
             }
@@ -266,6 +278,16 @@ pub const READING: &str = "garden-etcd";
 
 /// The header with which a response to `POST /failsafe` says that the request has reached the member that it names in `to`.
 pub const ADDRESSEE: &str = "garden-addressee";
+
+fn host(err: &HttpError) -> Host {
+    match err {
+        HttpError::Stalled(_) => Host::Accepts,
+        HttpError::Connect { source, .. } if source.kind() == ErrorKind::ConnectionRefused => {
+            Host::Refuses
+        }
+        _ => Host::Silent,
+    }
+}
 
 fn identity(response: &HttpResponse) -> Identity {
     match response.json() {

@@ -84,6 +84,24 @@ groups:
     labels: {severity: warning}
     annotations:
       summary: "{{ $labels.scope }} has lost its last synchronous standby"
+  - alert: CommitsWithoutStandby
+    expr: garden_agent_commits_without_standby == 1
+    for: 15s
+    labels: {severity: warning}
+    annotations:
+      summary: "{{ $labels.name }} acknowledges commits without a synchronous standby"
+  - alert: PostgresStalled
+    expr: garden_agent_postgres_stalled == 1
+    for: 5s
+    labels: {severity: critical}
+    annotations:
+      summary: "PostgreSQL on {{ $labels.name }} cannot write to its disk, or accepts no new session"
+  - alert: DiskNearlyFull
+    expr: garden_agent_disk_nearly_full == 1
+    for: 30s
+    labels: {severity: critical}
+    annotations:
+      summary: "the disk of PostgreSQL on {{ $labels.name }} is full or nearly full"
   - alert: ReplayPaused
     expr: patroni_xlog_paused == 1
     for: 15m

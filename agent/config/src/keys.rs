@@ -253,6 +253,7 @@ impl From<&Setting> for Key {
         let form = match setting.kind {
             Kind::Flag => Flag,
             Kind::Number => Number(0),
+            Kind::Time => Amount,
         };
         key(setting.name, form, setting.default, setting.meaning)
     }

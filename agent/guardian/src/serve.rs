@@ -370,7 +370,13 @@ impl Guardian {
             }
         }
         if !over {
-            return Some(fence::PASS_INTERVAL);
+            // What is left by now waits for a disk, perhaps for hours, and this process has real-time priority.
+            let stuck = took > 2 * self.bound;
+            return Some(if stuck {
+                BACKSTOP_FENCING / 4
+            } else {
+                fence::PASS_INTERVAL
+            });
         }
         self.sweep = None;
         self.clock.emptied();

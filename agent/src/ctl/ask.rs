@@ -197,7 +197,7 @@ fn lacks_status(answer: &Result<HttpResponse, HttpError>) -> bool {
 /// Whether nothing came back at all, as from a machine that is off, or behind a firewall.
 fn is_silence(answer: &Result<HttpResponse, HttpError>) -> bool {
     match answer {
-        Err(HttpError::Timeout(_)) => true,
+        Err(HttpError::Timeout(_) | HttpError::Stalled(_)) => true,
         Err(HttpError::Connect { source, .. }) => matches!(
             source.kind(),
             ErrorKind::TimedOut | ErrorKind::HostUnreachable | ErrorKind::NetworkUnreachable

@@ -9,6 +9,7 @@ mod certificates;
 mod checks;
 mod commits;
 mod logins;
+mod machines;
 mod members;
 mod moving;
 mod records;
@@ -199,8 +200,15 @@ async fn ask_agents(
     cluster: &Cluster,
 ) -> (BTreeMap<MemberName, Agent>, Vec<Certificate>) {
     let urls = cluster.contacts();
-    let (statuses, gardens, logins) = tokio::join!(
-        session.ask_all(&cluster.scope, &urls, None, QUESTION_LIMIT),
+    let asked = jiff::Timestamp::now();
+    let statuses = async {
+        let answers = session
+            .ask_all(&cluster.scope, &urls, None, QUESTION_LIMIT)
+            .await;
+        (answers, jiff::Timestamp::now())
+    };
+    let ((statuses, answered), gardens, logins) = tokio::join!(
+        statuses,
         session.ask_all(&cluster.scope, &urls, Some("garden"), QUESTION_LIMIT),
         session.ask_all(&cluster.scope, &urls, Some("garden/logins"), LOGINS_LIMIT)
     );
@@ -231,7 +239,7 @@ async fn ask_agents(
                         logins: document(&logins, name)
                             .and_then(|document| document.get("refused").cloned())
                             .unwrap_or_default(),
-                        clock_ahead: date.and_then(ahead),
+                        clock_ahead: date.and_then(|date| ahead(date, asked, answered)),
                     })),
                     Err(_) => Agent::Silent(format!(
                         "status {} and no status document",
@@ -245,10 +253,14 @@ async fn ask_agents(
     (agents, served)
 }
 
-/// How many seconds the moment of an HTTP date is ahead of the clock here.
-fn ahead(date: &str) -> Option<i64> {
-    let theirs = jiff::fmt::rfc2822::parse(date).ok()?.timestamp();
-    Some(theirs.as_second() - jiff::Timestamp::now().as_second())
+/// How many seconds the moment of an HTTP date is ahead of the clock here, at least. The answer was written between `asked`
+/// and `answered`, which a silent member keeps far apart.
+fn ahead(date: &str, asked: jiff::Timestamp, answered: jiff::Timestamp) -> Option<i64> {
+    let theirs = jiff::fmt::rfc2822::parse(date)
+        .ok()?
+        .timestamp()
+        .as_second();
+    Some(theirs - theirs.max(asked.as_second()).min(answered.as_second()))
 }
 
 /// Watches the lease record until it is renewed. A quiet one stands still while all is well.

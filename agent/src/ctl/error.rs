@@ -94,7 +94,10 @@ impl CtlError {
                     "check that its agent runs and that its port can be reached from here; `gardenctl doctor` asks \
                      all members. The members after it were not asked"
                 }
-                HttpError::Broken(_) | HttpError::NotUpgraded(_) | HttpError::Timeout(_) => {
+                HttpError::Broken(_)
+                | HttpError::NotUpgraded(_)
+                | HttpError::Timeout(_)
+                | HttpError::Stalled(_) => {
                     "the request may have been carried out: look with `gardenctl list` before you repeat it"
                 }
             },

@@ -101,6 +101,11 @@ pub async fn failover(session: &Session, args: Failover) -> CtlResult<()> {
     if asynchronous && !force && !confirm(&question)? {
         return declined("Aborting failover");
     }
+    if cluster.view.sync.quorum > 0 && cluster.leader().is_none() {
+        tracing::warn!(
+            "the last commits may be on another standby than {name}; an election without a request loses none"
+        );
+    }
     let wish = Wish {
         kind: Kind::Failover,
         leader: None,

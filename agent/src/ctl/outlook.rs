@@ -7,11 +7,12 @@ use proto::cluster_table::megabytes;
 use proto::config::Tags;
 use proto::core::judge::election::{self, Verdict};
 use proto::core::judge::{outlook, promises};
-use proto::dcs::{MemberRecord, RecordState};
+use proto::dcs::{MemberRecord, RecordState, Trouble};
 use proto::ids::MemberName;
 use proto::rest::live::SILENT;
 use proto::wal::Timeline;
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 /// Why a member could not take over; `None` when it could.
 pub fn obstacle(cluster: &Cluster, name: &MemberName, record: &MemberRecord) -> Option<String> {
@@ -25,6 +26,9 @@ pub fn obstacle(cluster: &Cluster, name: &MemberName, record: &MemberRecord) -> 
             Some(SILENT) => String::from("its agent does not answer"),
             state => format!("its PostgreSQL {}", is(state.unwrap_or("unknown"))),
         });
+    }
+    if let Some(trouble) = record.trouble.filter(|trouble| trouble.is_outage()) {
+        return Some(trouble.to_string());
     }
     if cluster.heard.without_watchdog.contains(name) {
         return Some(String::from("it requires a watchdog and has none"));
@@ -180,7 +184,10 @@ pub fn failover(cluster: &Cluster) -> String {
         return without_leader(cluster);
     };
     let (able, record) = (candidates(cluster), cluster.leader_member());
-    if record.is_some_and(|(_, record)| !record.is_running()) {
+    let fails = |record: &MemberRecord| {
+        !record.is_running() || record.trouble.is_some_and(Trouble::is_outage)
+    };
+    if record.is_some_and(|(_, record)| fails(record)) {
         return format!(
             "{leader} is the leader and does not work. {}",
             successor(cluster)
@@ -206,13 +213,28 @@ pub fn successor(cluster: &Cluster) -> String {
     if let Some(why) = impossible(cluster) {
         return format!("A failover is {why}");
     }
-    match candidates(cluster).as_slice() {
-        [] => format!("No member can take over, so start {leader} again"),
-        names => format!(
-            "{} takes over within about {} s, unless {leader} comes back before",
-            join(names, " or "),
-            patience(cluster)
+    let names = candidates(cluster);
+    let (Some(best), who) = (names.first(), join(&names, " or ")) else {
+        return format!("No member can take over, so repair {leader}");
+    };
+    let record = cluster.leader_member().map(|(_, record)| record);
+    let Some(record) = record.filter(|record| record.state.as_deref() != Some(SILENT)) else {
+        let seconds = patience(cluster);
+        return format!(
+            "{who} takes over within about {seconds} s, unless {leader} comes back before"
+        );
+    };
+    // An agent that answers extends its lease, whatever its PostgreSQL does.
+    let order = format!("`gardenctl failover {} --candidate {best}`", cluster.scope);
+    let limit = cluster.config.native.primary_stall_timeout;
+    match record
+        .trouble
+        .filter(|trouble| trouble.is_outage() && limit.0 > 0)
+    {
+        Some(_) => format!(
+            "It requests a failover when that has lasted for {limit}, if a standby is well; {order} does so now"
         ),
+        None => format!("It keeps the lock while its agent runs. {who} could take over: {order}"),
     }
 }
 
@@ -232,7 +254,10 @@ pub fn after_loss(cluster: &Cluster) -> u64 {
 /// end of its lease all the same.
 pub fn patience_if_synchronous(cluster: &Cluster) -> Option<u64> {
     let possible = promises::impossible(&cluster.view, &cluster.config).is_none();
-    possible.then(|| cluster.config.native.suspect_ms.div_ceil(1000))
+    let record = cluster.view.record.as_ref();
+    let limit =
+        promises::silence_limit(record.map_or(0, |entry| entry.record.l_ms), &cluster.config);
+    possible.then(|| (limit + Duration::from_millis(999)).as_secs())
 }
 
 /// Seconds until a silent leader has lost the lock, from when somebody doubts it.
@@ -260,7 +285,11 @@ pub fn what_it_lacks(cluster: &Cluster, able: &[&MemberName]) -> String {
 /// What becomes of a cluster that nobody leads.
 pub fn without_leader(cluster: &Cluster) -> String {
     if let Some(why) = impossible(cluster) {
-        return format!("nobody leads, and a failover is {why}");
+        let first = match cluster.config.pause {
+            true => ". Make sure first that PostgreSQL of the last leader is down",
+            false => "",
+        };
+        return format!("nobody leads, and a failover is {why}{first}");
     }
     let able = candidates(cluster);
     let scope = &cluster.scope;
@@ -290,11 +319,11 @@ pub fn without_leader(cluster: &Cluster) -> String {
             "etcd has forgotten this cluster, so only the last leader leads again by itself. If it is lost, run {}",
             by_hand(best)
         ),
+        // The records may be older than what the members know, so a failover by hand could lose commits.
         Some(best) => format!(
-            "nobody leads. {} can take over; if none does within {} s, run {}",
+            "nobody leads. {} can take over; if none does within {} s, `gardenctl explain {best}` says why",
             join(&able, " or "),
             cluster.config.timing.ttl().as_secs(),
-            by_hand(best)
         ),
     }
 }

@@ -38,6 +38,12 @@ pub async fn pause(session: &Session, args: Pause, wanted: bool) -> CtlResult<()
     } else {
         ("resume", "resumed")
     };
+    if let Some(leader) = lost_leader(&cluster).filter(|_| !wanted) {
+        tracing::warn!(
+            "{leader} has not released the leader lock, and its agent is gone. Another member takes over in a few seconds: \
+             if PostgreSQL on {leader} still runs, stop it now"
+        );
+    }
     let body = to_text(&json!({"pause": wanted.then_some(true)}));
     for (name, record) in cluster.leader_first() {
         let answer = session
@@ -80,6 +86,13 @@ pub async fn pause(session: &Session, args: Pause, wanted: bool) -> CtlResult<()
         "Can not find accessible cluster member",
         "check that the agents run; `gardenctl doctor` says what each of them answers",
     )
+}
+
+/// A leader that has vanished in pause, when its PostgreSQL had no deadline.
+fn lost_leader(cluster: &Cluster) -> Option<&MemberName> {
+    let record = &cluster.view.record.as_ref()?.record;
+    let is_held = record.state == proto::dcs::RecordState::Held;
+    (is_held && cluster.view.member(&record.owner).is_none()).then_some(&record.owner)
 }
 
 /// Waits until the records of all members show the wanted state. A member that has died does not write its record any

@@ -57,7 +57,9 @@ pub fn all(cluster: &Cluster) -> Vec<String> {
         let told = document.and_then(|document| trouble(cluster, name, document));
         let archive = document.and_then(archive);
         let file = document.and_then(|document| not_reloaded(&cluster.scope, name, document));
+        let alone = document.and_then(commits_alone).map(str::to_owned);
         let all = seen.or(told).into_iter().chain(archive).chain(file);
+        let all = all.chain(machine(cluster, name, record)).chain(alone);
         remarks.extend(all.map(|text| format!("{name}: {text}")));
     }
     remarks
@@ -84,6 +86,24 @@ pub fn from_outside(cluster: &Cluster, name: &MemberName, record: &MemberRecord)
             advice.as_deref(),
         )
     })
+}
+
+/// What is wrong with the disk or the postmaster of a member.
+pub fn machine(cluster: &Cluster, name: &MemberName, record: &MemberRecord) -> Option<String> {
+    let trouble = record.trouble?;
+    let text = format!("{trouble}. {}", trouble.advice());
+    Some(
+        match trouble.is_outage() && cluster.leader() == Some(name) {
+            true => format!("{text}. {}", outlook::successor(cluster)),
+            false => text,
+        },
+    )
+}
+
+/// What a primary says that has no synchronous standby.
+fn commits_alone(document: &Value) -> Option<&'static str> {
+    document.get("commits_without_standby")?;
+    Some("commits are acknowledged without a synchronous standby, so a failover could lose them")
 }
 
 /// Why the words of a member are missing.

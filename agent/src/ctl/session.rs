@@ -234,9 +234,12 @@ impl Session {
                 Err(HttpError::Connect { .. }) => true,
                 Err(HttpError::Broken(_)) => repeatable,
                 Ok(_)
-                | Err(HttpError::Timeout(_) | HttpError::NotUpgraded(_) | HttpError::Url(_)) => {
-                    false
-                }
+                | Err(
+                    HttpError::Timeout(_)
+                    | HttpError::Stalled(_)
+                    | HttpError::NotUpgraded(_)
+                    | HttpError::Url(_),
+                ) => false,
             };
             if !again || retries == RETRIES {
                 return attempt;

@@ -213,6 +213,13 @@ impl Link {
     /// Updates what is known, answers whoever asked, tells the rest to the member loop.
     fn pass(&mut self, shared: &Shared, id: u32, message: Message) {
         let mut state = shared.lock();
+        state.killing_since = match message {
+            Message::Done if state.fence_id == Some(id) => {
+                state.killing_since.or(Some(crate::clock::now()))
+            }
+            Message::Fenced { .. } => None,
+            _ => state.killing_since,
+        };
         let hello = &mut state.hello;
         match &message {
             Message::Armed(armed) => hello.armed = Some(*armed),
@@ -274,7 +281,7 @@ impl Link {
         let shared = self.shared.upgrade()?;
         let mut state = shared.lock();
         state.socket = None;
-        state.responsive = false;
+        (state.responsive, state.killing_since) = (false, None);
         state.waiting.clear();
         let before = state.hello.clone();
         state.hello.postmaster = None;

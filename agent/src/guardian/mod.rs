@@ -128,6 +128,10 @@ struct State {
     responsive: bool,
     /// The last deadline of [`GuardianClient::extend`].
     extended: Option<Armed>,
+    /// The number of the last [`GuardianClient::fence`].
+    fence_id: Option<u32>,
+    /// When the guardian confirmed it, until no process is left.
+    killing_since: Option<MonoTime>,
     waiting: HashMap<u32, oneshot::Sender<Result<Message, GuardianError>>>,
 }
 
@@ -317,7 +321,15 @@ impl GuardianClient {
     /// # Errors
     /// It could not be handed over.
     pub fn fence(&self) -> Result<(), GuardianError> {
-        self.tell(&Request::Fence)
+        let id = self.0.next_id.fetch_add(1, Ordering::Relaxed);
+        let mut state = self.0.lock();
+        state.fence_id = Some(id);
+        self.0.send(&state, id, &Request::Fence)
+    }
+
+    /// When the guardian confirmed [`Self::fence`]; `None` before that, and once no process is left.
+    pub fn killing_since(&self) -> Option<MonoTime> {
+        self.0.lock().killing_since
     }
 
     /// Leaves something for the agent after this one ([`Hello::kept`]).

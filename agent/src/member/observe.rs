@@ -150,6 +150,8 @@ impl Member {
                     (&mut sample.sql, &self.observation.dcs.view)
                 {
                     names::from_server(sql, view);
+                    let is_member = |name: &str| view.members.keys().any(|m| m.same_standby(name));
+                    self.postgres.note_senders(&sql.wal_senders, is_member);
                 }
                 self.observation.postgres = sample;
             }
@@ -182,6 +184,7 @@ impl Member {
                 }
             }
             PgEvent::TaskEnded(task, result) => self.task_done(Done::plain(task, result)),
+            PgEvent::Health(health) => self.observation.health = health,
             PgEvent::Lineage(lineage) => self.observation.lineage = Some(lineage),
             PgEvent::Waiting(found) => {
                 let now = clock::now();
@@ -261,6 +264,7 @@ impl Member {
         let hello = self.guardian.hello();
         o.guardian.alive = self.guardian.is_alive();
         o.guardian.fit = hello.fit;
+        o.guardian.killing_since = self.guardian.killing_since();
         o.guardian.armed = hello.armed.map(|armed| Armed {
             epoch: armed.epoch,
             deadline: armed.deadline,

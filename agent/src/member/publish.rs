@@ -82,6 +82,8 @@ impl Member {
             rule: decision.reason.rule().to_owned(),
             reason,
             goal: Some(standing.goal.clone()),
+            trouble: self.memory.trouble,
+            longest_stall: self.memory.stalls.longest,
             cycle_micros: u64::try_from(micros).unwrap_or(u64::MAX),
         };
         self.published.send_replace(Arc::new(snapshot));

@@ -4,6 +4,7 @@ use super::archiver;
 use super::callbacks::Callbacks;
 use super::context::PgContext;
 use super::driver::Driver;
+use super::health;
 use super::promise;
 use super::sampler::{Pace, sampler};
 use super::shared::{ProcessSet, Shared};
@@ -12,7 +13,8 @@ use crate::guardian::{GuardianClient, GuardianEvent};
 use proto::core::decision::WantedConf;
 use proto::core::judge::slots::SlotPlan;
 use proto::core::seen::{
-    AppliedConf, Finished, Job, Led, Lineage, LocalPostgres, Task, TaskResult, Upstream,
+    AppliedConf, Finished, Health, Job, Led, Lineage, LocalPostgres, Task, TaskResult, Upstream,
+    WalSender,
 };
 use proto::ids::{Epoch, JobId, MemberName};
 use proto::time::MonoTime;
@@ -35,6 +37,8 @@ const EVENTS_MAX: usize = 256;
 pub enum PgEvent {
     /// A look at the local PostgreSQL. Every look is reported: that nothing has changed is news, too.
     Sample(Arc<LocalPostgres>),
+    /// The checks of the disks and of the postmaster have another result.
+    Health(Health),
     /// How far a job is, in its own words.
     JobPhase {
         /// Which job.
@@ -111,12 +115,14 @@ impl Postgres {
             filling: Default::default(),
             led: watch::Sender::default(),
             course: watch::Sender::default(),
+            senders: watch::Sender::default(),
             events,
             files: Mutex::new(()),
         });
         let pace = Arc::new(Pace::new());
         let stop = CancellationToken::new();
         tokio::spawn(sampler(shared.clone(), pace.clone(), stop.clone()));
+        tokio::spawn(health::watch(shared.clone(), stop.clone()));
         tokio::spawn(archiver::watch(shared.clone(), stop.clone()));
         tokio::spawn(Driver::new(shared.clone(), pace.clone()).run(inbox, stop));
         (
@@ -225,6 +231,14 @@ impl Postgres {
     /// Stores the dynamic configuration in `patroni.dynamic.json`.
     pub fn save_dynamic(&self, dynamic: Map<String, Value>) {
         self.order(Order::SaveDynamic(dynamic));
+    }
+
+    /// Notes the WAL senders of the last sample, for a stop that they may hold up.
+    pub fn note_senders(&self, senders: &[WalSender], is_member: impl Fn(&str) -> bool) {
+        let noted = senders
+            .iter()
+            .map(|s| (s.clone(), is_member(&s.application_name)));
+        self.shared.senders.send_replace(noted.collect());
     }
 
     /// Takes a sample now.

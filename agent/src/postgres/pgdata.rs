@@ -6,7 +6,7 @@
 mod files;
 mod postmaster;
 #[cfg(test)]
-mod scratch;
+pub(super) mod scratch;
 mod state;
 
 pub(in crate::postgres) use files::sync_parent;

@@ -36,6 +36,21 @@ const TELL_FIRST: Duration = Duration::from_secs(3);
 /// The same for the operator's script.
 const TELL_PRE_PROMOTE: Duration = Duration::from_secs(30);
 
+/// How long a query may hold up the replay that a promotion needs.
+const CONFLICT_GRACE: Duration = Duration::from_millis(500);
+
+/// Ends the sessions for which the startup process waits. For a lock `pg_locks` shows them (`pg_blocking_pids` knows
+/// nothing of that process); for a snapshot or a pinned buffer it may be any session in a transaction.
+const END_CONFLICTING: &str = "\
+WITH startup AS (SELECT pid, wait_event_type, wait_event FROM pg_catalog.pg_stat_activity WHERE backend_type = 'startup') \
+SELECT a.pid, COALESCE(a.usename::text, ''), pg_catalog.pg_terminate_backend(a.pid) \
+FROM pg_catalog.pg_stat_activity a, startup s \
+WHERE a.backend_type = 'client backend' AND a.pid <> pg_catalog.pg_backend_pid() AND CASE \
+  WHEN s.wait_event_type = 'Lock' THEN EXISTS (SELECT FROM pg_catalog.pg_locks w JOIN pg_catalog.pg_locks h \
+    USING (locktype, database, relation) WHERE w.pid = s.pid AND NOT w.granted AND h.pid = a.pid AND h.granted) \
+  ELSE (s.wait_event LIKE 'RecoveryConflict%' OR s.wait_event IN ('BufferPin', 'BufferCleanup')) \
+    AND a.xact_start IS NOT NULL END";
+
 /// The longest pause.
 const TELL_MAX: Duration = Duration::from_secs(300);
 
@@ -156,10 +171,15 @@ pub(super) async fn wait_out_of_recovery(
 ) -> Result<JobEnd, JobError> {
     let (mut pause, mut tell_at) = (TELL_FIRST, Instant::now() + TELL_FIRST);
     let mut without_session = Instant::now();
+    let mut clear_at = Instant::now() + CONFLICT_GRACE;
     loop {
         if let Some(session) = &client {
             match in_recovery(session).await {
                 Ok(false) => return Ok(JobEnd::Done),
+                Ok(true) if tell.is_some() && Instant::now() >= clear_at => {
+                    end_conflicting_sessions(session).await;
+                    clear_at = Instant::now() + CONFLICT_GRACE;
+                }
                 Ok(true) => {}
                 Err(_) => client = None,
             }
@@ -190,6 +210,17 @@ pub(super) async fn wait_out_of_recovery(
             }
             Err(_) => {}
         }
+    }
+}
+
+/// With `max_standby_streaming_delay` a query may stop replay for ever, and the whole cluster would be without writes.
+async fn end_conflicting_sessions(client: &Client) {
+    for row in client.query(END_CONFLICTING, &[]).await.unwrap_or_default() {
+        let pid: i32 = row.try_get(0).unwrap_or_default();
+        let user: String = row.try_get(1).unwrap_or_default();
+        tracing::warn!(
+            "ended session {pid} of user {user}: its query blocked the replay that the promotion needs"
+        );
     }
 }
 

@@ -59,14 +59,9 @@ pub fn text_of(value: &Value) -> Option<String> {
     }
 }
 
-/// How long servers wait for each other if the operator has not set it. PostgreSQL's defaults are a minute. For that
-/// time a lost standby would block commits, and a standby would not notice that its primary hangs. It would also try
-/// only every five seconds to reconnect to a primary that was restarted.
-const PATIENCE: [(&str, &str); 3] = [
-    ("wal_sender_timeout", "5s"),
-    ("wal_receiver_timeout", "5s"),
-    ("wal_retrieve_retry_interval", "250ms"),
-];
+/// How soon a standby connects again if the operator has not set it. With PostgreSQL's five seconds, synchronous commits would
+/// wait that long after a restart of the primary. A primary keeps the default, which also paces its logical subscriptions.
+const RECONNECT: (&str, &str) = ("wal_retrieve_retry_interval", "250ms");
 
 fn is_protected(name: &str) -> bool {
     CONTROLLED.iter().any(|(controlled, _)| *controlled == name)
@@ -117,7 +112,8 @@ pub fn server_settings(
         }
     }
     settings.retain(|name, _| !is_recovery_setting(name));
-    for (name, value) in PATIENCE {
+    if state.standby {
+        let (name, value) = RECONNECT;
         settings.entry(name.into()).or_insert_with(|| value.into());
     }
     wal_keep(&mut settings);

@@ -70,6 +70,8 @@ pub(super) struct Shared {
     pub led: watch::Sender<Option<Timeline>>,
     /// The timeline that the running server was started for by its number.
     pub course: watch::Sender<Option<Timeline>>,
+    /// The WAL senders of the last sample, and whether each serves a member.
+    pub senders: watch::Sender<Vec<(proto::core::seen::WalSender, bool)>>,
     /// Reports to the member loop.
     pub events: mpsc::Sender<PgEvent>,
     /// One writer at a time for the files that this driver owns: a job and a short task may both

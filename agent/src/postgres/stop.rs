@@ -11,6 +11,7 @@ use super::archive;
 use super::connect;
 use super::controldata;
 use super::pgdata;
+use super::senders;
 use super::shared::{JobCx, JobError, ProcessSet, Shared, chain};
 use super::tool::Tool;
 use garden_config::value::shell_words;
@@ -117,6 +118,7 @@ pub(super) async fn halt(job: &JobCx, stop: &Stop) -> Result<(), JobError> {
     let emptied = tokio::select! {
         emptied = job.wait_empty(stop.timeout) => emptied?,
         never = tell => match never {},
+        never = senders::end_those_that_block(job) => match never {},
     };
     if emptied {
         return Ok(());

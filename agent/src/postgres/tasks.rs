@@ -42,8 +42,27 @@ pub(super) async fn configure(shared: Arc<Shared>, wanted: WantedConf) -> TaskRe
             shared.tell_reload(standby, &upstream);
         }
     }
+    let names_before = shared.applied.borrow().sync_names.clone();
     shared.loaded(&state);
+    let replaced = |names: &String| !names.is_empty() && *names != names_before;
+    if !standby && !names_before.is_empty() && state.sync_names.as_ref().is_some_and(replaced) {
+        tokio::spawn(wake_waiting_commits(shared));
+    }
     TaskResult::Done
+}
+
+/// PostgreSQL releases commits by new names only at a standby's next reply, and a standby that has everything replies every
+/// ten seconds. So if commits wait, an empty transaction gives it something to confirm.
+async fn wake_waiting_commits(shared: Arc<Shared>) {
+    let sql = "SET LOCAL synchronous_commit = local; \
+               SELECT pg_catalog.txid_current() FROM pg_catalog.pg_stat_activity WHERE wait_event = 'SyncRep' LIMIT 1";
+    let done = match connect::superuser(&shared.ctx).await {
+        Ok(client) => client.batch_execute(sql).await.map_err(|err| chain(&err)),
+        Err(err) => Err(chain(&err)),
+    };
+    if let Err(error) = done {
+        tracing::debug!(error, "waiting commits were not woken");
+    }
 }
 
 /// The `CHECKPOINT` after a promotion.

@@ -20,9 +20,6 @@ use std::time::Duration;
 /// How long a candidate may take to answer whether it could lead.
 const CANDIDATE_LIMIT: Duration = Duration::from_secs(2);
 
-/// How long the answer waits for a promotion that has begun. A tenth of it is usual.
-const PROMOTION_LIMIT: Duration = Duration::from_secs(1);
-
 /// `POST /switchover`.
 pub(super) async fn switchover(
     State(shared): State<Arc<Shared>>,
@@ -154,12 +151,16 @@ async fn outcome_of(
         return Ok(Reply::new(202, "Switchover scheduled"));
     }
     let patience = HandoverRequest::patience(config);
-    let result = follow(shared, request, view.leader_name(), written);
-    match tokio::time::timeout(patience, result).await {
-        Ok(Some(reply)) if reply.code == 200 => {
-            until_promoted(shared).await;
-            Ok(reply)
+    let result = async {
+        loop {
+            let reply = follow(shared, request, view.leader_name(), written).await?;
+            if reply.code != 200 || until_promoted(shared).await? {
+                return Some(reply);
+            }
         }
+    };
+    match tokio::time::timeout(patience, result).await {
+        Ok(Some(reply)) if reply.code == 200 => Ok(reply),
         Ok(Some(reply)) => {
             Err(with_reason(shared, reply, view, request.candidate.as_ref(), written).await)
         }
@@ -167,16 +168,22 @@ async fn outcome_of(
     }
 }
 
-/// Whoever hears of the success may write at once, or look at the members. A promotion that has much WAL to replay is
-/// a success all the same.
-async fn until_promoted(shared: &Shared) {
+/// Whoever hears of the success may write at once. Returns whether the new leader has left recovery, rather than given up
+/// the lock; `None` when the agent ends first.
+async fn until_promoted(shared: &Shared) -> Option<bool> {
     let mut published = shared.state.published.clone();
-    let promoted = published.wait_for(|now| {
-        let view = now.view.as_ref();
-        let leader = view.and_then(|view| view.member(view.leader_name()?));
-        leader.is_none_or(|leader| leader.role.as_deref() != Some("promoted"))
-    });
-    let _ = tokio::time::timeout(PROMOTION_LIMIT, promoted).await;
+    let first = published.borrow_and_update().view.clone();
+    let leader = first.as_deref().and_then(ClusterView::leader_name);
+    loop {
+        let view = published.borrow_and_update().view.clone();
+        if let Some(view) = view {
+            let role = leader.and_then(|name| view.member(name)?.role.as_deref());
+            if view.leader_name() != leader || role != Some("promoted") {
+                return Some(view.leader_name() == leader);
+            }
+        }
+        published.changed().await.ok()?;
+    }
 }
 
 /// Adds why the leader has refused, or without a leader the candidate. That is not in etcd, so the member is asked;

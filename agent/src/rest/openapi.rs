@@ -60,8 +60,32 @@ fn operation(known: &Operation) -> Value {
             }),
         );
     }
-    doc.insert("responses".into(), responses(&codes));
+    let mut responses = responses(&codes);
+    let ok = responses.get_mut("200").and_then(Value::as_object_mut);
+    if let Some(ok) = ok.filter(|_| known.segment == "garden") {
+        let content = json!({"application/json": {"schema": garden()}});
+        ok.insert("content".into(), content);
+    }
+    doc.insert("responses".into(), responses);
     Value::Object(doc)
+}
+
+/// The optional fields of `GET /garden` that report the member's health.
+fn garden() -> Value {
+    json!({"type": "object", "properties": {
+        "trouble": {
+            "enum": ["cannot_write", "no_sessions", "disk_full", "disk_nearly_full"],
+            "description": "The worst finding of the checks of disks and postmaster.",
+        },
+        "commits_without_standby": {
+            "const": true,
+            "description": "Synchronous mode is on, and this primary acknowledges commits without a standby.",
+        },
+        "longest_stall_ms": {
+            "type": "integer",
+            "description": "The longest stall of this agent or of its lease since the agent started.",
+        },
+    }})
 }
 
 /// The filters of health checks. A value that cannot be read counts as absent.

@@ -240,9 +240,11 @@ fn copy_of_a_standby(aim: &mut Aim<'_>) {
 
 /// A primary that was deposed while it was away writes the key once more as soon as it is back.
 fn late_key(aim: &mut Aim<'_>) {
-    let (cut, away) = (aim.ms(800, 1_500), aim.ms(2_500, 3_200));
-    aim.cut(Kind::CutPg, aim.a, aim.p, (cut, 3_300));
-    let lasts = aim.ms(1_800, 2_400);
+    let away = aim.ms(2_500, 3_200);
+    // It then has a standby to remove from the key.
+    let crash = away - aim.ms(1, 400);
+    aim.on(Kind::PgCrash, aim.a, (crash, 100));
+    let lasts = aim.ms(1_800, 3_000);
     aim.fault(Kind::Isolate, aim.p, aim.p, (away, lasts), 1);
 }
 

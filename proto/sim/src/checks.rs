@@ -108,7 +108,7 @@ impl World {
     fn missed_the_end_of_a_pause(&self, n: usize) -> bool {
         let agent = self.nodes[n].agent.as_ref();
         let unaware = !self.config.pause && agent.is_some_and(|a| a.s.cluster.pause);
-        unaware && self.now + GRACE >= self.checks.paused_until + self.takeover_wait()
+        unaware && self.now + GRACE >= self.checks.paused_until + self.shortest_takeover_wait()
     }
 
     /// An agent begins. Epochs are remembered by agents when the record cannot be read.
@@ -256,10 +256,10 @@ impl World {
 
     /// S2: whatever writes does so before its deadline and F have passed.
     pub fn commit_is_guarded(&mut self, n: usize) {
-        let unaware = self.nodes[n]
-            .agent
-            .as_ref()
-            .is_some_and(|a| a.s.cluster.pause);
+        // An agent that finds a primary from a pause cannot know before it reaches etcd whether the pause has ended.
+        let unaware = self.nodes[n].agent.as_ref().is_some_and(|a| {
+            a.s.cluster.pause || (a.o.dcs.view.is_none() && self.checks.by_hand.contains_key(&n))
+        });
         if self.paused() || unaware || self.excused(n) || self.is_stranger(n) {
             return;
         }

@@ -78,6 +78,10 @@ const MARKS: &[(&str, &str)] = &[
         "response-to-a-write-lost",
         "a member was isolated just after its write was committed",
     ),
+    (
+        "killed-processes-remain",
+        "killed processes waited for a disk that hung",
+    ),
     ("job-failed", "a job failed"),
     ("operator-copies-anew", "a person had a member copied anew"),
 ];

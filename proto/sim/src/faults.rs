@@ -2,6 +2,7 @@
 
 mod changes;
 mod effects;
+mod gray;
 
 use super::clock::{MS, SEC, T};
 use super::story::Tag;
@@ -84,7 +85,10 @@ kinds! {
     Renamed = "a member restarts under a new name",
     Forget = "gardenctl forget",
     Cloned = "a copy of the only member starts at another address",
-    Patroni = "a member follows only Patroni's rules",
+    Patroni = "a member follows only Patroni's rules, or those of version 0.1.0",
+    DiskHangs = "the disk hangs",
+    DiskFull = "the disk is full",
+    PostmasterStopped = "the postmaster is stopped",
 }
 
 impl Kind {

@@ -18,6 +18,8 @@ pub struct Guard {
     /// What a restarted agent finds.
     pub kept: Vec<u8>,
     pub killing: bool,
+    /// When it confirmed an order to kill.
+    pub killing_since: Option<MonoTime>,
     /// What the loop is made to believe, with [`Mutation::NeverArmed`].
     pub pretended: Option<Armed>,
 }
@@ -53,6 +55,7 @@ impl World {
             clock: FenceClock::default(),
             kept: Vec::new(),
             killing: false,
+            killing_since: None,
             pretended: None,
         });
     }
@@ -97,7 +100,9 @@ impl World {
     }
 
     pub fn fence(&mut self, n: usize) {
+        let now = self.local(n);
         if let Some(guard) = self.nodes[n].guard.as_mut() {
+            guard.killing_since.get_or_insert(now);
             guard.clock.fence();
         }
         self.begin_kill(n);
@@ -134,9 +139,12 @@ impl World {
         if self.nodes[n].guard.as_ref().is_none_or(|g| g.id != id) {
             return;
         }
+        if self.stays_in_the_kernel(n) {
+            return self.after(100 * MS, Ev::Fenced { n, guard: id });
+        }
         self.kill_postgres(n, 0);
         if let Some(guard) = self.nodes[n].guard.as_mut() {
-            guard.killing = false;
+            (guard.killing, guard.killing_since) = (false, None);
             guard.clock.emptied();
         }
         self.probe_now(n);

@@ -67,6 +67,7 @@ pub fn pretend_as_much(o: &mut Observation, me: &MemberName) {
         PeerAnswer {
             asked_at: MonoTime::default(),
             status: Some(status),
+            ..PeerAnswer::default()
         },
     );
 }

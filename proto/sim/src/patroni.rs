@@ -5,7 +5,7 @@ use proto::config::Settings;
 use proto::core::decision::Action;
 use proto::core::seen::Task;
 use proto::core::{Decision, Memory, Observation};
-use proto::dcs::{MemberRecord, Op};
+use proto::dcs::{Capabilities, MemberRecord, Op};
 use proto::ids::Epoch;
 
 pub fn decide(o: &Observation, m: &Memory, s: &Settings) -> (Decision, Memory) {
@@ -27,11 +27,42 @@ pub fn decide(o: &Observation, m: &Memory, s: &Settings) -> (Decision, Memory) {
     let actions = &mut decision.actions;
     actions.retain(|action| keeps_a_list || action.task() != Some(Task::Failsafe));
     actions.retain(|action| !matches!(action, Action::NoteLed(_) | Action::NoteWalEpoch(_)));
-    actions.iter_mut().for_each(hide_capabilities);
+    actions.iter_mut().for_each(|action| announce(action, None));
     (decision, memory)
 }
 
-fn hide_capabilities(action: &mut Action) {
+/// Version 0.1.0 leads by the record, but knows no challenges and no heartbeats, and has failsafe mode only on request.
+pub fn decide_as_first_version(o: &Observation, m: &Memory, s: &Settings) -> (Decision, Memory) {
+    let (mut o, mut s) = (o.clone(), s.clone());
+    let ours = proto::core::judge::protocol::capabilities();
+    s.cluster.native.quiet_lease = false;
+    s.cluster.failsafe_mode.get_or_insert(false);
+    o.heartbeats.clear();
+    if let Some(view) = o.dcs.view.as_mut() {
+        for record in view.record.iter_mut().map(|entry| &mut entry.record) {
+            (record.challenge_ms, record.challenger, record.vouch_ms) = (None, None, None);
+        }
+        if let Some(own) = view.members.get_mut(&s.me) {
+            own.record.capabilities = own
+                .record
+                .capabilities
+                .filter(|c| !c.challenge)
+                .map(|_| ours);
+        }
+    }
+    let (mut decision, memory) = proto::core::decide(&o, m, &s);
+    let theirs = Capabilities {
+        challenge: false,
+        ..ours
+    };
+    decision
+        .actions
+        .iter_mut()
+        .for_each(|action| announce(action, Some(theirs)));
+    (decision, memory)
+}
+
+fn announce(action: &mut Action, capabilities: Option<Capabilities>) {
     if let Action::Write {
         task: Task::Member,
         txn,
@@ -39,7 +70,7 @@ fn hide_capabilities(action: &mut Action) {
         && let Some(Op::Put { value, .. }) = txn.then.first_mut()
     {
         let mut record = MemberRecord::parse(value).unwrap();
-        record.capabilities = None;
+        record.capabilities = capabilities;
         *value = record.to_value();
     }
 }

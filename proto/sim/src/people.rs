@@ -59,7 +59,8 @@ impl World {
         ));
     }
 
-    /// A long fault has ended. The leader may see the request in etcd only now, and cannot tell its age.
+    /// The leader has written the request itself, or a long fault has ended: it may see the request only now, and cannot tell
+    /// its age.
     pub fn request_is_seen_late(&mut self) {
         self.people.handover = self.people.handover.max(self.now);
     }
@@ -273,13 +274,20 @@ impl World {
         }
         let value = match kind {
             // Without a leader's name any member will do, also one that lacks commits: only where
-            // none are promised.
-            Kind::Failover if sync => return,
+            // none are promised, or where the leader lives to check the candidate.
+            Kind::Failover if sync && !self.only_a_disk_hangs() => return,
             Kind::Failover => FailoverRecord::value(None, Some(&candidate), None),
             Kind::Switchover => FailoverRecord::value(Some(&leader.as_str().into()), None, None),
             _ => FailoverRecord::value(Some(&leader.as_str().into()), Some(&candidate), None),
         };
         self.write_request(value);
+    }
+
+    fn only_a_disk_hangs(&self) -> bool {
+        self.faults.len() == 2
+            && self
+                .primary()
+                .is_some_and(|n| self.suffers(n, Kind::DiskHangs))
     }
 
     /// `gardenctl forget` for a listed member without a key, although it may return.

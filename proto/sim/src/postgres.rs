@@ -66,6 +66,8 @@ pub struct Pg {
     /// End of WAL after a crash recovery: visible to readers, acknowledged or not.
     pub recovered: Option<u64>,
     pub promoting: bool,
+    /// Every process was killed, and some wait for the disk.
+    pub killed: bool,
     /// It is somebody who promotes it, and not its agent.
     pub by_hand: bool,
     /// Since when it has been able to write.
@@ -99,6 +101,7 @@ impl Pg {
             silent_until: 0,
             recovered: None,
             promoting: false,
+            killed: false,
             by_hand: false,
             writable_since: None,
         }
@@ -234,6 +237,9 @@ impl World {
             return;
         }
         match step {
+            Step::Up | Step::Promoted | Step::ShutdownRecord | Step::Exit if self.hangs(n) => {
+                self.pg_after(n, HELD, step);
+            }
             Step::Up => self.up(n),
             Step::Promoted => self.promoted(n),
             Step::ShutdownRecord => self.shutdown_record(n),
@@ -412,10 +418,15 @@ impl World {
             return;
         }
         let end = self.nodes[n].disk.flush;
-        let waits = self
-            .conns
-            .values()
-            .any(|c| c.primary == n && c.primary_open && c.acked < end);
+        // The agent ends the sender of a standby that has been silent for a while.
+        let silent = |c: &Conn| {
+            let sick = self.nodes[c.standby].sick.map(|(_, since)| since);
+            c.broken_since
+                .or(sick)
+                .is_some_and(|since| self.now > since + 10 * SEC)
+        };
+        let waits = (self.conns.values())
+            .any(|c| c.primary == n && c.primary_open && c.acked < end && !silent(c));
         if waits {
             self.pg_after(n, 20 * MS, Step::Exit);
         } else {
@@ -429,7 +440,10 @@ impl World {
             return;
         }
         // The shutdown checkpoint is written when the last backend has ended, so none can outlive the postmaster then.
-        if orphans == 0 || self.nodes[n].pg.has_ended(&self.nodes[n].disk) {
+        if orphans == 0
+            || self.nodes[n].pg.killed
+            || self.nodes[n].pg.has_ended(&self.nodes[n].disk)
+        {
             self.gone(n);
         } else {
             self.nodes[n].pg.run = Run::Orphans;
@@ -447,10 +461,7 @@ impl World {
         pg.promoting = false;
         self.no_longer_writable(n);
         self.tell(n, Tag::Pg, || "no process is left".to_owned());
-        let ids: Vec<u32> = self.conns.keys().copied().collect();
-        for id in ids {
-            self.close_from(id, n);
-        }
+        self.close_connections(n);
         self.probe_now(n);
     }
 }

@@ -287,7 +287,7 @@ fn count_failovers(world: &mut World, plan: &Plan) {
         world.fail("L7: a failover without a fault");
     }
     // A fault that lasts may cost one failover for each W (flapping links).
-    let wait = world.takeover_wait();
+    let wait = world.shortest_takeover_wait();
     let most: u64 = plan.faults.iter().map(|f| 2 + f.lasts / wait).sum();
     if u64::from(world.promotions) > most {
         let faults = plan.faults.len();

@@ -177,10 +177,10 @@ impl World {
 
     /// The process of the agent ends; guardian and PostgreSQL do not.
     pub fn end_agent(&mut self, n: usize) {
-        if self.nodes[n].agent.take().is_some() {
+        if let Some(agent) = self.nodes[n].agent.take() {
             self.nodes[n].inc += 1;
             self.end_heartbeats(n);
-            if self.config.pause && self.nodes[n].pg.writable() {
+            if (self.config.pause || agent.s.cluster.pause) && self.nodes[n].pg.writable() {
                 self.checks.left_alone.insert(n);
             }
         }
@@ -202,6 +202,8 @@ impl World {
         let session = guard
             .map(super::guardian::Guard::session)
             .unwrap_or_default();
+        let killing_since = guard.filter(|g| g.alive).and_then(|g| g.killing_since);
+        let health = self.health(n);
         let watchdog_failed = self.nodes[n].watchdog_failed > 0;
         if self.has(Mutation::RequestsKept) {
             let m = &mut self.agent(n).m;
@@ -235,7 +237,8 @@ impl World {
         );
         o.dcs.confirmed |= trusts && o.dcs.view.is_some();
         o.watchdog_failed = watchdog_failed;
-        o.guardian.alive = alive;
+        (o.guardian.alive, o.guardian.killing_since) = (alive, killing_since);
+        o.health = health;
         o.guardian.fit = true;
         o.guardian.armed = armed;
         o.guardian.session = session;
@@ -249,10 +252,12 @@ impl World {
         self.look(n);
         let inc = self.inc(n);
         let (patroni, mutation) = (self.nodes[n].patroni, self.mutation);
+        let first_version = self.nodes[n].first_version;
         let agent = self.agent(n);
         let (o, m, s) = (&agent.o, &agent.m, &agent.s);
         let (decision, memory) = match mutation {
             _ if patroni => super::patroni::decide(o, m, s),
+            _ if first_version => super::patroni::decide_as_first_version(o, m, s),
             Some(mutation) => super::former::decide_with(mutation, (o, m, s)),
             None => proto::core::decide(o, m, s),
         };
@@ -272,6 +277,9 @@ impl World {
                 self.tell(n, Tag::Rule, || format!("[{rule}] {sentence}"));
                 self.agent(n).rule = sentence;
             }
+        }
+        if rule == "step-aside" {
+            self.request_is_seen_late();
         }
         self.at_rest(n, rule);
         let wake = self.nodes[n].clock.truth(decision.wake_at);

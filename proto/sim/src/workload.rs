@@ -13,7 +13,7 @@ impl World {
             for n in 0..self.nodes.len() {
                 let node = &self.nodes[n];
                 let reached = self.net.both(Plane::Client, CLIENT, n) && node.powered;
-                if node.pg.writable() && reached && node.frozen == 0 {
+                if node.pg.writable() && reached && node.frozen == 0 && !self.cannot_write(n) {
                     self.write(n);
                 }
             }
@@ -45,6 +45,7 @@ impl World {
         if self.nodes[n].pg.defined {
             self.nodes[n].pg.waiters.push((lsn, commit));
         } else {
+            self.cover("commit-without-standby");
             self.acknowledge(n, commit);
         }
         self.flushed(n);

@@ -76,6 +76,12 @@ pub struct Node {
     pub is_copy: bool,
     /// Faults that isolate it when etcd commits its next write.
     pub cut_after_write: u32,
+    /// While it or its agent is frozen, its kernel accepts connections to the agent.
+    pub accepts: bool,
+    /// What is wrong with its disk or its postmaster, and since when.
+    pub sick: Option<(super::faults::Kind, T)>,
+    /// It follows the rules of version 0.1.0.
+    pub first_version: bool,
 }
 
 impl Node {
@@ -116,6 +122,9 @@ impl Node {
             patroni: false,
             is_copy: false,
             cut_after_write: 0,
+            accepts: false,
+            sick: None,
+            first_version: false,
         }
     }
 }

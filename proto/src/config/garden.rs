@@ -27,6 +27,25 @@ pub enum Kind {
     Flag,
     /// A whole number, not below zero.
     Number,
+    /// Seconds, or a number with the unit `ms`, `s` or `min`.
+    Time,
+}
+
+/// A time in milliseconds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Millis(pub u64);
+
+impl Millis {
+    /// The same time.
+    pub fn duration(self) -> Duration {
+        Duration::from_millis(self.0)
+    }
+}
+
+impl std::fmt::Display for Millis {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}s", self.duration().as_secs_f64())
+    }
 }
 
 /// A type that settings have.
@@ -55,6 +74,23 @@ impl Readable for u64 {
     }
 }
 
+impl Readable for Millis {
+    const KIND: Kind = Kind::Time;
+    const EXPECTED: &str = "a time of at most a day, such as 4s or 1500ms";
+    fn read(value: &Value) -> Option<Self> {
+        let text = match value {
+            Value::String(text) => text.trim().to_owned(),
+            value => value.as_number()?.to_string(),
+        };
+        let units = [("ms", 0.001), ("min", 60.0), ("s", 1.0), ("", 1.0)];
+        let split = |(unit, seconds)| Some((text.strip_suffix(unit)?, seconds));
+        let (number, unit) = units.into_iter().find_map(split)?;
+        let time = Duration::try_from_secs_f64(number.trim().parse::<f64>().ok()? * unit).ok()?;
+        let millis = u64::try_from((time.as_micros() + 500) / 1000).ok()?;
+        (millis <= 86_400_000).then_some(Self(millis))
+    }
+}
+
 /// One value of a section. An invalid value adds a note, and `otherwise` is used.
 fn read<T: Readable>(
     section: &Map<String, Value>,
@@ -78,16 +114,16 @@ fn read<T: Readable>(
 /// the version that wrote them: one that is missing there has its default.
 macro_rules! settings {
     ($(#[$about:meta])* $name:ident {
-        $(#[doc = $meaning:literal] $field:ident: $kind:ty = $default:literal,)+
-    }) => {
+        $(#[doc = $meaning:literal] $field:ident: $kind:ty = $default:expr $(=> $shown:literal)?,)+
+    } $(#[doc = $why:literal] $derived:ident: $derived_kind:ty)?) => {
         $(#[$about])*
         #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
         #[serde(default)]
-        pub struct $name { $(#[doc = $meaning] pub $field: $kind,)+ }
+        pub struct $name { $(#[doc = $meaning] pub $field: $kind,)+ $(#[doc = $why] pub $derived: $derived_kind,)? }
 
         impl Default for $name {
             fn default() -> Self {
-                Self { $($field: $default,)+ }
+                Self { $($field: $default,)+ $($derived: Default::default(),)? }
             }
         }
 
@@ -96,12 +132,12 @@ macro_rules! settings {
             pub const SETTINGS: &[Setting] = &[$(Setting {
                 name: stringify!($field),
                 kind: <$kind as Readable>::KIND,
-                default: stringify!($default),
+                default: [$($shown,)? stringify!($default)][0],
                 meaning: $meaning.trim_ascii_start(),
             },)+];
 
             fn read(section: &Map<String, Value>, otherwise: &Self, notes: &mut Vec<String>) -> Self {
-                Self { $($field: read(section, stringify!($field), otherwise.$field, notes),)+ }
+                Self { $($field: read(section, stringify!($field), otherwise.$field, notes),)+ $($derived: otherwise.$derived,)? }
             }
         }
     };
@@ -111,23 +147,29 @@ settings! {
     /// `garden` of the dynamic configuration, which all members share: how leadership is held when all members
     /// are ours. The lengths must keep `wait_ms > (lease_ms + fence_ms) * 1.001 / 0.999`.
     NativeConfig {
+        /// A stall of the leader or of its network that is shorter than this has no effect. From 1s to 5min. It sets the times below that end in `_ms`, unless `profile` is set.
+        patience: Millis = Millis(4000) => "4s",
+        /// A healthy standby takes over from a primary that has been unable to write or to accept sessions for this long. 0 switches that off.
+        primary_stall_timeout: Millis = Millis(30_000) => "ttl",
         /// Lead by the key `/record` when every member is a garden-agent; `false`: by `/leader` and `ttl`, as Patroni.
         record_lease: bool = true,
         /// L: milliseconds for which a leader may act after it has sent its last renewal.
-        lease_ms: u64 = 5000,
+        lease_ms: u64 = 5000 => "6000",
         /// F: milliseconds after that until the last process of PostgreSQL has ended.
         fence_ms: u64 = 500,
         /// W: milliseconds for which a candidate must see no renewal, after it has challenged the leader, before it takes over.
-        wait_ms: u64 = 5600,
-        /// Milliseconds between two renewals of a record that is not quiet. The lease of a quiet one is extended four times in L.
+        wait_ms: u64 = 5600 => "6600",
+        /// Milliseconds between two renewals of a record that is not quiet.
         renew_ms: u64 = 500,
         /// Write the leader's record into etcd only when a member doubts the leader.
         quiet_lease: bool = true,
         /// With synchronous replication, let the standbys cut a silent leader off and take over at once.
         quorum_failover: bool = true,
-        /// Milliseconds without a renewal after which a standby suspects the leader. A leader with a quiet record sends at least two heartbeats in that time.
-        suspect_ms: u64 = 1500,
+        /// Milliseconds after the last sign of life of the leader's machine at which the standbys cut it off. A leader with a quiet record sends at least two heartbeats in that time.
+        suspect_ms: u64 = 1500 => "4625",
     }
+    /// The owner has chosen neither a profile nor a time, so the times follow from `patience`, and the lease adapts.
+    adaptive: bool
 }
 
 settings! {
@@ -152,6 +194,24 @@ impl GardenConfig {
 /// Values of `garden.profile`, each a set of lengths that fit together.
 pub const PROFILES: &[&str] = &["safe", "fast", "tuned", "ttl"];
 
+/// See [`NativeConfig::doubt`].
+const DOUBT_MS: u64 = 1_500;
+
+/// The shortest time that is left for an orderly stop before the end of a lease.
+pub const RESERVE_MIN: Duration = Duration::from_millis(500);
+
+fn patience(section: &Map<String, Value>, notes: &mut Vec<String>) -> Millis {
+    let default = NativeConfig::default().patience;
+    let patience = read(section, "patience", default, notes);
+    if (1_000..=300_000).contains(&patience.0) {
+        return patience;
+    }
+    notes.push(format!(
+        "garden.patience: expected 1s to 5min; using {default}"
+    ));
+    default
+}
+
 impl NativeConfig {
     /// Reads the section; values that break the arithmetic fall back to the profile `safe` with a
     /// note, since a wrong `wait_ms` would be two primaries. `failsafe`: whether a primary may go on without etcd.
@@ -163,14 +223,24 @@ impl NativeConfig {
         let (safe, none) = (Self::safe(), Map::new());
         let map = section.and_then(Value::as_object).unwrap_or(&none);
         let chosen = map.get("profile").and_then(Value::as_str);
-        let name = chosen.unwrap_or_else(|| Self::unchosen(map, failsafe));
-        let profile = Self::profile(name, ttl).unwrap_or_else(|| {
-            notes.push(format!(
-                "garden.profile={name}: expected safe, fast, tuned or ttl; using safe"
-            ));
-            safe.clone()
-        });
-        let read = Self::read(map, &profile, notes);
+        let patience = patience(map, notes);
+        let profile = match chosen {
+            None => Self::unchosen(map, patience, failsafe),
+            Some(name) => Self::profile(name, ttl).unwrap_or_else(|| {
+                notes.push(format!(
+                    "garden.profile={name}: expected safe, fast, tuned or ttl; using safe"
+                ));
+                safe.clone()
+            }),
+        };
+        let profile = Self {
+            patience,
+            primary_stall_timeout: Millis(ttl.as_secs().saturating_mul(1000)),
+            ..profile
+        };
+        let mut rest = map.clone();
+        rest.remove("patience");
+        let read = Self::read(&rest, &profile, notes);
         match read.problem() {
             None => read,
             Some(problem) => {
@@ -181,21 +251,65 @@ impl NativeConfig {
                     wait_ms: safe.wait_ms,
                     renew_ms: safe.renew_ms,
                     suspect_ms: safe.suspect_ms,
+                    adaptive: false,
                     ..read
                 }
             }
         }
     }
 
-    /// The profile where nobody has chosen one. A short lease is for primaries that may go on without etcd, or an election
-    /// in etcd would stop them. If any time is set, the others default to those of `safe`.
-    fn unchosen(map: &Map<String, Value>, failsafe: bool) -> &'static str {
+    /// The times where nobody has chosen a profile. A primary that may not continue without etcd gets a longer lease, or an
+    /// election in etcd would stop it. If a time is set and `patience` is not, the others default to those of `safe`.
+    fn unchosen(map: &Map<String, Value>, patience: Millis, failsafe: bool) -> Self {
         let times = ["lease_ms", "fence_ms", "wait_ms", "renew_ms", "suspect_ms"];
-        let visible = map.get("quiet_lease").and_then(parse_bool) == Some(false);
-        match times.iter().any(|name| map.contains_key(*name)) || visible || !failsafe {
-            true => "safe",
-            false => "fast",
+        let adaptive = !times.iter().any(|name| map.contains_key(*name));
+        if !adaptive && !map.contains_key("patience") {
+            return Self::safe();
         }
+        let visible = map.get("quiet_lease").and_then(parse_bool) == Some(false);
+        let lease_ms = patience.0 + if visible || !failsafe { 4_000 } else { 2_000 };
+        let default = Self::default();
+        Self {
+            lease_ms,
+            wait_ms: default.wait_for(lease_ms),
+            // The stall may begin just before the next heartbeat.
+            suspect_ms: patience.0 + DOUBT_MS * 5 / 12,
+            adaptive,
+            ..default
+        }
+    }
+
+    /// W for a lease of this length, both in milliseconds.
+    pub fn wait_for(&self, lease_ms: u64) -> u64 {
+        ((lease_ms + self.fence_ms) * 1003 / 1000 + 80).next_multiple_of(100)
+    }
+
+    /// The members have noticed a silent leader within this time, and have challenged it. That is harmless and starts W, so
+    /// it does not wait for `patience`.
+    pub fn doubt(&self) -> Duration {
+        Duration::from_millis(match self.adaptive {
+            true => DOUBT_MS,
+            false => self.suspect_ms,
+        })
+    }
+
+    /// So long before the end of a lease of this `length`, PostgreSQL is stopped in order.
+    pub fn reserve(&self, length: Duration) -> Duration {
+        match self.adaptive {
+            true => RESERVE_MIN,
+            false => (length / 5).max(RESERVE_MIN),
+        }
+    }
+
+    /// The time between two extensions of a quiet record. What the lease has beyond `patience` and the reserve is divided
+    /// between this time and the recovery from a stall.
+    pub fn extend_every(&self) -> Duration {
+        let length = Duration::from_millis(self.lease_ms);
+        let every = match self.adaptive {
+            true => length.saturating_sub(RESERVE_MIN + self.patience.duration()) * 5 / 12,
+            false => length / 4,
+        };
+        every.max(Duration::from_millis(self.renew_ms))
     }
 
     fn safe() -> Self {
@@ -269,80 +383,4 @@ impl NativeConfig {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::config::ClusterConfig;
-    use serde_json::json;
-
-    fn parse(document: Value) -> ClusterConfig {
-        ClusterConfig::parse(document.as_object().expect("an object"))
-    }
-
-    #[test]
-    fn every_profile_keeps_the_safety_condition() {
-        for profile in PROFILES {
-            for ttl in [20, 30, 31, 300] {
-                let read = parse(json!({"ttl": ttl, "garden": {"profile": profile}}));
-                assert_eq!(read.native.problem(), None, "{profile}, ttl {ttl}");
-                assert!(
-                    read.notes.iter().all(|n| !n.contains("garden")),
-                    "{:?}",
-                    read.notes
-                );
-            }
-        }
-        let patient = parse(json!({"garden": {"profile": "ttl"}})).native;
-        assert_eq!((patient.wait_ms, patient.lease_ms), (30_000, 29_430));
-    }
-
-    #[test]
-    fn a_lease_is_short_only_for_primaries_that_may_go_on_without_etcd() {
-        let lease = |document: Value| parse(document).native.lease_ms;
-        assert_eq!(lease(json!({})), 5_000);
-        assert_eq!(lease(json!({"failsafe_mode": true})), 5_000);
-        assert_eq!(lease(json!({"failsafe_mode": false})), 8_000);
-        assert_eq!(lease(json!({"garden": {"quiet_lease": false}})), 8_000);
-        assert_eq!(lease(json!({"garden": {"wait_ms": 9_000}})), 8_000);
-        assert_eq!(
-            lease(json!({"garden": {"profile": "fast", "quiet_lease": false}})),
-            5_000
-        );
-    }
-
-    #[test]
-    fn lengths_that_would_be_two_primaries_are_not_used() {
-        let read = parse(json!({"garden": {"wait_ms": 8_500}}));
-        assert_eq!(read.native, NativeConfig::safe());
-        assert!(
-            read.notes.iter().any(|note| note.contains("wait_ms=8500")),
-            "{:?}",
-            read.notes
-        );
-    }
-
-    #[test]
-    fn wrong_lengths_change_no_other_setting() {
-        let read = parse(json!({"garden": {"wait_ms": 1, "quiet_lease": false}})).native;
-        assert_eq!((read.wait_ms, read.quiet_lease), (8_600, false));
-    }
-
-    #[test]
-    fn a_value_that_cannot_be_used_is_told_and_changes_nothing_else() {
-        let read = parse(json!({"garden": {
-            "record_lease": "perhaps", "suspect_ms": "2000", "renew_ms": [], "quorum_failover": "off",
-        }}));
-        let expected = NativeConfig {
-            suspect_ms: 2_000,
-            quorum_failover: false,
-            ..NativeConfig::safe()
-        };
-        assert_eq!(read.native, expected);
-        assert_eq!(
-            read.notes,
-            [
-                "garden.record_lease: expected true or false; using true",
-                "garden.renew_ms: expected a whole number; using 500",
-            ]
-        );
-    }
-}
+mod tests;

@@ -15,7 +15,7 @@ use std::fmt;
 use std::time::Duration;
 
 macro_rules! reasons {
-    ($($(#[$doc:meta])* $variant:ident $({ $($field:ident : $ty:ty),* $(,)? })? = $id:literal, $text:literal;)+) => {
+    ($($(#[$doc:meta])* $variant:ident $({ $($(#[$attribute:meta])* $field:ident : $ty:ty),* $(,)? })? = $id:literal, $text:literal;)+) => {
         /// The rule that decided.
         #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
         pub enum Reason {
@@ -23,6 +23,7 @@ macro_rules! reasons {
                 $(#[$doc])*
                 $variant $({ $(
                     #[allow(missing_docs, reason = "the sentence beside it says what the field is")]
+                    $(#[$attribute])*
                     $field: $ty
                 ),* })?,
             )+
@@ -179,6 +180,10 @@ reasons! {
     HandoverWait { candidate: String, lsn: Lsn } = "handover-wait", "waiting until {candidate} has everything up to {lsn}";
     /// The candidate lacks the last WAL, so the old leader starts again. Nothing is lost.
     HandoverBack { candidate: String } = "handover-back", "{candidate} did not receive the end of WAL in time: leading on instead of losing it";
+    /// The primary has been unable to write or to accept sessions for `garden.primary_stall_timeout`, and a healthy standby can take over.
+    StepAside { trouble: String, lasted: Duration, candidate: MemberName } = "step-aside", "{trouble}, for {lasted}: requesting a failover to {candidate}";
+    /// PostgreSQL cannot stop in order for a failover, so it is killed. The member with the most WAL takes over.
+    HandoverKill = "handover-kill", "PostgreSQL does not stop in order: it is killed, and the leader lock is released";
     /// etcd could not be reached for nearly the whole lease, so the leader stops before another member can lead.
     LeaseSpent = "lease-spent", "demoted self because DCS is not accessible and I was a leader: the lease could not be renewed in time";
     /// Another member leads, so this PostgreSQL must not take writes.
@@ -254,8 +259,8 @@ reasons! {
     ShutdownDone = "shutdown-done", "shut down";
 
     // Failover without waiting for the lease.
-    /// The leader has not renewed its lease, and neither its agent nor its PostgreSQL answers. With synchronous commits the standbys can replace it together.
-    Suspect { leader: MemberName, silent: Duration } = "suspect", "{leader} has been silent for {silent} and our stream from it is broken: promising to follow it no more";
+    /// The leader has not renewed its lease, and is dead or has been silent for `garden.patience`. With synchronous commits the standbys can replace it together.
+    Suspect { leader: MemberName, silent: Duration, #[serde(default)] how: String } = "suspect", "{leader} has been silent for {silent} and {how}: promising to follow it no more";
     /// More standbys must confirm that they have left the old leader. If they do not, the lease decides.
     WaitPromises { have: u32, need: u32 } = "wait-promises", "{have} of {need} promises against the old leader are there";
     /// Enough standbys have left the old leader, which can acknowledge nothing any more. This one has the most WAL and takes over.

@@ -9,7 +9,7 @@ use super::status::{
 };
 use crate::core::judge::{failsafe, tenure};
 use crate::core::seen::SqlSample;
-use crate::dcs::{PgRole, PgState};
+use crate::dcs::{PgRole, PgState, Trouble};
 use crate::time::MonoTime;
 use std::fmt::Display;
 
@@ -325,6 +325,7 @@ fn own_part(page: &mut Page, published: &Published, now: MonoTime) {
             .as_ref()
             .is_some_and(|v| tenure::is_native(v)),
     );
+    health_part(page, published);
     if !published.rule.is_empty() {
         let labels = page.labels.trim_end_matches('}').to_owned();
         page.head(
@@ -338,6 +339,29 @@ fn own_part(page: &mut Page, published: &Published, now: MonoTime) {
             escape(&published.rule)
         ));
     }
+}
+
+fn health_part(page: &mut Page, published: &Published) {
+    page.flag(
+        "garden_agent_commits_without_standby",
+        "1 while synchronous mode is on and this primary acknowledges commits without a standby.",
+        published.commits_alone(),
+    );
+    page.flag(
+        "garden_agent_postgres_stalled",
+        "1 while writes to the disk of PostgreSQL hang or fail, or PostgreSQL accepts no new session.",
+        published.trouble.is_some_and(Trouble::hangs),
+    );
+    page.flag(
+        "garden_agent_disk_nearly_full",
+        "1 while the disk of the data directory or of pg_wal is full or nearly full.",
+        published.trouble.is_some_and(|trouble| !trouble.hangs()),
+    );
+    page.gauge(
+        "garden_agent_longest_stall_seconds",
+        "The longest stall of this agent or of its lease since the agent started.",
+        published.longest_stall.as_secs_f64(),
+    );
 }
 
 #[cfg(test)]

@@ -28,13 +28,15 @@ pub use status::{shown_role, shown_state, status_document};
 
 use crate::config::Settings;
 use crate::core::decision::LeaseGoal;
+use crate::core::judge::sync;
 use crate::core::seen::{LocalPostgres, Refusal, Sql, Wishes};
 use crate::dcs::view::ClusterView;
-use crate::dcs::{PgRole, PgState};
+use crate::dcs::{PgRole, PgState, Trouble};
 use crate::ids::{Epoch, SystemId};
 use crate::time::{MonoTime, WallTime};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
+use std::time::Duration;
 
 /// The status of a member at one moment. The agent's loop replaces it as a whole.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -94,9 +96,20 @@ pub struct Published {
     pub goal: Option<LeaseGoal>,
     /// Duration of the last cycle in microseconds.
     pub cycle_micros: u64,
+    /// What is wrong with this member's machine.
+    #[serde(default)]
+    pub trouble: Option<Trouble>,
+    /// The longest stall that this agent has survived.
+    #[serde(default)]
+    pub longest_stall: Duration,
 }
 
 impl Published {
+    /// Whether this primary acknowledges commits without a standby, although synchronous mode is on.
+    pub fn commits_alone(&self) -> bool {
+        matches!(&self.postgres.sql, Sql::Sample(sample) if sync::commits_alone(&self.settings.cluster, sample))
+    }
+
     /// The status before the first decision: nothing is known.
     pub fn starting(settings: Arc<Settings>, at: MonoTime) -> Self {
         Self {
@@ -125,6 +138,8 @@ impl Published {
             reason: String::new(),
             goal: None,
             cycle_micros: 0,
+            trouble: None,
+            longest_stall: Duration::ZERO,
         }
     }
 

@@ -204,6 +204,7 @@ fn a_standby_leader_hands_over_without_an_end_of_wal() {
                 ended_at: None,
                 recovering: false,
                 given_up: false,
+                killed: false,
             });
         });
     let (decision, memory) = stopped.decide();
@@ -261,6 +262,7 @@ fn told(timeline: u32, position: u64) -> impl Fn(&mut Scene) {
         let answer = PeerAnswer {
             asked_at: NOW,
             status: Some(status),
+            ..PeerAnswer::default()
         };
         scene.o.peers.insert("node1".into(), answer);
     }

@@ -61,8 +61,8 @@ fn a_member_that_the_record_does_not_name_waits_longer_after_a_challenge() {
         let (rule, _) = under_quiet_record(me, challenged, stood).job();
         rule.starts_with("race")
     };
-    assert!(!races("node2", 5_500));
-    assert!(races("node2", 5_600));
+    assert!(!races("node2", 6_500));
+    assert!(races("node2", 6_600));
     assert!(!races("node3", 18_000));
     assert!(races("node3", 18_100));
 }

@@ -21,8 +21,9 @@ const WRITTEN: &str = r#"{
     "stepping_down": {"since": 44, "shutdown": [45, 46], "unpromoted": [74, 75]},
     "rewind": "Failed", "failed_rewinds": 47, "rewind_again": 48, "not_streaming_since": 49,
     "etcd": {"newest": [76, 77], "outdated": [78, 79]},
+    "stalls": {"last_at": 80, "took_over_at": 81}, "trouble": "disk_full", "asked_for": {"secs": 6, "nanos": 0},
     "doubt": {"heard": 61, "challenges": 2},
-    "suspicion": {"since": 50, "promised_at": 51, "sql_asked": 52, "found_alive": 53, "quorum_since": 54},
+    "suspicion": {"since": 50, "promised_at": 51, "quorum_since": 54},
     "slots_missing_since": 55, "slot_copies": 56, "no_slot_copy_before": 57,
     "restart_asked": {"id": 58, "since": 59, "start": 60}, "restart_wish_done": 61,
     "reinit_asked": {"id": 62, "since": 63, "start": null}, "reinit_wish_done": 64,
@@ -34,17 +35,21 @@ fn object(text: &str) -> Map<String, Value> {
     serde_json::from_str(text).expect("an object")
 }
 
-/// Without fields that say nothing: a version may have none of them, or more.
-fn told(value: &Value) -> Value {
-    match value {
-        Value::Object(fields) => {
-            let some = fields.iter().filter(|(_, value)| !value.is_null());
-            some.map(|(field, value)| (field.clone(), told(value)))
-                .collect()
+/// `kept` with only the fields that `written` has: a later version may have more.
+fn as_far_as(written: &Value, kept: &Value) -> Value {
+    match (written, kept) {
+        (Value::Object(fields), Value::Object(_)) => {
+            let fields = fields
+                .iter()
+                .map(|(name, value)| (name.clone(), as_far_as(value, &kept[name])));
+            fields.collect()
         }
-        other => other.clone(),
+        _ => kept.clone(),
     }
 }
+
+/// Fields of released versions that no rule reads any more.
+const RETIRED: [&str; 2] = ["sql_asked", "found_alive"];
 
 /// Every field of `written` comes back, when it was read and is written again.
 fn assert_is_kept(written: &Map<String, Value>) {
@@ -52,7 +57,11 @@ fn assert_is_kept(written: &Map<String, Value>) {
     let again = serde_json::to_value(&memory).expect("an object");
     for (field, value) in written {
         let kept = again.get(field).unwrap_or(&Value::Null);
-        assert_eq!(told(kept), told(value), "{field}");
+        let mut value = value.clone();
+        if let Some(fields) = value.as_object_mut() {
+            fields.retain(|name, _| !RETIRED.contains(&name.as_str()));
+        }
+        assert_eq!(as_far_as(&value, kept), value, "{field}");
     }
 }
 

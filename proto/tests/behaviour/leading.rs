@@ -161,6 +161,7 @@ fn a_promise_is_withdrawn_when_the_leader_says_that_it_leads() {
                 let answer = PeerAnswer {
                     asked_at: NOW,
                     status: Some(status),
+                    ..PeerAnswer::default()
                 };
                 scene.o.peers.insert("node1".into(), answer);
             });
@@ -189,6 +190,7 @@ fn asked_for_node2(request: &str) -> Scene {
             let answer = |name: &str| PeerAnswer {
                 asked_at: NOW,
                 status: status(name == "node2"),
+                ..PeerAnswer::default()
             };
             scene.o.peers = ["node1", "node2"]
                 .map(|name| (name.into(), answer(name)))
@@ -288,6 +290,7 @@ fn a_standby_connects_to_no_new_leader_before_it_knows_its_own_wal() {
                 let answer = PeerAnswer {
                     asked_at: NOW,
                     status: Some(status),
+                    ..PeerAnswer::default()
                 };
                 scene.o.peers = [("node1".into(), answer)].into();
             })
@@ -317,6 +320,7 @@ fn a_peer_that_replays_its_own_wal_is_waited_for_but_not_for_ever() {
                 let answer = |status| PeerAnswer {
                     asked_at: NOW,
                     status,
+                    ..PeerAnswer::default()
                 };
                 let peers = [
                     ("node1".into(), answer(None)),
@@ -346,6 +350,7 @@ fn a_timeline_that_was_claimed_and_never_led_outdates_nobody() {
                 let silent = PeerAnswer {
                     asked_at: NOW,
                     status: None,
+                    ..PeerAnswer::default()
                 };
                 let peers = ["node1", "node2"].map(|name| (name.into(), silent.clone()));
                 scene.o.peers = peers.into();
@@ -395,7 +400,14 @@ fn of_standbys_that_are_equally_far_the_one_in_the_leaders_site_leads() {
             scene.o.peers = [("node1", None), ("node3", Some(equal))]
                 .map(|(name, status)| {
                     let asked_at = NOW;
-                    (name.into(), PeerAnswer { asked_at, status })
+                    (
+                        name.into(),
+                        PeerAnswer {
+                            asked_at,
+                            status,
+                            ..PeerAnswer::default()
+                        },
+                    )
                 })
                 .into();
         });

@@ -40,6 +40,7 @@ fn told(answers: &[(&str, Option<u64>)]) -> impl Fn(&mut Scene) + use<> {
             epoch: Epoch(epoch),
             ..PeerStatus::default()
         }),
+        ..PeerAnswer::default()
     };
     let answers: BTreeMap<_, _> = answers
         .iter()
@@ -99,7 +100,7 @@ fn a_primary_whose_record_has_vanished_waits_for_the_reason_while_its_lease_last
         (rule, job.is_some())
     };
     assert_eq!(rule(4_000), ("leading-blind".into(), false));
-    assert_eq!(rule(900), ("lease-spent".into(), true));
+    assert_eq!(rule(400), ("lease-spent".into(), true));
 }
 
 #[test]
@@ -108,7 +109,7 @@ fn a_primary_that_hears_from_nobody_stops_before_its_lease_ends() {
     let late = emptied(quorum()).with(silent).with(|scene| {
         scene.o.guardian.armed = Some(Armed {
             epoch: Epoch(1),
-            deadline: NOW + Duration::from_millis(900),
+            deadline: NOW + Duration::from_millis(400),
         });
     });
     let (rule, job) = late.job();
@@ -264,9 +265,10 @@ fn who_led_last_does_not_yield_to_a_timeline_that_was_made_by_hand() {
 /// and the last primary took its newer timeline for a leader's, so nobody led.
 #[test]
 fn who_led_last_leads_again_after_its_record_was_deleted() {
-    let deleted = |history: &str, capable: bool, epoch: u64| {
-        let scene = scene("node1", json!({}), json!({}));
-        let scene = scene.key("leader", None).with(|scene| {
+    let deleted =
+        |history: &str, capable: bool, epoch: u64| {
+            let scene = scene("node1", json!({}), json!({}));
+            let scene = scene.key("leader", None).with(|scene| {
             if let Sql::Sample(sample) = &mut scene.o.postgres.sql {
                 sample.in_recovery = true;
             }
@@ -286,8 +288,7 @@ fn who_led_last_leads_again_after_its_record_was_deleted() {
                 };
                 let answer = PeerAnswer {
                     asked_at: NOW - Duration::from_millis(100),
-                    status: Some(status),
-                };
+                    status: Some(status), ..PeerAnswer::default() };
                 scene.o.peers.insert(name.into(), answer);
             }
             for name in ["node1", "node2", "node3"] {
@@ -301,8 +302,8 @@ fn who_led_last_leads_again_after_its_record_was_deleted() {
                 scene.keys.push((key, Value::Object(value).to_string()));
             }
         });
-        claims(&scene.key("history", Some(history).filter(|lines| !lines.is_empty())))
-    };
+            claims(&scene.key("history", Some(history).filter(|lines| !lines.is_empty())))
+        };
     assert!(deleted("", true, 1));
     assert!(!deleted("", true, 2), "it knows of a later leader");
     assert!(

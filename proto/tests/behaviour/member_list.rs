@@ -52,7 +52,11 @@ fn abandoned(dynamic: Value, listed: &[&str]) -> Scene {
             sample(scene).receiver = None;
             for peer in ["node1", "node3"] {
                 let (asked_at, status) = (NOW, None);
-                let silence = PeerAnswer { asked_at, status };
+                let silence = PeerAnswer {
+                    asked_at,
+                    status,
+                    ..PeerAnswer::default()
+                };
                 scene.o.peers.insert(peer.into(), silence);
             }
         })
@@ -227,8 +231,8 @@ fn a_record_with_our_name_from_another_address_is_waited_for() {
         }))
     };
     assert_eq!(after("node2", 0), "race-claim");
-    assert_eq!(after("elsewhere", 5), "race-not-allowed");
-    assert_eq!(after("elsewhere", 6), "race-claim");
+    assert_eq!(after("elsewhere", 6), "race-not-allowed");
+    assert_eq!(after("elsewhere", 7), "race-claim");
 }
 
 #[test]

@@ -87,6 +87,7 @@ fn a_leader_whose_data_directory_cannot_be_read_gives_up_when_another_can_lead()
                 let answer = PeerAnswer {
                     asked_at: scene.o.now,
                     status: Some(status),
+                    ..PeerAnswer::default()
                 };
                 scene.o.peers.insert(name.into(), answer);
             }

@@ -161,6 +161,7 @@ fn stopped_to_hand_over(dynamic: Value, position: u64) -> Scene {
                         position: Lsn(position),
                         ..PeerStatus::default()
                     }),
+                    ..PeerAnswer::default()
                 },
             );
             scene.m.handover = Some(Handover {
@@ -174,6 +175,7 @@ fn stopped_to_hand_over(dynamic: Value, position: u64) -> Scene {
                 ended_at: None,
                 recovering: false,
                 given_up: false,
+                killed: false,
             });
         })
 }
@@ -401,6 +403,7 @@ fn the_candidate_of_a_switchover_in_pause_is_compared_too() {
                 let answer = PeerAnswer {
                     asked_at: NOW,
                     status: (name == "node3").then(|| status.clone()),
+                    ..PeerAnswer::default()
                 };
                 scene.o.peers.insert(name.into(), answer);
             }

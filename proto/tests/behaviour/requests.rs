@@ -148,6 +148,7 @@ pub fn asked(request: &str, dynamic: Value) -> Scene {
                 let answer = PeerAnswer {
                     asked_at: NOW + Duration::from_millis(1),
                     status: Some(status),
+                    ..PeerAnswer::default()
                 };
                 scene.o.peers.insert(name.into(), answer);
             }
@@ -285,6 +286,7 @@ fn archiving(why: StopReason, position: u64) -> Scene {
             ended_at: None,
             recovering: false,
             given_up: false,
+            killed: false,
         });
     })
 }

@@ -32,3 +32,34 @@ fn nobody_takes_over_from_a_primary_that_runs_on_without_its_agent() {
         "it has a deadline"
     );
 }
+
+/// The watch has broken, or this agent was restarted, long after the pause.
+#[test]
+fn a_standby_that_has_lost_sight_of_the_pause_still_waits() {
+    let rule = |host| {
+        let free = scene("node2", json!({}), json!({}));
+        let record = json!({"v": 1, "epoch": 1, "owner": "node1", "session": "other", "seq": 7, "state": "held",
+            "l_ms": 2500, "w_ms": 2900, "members": ["node1", "node2", "node3"]});
+        let free = free
+            .key("record", Some(&record.to_string()))
+            .key("leader", None);
+        let free = free.with(|scene| {
+            let modified = Revision(5);
+            let since = NOW - Duration::from_secs(60);
+            scene.o.dcs.record_seen = Some(RecordSeen { modified, since });
+            scene.m.last_locked = Some(Arc::new(LastLocked {
+                leader: Some("node1".into()),
+                ..LastLocked::default()
+            }));
+            let answer = PeerAnswer {
+                asked_at: NOW,
+                status: None,
+                host,
+            };
+            scene.o.peers.insert("node1".into(), answer);
+        });
+        free.job().0
+    };
+    assert_eq!(rule(Host::Refuses), "race-unattended");
+    assert_eq!(rule(Host::Silent), "race-ask");
+}

@@ -55,6 +55,8 @@ impl Guardian {
                 note!("INFO", "fencing, as ordered");
                 self.clock.fence();
                 self.begin_fencing(None, moment());
+                // The agent relies on the answer, so the kernel must finish the work if this process stops now.
+                self.backstop.set(Some(super::BACKSTOP_FENCING));
                 Message::Done
             }
             Request::Keep(kept) => {

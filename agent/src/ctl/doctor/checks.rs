@@ -1,14 +1,15 @@
 //! All checks, and how they report. Each reports at least one finding, so that `--all` shows what was looked at.
 
 use super::{
-    Finding, Level, Patient, certificates, logins, members, moving, records, replication, store,
+    Finding, Level, Patient, certificates, logins, machines, members, moving, records, replication,
+    store,
 };
 
 /// A check looks at the patient and adds findings.
 type Check = fn(&Patient<'_>, &mut Notes);
 
 /// In the order in which a person would look.
-const CHECKS: [Check; 20] = [
+const CHECKS: [Check; 22] = [
     records::configuration,
     store::etcd,
     records::records,
@@ -17,6 +18,8 @@ const CHECKS: [Check; 20] = [
     members::leader,
     members::lease,
     members::agents,
+    machines::health,
+    machines::stalls,
     records::member_list,
     members::servers,
     members::candidates,

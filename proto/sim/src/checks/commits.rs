@@ -112,7 +112,7 @@ impl World {
     fn released(&mut self, by: Option<usize>, what: &str) {
         let Some(n) = by else { return };
         let node = &self.nodes[n];
-        let ends = node.pg.run == Run::Stopping && !node.pg.in_recovery;
+        let ends = node.pg.run == Run::Stopping && !node.pg.in_recovery && !node.pg.killed;
         // Whatever outlives a postmaster after its shutdown checkpoint archives or sends.
         let ended = node.disk.state == ControlState::ShutDown;
         let may_write = (node.pg.writable() || ends) && !ended;

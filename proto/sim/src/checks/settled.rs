@@ -78,6 +78,9 @@ impl World {
             ));
         }
         let request = self.store.get("failover").map(|e| e.value.as_str());
+        // A restore brings back a scheduled switchover that the operator has cancelled since.
+        let request =
+            request.filter(|value| !(self.checks.restored && value.contains("scheduled_at")));
         if request.is_some_and(|value| value != "{}" && !value.is_empty()) {
             return Some(format!("a request is left: {request:?}"));
         }
@@ -143,13 +146,21 @@ impl World {
             .is_some_and(|a| matches!(a.o.postgres.sql, Sql::Sample(_)))
     }
 
-    /// How long a lock must have stood still before it is taken over.
-    pub fn takeover_wait(&self) -> T {
+    /// How long a lock must have stood still before it is taken over, at least.
+    pub fn shortest_takeover_wait(&self) -> T {
         if self.config.native.record_lease {
             self.config.native.wait_ms * MS
         } else {
             nanos(self.config.timing.ttl())
         }
+    }
+
+    /// The same for the longest lease that a leader asks for.
+    pub fn takeover_wait(&self) -> T {
+        let native = &self.config.native;
+        let long = native.wait_for(nanos(self.config.timing.ttl()) / MS * 2 / 3) * MS;
+        self.shortest_takeover_wait()
+            .max(if native.adaptive { long } else { 0 })
     }
 
     /// How long a failover may take in all: `L1`.

@@ -30,7 +30,7 @@ impl World {
             Kind::NoFailover => self.tag(n, "nofailover", begins),
             Kind::NoSync => self.tag(n, "nosync", begins),
             Kind::Renamed if !begins => self.rename(n),
-            Kind::Patroni => self.exchange_software(n, begins),
+            Kind::Patroni => self.exchange_software(n, fault.dice % 5 == 4, begins),
             Kind::Cloned => self.clone_machine(n, begins),
             Kind::EtcdRestored if begins => self.snapshot = Some(self.store.clone()),
             Kind::EtcdRestored => self.restore_etcd(),
@@ -63,18 +63,21 @@ impl World {
         }
     }
 
-    /// A standby reboots as a member that follows only Patroni's rules, and later as an agent again. An operator adds
+    /// A standby reboots as a member that follows only Patroni's rules or those of 0.1.0, and later as an agent again. An operator adds
     /// one only to a healthy cluster (`docs/explanation/guarantees.md`).
-    fn exchange_software(&mut self, n: usize, begins: bool) {
+    fn exchange_software(&mut self, n: usize, first_version: bool, begins: bool) {
         let healthy = self.hits.len() == 1 && self.unsettled().is_none();
         let node = &self.nodes[n];
-        if node.patroni == begins || (begins && (!healthy || node.pg.writable())) {
+        if (node.patroni || node.first_version) == begins
+            || (begins && (!healthy || node.pg.writable()))
+        {
             return;
         }
         self.story.reach("patroni-joins-or-leaves");
         let powered = node.powered;
         self.power(n, true);
-        self.nodes[n].patroni = begins;
+        self.nodes[n].patroni = begins && !first_version;
+        self.nodes[n].first_version = begins && first_version;
         if powered {
             self.power(n, false);
         }

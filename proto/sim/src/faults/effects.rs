@@ -34,6 +34,7 @@ impl World {
         self.hit_etcd(fault, n, begins);
         self.hit_by_people(fault, n, other, begins);
         self.change(fault, n, begins);
+        self.sicken(fault, n, begins);
     }
 
     /// The agent, its guardian, and the machine.
@@ -46,6 +47,7 @@ impl World {
             }
             Kind::AgentFreeze => {
                 count(&mut node.agent_frozen, begins);
+                node.accepts = fault.dice % 2 == 1;
                 self.moves_again(n, begins);
             }
             Kind::LoopStall => {
@@ -54,6 +56,7 @@ impl World {
             }
             Kind::NodeFreeze => {
                 count(&mut node.frozen, begins);
+                node.accepts = fault.dice % 2 == 1;
                 self.moves_again(n, begins);
             }
             Kind::PowerLoss => self.power(n, begins),

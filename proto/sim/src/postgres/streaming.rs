@@ -229,6 +229,9 @@ impl World {
             return;
         };
         let n = conn.standby;
+        if self.cannot_write(n) {
+            return;
+        }
         let first = !conn.heard;
         let lag = self.nodes[n].replay_lag;
         let tli = self.branches[branch].tli;
@@ -379,7 +382,14 @@ impl World {
         }
     }
 
-    pub(super) fn close_from(&mut self, id: u32, n: usize) {
+    pub fn close_connections(&mut self, n: usize) {
+        let ids: Vec<u32> = self.conns.keys().copied().collect();
+        for id in ids {
+            self.close_from(id, n);
+        }
+    }
+
+    fn close_from(&mut self, id: u32, n: usize) {
         let Some(conn) = self.conns.get(&id) else {
             return;
         };
@@ -429,10 +439,13 @@ impl World {
                 }
                 (false, None) => {
                     self.conns.get_mut(&id).unwrap().broken_since = Some(self.now);
-                    let (a, b) = (
-                        self.rng.u64(1_500..5_000) * MS,
-                        self.rng.u64(1_500..5_000) * MS,
-                    );
+                    // PostgreSQL's timeouts, or shorter ones that the owner has set.
+                    let ms = if self.rng.u8(0..4) > 0 {
+                        30_000..60_000
+                    } else {
+                        1_500..5_000
+                    };
+                    let (a, b) = (self.rng.u64(ms.clone()) * MS, self.rng.u64(ms) * MS);
                     let since = self.now;
                     self.after(
                         a,

@@ -14,6 +14,7 @@ pub struct Shape {
     pub count: u32,
     pub native: bool,
     pub quorum_failover: bool,
+    /// Empty: the owner has chosen none, so the times follow from `patience`.
     pub profile: &'static str,
     pub failsafe: bool,
     pub start_timeout: u32,
@@ -40,7 +41,7 @@ impl Shape {
             count: 1 + u32::from(nodes > 2 && rng.u32(0..4) == 0),
             native: rng.u32(0..5) > 0,
             quorum_failover: rng.u32(0..4) > 0,
-            profile: ["tuned", "tuned", "fast", "safe"][rng.usize(0..4)],
+            profile: ["", "", "", "tuned", "fast", "safe"][rng.usize(0..6)],
             failsafe: rng.u32(0..8) == 0,
             start_timeout: [300, 300, 0][rng.usize(0..3)],
             rewind: rng.u32(0..6) > 0,
@@ -69,7 +70,7 @@ impl Shape {
             "primary_race_backoff": self.backoff,
             "postgresql": {"use_slots": false},
             "garden": {
-                "profile": self.profile,
+                "profile": Some(self.profile).filter(|name| !name.is_empty()),
                 "record_lease": self.native,
                 "quorum_failover": self.quorum_failover,
                 "quiet_lease": self.quiet,
@@ -83,6 +84,7 @@ impl std::fmt::Display for Shape {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{} nodes, sync {}", self.nodes, self.sync)?;
         let traits = [
+            (self.profile.is_empty(), "no profile"),
             (self.strict, "strict"),
             (!self.native, "by /leader"),
             (self.failsafe, "failsafe on"),
@@ -213,6 +215,9 @@ const OF_OPERATION: &[Kind] = &[
     Kind::EtcdFull,
     Kind::EtcdLate,
     Kind::AddressReused,
+    Kind::DiskHangs,
+    Kind::DiskFull,
+    Kind::PostmasterStopped,
 ];
 
 /// A few of these kinds, which fit the cluster and each other.

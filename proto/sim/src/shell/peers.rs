@@ -6,7 +6,8 @@ use super::super::network::{Plane, Responder};
 use super::super::world::{Ev, ToAgent, World};
 use super::{Agent, Asking, api_url, conn_url, index_of};
 use proto::core::seen::{
-    FailsafeCaller, Lineage, PeerAnswer, PeerStatus, Sql, Task, TaskResult, TimePromised, Upstream,
+    FailsafeCaller, Host, Lineage, PeerAnswer, PeerStatus, Sql, Task, TaskResult, TimePromised,
+    Upstream,
 };
 use proto::fence::Moment;
 use proto::ids::{MemberName, SystemId};
@@ -27,6 +28,7 @@ impl World {
                     PeerAnswer {
                         asked_at: at,
                         status: None,
+                        ..PeerAnswer::default()
                     },
                 )
             })
@@ -87,7 +89,7 @@ impl World {
 
     pub fn peer_asked(&mut self, n: usize, inc: u32, ask: u64, to: usize) {
         let Some(responder) = self.responder(n, to) else {
-            return;
+            return self.kernel_responds((n, inc), ask, to);
         };
         let status = Box::new(match responder {
             Responder::Member(m) => self.status_of(m),
@@ -99,6 +101,39 @@ impl World {
         let wait = self.net.latency(Plane::Agent, &mut self.rng);
         let what = ToAgent::PeerReply { ask, to, status };
         self.after(wait, Ev::Agent { n, inc, what });
+    }
+
+    /// The agent does not respond. Its kernel may, and a refusal ends the question.
+    fn kernel_responds(&mut self, (n, inc): (usize, u32), ask: u64, to: usize) {
+        let node = &self.nodes[to];
+        if !node.powered
+            || (node.frozen + node.agent_frozen > 0 && !node.accepts)
+            || !self.net.ok(Plane::Agent, to, n)
+        {
+            return;
+        }
+        let host = if node.agent.is_some() {
+            Host::Accepts
+        } else {
+            Host::Refuses
+        };
+        let wait = self.net.latency(Plane::Agent, &mut self.rng);
+        let what = ToAgent::PeerKernel { ask, to, host };
+        self.after(wait, Ev::Agent { n, inc, what });
+    }
+
+    pub fn kernel_responded(&mut self, n: usize, ask: u64, to: usize, host: Host) {
+        let name = self.names[to].clone();
+        let Some(asking) = self.agent(n).peers.as_mut().filter(|a| a.id == ask) else {
+            return;
+        };
+        asking
+            .answers
+            .entry(name)
+            .and_modify(|answer| answer.host = host);
+        if host == Host::Refuses && asking.left.remove(&to) && asking.left.is_empty() {
+            self.peers_done(n, ask);
+        }
     }
 
     pub(super) fn status_of(&self, n: usize) -> PeerStatus {
@@ -146,6 +181,7 @@ impl World {
             PeerAnswer {
                 asked_at,
                 status: Some(status),
+                ..PeerAnswer::default()
             },
         );
         if asking.left.is_empty() {
@@ -213,7 +249,10 @@ impl World {
 
     /// `POST /failsafe` from `caller` arrives at `n`.
     fn grants(&mut self, n: usize, caller: usize, hold: Option<Duration>) -> bool {
-        let (at, patroni) = (self.local(n), self.nodes[n].patroni);
+        let (at, patroni) = (
+            self.local(n),
+            self.nodes[n].patroni || self.nodes[n].first_version,
+        );
         let machine = MemberName::new(format!("n{caller}"));
         let caller = FailsafeCaller {
             at,

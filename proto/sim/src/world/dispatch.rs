@@ -120,6 +120,7 @@ impl World {
             ToAgent::Watch { watch, upto } => self.watch_brings(n, watch, upto),
             ToAgent::Check => self.check_watch(n),
             ToAgent::PeerReply { ask, to, status } => self.peer_answered(n, ask, to, *status),
+            ToAgent::PeerKernel { ask, to, host } => self.kernel_responded(n, ask, to, host),
             ToAgent::PeerLimit { ask } => self.peers_done(n, ask),
             ToAgent::FailsafeReply { ask, accepted } => self.failsafe_answered(n, ask, accepted),
             ToAgent::FailsafeLimit { ask } => self.failsafe_answered(n, ask, false),

@@ -142,6 +142,11 @@ pub enum ToAgent {
         to: usize,
         status: Box<PeerStatus>,
     },
+    PeerKernel {
+        ask: u64,
+        to: usize,
+        host: proto::core::seen::Host,
+    },
     PeerLimit {
         ask: u64,
     },

@@ -4,6 +4,7 @@ pub mod cascade;
 pub mod election;
 pub mod failsafe;
 pub mod grant;
+pub mod health;
 pub mod history;
 pub mod lag;
 pub mod names;

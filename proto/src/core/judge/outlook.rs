@@ -62,6 +62,7 @@ fn answer(record: &MemberRecord, watchdog_failed: bool) -> PeerAnswer {
     PeerAnswer {
         asked_at: MonoTime::default(),
         status: Some(status),
+        ..PeerAnswer::default()
     }
 }
 

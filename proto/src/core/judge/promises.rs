@@ -112,5 +112,15 @@ pub fn may_vote(view: &ClusterView, me: &MemberName, wal_epoch: Epoch) -> bool {
     })
 }
 
+/// For how long a leader with a lease of `lease_ms` may be silent before its standbys cut it off. One that has asked for a
+/// longer lease gets up to twice the patience.
+pub fn silence_limit(lease_ms: u64, config: &ClusterConfig) -> std::time::Duration {
+    let native = &config.native;
+    let longer = lease_ms
+        .saturating_sub(native.lease_ms)
+        .min(native.patience.0);
+    std::time::Duration::from_millis(native.suspect_ms.saturating_add(longer))
+}
+
 #[cfg(test)]
 mod tests;

@@ -18,8 +18,8 @@
 
 use super::standby_names::{Form, placeholder};
 use super::sync::{
-    InForce, Names, SyncInput, SyncStep, SyncWait, candidates, hold_strictly, keeps_key, key_names,
-    render, size, spelled, write_key,
+    InForce, Names, SyncInput, SyncStep, SyncWait, hold_strictly, keeps_key, key_names, render,
+    size, spelled, write_key,
 };
 use crate::core::seen::SyncMemory;
 use crate::dcs::ClusterView;
@@ -28,7 +28,7 @@ use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
 /// How long a new primary waits for the first of its standbys to come back before it goes on without
-/// them. Short enough to leave commits blocked for no longer than three seconds.
+/// them. It may have replaced the only other member, so it does not wait for `ttl`.
 pub const RECONNECT_TIME: Duration = Duration::from_millis(2_500);
 
 /// Everything that the next change depends on. The primary itself is in none of the sets.
@@ -281,11 +281,7 @@ pub fn step_quorum(input: &SyncInput<'_>, memory: &mut SyncMemory) -> SyncStep {
         return step;
     }
     let SyncInput {
-        me,
-        view,
-        sample,
-        config,
-        ..
+        me, view, config, ..
     } = *input;
     let in_force = InForce::read(input);
     if !keeps_key(&view.sync, me) {
@@ -300,9 +296,10 @@ pub fn step_quorum(input: &SyncInput<'_>, memory: &mut SyncMemory) -> SyncStep {
         let count = size(&voters).saturating_sub(view.sync.quorum).max(1);
         return SyncStep::SetNames(render(&voters, count, Form::Any));
     }
-    let able = candidates(view, me, sample, config);
+    let able = memory.able(input);
     if able.is_empty()
-        && let Some(step) = hold_strictly(input, &in_force)
+        && let Some(step) =
+            hold_strictly(input, &in_force).or_else(|| memory.wait_for_return(input))
     {
         return step;
     }

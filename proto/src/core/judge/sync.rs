@@ -11,18 +11,19 @@
 
 mod candidates;
 mod memory;
+mod patience;
 
 pub use candidates::{Candidate, candidates};
 pub(crate) use memory::InForce;
 
 use super::standby_names::{Form, placeholder, render_names};
 use crate::config::ClusterConfig;
-use crate::core::seen::{SqlSample, SyncMemory, Task};
+use crate::core::seen::{PeerAnswer, SqlSample, SyncMemory, Task};
 use crate::dcs::{ClusterView, SyncRecord};
 use crate::ids::MemberName;
 use crate::time::MonoTime;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// Names in a set, spelled as in the member keys.
@@ -48,6 +49,14 @@ pub fn standby_names(config: &ClusterConfig) -> String {
     }
 }
 
+/// Whether this is a primary that acknowledges commits without a standby, although the owner has asked for one.
+pub fn commits_alone(config: &ClusterConfig, sample: &SqlSample) -> bool {
+    config.is_synchronous()
+        && config.synchronous_node_count > 0
+        && !sample.in_recovery
+        && sample.synchronous_standby_names.trim().is_empty()
+}
+
 /// What a primary knows when it looks after synchronous replication.
 #[derive(Clone, Copy, Debug)]
 pub struct SyncInput<'a> {
@@ -63,6 +72,8 @@ pub struct SyncInput<'a> {
     pub written: &'a str,
     /// Short work under way.
     pub in_flight: &'a BTreeSet<Task>,
+    /// What the other members have answered.
+    pub peers: &'a BTreeMap<MemberName, PeerAnswer>,
     /// The dynamic configuration.
     pub config: &'a ClusterConfig,
 }
@@ -99,6 +110,8 @@ pub enum SyncWait {
     Proof(Vec<String>),
     /// Strict mode, and no standby can be counted on: commits wait for those in the key, or for ever.
     NoStandby,
+    /// No standby streams, and commits wait for these, which are not known to be down.
+    Return(Vec<MemberName>),
 }
 
 /// A name as its member key spells it; names are compared without regard to case in PostgreSQL and in
@@ -140,22 +153,19 @@ pub fn step_on(input: &SyncInput<'_>, memory: &mut SyncMemory) -> SyncStep {
         return step;
     }
     let SyncInput {
-        me,
-        view,
-        sample,
-        config,
-        ..
+        me, view, config, ..
     } = *input;
     if !keeps_key(&view.sync, me) {
         return write_key(Names::new(), 0);
     }
     let in_force = InForce::read(input);
     let key = key_names(view);
-    let able = candidates(view, me, sample, config);
+    let able = memory.able(input);
     let wanted = usize::try_from(config.synchronous_node_count).unwrap_or(usize::MAX);
     let picked: Names = able.iter().take(wanted).map(|c| c.name.clone()).collect();
     if picked.is_empty()
-        && let Some(step) = hold_strictly(input, &in_force)
+        && let Some(step) =
+            hold_strictly(input, &in_force).or_else(|| memory.wait_for_return(input))
     {
         return step;
     }

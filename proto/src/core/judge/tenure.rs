@@ -6,7 +6,8 @@
 //! not say otherwise, the cluster is native. Only a leader changes that, in a transaction, so all members
 //! switch at one revision.
 
-use crate::config::Settings;
+use crate::config::garden::RESERVE_MIN;
+use crate::config::{NativeConfig, Settings};
 use crate::core::seen::{Armed, DataDir, HeldRecord, Memory, Observation, Process, Session, Sql};
 use crate::dcs::{ClusterView, LeaseRecord, RecordState};
 use crate::ids::{Epoch, MemberName};
@@ -59,28 +60,35 @@ pub struct Tenure {
 }
 
 impl Tenure {
-    fn new(epoch: Epoch, sent_at: MonoTime, length: Duration) -> Self {
+    fn new(epoch: Epoch, sent_at: MonoTime, length: Duration, reserve: Duration) -> Self {
         Self {
             epoch,
             sent_at,
             deadline: sent_at + length,
-            soft_deadline: sent_at + length.saturating_sub(reserve(length)),
+            soft_deadline: sent_at + length.saturating_sub(reserve),
         }
     }
 
     /// Under a compatible lease: the granted length less [`COMPATIBLE_MARGIN`]. The epoch is that
     /// of the last native tenure, so that it never goes back.
     pub fn compatible(session: &Session, epoch: Epoch) -> Self {
+        let length = session.ttl.saturating_sub(COMPATIBLE_MARGIN);
         Self::new(
             epoch,
             session.sent_at,
-            session.ttl.saturating_sub(COMPATIBLE_MARGIN),
+            length,
+            (length / 5).max(RESERVE_MIN),
         )
     }
 
     /// Under a record lease: `D = first send + L`.
-    pub fn native(held: &HeldRecord) -> Self {
-        Self::new(held.epoch, held.sent_at, held.length)
+    pub fn native(held: &HeldRecord, config: &NativeConfig) -> Self {
+        Self::new(
+            held.epoch,
+            held.sent_at,
+            held.length,
+            config.reserve(held.length),
+        )
     }
 
     /// Whether the last process is fenced before etcd can end this session, clocks running apart by 1000
@@ -102,11 +110,6 @@ impl Tenure {
             _ => self,
         }
     }
-}
-
-/// So long before the end of a lease PostgreSQL is stopped in order.
-pub fn reserve(length: Duration) -> Duration {
-    (length / 5).max(Duration::from_millis(500))
 }
 
 /// Whether the cluster leads by record.
@@ -180,7 +183,7 @@ fn own_record(o: &Observation, view: &ClusterView, s: &Settings) -> Option<Tenur
         && record.epoch == held.epoch
         // A member that is not of our kind may have taken `/leader` by its own rules; it has won.
         && view.leader_name().is_none_or(|name| *name == s.me);
-    ours.then(|| Tenure::native(held))
+    ours.then(|| Tenure::native(held, &s.cluster.native))
 }
 
 /// Whether a record with our name was written at another address. Its owner may be this member before it moved, or a copy

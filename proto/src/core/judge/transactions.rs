@@ -365,6 +365,19 @@ pub fn clear_failover(request: &FailoverRecord) -> Txn {
     )
 }
 
+/// The leader requests its own replacement, in the place of a switchover that is scheduled for later. The request names the
+/// leader, so that the candidate compares its WAL with the others' even if the leader is lost meanwhile (S3).
+pub fn request_failover(view: &ClusterView, s: &Settings, candidate: &MemberName) -> Txn {
+    let leads = Compare::Value(Key::Leader, s.me.as_str().to_owned());
+    let as_read = view.failover.as_ref();
+    let as_read = as_read.map(|request| Compare::Unchanged(Key::Failover, request.modified));
+    let value = FailoverRecord::value(Some(&s.me), Some(candidate), None);
+    Txn::when(
+        [leads].into_iter().chain(as_read).collect(),
+        vec![Op::put(Key::Failover, value)],
+    )
+}
+
 /// Names the candidate that the leader chose, so that all others leave the lock to it.
 pub fn name_candidate(request: &FailoverRecord, candidate: &MemberName) -> Txn {
     let value = FailoverRecord::value(request.leader.as_ref(), Some(candidate), None);

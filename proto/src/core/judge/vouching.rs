@@ -106,9 +106,9 @@ pub fn verdict(heard: &Heard, members: &[MemberName], question: u64) -> Option<b
 }
 
 /// The time between two heartbeats: a whole part of `every`, the time between two extensions of the lease, so that the
-/// leader wakes up once for both. It is less than half of `suspect_ms`; the rest is for a question and a challenge.
+/// leader wakes up once for both. It is less than half of the time of doubt; the rest is for a question and a challenge.
 pub fn heartbeat_every(config: &ClusterConfig, every: Duration) -> Duration {
-    let most = (u128::from(config.native.suspect_ms) * 5 / 12).max(1);
+    let most = (config.native.doubt().as_millis() * 5 / 12).max(1);
     let parts = u32::try_from(every.as_millis().div_ceil(most)).unwrap_or(u32::MAX);
     every / parts.max(1)
 }

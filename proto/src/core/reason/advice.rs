@@ -180,7 +180,7 @@ pub const ABOUT_RULES: &[(&str, &str, &str)] = &[
     (
         "paused-free",
         "",
-        "Run `gardenctl resume {scope}`, and a member takes over",
+        "Make sure that PostgreSQL of the last leader is down. Then run `gardenctl resume {scope}`, and a member takes over",
     ),
     (
         "race-unattended",
@@ -198,6 +198,11 @@ pub const ABOUT_RULES: &[(&str, &str, &str)] = &[
         "`gardenctl explain` says of each member whether it could take over, and why not",
     ),
     (
+        "step-aside",
+        "",
+        "Repair the disk or the machine of this member. It then comes back as a standby",
+    ),
+    (
         "handover-back",
         "",
         "Look why it does not receive everything in time, then request the switchover again",
@@ -205,7 +210,7 @@ pub const ABOUT_RULES: &[(&str, &str, &str)] = &[
     (
         "lease-spent",
         "",
-        "Bring etcd back. If etcd is well, this machine or its agent has stood still. PostgreSQL needs nothing",
+        "If the log says that this agent did not run, relieve the machine or raise garden.patience. Otherwise bring etcd back",
     ),
     ("failsafe", "", "Bring etcd back. PostgreSQL needs nothing"),
     (
@@ -319,7 +324,7 @@ mod tests {
         "clone", "recopy", "recover-primary", "crash-ask", "crash-failover", "start-for-promotion",
         "start-standby", "start-alone", "starting", "leading", "inherit",
         "arm-first", "promote", "prepare-promotion", "promotion-pending", "releasing",
-        "handover-prepare", "handover-stop", "handover-wait", "lost-lock", "no-lock",
+        "handover-prepare", "handover-stop", "handover-wait", "handover-kill", "lost-lock", "no-lock",
         "restart", "race-ask", "race-claim", "race-candidate", "race-leave",
         "race-backoff", "following", "change-upstream", "restart-timeline", "copy-slots", "check-lineage",
         "rewind", "wait-checkpoint", "copy-anew", "reinitialize", "standby-leading",

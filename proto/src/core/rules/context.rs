@@ -2,9 +2,9 @@
 
 use crate::config::Settings;
 use crate::core::decision::{Action, LogLevel, WantedConf};
-use crate::core::judge::election;
 use crate::core::judge::slots::SlotInput;
 use crate::core::judge::tenure::{self, Lock, Tenure};
+use crate::core::judge::{election, health};
 use crate::core::seen::{
     FailsafeCaller, Job, Memory, Observation, Outcome, Process, Sql, SqlSample, Task, TaskResult,
     Upstream,
@@ -131,6 +131,21 @@ impl<'a> Context<'a> {
     /// Where the WAL of a primary ends whose stop has come so far that nothing is left of it that may write (S10).
     pub fn only_archives(&self) -> Option<(Timeline, Lsn)> {
         self.seen.job.as_ref()?.ended
+    }
+
+    /// Whether this primary has been unable to work for `garden.primary_stall_timeout`.
+    pub fn has_stalled_too_long(&self) -> bool {
+        let (config, now) = (&self.settings.cluster, self.seen.now);
+        let trouble = health::trouble(&self.seen.health, config, now);
+        trouble
+            .and_then(|trouble| health::takeover_at(trouble, config))
+            .is_some_and(|at| now >= at)
+    }
+
+    /// Whether every process of PostgreSQL has been killed. Some may remain, waiting for a disk in the kernel.
+    pub fn is_killed(&self) -> bool {
+        let bound = Duration::from_millis(self.settings.cluster.native.fence_ms);
+        (self.seen.guardian.killing_since).is_some_and(|at| self.seen.now >= at + bound)
     }
 
     pub fn push(&mut self, action: Action) {

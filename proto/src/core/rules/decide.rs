@@ -8,22 +8,21 @@
 
 use super::context::Context;
 use super::lead::{promotion, recovered};
-use super::steps::{ask, claim, doubt, epochs, guard, outdated, release, standing, stop};
+use super::steps::{ask, claim, doubt, epochs, outdated, release, stalls, standing, stop};
 use super::{
-    down, empty, finished, follow, handover, housekeeping, inherit, lead, race, requests, shutdown,
+    down, empty, finished, follow, handover, health, housekeeping, inherit, lead, lease_goal, race,
+    requests, shutdown,
 };
 use crate::config::Settings;
-use crate::core::decision::{Action, Decision, LeaseGoal, Standing};
+use crate::core::decision::{Action, Decision, Standing};
 use crate::core::judge::old_store::{Elsewhere, lives_elsewhere};
-use crate::core::judge::tenure::{self, Lock, Tenure, Unknown};
-use crate::core::judge::{failsafe, protocol, vouching};
+use crate::core::judge::tenure::{Lock, Tenure, Unknown};
 use crate::core::reason::Reason;
 use crate::core::seen::{
-    Armed, DataDir, Job, Memory, Observation, Process, RunningJob, Sql, StopMode, StopReason,
-    SyncMemory, Upstream,
+    DataDir, Job, Memory, Observation, Process, RunningJob, Sql, StopMode, StopReason, SyncMemory,
+    Upstream,
 };
-use crate::dcs::{PgRole, RecordState};
-use crate::ids::Revision;
+use crate::dcs::PgRole;
 use std::borrow::Cow;
 use std::time::Duration;
 
@@ -38,6 +37,8 @@ pub fn decide(o: &Observation, memory: &Memory, s: &Settings) -> (Decision, Memo
     requests::take_note(&mut cx);
     epochs::note_epoch(&mut cx);
     outdated::take_note(&mut cx);
+    stalls::take_note(&mut cx);
+    health::take_note(&mut cx);
     let record = cx.view().and_then(|view| view.record.as_ref());
     let record = record.map(|entry| entry.modified);
     cx.memory.race.look(cx.lock == Lock::Free, record);
@@ -52,7 +53,7 @@ pub fn decide(o: &Observation, memory: &Memory, s: &Settings) -> (Decision, Memo
     doubt::watch_leader(&mut cx);
     housekeeping::housekeeping(&mut cx);
     housekeeping::forget_what_is_over(&mut cx);
-    let goal = lease_goal(&mut cx);
+    let goal = lease_goal::lease_goal(&mut cx);
     // Level-triggered and cheap to repeat, so it comes with every decision, before everything else.
     cx.actions.insert(0, Action::Hold(goal.clone()));
     cx.memory.last_rule = Cow::Borrowed(reason.rule());
@@ -88,59 +89,6 @@ fn greet(cx: &mut Context) {
     }
 }
 
-fn lease_goal(cx: &mut Context) -> LeaseGoal {
-    let ttl = cx.settings.cluster.timing.ttl();
-    let Some(tenure) = cx.tenure().filter(|_| cx.keep_leading) else {
-        return LeaseGoal::Session { ttl };
-    };
-    let outlasts = |armed: &Armed| armed.epoch != tenure.epoch && armed.deadline > tenure.deadline;
-    if cx.seen.guardian.armed.as_ref().is_some_and(outlasts) && cx.is_native() {
-        // The deadline of the compatible lease before, which is longer. Others wait that long only
-        // until the record is renewed for the first time, so the guardian comes first.
-        guard::armed(cx, &tenure);
-        return LeaseGoal::Session { ttl };
-    }
-    let native = &cx.settings.cluster.native;
-    let Some(view) = cx.view() else {
-        return LeaseGoal::Leader { ttl };
-    };
-    let (length, renew) = (
-        Duration::from_millis(native.lease_ms),
-        Duration::from_millis(native.renew_ms),
-    );
-    let record = view.record.as_ref().map(|entry| &entry.record);
-    // An absent member may be the reason why the record is not quiet, and would wait a week for a quiet one.
-    let was_quiet = record.is_some_and(|record| record.challenge_ms.is_some());
-    let all_known = was_quiet || failsafe::absent(view).next().is_none();
-    let quiet = native.quiet_lease && protocol::all_challenge(view) && all_known;
-    let (every, heartbeat, vouched) = if quiet {
-        // Nobody waits for a check: who doubts the leader asks it.
-        let (config, every) = (&cx.settings.cluster, renew.max(length / 4));
-        let heartbeat = vouching::heartbeat_every(config, every);
-        (every, heartbeat, vouching::vouched_for(config, view))
-    } else {
-        (renew, Duration::ZERO, Duration::ZERO)
-    };
-    match &view.record {
-        Some(entry) if entry.record.state == RecordState::Held => LeaseGoal::Record {
-            ttl,
-            epoch: tenure.epoch,
-            length,
-            wait: Duration::from_millis(native.wait_ms),
-            every,
-            members: epochs::record_members(cx),
-            quiet,
-            challenged: match entry.record.challenger {
-                Some(_) => entry.modified,
-                None => Revision::default(),
-            },
-            heartbeat,
-            vouched,
-        },
-        _ => LeaseGoal::Leader { ttl },
-    }
-}
-
 fn judge(cx: &mut Context) -> Reason {
     if cx.seen.postgres.process == Process::Gone || cx.sample().is_some_and(|s| s.in_recovery) {
         // What was proved about standbys was proved for a running primary.
@@ -163,6 +111,9 @@ fn judge(cx: &mut Context) -> Reason {
     }
     if cx.seen.job.is_some() {
         return during_job(cx);
+    }
+    if let Some(reason) = handover::after_kill(cx).or_else(|| health::step_aside(cx)) {
+        return reason;
     }
     if !matches!(cx.seen.postgres.data_dir, DataDir::Unreadable(_)) {
         cx.memory.server.unreadable_since = None;
@@ -482,7 +433,8 @@ fn blind(cx: &mut Context) -> Reason {
     }
     // Our record is gone, and etcd does not say yet why. Where it was emptied, we lead on as soon as it does. The lease
     // that we had still counts: nobody leads before its end whom our standbys have not let (S2).
-    let reserve = tenure::reserve(Duration::from_millis(cx.settings.cluster.native.lease_ms));
+    let native = &cx.settings.cluster.native;
+    let reserve = native.reserve(Duration::from_millis(native.lease_ms));
     let armed = cx.seen.guardian.armed.map(|armed| armed.deadline);
     if let Some(deadline) = armed.filter(|at| cx.is_primary() && cx.seen.now + reserve < *at) {
         cx.wake(deadline - reserve);

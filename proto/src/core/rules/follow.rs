@@ -2,6 +2,7 @@
 
 pub mod logical_slots;
 mod quorum_failover;
+mod suspicion;
 mod switchover;
 
 use super::context::Context;
@@ -15,7 +16,7 @@ use crate::ids::MemberName;
 use std::time::Duration;
 
 /// A WAL receiver that waits longer for the first answer of its source waits for a connection that is gone, or for
-/// packets that are sent again ever more rarely. Twice what we let one wait that streams (`wal_receiver_timeout`).
+/// packets that are sent again ever more rarely.
 const CONNECT_LIMIT: Duration = Duration::from_secs(10);
 
 pub fn decide(cx: &mut Context, leader: &MemberName) -> Reason {

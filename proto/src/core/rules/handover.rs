@@ -10,11 +10,17 @@
 //! nobody waits for that. A request that cannot be begun soon is refused, with the reason; none is carried out later,
 //! when nobody expects it.
 
+mod admission;
+mod kill;
+
+pub use kill::after_kill;
+
+use self::admission::{Admit, admissible, is_planned};
 use super::context::Context;
 use super::steps::{ask, release};
 use crate::core::decision::{Action, LogLevel};
 use crate::core::judge::tenure::Lock;
-use crate::core::judge::{election, transactions};
+use crate::core::judge::transactions;
 use crate::core::reason::Reason;
 use crate::core::seen::{Handover, Job, Refusal, RunningJob, Sql, StopMode, StopReason, Task};
 use crate::dcs::{FailoverRecord, PgRole};
@@ -139,62 +145,7 @@ fn recovering_since(cx: &Context) -> Option<MonoTime> {
     }
 }
 
-fn lets_nobody_in(cx: &Context) -> bool {
-    cx.alive() && cx.seen.postgres.sql == Sql::Silent
-}
-
-enum Admit {
-    Now,
-    Later,
-    Clear(String),
-}
-
-fn admissible(cx: &mut Context, record: &FailoverRecord) -> Admit {
-    if let Some(schedule) = &record.scheduled_at {
-        let Some(at) = schedule.at else {
-            return Admit::Clear(format!("{:?} is no point in time", schedule.text));
-        };
-        if cx.paused() {
-            return Admit::Later;
-        }
-        let left = cx.seen.wall.millis_until(at);
-        if left > 0 {
-            let left = Duration::from_millis(left.unsigned_abs());
-            cx.wake_in(left.min(cx.settings.cluster.timing.loop_wait()));
-            return Admit::Later;
-        }
-        let late = Duration::from_millis(left.unsigned_abs());
-        if late > election::lateness_max(&cx.settings.cluster) {
-            return Admit::Clear(format!("the scheduled time {} has passed", schedule.text));
-        }
-    }
-    if record
-        .leader
-        .as_ref()
-        .is_some_and(|leader| *leader != cx.settings.me)
-    {
-        return Admit::Clear("it names another leader".into());
-    }
-    if record.is_switchover() && cx.settings.cluster.is_synchronous() && lets_nobody_in(cx) {
-        // S3: whoever is promoted must first be told for whom commits wait, over a login of its agent. A password that was
-        // changed in SQL alone is wrong on every member, and then nobody could lead.
-        return Admit::Clear(
-            "the leader's agent cannot log in to PostgreSQL, and with synchronous commits the next one's has to: mend the \
-             login first, or use failover"
-                .into(),
-        );
-    }
-    if record.candidate.as_ref() == Some(&cx.settings.me) {
-        return Admit::Clear("we are the candidate, and lead already".into());
-    }
-    if record.candidate.is_none() && cx.paused() {
-        return Admit::Clear("in pause only a named candidate can take over".into());
-    }
-    Admit::Now
-}
-
-fn prepare(cx: &mut Context, record: &FailoverRecord) -> Option<Reason> {
-    cx.probe(Duration::from_millis(50));
+fn remember(cx: &mut Context, record: &FailoverRecord) {
     let now = cx.seen.now;
     let fresh = cx
         .memory
@@ -209,7 +160,7 @@ fn prepare(cx: &mut Context, record: &FailoverRecord) -> Option<Reason> {
         let since = chosen.map_or(now, |h| h.since);
         cx.memory.handover = Some(Handover {
             request: record.modified,
-            switchover: record.is_switchover(),
+            switchover: is_planned(cx, record),
             candidate: record.candidate.clone(),
             since,
             written: cx.sample().map_or(Lsn::NONE, |s| s.flush_lsn),
@@ -218,8 +169,15 @@ fn prepare(cx: &mut Context, record: &FailoverRecord) -> Option<Reason> {
             ended_at: None,
             recovering: false,
             given_up: false,
+            killed: false,
         });
     }
+}
+
+fn prepare(cx: &mut Context, record: &FailoverRecord) -> Option<Reason> {
+    cx.probe(Duration::from_millis(50));
+    let now = cx.seen.now;
+    remember(cx, record);
     let since = cx.memory.handover.as_ref().map_or(now, |h| h.since);
     let peers = ask::peers(cx);
     if peers.is_empty() {
@@ -293,7 +251,7 @@ fn stop(cx: &mut Context, record: &FailoverRecord, candidate: &MemberName) -> Re
         cx.log(LogLevel::Warning, text);
     }
     cx.memory.rejoin.doubt();
-    let why = if record.is_switchover() {
+    let why = if is_planned(cx, record) {
         StopReason::Switchover
     } else {
         StopReason::ManualFailover
@@ -306,7 +264,7 @@ fn stop(cx: &mut Context, record: &FailoverRecord, candidate: &MemberName) -> Re
             true => StopMode::Immediate,
             false => StopMode::Fast,
         },
-        checkpoint_first: answers,
+        checkpoint_first: answers && why == StopReason::Switchover,
         timeout: limit.or((!answers).then_some(SILENT_STOP_LIMIT)),
         why,
     });
@@ -317,7 +275,9 @@ fn stop(cx: &mut Context, record: &FailoverRecord, candidate: &MemberName) -> Re
 
 /// A stop for a hand-over has written the end of its WAL; what is left of PostgreSQL archives and sends.
 pub fn during_stop(cx: &mut Context, running: &RunningJob) -> Option<Reason> {
-    let end = running.ended?;
+    let Some(end) = running.ended.filter(|_| !kill::is_ordered(cx)) else {
+        return kill::during_stop(cx);
+    };
     if !matches!(cx.lock, Lock::Mine(_)) {
         return nobody_comes(cx, running);
     }
@@ -400,7 +360,7 @@ fn after_stop(cx: &mut Context) -> Reason {
         return Reason::Releasing;
     };
     if cx.settings.cluster.standby_cluster.is_some()
-        || (handover.recovering && handover.shutdown.is_none())
+        || (handover.recovering && handover.switchover && handover.shutdown.is_none())
     {
         // A standby's stop has no end of WAL, and what it has, its remote primary has. Where that
         // of a server ends which did not recover, nobody knows: the candidate was compared with
@@ -408,8 +368,11 @@ fn after_stop(cx: &mut Context) -> Reason {
         return release::begin(cx, None, Reason::Releasing);
     }
     let (Some((_, end)), Some(ended)) = (handover.shutdown, handover.ended_at) else {
-        // It did not stop in order: recover, hand over later.
-        return back(cx, &candidate);
+        // It did not stop in order. A switchover must lose nothing, so the server recovers first.
+        return match handover.switchover {
+            true => back(cx, &candidate),
+            false => kill::begin(cx),
+        };
     };
     if handover.given_up {
         return back(cx, &candidate);

@@ -19,11 +19,13 @@ mod down;
 mod empty;
 mod follow;
 mod lead;
+mod lease_goal;
 mod race;
 mod shutdown;
 
 // What every decision does besides: before the branches, and after them.
 mod finished;
+mod health;
 mod housekeeping;
 
 pub(super) mod decide;

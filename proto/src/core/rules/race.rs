@@ -1,8 +1,10 @@
 //! Nobody leads: may we take the lock?
 
 mod answers;
+mod unattended;
 mod unknown_etcd;
 
+use self::unattended::{streams_from_last_leader, unattended, unattended_primary};
 use super::context::Context;
 use super::handover;
 use super::steps::{ask, claim, epochs, outdated, stop};
@@ -10,7 +12,7 @@ use crate::core::decision::{Action, LogLevel};
 use crate::core::judge::election::{Race, Verdict};
 use crate::core::judge::{election, failsafe, lag, transactions};
 use crate::core::reason::Reason;
-use crate::core::seen::{Failure, Job, JobEnd, Leading, PeerAnswer, SqlSample, Task, Upstream};
+use crate::core::seen::{Failure, Job, JobEnd, Leading, PeerAnswer, SqlSample, Task};
 use crate::dcs::{ClusterView, Initialize, PgRole, RecordState, SyncRecord};
 use crate::ids::MemberName;
 use crate::time::MonoTime;
@@ -170,30 +172,6 @@ fn paused(cx: &mut Context, sample: &SqlSample, since: MonoTime) -> Reason {
     unattended(cx, sample, since).unwrap_or(Reason::PausedFree)
 }
 
-/// S13: a pause leaves a primary running whose agent has ended, and nothing ends that primary when the pause does. As long
-/// as it sends us WAL, nobody takes its place, unless an operator insists.
-fn unattended(cx: &Context, sample: &SqlSample, since: MonoTime) -> Option<Reason> {
-    let leader = unattended_primary(cx, sample, since).filter(|_| !cx.is_named())?;
-    Some(Reason::Unattended { leader })
-}
-
-fn unattended_primary(cx: &Context, sample: &SqlSample, since: MonoTime) -> Option<MemberName> {
-    let record = cx.view().and_then(|view| view.record.as_ref());
-    let wait = record.map_or(0, |entry| entry.record.wait_ms());
-    let wait = wait.max(cx.settings.cluster.native.wait_ms);
-    // A lock that nobody released becomes free so long after the pause.
-    let freed = Duration::from_millis(wait) + Duration::from_secs(1);
-    let in_pause = cx.paused() || cx.memory.paused_at.is_some_and(|at| since <= at + freed);
-    let receiver = sample.receiver.as_ref();
-    let streams = receiver.is_some_and(|receiver| receiver.status == "streaming");
-    let Upstream::Member { name, .. } = &cx.seen.postgres.conf.upstream else {
-        return None;
-    };
-    let led = cx.memory.last_locked.as_ref()?.leader.as_ref() == Some(name);
-    let writes = led && cx.settings.cluster.standby_cluster.is_none();
-    (in_pause && streams && writes).then(|| name.clone())
-}
-
 /// `primary_race_backoff`: a standby that still receives WAL waits before it races.
 fn race_backoff(cx: &mut Context, sample: &SqlSample) -> Option<Reason> {
     let backoff = cx.settings.cluster.primary_race_backoff;
@@ -239,12 +217,7 @@ fn contest(cx: &mut Context, sample: &SqlSample, since: MonoTime) -> Reason {
         claim::claim(cx);
         return Reason::ClaimAsCandidate;
     }
-    let mut peers = election::peers_to_ask(&race);
-    let owner = view.record.as_ref().map(|entry| &entry.record.owner);
-    if owner == Some(&cx.settings.me) && cx.is_native() {
-        // S23: if etcd was restored, its `/sync` does not name the members that know of a later leader.
-        peers.extend(ask::peers(cx));
-    }
+    let peers = peers_to_ask(cx, &race, sample);
     let Some(again) = answers::asked(cx, peers, since) else {
         return Reason::AskPeers;
     };
@@ -272,6 +245,30 @@ fn contest(cx: &mut Context, sample: &SqlSample, since: MonoTime) -> Reason {
         ..race
     });
     settle(cx, since, verdict)
+}
+
+fn peers_to_ask(cx: &Context, race: &Race<'_>, sample: &SqlSample) -> BTreeMap<MemberName, String> {
+    let Race { view, last, .. } = race;
+    let mut peers = election::peers_to_ask(race);
+    let owner = view.record.as_ref().map(|entry| &entry.record.owner);
+    if owner == Some(&cx.settings.me) && cx.is_native() {
+        // S23: if etcd was restored, its `/sync` does not name the members that know of a later leader.
+        peers.extend(ask::peers(cx));
+    }
+    if let Some(leader) = streams_from_last_leader(cx, sample).filter(|_| cx.is_native()) {
+        // For `unattended`, also after its key has expired.
+        let listed = view
+            .failsafe
+            .as_ref()
+            .and_then(|list| list.members.get(&leader));
+        peers.extend(
+            last.members
+                .get(&leader)
+                .or(listed)
+                .map(|url| (leader.clone(), url.clone())),
+        );
+    }
+    peers
 }
 
 /// The view without a request that is not due, and without what a restored etcd says about the past.

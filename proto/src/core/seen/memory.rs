@@ -16,6 +16,7 @@ mod rejoin;
 mod requests;
 mod server;
 mod slots;
+mod stalls;
 mod suspicion;
 mod sync;
 
@@ -31,10 +32,11 @@ pub use rejoin::{Rejoin, RewindState};
 pub use requests::{Asked, Requests};
 pub use server::{Server, Starts};
 pub use slots::{LogicalSlots, SlotMemory};
+pub use stalls::Stalls;
 pub use suspicion::Suspicion;
-pub use sync::SyncMemory;
+pub use sync::{Progress, SyncMemory};
 
-use crate::dcs::{ClusterView, PgRole};
+use crate::dcs::{ClusterView, PgRole, Trouble};
 use crate::ids::{Epoch, JobId, MemberName};
 use crate::time::MonoTime;
 use crate::wal::Timeline;
@@ -71,6 +73,12 @@ pub struct Memory {
     pub paused_at: Option<MonoTime>,
     /// Since when we ask to be let out of synchronous duty, because the agent ends.
     pub leaving_sync: Option<MonoTime>,
+    /// Stalls that this member has survived.
+    #[serde(default)]
+    pub stalls: Stalls,
+    /// What was wrong with this member's machine at the last decision.
+    #[serde(default)]
+    pub trouble: Option<Trouble>,
 
     /// Our PostgreSQL as a process.
     #[serde(flatten)]

@@ -3,7 +3,7 @@
 //! Every fact says how old it is where that matters, and "unknown" is a value of its own, never the
 //! same as "none" (S11).
 
-use super::{Finished, Job, LocalPostgres, Wishes};
+use super::{Finished, Health, Job, LocalPostgres, Wishes};
 use crate::dcs::txn::TxnOutcome;
 use crate::dcs::{ClusterView, FencePromise};
 use crate::ids::{Epoch, JobId, LeaseId, MemberName, Revision, SystemId};
@@ -27,6 +27,9 @@ pub struct Observation {
     pub dcs: Dcs,
     /// What the local PostgreSQL looks like.
     pub postgres: LocalPostgres,
+    /// Whether its disks and its postmaster work.
+    #[serde(default)]
+    pub health: Health,
     /// What the guardian says.
     pub guardian: Guardian,
     /// The long work under way.
@@ -140,6 +143,9 @@ pub struct Guardian {
     /// The highest epoch that it knows of, from us or from an agent before us: it takes no lower one.
     #[serde(default)]
     pub epoch: Epoch,
+    /// When it confirmed an order to kill every process, until none is left. It cannot be taken back.
+    #[serde(default)]
+    pub killing_since: Option<MonoTime>,
 }
 
 /// A deadline that the guardian confirmed.
@@ -273,12 +279,27 @@ pub struct HeartbeatSeen {
 }
 
 /// What a peer answered to `GET <api_url>`.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct PeerAnswer {
     /// When the question was sent.
     pub asked_at: MonoTime,
     /// The answer; `None` when there was none in time.
     pub status: Option<PeerStatus>,
+    /// Without an answer: what became of the connection.
+    #[serde(default)]
+    pub host: Host,
+}
+
+/// What a connection to the REST port shows of a member that does not answer.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Host {
+    /// Nothing: the machine or the network may be down, or may have stalled.
+    #[default]
+    Silent,
+    /// The machine runs and refuses the connection, so the agent is dead.
+    Refuses,
+    /// The kernel accepts the connection, so the agent exists and is slow or frozen.
+    Accepts,
 }
 
 /// The part of a peer's answer that an election reads. No `xlog` in the answer

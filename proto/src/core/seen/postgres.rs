@@ -281,6 +281,19 @@ pub struct LocalPostgres {
     pub time_promised: TimePromised,
 }
 
+/// Checks of a running PostgreSQL that its monitoring query cannot make. All `None`: nothing is wrong.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Health {
+    /// Since when a small write to its disks has been hanging or failing.
+    pub cannot_write_since: Option<MonoTime>,
+    /// Since when a connection has been waiting for the postmaster.
+    pub no_session_since: Option<MonoTime>,
+    /// Since when one of its disks has had no room for a WAL segment.
+    pub full_since: Option<MonoTime>,
+    /// Since when one of its disks has been nearly full.
+    pub nearly_full_since: Option<MonoTime>,
+}
+
 /// What the disk knows of time that was promised to a primary without etcd (S20).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TimePromised {

@@ -31,6 +31,54 @@ pub struct Capabilities {
     pub challenge: bool,
 }
 
+/// What is wrong with the machine of a member whose PostgreSQL runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Trouble {
+    /// Writes to its disk hang or fail.
+    CannotWrite,
+    /// Its postmaster is stopped or hangs.
+    NoSessions,
+    /// Its disk has no room for a WAL segment.
+    DiskFull,
+    /// Its disk has little room left. Everything still works.
+    DiskNearlyFull,
+}
+
+impl Trouble {
+    /// Whether clients of this member fail or wait.
+    pub fn is_outage(self) -> bool {
+        self != Self::DiskNearlyFull
+    }
+
+    /// Whether PostgreSQL cannot even stop in order.
+    pub fn hangs(self) -> bool {
+        matches!(self, Self::CannotWrite | Self::NoSessions)
+    }
+
+    /// What an operator can do.
+    pub fn advice(self) -> &'static str {
+        match self {
+            Self::CannotWrite => "Check the storage below the data directory and pg_wal",
+            Self::NoSessions => "Check whether the postmaster is stopped, or cannot write its log",
+            Self::DiskFull | Self::DiskNearlyFull => {
+                "Enlarge the file system, or remove other files from it, but nothing in pg_wal"
+            }
+        }
+    }
+}
+
+impl std::fmt::Display for Trouble {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Self::CannotWrite => "writes to the disk of PostgreSQL hang or fail",
+            Self::NoSessions => "PostgreSQL accepts no new session",
+            Self::DiskFull => "the disk of PostgreSQL is full",
+            Self::DiskNearlyFull => "the disk of PostgreSQL is nearly full",
+        })
+    }
+}
+
 /// The value of `/members/<name>`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct MemberRecord {
@@ -72,6 +120,9 @@ pub struct MemberRecord {
     pub pause: bool,
     /// Ours only.
     pub capabilities: Option<Capabilities>,
+    /// What is wrong with its machine; ours only.
+    #[serde(default)]
+    pub trouble: Option<Trouble>,
 }
 
 impl MemberRecord {
@@ -114,6 +165,9 @@ impl MemberRecord {
             capabilities: map
                 .get("garden")
                 .and_then(|v| Capabilities::deserialize(v).ok()),
+            trouble: map
+                .get("garden_trouble")
+                .and_then(|v| Trouble::deserialize(v).ok()),
         })
     }
 
@@ -170,6 +224,7 @@ impl MemberRecord {
         put("scheduled_restart", self.scheduled_restart.clone());
         put("pause", self.pause.then_some(Value::Bool(true)));
         put("garden", self.capabilities.map(|c| json!(c)));
+        put("garden_trouble", self.trouble.map(|t| json!(t)));
         Value::Object(map).to_string()
     }
 

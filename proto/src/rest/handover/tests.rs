@@ -146,6 +146,7 @@ fn one_good_candidate_is_enough() {
         let answer = |status| PeerAnswer {
             asked_at: MonoTime(0),
             status,
+            ..PeerAnswer::default()
         };
         let names = (0..).map(|n: u32| MemberName::new(n.to_string()));
         request.judge(&names.zip(list.into_iter().map(answer)).collect())

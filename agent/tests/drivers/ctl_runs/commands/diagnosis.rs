@@ -114,9 +114,8 @@ pub fn healthy(stage: &Stage) {
 async fn the_doctor_finds_nothing_in_a_healthy_cluster_and_fails_on_serious_problems() {
     let stage = usual().await;
     healthy(&stage);
-    // Without these settings the doctor tells Patroni members what will change when garden-agent replaces them.
-    let config = r#"{"synchronous_mode":false,"garden":{"profile":"fast"},"postgresql":{"parameters":
-        {"wal_sender_timeout":"60s","wal_receiver_timeout":"60s","wal_retrieve_retry_interval":"5s"}}}"#;
+    // Without this setting the doctor tells Patroni members what will change when garden-agent replaces them.
+    let config = r#"{"synchronous_mode":false,"garden":{"patience":"4s"}}"#;
     stage.put(&stage.usual_but(&[("config", config)])).await;
     let outcome = stage.gardenctl(&["doctor"], "");
     let line = "No problems found in cluster demo (gd-a, gd-b, gd-c); --all shows what was checked";
@@ -430,6 +429,6 @@ async fn explain_names_the_time_until_a_failover() {
     keys.extend(members);
     stage.put(&keys).await;
     let outcome = stage.gardenctl(&["explain"], "");
-    let line = "if gd-a is lost, gd-b can take over, within about 2 s";
+    let line = "if gd-a is lost, gd-b can take over, within about 5 s";
     assert!(outcome.stdout.contains(line), "{outcome:?}");
 }

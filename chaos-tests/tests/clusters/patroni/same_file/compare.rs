@@ -9,8 +9,6 @@ use std::path::Path;
 type Meant = (&'static str, &'static str, &'static str, &'static str);
 
 const EXPLAINED: &[Meant] = &[
-    ("wal_receiver_timeout", "60000", "5000", SOONER),
-    ("wal_sender_timeout", "60000", "5000", SOONER),
     ("wal_retrieve_retry_interval", "5000", "250", SOONER),
     (
         "primary_conninfo",
@@ -43,8 +41,7 @@ const EXPLAINED: &[Meant] = &[
         "a standby has names in force, so that a promotion by hand acknowledges nothing alone",
     ),
 ];
-const SOONER: &str =
-    "servers notice within seconds that the other is gone, unless the owner says otherwise";
+const SOONER: &str = "a standby connects again at once after a restart of the primary, unless the owner says otherwise";
 
 fn why(item: &str, theirs: &str, ours: &str) -> Option<&'static str> {
     let fits = |(what, a, b, _): &&Meant| {

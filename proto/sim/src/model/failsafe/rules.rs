@@ -211,6 +211,7 @@ pub fn claim(model: &Failsafe, state: &State, n: u8) -> Option<Sent> {
             let answer = PeerAnswer {
                 asked_at: NOW,
                 status: None,
+                ..PeerAnswer::default()
             };
             o.peers.insert(peer, answer);
         }

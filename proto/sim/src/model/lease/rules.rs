@@ -346,6 +346,6 @@ pub fn fences(armed: Option<(u8, i8)>) -> bool {
 
 /// The deadline of a hold is what the real tenure says.
 pub fn left(hold: &Hold) -> u8 {
-    let tenure = Tenure::native(&held(hold));
+    let tenure = Tenure::native(&held(hold), &Default::default());
     u8::try_from(NOW.until(tenure.deadline).as_nanos() / TICK.as_nanos()).unwrap()
 }

@@ -155,7 +155,7 @@ fn build(model: &Switch, n: u8, ask: Ask, node: &Node, highest: u8) -> Option<Tx
             &session(model, node.session?),
         )),
         Ask::GoCompatible => {
-            let tenure = Tenure::native(&held(model, node.hold?));
+            let tenure = Tenure::native(&held(model, node.hold?), &Default::default());
             let outlasts = tenure.ends_before(&session(model, node.session?), &s);
             let may = outlasts || model.is(Mutation::SessionNeedNotOutlast);
             may.then(|| transactions::go_compatible(&view, &s))

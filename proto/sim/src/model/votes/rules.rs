@@ -206,6 +206,7 @@ fn stand(model: &Votes, store: &Store, n: u8, wal: &Wal, answers: &Answers) -> b
             let answer = PeerAnswer {
                 asked_at: MonoTime(1),
                 status: Some(status),
+                ..PeerAnswer::default()
             };
             Some((name(peer), answer))
         })
@@ -339,6 +340,7 @@ fn take_key(model: &Votes, state: &State, n: u8) -> Option<Step> {
         ..SqlSample::default()
     };
     let input = SyncInput {
+        peers: &Default::default(),
         now: MonoTime(1),
         me: &s.me,
         view: &view,

@@ -4,7 +4,7 @@ use super::{is_near, lag, needs_votes, preference, site_of, sync_active};
 use crate::cluster_table::megabytes;
 use crate::config::{ClusterConfig, Tags};
 use crate::core::seen::PeerAnswer;
-use crate::dcs::ClusterView;
+use crate::dcs::{ClusterView, Trouble};
 use crate::ids::MemberName;
 use crate::wal::{Lsn, Timeline};
 use serde::{Deserialize, Serialize};
@@ -52,6 +52,8 @@ pub enum Unfit {
     Behind(u64),
     /// It is on an older timeline than the cluster.
     OldTimeline(Option<Timeline>),
+    /// It could take no writes.
+    Troubled(Trouble),
 }
 
 impl std::fmt::Display for Unfit {
@@ -68,6 +70,7 @@ impl std::fmt::Display for Unfit {
                 megabytes(*bytes).max(1)
             ),
             Self::OldTimeline(_) => f.write_str("is on an older timeline"),
+            Self::Troubled(trouble) => write!(f, "reports that {trouble}"),
         }
     }
 }
@@ -133,6 +136,9 @@ fn unfit(question: &Handover<'_>, name: &MemberName) -> Option<Unfit> {
     let member = view.member(name)?;
     if Tags(member.tags.clone()).nofailover() {
         return Some(Unfit::NoFailover);
+    }
+    if let Some(trouble) = member.trouble.filter(|trouble| trouble.is_outage()) {
+        return Some(Unfit::Troubled(trouble));
     }
     if member.api_url.is_none() {
         return Some(Unfit::NoAddress);

@@ -64,6 +64,7 @@ impl Situation {
         let empty = PeerAnswer {
             asked_at: MonoTime(0),
             status: Some(PeerStatus::default()),
+            ..PeerAnswer::default()
         };
         self.answers
             .entry(name.into())

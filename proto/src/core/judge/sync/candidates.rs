@@ -75,7 +75,7 @@ pub fn candidates(
     found
 }
 
-fn may_be_synchronous(member: &MemberRecord) -> bool {
+pub(super) fn may_be_synchronous(member: &MemberRecord) -> bool {
     member.is_running() && !Tags(member.tags.clone()).nosync()
 }
 

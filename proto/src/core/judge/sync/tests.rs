@@ -43,10 +43,14 @@ fn a_key_of_another_leader_is_taken_over_empty() {
 }
 
 #[test]
-fn a_lost_standby_unblocks_commits_at_once() {
+fn the_last_standby_is_waited_for_until_ttl() {
     let mut w = world(ON(), &["a"]);
     w.run();
     w.lose("a");
+    for _ in 0..2 {
+        assert_eq!(w.step(), SyncStep::Wait(SyncWait::Return(vec!["a".into()])));
+        w.pass(w.config.timing.ttl() / 2);
+    }
     assert_eq!(
         w.run(),
         [key(&[]), names("")],

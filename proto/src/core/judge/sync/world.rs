@@ -155,6 +155,7 @@ impl World {
         let mut memory = self.memory.clone();
         let step = (self.rules)(
             &SyncInput {
+                peers: &Default::default(),
                 now: self.now,
                 me: &me,
                 view: &self.view,

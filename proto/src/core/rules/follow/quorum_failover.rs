@@ -14,13 +14,14 @@
 //! member that has not streamed in this epoch has no vote. After `F` has promised, fewer than `k` of
 //! `S` can still acknowledge. Clocks play no part (S3).
 
+use super::suspicion;
 use crate::core::decision::Action;
 use crate::core::judge::promises::{may_vote, needed, not_applicable, of_a_leader, takeover_set};
 use crate::core::judge::{election, transactions};
 use crate::core::reason::Reason;
 use crate::core::rules::context::Context;
-use crate::core::rules::steps::{ask, claim, doubt, epochs, outdated, withdraw};
-use crate::core::seen::{SqlSample, Suspicion, Task, TaskResult};
+use crate::core::rules::steps::{claim, doubt, epochs, outdated, withdraw};
+use crate::core::seen::{SqlSample, Suspicion, Task};
 use crate::dcs::{RecordEntry, RecordState};
 use crate::ids::{Epoch, MemberName};
 use crate::time::MonoTime;
@@ -31,9 +32,6 @@ const BEST_GRACE: Duration = Duration::from_secs(1);
 
 /// How long promises are waited for before they are withdrawn, if the old leader came back.
 const QUORUM_GRACE: Duration = Duration::from_secs(3);
-
-/// A PostgreSQL that does not answer within this, while its agent is silent too, is not there.
-const SQL_LIMIT: Duration = Duration::from_millis(500);
 
 /// Called by a standby whose cluster has a leader other than itself.
 pub fn consider(cx: &mut Context, leader: &MemberName, sample: &SqlSample) -> Option<Reason> {
@@ -61,7 +59,7 @@ pub fn consider(cx: &mut Context, leader: &MemberName, sample: &SqlSample) -> Op
     if entry.record.state != RecordState::Held || !votes {
         return None;
     }
-    suspect(cx, entry, leader, sample)
+    suspicion::suspect(cx, entry, leader, sample)
 }
 
 fn note_epoch(cx: &mut Context, entry: &RecordEntry, leader: &MemberName, sample: &SqlSample) {
@@ -81,120 +79,6 @@ fn note_epoch(cx: &mut Context, entry: &RecordEntry, leader: &MemberName, sample
     if on_its_branch && streams && cx.memory.rejoin.state != crate::core::seen::RewindState::Need {
         cx.push(Action::NoteWalEpoch(epoch));
     }
-}
-
-/// Three things together, never fewer: no renewal for the suspicion time or after a challenge, the leader's agent does not
-/// answer, and its PostgreSQL does not either, be it that our stream from it broke or that it cannot be
-/// reached any more. A record that is still renewed vetoes, and so do an agent that is being restarted
-/// (its PostgreSQL streams) and a PostgreSQL that is (its agent answers).
-fn suspect(
-    cx: &mut Context,
-    entry: &RecordEntry,
-    leader: &MemberName,
-    sample: &SqlSample,
-) -> Option<Reason> {
-    let Some(limit) = patience(cx, entry) else {
-        cx.memory.suspicion = Suspicion::default();
-        return None;
-    };
-    let seen = cx
-        .seen
-        .dcs
-        .record_seen
-        .filter(|seen| seen.modified == entry.modified)?;
-    let silent = cx.seen.now.since(seen.since);
-    if silent < limit {
-        cx.memory.suspicion = Suspicion::default();
-        cx.wake(seen.since + limit);
-        return None;
-    }
-    let again = cx
-        .memory
-        .suspicion
-        .found_alive
-        .map(|at| at + ask::ASK_LIMIT);
-    if let Some(again) = again.filter(|again| cx.seen.now < *again) {
-        cx.wake(again);
-        return None;
-    }
-    let since = *cx.memory.suspicion.since.get_or_insert(cx.seen.now);
-    cx.probe(Duration::from_millis(100));
-    let url = cx.member(leader).and_then(|m| m.api_url.clone())?;
-    let streams = sample
-        .receiver
-        .as_ref()
-        .is_some_and(|r| r.status == "streaming");
-    // Both questions at once: each may cost its whole limit.
-    let sql = if streams {
-        leader_sql(cx, leader)
-    } else {
-        Some(false)
-    };
-    let asked = ask::asked_since(cx, [(leader.clone(), url)].into(), since, ask::ASK_LIMIT);
-    let (true, Some(sql)) = (asked, sql) else {
-        return None;
-    };
-    let agent = cx
-        .seen
-        .peers
-        .get(leader)
-        .is_some_and(|answer| answer.status.is_some());
-    if agent || sql {
-        // Alive; looked at again from the start, in a while: every answer wakes us.
-        cx.memory.suspicion = Suspicion {
-            found_alive: Some(cx.seen.now),
-            ..Suspicion::default()
-        };
-        cx.wake_in(ask::ASK_LIMIT);
-        return None;
-    }
-    if cx.may(Task::Promise) {
-        cx.memory.suspicion.promised_at = Some(cx.seen.now);
-        cx.push(Action::Promise(entry.record.epoch));
-    }
-    Some(Reason::Suspect {
-        leader: leader.clone(),
-        silent,
-    })
-}
-
-/// How long the record may stand still before we look at the leader. `None` for one that stands still while all is well.
-fn patience(cx: &Context, entry: &RecordEntry) -> Option<Duration> {
-    let limit = Duration::from_millis(cx.settings.cluster.native.suspect_ms);
-    match (entry.record.challenge_ms, &entry.record.challenger) {
-        (None, _) => Some(limit),
-        // A leader that has etcd answers a challenge at once.
-        (Some(_), Some(_)) => Some(limit / 4),
-        (Some(_), None) => None,
-    }
-}
-
-/// Whether the leader's PostgreSQL answers; `None` while that is being found out. A stream says nothing
-/// here: over a network that swallows packets it looks alive for seconds.
-fn leader_sql(cx: &mut Context, leader: &MemberName) -> Option<bool> {
-    let Some(asked) = cx.memory.suspicion.sql_asked else {
-        if cx.may(Task::Lineage) {
-            let upstream = cx.upstream_of(leader)?;
-            cx.memory.suspicion.sql_asked = Some(cx.seen.now);
-            cx.push(Action::AskLineage {
-                leader: leader.clone(),
-                upstream,
-            });
-        }
-        cx.wake_in(SQL_LIMIT);
-        return None;
-    };
-    if let Some(outcome) = cx
-        .outcome(Task::Lineage)
-        .filter(|outcome| outcome.at >= asked)
-    {
-        return Some(outcome.result == TaskResult::Done);
-    }
-    if cx.seen.now.since(asked) >= SQL_LIMIT {
-        return Some(false);
-    }
-    cx.wake(asked + SQL_LIMIT);
-    None
 }
 
 /// Our promise is on disk. Whether its key is in etcd yet, the view tells.

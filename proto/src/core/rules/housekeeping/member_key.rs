@@ -104,6 +104,7 @@ fn member_record(cx: &Context) -> MemberRecord {
             .map(standing::scheduled_restart),
         pause: cx.paused(),
         capabilities: Some(protocol::capabilities()),
+        trouble: cx.memory.trouble,
     }
 }
 

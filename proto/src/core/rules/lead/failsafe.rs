@@ -21,16 +21,23 @@ pub fn go_on(cx: &mut Context, tenure: &Tenure) -> Option<Reason> {
     let peers = failsafe::members_to_ask(view, cx.settings)?;
     let terms = failsafe::terms(cx.seen, cx.settings);
     let outcome = cx.outcome(Task::AskFailsafe);
-    let since_last = outcome.map_or(Duration::MAX, |o| cx.seen.now.since(o.at));
-    let granted_at = match outcome.map(|outcome| &outcome.result) {
-        _ if peers.is_empty() => Some(cx.seen.now),
+    // After a request that has waited in vain, the next one may be the last before the lease ends.
+    let since_last = outcome.map_or(Duration::MAX, |outcome| match outcome.result {
+        TaskResult::Failsafe { sent_at, .. } => cx.seen.now.since(sent_at),
+        _ => cx.seen.now.since(outcome.at),
+    });
+    // The lease may have grown since the request, and the members have granted only what they were asked for.
+    let granted = cx.memory.leading.asked_for.unwrap_or(terms.length);
+    let answered = outcome.filter(|_| !cx.seen.in_flight.contains(&Task::AskFailsafe));
+    let granted_until = match answered.map(|outcome| &outcome.result) {
+        _ if peers.is_empty() => Some(cx.seen.now + terms.length),
         Some(TaskResult::Failsafe {
             accepted: true,
             sent_at,
-        }) if *sent_at > tenure.sent_at => Some(*sent_at),
+        }) if *sent_at > tenure.sent_at => Some(*sent_at + granted.min(terms.length)),
         _ => None,
     };
-    if let Some(until) = granted_at.map(|at| at + terms.length) {
+    if let Some(until) = granted_until {
         let until = failsafe::at_most(view, tenure.sent_at).map_or(until, |most| until.min(most));
         let before = cx.memory.leading.failsafe_until;
         cx.memory.leading.failsafe_until = before.max(Some(until));
@@ -52,6 +59,7 @@ pub fn go_on(cx: &mut Context, tenure: &Tenure) -> Option<Reason> {
             Some(sample) => slots::status_slots(&cx.slot_input(view, sample)),
             None => BTreeMap::new(),
         };
+        cx.memory.leading.asked_for = Some(terms.length);
         cx.push(Action::AskFailsafe {
             peers,
             slots,

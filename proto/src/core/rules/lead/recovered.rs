@@ -43,8 +43,7 @@ pub fn hold_back_while_recovering(cx: &mut Context) {
     }
 }
 
-/// After a crash restart the standbys have this long to come back before they count as lost (L8: a
-/// lost standby blocks commits for 3 s at most).
+/// After a crash restart the standbys have this long to come back before the usual rules for lost standbys apply (L13).
 const RECONNECT_GRACE: Duration = Duration::from_millis(2500);
 
 /// S9: after a crash restart clients are kept out until as many standbys as a commit needs have what

@@ -2,19 +2,21 @@
 
 use crate::config::SyncMode;
 use crate::core::decision::LogLevel;
-use crate::core::judge::sync::SyncStep;
+use crate::core::judge::sync::{SyncStep, SyncWait};
 use crate::core::judge::{quorum, sync, transactions};
 use crate::core::rules::context::Context;
+use crate::core::rules::steps::ask;
 use crate::core::seen::{SqlSample, Task};
 use crate::ids::STRICT_PLACEHOLDER;
 use std::time::Duration;
 
 pub fn replicate_synchronously(cx: &mut Context, sample: &SqlSample) {
+    log_changes(cx, sample);
     if !cx.seen.dcs.confirmed {
         return;
     }
     let Some(view) = cx.view() else { return };
-    // A lost standby must unblock commits within 3 s (L8): look often enough to see it.
+    // L8: commits wait until a lost standby is noticed.
     if cx.settings.cluster.is_synchronous() {
         cx.probe(Duration::from_millis(500));
     }
@@ -25,6 +27,7 @@ pub fn replicate_synchronously(cx: &mut Context, sample: &SqlSample) {
         sample,
         written: &cx.seen.postgres.conf.sync_names,
         in_flight: &cx.seen.in_flight,
+        peers: &cx.seen.peers,
         config: &cx.settings.cluster,
     };
     let step = match cx.settings.cluster.synchronous_mode {
@@ -36,6 +39,24 @@ pub fn replicate_synchronously(cx: &mut Context, sample: &SqlSample) {
     let known = cx.sync_key_is_known();
     let step = sync::unless_in_doubt(step, &view.sync, &cx.settings.me, known);
     carry_out(cx, step, sample);
+}
+
+/// Logs for whom commits wait, when PostgreSQL shows a change.
+fn log_changes(cx: &mut Context, sample: &SqlSample) {
+    let (names, config) = (&sample.synchronous_standby_names, &cx.settings.cluster);
+    if !config.is_synchronous() || cx.memory.sync.logged.as_ref() == Some(names) {
+        return;
+    }
+    cx.memory.sync.logged = Some(names.clone());
+    if sync::commits_alone(config, sample) {
+        let text = "there is no synchronous standby: commits are acknowledged without one, and a failover could lose them";
+        cx.log(LogLevel::Warning, text);
+    } else if !names.is_empty() {
+        cx.log(
+            LogLevel::Info,
+            format!("commits wait for these synchronous standbys: {names}"),
+        );
+    }
 }
 
 fn carry_out(cx: &mut Context, step: SyncStep, sample: &SqlSample) {
@@ -63,6 +84,13 @@ fn carry_out(cx: &mut Context, step: SyncStep, sample: &SqlSample) {
                     transactions::delete_sync(&view.sync, cx.settings),
                 );
             }
+        }
+        SyncStep::Wait(SyncWait::Return(names)) => {
+            let mut peers = ask::peers(cx);
+            peers.retain(|name, _| names.contains(name));
+            ask::asked_since(cx, peers, cx.seen.now - 2 * ask::ASK_LIMIT, ask::ASK_LIMIT);
+            cx.probe(Duration::from_millis(100));
+            configure_steady(cx, sample);
         }
         SyncStep::Wait(_) => {
             cx.probe(Duration::from_millis(100));

@@ -301,6 +301,7 @@ fn the_next_timeline_is_above_every_number_that_is_known() {
                 let answer = PeerAnswer {
                     asked_at: NOW,
                     status: Some(status),
+                    ..PeerAnswer::default()
                 };
                 scene.seen.peers.insert("c".into(), answer);
             },

@@ -2,7 +2,7 @@
 
 use super::answers;
 use crate::core::decision::LogLevel;
-use crate::core::judge::{election, tenure};
+use crate::core::judge::election;
 use crate::core::reason::Reason;
 use crate::core::rules::context::Context;
 use crate::core::rules::steps::{ask, claim, epochs, outdated, stop};
@@ -79,7 +79,7 @@ pub fn led_on_elsewhere(cx: &mut Context) -> Option<Reason> {
     let armed = cx.seen.guardian.armed.map(|armed| armed.deadline);
     let wait = Duration::from_millis(native.wait_ms);
     // S2: nothing of ours is writable for longer than we have promised.
-    let reserve = tenure::reserve(Duration::from_millis(native.lease_ms));
+    let reserve = native.reserve(Duration::from_millis(native.lease_ms));
     let until = armed.unwrap_or(since + wait) - reserve;
     cx.wake(until);
     if cx.seen.now >= until {

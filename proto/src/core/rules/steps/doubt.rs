@@ -56,8 +56,8 @@ pub fn watch_leader(cx: &mut Context) {
     }
     let heard = told.max(seen).max(cx.memory.doubt.heard);
     let heard = *cx.memory.doubt.heard.insert(heard.unwrap_or(cx.seen.now));
-    // The first half of `suspect_ms` is for the agent, which is asked twice in it, the second for the challenge.
-    let patience = Duration::from_millis(cx.settings.cluster.native.suspect_ms / 2);
+    // The first half of the time of doubt is for the agent, which is asked twice in it, the second for the challenge.
+    let patience = cx.settings.cluster.native.doubt() / 2;
     let challenges = cx.memory.doubt.challenges;
     let asked = cx.seen.peers.get(&leader).map(|answer| answer.asked_at);
     let heartbeat = heartbeat(cx, &leader, &entry.record);

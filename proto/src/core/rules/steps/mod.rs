@@ -8,6 +8,7 @@ pub mod doubt;
 pub mod guard;
 pub mod outdated;
 pub mod release;
+pub mod stalls;
 pub mod standing;
 pub mod stop;
 pub mod upstream;

@@ -36,7 +36,7 @@ pub fn step_down(cx: &mut Context) -> Reason {
     }
     let paused_standby = cx.paused() && !cx.is_primary();
     let harmless = match cx.seen.postgres.process {
-        _ if cx.only_archives().is_some() => true,
+        _ if cx.only_archives().is_some() || cx.is_killed() => true,
         Process::Gone => true,
         Process::Alive { .. } => {
             // One that is being promoted may write in the next moment.

@@ -103,7 +103,9 @@ pub fn writable(cx: &Context) -> bool {
 
 /// Nobody is sent to a server that has been told to end, however long that takes.
 pub fn leader_until(cx: &Context) -> Option<MonoTime> {
-    if cx.seen.job.as_ref().is_some_and(RunningJob::goes_down) {
+    if cx.seen.job.as_ref().is_some_and(RunningJob::goes_down)
+        || cx.seen.guardian.killing_since.is_some()
+    {
         return None;
     }
     match cx.lock {

@@ -32,6 +32,9 @@ pub struct Handover {
     /// Nobody takes over: what is left of PostgreSQL is ended, and it is started again.
     #[serde(default)]
     pub given_up: bool,
+    /// PostgreSQL has not stopped in order, and the lock is released without the end of its WAL.
+    #[serde(default)]
+    pub killed: bool,
 }
 
 /// What is remembered of requests in `/failover`.

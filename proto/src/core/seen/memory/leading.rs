@@ -4,6 +4,7 @@ use crate::core::seen::Led;
 use crate::time::MonoTime;
 use crate::wal::{Lsn, Timeline};
 use serde::{Deserialize, Serialize};
+use std::time::Duration;
 
 /// What is remembered of our own leadership, until another member leads.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -15,6 +16,8 @@ pub struct Leading {
     pub led: Option<Led>,
     /// All members have promised to wait until this moment (S20).
     pub failsafe_until: Option<MonoTime>,
+    /// The length of the lease for which they were last asked.
+    pub asked_for: Option<Duration>,
     /// In pause: we took the lock because a request names us, and are to be promoted. The request itself
     /// is gone with the claim.
     #[serde(rename = "named")]

@@ -10,10 +10,6 @@ pub struct Suspicion {
     pub since: Option<MonoTime>,
     /// When the promise of this epoch was ordered.
     pub promised_at: Option<MonoTime>,
-    /// When the leader's PostgreSQL was asked.
-    pub sql_asked: Option<MonoTime>,
-    /// When the leader was last found alive after all.
-    pub found_alive: Option<MonoTime>,
     /// Since when enough promises have been there.
     pub quorum_since: Option<MonoTime>,
 }

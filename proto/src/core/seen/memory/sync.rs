@@ -3,7 +3,8 @@
 use crate::time::MonoTime;
 use crate::wal::Lsn;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 /// What is remembered between two looks. Forgotten (reset to the default) when the member is not a
 /// running primary; forgetting it costs time, not safety.
@@ -16,4 +17,24 @@ pub struct SyncMemory {
     pub(in crate::core) former: BTreeSet<String>,
     pub(in crate::core) differs_since: Option<MonoTime>,
     pub(in crate::core) key_taken_at: Option<MonoTime>,
+    /// The standbys that have streamed from this primary.
+    #[serde(default)]
+    pub(in crate::core) served: BTreeMap<String, Progress>,
+    /// Since when no standby has streamed.
+    #[serde(default)]
+    pub(in crate::core) none_since: Option<MonoTime>,
+    /// The names that were logged last.
+    #[serde(default)]
+    pub(in crate::core) logged: Option<String>,
+}
+
+/// How a standby keeps up.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Progress {
+    /// What it had acknowledged at the last look.
+    pub lsn: Lsn,
+    /// The time of that look, if more WAL was waiting for it.
+    pub behind_at: Option<MonoTime>,
+    /// For how long it has acknowledged nothing although WAL was waiting.
+    pub stalled: Duration,
 }

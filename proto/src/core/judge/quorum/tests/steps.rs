@@ -47,6 +47,8 @@ fn a_lost_standby_leaves_and_comes_back() {
     );
     w.lose("a");
     w.lose("b");
+    assert!(matches!(w.step(), SyncStep::Wait(SyncWait::Return(_))));
+    w.pass(w.config.timing.ttl());
     assert_eq!(w.run(), [key(&[], 0), set("")]);
 }
 

@@ -29,6 +29,7 @@ fn stuck() -> Scene {
         let answer = PeerAnswer {
             asked_at: NOW,
             status: Some(status),
+            ..PeerAnswer::default()
         };
         scene.seen.peers.insert(name.into(), answer);
     }

@@ -1,0 +1,69 @@
+//! The members' machines: disks and postmasters that do not work, and stalls that come close to `garden.patience`.
+
+use super::super::remarks;
+use super::checks::Notes;
+use super::{Agent, Patient};
+
+/// Whether every member can write, and accepts sessions.
+pub fn health(patient: &Patient<'_>, notes: &mut Notes) {
+    const CHECK: &str = "machines";
+    let cluster = patient.cluster;
+    for (name, record) in cluster.members() {
+        let Some((trouble, text)) = record.trouble.zip(remarks::machine(cluster, name, record))
+        else {
+            continue;
+        };
+        match trouble.is_outage() {
+            true => notes.fail(CHECK, format!("{name}: {text}")),
+            false => notes.warn(CHECK, format!("{name}: {text}")),
+        }
+    }
+    notes.else_ok(
+        CHECK,
+        "no member reports a problem with its disks or its postmaster",
+    );
+}
+
+/// Whether `garden.patience` leaves room above the stalls that the agents have survived.
+pub fn stalls(patient: &Patient<'_>, notes: &mut Notes) {
+    const CHECK: &str = "patience";
+    let (scope, native) = (&patient.cluster.scope, &patient.cluster.config.native);
+    let stalls = patient
+        .agents
+        .iter()
+        .filter_map(|(name, agent)| match agent {
+            Agent::Answers(documents) => {
+                Some((documents.garden.get("longest_stall_ms")?.as_u64()?, name))
+            }
+            Agent::Silent(_) => None,
+        });
+    let advice = |(ms, name)| Some((ms, name, recommended(ms, native.patience.0)?));
+    if let Some((ms, name, seconds)) = stalls.max().and_then(advice).filter(|_| native.adaptive) {
+        let (stalled, patience) = (ms as f64 / 1e3, native.patience);
+        notes.warn(
+            CHECK,
+            format!(
+                "{name} has stalled for {stalled:.1} s, and garden.patience is {patience}. If that may happen again, run \
+                 `gardenctl edit-config {scope} --set garden.patience={seconds}s`; a silent leader is then replaced later"
+            ),
+        );
+    }
+    notes.else_ok(CHECK, "no stall so far calls for more");
+}
+
+/// Seconds: half as much again as the stall, if `patience_ms` is less. Nobody wants to wait out an outage of minutes.
+fn recommended(stall_ms: u64, patience_ms: u64) -> Option<u64> {
+    let wanted_ms = stall_ms.saturating_add(stall_ms / 2);
+    (wanted_ms > patience_ms && stall_ms <= 20_000).then(|| wanted_ms.div_ceil(1000))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn more_patience_is_recommended_for_stalls_that_come_close() {
+        let found = [2_000, 3_500, 8_000, 600_000].map(|stall| recommended(stall, 4_000));
+        assert_eq!(found, [None, Some(6), Some(12), None]);
+    }
+}

@@ -1,0 +1,133 @@
+use super::*;
+use crate::config::ClusterConfig;
+use serde_json::json;
+
+fn parse(document: Value) -> ClusterConfig {
+    ClusterConfig::parse(document.as_object().expect("an object"))
+}
+
+#[test]
+fn every_profile_keeps_the_safety_condition() {
+    for profile in PROFILES {
+        for ttl in [20, 30, 31, 300] {
+            let read = parse(json!({"ttl": ttl, "garden": {"profile": profile}}));
+            assert_eq!(read.native.problem(), None, "{profile}, ttl {ttl}");
+            assert!(
+                read.notes.iter().all(|n| !n.contains("garden")),
+                "{:?}",
+                read.notes
+            );
+        }
+    }
+    let patient = parse(json!({"garden": {"profile": "ttl"}})).native;
+    assert_eq!((patient.wait_ms, patient.lease_ms), (30_000, 29_430));
+}
+
+#[test]
+fn a_lease_is_short_only_for_primaries_that_may_go_on_without_etcd() {
+    let lease = |document: Value| parse(document).native.lease_ms;
+    assert_eq!(lease(json!({})), 6_000);
+    assert_eq!(lease(json!({"failsafe_mode": true})), 6_000);
+    assert_eq!(lease(json!({"failsafe_mode": false})), 8_000);
+    assert_eq!(lease(json!({"garden": {"quiet_lease": false}})), 8_000);
+    assert_eq!(lease(json!({"garden": {"wait_ms": 9_000}})), 8_000);
+    assert_eq!(
+        lease(json!({"garden": {"profile": "fast", "quiet_lease": false}})),
+        5_000
+    );
+}
+
+#[test]
+fn lengths_that_would_be_two_primaries_are_not_used() {
+    let read = parse(json!({"garden": {"wait_ms": 8_500}}));
+    assert_eq!(read.native, NativeConfig::safe());
+    assert!(
+        read.notes.iter().any(|note| note.contains("wait_ms=8500")),
+        "{:?}",
+        read.notes
+    );
+}
+
+#[test]
+fn wrong_lengths_change_no_other_setting() {
+    let read = parse(json!({"garden": {"wait_ms": 1, "quiet_lease": false}})).native;
+    assert_eq!((read.wait_ms, read.quiet_lease), (8_600, false));
+}
+
+#[test]
+fn a_value_that_cannot_be_used_is_told_and_changes_nothing_else() {
+    let read = parse(json!({"garden": {
+        "record_lease": "perhaps", "suspect_ms": "2000", "renew_ms": [], "quorum_failover": "off",
+    }}));
+    let expected = NativeConfig {
+        suspect_ms: 2_000,
+        quorum_failover: false,
+        ..NativeConfig::safe()
+    };
+    assert_eq!(read.native, expected);
+    assert_eq!(
+        read.notes,
+        [
+            "garden.record_lease: expected true or false; using true",
+            "garden.renew_ms: expected a whole number; using 500",
+        ]
+    );
+}
+
+#[test]
+fn every_patience_gives_times_that_outlast_it() {
+    for (written, ms) in [
+        (json!(1), 1_000),
+        (json!("1500ms"), 1_500),
+        (json!("4s"), 4_000),
+        (json!(7.5), 7_500),
+        (json!("5 min"), 300_000),
+    ] {
+        for failsafe in [true, false] {
+            let read = parse(json!({"failsafe_mode": failsafe, "garden": {"patience": written}}));
+            assert_eq!(
+                (read.native.patience, &read.notes),
+                (Millis(ms), &Vec::new())
+            );
+            let (native, patience) = (read.native, Duration::from_millis(ms));
+            let length = Duration::from_millis(native.lease_ms);
+            assert!(length - native.reserve(length) - native.extend_every() > patience);
+            assert!(native.suspect_ms > ms && native.adaptive);
+        }
+    }
+    let native = parse(json!({})).native;
+    assert_eq!(
+        (native.lease_ms, native.wait_ms, native.suspect_ms),
+        (6_000, 6_600, 4_625)
+    );
+}
+
+#[test]
+fn a_profile_or_a_time_keeps_its_meaning() {
+    let fast = parse(json!({"garden": {"profile": "fast", "patience": "9s"}})).native;
+    assert_eq!(
+        (fast.lease_ms, fast.suspect_ms, fast.adaptive),
+        (5_000, 1_500, false)
+    );
+    let own = parse(json!({"garden": {"suspect_ms": 6_000}})).native;
+    assert_eq!(
+        (own.lease_ms, own.suspect_ms, own.adaptive),
+        (8_000, 6_000, false)
+    );
+}
+
+#[test]
+fn a_patience_that_cannot_be_used_is_reported_once() {
+    for written in [
+        json!(4_000),
+        json!("0s"),
+        json!("soon"),
+        json!(-1),
+        json!("NaN"),
+        json!([]),
+    ] {
+        let read = parse(json!({"garden": {"patience": written}}));
+        assert_eq!(read.native, parse(json!({})).native);
+        assert_eq!(read.notes.len(), 1, "{:?}", read.notes);
+    }
+}

@@ -1,0 +1,129 @@
+//! When a synchronous standby cuts its leader off. The record must stand still, and the evidence decides for how long:
+//!
+//! | evidence | verdict |
+//! |---|---|
+//! | its agent answers, its kernel accepts connections, or WAL or heartbeats arrive | alive: only the end of its lease replaces it |
+//! | its machine refuses connections to the agent, and our stream goes on | alive: the agent is being restarted |
+//! | its machine refuses connections to the agent, and our stream has ended | dead: at once |
+//! | nothing | silent: after `suspect_ms` without a sign of life |
+//!
+//! Only the agent's port is tried, so an overloaded PostgreSQL loses no connection and no WAL sender to these checks.
+
+use crate::core::decision::Action;
+use crate::core::judge::promises;
+use crate::core::reason::Reason;
+use crate::core::rules::context::Context;
+use crate::core::rules::steps::ask;
+use crate::core::seen::{Host, SqlSample, Suspicion, Task};
+use crate::dcs::RecordEntry;
+use crate::ids::MemberName;
+use crate::time::MonoTime;
+use std::time::Duration;
+
+/// The shortest time between two questions, since a question may fail at once.
+const ASK_PAUSE: Duration = Duration::from_millis(100);
+
+/// Orders a promise against a leader that is dead, or has been silent for long enough.
+pub fn suspect(
+    cx: &mut Context,
+    entry: &RecordEntry,
+    leader: &MemberName,
+    sample: &SqlSample,
+) -> Option<Reason> {
+    let now = cx.seen.now;
+    let seen = cx.seen.dcs.record_seen;
+    let seen = seen.filter(|seen| seen.modified == entry.modified)?.since;
+    let alive = last_sign(cx, entry, seen, leader, sample);
+    let first_look = renewal_limit(cx, entry).map(|limit| seen + limit);
+    if first_look.is_none_or(|at| now < at) {
+        cx.memory.suspicion = Suspicion::default();
+        cx.wake(first_look?);
+        return None;
+    }
+    let since = *cx.memory.suspicion.since.get_or_insert(now);
+    cx.probe(Duration::from_millis(100));
+    let streams = (sample.receiver.as_ref()).is_some_and(|r| r.status == "streaming");
+    let due = alive + promises::silence_limit(entry.record.l_ms, &cx.settings.cluster);
+    let answer = cx.seen.peers.get(leader).filter(|a| a.asked_at >= since);
+    let Some(answer) = answer else {
+        return ask_at(cx, leader, now);
+    };
+    let how = match answer.host {
+        Host::Refuses if !streams => "its machine refuses connections",
+        Host::Silent if answer.status.is_none() && answer.asked_at >= due => "it does not respond",
+        Host::Silent if answer.status.is_none() => {
+            // The question that decides must not wait behind another one.
+            let fits = now + ask::ASK_LIMIT + ASK_PAUSE < due;
+            let next = if fits {
+                answer.asked_at + ASK_PAUSE
+            } else {
+                due
+            };
+            return ask_at(cx, leader, next);
+        }
+        _ => {
+            cx.memory.doubt.alive = Some(alive.max(answer.asked_at));
+            return ask_at(cx, leader, answer.asked_at + ask::ASK_LIMIT);
+        }
+    };
+    if cx.may(Task::Promise) {
+        cx.memory.suspicion.promised_at = Some(now);
+        cx.push(Action::Promise(entry.record.epoch));
+    }
+    Some(Reason::Suspect {
+        leader: leader.clone(),
+        silent: now.since(alive),
+        how: how.into(),
+    })
+}
+
+fn ask_at(cx: &mut Context, leader: &MemberName, at: MonoTime) -> Option<Reason> {
+    let url = cx.member(leader).and_then(|m| m.api_url.clone())?;
+    if cx.seen.now < at {
+        cx.wake(at);
+    } else {
+        ask::asked_since(cx, [(leader.clone(), url)].into(), at, ask::ASK_LIMIT);
+    }
+    None
+}
+
+/// The leader's last sign of life. `seen`: when we first saw this revision of the record.
+fn last_sign(
+    cx: &mut Context,
+    entry: &RecordEntry,
+    seen: MonoTime,
+    leader: &MemberName,
+    sample: &SqlSample,
+) -> MonoTime {
+    // A challenge is written by another member.
+    let renewed = entry.record.challenger.is_none().then_some(seen);
+    let heartbeat = cx.seen.heartbeats.get(leader).map(|heartbeat| heartbeat.at);
+    let asked = cx.leader_without_key(leader).map(|caller| caller.at);
+    let doubt = &mut cx.memory.doubt;
+    // WAL has arrived between the last two samples, so its time is known only while they are frequent.
+    let grew = std::mem::replace(&mut doubt.received, sample.receive_lsn) < sample.receive_lsn;
+    let wal = (cx.memory.suspicion.since)
+        .filter(|since| grew && cx.seen.postgres.sql_at > *since + 2 * ASK_PAUSE);
+    let signs = [
+        doubt.alive,
+        doubt.heard,
+        renewed,
+        heartbeat,
+        asked,
+        wal.map(|_| cx.seen.postgres.sql_at),
+    ];
+    *doubt
+        .alive
+        .insert(signs.into_iter().flatten().max().unwrap_or(seen))
+}
+
+/// How long the record may stand still before we look at the leader. `None` for one that stands still while all is well.
+fn renewal_limit(cx: &Context, entry: &RecordEntry) -> Option<Duration> {
+    let limit = cx.settings.cluster.native.doubt();
+    match (entry.record.challenge_ms, &entry.record.challenger) {
+        (None, _) => Some(limit),
+        // A leader that has etcd answers a challenge at once.
+        (Some(_), Some(_)) => Some(limit / 4),
+        (Some(_), None) => None,
+    }
+}

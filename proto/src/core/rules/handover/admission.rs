@@ -1,0 +1,72 @@
+//! Whether the leader may act on a request for another leader.
+
+use crate::core::judge::election;
+use crate::core::rules::context::Context;
+use crate::core::seen::Sql;
+use crate::dcs::FailoverRecord;
+use std::time::Duration;
+
+fn lets_nobody_in(cx: &Context) -> bool {
+    cx.alive() && cx.seen.postgres.sql == Sql::Silent
+}
+
+/// Whether the request is carried out in order or not at all. Otherwise it is a failover, which needs nothing from the server.
+pub fn is_planned(cx: &Context, record: &FailoverRecord) -> bool {
+    record.is_switchover() && !cx.has_stalled_too_long()
+}
+
+pub enum Admit {
+    Now,
+    Later,
+    Clear(String),
+}
+
+pub fn admissible(cx: &mut Context, record: &FailoverRecord) -> Admit {
+    if let Some(schedule) = &record.scheduled_at {
+        let Some(at) = schedule.at else {
+            return Admit::Clear(format!("{:?} is no point in time", schedule.text));
+        };
+        if cx.paused() {
+            return Admit::Later;
+        }
+        let left = cx.seen.wall.millis_until(at);
+        if left > 0 {
+            let left = Duration::from_millis(left.unsigned_abs());
+            cx.wake_in(left.min(cx.settings.cluster.timing.loop_wait()));
+            return Admit::Later;
+        }
+        let late = Duration::from_millis(left.unsigned_abs());
+        if late > election::lateness_max(&cx.settings.cluster) {
+            return Admit::Clear(format!("the scheduled time {} has passed", schedule.text));
+        }
+    }
+    if record
+        .leader
+        .as_ref()
+        .is_some_and(|leader| *leader != cx.settings.me)
+    {
+        return Admit::Clear("it names another leader".into());
+    }
+    let planned = is_planned(cx, record);
+    if planned && cx.settings.cluster.is_synchronous() && lets_nobody_in(cx) {
+        // S3: whoever is promoted must first be told for whom commits wait, over a login of its agent. A password that was
+        // changed in SQL alone is wrong on every member, and then nobody could lead.
+        return Admit::Clear(
+            "the leader's agent cannot log in to PostgreSQL, and with synchronous commits the next one's has to: mend the \
+             login first, or use failover"
+                .into(),
+        );
+    }
+    if let Some(trouble) = cx.memory.trouble.filter(|t| t.hangs() && planned) {
+        return Admit::Clear(format!(
+            "{trouble}, so it cannot stop in order: use failover"
+        ));
+    }
+    if record.candidate.as_ref() == Some(&cx.settings.me) {
+        return Admit::Clear("we are the candidate, and lead already".into());
+    }
+    if record.candidate.is_none() && cx.paused() {
+        return Admit::Clear("in pause only a named candidate can take over".into());
+    }
+    Admit::Now
+}

@@ -1,0 +1,137 @@
+//! A failover that needs nothing from the old primary: its processes are killed, and the lock is released.
+//!
+//! A killed process that waits for a disk stays in the kernel, but never runs again. So the lock may go when F has passed
+//! since the guardian confirmed the order, for the same reason as after a deadline (S2, S10).
+
+use crate::core::decision::{Action, LogLevel};
+use crate::core::judge::{health, transactions};
+use crate::core::reason::Reason;
+use crate::core::rules::context::Context;
+use crate::core::rules::steps::{ask, release};
+use crate::core::seen::{Process, Task};
+use crate::dcs::{FailoverRecord, PgRole};
+use crate::ids::MemberName;
+use crate::time::MonoTime;
+use std::time::Duration;
+
+/// How often the order is repeated until the guardian confirms it.
+const AGAIN: Duration = Duration::from_millis(50);
+
+pub fn is_ordered(cx: &Context) -> bool {
+    cx.memory
+        .handover
+        .as_ref()
+        .is_some_and(|handover| handover.killed)
+}
+
+/// The stop has not written the end of the WAL yet. A healthy server gets `ttl` in a failover, because it would have to be
+/// rewound after a kill. A switchover waits until the primary would be replaced anyway.
+pub fn during_stop(cx: &mut Context) -> Option<Reason> {
+    cx.tenure()?;
+    let (handover, config) = (cx.memory.handover.as_ref()?, &cx.settings.cluster);
+    let ordered = handover.stop_ordered.filter(|_| !handover.given_up)?;
+    let trouble = health::trouble(&cx.seen.health, config, cx.seen.now);
+    let due = match (
+        handover.switchover,
+        trouble.filter(|(trouble, _)| trouble.hangs()),
+    ) {
+        _ if handover.killed => ordered,
+        (false, Some(_)) => ordered,
+        (false, None) => ordered + config.timing.ttl(),
+        (true, trouble) => health::takeover_at(trouble?, config)?,
+    };
+    if cx.seen.now < due {
+        cx.wake(due);
+        return None;
+    }
+    Some(begin(cx))
+}
+
+/// The job has ended, whatever has become of the processes.
+pub fn after_kill(cx: &mut Context) -> Option<Reason> {
+    (is_ordered(cx) && cx.tenure().is_some()).then(|| begin(cx))
+}
+
+/// Takes the next step towards the release.
+pub fn begin(cx: &mut Context) -> Reason {
+    let now = cx.seen.now;
+    let harmless = cx.seen.postgres.process == Process::Gone || cx.is_killed();
+    let Some(handover) = cx.memory.handover.as_mut() else {
+        return Reason::HandoverKill;
+    };
+    if !std::mem::replace(&mut handover.killed, true) || !harmless {
+        handover.ended_at = None;
+    }
+    let ended = harmless.then(|| *handover.ended_at.get_or_insert(now));
+    cx.wake_in(AGAIN);
+    let Some(ended) = ended else {
+        if cx.seen.guardian.killing_since.is_none() {
+            cx.push(Action::Fence);
+        }
+        return Reason::HandoverKill;
+    };
+    if !ask::asked_since(cx, ask::peers(cx), ended, ask::ASK_LIMIT) || !cx.seen.dcs.confirmed {
+        return Reason::HandoverKill;
+    }
+    if let Some(request) = cx.request()
+        && !(request.candidate.as_ref()).is_some_and(|name| has_everything(cx, name, ended))
+    {
+        choose_another(cx, request, ended);
+        return Reason::HandoverKill;
+    }
+    if cx.memory.role == Some(PgRole::Primary) {
+        // The job may not end for a long time, and scripts must move the primary's address away.
+        cx.memory.role = Some(PgRole::Demoted);
+        cx.callback("on_role_change", PgRole::Demoted);
+    }
+    cx.memory.handover = None;
+    release::begin(cx, None, Reason::HandoverKill)
+}
+
+/// S3: a named candidate may take the lock without a comparison. If no member is known to have every commit, an election
+/// waits for one.
+fn choose_another(cx: &mut Context, request: &FailoverRecord, ended: MonoTime) {
+    let best = ask::somebody_can_take_over(cx).filter(|name| has_everything(cx, name, ended));
+    let (txn, instead) = match &best {
+        Some(best) => (
+            transactions::name_candidate(request, best),
+            format!("{best} takes over"),
+        ),
+        None => (
+            transactions::clear_failover(request),
+            "the members hold an election".into(),
+        ),
+    };
+    if cx.write(Task::Failover, txn) {
+        cx.log(
+            LogLevel::Warning,
+            format!("the candidate may lack the last commits, so {instead}"),
+        );
+    }
+}
+
+/// Whether the candidate has as much WAL as every synchronous standby had after the primary had `ended`.
+fn has_everything(cx: &Context, candidate: &MemberName, ended: MonoTime) -> bool {
+    let status = |name: &str| {
+        let mut answers = cx.seen.peers.iter();
+        let (_, answer) = answers.find(|(peer, _)| peer.same_standby(name))?;
+        let status = answer
+            .status
+            .as_ref()
+            .filter(|_| answer.tells_since(ended))?;
+        (!status.agent_only && !status.lower_bound).then_some(status)
+    };
+    let Some(sync) = cx.view().map(|view| &view.sync) else {
+        return false;
+    };
+    // Without a quorum every commit has waited for each of them.
+    if sync.quorum == 0 && sync.lists(candidate) {
+        return true;
+    }
+    sync.standbys.iter().all(|name| {
+        let both = status(candidate.as_str()).zip(status(name));
+        both.is_some_and(|(its, other)| {
+            its.timeline == other.timeline && its.position >= other.position
+        })
+    })
+}

@@ -1,0 +1,82 @@
+//! A member whose disk or postmaster does not work reports that, and a primary requests a failover when it lasts.
+//!
+//! The worst case is a failover for a stall that would have ended a moment later. It costs what any failover costs, and
+//! `garden.primary_stall_timeout: 0` rules it out.
+
+use super::context::Context;
+use super::handover;
+use super::steps::ask::{self, Takeover};
+use crate::core::decision::LogLevel;
+use crate::core::judge::{health, transactions};
+use crate::core::reason::Reason;
+use crate::core::seen::{DISK_SILENT, DataDir, Task};
+use crate::dcs::{PgRole, Trouble};
+use std::time::Duration;
+
+pub fn take_note(cx: &mut Context) {
+    let (seen, config) = (cx.seen, &cx.settings.cluster);
+    for (.., counts) in health::findings(&seen.health, config).filter(|(.., at)| *at > seen.now) {
+        cx.wake(counts);
+    }
+    let trouble = health::trouble(&seen.health, config, seen.now).map(|(trouble, _)| trouble);
+    match (std::mem::replace(&mut cx.memory.trouble, trouble), trouble) {
+        (before, Some(now)) if before != trouble => {
+            cx.log(LogLevel::Warning, format!("{now}. {}", now.advice()));
+        }
+        (Some(before), None) if cx.alive() => {
+            cx.log(LogLevel::Info, format!("no longer true: {before}"))
+        }
+        _ => {}
+    }
+}
+
+/// The failover is requested in etcd, so it takes the same course as an operator's, and tools show it.
+pub fn step_aside(cx: &mut Context) -> Option<Reason> {
+    let (config, now) = (&cx.settings.cluster, cx.seen.now);
+    let leads = cx.tenure().is_some() && cx.memory.role == Some(PgRole::Primary);
+    let view = cx
+        .view()
+        .filter(|_| leads && cx.alive() && cx.seen.dcs.confirmed)?;
+    if cx.request().is_some() {
+        // The other rules wait for the data directory.
+        let silent =
+            matches!(&cx.seen.postgres.data_dir, DataDir::Unreadable(why) if why == DISK_SILENT);
+        return silent.then(|| handover::decide(cx)).flatten();
+    }
+    let (trouble, since) = health::trouble(&cx.seen.health, config, now)?;
+    let due = health::takeover_at((trouble, since), config)?;
+    if now < due {
+        cx.wake(due);
+        return None;
+    }
+    // The load that starves the postmaster would follow to the next leader.
+    let overloaded = cx
+        .memory
+        .stalls
+        .last_at
+        .is_some_and(|at| at >= since && now.since(at) < config.timing.ttl() / 3);
+    let refused = cx
+        .outcome(Task::Failover)
+        .is_some_and(|last| now.since(last.at) < config.timing.loop_wait());
+    if (trouble == Trouble::NoSessions && overloaded) || refused {
+        return None;
+    }
+    cx.wake_in(Duration::from_secs(1));
+    let Takeover::By(candidate) = ask::takeover_candidate(cx) else {
+        return None;
+    };
+    // A disk that is nearly full would soon be full, too.
+    let same_fate = trouble == Trouble::DiskFull && view.member(&candidate)?.trouble.is_some();
+    if same_fate {
+        return None;
+    }
+    cx.write(
+        Task::Failover,
+        transactions::request_failover(view, cx.settings, &candidate),
+    );
+    Some(Reason::StepAside {
+        trouble: trouble.to_string(),
+        lasted: now.since(since),
+        candidate,
+    })
+}

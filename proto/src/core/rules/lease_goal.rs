@@ -1,0 +1,105 @@
+//! What the keeper of the leases has to hold, and for how long each extension counts.
+
+use super::context::Context;
+use super::steps::{epochs, guard};
+use crate::core::decision::LeaseGoal;
+use crate::core::judge::{failsafe, protocol, vouching};
+use crate::core::seen::Armed;
+use crate::dcs::{ClusterView, RecordState};
+use crate::ids::Revision;
+use std::time::Duration;
+
+pub fn lease_goal(cx: &mut Context) -> LeaseGoal {
+    let ttl = cx.settings.cluster.timing.ttl();
+    let Some(tenure) = cx.tenure().filter(|_| cx.keep_leading) else {
+        return LeaseGoal::Session { ttl };
+    };
+    let outlasts = |armed: &Armed| armed.epoch != tenure.epoch && armed.deadline > tenure.deadline;
+    if cx.seen.guardian.armed.as_ref().is_some_and(outlasts) && cx.is_native() {
+        // The deadline of the compatible lease before, which is longer. Others wait that long only
+        // until the record is renewed for the first time, so the guardian comes first.
+        guard::armed(cx, &tenure);
+        return LeaseGoal::Session { ttl };
+    }
+    let native = &cx.settings.cluster.native;
+    let Some(view) = cx.view() else {
+        return LeaseGoal::Leader { ttl };
+    };
+    let record = view.record.as_ref().map(|entry| &entry.record);
+    // An absent member may be the reason why the record is not quiet, and would wait a week for a quiet one.
+    let was_quiet = record.is_some_and(|record| record.challenge_ms.is_some());
+    let all_known = was_quiet || failsafe::absent(view).next().is_none();
+    let quiet = native.quiet_lease && protocol::all_challenge(view) && all_known;
+    let (length, wait) = lengths(cx, view, quiet);
+    let (every, heartbeat, vouched) = if quiet {
+        // Nobody waits for a check: who doubts the leader asks it.
+        let config = &cx.settings.cluster;
+        let every = match view.members.len() {
+            // Each extension is a request to etcd, since no member can vouch.
+            0 | 1 => native
+                .extend_every()
+                .max(length.saturating_sub(native.patience.duration()) / 4),
+            _ => native.extend_every(),
+        };
+        let heartbeat = vouching::heartbeat_every(config, every);
+        (every, heartbeat, vouching::vouched_for(config, view))
+    } else {
+        let every = Duration::from_millis(native.renew_ms);
+        (every, Duration::ZERO, Duration::ZERO)
+    };
+    cx.memory.stalls.extend_every = every;
+    match &view.record {
+        Some(entry) if entry.record.state == RecordState::Held => LeaseGoal::Record {
+            ttl,
+            epoch: tenure.epoch,
+            length,
+            wait,
+            every,
+            members: epochs::record_members(cx),
+            quiet,
+            challenged: match entry.record.challenger {
+                Some(_) => entry.modified,
+                None => Revision::default(),
+            },
+            heartbeat,
+            vouched,
+        },
+        _ => LeaseGoal::Leader { ttl },
+    }
+}
+
+/// L and W. The lease is short so that a lost leader is replaced soon. It is longer where a short one would more likely
+/// stop a healthy leader. The worst case: a leader that is lost meanwhile is replaced later, but before `ttl`.
+fn lengths(cx: &mut Context, view: &ClusterView, quiet: bool) -> (Duration, Duration) {
+    let (config, now) = (&cx.settings.cluster, cx.seen.now);
+    let (native, ttl) = (&config.native, config.timing.ttl());
+    let stalls = &mut cx.memory.stalls;
+    // Without the consent of the others, an outage of etcd stops the leader. Every new cluster is alone for a moment.
+    let alone = view.members.len() < 2;
+    stalls.alone_since = alone.then(|| stalls.alone_since.unwrap_or(now));
+    let stays_alone = stalls
+        .alone_since
+        .is_some_and(|at| now.since(at) >= ttl / 6);
+    let no_consent =
+        config.failsafe_mode.is_none() && (stays_alone || failsafe::absent(view).next().is_some());
+    let lately = |at: Option<_>| at.is_some_and(|at| now.since(at) < 2 * ttl);
+    let lease_ms = if !native.adaptive || !quiet {
+        native.lease_ms
+    } else if lately(stalls.last_at) || no_consent {
+        // About as long as Patroni outlasts.
+        native.lease_ms.max(ttl.as_secs().min(900) * 2_000 / 3)
+    } else if lately(stalls.took_over_at) {
+        // What has stalled the last leader may follow it here.
+        native.lease_ms + native.patience.0
+    } else {
+        native.lease_ms
+    };
+    let wait_ms = match lease_ms > native.lease_ms {
+        true => native.wait_for(lease_ms),
+        false => native.wait_ms,
+    };
+    (
+        Duration::from_millis(lease_ms),
+        Duration::from_millis(wait_ms),
+    )
+}

@@ -1,0 +1,61 @@
+//! A primary that runs on without its agent, and without a deadline.
+
+use crate::core::decision::Action;
+use crate::core::reason::Reason;
+use crate::core::rules::context::Context;
+use crate::core::seen::{Host, PeerAnswer, SqlSample, Task, TaskResult, Upstream};
+use crate::ids::MemberName;
+use crate::time::MonoTime;
+use std::time::Duration;
+
+const ASK_SERVER_EVERY: Duration = Duration::from_secs(2);
+
+/// S13: a pause leaves a primary running whose agent has ended, and nothing ends that primary when the pause does. As long
+/// as it sends us WAL, nobody takes its place, unless an operator insists.
+pub fn unattended(cx: &mut Context, sample: &SqlSample, since: MonoTime) -> Option<Reason> {
+    let leader = unattended_primary(cx, sample, since).filter(|_| !cx.is_named())?;
+    Some(Reason::Unattended { leader })
+}
+
+pub fn unattended_primary(
+    cx: &mut Context,
+    sample: &SqlSample,
+    since: MonoTime,
+) -> Option<MemberName> {
+    let record = cx.view().and_then(|view| view.record.as_ref());
+    let wait = record.map_or(0, |entry| entry.record.wait_ms());
+    let wait = wait.max(cx.settings.cluster.native.wait_ms);
+    // A lock that nobody released becomes free so long after the pause.
+    let freed = Duration::from_millis(wait) + Duration::from_secs(1);
+    let in_pause = cx.paused() || cx.memory.paused_at.is_some_and(|at| since <= at + freed);
+    let leader = streams_from_last_leader(cx, sample)?;
+    (in_pause || runs_without_agent(cx, &leader, since)).then_some(leader)
+}
+
+/// For a standby that has lost sight of the pause. The machine refuses connections to the agent, so it runs. A firewall may
+/// refuse them, too, and leave a stream that only looks alive, so PostgreSQL is asked as well.
+fn runs_without_agent(cx: &mut Context, leader: &MemberName, since: MonoTime) -> bool {
+    let refuses = |answer: &PeerAnswer| answer.host == Host::Refuses && answer.asked_at >= since;
+    if !cx.is_native() || !cx.seen.peers.get(leader).is_some_and(refuses) {
+        return false;
+    }
+    let last = cx.outcome(Task::Lineage).filter(|last| last.at >= since);
+    if last.is_none_or(|last| cx.seen.now.since(last.at) >= ASK_SERVER_EVERY)
+        && cx.may(Task::Lineage)
+    {
+        let (leader, upstream) = (leader.clone(), cx.seen.postgres.conf.upstream.clone());
+        cx.push(Action::AskLineage { leader, upstream });
+    }
+    last.is_none_or(|last| !matches!(last.result, TaskResult::Failed(_)))
+}
+
+pub fn streams_from_last_leader(cx: &Context, sample: &SqlSample) -> Option<MemberName> {
+    let receiver = sample.receiver.as_ref();
+    let streams = receiver.is_some_and(|receiver| receiver.status == "streaming");
+    let Upstream::Member { name, .. } = &cx.seen.postgres.conf.upstream else {
+        return None;
+    };
+    let led = cx.memory.last_locked.as_ref()?.leader.as_ref() == Some(name);
+    let writes = led && cx.settings.cluster.standby_cluster.is_none();
+    (streams && writes).then(|| name.clone())
+}
