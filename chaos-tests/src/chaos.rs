@@ -213,7 +213,7 @@ impl Chaos {
                     is_async: self.options.mode == Mode::Async,
                     by_hand,
                     delivery,
-                    lease: self.options.lease(),
+                    lease: self.options.longest_lease(),
                 };
                 closing.judge(&mut runs).await
             }
@@ -274,7 +274,7 @@ impl Chaos {
             cluster: &self.cluster,
             network: self.network.as_ref(),
             lease: &self.lease,
-            lease_length: self.options.lease(),
+            lease_length: self.options.longest_lease(),
             load,
             begun: self.begun,
             is_async: self.options.mode == Mode::Async,

@@ -12,7 +12,7 @@ use clap::Parser;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-/// Write gaps and running costs of a three-node cluster; HAProxy checks every 200 ms.
+/// Write gaps and running costs of a three-node cluster behind the shipped HAProxy file.
 #[derive(Debug, Parser)]
 #[command(version)]
 struct Args {

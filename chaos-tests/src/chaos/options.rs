@@ -7,8 +7,8 @@ use std::time::Duration;
 
 /// The number of etcd servers, whatever the number of members is.
 pub const ETCDS: u16 = 3;
-/// The lease of garden-agent with its default profile. Patroni's lease is `ttl`.
-const LEASE: Duration = Duration::from_secs(5);
+/// The lease of garden-agent with its default patience. Patroni's lease is `ttl`.
+const LEASE: Duration = Duration::from_secs(6);
 /// The default of `ttl`.
 const TTL: Duration = Duration::from_secs(30);
 /// The shortest `ttl` that the agents accept, so that a session has as many long faults as possible.
@@ -46,6 +46,11 @@ impl Options {
         } else {
             LEASE
         }
+    }
+
+    /// The longest lease that a leader may have: one that has run late asks for more than [`Self::lease`].
+    pub fn longest_lease(&self) -> Duration {
+        self.lease().max(self.ttl() * 2 / 3)
     }
 
     /// The rows that are possible with these options.

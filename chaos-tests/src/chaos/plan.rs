@@ -122,7 +122,7 @@ mod tests {
         let (rows, ttl) = (rows::all(Duration::from_secs(5)), Duration::from_secs(20));
         let mut missing = rows.clone();
         missing.retain(|row| row.trouble.partitions_leader());
-        assert_eq!(missing.len(), 13);
+        assert_eq!(missing.len(), 14);
         let mut plan = Plan::new(7, &rows, Some(ttl));
         for _ in 0..2 * missing.len() {
             let episode = plan.next().expect("an episode");

@@ -147,10 +147,16 @@ impl Row {
         }
     }
 
+    fn is_hiccup(self) -> bool {
+        matches!((self.hold, HICCUP), (Hold::For(length), Hold::For(hiccup)) if length == hiccup)
+    }
+
     /// What must happen if the fault outlasts `ttl`. Whether a leader survives a short outage of etcd says nothing about
     /// a long one.
     pub(super) fn prolonged(self) -> Self {
         match self.trouble {
+            // A longer stall is a failure.
+            _ if self.is_hiccup() => self.expect(Expect::Either),
             Trouble::Etcd(_) if self.trouble.lasts() && !self.without_etcd => {
                 self.expect(Expect::Either)
             }
@@ -187,6 +193,12 @@ const fn seconds(seconds: u64) -> Hold {
     Hold::For(Duration::from_secs(seconds))
 }
 
+/// Just below the default of `garden.patience`.
+const HICCUP: Hold = Hold::For(Duration::from_millis(3_500));
+
+/// The limits of a failover from a silent leader. Rows follow each other within a minute, so its lease has grown.
+const SILENT: [u32; 2] = [11_000, 13_000];
+
 const MOVED: Hold = Hold::UntilMoved(Duration::ZERO);
 
 fn process(name: &'static str, what: &'static str, fault: ProcessFault, hold: Hold) -> Row {
@@ -199,7 +211,7 @@ fn agents(lease: Duration) -> Vec<Row> {
     use ProcessFault as P;
     use Who::Primary;
     let past_lease = Hold::UntilMoved(lease + Duration::from_millis(2500));
-    let three_leases = Hold::For(lease * 3);
+    let three_leases = Hold::UntilMoved(lease * 3);
     vec![
         process(
             "agent-kill",
@@ -257,7 +269,7 @@ fn agents(lease: Duration) -> Vec<Row> {
             "guardian-stop-alone",
             "SIGSTOP of the guardian for three leases, the agent lives",
             P::GuardianPaused,
-            three_leases,
+            Hold::For(lease * 3),
         ),
     ]
 }
@@ -272,10 +284,17 @@ fn nodes(lease: Duration) -> Vec<Row> {
             "node-freeze",
             "SIGSTOP of everything on the node for three leases",
             P::NodeFrozen(Primary),
-            Hold::For(lease * 3),
+            Hold::UntilMoved(lease * 3),
         )
         .expect(Failover)
         .fenced(),
+        process(
+            "node-hiccup",
+            "SIGSTOP of everything on the node for 3.5 s",
+            P::NodeFrozen(Primary),
+            HICCUP,
+        )
+        .expect(Expect::Nothing),
         process(
             "node-loss",
             "SIGKILL of everything on the node",
@@ -283,7 +302,7 @@ fn nodes(lease: Duration) -> Vec<Row> {
             MOVED,
         )
         .expect(Failover)
-        .limit([3000, 9500]),
+        .limit([3000, SILENT[1]]),
         process(
             "two-lost",
             "SIGKILL of everything on the primary's node and a standby's",

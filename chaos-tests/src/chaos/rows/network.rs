@@ -1,7 +1,7 @@
 //! Faults of the network.
 
 use super::super::trouble::{PacketFault, Trouble, Who};
-use super::{Expect, Hold, Row, seconds};
+use super::{Expect, HICCUP, Hold, Row, SILENT, seconds};
 use crate::netns::Cut;
 use std::time::Duration;
 
@@ -14,8 +14,8 @@ pub(super) fn cuts(lease: Duration) -> Vec<Row> {
         row.expect(Expect::Failover).fenced()
     };
     vec![
-        cut("network", "the node's packets are dropped", Cut::Everything).limit([3000, 9500]),
-        cut("network-link", "the node's link is down", Cut::Link).limit([3000, 9500]),
+        cut("network", "the node's packets are dropped", Cut::Everything).limit(SILENT),
+        cut("network-link", "the node's link is down", Cut::Link).limit(SILENT),
         cut(
             "one-way-out",
             "what the primary's node sends is dropped",
@@ -99,6 +99,13 @@ pub(super) fn packets(lease: Duration) -> Vec<Row> {
     let past_wait = Hold::For(lease + Duration::from_secs(2));
     let quiet = |name, what, fault| row(name, what, fault, past_wait).expect(Expect::Nothing);
     vec![
+        row(
+            "network-hiccup",
+            "the node's packets are dropped for 3.5 s",
+            PacketFault::Cut(Primary, Cut::Everything),
+            HICCUP,
+        )
+        .expect(Expect::Nothing),
         quiet(
             "cut-standbys",
             "the primary is cut from the standbys only",

@@ -196,6 +196,13 @@ pub(super) fn disks() -> Vec<Row> {
             seconds(25),
         ),
         row(
+            "disk-hangs",
+            "the primary's disk hangs for good",
+            D::Stalled(Who::Primary),
+            MOVED,
+        )
+        .expect(Expect::Failover),
+        row(
             "standby-disk-stall",
             "a standby's disk hangs for 10 s",
             D::Stalled(Who::Standby),
