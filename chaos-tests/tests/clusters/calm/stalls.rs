@@ -1,4 +1,4 @@
-//! The leader's machine stands still for less than `garden.patience`, as during a snapshot of a virtual machine.
+//! The leader's machine is frozen for less than `garden.patience`, as during a snapshot of a virtual machine.
 
 use super::{Scene, StandbyNames, resume, scene, stop};
 use anyhow::{Context, Result, ensure};

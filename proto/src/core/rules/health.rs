@@ -24,7 +24,7 @@ pub fn take_note(cx: &mut Context) {
             cx.log(LogLevel::Warning, format!("{now}. {}", now.advice()));
         }
         (Some(before), None) if cx.alive() => {
-            cx.log(LogLevel::Info, format!("no longer true: {before}"))
+            cx.log(LogLevel::Info, format!("this problem has ended: {before}"))
         }
         _ => {}
     }

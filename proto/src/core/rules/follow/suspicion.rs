@@ -1,4 +1,4 @@
-//! When a synchronous standby cuts its leader off. The record must stand still, and the evidence decides for how long:
+//! When a synchronous standby cuts its leader off. The record must be unchanged, and the evidence decides for how long:
 //!
 //! | evidence | verdict |
 //! |---|---|
@@ -117,7 +117,7 @@ fn last_sign(
         .insert(signs.into_iter().flatten().max().unwrap_or(seen))
 }
 
-/// How long the record may stand still before we look at the leader. `None` for one that stands still while all is well.
+/// How long the record may remain unchanged before we look at the leader. `None` for one that is not written while all is well.
 fn renewal_limit(cx: &Context, entry: &RecordEntry) -> Option<Duration> {
     let limit = cx.settings.cluster.native.doubt();
     match (entry.record.challenge_ms, &entry.record.challenger) {

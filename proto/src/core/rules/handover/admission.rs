@@ -52,7 +52,7 @@ pub fn admissible(cx: &mut Context, record: &FailoverRecord) -> Admit {
         // S3: whoever is promoted must first be told for whom commits wait, over a login of its agent. A password that was
         // changed in SQL alone is wrong on every member, and then nobody could lead.
         return Admit::Clear(
-            "the leader's agent cannot log in to PostgreSQL, and with synchronous commits the next one's has to: mend the \
+            "the leader's agent cannot log in to PostgreSQL, and with synchronous commits the next one's has to: fix the \
              login first, or use failover"
                 .into(),
         );
