@@ -14,7 +14,7 @@ const IDLE: Duration = Duration::from_secs(20);
 /// machine did not answer in time. A record that is renewed all the time takes 40.
 const REVISIONS_MAX: i64 = 24;
 
-/// A leader that nobody vouches for checks its record 16 times in that time. This leaves room for a busy machine.
+/// A leader that nobody vouches for checks its record 32 times in that time. This leaves room for a busy machine.
 const CHECKS_MAX: f64 = 10.0;
 
 /// How many transactions etcd has committed that wrote nothing.

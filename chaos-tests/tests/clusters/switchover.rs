@@ -93,6 +93,9 @@ async fn same_postmasters_answer(cluster: &chaos_tests::Cluster) -> Result<()> {
     Ok(())
 }
 
+/// A true warning before the first standby has joined, and after the last one was stopped.
+const ALONE: &str = "there is no synchronous standby";
+
 /// People have alerts on warnings. This is a long test only because an overloaded machine is a reason to warn.
 #[test]
 fn planned_work_leaves_no_warning_in_the_log() {
@@ -104,6 +107,8 @@ fn planned_work_leaves_no_warning_in_the_log() {
             .await?;
         let mut now = cluster.settle(BOOTSTRAP_LIMIT).await?;
         let first = cluster.member(now.leader)?.name.as_str();
+        let members = cluster.members();
+        let marks: Vec<usize> = members.iter().map(|member| member.log_bytes()).collect();
         for command in [
             &["switchover", "--force"][..],
             &["reinit", "garden", first, "--force", "--wait"],
@@ -117,10 +122,15 @@ fn planned_work_leaves_no_warning_in_the_log() {
             ensure!(!output.to_lowercase().contains("failed"), "{output}");
             now = cluster.settle(steps::SETTLE_LIMIT).await?;
         }
+        for (member, mark) in members.iter().zip(marks) {
+            let log = said(member, mark).join("\n");
+            ensure!(!log.contains(ALONE), "{}:\n{log}", member.name);
+        }
         for index in now.replicas.iter().chain([&now.leader]) {
             cluster.member(*index)?.stop_agent()?;
         }
-        let lines = cluster.members().iter().flat_map(|member| said(member, 0));
+        let lines = members.iter().flat_map(|member| said(member, 0));
+        let lines = lines.filter(|line| !line.contains(ALONE));
         let (quiet, loud): (Vec<_>, Vec<_>) = lines.partition(|line| line.contains(" INFO: "));
         ensure!(!quiet.is_empty() && loud.is_empty(), "{}", loud.join("\n"));
         Ok(())

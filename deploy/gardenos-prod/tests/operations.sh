@@ -31,7 +31,7 @@ etcd_lost() {
     none_lost
 }
 
-# Away for four times as long as a lease. Every member answers the leader, so it goes on: no new leader, not even a new timeline.
+# Away for three times as long as the usual lease. Every member answers the leader, so it goes on: no new leader, not even a new timeline.
 etcd_away() {
     local before node last etcd=(gardenos-etcd-{1,2,3}-prod)
     before=$(leadership)

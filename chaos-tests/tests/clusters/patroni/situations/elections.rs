@@ -5,7 +5,7 @@ use anyhow::{Context, Result};
 use chaos_tests::beside::situation::{Seen, Situation};
 use chaos_tests::beside::stage::{Stage, Taken, remove, said, seconds};
 use chaos_tests::operate::NOTICED;
-use chaos_tests::{Fault, Member, Settled, wait};
+use chaos_tests::{Fault, Member, Settled, steps, wait};
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
@@ -186,6 +186,8 @@ async fn power_cut(stage: &Stage, before: &Settled, seen: &mut Seen) -> Result<(
         .await?;
     // Before most power failures, the agents have run for longer than a lease, so wait for that.
     tokio::time::sleep(Duration::from_secs(22)).await;
+    // The limit below does not allow for the longer lease that follows a takeover or a stall.
+    steps::usual_lease(&stage.cluster).await?;
     for member in 0..stage.cluster.members().len() {
         Fault::LoseNode(member).inject(&stage.cluster)?;
     }

@@ -3,7 +3,7 @@
 use anyhow::Result;
 use chaos_tests::beside::situation::{Seen, Situation};
 use chaos_tests::beside::stage::Stage;
-use chaos_tests::{Fault, Settled, process, session};
+use chaos_tests::{Fault, Settled, process, session, steps};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::json;
@@ -46,6 +46,10 @@ async fn hiccup(stage: &Stage, before: &Settled, seen: &mut Seen, kind: Hiccup) 
     let defaults = json!({"ttl": 30, "retry_timeout": 10, "failsafe_mode": null, "garden": garden});
     stage.cluster.patch(defaults).await?;
     sleep(CYCLES).await;
+    if kind != Hiccup::PatientLeader {
+        // An earlier situation may have left a lease that outlasts the hiccup by itself.
+        steps::usual_lease(&stage.cluster).await?;
+    }
     let leader = stage.member(before.leader)?;
     let client = session::client(leader.postgres_port).await?;
     if kind == Hiccup::Etcd {
