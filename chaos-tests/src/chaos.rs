@@ -33,7 +33,7 @@ use crate::cluster::Cluster;
 use crate::exclusivity::Delivery;
 use crate::netns::{Network, SUBNET};
 use crate::ports::Ports;
-use crate::steps::{BOOTSTRAP_LIMIT, SETTLE_LIMIT};
+use crate::steps::{self, BOOTSTRAP_LIMIT, SETTLE_LIMIT};
 use crate::{Builder, clients, post_mortem, workload};
 use anyhow::{Context, Result};
 use chapter::Closing;
@@ -270,6 +270,9 @@ impl Chaos {
         held: &mut Held,
         runs: &mut Vec<Run>,
     ) -> Result<()> {
+        if self.options.rested {
+            steps::usual_lease(&self.cluster).await?;
+        }
         let stage = Stage {
             cluster: &self.cluster,
             network: self.network.as_ref(),

@@ -3,8 +3,8 @@
 
 use crate::cluster::{Cluster, Settled};
 use crate::fault::Fault;
-use crate::wait;
 use crate::workload::Writer;
+use crate::{store, wait};
 use anyhow::{Context, Result, bail};
 use std::time::{Duration, Instant};
 
@@ -17,6 +17,9 @@ pub const SETTLE_LIMIT: Duration = Duration::from_secs(180);
 /// A cluster must have been unchanged for this long before the next event. Right after a crash recovery, for example,
 /// no standby is synchronous yet, so nobody could take over if the primary was lost.
 pub const REST: Duration = Duration::from_secs(2);
+
+/// The takeover wait with the default of `garden.patience`.
+const USUAL_WAIT_MS: u64 = 6_600;
 
 /// The consequences of an event for the writer.
 #[derive(Clone, Debug)]
@@ -209,4 +212,24 @@ pub async fn measure(
         gap: writer.ledger().gap(from, ack.at),
         settled,
     })
+}
+
+/// Waits until the leader has its usual lease. It has a longer one for a while after a failover or a stall, and in a
+/// new cluster.
+///
+/// # Errors
+/// When that takes longer than [`SETTLE_LIMIT`].
+pub async fn usual_lease(cluster: &Cluster) -> Result<()> {
+    let is_long = |record: serde_json::Value| {
+        let wait = record["challenge_ms"].as_u64();
+        wait.or(record["w_ms"].as_u64()) > Some(USUAL_WAIT_MS) || record["state"] == "compatible"
+    };
+    cluster.steady(REST, SETTLE_LIMIT).await?;
+    wait::until("the usual lease", SETTLE_LIMIT, || async {
+        match store::document(cluster, "record").await.is_ok_and(is_long) {
+            true => Err(String::from("the lease is longer")),
+            false => Ok(()),
+        }
+    })
+    .await
 }

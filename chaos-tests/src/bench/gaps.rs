@@ -5,15 +5,11 @@ use crate::cluster::{Cluster, Settled};
 use crate::fault::Fault;
 use crate::steps::{self, REST, SETTLE_LIMIT};
 use crate::workload::Writer;
-use crate::{store, wait};
 use anyhow::Result;
 use std::time::{Duration, Instant};
 
 /// How long etcd is away.
 const OUTAGE: Duration = Duration::from_secs(15);
-
-/// W with the default of `garden.patience`.
-const USUAL_WAIT_MS: u64 = 6_600;
 
 /// Outages of etcd take long and hardly differ.
 const OUTAGES_MAX: usize = 3;
@@ -50,7 +46,7 @@ pub(super) async fn asynchronous(
 ) -> Result<()> {
     let writer = Writer::through_haproxy(cluster).await?;
     for _ in 0..rounds {
-        usual_lease(cluster).await?;
+        steps::usual_lease(cluster).await?;
         figures.note(
             "node lost, asynchronous, s",
             lose_node(cluster, &writer).await?,
@@ -67,19 +63,6 @@ pub(super) async fn asynchronous(
         figures.note("etcd away for 15 s, s", done.gap.as_secs_f64());
     }
     Ok(())
-}
-
-/// A leader has a longer lease for a while after a failover, and the figure is that of a cluster at rest.
-async fn usual_lease(cluster: &Cluster) -> Result<()> {
-    let is_long = |record: serde_json::Value| record["challenge_ms"].as_u64() > Some(USUAL_WAIT_MS);
-    at_rest(cluster).await?;
-    wait::until("the usual lease", Duration::from_secs(180), || async {
-        match store::document(cluster, "record").await.is_ok_and(is_long) {
-            true => Err(String::from("the lease is longer")),
-            false => Ok(()),
-        }
-    })
-    .await
 }
 
 /// Waits for a random time besides, so that events do not always meet the agents' timers in the same phase.

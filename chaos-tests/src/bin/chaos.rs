@@ -45,6 +45,10 @@ struct Args {
     /// Set `ttl` to 20 s, and let random faults last 1.5 to 3 times as long (those of `--row`: twice).
     #[arg(long)]
     long_faults: bool,
+    /// Wait before each fault until the leader has its usual lease. It has a longer one for a while after a failover
+    /// or a stall.
+    #[arg(long)]
+    rested: bool,
     /// Directory of PostgreSQL's programs.
     #[arg(long, value_name = "DIR")]
     postgres: Option<PathBuf>,
@@ -132,13 +136,14 @@ fn run(args: &Args) -> Result<bool> {
         mode: args.mode,
         nodes: args.nodes,
         long_faults: args.long_faults,
+        rested: args.rested,
         ports: args.ports,
         disks: args.disks,
         logs: args.logs.clone(),
     };
     if args.list {
         for row in chaos::all(options.lease()) {
-            println!("{:24}{}", row.name, row.what);
+            println!("{:26}{}", row.name, row.what);
         }
         return Ok(true);
     }

@@ -25,6 +25,8 @@ pub struct Options {
     pub nodes: u16,
     /// Whether faults outlast `ttl`, so that keys and failsafe grants expire during a fault.
     pub long_faults: bool,
+    /// Whether each fault waits until the leader has its usual lease.
+    pub rested: bool,
     /// First port.
     pub ports: u16,
     /// Whether each data directory has a disk of its own.

@@ -296,6 +296,13 @@ fn nodes(lease: Duration) -> Vec<Row> {
         )
         .expect(Expect::Nothing),
         process(
+            "node-starved",
+            "everything on the node runs for 0.1 s in 2 s, for 30 s",
+            P::NodeStarved,
+            seconds(0),
+        )
+        .expect(Expect::Nothing),
+        process(
             "node-loss",
             "SIGKILL of everything on the node",
             P::NodeLost(Primary),

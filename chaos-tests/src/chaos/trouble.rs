@@ -89,6 +89,7 @@ impl Trouble {
             self,
             Self::Packets(PacketFault::StandbysApart)
                 | Self::Operator(OperatorFault::SwitchoverTwice)
+                | Self::Disk(DiskFault::StandbysStalled)
                 | Self::Process(ProcessFault::StandbysLost | ProcessFault::TwoLost)
         )
     }
@@ -103,6 +104,7 @@ impl Trouble {
                 P::AgentRestarted(_)
                     | P::AgentCrashLoop
                     | P::GuardianKilled
+                    | P::NodeStarved
                     | P::PostmasterGone(_)
                     | P::BackendKilled
                     | P::CheckpointerKilled
@@ -152,7 +154,7 @@ impl Trouble {
             Self::Process(fault) => fault.inject(scene).await,
             Self::Packets(fault) => fault.inject(scene).await,
             Self::Etcd(fault) => fault.inject(scene).await,
-            Self::Disk(fault) => fault.inject(scene),
+            Self::Disk(fault) => fault.inject(scene).await,
             Self::Operator(fault) => fault.inject(scene).await,
         }
     }

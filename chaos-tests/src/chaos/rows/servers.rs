@@ -98,6 +98,13 @@ pub(super) fn handovers() -> Vec<Row> {
             O::ForcedFailover,
             MOVED,
         ),
+        operator(
+            "postmaster-stop-failover",
+            "SIGSTOP of the postmaster, forced failover after 5 s",
+            O::FailoverFromStopped,
+            MOVED,
+        )
+        .expect(Failover),
     ]
 }
 
@@ -202,6 +209,20 @@ pub(super) fn disks() -> Vec<Row> {
             MOVED,
         )
         .expect(Expect::Failover),
+        row(
+            "disk-hangs-failover",
+            "the primary's disk hangs for good, forced failover after 5 s",
+            D::StalledThenFailover,
+            MOVED,
+        )
+        .expect(Expect::Failover),
+        row(
+            "standbys-disk-stall",
+            "the disks of all standbys hang for 20 s",
+            D::StandbysStalled,
+            seconds(20),
+        )
+        .expect(Expect::Nothing),
         row(
             "standby-disk-stall",
             "a standby's disk hangs for 10 s",

@@ -1,10 +1,11 @@
 //! Faults of disks. Each member has a small file system for its data directory ([`crate::disks`]), so that a full or
 //! hanging one disturbs nobody else.
 
-use super::{Held, Scene, Who};
+use super::{Held, Scene, Who, operator};
 use crate::disks;
 use anyhow::{Context, Result};
 use std::io::Write;
+use std::path::PathBuf;
 
 /// A fault of a disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -13,6 +14,10 @@ pub enum DiskFault {
     Full,
     /// Writes to the node's disk hang.
     Stalled(Who),
+    /// Writes to the disks of all standbys hang.
+    StandbysStalled,
+    /// Writes to the primary's disk hang, and an operator orders a failover.
+    StalledThenFailover,
 }
 
 /// The name of the file that fills the disk.
@@ -21,7 +26,7 @@ const FILLER: &str = "filler";
 const PIECE: usize = 1 << 20;
 
 impl DiskFault {
-    pub(super) fn inject(self, scene: &mut Scene<'_>) -> Result<()> {
+    pub(super) async fn inject(self, scene: &mut Scene<'_>) -> Result<()> {
         match self {
             Self::Full => {
                 let disk = scene
@@ -37,14 +42,26 @@ impl DiskFault {
                 }
                 Ok(())
             }
-            Self::Stalled(who) => {
-                let disk = scene.member(who)?.disk().context("no disk of its own")?;
-                disks::freeze(&disk)?;
-                scene.held.frozen.push(disk);
+            Self::Stalled(who) => stall(scene.member(who)?.disk(), scene.held),
+            Self::StandbysStalled => {
+                for index in &scene.now.replicas {
+                    stall(scene.cluster.member(*index)?.disk(), scene.held)?;
+                }
                 Ok(())
+            }
+            Self::StalledThenFailover => {
+                stall(scene.member(Who::Primary)?.disk(), scene.held)?;
+                operator::order_failover(scene).await
             }
         }
     }
+}
+
+fn stall(disk: Option<PathBuf>, held: &mut Held) -> Result<()> {
+    let disk = disk.context("no disk of its own")?;
+    disks::freeze(&disk)?;
+    held.frozen.push(disk);
+    Ok(())
 }
 
 pub(super) fn heal(held: &mut Held) -> Result<()> {

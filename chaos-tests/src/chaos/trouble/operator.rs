@@ -21,6 +21,8 @@ const SESSIONS_MAX: usize = 120;
 const STOP_LIMIT: Duration = Duration::from_secs(60);
 /// How long a member stays down in pause.
 const PAUSE: Duration = Duration::from_secs(6);
+/// How long an operator needs to notice a primary that cannot work.
+const NOTICING: Duration = Duration::from_secs(5);
 /// Limit for the last leader to lead again after etcd was lost. It must wait for `ttl`, because another member could
 /// still hold a lease that the new etcd does not know, and then start its PostgreSQL.
 const LOST_ETCD: Duration = Duration::from_secs(60);
@@ -44,6 +46,8 @@ pub enum OperatorFault {
     SwitchoverHungCallback,
     /// A failover to a named standby, forced.
     ForcedFailover,
+    /// The same, while the primary's postmaster is stopped.
+    FailoverFromStopped,
     /// Pause, the primary's postmaster is killed, resume.
     PauseKillResume,
     /// Pause, the primary's node is lost, resume.
@@ -90,6 +94,7 @@ impl OperatorFault {
                 let args = ["failover", SCOPE, "--candidate", &standby, "--force"];
                 cluster.ctl_ok(&args).await.map(|_| ())
             }
+            Self::FailoverFromStopped => from_stopped(scene).await,
             Self::PauseKillResume => {
                 pause(scene).await?;
                 let pid = scene.member(Who::Primary)?.postmaster();
@@ -131,8 +136,22 @@ impl OperatorFault {
     }
 }
 
+/// Orders a failover from a primary that cannot work, once an operator could have noticed that.
+pub(super) async fn order_failover(scene: &Scene<'_>) -> Result<()> {
+    tokio::time::sleep(NOTICING).await;
+    let standby = &scene.member(Who::Standby)?.name;
+    let args = ["failover", SCOPE, "--candidate", standby, "--force"];
+    scene.cluster.ctl_ok(&args).await.map(|_| ())
+}
+
 /// While this file exists, the callbacks of all members do not end.
 pub(in crate::chaos) const HANG: &str = "callbacks-hang";
+
+async fn from_stopped(scene: &Scene<'_>) -> Result<()> {
+    let postmaster = scene.member(Who::Primary)?.postmaster();
+    super::stop(&[postmaster.context("no postmaster runs")?])?;
+    order_failover(scene).await
+}
 
 async fn to_dead(scene: &mut Scene<'_>, switchover: &[&str], standby: &str) -> Result<()> {
     scene.member(Who::Standby)?.lose()?;

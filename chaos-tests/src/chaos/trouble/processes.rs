@@ -16,6 +16,9 @@ const SUPERVISOR: Duration = Duration::from_millis(300);
 const SCANS: u32 = 3;
 /// How long an agent runs that crashes again and again, and how often it crashes.
 const CRASHES: (Duration, u32) = (Duration::from_millis(700), 12);
+/// For how long a starved node stands still, for how long it then runs, and how often that happens.
+const STARVATION: (Duration, Duration, u32) =
+    (Duration::from_secs(2), Duration::from_millis(100), 15);
 
 /// A fault of processes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,6 +41,8 @@ pub enum ProcessFault {
     GuardianPaused,
     /// SIGSTOP of everything on the node.
     NodeFrozen(Who),
+    /// The primary's node runs only for short moments, like an overloaded container that has used up its CPU quota.
+    NodeStarved,
     /// SIGKILL of everything on the node.
     NodeLost(Who),
     /// SIGKILL of everything on all standbys.
@@ -86,6 +91,7 @@ impl ProcessFault {
             }
             Self::GuardianPaused => stop(&[primary.guardian().context("no guardian runs")?]),
             Self::NodeFrozen(who) => freeze(scene.member(who)?),
+            Self::NodeStarved => starve(primary).await,
             Self::NodeLost(who) => scene.member(who)?.lose(),
             Self::StandbysLost => {
                 let mut standbys = scene.now.replicas.iter();
@@ -162,6 +168,22 @@ async fn crash_loop(member: &Member) -> Result<()> {
         tokio::time::sleep(SUPERVISOR).await;
         member.start()?;
         tokio::time::sleep(life).await;
+    }
+    Ok(())
+}
+
+async fn starve(member: &Member) -> Result<()> {
+    let (stall, run, times) = STARVATION;
+    for _ in 0..times {
+        for (signal, time) in [(Signal::SIGSTOP, stall), (Signal::SIGCONT, run)] {
+            let pids = process::below(&member.dir);
+            ensure!(!pids.is_empty(), "nothing runs on {}", member.name);
+            for pid in pids {
+                // A backend may have ended meanwhile.
+                let _ = kill(Pid::from_raw(pid), signal);
+            }
+            tokio::time::sleep(time).await;
+        }
     }
     Ok(())
 }
