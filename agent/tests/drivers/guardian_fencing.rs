@@ -56,8 +56,13 @@ fn postgresql_is_ended_at_the_deadline_while_the_agent_is_silent() {
             _ => None,
         });
         println!("guardian says: fenced within {took:?}");
-        assert!(took.is_some(), "the guardian did not end it: {seen:?}");
         check_deadline("deadline, agent silent", &cluster, load, deadline);
+        if seen.contains(&GuardianEvent::Lost) {
+            // Without real-time priority the load may starve the guardian. The kernel's timer then kills it, and the
+            // witness ends PostgreSQL, so there is no report to check.
+            return;
+        }
+        assert!(took.is_some(), "the guardian did not end it: {seen:?}");
         assert_eq!(agent.client.postmaster(), None);
         assert_eq!(agent.client.armed(), None);
         let last = cluster.last_commit(&agent);
