@@ -25,6 +25,8 @@ pub struct Checks {
     pub lease_broken: bool,
     /// Until when a pause and its end excuse what the leases would forbid.
     pub paused_until: T,
+    /// When each agent has last replaced a configuration that said `pause`.
+    pub believed_in_pause: BTreeMap<usize, T>,
     /// A promotion by hand took the number of another: nothing can tell the two timelines apart.
     pub twins: bool,
     /// Branches of WAL that a promotion by hand began, and in which nobody has led since.
@@ -260,6 +262,9 @@ impl World {
         let unaware = self.nodes[n].agent.as_ref().is_some_and(|a| {
             a.s.cluster.pause || (a.o.dcs.view.is_none() && self.checks.by_hand.contains_key(&n))
         });
+        // One that learns of it late needs a new session and the lock before it has a deadline.
+        let learned = self.checks.believed_in_pause.get(&n);
+        let unaware = unaware || learned.is_some_and(|at| self.now < at + 3 * SEC);
         if self.paused() || unaware || self.excused(n) || self.is_stranger(n) {
             return;
         }

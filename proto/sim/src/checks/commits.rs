@@ -42,6 +42,9 @@ impl World {
                         self.fail(format!("S22: two clusters were made: {systems:?}"));
                     }
                 }
+                Op::Put {
+                    key: Key::Leader, ..
+                } => by.into_iter().for_each(|n| self.took_leader_key(n)),
                 Op::Delete(Key::Leader) => self.released(by, "deleted /leader"),
                 Op::Put { .. } | Op::Delete(_) => {}
             }

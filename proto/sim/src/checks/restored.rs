@@ -29,6 +29,26 @@ impl World {
         self.checks.restored_after = self.checks.highest_epoch;
     }
 
+    /// A former leader that takes the lock in an emptied etcd learns of later leaders only from members that have a key
+    /// there (`docs/explanation/guarantees.md`).
+    pub fn took_leader_key(&mut self, n: usize) {
+        if !self.checks.wiped || self.store.get("initialize").is_some() {
+            return;
+        }
+        let timeline = |m: usize| self.branches[self.nodes[m].disk.branch].tli;
+        let has_key = |m: &usize| {
+            self.store
+                .get(&format!("members/{}", self.names[*m]))
+                .is_some()
+        };
+        let later: Vec<usize> = (0..self.nodes.len())
+            .filter(|m| timeline(*m) > timeline(n))
+            .collect();
+        if !later.is_empty() && !later.iter().any(has_key) {
+            self.commits.iter_mut().for_each(|c| c.strict = false);
+        }
+    }
+
     /// A member takes the restored etcd for the present.
     pub fn past_is_forgotten(&mut self) {
         self.checks.forgotten = true;

@@ -169,8 +169,12 @@ impl World {
         }
         agent.config_seen = seen;
         if let Some(document) = view.config.document() {
+            let was_paused = agent.s.cluster.pause;
             agent.s.cluster = ClusterConfig::parse(document);
             agent.s.dynamic = document.clone();
+            if was_paused {
+                self.checks.believed_in_pause.insert(n, self.now);
+            }
         }
     }
 
