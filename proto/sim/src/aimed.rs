@@ -242,9 +242,11 @@ fn copy_of_a_standby(aim: &mut Aim<'_>) {
 fn late_key(aim: &mut Aim<'_>) {
     let away = aim.ms(2_500, 3_200);
     // It then has a standby to remove from the key.
-    let crash = away - aim.ms(1, 400);
+    let crash = away - aim.ms(200, 300);
     aim.on(Kind::PgCrash, aim.a, (crash, 100));
-    let lasts = aim.ms(1_800, 3_000);
+    // That standby does not learn of the next leader, and acknowledges for the old one.
+    aim.on(Kind::AgentFreeze, aim.a, (away, 6_000));
+    let lasts = aim.ms(1_700, 2_200);
     aim.fault(Kind::Isolate, aim.p, aim.p, (away, lasts), 1);
 }
 

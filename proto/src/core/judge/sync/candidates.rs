@@ -104,6 +104,11 @@ pub(crate) fn sender_of<'s>(sample: &'s SqlSample, name: &str) -> Option<&'s Wal
         .max_by(|a, b| (&a.sync_state, a.flush_lsn).cmp(&(&b.sync_state, b.flush_lsn)))
 }
 
+/// Whether the standby streams and has reported a position. PostgreSQL shows none until its first reply.
+pub(super) fn has_reported(sample: &SqlSample, name: &str) -> bool {
+    sender_of(sample, name).is_some_and(|sender| acknowledged(sample, sender).some().is_some())
+}
+
 fn acknowledged(sample: &SqlSample, sender: &WalSender) -> Lsn {
     match sample.synchronous_commit.as_str() {
         "remote_apply" => sender.replay_lsn,

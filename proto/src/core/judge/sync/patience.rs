@@ -3,8 +3,8 @@
 //!
 //! The worst case: commits wait for `ttl` for a standby that never comes back, as they do with Patroni.
 
-use super::candidates::{Candidate, candidates, may_be_synchronous, sender_of};
-use super::{SyncInput, SyncStep, SyncWait};
+use super::candidates::{Candidate, candidates, has_reported, may_be_synchronous};
+use super::{InForce, SyncInput, SyncStep, SyncWait};
 use crate::config::Tags;
 use crate::core::seen::{Host, Progress, SyncMemory};
 use crate::ids::MemberName;
@@ -67,9 +67,10 @@ impl SyncMemory {
         }
     }
 
-    /// While no standby streams: waits for those in `/sync` that may come back. A promoted primary does not wait for members
+    /// While no standby streams: waits for the synchronous ones that may come back. A promoted primary does not wait for members
     /// that have never streamed from it, such as the leader that it has replaced.
     pub(crate) fn wait_for_return(&self, input: &SyncInput<'_>) -> Option<SyncStep> {
+        let in_force = InForce::read(input);
         let since = self
             .none_since
             .filter(|since| input.now.since(*since) < input.config.timing.ttl())?;
@@ -81,12 +82,13 @@ impl SyncMemory {
             answer.is_some_and(|answer| answer.host == Host::Refuses)
         };
         let members = input.view.members.iter().filter(|(name, entry)| {
-            input.view.sync.lists(name)
+            // While one standby replaces another, only PostgreSQL names it.
+            (input.view.sync.lists(name) || in_force.names.contains(name.as_str()))
                 && (self.key_taken_at.is_none() || self.served.contains_key(name.as_str()))
                 && may_be_synchronous(&entry.record)
                 && !Tags(entry.record.tags.clone()).nostream()
                 // One that streams has stalled for `ttl` already, or is left out by a setting of the owner.
-                && sender_of(input.sample, name.as_str()).is_none()
+                && !has_reported(input.sample, name.as_str())
                 && !is_dead(name)
         });
         let awaited: Vec<MemberName> = members.map(|(name, _)| name.clone()).collect();

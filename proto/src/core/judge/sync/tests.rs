@@ -43,6 +43,23 @@ fn a_key_of_another_leader_is_taken_over_empty() {
 }
 
 #[test]
+fn a_standby_that_has_reconnected_is_waited_for_before_its_first_reply() {
+    let mut w = world(ON(), &["a"]);
+    w.run();
+    w.sender("a").flush_lsn = Lsn::NONE;
+    assert_eq!(w.step(), SyncStep::Wait(SyncWait::Return(vec!["a".into()])));
+}
+
+#[test]
+fn a_successor_that_is_lost_before_its_proof_is_waited_for() {
+    let mut w = world(ON(), &["a"]);
+    w.key(&[], 0);
+    w.names("a");
+    w.lose("a");
+    assert_eq!(w.step(), SyncStep::Wait(SyncWait::Return(vec!["a".into()])));
+}
+
+#[test]
 fn the_last_standby_is_waited_for_until_ttl() {
     let mut w = world(ON(), &["a"]);
     w.run();
@@ -373,6 +390,11 @@ fn resume(config: &Value, all: &[&str; 3], before: u8, after: u8, cut: usize) {
     }
     set(&mut w, after);
     w.memory = SyncMemory::default();
+    if after == 0 {
+        // A standby that only PostgreSQL names is waited for, too.
+        w.step();
+        w.pass(w.config.timing.ttl());
+    }
     w.run();
     let expected: Vec<&&str> = all
         .iter()
