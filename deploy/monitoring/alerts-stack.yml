@@ -10,14 +10,14 @@ groups:
     annotations:
       summary: "HAProxy does not answer: no client reaches the database"
   - alert: NoWritableServer
-    expr: sum(haproxy_backend_active_servers{proxy="primary"}) < 1
+    expr: sum(haproxy_backend_active_servers{proxy="current_primary"}) < 1
     for: 15s
     labels: {severity: critical}
     annotations:
       summary: "port 5000 reaches no server"
       description: "gardenctl list and gardenctl explain in any node's container say why."
   - alert: TwoWritableServers
-    expr: sum(haproxy_backend_active_servers{proxy="primary"}) > 1
+    expr: sum(haproxy_backend_active_servers{proxy="current_primary"}) > 1
     for: 5s
     labels: {severity: critical}
     annotations:

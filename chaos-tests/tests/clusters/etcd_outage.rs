@@ -7,7 +7,7 @@ use chaos_tests::{Builder, Cluster, Fault, Settled, Writer, checker, etcd_api, s
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
-/// Without the word of the others, this outage would be too long for a lease of 5 s.
+/// Without the word of the others, this outage would be too long for a lease of 6 s.
 const SHORT_OUTAGE: Duration = Duration::from_secs(6);
 
 fn postmasters(cluster: &Cluster) -> Result<Vec<i32>> {

@@ -222,7 +222,7 @@ reasons! {
     /// All is well: this member is a standby of the leader.
     Following { me: MemberName, leader: MemberName } = "following", "no action. I am ({me}), a secondary, and following a leader ({leader})";
     /// etcd is away. A standby has nothing to do then.
-    FollowingBlind = "following-blind", "DCS is not accessible: staying as we are, a standby";
+    FollowingBlind = "following-blind", "DCS is not accessible: PostgreSQL keeps its role";
     /// The standby is told to stream from another member.
     ChangeUpstream { leader: String } = "change-upstream", "following a new source: {leader}";
     /// The standby was started for a timeline by its number, since the archive has one that no leader had. The leader is on a newer one now.

@@ -7,7 +7,7 @@ const WRITTEN: &str = r#"{
     "began": 1, "last_rule": "following", "role": "Replica", "seen_job": 2, "epoch_seen": 3, "paused_at": 4,
     "last_locked": {"leader": "b", "since": 5, "members": {"b": "http://b"}, "timeline": 6}, "leaving_sync": 7,
     "was_running": true, "callback_called": true, "starting_since": 8, "unreadable_since": 9, "told_to_promote": 10,
-    "source_set": true, "start_failed": true, "failed_starts": 11, "start_not_before": 12,
+    "source_set": true, "orphans_since": 82, "start_failed": true, "failed_starts": 11, "start_not_before": 12,
     "bootstrapping": true, "bootstrapped": true, "bootstrap_failed": ["no space", 13],
     "free_since": 14, "free_of": 15, "race_asked": 16, "race_position": 17, "race_backoff_since": 18,
     "failed_promotions": 19, "not_leading_before": 20, "promotion": {"since": 21, "replayed": 22, "moved_at": 23},

@@ -9,6 +9,7 @@ mod copying;
 mod failsafe;
 mod following;
 mod handover;
+mod hanging;
 mod heartbeats;
 mod journal;
 mod leading;

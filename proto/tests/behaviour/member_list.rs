@@ -349,8 +349,8 @@ fn a_later_leader_that_a_peer_has_reported_is_remembered_when_the_peer_falls_sil
 }
 
 #[test]
-fn a_record_stays_visible_while_a_listed_member_is_absent() {
-    let quiet = |listed: &[&str]| {
+fn a_record_stays_visible_and_its_lease_grows_while_a_listed_member_is_absent() {
+    let terms = |listed: &[&str]| {
         let visible = record(json!({"challenge_ms": null, "challenger": null}));
         let scene = abandoned(json!({}), listed)
             .key("record", Some(&visible))
@@ -365,12 +365,13 @@ fn a_record_stays_visible_while_a_listed_member_is_absent() {
                 seq: 3,
             });
         });
-        let goal = leader.decide().0.standing.goal;
-        matches!(
-            goal,
-            proto::core::decision::LeaseGoal::Record { quiet: true, .. }
-        )
+        match leader.decide().0.standing.goal {
+            proto::core::decision::LeaseGoal::Record { quiet, length, .. } => {
+                (quiet, length.as_secs())
+            }
+            goal => panic!("{goal:?}"),
+        }
     };
-    assert!(quiet(&["node1", "node2"]));
-    assert!(!quiet(&["node1", "node2", "node3"]));
+    assert_eq!(terms(&["node1", "node2"]), (true, 6));
+    assert_eq!(terms(&["node1", "node2", "node3"]), (false, 20));
 }

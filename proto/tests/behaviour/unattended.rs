@@ -36,8 +36,8 @@ fn nobody_takes_over_from_a_primary_that_runs_on_without_its_agent() {
 /// The watch has broken, or this agent was restarted, long after the pause.
 #[test]
 fn a_standby_that_has_lost_sight_of_the_pause_still_waits() {
-    let rule = |host| {
-        let free = scene("node2", json!({}), json!({}));
+    let rule = |host: Option<Host>, request: Option<&str>| {
+        let free = scene("node2", json!({}), json!({})).key("failover", request);
         let record = json!({"v": 1, "epoch": 1, "owner": "node1", "session": "other", "seq": 7, "state": "held",
             "l_ms": 2500, "w_ms": 2900, "members": ["node1", "node2", "node3"]});
         let free = free
@@ -51,15 +51,21 @@ fn a_standby_that_has_lost_sight_of_the_pause_still_waits() {
                 leader: Some("node1".into()),
                 ..LastLocked::default()
             }));
-            let answer = PeerAnswer {
+            let answer = |host| PeerAnswer {
                 asked_at: NOW,
                 status: None,
                 host,
             };
-            scene.o.peers.insert("node1".into(), answer);
+            let answers = host.map(|host| ("node1".into(), answer(host)));
+            scene.o.peers.extend(answers);
         });
         free.job().0
     };
-    assert_eq!(rule(Host::Refuses), "race-unattended");
-    assert_eq!(rule(Host::Silent), "race-ask");
+    assert_eq!(rule(Some(Host::Refuses), None), "race-unattended");
+    assert_eq!(rule(Some(Host::Silent), None), "race-ask");
+    let named = Some(r#"{"member": "node2"}"#);
+    assert_eq!(rule(None, named), "race-ask");
+    assert_eq!(rule(Some(Host::Refuses), named), "race-unattended");
+    let insists = Some(r#"{"member": "node2", "old_primary_is_down": true}"#);
+    assert_eq!(rule(None, insists), "race-candidate");
 }

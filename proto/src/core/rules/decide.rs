@@ -143,6 +143,7 @@ fn judge(cx: &mut Context) -> Reason {
             // S10: nothing is released or started while a process of the old life may still commit.
             // The guardian is ending them.
             cx.wake_in(Duration::from_millis(50));
+            health::give_up_for_orphans(cx);
             Reason::Orphans
         }
         Process::Gone => down::decide(cx),
@@ -253,6 +254,9 @@ fn during_job(cx: &mut Context) -> Reason {
         }
         Job::Restart { .. } if !mine && cx.memory.role == Some(PgRole::Primary) && !cx.paused() => {
             cancel("the leader lock is not ours")
+        }
+        Job::Restart { .. } if mine && health::outlasts_restart(cx) => {
+            cancel("PostgreSQL hangs and another member can take over")
         }
         Job::Clone { .. } if matches!(cx.lock, Lock::Free) => None,
         // A race must not wait for it; once PostgreSQL is stopped, the start that follows is the race's.

@@ -9,12 +9,14 @@ use super::steps::ask::{self, Takeover};
 use crate::core::decision::LogLevel;
 use crate::core::judge::{health, transactions};
 use crate::core::reason::Reason;
-use crate::core::seen::{DISK_SILENT, DataDir, Task};
+use crate::core::seen::{DISK_SILENT, DataDir, Process, Task};
 use crate::dcs::{PgRole, Trouble};
 use std::time::Duration;
 
 pub fn take_note(cx: &mut Context) {
     let (seen, config) = (cx.seen, &cx.settings.cluster);
+    let orphans = &mut cx.memory.server.orphans_since;
+    *orphans = (seen.postgres.process == Process::Orphans).then(|| orphans.unwrap_or(seen.now));
     for (.., counts) in health::findings(&seen.health, config).filter(|(.., at)| *at > seen.now) {
         cx.wake(counts);
     }
@@ -79,4 +81,22 @@ pub fn step_aside(cx: &mut Context) -> Option<Reason> {
         lasted: now.since(since),
         candidate,
     })
+}
+
+/// Killed processes that wait for a disk keep PostgreSQL from starting. The lock cannot be released while they remain
+/// (S10), so the lease is left to end.
+pub fn give_up_for_orphans(cx: &mut Context) {
+    let since = cx.memory.server.orphans_since;
+    let config = &cx.settings.cluster;
+    let due = since.and_then(|since| health::takeover_at((Trouble::CannotWrite, since), config));
+    if due.is_some_and(|due| cx.seen.now >= due) {
+        cx.keep_leading = false;
+    }
+}
+
+/// Whether to cancel a restart of the primary. Its stop has no time limit, and would keep a failover waiting.
+pub fn outlasts_restart(cx: &mut Context) -> bool {
+    let hangs = cx.memory.trouble.is_some_and(Trouble::hangs);
+    let wanted = cx.has_stalled_too_long() || cx.request().is_some();
+    hangs && wanted && matches!(ask::takeover_candidate(cx), Takeover::By(_))
 }

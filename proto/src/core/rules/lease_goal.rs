@@ -29,8 +29,9 @@ pub fn lease_goal(cx: &mut Context) -> LeaseGoal {
     // An absent member may be the reason why the record is not quiet, and would wait a week for a quiet one.
     let was_quiet = record.is_some_and(|record| record.challenge_ms.is_some());
     let all_known = was_quiet || failsafe::absent(view).next().is_none();
-    let quiet = native.quiet_lease && protocol::all_challenge(view) && all_known;
-    let (length, wait) = lengths(cx, view, quiet);
+    let may_be_quiet = native.quiet_lease && protocol::all_challenge(view);
+    let quiet = may_be_quiet && all_known;
+    let (length, wait) = lengths(cx, view, may_be_quiet);
     let (every, heartbeat, vouched) = if quiet {
         // Nobody waits for a check: who doubts the leader asks it.
         let config = &cx.settings.cluster;
@@ -70,7 +71,7 @@ pub fn lease_goal(cx: &mut Context) -> LeaseGoal {
 
 /// L and W. The lease is short so that a lost leader is replaced soon. It is longer where a short one would more likely
 /// stop a healthy leader. The worst case: a leader that is lost meanwhile is replaced later, but before `ttl`.
-fn lengths(cx: &mut Context, view: &ClusterView, quiet: bool) -> (Duration, Duration) {
+fn lengths(cx: &mut Context, view: &ClusterView, may_be_quiet: bool) -> (Duration, Duration) {
     let (config, now) = (&cx.settings.cluster, cx.seen.now);
     let (native, ttl) = (&config.native, config.timing.ttl());
     let stalls = &mut cx.memory.stalls;
@@ -83,7 +84,7 @@ fn lengths(cx: &mut Context, view: &ClusterView, quiet: bool) -> (Duration, Dura
     let no_consent =
         config.failsafe_mode.is_none() && (stays_alone || failsafe::absent(view).next().is_some());
     let lately = |at: Option<_>| at.is_some_and(|at| now.since(at) < 2 * ttl);
-    let lease_ms = if !native.adaptive || !quiet {
+    let lease_ms = if !native.adaptive || !may_be_quiet {
         native.lease_ms
     } else if lately(stalls.last_at) || no_consent {
         // About as long as Patroni outlasts.

@@ -13,7 +13,7 @@ use crate::core::judge::election::{Race, Verdict};
 use crate::core::judge::{election, failsafe, lag, transactions};
 use crate::core::reason::Reason;
 use crate::core::seen::{Failure, Job, JobEnd, Leading, PeerAnswer, SqlSample, Task};
-use crate::dcs::{ClusterView, Initialize, PgRole, RecordState, SyncRecord};
+use crate::dcs::{ClusterView, FailoverRecord, Initialize, PgRole, RecordState, SyncRecord};
 use crate::ids::MemberName;
 use crate::time::MonoTime;
 use std::borrow::Cow;
@@ -211,7 +211,11 @@ fn contest(cx: &mut Context, sample: &SqlSample, since: MonoTime) -> Reason {
     };
     // The named candidate needs no comparison at all.
     let request = view.failover.as_ref();
-    if request.is_some_and(|r| r.candidate.as_ref() == Some(&cx.settings.me))
+    // S24: but a last leader that may run on without its agent is asked first.
+    let held = (view.record.as_ref()).is_some_and(|entry| entry.record.state == RecordState::Held);
+    let may_run = held && streams_from_last_leader(cx, sample).is_some();
+    let is_free = |r: &FailoverRecord| r.old_primary_is_down || !may_run;
+    if request.is_some_and(|r| r.candidate.as_ref() == Some(&cx.settings.me) && is_free(r))
         && election::stand(&race) == Verdict::Requested
     {
         claim::claim(cx);

@@ -47,8 +47,20 @@ fn log_changes(cx: &mut Context, sample: &SqlSample) {
     if !config.is_synchronous() || cx.memory.sync.logged.as_ref() == Some(names) {
         return;
     }
+    let alone = sync::commits_alone(config, sample);
+    if alone && cx.memory.sync.logged.is_none() {
+        // A new primary is alone until its standbys have connected, also after a planned switchover.
+        let since = cx.memory.sync.started_alone_at.unwrap_or(cx.seen.now);
+        if cx.memory.sync.started_alone_at.replace(since).is_none() {
+            let text = "commits do not wait until the first synchronous standby has connected";
+            cx.log(LogLevel::Info, text);
+        }
+        if cx.seen.now.since(since) < config.native.patience.duration() {
+            return;
+        }
+    }
     cx.memory.sync.logged = Some(names.clone());
-    if sync::commits_alone(config, sample) {
+    if alone {
         let text = "there is no synchronous standby: commits are acknowledged without one, and a failover could lose them";
         cx.log(LogLevel::Warning, text);
     } else if !names.is_empty() {

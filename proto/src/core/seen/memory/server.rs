@@ -15,6 +15,8 @@ pub struct Server {
     pub starting_since: Option<MonoTime>,
     /// Since when the files in the data directory cannot be opened.
     pub unreadable_since: Option<MonoTime>,
+    /// Since when processes of PostgreSQL have remained without a postmaster.
+    pub orphans_since: Option<MonoTime>,
     /// The postmaster that was told to leave recovery, until it has.
     pub told_to_promote: Option<i32>,
     /// A job of this agent has said where PostgreSQL streams from; what an agent before it has said is not known.

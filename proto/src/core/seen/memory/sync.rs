@@ -26,6 +26,9 @@ pub struct SyncMemory {
     /// The names that were logged last.
     #[serde(default)]
     pub(in crate::core) logged: Option<String>,
+    /// When a primary that began without a synchronous standby was first seen so.
+    #[serde(default)]
+    pub(in crate::core) started_alone_at: Option<MonoTime>,
 }
 
 /// How a standby keeps up.

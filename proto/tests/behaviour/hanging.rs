@@ -1,0 +1,89 @@
+//! A primary whose disk hangs, and what the log says about a primary without a standby.
+
+use super::scene::*;
+use proto::core::decision::{LeaseGoal, LogLevel};
+
+/// The decision after the scene has lasted for so many seconds.
+fn after(scene: &Scene, seconds: u64) -> Decision {
+    let (_, memory) = scene.decide();
+    let later = scene.clone().with(|scene| {
+        scene.m = memory;
+        scene.o.now = NOW + Duration::from_secs(seconds);
+        (scene.o.dcs.confirmed_at, scene.o.postgres.sql_at) = (scene.o.now, scene.o.now);
+        if let Some(session) = &mut scene.o.dcs.session {
+            session.sent_at = scene.o.now;
+        }
+    });
+    later.decide().0
+}
+
+#[test]
+fn a_leader_whose_killed_processes_do_not_end_lets_its_lease_end() {
+    let gives_up = |dynamic: Value, seconds| {
+        let leader = scene("node1", dynamic, json!({})).down();
+        let leader = leader.with(|scene| scene.o.postgres.process = Process::Orphans);
+        matches!(
+            after(&leader, seconds).standing.goal,
+            LeaseGoal::Session { .. }
+        )
+    };
+    assert!(!gives_up(json!({}), 29));
+    assert!(gives_up(json!({}), 30));
+    assert!(!gives_up(
+        json!({"garden": {"primary_stall_timeout": 0}}),
+        30
+    ));
+    assert!(!gives_up(paused(), 30));
+}
+
+#[test]
+fn a_restart_of_a_hanging_primary_gives_way_to_a_failover() {
+    let is_cancelled = |seconds, request: Option<&str>, standby_responds: bool| {
+        let leader = scene("node1", json!({}), json!({})).key("failover", request);
+        let leader = leader.with(|scene| {
+            scene.o.health.cannot_write_since = Some(NOW - Duration::from_secs(seconds));
+            scene.o.job = Some(RunningJob {
+                id: JobId(5),
+                job: Job::Restart {
+                    timeout: Duration::from_secs(300),
+                    wish: Some(9),
+                    follow: Upstream::None,
+                },
+                phase: "checkpoint".into(),
+                started: NOW,
+                cancelled: false,
+                ended: None,
+            });
+            for name in ["node2", "node3"] {
+                let status = standby_responds.then(|| PeerStatus {
+                    position: Lsn(100),
+                    timeline: Some(Timeline(1)),
+                    ..PeerStatus::default()
+                });
+                let answer = PeerAnswer {
+                    asked_at: NOW,
+                    status,
+                    ..PeerAnswer::default()
+                };
+                scene.o.peers.insert(name.into(), answer);
+            }
+        });
+        let actions = leader.decide().0.actions;
+        actions.contains(&Action::Cancel(JobId(5)))
+    };
+    assert!(!is_cancelled(10, None, true));
+    assert!(is_cancelled(10, Some(r#"{"member": "node2"}"#), true));
+    assert!(is_cancelled(30, None, true));
+    assert!(!is_cancelled(30, None, false));
+}
+
+#[test]
+fn a_new_primary_warns_of_its_missing_standby_after_the_patience() {
+    let warns = |seconds| {
+        let leader = scene("node1", json!({"synchronous_mode": true}), json!({}));
+        after(&leader, seconds).actions.iter().any(|action| {
+            matches!(action, Action::Log { level: LogLevel::Warning, text } if text.contains("no synchronous standby"))
+        })
+    };
+    assert_eq!([warns(3), warns(4)], [false, true]);
+}
