@@ -25,7 +25,7 @@ pub struct Checks {
     pub lease_broken: bool,
     /// Until when a pause and its end excuse what the leases would forbid.
     pub paused_until: T,
-    /// When each agent has last replaced a configuration that said `pause`.
+    /// When each agent last had reason to believe in a pause.
     pub believed_in_pause: BTreeMap<usize, T>,
     /// A promotion by hand took the number of another: nothing can tell the two timelines apart.
     pub twins: bool,

@@ -101,6 +101,8 @@ impl World {
         } else if !begins && self.nodes[copy].is_copy {
             count(&mut self.nodes[copy].kept_down, true);
             self.power(copy, true);
+            // Whoever discards the copy also removes its timelines from the archive, or the original could not start.
+            self.keep_archive_of(n);
         }
     }
 

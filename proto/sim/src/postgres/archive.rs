@@ -13,6 +13,14 @@ impl World {
         }
     }
 
+    /// Removes the history files of all timelines that this node's WAL has not passed through.
+    pub fn keep_archive_of(&mut self, n: usize) {
+        let parent = |branch: &usize| self.branches[*branch].parent.map(|(parent, _)| parent);
+        let own: Vec<usize> =
+            std::iter::successors(Some(self.nodes[n].disk.branch), parent).collect();
+        self.archive.retain(|branch| own.contains(branch));
+    }
+
     /// The timeline of this number, in the archive of the cluster that this branch belongs to.
     fn archived(&self, of: usize, tli: u32) -> Option<usize> {
         let same = |b: &usize| self.root(*b) == self.root(of) && self.branches[*b].tli == tli;

@@ -167,12 +167,12 @@ impl World {
         if seen == agent.config_seen {
             return;
         }
-        agent.config_seen = seen;
+        let is_first = std::mem::replace(&mut agent.config_seen, seen).is_none();
         if let Some(document) = view.config.document() {
             let was_paused = agent.s.cluster.pause;
             agent.s.cluster = ClusterConfig::parse(document);
             agent.s.dynamic = document.clone();
-            if was_paused {
+            if was_paused || (is_first && self.checks.by_hand.contains_key(&n)) {
                 self.checks.believed_in_pause.insert(n, self.now);
             }
         }
