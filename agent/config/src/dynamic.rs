@@ -204,6 +204,19 @@ mod tests {
     }
 
     #[test]
+    fn a_patience_beyond_its_limits_keeps_the_last_good_one() {
+        let before = json!({"garden": {"patience": "10s"}});
+        for wrong in [json!(0), json!("500ms"), json!("6min"), json!("1MB")] {
+            let (usable, problems) = judged(json!({"garden": {"patience": wrong}}), before.clone());
+            assert_eq!(usable, before);
+            assert!(
+                problems.concat().contains("from 1s to 300s"),
+                "{problems:?}"
+            );
+        }
+    }
+
+    #[test]
     fn a_misspelt_key_comes_with_the_right_one() {
         let document = json!({
             "maximum_lag_on_failver": 1, "ttl": 30, "shop": "x", "garden": {"profil": "fast", "lease_ms": 8000},

@@ -1,6 +1,7 @@
 //! What values look like: for the schema of editors, and for judging the dynamic configuration.
 
 use super::value::{parse_bool, parse_int, parse_real, python_int, python_text};
+use proto::config::garden::Millis;
 use serde_json::Value;
 
 /// The form of a value. Patroni takes many spellings (`"30"` for 30, `on` for true); these are the ones
@@ -17,6 +18,8 @@ pub enum Form {
     Whole,
     /// A whole number, or a text with a unit.
     Amount,
+    /// Seconds, or a text with `ms`, `s` or `min`, within these limits.
+    Time((Millis, Millis)),
     /// One of these words.
     Word(&'static [&'static str]),
     /// `true`, `false` or one of these words.
@@ -52,6 +55,7 @@ impl Form {
             Self::Amount => ["s", "B"]
                 .iter()
                 .any(|unit| parse_real(value, Some(unit)).is_some()),
+            Self::Time(limits) => Millis::is_within(value, limits),
             Self::Word(words) => is_word(words),
             Self::FlagOrWord(words) => parse_bool(value).is_some() || is_word(words),
             Self::Texts => value.is_array(),
@@ -72,6 +76,9 @@ impl Form {
             Self::Flag => "true or false",
             Self::Number(_) | Self::Whole => "a whole number",
             Self::Amount => "a number, with a unit if it is a text (30, '5min', '1MB')",
+            Self::Time((least, most)) => {
+                return format!("a time from {least} to {most}, such as 1500ms, 10s or 2min");
+            }
             Self::Word(words) => return or(words),
             Self::FlagOrWord(words) => return format!("true, false or {}", or(words)),
             Self::Texts => "a list",

@@ -253,7 +253,7 @@ impl From<&Setting> for Key {
         let form = match setting.kind {
             Kind::Flag => Flag,
             Kind::Number => Number(0),
-            Kind::Time => Amount,
+            Kind::Time => Form::Time(setting.limits()),
         };
         key(setting.name, form, setting.default, setting.meaning)
     }

@@ -56,6 +56,10 @@ fn property(all: &[Described], described: &Described) -> Value {
         Form::Whole => json!({"anyOf": [
             {"type": ["integer", "null"]}, {"type": "string", "pattern": "^-?[0-9]+$"},
         ]}),
+        Form::Time(_) => json!({"anyOf": [
+            {"type": ["number", "null"], "minimum": 0},
+            {"type": "string", "pattern": "^\\s*[0-9.]+\\s*(ms|s|min)?\\s*$"},
+        ]}),
         Form::Amount => json!({"anyOf": [
             {"type": ["integer", "null"]},
             {"type": "string", "pattern": "^-?[0-9.]+ *(B|kB|MB|GB|TB|us|ms|s|min|h|d)?$"},

@@ -103,11 +103,11 @@ fn judge(before: &Map<String, Value>, after: &Map<String, Value>, insists: bool)
 
 /// All that the members do not take as it is written.
 pub fn slips(document: &Map<String, Value>) -> Vec<String> {
-    let problems = dynamic::problems(document);
+    let (usable, problems) = dynamic::usable(document, &Map::new());
     let unknown = dynamic::unknown(document);
     let problems = problems.iter().map(ToString::to_string);
     let unknown = unknown.iter().map(ToString::to_string);
-    let adjusted = ClusterConfig::parse(document).notes;
+    let adjusted = ClusterConfig::parse(&usable).notes;
     problems.chain(unknown).chain(adjusted).collect()
 }
 

@@ -122,7 +122,7 @@ impl Member {
                 );
             }
             GuardianEvent::Fenced { count: 0, .. } => {
-                tracing::info!("the lease is over, and PostgreSQL was stopped in time");
+                tracing::info!("the guardian found no process of PostgreSQL left to end");
             }
             GuardianEvent::Fenced { took, .. } => {
                 tracing::error!("the guardian ended PostgreSQL, which took {took:?}");

@@ -20,6 +20,19 @@ pub struct Setting {
     pub meaning: &'static str,
 }
 
+impl Setting {
+    /// The least and the greatest value, if this is a time.
+    pub fn limits(&self) -> (Millis, Millis) {
+        match self.name {
+            "patience" => PATIENCE_LIMITS,
+            _ => (Millis(0), DAY),
+        }
+    }
+}
+
+const PATIENCE_LIMITS: (Millis, Millis) = (Millis(1_000), Millis(300_000));
+const DAY: Millis = Millis(86_400_000);
+
 /// What the value of a setting looks like.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
@@ -32,13 +45,18 @@ pub enum Kind {
 }
 
 /// A time in milliseconds.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Millis(pub u64);
 
 impl Millis {
     /// The same time.
     pub fn duration(self) -> Duration {
         Duration::from_millis(self.0)
+    }
+
+    /// Whether `value` is a time within these limits.
+    pub fn is_within(value: &Value, (least, most): (Self, Self)) -> bool {
+        Self::read(value).is_some_and(|time| (least..=most).contains(&time))
     }
 }
 
@@ -87,7 +105,7 @@ impl Readable for Millis {
         let (number, unit) = units.into_iter().find_map(split)?;
         let time = Duration::try_from_secs_f64(number.trim().parse::<f64>().ok()? * unit).ok()?;
         let millis = u64::try_from((time.as_micros() + 500) / 1000).ok()?;
-        (millis <= 86_400_000).then_some(Self(millis))
+        (millis <= DAY.0).then_some(Self(millis))
     }
 }
 
@@ -203,7 +221,7 @@ pub const RESERVE_MIN: Duration = Duration::from_millis(500);
 fn patience(section: &Map<String, Value>, notes: &mut Vec<String>) -> Millis {
     let default = NativeConfig::default().patience;
     let patience = read(section, "patience", default, notes);
-    if (1_000..=300_000).contains(&patience.0) {
+    if (PATIENCE_LIMITS.0..=PATIENCE_LIMITS.1).contains(&patience) {
         return patience;
     }
     notes.push(format!(
@@ -224,6 +242,11 @@ impl NativeConfig {
         let map = section.and_then(Value::as_object).unwrap_or(&none);
         let chosen = map.get("profile").and_then(Value::as_str);
         let patience = patience(map, notes);
+        if chosen.is_some() && map.contains_key("patience") {
+            notes.push(String::from(
+                "garden.patience does not delay a failover while garden.profile is set; remove the profile",
+            ));
+        }
         let profile = match chosen {
             None => Self::unchosen(map, patience, failsafe),
             Some(name) => Self::profile(name, ttl).unwrap_or_else(|| {

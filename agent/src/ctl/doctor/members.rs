@@ -256,8 +256,8 @@ pub fn servers(patient: &Patient<'_>, notes: &mut Notes) {
             notes.warn(
                 CHECK,
                 format!(
-                    "the member with the replication slot {slot} is gone: start its agent. If it was removed for good, this \
-                     ends by itself after member_slots_ttl"
+                    "the member with the replication slot {slot} is gone: start its agent. If it was removed for good, \
+                     `gardenctl forget` drops the slot before member_slots_ttl has passed"
                 ),
             );
         }

@@ -112,7 +112,7 @@ pub fn dynamic(patient: &Patient<'_>, notes: &mut Notes) {
     let timing = cluster.config.timing;
     let lease = match cluster.config.native.record_lease {
         true => format!(
-            "; without Patroni members the lease is {} s, as garden.profile says",
+            "; without Patroni members the usual lease is {} s",
             cluster.config.native.lease_ms as f64 / 1e3
         ),
         false => String::new(),

@@ -104,7 +104,9 @@ fn every_patience_gives_times_that_outlast_it() {
 
 #[test]
 fn a_profile_or_a_time_keeps_its_meaning() {
-    let fast = parse(json!({"garden": {"profile": "fast", "patience": "9s"}})).native;
+    let fast = parse(json!({"garden": {"profile": "fast", "patience": "9s"}}));
+    assert!(fast.notes.concat().contains("remove the profile"));
+    let fast = fast.native;
     assert_eq!(
         (fast.lease_ms, fast.suspect_ms, fast.adaptive),
         (5_000, 1_500, false)

@@ -153,8 +153,10 @@ pub fn missing(view: &ClusterView, config: &ClusterConfig) -> Vec<MemberName> {
 /// Why not, for the operator.
 pub fn forget(view: &ClusterView, name: &MemberName) -> Result<Txn, String> {
     if view.members.contains_key(name) {
+        let leads = (view.leader.as_ref()).is_some_and(|leader| leader.name == *name);
+        let first = if leads { "switch over, " } else { "" };
         return Err(format!(
-            "{name} still has its key in etcd: stop it, and wait until the key has expired"
+            "{name} still has its key in etcd: {first}stop it, and wait until the key has expired"
         ));
     }
     // A leader that has lost etcd relies on the list as it has read it last.
