@@ -5,7 +5,7 @@ mod restored;
 mod settled;
 mod writes;
 
-use super::clock::{SEC, T};
+use super::clock::{SEC, T, nanos};
 use super::network::{CLIENT, Plane};
 use super::postgres::Branch;
 use super::world::World;
@@ -110,7 +110,12 @@ impl World {
     fn missed_the_end_of_a_pause(&self, n: usize) -> bool {
         let agent = self.nodes[n].agent.as_ref();
         let unaware = !self.config.pause && agent.is_some_and(|a| a.s.cluster.pause);
-        unaware && self.now + GRACE >= self.checks.paused_until + self.shortest_takeover_wait()
+        // Where `/leader` is the lock, nobody waits: as with Patroni, it may have expired in the pause.
+        let native = self
+            .record()
+            .is_some_and(|r| r.state != RecordState::Compatible);
+        let waited = self.now + GRACE >= self.checks.paused_until + self.shortest_takeover_wait();
+        unaware && (waited || !native)
     }
 
     /// An agent begins. Epochs are remembered by agents when the record cannot be read.
@@ -264,7 +269,8 @@ impl World {
         });
         // One that learns of it late needs a new session and the lock before it has a deadline.
         let learned = self.checks.believed_in_pause.get(&n);
-        let unaware = unaware || learned.is_some_and(|at| self.now < at + 3 * SEC);
+        let tries = nanos(self.config.timing.retry_timeout()) + 3 * SEC;
+        let unaware = unaware || learned.is_some_and(|at| self.now < at + tries);
         if self.paused() || unaware || self.excused(n) || self.is_stranger(n) {
             return;
         }

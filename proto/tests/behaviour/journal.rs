@@ -5,6 +5,7 @@ use super::scene::*;
 /// Every field, each with something in it.
 const WRITTEN: &str = r#"{
     "began": 1, "last_rule": "following", "role": "Replica", "seen_job": 2, "epoch_seen": 3, "paused_at": 4,
+    "was_paused": true,
     "last_locked": {"leader": "b", "since": 5, "members": {"b": "http://b"}, "timeline": 6}, "leaving_sync": 7,
     "was_running": true, "callback_called": true, "starting_since": 8, "unreadable_since": 9, "told_to_promote": 10,
     "source_set": true, "orphans_since": 82, "start_failed": true, "failed_starts": 11, "start_not_before": 12,

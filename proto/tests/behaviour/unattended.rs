@@ -69,3 +69,60 @@ fn a_standby_that_has_lost_sight_of_the_pause_still_waits() {
     let insists = Some(r#"{"member": "node2", "old_primary_is_down": true}"#);
     assert_eq!(rule(None, insists), "race-candidate");
 }
+
+#[test]
+fn a_last_leader_that_runs_as_a_standby_prevents_no_election() {
+    let rule = |is_primary| {
+        let free = scene("node2", json!({}), json!({})).key("leader", None);
+        let free = free.diverged_from("node1").with(|scene| {
+            scene.m.paused_at = Some(NOW);
+            scene.m.last_locked = Some(Arc::new(LastLocked {
+                leader: Some("node1".into()),
+                ..LastLocked::default()
+            }));
+            scene.o.lineage.as_mut().expect("a lineage").is_primary = is_primary;
+        });
+        free.job().0
+    };
+    assert_eq!([rule(true), rule(false)], ["race-unattended", "race-ask"]);
+}
+
+/// An idle agent may have decided last long before the end of the pause.
+#[test]
+fn the_wait_after_a_pause_counts_from_its_end() {
+    let record = json!({"v": 1, "epoch": 1, "owner": "node1", "session": "other", "seq": 7, "state": "held",
+        "l_ms": 6000, "w_ms": 6600, "members": ["node1", "node2", "node3"]});
+    let standby = scene("node2", paused(), json!({})).key("record", Some(&record.to_string()));
+    let mut standby = standby.with(|scene| {
+        let (modified, since) = (Revision(5), NOW - Duration::from_secs(60));
+        scene.o.dcs.record_seen = Some(RecordSeen { modified, since });
+    });
+    standby.m = standby.decide().1;
+    standby.s = settings("node2", json!({}), json!({}));
+    let races = [9, 15, 16].map(|seconds| {
+        let now = NOW + Duration::from_secs(seconds);
+        (
+            standby.o.now,
+            standby.o.dcs.confirmed_at,
+            standby.o.postgres.sql_at,
+        ) = (now, now, now);
+        let (decision, memory) = standby.decide();
+        standby.m = memory;
+        decision.reason.rule().starts_with("race-")
+    });
+    assert_eq!(races, [false, false, true]);
+}
+
+#[test]
+fn a_primary_from_a_pause_stops_if_it_cannot_get_the_lock() {
+    let rule = |seconds| {
+        let primary = scene("node1", json!({}), json!({})).key("leader", None);
+        let primary = primary.with(|scene| {
+            scene.m.leading.last_primary = true;
+            scene.m.race.free_since = Some(NOW - Duration::from_secs(60));
+            scene.m.paused_at = Some(NOW - Duration::from_secs(seconds));
+        });
+        primary.job().0
+    };
+    assert_eq!([rule(9), rule(10)], ["race-claim", "no-lock"]);
+}

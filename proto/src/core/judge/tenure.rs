@@ -240,7 +240,8 @@ fn foreign_record(o: &Observation, view: &ClusterView, m: &Memory, s: &Settings)
         .filter(|seen| seen.modified == entry.modified);
     // In pause no deadline stands (S13), so a primary may write for longer than its record has stood still. When
     // the pause is over it gets as long again to see that, and to renew or to stop (S2).
-    let paused = m.paused_at.filter(|_| !s.cluster.pause);
+    let paused = m.was_paused.then_some(o.now).or(m.paused_at);
+    let paused = paused.filter(|_| !s.cluster.pause);
     match stood {
         Some(seen) if o.now.since(seen.since.max(paused.unwrap_or(seen.since))) >= wait => {
             Lock::Free

@@ -30,7 +30,8 @@ use std::time::Duration;
 pub fn decide(o: &Observation, memory: &Memory, s: &Settings) -> (Decision, Memory) {
     let mut cx = Context::new(o, memory, s);
     cx.memory.began.get_or_insert(o.now);
-    if cx.paused() {
+    cx.memory.was_paused = cx.paused();
+    if cx.paused() || memory.was_paused {
         cx.memory.paused_at = Some(o.now);
     }
     finished::take_note(&mut cx);

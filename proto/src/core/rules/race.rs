@@ -49,7 +49,7 @@ pub fn decide(cx: &mut Context) -> Reason {
         };
     };
     if !sample.in_recovery {
-        return primary(cx, sample);
+        return unguarded(cx, since).unwrap_or_else(|| primary(cx, sample));
     }
     if cx.seen.guardian.armed.is_some() && stays_in_recovery(cx) {
         // It was armed for a promotion that does not take place: nobody has to end a standby.
@@ -95,6 +95,20 @@ fn blocked_primary(cx: &mut Context) -> Reason {
         return Reason::PausedFree;
     }
     stop::deposed(cx)
+}
+
+/// S2: a primary from a pause has no deadline until it has the lock again. It may try for `retry_timeout`.
+fn unguarded(cx: &mut Context, since: MonoTime) -> Option<Reason> {
+    if cx.paused() || cx.seen.guardian.armed.is_some() {
+        return None;
+    }
+    let since = since.max(cx.memory.paused_at.unwrap_or(since));
+    let limit = since + cx.settings.cluster.timing.retry_timeout();
+    if cx.seen.now < limit {
+        cx.wake(limit);
+        return None;
+    }
+    Some(stop::deposed(cx))
 }
 
 /// A running primary takes a free lock if no newer timeline than its own is known (rules 4 and 5).

@@ -68,9 +68,12 @@ pub struct Memory {
     /// What shows that etcd was restored from a backup.
     #[serde(default)]
     pub etcd: EtcdProgress,
-    /// When the cluster was seen paused last.
+    /// When the cluster was last seen paused, or when the end of the pause was seen.
     #[serde(default)]
     pub paused_at: Option<MonoTime>,
+    /// The cluster was paused at the last decision. That may be long ago, since little happens in pause.
+    #[serde(default)]
+    pub was_paused: bool,
     /// Since when we ask to be let out of synchronous duty, because the agent ends.
     pub leaving_sync: Option<MonoTime>,
     /// Stalls that this member has survived.

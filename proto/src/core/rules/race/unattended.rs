@@ -29,16 +29,25 @@ pub fn unattended_primary(
     let freed = Duration::from_millis(wait) + Duration::from_secs(1);
     let in_pause = cx.paused() || cx.memory.paused_at.is_some_and(|at| since <= at + freed);
     let leader = streams_from_last_leader(cx, sample)?;
-    (in_pause || runs_without_agent(cx, &leader, since)).then_some(leader)
+    if !in_pause && !has_no_agent(cx, &leader, since) {
+        return None;
+    }
+    // A firewall may refuse connections to the agent, too, and leave a stream that only looks alive.
+    let responds = server_responds(cx, &leader, since);
+    // It may have been restarted as a standby, which sends WAL as well.
+    let lineage = cx.seen.lineage.as_ref();
+    let is_standby = lineage.is_some_and(|l| l.leader == leader && l.at >= since && !l.is_primary);
+    ((in_pause || responds) && !is_standby).then_some(leader)
 }
 
-/// For a standby that has lost sight of the pause. The machine refuses connections to the agent, so it runs. A firewall may
-/// refuse them, too, and leave a stream that only looks alive, so PostgreSQL is asked as well.
-fn runs_without_agent(cx: &mut Context, leader: &MemberName, since: MonoTime) -> bool {
+/// For a standby that has lost sight of the pause. The machine refuses connections to the agent, so it runs.
+fn has_no_agent(cx: &Context, leader: &MemberName, since: MonoTime) -> bool {
     let refuses = |answer: &PeerAnswer| answer.host == Host::Refuses && answer.asked_at >= since;
-    if !cx.is_native() || !cx.seen.peers.get(leader).is_some_and(refuses) {
-        return false;
-    }
+    cx.is_native() && cx.seen.peers.get(leader).is_some_and(refuses)
+}
+
+/// Asks the leader's PostgreSQL again and again. It counts as responding until a request has failed.
+fn server_responds(cx: &mut Context, leader: &MemberName, since: MonoTime) -> bool {
     let last = cx.outcome(Task::Lineage).filter(|last| last.at >= since);
     if last.is_none_or(|last| cx.seen.now.since(last.at) >= ASK_SERVER_EVERY)
         && cx.may(Task::Lineage)
