@@ -235,7 +235,13 @@ fn compare(local: &LocalPostgres, lineage: &Lineage) -> Divergence {
         None => Divergence::Need {
             why: Diverged::ForeignTimeline { mine, leader },
         },
-        Some(switch) => beside(&end, switch),
+        Some(switch) => match (beside(&end, switch), &end, &local.sql) {
+            (found, _, Sql::Sample(_)) => found,
+            // S3: the control file of a standby shows only how far it must replay. It may have more WAL, and would
+            // report that position to the leader, which takes it for an acknowledgement.
+            (Divergence::Same, LocalEnd::Standby { .. }, _) => unknown(Unclear::Replaying),
+            (found, ..) => found,
+        },
     }
 }
 

@@ -170,7 +170,10 @@ fn a_stopped_standby_counts_to_its_minimum_recovery_end() {
     };
     assert_eq!(
         at(ControlState::ShutDownInRecovery, SWITCH),
-        Divergence::Same
+        Divergence::Unknown {
+            why: Unclear::Replaying
+        },
+        "it may have WAL that it has not replayed"
     );
     assert_eq!(
         at(ControlState::InArchiveRecovery, plus(SWITCH, 1)),
