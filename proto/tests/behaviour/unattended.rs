@@ -126,3 +126,17 @@ fn a_primary_from_a_pause_stops_if_it_cannot_get_the_lock() {
     };
     assert_eq!([rule(9), rule(10)], ["race-claim", "no-lock"]);
 }
+
+#[test]
+fn a_server_that_does_not_answer_a_new_agent_gets_a_deadline_after_the_pause() {
+    let arms = |dynamic| {
+        let leader = scene("node1", dynamic, json!({})).with(|scene| {
+            (scene.m.role, scene.o.postgres.sql) = (None, Sql::Silent);
+        });
+        let actions = leader.decide().0.actions;
+        actions
+            .iter()
+            .any(|action| matches!(action, Action::Arm { .. }))
+    };
+    assert_eq!([arms(paused()), arms(json!({}))], [false, true]);
+}

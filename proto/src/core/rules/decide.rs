@@ -8,7 +8,7 @@
 
 use super::context::Context;
 use super::lead::{promotion, recovered};
-use super::steps::{ask, claim, doubt, epochs, outdated, release, stalls, standing, stop};
+use super::steps::{ask, claim, doubt, epochs, guard, outdated, release, stalls, standing, stop};
 use super::{
     down, empty, finished, follow, handover, health, housekeeping, inherit, lead, lease_goal, race,
     requests, shutdown,
@@ -415,7 +415,13 @@ fn not_answering(cx: &mut Context) -> Option<Reason> {
                         leader: leader.to_string(),
                     },
                 )),
-                Lock::Mine(_) => Some(handover::decide(cx).unwrap_or(Reason::Starting)),
+                Lock::Mine(tenure) => {
+                    if !cx.paused() && cx.settings.cluster.standby_cluster.is_none() {
+                        // S2: it may be a primary from a pause, which has no deadline and does not answer us.
+                        guard::armed(cx, &tenure);
+                    }
+                    Some(handover::decide(cx).unwrap_or(Reason::Starting))
+                }
                 _ => Some(Reason::Starting),
             }
         }
