@@ -83,6 +83,7 @@ impl World {
         left_alone
             || self.missed_the_end_of_a_pause(n)
             || self.promoted_behind_its_agent(n)
+            || self.continues_by_an_old_setting(n)
             || self
                 .checks
                 .by_hand
@@ -96,6 +97,15 @@ impl World {
         let node = &self.nodes[n];
         let away = node.agent.is_none() || node.agent_frozen + node.stalled > 0;
         away && self.checks.hand_made.contains(&node.disk.branch)
+    }
+
+    /// `failsafe_mode: true` was taken back while this leader had no etcd (`docs/explanation/guarantees.md`).
+    fn continues_by_an_old_setting(&self, n: usize) -> bool {
+        self.config.failsafe_mode != Some(true)
+            && self.nodes[n].agent.as_ref().is_some_and(|agent| {
+                let continues = agent.standing.as_ref().is_some_and(|s| s.failsafe_active);
+                continues && agent.s.cluster.failsafe_mode == Some(true)
+            })
     }
 
     /// From now on it may take as long as after a promotion that it has seen.
@@ -141,6 +151,9 @@ impl World {
             .iter()
             .any(|key| self.store.get(key).is_some());
         let writable = self.nodes.iter().any(|node| node.pg.writable());
+        // `/leader` alone does not protect a primary from its copy, or one that a restored etcd does not name.
+        let weak = self.checks.restored || self.nodes.iter().any(|node| node.is_copy);
+        let lock = lock && !(weak && self.store.get("record").is_none());
         self.checks.lease_broken |= !lock && writable;
     }
 

@@ -93,6 +93,7 @@ impl World {
             node.disk = self.nodes[n].disk.clone();
             node.is_copy = true;
             self.nodes.push(node);
+            self.key_taken();
             self.names[copy] = self.names[n].clone();
             self.cut(Plane::Agent, n, copy, 0, true);
             self.cut(Plane::Pg, n, copy, 0, true);
