@@ -264,7 +264,12 @@ async fn copied_from_the_leader(cluster: &Cluster, settled: &Settled) -> Result<
     post(member, "/reinitialize", json!({}), 503).await?;
     std::fs::remove_dir(&in_the_way)?;
     let logged = member.log_bytes();
-    post(member, "/reinitialize", json!({"from-leader": true}), 200).await?;
+    // REST shows the failed job as running until the agent's next decision, which follows the response.
+    wait::until("the request to be accepted", NOTICED, || async {
+        let sent = post(member, "/reinitialize", json!({"from-leader": true}), 200).await;
+        sent.map_err(|error| format!("{error:#}"))
+    })
+    .await?;
     copied(member, logged).await?;
     cluster.settle(SETTLE_LIMIT).await?;
     offers
