@@ -21,7 +21,7 @@ use std::time::Duration;
 const CANDIDATE_LIMIT: Duration = Duration::from_secs(2);
 
 /// A leader that was killed for a failover may remove the request, so that the members hold an election. That looks like
-/// a refusal until it has released the lock, which takes less than this.
+/// a refusal until it has released the lock, so a refusal is checked again after this time.
 const RELEASE_LIMIT: Duration = Duration::from_secs(1);
 
 /// `POST /switchover`.

@@ -16,7 +16,7 @@ const SUPERVISOR: Duration = Duration::from_millis(300);
 const SCANS: u32 = 3;
 /// How long an agent runs that crashes again and again, and how often it crashes.
 const CRASHES: (Duration, u32) = (Duration::from_millis(700), 12);
-/// For how long a starved node stands still, for how long it then runs, and how often that happens.
+/// The length of each stall of a starved node, the time for which it runs in between, and the number of stalls.
 const STARVATION: (Duration, Duration, u32) =
     (Duration::from_secs(2), Duration::from_millis(100), 15);
 

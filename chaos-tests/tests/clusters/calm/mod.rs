@@ -81,7 +81,7 @@ impl Scene {
         .await
     }
 
-    /// Checks that the old leader still leads on its timeline.
+    /// Checks that neither the leader nor the timeline has changed.
     fn same_leader(&self, after: &Settled) -> Result<()> {
         let before = &self.before;
         let same = (after.leader, after.timeline) == (before.leader, before.timeline);

@@ -225,7 +225,7 @@ fn contest(cx: &mut Context, sample: &SqlSample, since: MonoTime) -> Reason {
     };
     // The named candidate needs no comparison at all.
     let request = view.failover.as_ref();
-    // S24: but a last leader that may run on without its agent is asked first.
+    // S24: if it still streams from the last leader, it first checks whether that primary runs without an agent.
     let held = (view.record.as_ref()).is_some_and(|entry| entry.record.state == RecordState::Held);
     let may_run = held && streams_from_last_leader(cx, sample).is_some();
     let is_free = |r: &FailoverRecord| r.old_primary_is_down || !may_run;

@@ -49,7 +49,7 @@ pub fn admissible(cx: &mut Context, record: &FailoverRecord) -> Admit {
     }
     let planned = is_planned(cx, record);
     if planned && cx.settings.cluster.is_synchronous() && lets_nobody_in(cx) {
-        // S3: whoever is promoted must first be told for whom commits wait, over a login of its agent. A password that was
+        // S3: before the promotion, the agent must log in to set the synchronous standbys. A password that was
         // changed in SQL alone is wrong on every member, and then nobody could lead.
         return Admit::Clear(
             "the leader's agent cannot log in to PostgreSQL, and with synchronous commits the next one's has to: fix the \

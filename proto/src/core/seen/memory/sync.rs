@@ -26,7 +26,7 @@ pub struct SyncMemory {
     /// The names that were logged last.
     #[serde(default)]
     pub(in crate::core) logged: Option<String>,
-    /// When a primary that began without a synchronous standby was first seen so.
+    /// Since when a new primary has had no synchronous standby.
     #[serde(default)]
     pub(in crate::core) started_alone_at: Option<MonoTime>,
 }
