@@ -106,8 +106,10 @@ const LED: &[&str] = &[
     "recover-primary",
     "crash-ask",
     "crash-failover",
+    "step-aside",
     "handover-prepare",
     "handover-stop",
+    "handover-kill",
     "handover-wait",
     "releasing",
     "release-no-data",
@@ -126,6 +128,7 @@ const DETECTED: &[&str] = &[
     "crash-ask",
     "crash-failover",
     "start-too-slow",
+    "step-aside",
     "handover-prepare",
     "handover-stop",
     "releasing",
@@ -149,6 +152,7 @@ const DETECTED: &[&str] = &[
 ];
 
 const FENCED: &[&str] = &[
+    "handover-kill",
     "handover-wait",
     "crash-failover",
     "releasing",
@@ -363,6 +367,18 @@ mod tests {
         assert_eq!(steps.first(), Some(&("detected", 100)));
         assert_eq!(steps.get(1), Some(&("fenced", 270)));
         assert_eq!(steps.last(), Some(&("routed", 340)));
+    }
+
+    #[test]
+    fn a_failover_from_a_stalled_primary_begins_with_its_request() {
+        let (_, _, steps) = told(&[
+            (0, "a", "leading"),
+            (100, "a", "step-aside"),
+            (150, "a", "handover-stop"),
+            (160, "a", "handover-kill"),
+            (700, "b", "promote"),
+        ]);
+        assert_eq!(steps[..2], [("detected", 100), ("fenced", 160)]);
     }
 
     #[test]

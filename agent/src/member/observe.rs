@@ -29,6 +29,8 @@ impl Member {
             EtcdEvent::Alive => self.confirmed(now, Duration::ZERO),
             EtcdEvent::Slow(took) => self.confirmed(now, took),
             EtcdEvent::Gap => self.trust.interrupted(&mut self.observation.dcs),
+            // The stall is logged instead. If etcd is away, too, the event is repeated.
+            EtcdEvent::Unreachable(_) if self.memory.stalls.has_just_ended(now) => {}
             EtcdEvent::Unreachable(why) => {
                 let text = format!("Error communicating with DCS: {why}");
                 if self.problems.problem(&text, now, PROBLEM_PAUSE) {

@@ -46,8 +46,8 @@ pub fn member_list(patient: &Patient<'_>, notes: &mut Notes) {
         notes.warn(
             CHECK,
             format!(
-                "{name} is missing, so an outage of etcd would stop the primary. Start {name}, or run `gardenctl \
-                 forget {name}` if it is gone for good"
+                "{name} is missing, so an outage of etcd would stop the primary. Start its agent, or run `gardenctl \
+                 forget {name}` if its PostgreSQL is stopped and will not return"
             ),
         );
     }

@@ -26,3 +26,39 @@ pub struct Stalls {
     /// Since when this leader has been the only member.
     pub alone_since: Option<MonoTime>,
 }
+
+impl Stalls {
+    /// Whether the agent has not run until a moment ago. Its requests have then timed out without a fault of their servers.
+    pub fn has_just_ended(&self, now: MonoTime) -> bool {
+        let not_decided = self
+            .decided_at
+            .is_some_and(|at| now.since(at) >= Duration::from_secs(2));
+        not_decided
+            || self
+                .last_at
+                .is_some_and(|at| now.since(at) < Duration::from_secs(1))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stall_counts_before_the_next_decision_and_shortly_after_it() {
+        let at = |ms| MonoTime(0) + Duration::from_millis(ms);
+        let mut stalls = Stalls {
+            decided_at: Some(at(0)),
+            ..Stalls::default()
+        };
+        assert_eq!(
+            [1_000, 3_500].map(|ms| stalls.has_just_ended(at(ms))),
+            [false, true]
+        );
+        (stalls.decided_at, stalls.last_at) = (Some(at(3_500)), Some(at(3_500)));
+        assert_eq!(
+            [3_600, 4_500].map(|ms| stalls.has_just_ended(at(ms))),
+            [true, false]
+        );
+    }
+}
