@@ -30,7 +30,9 @@ impl Member {
         self.postgres
             .leaders_timeline(decision.standing.leaders_timeline);
         let position = match decision.reason {
-            Reason::AskPeers | Reason::HandoverWait { .. } => Position::Fresh,
+            Reason::AskPeers | Reason::HandoverWait { .. } | Reason::HandoverKill => {
+                Position::Fresh
+            }
             _ => Position::Last,
         };
         for action in decision.actions {

@@ -147,7 +147,7 @@ async fn archive(job: &JobCx, command: &str, name: &str) -> Result<bool, JobErro
 }
 
 /// The name of the file that holds this position (PostgreSQL source, `XLogFileName`).
-fn segment(timeline: Timeline, position: Lsn, size: u64) -> String {
+pub(super) fn segment(timeline: Timeline, position: Lsn, size: u64) -> String {
     let number = position.0 / size.max(1);
     let of_a_log = (1_u64 << 32) / size.max(1);
     let (log, file) = (number / of_a_log.max(1), number % of_a_log.max(1));

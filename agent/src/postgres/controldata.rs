@@ -211,6 +211,7 @@ pub fn parse(text: &str) -> Result<Control, ControlError> {
         checkpoint_end: None,
         min_recovery_end: lsn("Minimum recovery ending location")?,
         min_recovery_timeline: timeline("Min recovery ending loc's timeline")?,
+        wal_ends_at_minimum: false,
         rewindable: checksums != 0 || field("wal_log_hints setting")? == "on",
     };
     let settings = SHARED_SETTINGS
@@ -295,6 +296,7 @@ Data page checksum version:           1
                     min_recovery_timeline: Timeline(
                         4,
                     ),
+                    wal_ends_at_minimum: false,
                     rewindable: true,
                 },
                 settings: {

@@ -69,6 +69,7 @@ pub(crate) mod target;
 mod tasks;
 mod units;
 pub mod waits;
+mod wal_end;
 mod would_start;
 
 pub use context::{Copied, PgContext};

@@ -15,6 +15,7 @@ use super::monitor::{self, MonitorError};
 use super::pending::PendingRestart;
 use super::pgdata::{self, DurableState, FoundState, KeptTime};
 use super::refusals::Refusals;
+use super::wal_end;
 use super::walsender;
 use crate::clock;
 use proto::core::seen::{
@@ -75,6 +76,8 @@ struct Control {
     data: ControlData,
     at: MonoTime,
     modified: Option<SystemTime>,
+    /// No process of PostgreSQL was left, so the WAL could not change.
+    stopped: bool,
 }
 
 /// The newest history file as last looked for.
@@ -131,13 +134,12 @@ pub async fn sample(ctx: &PgContext, state: &mut ProbeState) -> LocalPostgres {
             (Sql::None, clock::now())
         }
     };
-    let running = matches!(process, Process::Alive { .. });
     let readable = disk
         .as_ref()
         .is_some_and(|d| d.data_dir == DataDir::Initialised);
     let modified = disk.as_ref().and_then(|d| d.control_modified);
     if readable {
-        state.read_control(ctx, running, modified).await;
+        state.read_control(ctx, process, starting, modified).await;
     } else if disk.is_some() {
         state.control = None;
     }
@@ -384,26 +386,39 @@ impl ProbeState {
     }
 
     /// While PostgreSQL is down the file is read again whenever it changed.
-    async fn read_control(&mut self, ctx: &PgContext, running: bool, modified: Option<SystemTime>) {
+    async fn read_control(
+        &mut self,
+        ctx: &PgContext,
+        process: Process,
+        starting: bool,
+        modified: Option<SystemTime>,
+    ) {
         let now = clock::now();
+        let running = matches!(process, Process::Alive { .. });
+        let stopped = process == Process::Gone;
         let fresh = self.control.as_ref().is_some_and(|control| {
             let age = now.since(control.at);
             match (running, control.modified == modified) {
                 (true, true) => age < UNCHANGED_CONTROL_AGE_MAX,
                 (true, false) => age < CONTROL_AGE_MAX,
-                (false, unchanged) => unchanged,
+                (false, unchanged) => unchanged && control.stopped == stopped,
             }
         });
         if fresh {
             return;
         }
-        let read = tokio::time::timeout(pgdata::DISK_LIMIT, controldata::read(ctx)).await;
-        match read {
-            Ok(Ok(data)) => {
+        let until = tokio::time::Instant::now() + pgdata::DISK_LIMIT;
+        match tokio::time::timeout_at(until, controldata::read(ctx)).await {
+            Ok(Ok(mut data)) => {
+                if stopped || starting {
+                    let found = tokio::time::timeout_at(until, wal_end::is_at_minimum(ctx, &data));
+                    data.wal_ends_at_minimum = found.await == Ok(Some(true));
+                }
                 self.control = Some(Control {
                     data,
                     at: now,
                     modified,
+                    stopped,
                 })
             }
             failed => {

@@ -20,10 +20,6 @@ use std::time::Duration;
 /// How long a candidate may take to answer whether it could lead.
 const CANDIDATE_LIMIT: Duration = Duration::from_secs(2);
 
-/// A leader that was killed for a failover may remove the request, so that the members hold an election. That looks like
-/// a refusal until it has released the lock, so a refusal is checked again after this time.
-const RELEASE_LIMIT: Duration = Duration::from_secs(1);
-
 /// `POST /switchover`.
 pub(super) async fn switchover(
     State(shared): State<Arc<Shared>>,
@@ -223,13 +219,9 @@ async fn follow(
     written: Revision,
 ) -> Option<Reply> {
     let mut published = shared.state.published.clone();
-    let mut may_be_early = request.kind == HandoverKind::Failover;
     loop {
         let view = published.borrow_and_update().view.clone();
         match view.and_then(|view| request.progress(&view, before, written)) {
-            Some(reply) if reply.code != 200 && std::mem::take(&mut may_be_early) => {
-                tokio::time::sleep(RELEASE_LIMIT).await;
-            }
             Some(reply) => return Some(reply),
             None => published.changed().await.ok()?,
         }

@@ -50,6 +50,10 @@ const MARKS: &[(&str, &str)] = &[
         "replays-after-start",
         "a standby was asked while it replayed what it had",
     ),
+    (
+        "rewound-without-source",
+        "a rewound standby could not finish its start",
+    ),
     ("promotion-hangs", "a promotion waited for the archive"),
     ("reload-refused", "a reload was not carried out"),
     ("wipe", "data was thrown away"),

@@ -78,6 +78,7 @@ mutations! {
     OverrideImplied = "any manual failover makes a member lead that the leader does not ask",
     RequestsKept = "what a member cannot do now waits for a better day",
     // Data.
+    WalEndUnread = "a rewound standby waits for a source that is gone",
     UnfinishedHidden = "a copy that was left half done passes for data",
     WipeUnchecked = "data is thrown away without a primary to copy from",
 }

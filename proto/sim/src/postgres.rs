@@ -133,6 +133,8 @@ pub struct Disk {
     pub state: ControlState,
     /// Where a standby is consistent after a crash: the end of the WAL of its last written page.
     pub consistent: u64,
+    /// It was rewound while its source wrote, and is consistent only when it has streamed.
+    pub lacks_wal: bool,
     pub ckpt: u64,
     pub ckpt_tli: u32,
     pub signal: bool,
@@ -153,6 +155,7 @@ impl Disk {
             replay: 0,
             state: ControlState::Unknown,
             consistent: 0,
+            lacks_wal: false,
             ckpt: 0,
             ckpt_tli: 0,
             signal: false,
@@ -265,6 +268,9 @@ impl World {
         if standby && !self.finds_its_way(n) {
             self.cover("lost-its-way");
             return self.gone(n);
+        }
+        if standby && !self.becomes_consistent(n) {
+            return self.pg_after(n, HELD, Step::Up);
         }
         let unclean = self.nodes[n].disk.state != ControlState::ShutDown;
         self.nodes[n].pg.run = Run::Running;

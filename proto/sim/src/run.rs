@@ -251,6 +251,9 @@ fn settle(world: &mut World, plan: &Plan) {
         if leader_since.is_none() && took == 2 * SEC && (0..plan.shape.nodes).all(unknown) {
             world.operator_names_the_best();
         }
+        if leader_since.is_none() && took == 5 * SEC {
+            world.operator_removes_reserved_history();
+        }
         if wiped && took > 5 * SEC {
             world.operator_changes_again();
         }

@@ -2,6 +2,7 @@
 
 use super::scene::*;
 use proto::core::decision::{LeaseGoal, LogLevel};
+use proto::dcs::Key;
 
 /// The decision after the scene has lasted for so many seconds.
 fn after(scene: &Scene, seconds: u64) -> Decision {
@@ -86,4 +87,41 @@ fn a_new_primary_warns_of_its_missing_standby_after_the_patience() {
         })
     };
     assert_eq!([warns(3), warns(4)], [false, true]);
+}
+
+/// A request that is removed while the leader has the lock counts as refused, and REST would answer 503.
+#[test]
+fn a_killed_leader_removes_the_request_only_together_with_the_lock() {
+    let sync = r#"{"leader": "node1", "sync_standby": "node2,node3", "quorum": 1}"#;
+    let quorum = json!({"synchronous_mode": "quorum"});
+    let killed = super::requests::asked(r#"{"member": "node2"}"#, quorum).key("sync", Some(sync));
+    let killed = killed.down().with(|scene| {
+        scene
+            .o
+            .peers
+            .get_mut(&"node3".into())
+            .expect("asked")
+            .status = None;
+        scene.m.leader_request.seen = Some((Revision(5), NOW - Duration::from_secs(30)));
+        scene.m.handover = Some(Handover {
+            request: Revision(5),
+            switchover: false,
+            candidate: Some("node2".into()),
+            since: NOW,
+            written: Lsn(100),
+            stop_ordered: Some(NOW),
+            shutdown: None,
+            ended_at: Some(NOW),
+            recovering: false,
+            given_up: false,
+            killed: true,
+        });
+    });
+    let actions = killed.decide().0.actions;
+    let clears = actions.iter().filter_map(|action| match action {
+        Action::Write { txn, .. } if txn.then.contains(&Op::put(Key::Failover, "{}")) => Some(txn),
+        _ => None,
+    });
+    let releases = clears.map(|txn| txn.then.contains(&Op::Delete(Key::Leader)));
+    assert_eq!(releases.collect::<Vec<_>>(), [true], "{actions:?}");
 }

@@ -19,7 +19,7 @@ const WRITTEN: &str = r#"{
     "handover": {"request": 35, "switchover": true, "candidate": "b", "since": 36, "written": 73, "stop_ordered": 37,
                  "shutdown": [38, 39], "ended_at": 40, "recovering": true, "given_up": true},
     "request_seen": [41, 42], "refused": {"request": 43, "why": "no member can take over"},
-    "stepping_down": {"since": 44, "shutdown": [45, 46], "unpromoted": [74, 75]},
+    "stepping_down": {"since": 44, "shutdown": [45, 46], "unpromoted": [74, 75], "election": true},
     "rewind": "Failed", "failed_rewinds": 47, "rewind_again": 48, "not_streaming_since": 49,
     "etcd": {"newest": [76, 77], "outdated": [78, 79]},
     "stalls": {"last_at": 80, "took_over_at": 81}, "trouble": "disk_full", "asked_for": {"secs": 6, "nanos": 0},

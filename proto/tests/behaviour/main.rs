@@ -21,6 +21,7 @@ mod owner;
 mod pause;
 mod promised_time;
 mod requests;
+mod rewound;
 mod scene;
 mod slots;
 mod timelines;

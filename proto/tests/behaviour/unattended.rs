@@ -140,3 +140,42 @@ fn a_server_that_does_not_answer_a_new_agent_gets_a_deadline_after_the_pause() {
     };
     assert_eq!([arms(paused()), arms(json!({}))], [false, true]);
 }
+
+#[test]
+fn a_primary_gets_a_deadline_after_the_pause_during_a_restart_or_with_a_silent_disk() {
+    let restarts = |scene: &mut Scene| {
+        let job = Job::Restart {
+            timeout: Duration::from_secs(300),
+            wish: Some(9),
+            follow: Upstream::None,
+        };
+        scene.o.job = Some(super::requests::running(job, NOW));
+    };
+    for change in [restarts, disk_is_silent] {
+        let leader = scene("node1", json!({}), json!({})).with(change);
+        let actions = leader.decide().0.actions;
+        assert!(
+            actions.iter().any(|a| matches!(a, Action::Arm { .. })),
+            "{actions:?}"
+        );
+    }
+}
+
+fn disk_is_silent(scene: &mut Scene) {
+    scene.o.postgres.data_dir = DataDir::Unreadable(DISK_SILENT.into());
+}
+
+#[test]
+fn a_primary_that_does_not_answer_is_stopped_when_another_member_leads() {
+    let is_stopped = |me: &str, change: fn(&mut Scene)| {
+        let silent = scene(me, json!({}), json!({})).key("leader", Some("node3"));
+        let silent = silent.with(|scene| scene.o.postgres.sql = Sql::Silent);
+        matches!(silent.with(change).job().1, Some(Job::Stop { .. }))
+    };
+    let changes: [fn(&mut Scene); 3] = [|_| {}, |scene| scene.m.role = None, disk_is_silent];
+    assert_eq!(changes.map(|change| is_stopped("node1", change)), [true; 3]);
+    assert_eq!(
+        changes.map(|change| is_stopped("node2", change)),
+        [false; 3]
+    );
+}

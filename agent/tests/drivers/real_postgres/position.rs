@@ -184,3 +184,56 @@ fn an_idle_primary_is_left_alone_until_something_happens() {
         }
     });
 }
+
+#[test]
+fn the_end_of_the_wal_of_a_stopped_or_rewound_standby_is_read() {
+    async fn ends_at_minimum(node: &mut Node) -> bool {
+        let gone = node.sample(|pg| pg.process == Process::Gone && pg.control.is_some());
+        let control = gone.await.control.clone();
+        control.is_some_and(|control| control.wal_ends_at_minimum)
+    }
+    as_postgres(async {
+        let mut a = primary("a", 23490, "").await;
+        let mut b = Node::new("b", 23491, "");
+        assert_eq!(b.job(clone_of(&a)).await, JobEnd::Done);
+        b.streams_from(&a).await;
+        b.query("SELECT pg_wal_replay_pause()").await;
+        b.query_until("SELECT pg_get_wal_replay_pause_state()", "paused")
+            .await;
+        a.query("CREATE TABLE t AS SELECT 1").await;
+        let behind = "SELECT (pg_last_wal_receive_lsn() > pg_last_wal_replay_lsn())::text";
+        b.query_until(behind, "true").await;
+        crash(&mut b).await;
+        assert!(!ends_at_minimum(&mut b).await, "it has not replayed all");
+
+        start_alone(&mut b).await;
+        let (epoch, above) = (Epoch(0), Timeline::FIRST);
+        assert_eq!(b.job(Job::Promote { epoch, above }).await, JobEnd::Done);
+        a.query("CREATE TABLE diverged AS SELECT 1").await;
+        let source = b.upstream();
+        assert_eq!(a.job(Job::Rewind { source }).await, JobEnd::Done);
+        a.sample(|pg| {
+            pg.control
+                .as_ref()
+                .is_some_and(|c| c.min_recovery_timeline == Timeline(2))
+        })
+        .await;
+        assert!(ends_at_minimum(&mut a).await);
+
+        // A busy source may be in a new segment at the end of the copy.
+        let name = "SELECT pg_walfile_name(pg_current_wal_insert_lsn())";
+        let name = b.query(name).await.expect("a name");
+        std::fs::remove_file(a.data().join("pg_wal").join(name)).expect("it was copied");
+        let control = a.data().join("global/pg_control");
+        let control = std::fs::File::options()
+            .write(true)
+            .open(control)
+            .expect("open");
+        control
+            .set_modified(std::time::SystemTime::now())
+            .expect("touch");
+        let touched = clock::now();
+        a.sample(|pg| pg.sql_at > touched).await;
+        assert!(ends_at_minimum(&mut a).await);
+    });
+}

@@ -39,6 +39,7 @@ pub fn family(mutation: Mutation) -> Option<(Shape, Family)> {
         Mutation::GrantWithoutStream => (synchronous(DEFAULT), standbys_restart),
         Mutation::PromiseKept => (strict_pair, barred_standby),
         Mutation::PauseBreaksGrant => (DEFAULT, named_in_pause),
+        Mutation::WalEndUnread => (PLAIN, rewound_and_lost),
         Mutation::AnswerUnchecked => (QUIET, address_reused),
         Mutation::LongerDeadlineKept => (COMPATIBLE, ttl_lowered),
         Mutation::FailedWriteEndsChecks => (DEFAULT, key_expires_in_a_full_etcd),
@@ -135,4 +136,12 @@ fn failover_with_a_late_etcd(aim: &mut Aim<'_>) {
     aim.on(Kind::EtcdLate, aim.p, (200, 62_000));
     let lost = aim.ms(2_000, 5_000);
     aim.on(Kind::PowerLoss, aim.p, (lost, 60_000));
+}
+
+/// The old primary loses power right after its rewind, and misses the next failover.
+fn rewound_and_lost(aim: &mut Aim<'_>) {
+    aim.on(Kind::Isolate, aim.p, (500, 12_000));
+    let lost = aim.ms(12_700, 15_500);
+    aim.on(Kind::PowerLoss, aim.p, (lost, 45_000));
+    aim.on_primary(Kind::Switchover, (lost + 2_000, 1_000), 0);
 }

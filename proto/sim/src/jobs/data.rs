@@ -104,7 +104,7 @@ impl World {
     }
 
     /// A source that answers, and is the same cluster as far as that is known.
-    fn source(&self, n: usize, source: &Upstream) -> Option<usize> {
+    pub fn source(&self, n: usize, source: &Upstream) -> Option<usize> {
         let source = Self::upstream_node(source).filter(|s| *s < self.nodes.len() && *s != n)?;
         let node = &self.nodes[source];
         let up = node.powered
@@ -262,6 +262,7 @@ impl World {
                 };
                 self.copy_from(n, source);
                 self.nodes[n].disk.signal = false;
+                self.nodes[n].disk.lacks_wal = self.rng.bool();
                 self.end_job(n, JobEnd::Done);
             }
         }

@@ -3,6 +3,7 @@
 
 use super::super::mutation::Mutation;
 use super::super::world::World;
+use proto::dcs::TimelineClaim;
 use proto::wal::Timeline;
 
 impl World {
@@ -19,6 +20,21 @@ impl World {
         let own: Vec<usize> =
             std::iter::successors(Some(self.nodes[n].disk.branch), parent).collect();
         self.archive.retain(|branch| own.contains(branch));
+    }
+
+    /// A stated exception: a member has reserved the number of a timeline that was made by hand, and was stopped before
+    /// its promotion. The operator removes that history file.
+    pub fn operator_removes_reserved_history(&mut self) {
+        let claim = self.store.get("timeline");
+        let claim = claim.and_then(|entry| TimelineClaim::parse(&entry.value, entry.modified).ok());
+        let (made, branches) = (&self.checks.hand_made, &self.branches);
+        let is_reserved = |b: usize| {
+            claim
+                .as_ref()
+                .is_some_and(|c| c.timeline.0 == branches[b].tli)
+        };
+        self.archive
+            .retain(|b| !(made.contains(b) && is_reserved(*b)));
     }
 
     /// The timeline of this number, in the archive of the cluster that this branch belongs to.

@@ -98,6 +98,9 @@ impl World {
             checkpoint_end: clean.then_some(Lsn(disk.flush)),
             min_recovery_end: Lsn(min_recovery_end),
             min_recovery_timeline: Timeline(min_recovery_timeline),
+            wal_ends_at_minimum: standby
+                && disk.flush <= min_recovery_end
+                && !self.has(Mutation::WalEndUnread),
             rewindable: true,
         }
     }

@@ -41,6 +41,23 @@ impl World {
         self.pg_after(n, took.min(HELD), Step::Replayed);
     }
 
+    /// What a rewind has not copied comes from the source, if that has it.
+    pub(super) fn becomes_consistent(&mut self, n: usize) -> bool {
+        let disk = &self.nodes[n].disk;
+        if !disk.lacks_wal {
+            return true;
+        }
+        let source = self.source(n, &self.nodes[n].pg.upstream);
+        let theirs = source.map(|source| &self.nodes[source].disk);
+        let has_it =
+            theirs.is_some_and(|d| self.holds(d.branch, d.flush, (disk.branch, disk.flush)));
+        self.nodes[n].disk.lacks_wal = !has_it;
+        if !has_it {
+            self.cover("rewound-without-source");
+        }
+        has_it
+    }
+
     /// Nor does a standby look for its source again before it has replayed what it has received.
     pub(super) fn replays_first(&mut self, n: usize) -> bool {
         let disk = &self.nodes[n].disk;

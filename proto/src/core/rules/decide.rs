@@ -11,7 +11,7 @@ use super::lead::{promotion, recovered};
 use super::steps::{ask, claim, doubt, epochs, guard, outdated, release, stalls, standing, stop};
 use super::{
     down, empty, finished, follow, handover, health, housekeeping, inherit, lead, lease_goal, race,
-    requests, shutdown,
+    rejoin, requests, shutdown,
 };
 use crate::config::Settings;
 use crate::core::decision::{Action, Decision, Standing};
@@ -110,6 +110,7 @@ fn judge(cx: &mut Context) -> Reason {
     if let Some(reason) = lease_runs_out(cx) {
         return reason;
     }
+    guard::after_pause(cx);
     if cx.seen.job.is_some() {
         return during_job(cx);
     }
@@ -240,7 +241,7 @@ fn during_job(cx: &mut Context) -> Reason {
     if job.cancelled {
         return running;
     }
-    if let Some(reason) = requested_meanwhile(cx, job).or_else(|| promotion::hand_on(cx)) {
+    if let Some(reason) = leader_changes(cx, job).or_else(|| promotion::hand_on(cx)) {
         return reason;
     }
     let mine = matches!(cx.lock, Lock::Mine(_));
@@ -280,15 +281,16 @@ fn during_job(cx: &mut Context) -> Reason {
     }
 }
 
-/// A request for another leader does not wait for the end of what the old one is doing: neither for its archiver, nor
-/// for a long recovery.
-fn requested_meanwhile(cx: &mut Context, running: &RunningJob) -> Option<Reason> {
+/// A change of leader does not wait for the end of a job: neither for the archiver or a long recovery of the old leader,
+/// nor for a start that needs its WAL.
+fn leader_changes(cx: &mut Context, running: &RunningJob) -> Option<Reason> {
     match running.job {
         Job::Stop {
             why: StopReason::Switchover | StopReason::ManualFailover,
             ..
         } => handover::during_stop(cx, running),
         Job::StartPrimary { .. } if matches!(cx.lock, Lock::Mine(_)) => handover::decide(cx),
+        Job::StartStandby { .. } => rejoin::start_needs_another_source(cx, running.started),
         _ => None,
     }
 }
@@ -405,7 +407,7 @@ fn not_answering(cx: &mut Context) -> Option<Reason> {
             }
             // A server that is not writable yet cannot do harm under a foreign lock, but one that was
             // primary might become so: it is stopped like a running one.
-            let was_primary = cx.memory.role == Some(PgRole::Primary);
+            let was_primary = cx.memory.role == Some(PgRole::Primary) || cx.may_write();
             match cx.lock.clone() {
                 Lock::Other(leader) if was_primary && !cx.paused() => Some(stop::stop_for(
                     cx,
@@ -415,14 +417,8 @@ fn not_answering(cx: &mut Context) -> Option<Reason> {
                         leader: leader.to_string(),
                     },
                 )),
-                Lock::Mine(tenure) => {
-                    if !cx.paused() && cx.settings.cluster.standby_cluster.is_none() {
-                        // S2: it may be a primary from a pause, which has no deadline and does not answer us.
-                        guard::armed(cx, &tenure);
-                    }
-                    Some(handover::decide(cx).unwrap_or(Reason::Starting))
-                }
-                _ => Some(Reason::Starting),
+                Lock::Mine(_) => Some(handover::decide(cx).unwrap_or(Reason::Starting)),
+                _ => rejoin::start_needs_another_source(cx, since).or(Some(Reason::Starting)),
             }
         }
     }

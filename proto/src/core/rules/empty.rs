@@ -1,7 +1,7 @@
 //! The data directory has no cluster in it, or one that must not be started.
 
 use super::context::Context;
-use super::steps::{ask, guard, release, upstream};
+use super::steps::{ask, guard, release, stop, upstream};
 use super::{inherit, rejoin, requests};
 use crate::core::decision::Action;
 use crate::core::judge::remedy::Remedy;
@@ -9,7 +9,8 @@ use crate::core::judge::tenure::{Lock, Tenure};
 use crate::core::judge::transactions;
 use crate::core::reason::Reason;
 use crate::core::seen::{
-    Bootstrap, DISK_SILENT, Job, Process, Session, StopMode, StopReason, Task, TaskResult, Upstream,
+    Bootstrap, DISK_SILENT, Job, JobEnd, Process, Session, StopMode, StopReason, Task, TaskResult,
+    Upstream,
 };
 use crate::dcs::txn::TxnOutcome;
 use crate::dcs::{ClusterView, Initialize, PgRole};
@@ -25,10 +26,15 @@ const CLAIM_LIMIT: Duration = Duration::from_secs(5);
 /// The files are there, but the operating system refuses them: PostgreSQL cannot either, and no client gets a new
 /// session. A disk that does not answer is another matter, since it may go on.
 pub fn unreadable(cx: &mut Context, why: String) -> Reason {
-    if let Lock::Other(leader) = cx.lock.clone()
-        && let Some(reason) = requests::reinit_wish(cx, &leader)
-    {
-        return reason;
+    if let Lock::Other(leader) = cx.lock.clone() {
+        // S13: a primary from a pause has no deadline.
+        let writes = cx.may_write() && (cx.is_primary() || cx.memory.role == Some(PgRole::Primary));
+        if writes && !cx.paused() {
+            return stop::deposed(cx);
+        }
+        if let Some(reason) = requests::reinit_wish(cx, &leader) {
+            return reason;
+        }
     }
     let since = *cx.memory.server.unreadable_since.get_or_insert(cx.seen.now);
     if !matches!(cx.lock, Lock::Mine(_)) {
@@ -233,6 +239,14 @@ pub fn unfinished(cx: &mut Context, why: String) -> Reason {
         && let Some(reason) = requests::reinit_wish(cx, &leader)
     {
         return reason;
+    }
+    let rewound = cx.seen.finished.as_ref().filter(|finished| {
+        matches!(finished.job, Job::Rewind { .. }) && finished.end == JobEnd::Done
+    });
+    if rewound.is_some_and(|finished| cx.seen.postgres.sql_at < finished.at) {
+        // On a slow disk, the last sample may still show the mark of a rewind that has succeeded.
+        cx.wake_in(Duration::from_millis(100));
+        return Reason::NotLookedYet;
     }
     let allowed = match rejoin::remedy(cx, None) {
         Remedy::LeaveAlone { why } if !cx.seen.postgres.data_dir.abandoned() => {

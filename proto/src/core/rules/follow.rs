@@ -23,7 +23,7 @@ pub fn decide(cx: &mut Context, leader: &MemberName) -> Reason {
     if let Some(view) = cx.view() {
         cx.memory.another_leads(cx.seen.now, view, leader);
     }
-    if (cx.is_primary() || cx.being_promoted()) && !cx.paused() {
+    if cx.may_write() && !cx.paused() {
         return stop::stop_for(
             cx,
             StopReason::LostLock,

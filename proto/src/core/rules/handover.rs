@@ -113,6 +113,7 @@ pub fn refuse_what_waits(cx: &mut Context) {
         .handover
         .as_ref()
         .is_some_and(|h| h.stop_ordered.is_some());
+    let begun = begun || cx.memory.stepping_down.is_some();
     if !matches!(cx.lock, Lock::Mine(_)) || !cx.seen.dcs.confirmed || begun {
         return;
     }

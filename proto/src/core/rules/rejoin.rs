@@ -1,16 +1,19 @@
 //! Coming back to a leader. [`remedy`] says what becomes of our data directory; here it is carried out.
 
 use super::context::Context;
-use super::steps::{ask, upstream};
+use super::steps::{ask, stop, upstream, withdraw};
 use crate::core::decision::{Action, LogLevel};
 use crate::core::judge::lag;
 use crate::core::judge::remedy::{self, Remedy, divergence};
+use crate::core::judge::tenure::Lock;
 use crate::core::reason::Reason;
 use crate::core::seen::{
-    ControlState, Job, Lineage, Receiver, RewindState, SqlSample, Task, TaskResult, Upstream,
+    ControlState, Job, Lineage, Receiver, RewindState, Sql, SqlSample, StopMode, StopReason, Task,
+    TaskResult, Upstream,
 };
 
 use crate::ids::MemberName;
+use crate::time::MonoTime;
 use std::time::Duration;
 
 /// A standby that should stream and does not, for this long, looks at its lineage again.
@@ -54,6 +57,47 @@ pub fn watch_the_stream(cx: &mut Context, leader: &MemberName, sample: &SqlSampl
         cx.wake_in(Duration::from_secs(1));
         cx.probe(Duration::from_millis(250));
     }
+}
+
+/// L2: a rewound standby takes sessions only after it has streamed the rest of its source's WAL. If that source is gone,
+/// or none was known at the start, the standby is stopped, so that it is compared with the leader and started again.
+///
+/// The worst case: it was still replaying its own WAL, and repeats a part of that, once for each new leader.
+pub fn start_needs_another_source(cx: &mut Context, since: MonoTime) -> Option<Reason> {
+    let (postgres, Lock::Other(leader)) = (&cx.seen.postgres, cx.lock.clone()) else {
+        return None;
+    };
+    let lacks_wal = postgres.control.as_ref()?.wal_ends_at_minimum;
+    if !lacks_wal || postgres.sql != Sql::Rejecting || cx.paused() {
+        return None;
+    }
+    if postgres.promised.is_some() {
+        // No start has a source while the promise stands.
+        return withdraw::withdraw_if_over(cx, cx.view()?.record.as_ref()?);
+    }
+    let target = upstream::target(cx, &leader);
+    if !target.streams() || target == postgres.conf.upstream || !runs_as_primary(cx, &leader) {
+        return None;
+    }
+    if cx.seen.now < since + NOT_STREAMING_LIMIT {
+        cx.wake(since + NOT_STREAMING_LIMIT);
+        return None;
+    }
+    cx.memory.another_leads(cx.seen.now, cx.view()?, &leader);
+    // Without an answer of the leader, the next start would have no source either.
+    if lineage(cx, &leader).is_none() {
+        ask_lineage(cx, &leader);
+        cx.wake_in(ANSWER_LIMIT);
+        return None;
+    }
+    let leader = leader.to_string();
+    let reason = Reason::ChangeUpstream { leader };
+    Some(stop::stop_for(
+        cx,
+        StopReason::OtherSource,
+        StopMode::Immediate,
+        reason,
+    ))
 }
 
 /// What is to be done with our data directory beside this leader.

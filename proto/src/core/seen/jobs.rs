@@ -187,6 +187,8 @@ pub enum StopReason {
     DataDirGone,
     /// The cluster became a standby cluster.
     DemoteCluster,
+    /// A standby cannot finish its start without WAL from another source.
+    OtherSource,
 }
 
 impl Job {
@@ -216,6 +218,7 @@ impl Job {
                 StopReason::Switchover => "switchover: demote".into(),
                 StopReason::ManualFailover => "manual failover: demote".into(),
                 StopReason::DemoteCluster => "demoting to a standby cluster".into(),
+                StopReason::OtherSource => "stopping to change primary_conninfo".into(),
                 StopReason::LostLock
                 | StopReason::Offline
                 | StopReason::TooSlow

@@ -213,9 +213,10 @@ impl Memory {
             return;
         }
         if let Some(last) = &self.last_locked
-            && last.leader.as_ref() != Some(leader)
+            && (last.leader.as_ref() != Some(leader) || before.is_some_and(|_| before != timeline))
         {
-            // What was compared with one leader says nothing about the next (S18).
+            // What was compared with one leader says nothing about the next (S18). If the same member leads on a new
+            // timeline, another one may have led in between.
             self.rejoin.doubt();
         }
         let members = reachable

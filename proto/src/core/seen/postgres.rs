@@ -222,6 +222,10 @@ pub struct ControlData {
     pub min_recovery_end: Lsn,
     /// `Min recovery ending loc's timeline`.
     pub min_recovery_timeline: Timeline,
+    /// A standby has no WAL record beyond that location, as after a rewind. It is read from the WAL while the server is
+    /// stopped or starting, and may be out of date in the second case.
+    #[serde(default)]
+    pub wal_ends_at_minimum: bool,
     /// `wal_log_hints setting` is on, or data pages have checksums: `pg_rewind` can work.
     pub rewindable: bool,
 }

@@ -237,12 +237,18 @@ fn compare(local: &LocalPostgres, lineage: &Lineage) -> Divergence {
         },
         Some(switch) => match (beside(&end, switch), &end, &local.sql) {
             (found, _, Sql::Sample(_)) => found,
+            (found, ..) if ends_at_minimum(local) => found,
             // S3: the control file of a standby shows only how far it must replay. It may have more WAL, and would
             // report that position to the leader, which takes it for an acknowledgement.
             (Divergence::Same, LocalEnd::Standby { .. }, _) => unknown(Unclear::Replaying),
             (found, ..) => found,
         },
     }
+}
+
+fn ends_at_minimum(local: &LocalPostgres) -> bool {
+    let control = local.control.as_ref();
+    local.process == Process::Gone && control.is_some_and(|c| c.wal_ends_at_minimum)
 }
 
 /// The part of a history that two copies of it must share; reasons are words for people.

@@ -8,8 +8,8 @@ use crate::core::judge::{health, transactions};
 use crate::core::reason::Reason;
 use crate::core::rules::context::Context;
 use crate::core::rules::steps::{ask, release};
-use crate::core::seen::{Process, Task};
-use crate::dcs::{FailoverRecord, PgRole};
+use crate::core::seen::{Process, SteppingDown, Task};
+use crate::dcs::PgRole;
 use crate::ids::MemberName;
 use crate::time::MonoTime;
 use std::time::Duration;
@@ -73,11 +73,20 @@ pub fn begin(cx: &mut Context) -> Reason {
     if !ask::asked_since(cx, ask::peers(cx), ended, ask::ASK_LIMIT) || !cx.seen.dcs.confirmed {
         return Reason::HandoverKill;
     }
-    if let Some(request) = cx.request()
-        && !(request.candidate.as_ref()).is_some_and(|name| has_everything(cx, name, ended))
-    {
-        choose_another(cx, request, ended);
-        return Reason::HandoverKill;
+    // S3: a named candidate may take the lock without a comparison. If no member is known to have every commit, an
+    // election waits for one.
+    let lacking = cx.request().filter(|request| {
+        !(request.candidate.as_ref()).is_some_and(|name| has_everything(cx, name, ended))
+    });
+    if let Some(request) = lacking {
+        let best = ask::somebody_can_take_over(cx).filter(|name| has_everything(cx, name, ended));
+        if let Some(best) = best {
+            if cx.write(Task::Failover, transactions::name_candidate(request, &best)) {
+                log_instead(cx, &format!("{best} takes over"));
+            }
+            return Reason::HandoverKill;
+        }
+        log_instead(cx, "the members hold an election");
     }
     if cx.memory.role == Some(PgRole::Primary) {
         // The job may not end for a long time, and scripts must move the primary's address away.
@@ -85,29 +94,18 @@ pub fn begin(cx: &mut Context) -> Reason {
         cx.callback("on_role_change", PgRole::Demoted);
     }
     cx.memory.handover = None;
-    release::begin(cx, None, Reason::HandoverKill)
+    // A request that is gone while we still lead would look refused to whoever waits for its result.
+    cx.memory.stepping_down = Some(SteppingDown {
+        election: lacking.is_some(),
+        ..SteppingDown::at(now)
+    });
+    let _ = release::step_down(cx);
+    Reason::HandoverKill
 }
 
-/// S3: a named candidate may take the lock without a comparison. If no member is known to have every commit, an election
-/// waits for one.
-fn choose_another(cx: &mut Context, request: &FailoverRecord, ended: MonoTime) {
-    let best = ask::somebody_can_take_over(cx).filter(|name| has_everything(cx, name, ended));
-    let (txn, instead) = match &best {
-        Some(best) => (
-            transactions::name_candidate(request, best),
-            format!("{best} takes over"),
-        ),
-        None => (
-            transactions::clear_failover(request),
-            "the members hold an election".into(),
-        ),
-    };
-    if cx.write(Task::Failover, txn) {
-        cx.log(
-            LogLevel::Warning,
-            format!("the candidate may lack the last commits, so {instead}"),
-        );
-    }
+fn log_instead(cx: &mut Context, instead: &str) {
+    let text = format!("the candidate may lack the last commits, so {instead}");
+    cx.log(LogLevel::Warning, text);
 }
 
 /// Whether the candidate has as much WAL as every synchronous standby had after the primary had `ended`.

@@ -97,9 +97,8 @@ pub fn hand_on(cx: &mut Context) -> Option<Reason> {
     };
     cx.memory.candidacy.not_before = Some(cx.seen.now + limit);
     cx.memory.stepping_down = Some(SteppingDown {
-        since: cx.seen.now,
-        shutdown: None,
         unpromoted: unpromoted(cx),
+        ..SteppingDown::at(cx.seen.now)
     });
     let reason = Reason::PromotionStuck {
         stood: cx.seen.now.since(moved_at),

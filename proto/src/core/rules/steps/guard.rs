@@ -24,6 +24,15 @@ pub fn armed(cx: &mut Context, tenure: &Tenure) -> bool {
     confirmed
 }
 
+/// S13: a primary has no deadline in pause. It gets one afterwards, even while a job runs or the server does not answer.
+pub fn after_pause(cx: &mut Context) {
+    let is_created = cx.memory.bootstrap.making || cx.memory.bootstrap.made;
+    let writes = cx.may_write() && cx.only_archives().is_none() && !is_created;
+    if let Some(tenure) = cx.tenure().filter(|_| writes && !cx.paused()) {
+        armed(cx, &tenure);
+    }
+}
+
 /// After `ttl` was lowered, the keeper may already be moving `/leader` to a shorter lease than the session that we know.
 fn first_deadline(cx: &Context, tenure: &Tenure) -> MonoTime {
     let ttl = cx.settings.cluster.timing.ttl();

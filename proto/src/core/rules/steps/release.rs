@@ -15,9 +15,8 @@ use std::time::Duration;
 /// the first attempt to release it fails.
 pub fn begin(cx: &mut Context, shutdown: Option<(Timeline, Lsn)>, reason: Reason) -> Reason {
     cx.memory.stepping_down = Some(SteppingDown {
-        since: cx.seen.now,
         shutdown,
-        unpromoted: None,
+        ..SteppingDown::at(cx.seen.now)
     });
     let _ = step_down(cx);
     reason
@@ -128,6 +127,12 @@ pub fn order(cx: &mut Context, shutdown: Option<(Timeline, Lsn)>) {
             let value = SyncRecord::value(&cx.settings.me, &heirs, 0);
             txn.when.push(transactions::sync_as_read(&view.sync));
             txn.then.push(Op::put(Key::Sync, value));
+        }
+        let election = cx.memory.stepping_down.is_some_and(|down| down.election);
+        if let Some(request) = cx.request().filter(|_| election) {
+            let clear = transactions::clear_failover(request);
+            txn.when.extend(clear.when);
+            txn.then.extend(clear.then);
         }
         cx.write(Task::Lock, txn);
     }

@@ -44,6 +44,9 @@ pub struct SteppingDown {
     /// How much WAL we had when a promotion was given up.
     #[serde(default)]
     pub unpromoted: Option<(Timeline, Lsn)>,
+    /// The request in `/failover` is removed with the lock, so that the members hold an election.
+    #[serde(default)]
+    pub election: bool,
 }
 
 impl SteppingDown {
@@ -53,6 +56,7 @@ impl SteppingDown {
             since: now,
             shutdown: None,
             unpromoted: None,
+            election: false,
         }
     }
 }
