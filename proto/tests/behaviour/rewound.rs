@@ -55,10 +55,10 @@ fn a_standby_is_compared_again_when_the_same_leader_has_a_new_timeline() {
 }
 
 #[test]
-fn a_start_without_a_source_is_not_ended_while_a_promise_stands() {
+fn a_promise_that_keeps_a_start_from_its_source_is_withdrawn_first() {
     let starting = rewound(true).with(|scene| {
         scene.o.postgres.sql = Sql::Rejecting;
-        scene.o.postgres.promised = Some(Epoch(2));
+        scene.o.postgres.promised = Some(Epoch(3));
         scene.m.server.starting_since = Some(NOW - Duration::from_secs(60));
     });
     let record = json!({"v": 1, "owner": "node1", "epoch": 3, "state": "held", "seq": 3, "session": "other",
@@ -87,4 +87,11 @@ fn a_sample_from_before_the_end_of_a_rewind_causes_no_new_copy() {
     };
     assert_eq!(job(NOW - Duration::from_secs(1)), None);
     assert!(matches!(job(NOW), Some(Job::Reinitialize { .. })));
+}
+
+#[test]
+fn it_releases_a_lock_that_a_restore_of_etcd_has_given_back() {
+    let leader = scene("node1", json!({}), json!({})).down();
+    let leader = leader.with(|scene| scene.m.rejoin.state = RewindState::Done);
+    assert_eq!(leader.job(), ("release-start".into(), None));
 }

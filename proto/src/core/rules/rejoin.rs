@@ -1,7 +1,7 @@
 //! Coming back to a leader. [`remedy`] says what becomes of our data directory; here it is carried out.
 
 use super::context::Context;
-use super::steps::{ask, stop, upstream, withdraw};
+use super::steps::{ask, outdated, stop, upstream, withdraw};
 use crate::core::decision::{Action, LogLevel};
 use crate::core::judge::lag;
 use crate::core::judge::remedy::{self, Remedy, divergence};
@@ -71,10 +71,6 @@ pub fn start_needs_another_source(cx: &mut Context, since: MonoTime) -> Option<R
     if !lacks_wal || postgres.sql != Sql::Rejecting || cx.paused() {
         return None;
     }
-    if postgres.promised.is_some() {
-        // No start has a source while the promise stands.
-        return withdraw::withdraw_if_over(cx, cx.view()?.record.as_ref()?);
-    }
     let target = upstream::target(cx, &leader);
     if !target.streams() || target == postgres.conf.upstream || !runs_as_primary(cx, &leader) {
         return None;
@@ -89,6 +85,13 @@ pub fn start_needs_another_source(cx: &mut Context, since: MonoTime) -> Option<R
         ask_lineage(cx, &leader);
         cx.wake_in(ANSWER_LIMIT);
         return None;
+    }
+    if let Some(promised) = postgres.promised {
+        // No start has a source while the promise stands.
+        let epoch = cx.view()?.record.as_ref()?.record.epoch;
+        let is_current = cx.seen.dcs.confirmed && !outdated::is_outdated(cx) && promised <= epoch;
+        let why = format!("the start of PostgreSQL needs WAL from {leader}");
+        return is_current.then(|| withdraw::withdraw(cx, promised, why));
     }
     let leader = leader.to_string();
     let reason = Reason::ChangeUpstream { leader };
