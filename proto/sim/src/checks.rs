@@ -27,6 +27,8 @@ pub struct Checks {
     pub paused_until: T,
     /// When each agent last had reason to believe in a pause.
     pub believed_in_pause: BTreeMap<usize, T>,
+    /// The first end of a pause that each agent has not read yet.
+    pub pause_end_unread: BTreeMap<usize, T>,
     /// A promotion by hand took the number of another: nothing can tell the two timelines apart.
     pub twins: bool,
     /// Branches of WAL that a promotion by hand began, and in which nobody has led since.
@@ -76,6 +78,9 @@ impl World {
 
     pub fn pause_ended(&mut self) {
         self.checks.paused_until = self.now + GRACE;
+        for n in 0..self.nodes.len() {
+            self.checks.pause_end_unread.entry(n).or_insert(self.now);
+        }
     }
 
     fn excused(&self, n: usize) -> bool {
@@ -124,7 +129,9 @@ impl World {
         let native = self
             .record()
             .is_some_and(|r| r.state != RecordState::Compatible);
-        let waited = self.now + GRACE >= self.checks.paused_until + self.shortest_takeover_wait();
+        let ended = self.checks.pause_end_unread.get(&n).copied();
+        let ended = ended.unwrap_or(self.checks.paused_until.saturating_sub(GRACE));
+        let waited = self.now >= ended + self.shortest_takeover_wait();
         unaware && (waited || !native)
     }
 

@@ -172,6 +172,7 @@ impl World {
             let was_paused = agent.s.cluster.pause;
             agent.s.cluster = ClusterConfig::parse(document);
             agent.s.dynamic = document.clone();
+            self.checks.pause_end_unread.remove(&n);
             if was_paused || (is_first && self.checks.by_hand.contains_key(&n)) {
                 self.checks.believed_in_pause.insert(n, self.now);
             }
