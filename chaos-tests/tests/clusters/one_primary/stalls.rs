@@ -19,7 +19,9 @@ fn a_leader_without_etcd_does_not_stall_when_its_synchronous_standby_restarts() 
 
 #[test]
 fn a_leader_without_etcd_does_not_stall_after_a_gap_to_its_standbys() {
-    scene(3, json!({ "synchronous_mode": true }), async |scene| {
+    // With the default times, the takeover wait after the challenge may end before the standby cuts the leader off.
+    let dynamic = json!({ "synchronous_mode": true, "garden": { "profile": "fast" } });
+    scene(3, dynamic, async |scene| {
         scene.network.cut(0, Cut::Etcd)?;
         let challenged = |record: &Value| record["challenger"].is_string();
         scene
