@@ -12,7 +12,7 @@ const LIMIT: Duration = Duration::from_millis(700);
 /// What `pg_waldump` reports when no record follows the position.
 const NO_RECORD: &str = "could not find a valid record after";
 
-/// [`ControlData::wal_ends_at_minimum`]; `None` if it cannot be told.
+/// [`ControlData::wal_ends_at_minimum`]; `None` if it is unknown.
 pub(super) async fn is_at_minimum(ctx: &PgContext, control: &ControlData) -> Option<bool> {
     let is_standby = matches!(
         control.state,
