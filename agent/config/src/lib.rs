@@ -23,7 +23,7 @@ pub mod validate;
 pub mod value;
 pub mod yaml;
 
-pub use effective::{CONTROLLED, RECOVERY, Rule, percent_decode};
+pub use effective::{CONTROLLED, Overrides, RECOVERY, Rule, percent_decode};
 pub use error::ConfigError;
 pub use local::{LocalConfig, clamp};
 pub use proto::config::GardenConfig;
@@ -65,6 +65,8 @@ pub struct AgentConfig {
     pub bootstrap: Option<BootstrapConfig>,
     /// PostgreSQL.
     pub postgresql: PostgresConfig,
+    /// The shared settings that this member's file overrides.
+    pub overrides: Overrides,
 }
 
 /// What gardenctl needs of the same file: everything optional that a control host may lack.

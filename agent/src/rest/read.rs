@@ -186,6 +186,7 @@ pub(super) async fn garden(State(shared): State<Arc<Shared>>, Now(published): No
     let mut refusing = shared.state.etcd.refusing_members();
     let view = published.view.as_deref().filter(|_| left.is_some());
     refusing.retain(|name, _| view.is_some_and(|view| view.members.contains_key(name)));
+    let config = shared.config();
     let doc = json!({
         "name": published.settings.me,
         "scope": published.settings.scope,
@@ -205,6 +206,8 @@ pub(super) async fn garden(State(shared): State<Arc<Shared>>, Now(published): No
         "archiving": shared.state.postgres.archiving.trouble(),
         "not_reloaded": *shared.state.not_reloaded.borrow(),
         "left_out": left_out(&shared.state.postgres),
+        "local_settings": Some(&config.overrides.local).filter(|keys| !keys.is_empty()),
+        "overridden": Some(&config.overrides.differing).filter(|keys| !keys.is_empty()),
         "slots": slots(&published),
         "target_timeline": sample(&published).and_then(|sample| sample.target_timeline),
         "copied_bytes": shared.state.postgres.copied.bytes(),

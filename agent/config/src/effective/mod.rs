@@ -8,6 +8,7 @@
 
 mod etcd;
 mod methods;
+mod overrides;
 mod parameters;
 mod postgres;
 mod read;
@@ -15,6 +16,7 @@ mod restapi;
 mod sections;
 
 pub use etcd::percent_decode;
+pub use overrides::Overrides;
 pub use parameters::{CONTROLLED, RECOVERY, Rule};
 
 use super::error::ConfigError;
@@ -71,6 +73,7 @@ pub(super) fn build(
         garden,
         bootstrap: sections::bootstrap(local, &section("bootstrap")?)?,
         postgresql: postgres::build(&section("postgresql")?, dynamic, &scope)?,
+        overrides: overrides::find(local, dynamic),
         name,
         scope,
     };

@@ -69,7 +69,7 @@ pub const RECOVERY: [&str; 18] = [
 ];
 
 /// Whether a setting is one that the agent controls.
-fn is_controlled(name: &str) -> bool {
+pub(super) fn is_controlled(name: &str) -> bool {
     CONTROLLED
         .iter()
         .any(|(controlled, _, _)| *controlled == name)

@@ -26,7 +26,7 @@ pub(super) const ROLES: [(ConfRole, &str); 3] = [
 ];
 
 /// Dynamic keys that would differ between members and are dropped.
-const LOCAL_ONLY: [&str; 7] = [
+pub(super) const LOCAL_ONLY: [&str; 7] = [
     "connect_address",
     "proxy_address",
     "listen",
