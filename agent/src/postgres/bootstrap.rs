@@ -6,12 +6,13 @@ mod roles;
 use super::conf::ConfState;
 use super::context::PgContext;
 use super::controldata;
+use super::mark::{during_program, during_script};
 use super::pgdata;
 use super::place;
 use super::promote;
 use super::reload;
 use super::settings;
-use super::shared::{self, JobCx, JobError, ProcessSet};
+use super::shared::{JobCx, JobError, ProcessSet};
 use super::start;
 use super::stop::{self, Stop};
 use super::tool::Tool;
@@ -124,13 +125,10 @@ async fn create(
         place::see_to(job, |dir| place::fillable(dir, false, "initdb")).await?;
     }
     let what = mark(config);
-    let work = async {
-        match &bootstrap.method {
-            None => initdb(job, config, bootstrap).await,
-            Some(method) => custom(job, config, method).await,
-        }
-    };
-    shared::under_mark(&dir, &what, work).await??;
+    match &bootstrap.method {
+        None => during_program(&dir, &what, initdb(job, config, bootstrap)).await??,
+        Some(method) => during_script(&dir, &what, custom(job, config, method)).await??,
+    }
     add_access_rules(job, config, bootstrap).await?;
     // The mark stays: until the cluster is presented nobody else knows of it, and what an agent that was
     // killed leaves, maybe without roles, is made anew.

@@ -10,9 +10,10 @@ pub(super) use files::save_config_copies;
 
 use super::connect::{self, ConninfoKind, Role};
 use super::lineage;
+use super::mark;
 use super::pgdata::{self, DurableState};
 use super::place;
-use super::shared::{self, JobCx, JobError, chain};
+use super::shared::{JobCx, JobError, chain};
 use super::start;
 use super::stop::{self, Stop};
 use super::tool::Tool;
@@ -269,7 +270,7 @@ async fn basebackup(job: &JobCx, config: &PostgresConfig, conninfo: &str) -> Res
             .told();
         let what = format!("{MARK} by pg_basebackup");
         let done =
-            shared::under_mark(&config.data_dir, &what, job.tool(tool.dies_with_us())).await?;
+            mark::during_program(&config.data_dir, &what, job.tool(tool.dies_with_us())).await?;
         match done {
             Ok(output) => {
                 tracing::info!(took = ?output.took, "pg_basebackup done");
@@ -335,7 +336,7 @@ async fn by_command(
     };
     let env = connect::environment(config, Role::Replication);
     let tool = tool.envs(env).told().dies_with_us();
-    match shared::under_mark(&config.data_dir, &what, job.tool(tool)).await? {
+    match mark::during_script(&config.data_dir, &what, job.tool(tool)).await? {
         Ok(_) => Ok(()),
         Err(JobError::Cancelled) => Err(JobError::Cancelled),
         Err(JobError::Failed(failure)) => {

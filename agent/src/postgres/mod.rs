@@ -49,6 +49,7 @@ mod idle;
 mod kept;
 mod last_words;
 mod logins;
+mod mark;
 mod monitor;
 mod patience;
 mod pending;

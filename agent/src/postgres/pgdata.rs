@@ -4,6 +4,7 @@
 //! calls it through [`on_disk`], which waits in another thread and gives up at a limit.
 
 mod files;
+pub(super) mod outside;
 mod postmaster;
 #[cfg(test)]
 pub(super) mod scratch;
@@ -62,6 +63,11 @@ pub fn look(dir: &Path) -> DataDir {
     if fs::symlink_metadata(dir.join(REWINDING_FIFO)).is_ok() {
         return DataDir::Unfinished(REWIND_MARK.into());
     }
+    // Read first: when a script ends, the mark is written inside before it is removed outside.
+    let script = match outside::read(dir) {
+        Ok(script) => script,
+        Err(err) => return DataDir::Unreadable(format!("{UNFINISHED_FILE} beside it: {err}")),
+    };
     match read_small(&dir.join(UNFINISHED_FILE)) {
         Ok(Some(what)) => {
             let what = String::from_utf8_lossy(&what).trim().to_owned();
@@ -70,6 +76,17 @@ pub fn look(dir: &Path) -> DataDir {
         Ok(None) => {}
         Err(err) => return unreadable(UNFINISHED_FILE, err),
     }
+    match (look_at_files(dir), script) {
+        (DataDir::Empty, _) => DataDir::Empty,
+        (_, Some(what)) => DataDir::Unfinished(what),
+        (found, None) => found,
+    }
+}
+
+/// What the files in a directory say, apart from the marks.
+fn look_at_files(dir: &Path) -> DataDir {
+    let unreadable =
+        |what: &str, err: io::Error| DataDir::Unreadable(place::refused(dir, what, &err));
     // Opened, not only looked at: a directory that others may list can still hide its files.
     match File::open(dir.join("global/pg_control")) {
         Ok(_) => return DataDir::Initialised,
@@ -123,6 +140,7 @@ pub fn mark_unfinished(dir: &Path, what: &str) -> io::Result<()> {
 
 /// Takes the mark away after the work has ended in order.
 pub fn clear_unfinished(dir: &Path) -> io::Result<()> {
+    outside::remove(dir)?;
     remove_durably(&dir.join(UNFINISHED_FILE))
 }
 

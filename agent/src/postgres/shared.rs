@@ -15,7 +15,6 @@ use proto::ids::JobId;
 use proto::wal::Timeline;
 use std::collections::BTreeSet;
 use std::io;
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -345,42 +344,4 @@ pub(super) fn chain(err: &dyn std::error::Error) -> String {
         source = inner.source();
     }
     text
-}
-
-/// Keeps the mark "not to be started" (S18) in `dir` while `work` runs. `initdb`, `pg_basebackup` and
-/// most custom methods refuse a directory that is not empty, so the mark cannot be there before them:
-/// it is written as soon as the first file is, and written again if a tool removes it. The mark stays;
-/// the caller takes it away when all is well.
-pub(super) async fn under_mark<T>(
-    dir: &Path,
-    what: &str,
-    work: impl Future<Output = T>,
-) -> io::Result<T> {
-    tokio::pin!(work);
-    let mut tick = tokio::time::interval(MARK_POLL);
-    let done = loop {
-        tokio::select! {
-            done = &mut work => break done,
-            // A failure shows when the mark is written for good, below.
-            _ = tick.tick() => drop(mark_if_filled(dir, what)),
-        }
-    };
-    mark_if_filled(dir, what)?;
-    Ok(done)
-}
-
-/// How soon after its first file a directory carries the mark. Every tool writes `pg_control`, without
-/// which nothing starts, much later than that.
-const MARK_POLL: Duration = Duration::from_millis(10);
-
-fn mark_if_filled(dir: &Path, what: &str) -> io::Result<()> {
-    let mut entries = match std::fs::read_dir(dir) {
-        Ok(entries) => entries,
-        Err(err) if err.kind() == io::ErrorKind::NotFound => return Ok(()),
-        Err(err) => return Err(err),
-    };
-    if entries.next().is_none() || dir.join(pgdata::UNFINISHED_FILE).exists() {
-        return Ok(());
-    }
-    pgdata::mark_unfinished(dir, what)
 }

@@ -96,7 +96,9 @@ pub(super) async fn data_dir(job: &JobCx, leader: &Upstream, by: By) -> Result<(
         By::Operator => tracing::info!(%path, why, "emptying the data directory"),
         By::Agent => tracing::warn!(%path, why, "emptying the data directory"),
     }
-    job.blocking(move || empty(&plan)).await
+    // The plan has resolved symbolic links; the mark of a script is beside the configured path.
+    job.blocking(move || empty(&plan).and_then(|()| pgdata::outside::remove(&dir)))
+        .await
 }
 
 /// Every check but that nothing runs, so that it can be asked before something is stopped for it.

@@ -32,6 +32,7 @@ fn move_aside(dir: &Path) -> io::Result<Option<PathBuf>> {
     }
     // Also when it cannot be moved, as at the root of a mount, it is not to be started.
     pgdata::mark_unfinished(dir, &format!("{BOOTSTRAP_MARK} that failed"))?;
+    pgdata::outside::remove(dir)?;
     let aside = failed(dir);
     remove_earlier(&aside)?;
     for link in links(dir) {

@@ -110,6 +110,29 @@ fn a_bootstrap_script_may_start_and_stop_postgresql() {
     });
 }
 
+/// Debian's `pg_clonecluster_patroni` creates a cluster, removes its directory and then runs `pg_basebackup`.
+#[test]
+fn a_replica_method_has_the_data_directory_to_itself() {
+    as_postgres(async {
+        let a = primary("a", 23146, "").await;
+        let root = std::env::temp_dir().join(format!("garden-jobs-{}-b", std::process::id()));
+        let at = root.display();
+        let extra = format!(
+            "postgresql: {{create_replica_methods: [own], own: {{command: '/bin/sh {at}/copy.sh'}}}}"
+        );
+        let mut b = Node::new("b", 23147, &extra);
+        let script = format!(
+            "set -e; data={at}/data; mkdir -p $data; touch $data/PG_VERSION; sleep 0.3\n\
+             test -e $data.garden/garden.unfinished; rm $data/PG_VERSION; rmdir $data\n\
+             /usr/lib/postgresql/15/bin/pg_basebackup -D $data -c fast --no-sync -d \"${{4#--connstring=}}\"\n"
+        );
+        std::fs::write(root.join("copy.sh"), script).expect("write");
+        assert_eq!(b.job(clone_of(&a)).await, JobEnd::Done);
+        b.streams_from(&a).await;
+        assert!(!root.join("data.garden/garden.unfinished").exists());
+    });
+}
+
 /// In the backup, the superuser has another name than in the configuration, so it makes no sense to wait for a login.
 #[test]
 fn a_bootstrap_that_does_not_let_the_superuser_in_fails_and_names_the_role() {

@@ -28,7 +28,8 @@ impl DataDir {
     /// What is there was begun by a bootstrap or a copy of ours that did not end: nothing in it is not
     /// elsewhere. A rewind that did not end may have left the last copy, and so may a lost control file.
     pub fn abandoned(&self) -> bool {
-        matches!(self, Self::Unfinished(what) if what != NO_CONTROL_FILE) && !self.half_rewound()
+        matches!(self, Self::Unfinished(what) if what != NO_CONTROL_FILE && !what.starts_with(CHANGED_MARK))
+            && !self.half_rewound()
     }
 
     /// A rewind did not end.
@@ -50,6 +51,10 @@ pub const REWIND_MARK: &str = "rewind";
 
 /// The text of [`DataDir::Unfinished`] for parts of a cluster that carry no mark: whoever left them so was not us.
 pub const NO_CONTROL_FILE: &str = "no global/pg_control";
+
+/// The beginning of the text for data that has changed since the agent last watched an operator's script fill it. It may
+/// be incomplete, or an operator may have restored it.
+pub const CHANGED_MARK: &str = "changed after an interrupted";
 
 /// The beginning of the text for a bootstrap, until its cluster is presented.
 pub const BOOTSTRAP_MARK: &str = "bootstrap";
