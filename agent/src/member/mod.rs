@@ -17,6 +17,7 @@ mod observe;
 mod old_store;
 mod publish;
 mod settings;
+mod standby_slots;
 mod start;
 mod state_log;
 mod tenure;
@@ -244,6 +245,7 @@ impl Member {
 
     fn decide(&mut self, began: MonoTime) -> Decision {
         self.look(began);
+        self.standby_slots_may_have_changed();
         self.observation.dcs.old_store = self.old_store.borrow().clone();
         let (decision, memory) =
             proto::core::decide(&self.observation, &self.memory, &self.settings);

@@ -5,6 +5,7 @@ use crate::cli::PATRONI_VERSION;
 use crate::postgres::waits;
 use garden_config::{AgentConfig, ConfigError, LocalConfig, WatchdogMode, dynamic};
 use proto::config::{ClusterConfig, Settings};
+use proto::core::seen::{Finished, Job, JobEnd};
 use proto::ids::MemberName;
 use serde_json::{Map, Value};
 use std::collections::BTreeSet;
@@ -127,6 +128,19 @@ impl Member {
         }
     }
 
+    /// Stores `/config` in a data directory that was just started. A copy may have brought none, or that of another
+    /// cluster, and an agent that finds none takes `bootstrap.dcs` for the truth.
+    pub(super) fn store_dynamic_after(&self, finished: &Finished) {
+        let view = self.observation.dcs.view.as_ref();
+        let started = matches!(
+            (&finished.job, &finished.end),
+            (Job::StartStandby { .. }, JobEnd::Done)
+        );
+        if started && view.is_some_and(|view| view.config.document().is_some()) {
+            self.postgres.save_dynamic(self.settings.dynamic.clone());
+        }
+    }
+
     /// Reads the local files again, after SIGHUP or `POST /reload`. If one of them cannot be read, everything stays as
     /// it is.
     pub(super) fn reload(&mut self) {
@@ -155,10 +169,11 @@ impl Member {
 
     fn apply(&mut self, meaning: Meaning, reload: bool) {
         let Meaning {
-            config,
+            mut config,
             settings,
             notes,
         } = meaning;
+        self.add_standby_slots(&mut config, &settings.cluster);
         for note in notes {
             if self.noted.insert(note.clone()) {
                 tracing::warn!("{note}");

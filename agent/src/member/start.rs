@@ -110,6 +110,8 @@ pub async fn run(
         old_store,
         first,
     });
+    member.observation.no_stored_config =
+        pgdata::read_dynamic(&config.postgresql.data_dir).is_none();
     member.inherit(hello);
     let (etcd_events, refused) = contact.events(snapshot.is_some());
     if let Some(snapshot) = snapshot {

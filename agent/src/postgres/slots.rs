@@ -4,6 +4,7 @@
 mod advance;
 mod copy;
 mod proof;
+pub(super) mod sync_worker;
 
 pub use advance::advance_copies;
 pub(super) use copy::run as copy;

@@ -1,9 +1,41 @@
 //! People and scripts search the log for some of Patroni's sentences. Running agents must write them word for word.
 
 use anyhow::Context;
-use chaos_tests::steps::BOOTSTRAP_LIMIT;
-use chaos_tests::{Builder, Fault, story};
+use chaos_tests::steps::{BOOTSTRAP_LIMIT, REST};
+use chaos_tests::{Builder, Fault, story, wait};
 use serde_json::json;
+
+#[test]
+fn strict_mode_warns_when_the_last_standby_is_gone() {
+    story("strict_warning", async {
+        let dynamic = json!({ "synchronous_mode_strict": true });
+        let builder = Builder::from_environment()?.quick().members(2).etcds(1);
+        let builder = builder.configure(|settings| settings.dynamic = dynamic);
+        let cluster = builder.start().await?;
+        cluster.settle(BOOTSTRAP_LIMIT).await?;
+        for (mode, state) in [("on", "sync"), ("quorum", "quorum")] {
+            cluster.patch(json!({ "synchronous_mode": mode })).await?;
+            let settled = cluster.steady(REST, BOOTSTRAP_LIMIT).await?;
+            let leader = cluster.member(settled.leader)?;
+            let standby = cluster.member(1 - settled.leader)?;
+            leader
+                .sql_until("SELECT sync_state FROM pg_stat_replication", state)
+                .await?;
+            let from = leader.log_bytes();
+            standby.stop_agent()?;
+            wait::until("the warning", BOOTSTRAP_LIMIT, || async {
+                let log = leader.log_since(from);
+                match log.matches("No active replication connections").count() {
+                    1 => Ok(()),
+                    _ => Err(log),
+                }
+            })
+            .await?;
+            standby.start()?;
+        }
+        Ok(())
+    });
+}
 
 #[test]
 fn agents_log_the_sentences_that_scripts_search_for() {

@@ -5,6 +5,7 @@ mod divergence_rows;
 mod operation_rows;
 mod pause_rows;
 mod standby_cluster_rows;
+mod standby_cluster_seed;
 mod sync_rows;
 mod tag_rows;
 mod takeover_rows;

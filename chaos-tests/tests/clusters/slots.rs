@@ -1,5 +1,7 @@
 //! Replication slots survive the loss of the primary, and a consumer of a logical slot continues where it was.
 
+mod subscription;
+
 use anyhow::{Context, Result, ensure};
 use chaos_tests::clients::decoder::Decoder;
 use chaos_tests::steps::{self, BOOTSTRAP_LIMIT, Rejoin, SETTLE_LIMIT};
@@ -11,8 +13,6 @@ use std::time::Duration;
 const CHANGES: &str = "changes";
 /// The permanent physical slot.
 const ARCHIVE: &str = "archive";
-/// A slot that was created by hand, and is listed in `ignore_slots`.
-const BY_HAND: &str = "by_hand";
 
 /// Limit for copying the slot to all standbys, which restarts them one after the other.
 const COPIED: Duration = Duration::from_secs(120);
@@ -106,7 +106,6 @@ fn a_logical_consumer_goes_on_after_switchover_and_failover() {
             .configure(|settings| {
                 settings.dynamic = json!({
                     "slots": { ARCHIVE: { "type": "physical" } },
-                    "ignore_slots": [{ "name": BY_HAND }],
                     "postgresql": { "parameters": { "wal_level": "logical" } },
                 });
             })
@@ -150,7 +149,6 @@ fn a_logical_consumer_goes_on_after_switchover_and_failover() {
         is_everywhere(&cluster, CHANGES).await?;
         let last = cluster.steady(steps::REST, SETTLE_LIMIT).await?;
         move_along(&cluster, &last).await?;
-        only_foreign_ones_go(cluster.member(last.leader)?).await?;
 
         let ledger = writer.stop().await;
         decoder.has_all(&ledger, DECODED).await?;
@@ -187,20 +185,6 @@ async fn retained(cluster: &Cluster, lost: usize, settled: &Settled) -> Result<(
     let count = format!("SELECT count(*) FROM pg_replication_slots WHERE slot_name = '{name}'");
     leader.sql_until(&count, "0").await?;
     cluster.patch(json!({ "member_slots_ttl": null })).await
-}
-
-/// Slots in `ignore_slots` stay, and unknown ones are dropped.
-async fn only_foreign_ones_go(leader: &Member) -> Result<()> {
-    let create = |name: &str| format!("SELECT pg_create_physical_replication_slot('{name}', true)");
-    leader.sql(&create(BY_HAND)).await?;
-    leader.sql(&create("foreign_one")).await?;
-    let count = "SELECT count(*) FROM pg_replication_slots WHERE slot_name = 'foreign_one'";
-    leader.sql_until(count, "0").await?;
-    ensure!(
-        !place(leader, BY_HAND).await?.is_empty(),
-        "{BY_HAND} is ignored"
-    );
-    Ok(())
 }
 
 /// The operator has created this slot with `failover`. PostgreSQL 17 and later synchronise it to the standbys by

@@ -185,6 +185,8 @@ settings! {
         quorum_failover: bool = true,
         /// Milliseconds after the last sign of life of the leader's machine at which the standbys cut it off. A leader with a quiet record sends at least two heartbeats in that time.
         suspect_ms: u64 = 1500 => "4625",
+        /// PostgreSQL 17 and later: keep the standbys that may be promoted in `synchronized_standby_slots`, so that no consumer of a failover slot gets ahead of them.
+        manage_synchronized_standby_slots: bool = false,
     }
     /// The owner has chosen neither a profile nor a time, so the times follow from `patience`, and the lease adapts.
     adaptive: bool

@@ -24,5 +24,6 @@ mod requests;
 mod rewound;
 mod scene;
 mod slots;
+mod standby_cluster;
 mod timelines;
 mod unattended;

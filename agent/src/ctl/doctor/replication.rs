@@ -1,4 +1,8 @@
-//! Replication: streams, synchronous standbys, and slots that keep WAL.
+//! Replication: streams, synchronous standbys, slots and the archive.
+
+mod slots;
+
+pub use slots::slots;
 
 use super::super::{outlook, remarks};
 use super::checks::Notes;
@@ -6,10 +10,6 @@ use super::{Agent, Level, Patient};
 use proto::cluster_table::megabytes;
 use proto::config::SyncMode;
 use proto::ids::MemberName;
-use serde_json::Value;
-
-/// A slot that nobody uses is reported when it keeps more WAL than this: the default of `max_wal_size`.
-const SLOT_BYTES_MAX: u64 = 1 << 30;
 
 /// Whether the standbys receive WAL, and how far they are behind.
 pub fn streams(patient: &Patient<'_>, notes: &mut Notes) {
@@ -136,36 +136,4 @@ pub fn archive(patient: &Patient<'_>, notes: &mut Notes) {
         }
     }
     notes.else_ok(CHECK, "WAL is archived, or need not be");
-}
-
-/// Slots that nobody uses keep WAL until the disk is full.
-pub fn slots(patient: &Patient<'_>, notes: &mut Notes) {
-    const CHECK: &str = "replication slots";
-    for (member, agent) in &patient.agents {
-        let Agent::Answers(documents) = agent else {
-            continue;
-        };
-        let slots = documents.garden.get("slots").and_then(Value::as_array);
-        for slot in slots.into_iter().flatten() {
-            let name = slot.get("name").and_then(Value::as_str).unwrap_or_default();
-            let is = |key: &str| slot.get(key) == Some(&Value::Bool(true));
-            let kept = slot.get("kept_bytes").and_then(Value::as_u64).unwrap_or(0);
-            if is("lost") {
-                notes.warn(
-                    CHECK,
-                    format!("{name} on {member} has lost WAL that its consumer needs: drop it, and set up the consumer again"),
-                );
-            } else if !is("active") && kept > SLOT_BYTES_MAX {
-                notes.warn(
-                    CHECK,
-                    format!(
-                        "{name} on {member} is not in use and keeps {} MB of WAL: start its consumer, or drop it \
-                         before the disk is full",
-                        megabytes(kept)
-                    ),
-                );
-            }
-        }
-    }
-    notes.else_ok(CHECK, "none keeps much WAL without being used");
 }

@@ -156,7 +156,7 @@ async fn replayed(job: &JobCx, slots: &[SlotFile]) -> Result<(), JobError> {
     }
 }
 
-/// Reads logical slots from the leader. Slots that are gone meanwhile are left out, and PostgreSQL's own
+/// Reads logical slots from the leader. Slots that are gone or invalidated are left out, and PostgreSQL's own
 /// failover slots (17 and later), which a copy would keep it from synchronising.
 pub async fn fetch(
     ctx: &PgContext,
@@ -170,6 +170,7 @@ pub async fn fetch(
         FROM pg_catalog.pg_replication_slots s \
         WHERE slot_type = 'logical' AND NOT temporary AND confirmed_flush_lsn IS NOT NULL \
         AND NOT COALESCE((pg_catalog.to_jsonb(s)->>'failover')::bool, false) \
+        AND wal_status IS DISTINCT FROM 'lost' AND pg_catalog.to_jsonb(s)->>'invalidation_reason' IS NULL \
         AND slot_name::text = ANY($1)";
     let rows = tokio::time::timeout(STATEMENT_LIMIT, client.query(query, &[&names]))
         .await

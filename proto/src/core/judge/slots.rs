@@ -4,11 +4,17 @@
 //! Every member keeps a slot for every other one, so that whoever is promoted has kept the WAL that
 //! the others still need. Slots that nobody uses here are moved along with what the leader publishes.
 
+mod owner;
 mod plan;
 mod status;
+mod synchronized;
+mod unknown;
 
+pub use owner::{Owner, owner};
 pub use plan::{SlotPlan, plan, to_copy};
-pub use status::status_slots;
+pub use status::{has_unpublished, status_slots};
+pub use synchronized::synchronized_standby_slots;
+pub use unknown::Review;
 
 use super::cascade;
 use crate::config::{ClusterConfig, PermanentSlot, Tags};

@@ -17,6 +17,10 @@ use crate::dcs::{
 };
 use serde_json::Value;
 use std::sync::Arc;
+use std::time::Duration;
+
+/// Standbys copy a logical slot only when `/status` has it, so a new one does not wait for `loop_wait`.
+const NEW_SLOT_DELAY: Duration = Duration::from_secs(1);
 
 pub fn housekeeping(cx: &mut Context) {
     log_garbled(cx);
@@ -210,11 +214,12 @@ fn status(cx: &mut Context, sample: &SqlSample) {
     let Some(optime) = lag::position(sample).some() else {
         return;
     };
-    let due = cx
-        .memory
-        .housekeeping
-        .status_written
-        .is_none_or(|at| cx.seen.now.since(at) >= cx.settings.cluster.timing.loop_wait());
+    let every = match slots::has_unpublished(&cx.slot_input(view, sample)) {
+        true => NEW_SLOT_DELAY,
+        false => cx.settings.cluster.timing.loop_wait(),
+    };
+    let written = cx.memory.housekeeping.status_written;
+    let due = written.is_none_or(|at| cx.seen.now.since(at) >= every);
     if !due || cx.seen.job.is_some() {
         return;
     }

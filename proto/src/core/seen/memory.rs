@@ -31,7 +31,7 @@ pub use race::Race;
 pub use rejoin::{Rejoin, RewindState};
 pub use requests::{Asked, Requests};
 pub use server::{Server, Starts};
-pub use slots::{LogicalSlots, SlotMemory};
+pub use slots::{LogicalSlots, SlotHistory, SlotMemory, SlotUse};
 pub use stalls::Stalls;
 pub use suspicion::Suspicion;
 pub use sync::{Progress, SyncMemory};

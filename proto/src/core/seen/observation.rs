@@ -53,6 +53,9 @@ pub struct Observation {
     pub failsafe_caller: Option<FailsafeCaller>,
     /// A watchdog is required and cannot be used.
     pub watchdog_failed: bool,
+    /// The data directory had no copy of a dynamic configuration when this agent started, so it began with `bootstrap.dcs`.
+    #[serde(default)]
+    pub no_stored_config: bool,
 }
 
 /// etcd.

@@ -95,6 +95,32 @@ async fn the_doctor_names_slots_that_fill_the_disk() {
     assert!(!said.contains("fine_"), "{said}");
 }
 
+#[tokio::test]
+async fn the_doctor_names_slots_that_a_failover_would_lose_and_a_paused_replay() {
+    let stage = usual().await;
+    super::diagnosis::healthy(&stage);
+    let leader = r#"{"rule": "leading", "slots": [
+        {"name": "stray", "active": true, "logical": true, "owner": "unknown"},
+        {"name": "uncopied", "active": true, "logical": true, "owner": "cluster"},
+        {"name": "fine_copied", "active": true, "logical": true, "failover": true, "owner": "postgresql"},
+        {"name": "fine_ignored", "active": true, "logical": true, "owner": "operator"}]}"#;
+    let standby = r#"{"rule": "following", "status": {"xlog": {"paused": true}},
+        "slots": [{"name": "fine_copied", "logical": true, "owner": "postgresql"}]}"#;
+    stage.agents.answer("gd-a", "GET /garden", 200, leader);
+    stage.agents.answer("gd-b", "GET /garden", 200, standby);
+    let said = stage.gardenctl(&["doctor"], "").stdout;
+    for line in [
+        "stray on gd-a is in neither slots nor ignore_slots",
+        "uncopied is not on gd-b yet",
+        "gd-b: WAL replay is paused",
+    ] {
+        assert!(said.contains(line), "{said}");
+    }
+    assert!(!said.contains("fine_"), "{said}");
+    let said = stage.gardenctl(&["explain", "gd-b"], "").stdout;
+    assert!(said.contains("WAL replay is paused"), "{said}");
+}
+
 /// Where machines stand still for a snapshot, a shorter lease means failovers that Patroni did not make.
 #[tokio::test]
 async fn the_doctor_tells_a_cluster_of_patroni_that_the_lease_will_be_shorter() {

@@ -1,7 +1,6 @@
 //! From the slots that should exist to orders.
 
-use super::{SlotInput, SlotKind, Use, WantedSlot, wanted};
-use crate::config::SlotMatcher;
+use super::{Owner, SlotInput, SlotKind, Use, WantedSlot, owner, wanted};
 use crate::core::seen::SlotRow;
 use crate::wal::Lsn;
 use serde::{Deserialize, Serialize};
@@ -63,29 +62,11 @@ pub fn plan(input: &SlotInput<'_>) -> SlotPlan {
     plan
 }
 
-/// Whether a slot that is not wanted may be dropped (S15).
+/// Whether a slot that is not wanted may be dropped at once (S15). Unknown ones are left to
+/// [`SlotHistory::review`](crate::core::seen::SlotHistory::review).
 fn may_go(input: &SlotInput<'_>, row: &SlotRow) -> bool {
-    if !input.config.use_slots && !made_for_the_cluster(input, &row.name) {
-        return false;
-    }
-    if row.failover {
-        return blocks_synchronisation(input, row);
-    }
-    !input
-        .config
-        .ignore_slots
-        .iter()
-        .any(|matcher| is_ignored(matcher, row))
-}
-
-/// Without `use_slots`, slots are the operator's affair, but for those from before: of members, and permanent ones that
-/// nobody asks for any more. The leader has published them. They would hold back WAL until the disk is full.
-fn made_for_the_cluster(input: &SlotInput<'_>, name: &str) -> bool {
-    let SlotInput { view, config, .. } = *input;
-    let of_member = view.members.keys().any(|known| known.slot_name() == name);
-    let retained = view.status.retain_slots.iter().any(|slot| slot == name);
-    let asked_for = config.slots.iter().any(|(slot, _)| slot == name);
-    (of_member || retained || view.status.slots.contains_key(name)) && !asked_for
+    owner(input, row) == Owner::Cluster
+        || (input.config.use_slots && blocks_synchronisation(input, row))
 }
 
 /// A failover slot of the time when this member was the primary: the server refuses to synchronise
@@ -93,17 +74,6 @@ fn made_for_the_cluster(input: &SlotInput<'_>, name: &str) -> bool {
 fn blocks_synchronisation(input: &SlotInput<'_>, row: &SlotRow) -> bool {
     let other_leads = input.view.leader_name().is_some_and(|l| l != input.me);
     row.failover && !row.synced && input.sample.in_recovery && other_leads
-}
-
-fn is_ignored(matcher: &SlotMatcher, row: &SlotRow) -> bool {
-    let kind = if row.logical { "logical" } else { "physical" };
-    let fits = |wanted: &Option<String>, actual: Option<&str>| {
-        wanted.as_deref().is_none_or(|w| Some(w) == actual)
-    };
-    fits(&matcher.name, Some(&row.name))
-        && fits(&matcher.kind, Some(kind))
-        && fits(&matcher.database, row.database.as_deref())
-        && fits(&matcher.plugin, row.plugin.as_deref())
 }
 
 fn matches(row: &SlotRow, kind: &SlotKind) -> bool {

@@ -66,6 +66,8 @@ pub fn status_slots(input: &SlotInput<'_>) -> BTreeMap<String, u64> {
         .slots
         .iter()
         .filter(|row| keeps || permanent(&row.name))
+        // An invalidated slot may keep its position, and each standby would restart for a useless copy.
+        .filter(|row| !row.lost)
         .filter_map(|row| {
             let lsn = match ours.get(&row.name)?.kind {
                 SlotKind::Physical => row.restart_lsn,
@@ -78,4 +80,16 @@ pub fn status_slots(input: &SlotInput<'_>) -> BTreeMap<String, u64> {
         slots.insert(input.me.slot_name(), own.0);
     }
     slots
+}
+
+/// Whether the leader has a logical slot to publish that `/status` lacks.
+pub fn has_unpublished(input: &SlotInput<'_>) -> bool {
+    let published = &input.view.status.slots;
+    let mut rows = input.sample.slots.iter();
+    rows.any(|row| {
+        row.logical
+            && !published.contains_key(&row.name)
+            && input.config.slots.iter().any(|(slot, _)| *slot == row.name)
+            && status_slots(input).contains_key(&row.name)
+    })
 }

@@ -1,3 +1,5 @@
+mod consumers;
+
 use super::*;
 use crate::core::seen::{SlotMemory, SlotRow};
 use crate::dcs::{LeaderRecord, MemberEntry};
@@ -307,24 +309,6 @@ fn slots_that_reserve_nothing_or_lost_their_wal_are_made_anew() {
         ..logical("lg", 5)
     });
     assert_eq!(node.plan().drop, ["pg1", "pg3", "lg"]);
-}
-
-#[test]
-fn only_unknown_unused_slots_are_dropped_and_not_in_pause() {
-    let mut node = node("pg1");
-    node.configure(json!({"ignore_slots": [{"type": "logical", "plugin": "pgoutput"}]}));
-    node.row(physical("foreign", 5)).row(logical("debezium", 5));
-    node.row(SlotRow {
-        active: true,
-        ..physical("backup", 5)
-    });
-    node.row(SlotRow {
-        failover: true,
-        ..physical("native", 5)
-    });
-    assert_eq!(node.plan().drop, ["foreign"]);
-    node.config.pause = true;
-    assert!(node.plan().drop.is_empty());
 }
 
 #[test]

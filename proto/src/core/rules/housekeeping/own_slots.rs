@@ -1,6 +1,6 @@
 //! Replication slots, as [`slots::plan`] has them.
 
-use crate::core::decision::Action;
+use crate::core::decision::{Action, LogLevel};
 use crate::core::judge::slots;
 use crate::core::judge::slots::SlotPlan;
 use crate::core::rules::context::Context;
@@ -8,18 +8,33 @@ use crate::core::seen::Task;
 use std::time::Duration;
 
 pub fn look_after(cx: &mut Context) {
-    if cx.seen.job.is_some() {
-        return;
+    let (None, Some(sample), Some(view)) = (&cx.seen.job, cx.sample(), cx.view()) else {
+        return cx.memory.housekeeping.slot_history.interrupt();
+    };
+    let input = cx.slot_input(view, sample);
+    let mut plan = slots::plan(&input);
+    // While etcd knows nothing of the cluster, neither its members nor its configuration are known.
+    let known = view.initialize.as_ref().and_then(|i| i.system()).is_some();
+    if !known {
+        plan.drop.clear();
     }
-    let Some(sample) = cx.sample() else { return };
-    let Some(view) = cx.view() else { return };
-    let plan = slots::plan(&cx.slot_input(view, sample));
+    if known && !cx.paused() {
+        let history = &mut cx.memory.housekeeping.slot_history;
+        let review = history.review(&input, cx.seen.now);
+        plan.drop.extend(review.drop);
+        for warning in review.warnings {
+            cx.log(LogLevel::Warning, warning);
+        }
+    } else {
+        cx.memory.housekeeping.slot_history.interrupt();
+    }
     order_slots(cx, plan);
 }
 
 /// While a primary leads by our promise, `/status` stands still, but its question says where its slots
 /// are: idle ones move on, so that no WAL piles up. None is created or dropped.
 pub fn move_without_etcd(cx: &mut Context) {
+    cx.memory.housekeeping.slot_history.interrupt();
     if !cx.settings.cluster.use_slots || cx.seen.job.is_some() {
         return;
     }

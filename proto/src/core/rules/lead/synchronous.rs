@@ -10,6 +10,9 @@ use crate::core::seen::{SqlSample, Task};
 use crate::ids::STRICT_PLACEHOLDER;
 use std::time::Duration;
 
+/// After a switchover the standbys connect within this time, which deserves no warning.
+const RECONNECT_GRACE: Duration = Duration::from_secs(2);
+
 pub fn replicate_synchronously(cx: &mut Context, sample: &SqlSample) {
     log_changes(cx, sample);
     if !cx.seen.dcs.confirmed {
@@ -36,6 +39,7 @@ pub fn replicate_synchronously(cx: &mut Context, sample: &SqlSample) {
         SyncMode::On => sync::step_on(&input, &mut cx.memory.sync),
         SyncMode::Quorum => quorum::step_quorum(&input, &mut cx.memory.sync),
     };
+    log_blocked(cx, &step);
     let known = cx.sync_key_is_known();
     let step = sync::unless_in_doubt(step, &view.sync, &cx.settings.me, known);
     carry_out(cx, step, sample);
@@ -71,6 +75,26 @@ fn log_changes(cx: &mut Context, sample: &SqlSample) {
     }
 }
 
+/// Strict mode: warns once each time that commits are left without a standby. Monitoring searches for this text.
+fn log_blocked(cx: &mut Context, step: &SyncStep) {
+    let at_once = match step {
+        SyncStep::SetNames(names) if names.contains(STRICT_PLACEHOLDER) => true,
+        SyncStep::Wait(SyncWait::NoStandby) => false,
+        SyncStep::Settled => {
+            cx.memory.sync.blocked = None;
+            return;
+        }
+        _ => return,
+    };
+    let (since, logged) = cx.memory.sync.blocked.get_or_insert((cx.seen.now, false));
+    let due = at_once || cx.seen.now.since(*since) >= RECONNECT_GRACE;
+    if due && !std::mem::replace(logged, true) {
+        let text = "No active replication connections from Patroni members and \
+                    synchronous_mode_strict is requested";
+        cx.log(LogLevel::Warning, text);
+    }
+}
+
 fn carry_out(cx: &mut Context, step: SyncStep, sample: &SqlSample) {
     let Some(view) = cx.view() else { return };
     match step {
@@ -79,12 +103,6 @@ fn carry_out(cx: &mut Context, step: SyncStep, sample: &SqlSample) {
             cx.write(Task::Sync, txn);
         }
         SyncStep::SetNames(names) => {
-            // With the order, not at each look until it is carried out. Operators grep for this text.
-            if names.contains(STRICT_PLACEHOLDER) && cx.may(Task::Configure) {
-                let text = "No active replication connections from Patroni members and \
-                            synchronous_mode_strict is requested";
-                cx.log(LogLevel::Warning, text);
-            }
             cx.configured(Some(names), true);
             cx.probe(Duration::from_millis(50));
             cx.wake_in(Duration::from_millis(50));

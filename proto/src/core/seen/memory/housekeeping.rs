@@ -1,6 +1,6 @@
 //! When keys, slots and checkpoints were last looked after.
 
-use super::SlotMemory;
+use super::{SlotHistory, SlotMemory};
 use crate::ids::{MemberName, Revision};
 use crate::time::MonoTime;
 use crate::wal::Timeline;
@@ -21,6 +21,8 @@ pub struct Housekeeping {
     pub slots_done: Option<MonoTime>,
     /// When each member slot was last needed.
     pub retained: SlotMemory,
+    /// How the slots on this member have been used.
+    pub slot_history: SlotHistory,
     /// The revision of garbled values that were logged.
     pub logged_garbled: BTreeMap<String, Revision>,
     /// The member list of `/failsafe` as last read, for an etcd that has lost it.

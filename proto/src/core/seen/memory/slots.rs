@@ -2,6 +2,7 @@
 
 use crate::ids::Revision;
 use crate::time::MonoTime;
+use crate::wal::Lsn;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -28,4 +29,22 @@ pub struct SlotMemory {
     pub(in crate::core) tenure: Option<Revision>,
     /// Slot, and when its member was last there.
     pub(in crate::core) seen: BTreeMap<String, MonoTime>,
+}
+
+/// What this agent has seen of the slots that it may have to drop, by name.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SlotHistory(pub(in crate::core) BTreeMap<String, SlotUse>);
+
+/// What this agent has seen of one slot.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SlotUse {
+    /// It belonged to the cluster, and nobody has used it since.
+    pub managed: bool,
+    /// Since when it has been unused, and its position.
+    pub unused: Option<(MonoTime, Lsn)>,
+    /// The log has said that it does not survive a failover.
+    pub warned_unknown: bool,
+    /// The log has said that it is unused.
+    pub warned_unused: bool,
 }

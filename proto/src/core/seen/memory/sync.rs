@@ -29,6 +29,9 @@ pub struct SyncMemory {
     /// Since when a new primary has had no synchronous standby.
     #[serde(default)]
     pub(in crate::core) started_alone_at: Option<MonoTime>,
+    /// Strict mode: since when commits have had no standby, and whether that was logged.
+    #[serde(default)]
+    pub(in crate::core) blocked: Option<(MonoTime, bool)>,
 }
 
 /// How a standby keeps up.

@@ -1,0 +1,30 @@
+//! The worker of `sync_replication_slots` (PostgreSQL 17 and later).
+
+use super::super::connect;
+use super::super::context::PgContext;
+use super::super::promote::FIRST_COMMITS;
+use super::super::shared::chain;
+
+/// A worker that was started after the reload has the new source already.
+const END: &str = "SELECT pg_catalog.pg_terminate_backend(pid) FROM pg_catalog.pg_stat_activity \
+    WHERE backend_type = 'slotsync worker' AND backend_start < pg_catalog.pg_conf_load_time()";
+
+/// Ends the worker after `primary_conninfo` has changed; PostgreSQL starts a new one. While it waits for a primary that
+/// has lost power it reads no configuration, and the failover slots on this standby stand still until TCP gives up.
+pub(in crate::postgres) async fn end_outdated(ctx: PgContext) {
+    if !ctx.major_version().await.is_ok_and(|major| major >= 17) {
+        return;
+    }
+    tokio::time::sleep(FIRST_COMMITS).await;
+    let ended = match connect::superuser(&ctx).await {
+        Ok(client) => client.execute(END, &[]).await.map_err(|err| chain(&err)),
+        Err(err) => Err(chain(&err)),
+    };
+    match ended {
+        Ok(0) => {}
+        Ok(_) => tracing::info!(
+            "ended the slot synchronization worker, which still used the former source"
+        ),
+        Err(error) => tracing::warn!(error, "cannot check the slot synchronization worker"),
+    }
+}

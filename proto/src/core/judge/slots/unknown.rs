@@ -1,0 +1,102 @@
+//! Slots that are neither declared nor ignored (S15). A consumer may disconnect at any time, so being unused at one moment
+//! says nothing about a slot.
+
+use super::{Owner, SlotInput, owner};
+use crate::core::seen::{SlotHistory, SlotRow, SlotUse};
+use crate::time::MonoTime;
+use std::time::Duration;
+
+/// The log warns of a slot that has been unused for this long.
+const WARN_AFTER: Duration = Duration::from_secs(60);
+
+/// A slot must have been unused for `member_slots_ttl` before it is dropped, and for at least this long.
+const SHORTEST_GRACE: Duration = Duration::from_secs(300);
+
+/// What to do about unknown slots now.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Review {
+    /// Slots to drop.
+    pub drop: Vec<String>,
+    /// Sentences for the log, each returned once.
+    pub warnings: Vec<String>,
+}
+
+impl SlotHistory {
+    /// Records the present state of all slots. Call [`Self::interrupt`] whenever this cannot be called.
+    pub fn review(&mut self, input: &SlotInput<'_>, now: MonoTime) -> Review {
+        let mut review = Review::default();
+        let mut before = std::mem::take(&mut self.0);
+        for row in &input.sample.slots {
+            let mut state = before.remove(&row.name).unwrap_or_default();
+            match owner(input, row) {
+                Owner::Operator | Owner::Postgresql => continue,
+                Owner::Cluster => {
+                    state = SlotUse {
+                        managed: true,
+                        ..SlotUse::default()
+                    };
+                }
+                // Its member has expired, or the operator has removed it from `slots`.
+                Owner::Unknown if state.managed && !row.active => {
+                    review.drop.push(row.name.clone());
+                }
+                Owner::Unknown => watch(input, row, &mut state, now, &mut review),
+            }
+            self.0.insert(row.name.clone(), state);
+        }
+        review
+    }
+
+    /// The slots cannot be watched now. A consumer may use them meanwhile, or be unable to, so that time does not count.
+    pub fn interrupt(&mut self) {
+        for state in self.0.values_mut() {
+            state.unused = None;
+        }
+    }
+}
+
+fn watch(
+    input: &SlotInput<'_>,
+    row: &SlotRow,
+    state: &mut SlotUse,
+    now: MonoTime,
+    review: &mut Review,
+) {
+    state.managed = false;
+    let name = &row.name;
+    // A consumer that polls by SQL is hardly ever seen active, but it moves the slot.
+    let position = row.restart_lsn.max(row.confirmed_flush_lsn);
+    let moved = state.unused.is_some_and(|(_, was)| was != position);
+    if row.active || moved {
+        (state.unused, state.warned_unused) = (None, false);
+        if !std::mem::replace(&mut state.warned_unknown, true) {
+            review.warnings.push(format!(
+                "replication slot {name} is in neither slots nor ignore_slots, so it does not survive a failover"
+            ));
+        }
+        return;
+    }
+    let (since, _) = *state.unused.get_or_insert((now, position));
+    let grace = grace(input, row);
+    if now.since(since) >= WARN_AFTER && !std::mem::replace(&mut state.warned_unused, true) {
+        let fate = match grace {
+            Some(grace) => format!(
+                "it will be dropped when it has been unused for {} min, unless it is added to slots or ignore_slots",
+                grace.as_secs() / 60
+            ),
+            None => String::from("it retains WAL until its consumer returns or you drop it"),
+        };
+        review
+            .warnings
+            .push(format!("replication slot {name} is not in use: {fate}"));
+    } else if grace.is_some_and(|grace| now.since(since) >= grace) {
+        review.drop.push(name.clone());
+    }
+}
+
+/// How long the slot may stay unused; `None`: for ever. The changes behind a logical slot of the leader cannot be had
+/// again. On a standby such a slot is usually left from its time as the leader, and nobody will return for it.
+fn grace(input: &SlotInput<'_>, row: &SlotRow) -> Option<Duration> {
+    let follows = input.view.leader.is_some() && !input.leads();
+    (follows || !row.logical).then(|| input.config.member_slots_ttl.max(SHORTEST_GRACE))
+}

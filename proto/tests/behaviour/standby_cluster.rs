@@ -1,0 +1,82 @@
+//! The beginning of a standby cluster, and its leader.
+
+use super::scene::*;
+
+fn sample(scene: &mut Scene) -> &mut SqlSample {
+    match &mut scene.o.postgres.sql {
+        Sql::Sample(sample) => sample,
+        other => panic!("{other:?}"),
+    }
+}
+
+/// A restored backup runs as a standby with `bootstrap.dcs.standby_cluster`. etcd has been empty for four seconds.
+fn seeded() -> Scene {
+    let mut scene = scene("node2", far(), json!({}));
+    scene.keys.clear();
+    scene.o.no_stored_config = true;
+    scene.o.dcs.watching_since = Some(NOW - Duration::from_secs(4));
+    scene.o.postgres.conf.upstream = Upstream::None;
+    sample(&mut scene).receiver = None;
+    scene
+}
+
+#[test]
+fn a_standby_cluster_begins_with_an_existing_data_directory() {
+    assert_eq!(seeded().job().0, "race-claim");
+    let former_primary = seeded().with(|scene| scene.m.leading.last_primary = true);
+    assert_eq!(former_primary.job().0, "race-claim");
+}
+
+/// etcd is lost for a cluster that was promoted long ago, and the files still have `standby_cluster`. A standby that led
+/// now would write that section to `/config`, and the real primary would be rewound.
+#[test]
+fn a_standby_cluster_section_from_the_past_does_not_let_a_standby_lead() {
+    let (key, primary) = member("node1", "primary");
+    let traces = [
+        seeded().with(|scene| scene.o.no_stored_config = false),
+        seeded().with(|scene| scene.s = settings("node2", json!({}), json!({}))),
+        seeded().with(|scene| scene.m.last_locked = Some(LastLocked::default().into())),
+        seeded().key(&key, Some(&primary)),
+        seeded().with(|scene| scene.o.dcs.watching_since = Some(NOW)),
+    ];
+    for (index, scene) in traces.iter().enumerate() {
+        assert_eq!(scene.job().0, "race-not-allowed", "{index}");
+    }
+}
+
+#[test]
+fn no_slot_is_dropped_in_pause_or_before_the_cluster_is_known() {
+    let drops = |scene: Scene| {
+        let mut scene = scene;
+        sample(&mut scene).slots = vec![SlotRow {
+            name: "old".into(),
+            ..SlotRow::default()
+        }];
+        [0, 60, 3600].into_iter().any(|second| {
+            let now = NOW + Duration::from_secs(second);
+            (
+                scene.o.now,
+                scene.o.dcs.confirmed_at,
+                scene.o.postgres.sql_at,
+            ) = (now, now, now);
+            let (decision, memory) = scene.decide();
+            scene.m = memory;
+            let drops = |a: &Action| matches!(a, Action::Slots(plan) if !plan.drop.is_empty());
+            decision.actions.iter().any(drops)
+        })
+    };
+    assert!(drops(scene("node2", far(), json!({}))));
+    assert!(!drops(scene("node2", paused(), json!({}))));
+    assert!(!drops(seeded()));
+}
+
+#[test]
+fn a_standby_leader_resumes_a_paused_replay() {
+    let mut leader = scene("node1", far(), json!({}));
+    let resumes = |scene: &Scene| scene.decide().0.actions.contains(&Action::ResumeReplay);
+    assert!(!resumes(&leader));
+    sample(&mut leader).replay_paused = true;
+    assert!(resumes(&leader));
+    leader.s.cluster.pause = true;
+    assert!(!resumes(&leader));
+}
