@@ -5,7 +5,7 @@ use super::error::chain;
 use super::outlook;
 use crate::http::HttpError;
 use garden_config::dynamic;
-use proto::core::reason::{advice, with_advice};
+use proto::core::reason::{Cause, advice, with_advice};
 use proto::dcs::MemberRecord;
 use proto::ids::MemberName;
 use proto::rest::live::SILENT;
@@ -80,7 +80,7 @@ pub fn from_outside(cluster: &Cluster, name: &MemberName, record: &MemberRecord)
     }
     let watchdog = cluster.heard.without_watchdog.contains(name);
     watchdog.then(|| {
-        let advice = advice("release-watchdog", "", &cluster.scope, name.as_str());
+        let advice = advice("release-watchdog", None, &cluster.scope, name.as_str());
         with_advice(
             "it requires a watchdog and has none, so it cannot lead",
             advice.as_deref(),
@@ -109,24 +109,39 @@ fn commits_alone(document: &Value) -> Option<&'static str> {
 /// Why the words of a member are missing.
 pub fn unheard(scope: &str, name: &MemberName, err: &HttpError) -> String {
     let text = format!("its agent does not answer: {}", chain(err));
-    let advice = advice("", &text, scope, name.as_str());
+    let advice = advice(
+        "",
+        is_tls(err).then_some(Cause::Certificate),
+        scope,
+        name.as_str(),
+    );
     with_advice(&text, advice.as_deref().or(Some("See its log")))
+}
+
+/// Whether the agent runs, and the TLS handshake with it has failed.
+pub fn is_tls(err: &HttpError) -> bool {
+    crate::http::tls_failure(err).is_some()
 }
 
 /// What the member says about its last decision, if that needs somebody.
 fn trouble(cluster: &Cluster, name: &MemberName, document: &Value) -> Option<String> {
     let rule = document.get("rule").and_then(Value::as_str)?;
     let (reason, advice) = decision(&cluster.scope, name, document)?;
-    advice
-        .filter(|_| !PAUSED.contains(&rule))
-        .map(|advice| with_advice(reason, Some(&advice)))
+    let of_pause = PAUSED.contains(&rule) && document.get("cause").is_none();
+    let told = advice.filter(|_| !of_pause);
+    let told = told.map(|advice| with_advice(reason, Some(&advice)));
+    // Attempts that fail may follow each other with hardly a pause in between.
+    told.or_else(|| {
+        document.get("job")?;
+        let failure = document.get("failure")?.as_str()?;
+        Some(format!("{reason}; before that, {failure}"))
+    })
 }
 
 /// What the member says about WAL that it cannot archive.
 pub fn archive(document: &Value) -> Option<String> {
     let trouble = document.get("archiving")?.as_str()?;
-    let advice = advice("", trouble, "", "");
-    Some(with_advice(trouble, advice.as_deref()))
+    Some(with_advice(trouble, Some(Cause::ArchiveBacklog.advice())))
 }
 
 /// What the member says about files of its configuration that it could not read again. Nothing else shows that, until the
@@ -148,6 +163,6 @@ pub fn decision<'d>(
     let text = |key: &str| document.get(key).and_then(Value::as_str);
     let reason = text("reason").filter(|reason| !reason.is_empty())?;
     let told = text("advice").map(str::to_owned);
-    let known = || advice(text("rule")?, reason, scope, name.as_str());
+    let known = || advice(text("rule")?, None, scope, name.as_str());
     Some((reason, told.or_else(known)))
 }

@@ -3,6 +3,7 @@
 use super::Member;
 use crate::clock;
 use crate::rest::{RestRequest, RestState};
+use proto::core::reason::{Cause, Diagnosis};
 use proto::core::{Decision, Reason};
 use proto::rest::Published;
 use proto::time::MonoTime;
@@ -24,19 +25,16 @@ impl Member {
         }
     }
 
-    /// The sentence of a rule, with what PostgreSQL waits for, or why it does not start. The rules do not know that.
-    pub(super) fn sentence(&self, reason: &Reason) -> String {
-        let no_start = matches!(
-            reason,
-            Reason::StartBackoff { .. } | Reason::ReleasedForStart | Reason::StartTooSlow { .. }
-        );
-        let failure = self.context.failure.text().filter(|_| no_start);
+    /// The sentence of a rule, with what PostgreSQL waits for or what has failed. The rules do not know that.
+    pub(super) fn sentence(&self, reason: &Reason) -> Diagnosis {
+        let now = self.observation.now;
         let waiting = self.waiting.as_ref();
-        let waiting = waiting.map(|waiting| waiting.sentence(self.observation.now));
-        match waiting.or(failure) {
-            Some(why) => format!("{reason}: {why}"),
-            None => reason.to_string(),
-        }
+        let waiting = waiting.map(|w| Diagnosis::new(Cause::RestoreHangs, w.sentence(now)));
+        let (job, reload) = (
+            self.context.failure.diagnosis(),
+            self.context.reloads.failure(),
+        );
+        explained(reason, waiting, job, reload)
     }
 
     /// Publishes what `/patroni`, the health checks and the metrics show, after each decision.
@@ -80,12 +78,77 @@ impl Member {
                 .filter(|id| id.0 != 0),
             next_run: decision.wake_at,
             rule: decision.reason.rule().to_owned(),
-            reason,
+            reason: reason.text,
+            cause: reason.cause,
             goal: Some(standing.goal.clone()),
             trouble: self.memory.trouble,
             longest_stall: self.memory.stalls.longest,
             cycle_micros: u64::try_from(micros).unwrap_or(u64::MAX),
         };
         self.published.send_replace(Arc::new(snapshot));
+    }
+}
+
+/// The sentence of a rule, followed by the failure that explains it, if there is one.
+fn explained(
+    reason: &Reason,
+    waiting: Option<Diagnosis>,
+    job: Option<Diagnosis>,
+    reload: Option<Diagnosis>,
+) -> Diagnosis {
+    let job = job.filter(|failure| match reason {
+        Reason::StartBackoff { .. }
+        | Reason::ReleasedForStart
+        | Reason::StartTooSlow { .. }
+        | Reason::CopyBackoff { .. } => true,
+        Reason::Diverged { .. } | Reason::LeftAlone { .. } => failure.cause.is_some(),
+        _ => false,
+    });
+    let settled = matches!(
+        reason,
+        Reason::Leading { .. }
+            | Reason::Following { .. }
+            | Reason::StandbyLeading { .. }
+            | Reason::PreparePromotion { .. }
+    );
+    match (waiting.or(job), reload.filter(|_| settled)) {
+        (Some(why), _) => why.after(reason),
+        (None, Some(why)) => why.after(format!(
+            "{reason}, but PostgreSQL's configuration is not reloaded"
+        )),
+        (None, None) => Diagnosis {
+            cause: reason.cause(),
+            text: reason.to_string(),
+        },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failure_follows_the_sentence_that_it_explains() {
+        let failure = || {
+            Some(Diagnosis::new(
+                Cause::DirectoryNotEmpty,
+                "/space is not empty",
+            ))
+        };
+        let copying = explained(&Reason::CopyBackoff { failed: 2 }, None, failure(), None);
+        assert!(
+            copying.text.ends_with("attempt: /space is not empty"),
+            "{copying:?}"
+        );
+        assert_eq!(copying.cause, Some(Cause::DirectoryNotEmpty));
+        let leading = Reason::Leading { me: "a".into() };
+        assert_eq!(explained(&leading, None, failure(), None).cause, None);
+        let reload = Some(Diagnosis::new(Cause::Certificate, "wrong name"));
+        let said = explained(&leading, None, None, reload);
+        assert!(
+            said.text.ends_with("is not reloaded: wrong name"),
+            "{said:?}"
+        );
+        assert_eq!(said.cause, Some(Cause::Certificate));
     }
 }

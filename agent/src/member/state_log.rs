@@ -3,7 +3,7 @@
 //! to each other.
 
 use crate::telemetry::Pauses;
-use proto::core::reason::{advice, with_advice};
+use proto::core::reason::{Diagnosis, advice, with_advice};
 use proto::core::seen::{Sql, Upstream};
 use proto::core::{Observation, Reason};
 use proto::ids::MemberName;
@@ -20,7 +20,7 @@ const PATIENCE: Duration = Duration::from_secs(3);
 const ADVICE_EVERY: Duration = Duration::from_secs(300);
 
 /// Receives the reason why a standby gets no WAL.
-pub(super) type Answer = oneshot::Receiver<String>;
+pub(super) type Answer = oneshot::Receiver<Diagnosis>;
 
 /// A WAL receiver exists for a moment before the other server refuses it. Only a connection that has lasted this long
 /// counts.
@@ -37,7 +37,7 @@ pub(super) struct StateLog {
     /// Since when it streams again.
     back_since: Option<MonoTime>,
     /// Why it does not stream, if the other server said so.
-    why: Option<String>,
+    why: Option<Diagnosis>,
     answer: Option<Answer>,
     asked_at: MonoTime,
 }
@@ -48,14 +48,17 @@ impl StateLog {
     pub(super) fn note(
         &mut self,
         reason: &Reason,
-        sentence: String,
+        sentence: Diagnosis,
         observation: &Observation,
         (scope, me): (&str, &MemberName),
         every: Duration,
         ask: impl FnOnce(Upstream) -> Answer,
     ) {
         self.look_at_stream(reason, observation, every, ask);
-        let sentence = self.with_trouble(sentence);
+        let Diagnosis {
+            cause,
+            text: sentence,
+        } = self.with_trouble(sentence);
         let now = observation.now;
         if let Reason::JobRunning { job, .. } = reason {
             // The start of a job and its phases are logged elsewhere, so only a long job is mentioned here.
@@ -72,19 +75,21 @@ impl StateLog {
             let owner = view.leader_name().map_or("None", MemberName::as_str);
             let line = format!("Lock owner: {owner}; I am {me}");
             // Before "no action" the logger may drop this line (`log.deduplicate_heartbeat_logs`).
-            if sentence.contains("no action") || self.told.state(&line, now, every) {
+            if is_idle(reason) || self.told.state(&line, now, every) {
                 tracing::info!("{line}");
             }
         }
-        let advice = advice(reason.rule(), &sentence, scope, me.as_str())
+        let advice = advice(reason.rule(), cause, scope, me.as_str())
             .filter(|_| self.advised.state(&sentence, now, ADVICE_EVERY));
         tracing::info!("{}", with_advice(&sentence, advice.as_deref()));
     }
 
     /// The sentence, and why this standby gets no WAL, if the other server said so.
-    pub(super) fn with_trouble(&self, sentence: String) -> String {
+    pub(super) fn with_trouble(&self, sentence: Diagnosis) -> Diagnosis {
         match &self.why {
-            Some(why) => format!("{sentence}, but not streaming: {why}"),
+            Some(why) => why
+                .clone()
+                .after(format!("{}, but not streaming", sentence.text)),
             None => sentence,
         }
     }
@@ -127,6 +132,19 @@ impl StateLog {
     }
 }
 
+/// The rules whose sentence is Patroni's "no action".
+fn is_idle(reason: &Reason) -> bool {
+    matches!(
+        reason,
+        Reason::Leading { .. }
+            | Reason::Following { .. }
+            | Reason::StandbyLeading { .. }
+            | Reason::PausedLeading { .. }
+            | Reason::PausedFollowing { .. }
+            | Reason::PausedFree
+    )
+}
+
 /// Whether this standby receives WAL by streaming; `None` if it is not meant to, or not yet.
 fn streams(reason: &Reason, observation: &Observation) -> Option<bool> {
     let settled = matches!(
@@ -147,6 +165,7 @@ fn streams(reason: &Reason, observation: &Observation) -> Option<bool> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use proto::core::reason::Cause;
     use proto::core::seen::{Receiver, SqlSample};
     use proto::dcs::{ClusterView, LeaderRecord};
     use proto::ids::{LeaseId, Revision};
@@ -219,10 +238,11 @@ mod tests {
         for second in 0..seconds {
             observation.now = MonoTime((100 + second) * 1_000_000_000);
             tracing::dispatcher::with_default(&dispatch, || {
-                let (told, me) = (reason.to_string(), "n1".into());
+                let (text, me) = (reason.to_string(), "n1".into());
+                let told = Diagnosis { cause: None, text };
                 log.note(reason, told, observation, ("demo", &me), EVERY, |_| {
                     let (tell, answer) = oneshot::channel();
-                    tell.send(String::from("no password (28P01)"))
+                    tell.send(Diagnosis::new(Cause::WrongPassword, "no password (28P01)"))
                         .expect("a listener");
                     answer
                 });

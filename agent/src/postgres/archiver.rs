@@ -7,7 +7,7 @@ use super::shared::Shared;
 use crate::alarm::Alarm;
 use crate::clock;
 use crate::telemetry::Pauses;
-use proto::core::reason::{advice, with_advice};
+use proto::core::reason::{Cause, with_advice};
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
@@ -62,8 +62,10 @@ pub(super) async fn watch(shared: Arc<Shared>, stop: CancellationToken) {
             if let Some(text) = &trouble
                 && told.problem(text, clock::now(), TELL)
             {
-                let advice = advice("", text, "", "");
-                tracing::warn!("{}", with_advice(text, advice.as_deref()));
+                tracing::warn!(
+                    "{}",
+                    with_advice(text, Some(Cause::ArchiveBacklog.advice()))
+                );
             }
             if trouble.is_none() && !told.is_empty() {
                 tracing::info!("PostgreSQL archives its WAL again");

@@ -277,11 +277,11 @@ async fn basebackup(job: &JobCx, config: &PostgresConfig, conninfo: &str) -> Res
                 return Ok(());
             }
             Err(JobError::Cancelled) => return Err(JobError::Cancelled),
-            Err(JobError::Failed(failure)) => {
+            Err(failure) => {
                 tracing::error!(?failure, tries, "pg_basebackup failed");
                 wipe::data_dir(job, &Upstream::None, By::Agent).await?;
                 if tries == BASEBACKUP_TRIES {
-                    return Err(JobError::Failed(failure));
+                    return Err(failure);
                 }
             }
         }
@@ -339,12 +339,12 @@ async fn by_command(
     match mark::during_script(&config.data_dir, &what, job.tool(tool)).await? {
         Ok(_) => Ok(()),
         Err(JobError::Cancelled) => Err(JobError::Cancelled),
-        Err(JobError::Failed(failure)) => {
+        Err(failure) => {
             tracing::error!(?failure, method = method.name, "replica method failed");
             if !method.keep_data {
                 wipe::data_dir(job, &Upstream::None, By::Agent).await?;
             }
-            Err(JobError::Failed(failure))
+            Err(failure)
         }
     }
 }

@@ -13,6 +13,7 @@ pub(super) use session::{KEEPALIVE, TCP_USER_TIMEOUT_MS, classify};
 use super::context::PgContext;
 use super::target::{self, Address};
 use garden_config::Credentials;
+use proto::core::reason::Cause;
 use proto::core::seen::Upstream;
 use session::{Session, SessionKind, connect};
 use std::path::PathBuf;
@@ -56,18 +57,35 @@ pub enum ConnectError {
     /// The server is starting up, shutting down or in recovery without hot standby (57P03).
     #[error("the server rejects connections: {0}")]
     Rejecting(String),
-    /// It accepted but did not answer in time, or has no connection left.
+    /// It has no connection left (53300).
+    #[error("the server does not answer: {0}")]
+    Full(String),
+    /// It has cancelled the statement, mostly at our `statement_timeout` (57014).
+    #[error("the server does not answer: {0}")]
+    Cancelled(String),
+    /// It accepted but did not answer in time.
     #[error("the server does not answer: {0}")]
     Silent(String),
-    /// The server answered and refused this user (class 28 of PostgreSQL's error codes).
-    #[error("connect: {0}")]
-    Denied(String),
-    /// Anything else: TLS, a missing database.
+    /// The login fails until somebody corrects a password, a rule, a certificate or the name of the database.
+    #[error("connect: {1}")]
+    Denied(Cause, String),
+    /// Anything else.
     #[error("connect: {0}")]
     Other(String),
     /// There is nowhere to connect to.
     #[error("no address to connect to: {0}")]
     NoAddress(String),
+}
+
+impl ConnectError {
+    /// The cause, where an operator has to correct something.
+    pub fn cause(&self) -> Option<Cause> {
+        match self {
+            Self::Denied(cause, _) => Some(*cause),
+            Self::Full(_) => Some(Cause::TooManyConnections),
+            _ => None,
+        }
+    }
 }
 
 /// A session of the superuser with the local server, `application_name` "Patroni heartbeat".
@@ -85,7 +103,11 @@ pub async fn superuser_as(
 ) -> Result<Arc<Client>, ConnectError> {
     match superuser_to(ctx, None, application_name).await {
         Ok(client) => Ok(Arc::new(client)),
-        Err(ConnectError::Denied(why)) => ctx.kept.instead(&why).ok_or(ConnectError::Denied(why)),
+        Err(ConnectError::Denied(cause @ (Cause::WrongPassword | Cause::LoginRejected), why)) => {
+            ctx.kept
+                .instead(&why)
+                .ok_or(ConnectError::Denied(cause, why))
+        }
         Err(err) => Err(err),
     }
 }

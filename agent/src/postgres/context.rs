@@ -4,8 +4,10 @@ use super::archiver::Archiving;
 use super::controldata::Known;
 use super::kept::Kept;
 use super::patience::Patience;
+use super::reload_retry::Reloads;
 use garden_config::AgentConfig;
 use proto::config::ClusterConfig;
+use proto::core::reason::{Cause, Diagnosis};
 use proto::core::seen::{Job, JobEnd};
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -81,6 +83,8 @@ pub struct PgContext {
     pub copied: Copied,
     /// What went wrong last.
     pub failure: LastFailure,
+    /// Reloads that keep failing.
+    pub reloads: Reloads,
     /// Whether WAL is archived.
     pub archiving: Archiving,
     /// Pauses between attempts at logical slots in a database that does not let us in, or lacks something.
@@ -111,23 +115,28 @@ impl Copied {
 
 /// Why the last job failed, for people; nothing once another one has succeeded.
 #[derive(Clone, Debug, Default)]
-pub struct LastFailure(Arc<Mutex<Option<String>>>);
+pub struct LastFailure(Arc<Mutex<Option<Diagnosis>>>);
 
 impl LastFailure {
     /// The sentence that is also in the log.
     pub fn text(&self) -> Option<String> {
+        self.diagnosis().map(|diagnosis| diagnosis.text)
+    }
+
+    /// The same with its cause.
+    pub fn diagnosis(&self) -> Option<Diagnosis> {
         self.0.lock().ok()?.clone()
     }
 
     /// A job has ended.
-    pub(super) fn note(&self, job: &Job, end: &JobEnd) {
+    pub(super) fn note(&self, job: &Job, end: &JobEnd, cause: Option<Cause>) {
         let text = match end {
             JobEnd::Failed(why) => Some(format!("{} failed: {why}", job.label())),
             JobEnd::Done | JobEnd::Stopped { .. } => None,
             JobEnd::StillStarting | JobEnd::Cancelled => return,
         };
         if let Ok(mut last) = self.0.lock() {
-            *last = text;
+            *last = text.map(|text| Diagnosis { cause, text });
         }
     }
 }
@@ -152,6 +161,7 @@ impl PgContext {
             cluster,
             copied: Copied::default(),
             failure: LastFailure::default(),
+            reloads: Reloads::default(),
             archiving: Archiving::default(),
             patience: Patience::default(),
             kept: Kept::default(),

@@ -65,7 +65,8 @@ pub async fn read(ctx: &PgContext) -> Result<ControlData, ControlError> {
     let mut data = reading.control.data.clone();
     if data.state == ControlState::ShutDown {
         if reading.checkpoint_end.is_none() {
-            reading.checkpoint_end = record_end(ctx, &reading.control).await;
+            let read = record_end(ctx, &reading.control).await;
+            reading.checkpoint_end = read.or_else(|| assumed_end(&reading.control));
         }
         data.checkpoint_end = reading.checkpoint_end;
     }
@@ -133,6 +134,25 @@ async fn record_end(ctx: &PgContext, control: &Control) -> Option<Lsn> {
         .ok()?;
     let length = parse_record_length(&printed.stdout)?;
     end_of_record(start, length, control.wal_page, control.wal_segment)
+}
+
+/// Where the shutdown checkpoint ends if `pg_waldump` is missing or cannot read the WAL, for example because it is
+/// encrypted. The control file says "shut down" only after the record is on disk. Where a build has a longer record, the
+/// result lies inside it, so whoever has received WAL up to there has every commit all the same.
+fn assumed_end(control: &Control) -> Option<Lsn> {
+    /// The length of the record in PostgreSQL 14 to 18.
+    const CHECKPOINT_BYTES: u64 = 114;
+    let start = control.data.checkpoint.some()?;
+    tracing::warn!(
+        "pg_waldump is missing or cannot read the shutdown checkpoint at {start}; the end of the WAL is calculated from \
+         the control file"
+    );
+    end_of_record(
+        start,
+        CHECKPOINT_BYTES,
+        control.wal_page,
+        control.wal_segment,
+    )
 }
 
 /// The total length in `rmgr: XLOG        len (rec/tot):    114/   114, tx: …`.

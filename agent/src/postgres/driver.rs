@@ -132,13 +132,14 @@ impl Driver {
         tokio::spawn(async move {
             let work = job.clone();
             // A task of its own, so that a panic is a failed job and not a lost one.
-            let end = match tokio::spawn(async move { carry_out_job(&cx, &work).await }).await {
-                Ok(Ok(end)) => end,
-                Ok(Err(err)) => err.into(),
-                Err(panic) => JobEnd::Failed(Failure::Other(chain(&panic))),
+            let ran = tokio::spawn(async move { carry_out_job(&cx, &work).await }).await;
+            let (cause, end) = match ran {
+                Ok(Ok(end)) => (None, end),
+                Ok(Err(err)) => (err.cause(), err.into()),
+                Err(panic) => (None, JobEnd::Failed(Failure::Other(chain(&panic)))),
             };
             tracing::info!(job = id.0, what = job.label(), ?end, "job ended");
-            failure.note(&job, &end);
+            failure.note(&job, &end, cause);
             let at = clock::now();
             pace.fresh().await;
             let _ = ended.send(Finished { id, job, at, end }).await;

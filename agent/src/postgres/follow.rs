@@ -7,6 +7,7 @@ use super::start;
 use super::stop::{self, Stop};
 use super::would_start;
 use proto::core::seen::{JobEnd, Upstream};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// [`proto::core::seen::Job::Follow`]. From PostgreSQL 14 on a reload is enough for all recovery
@@ -23,7 +24,9 @@ pub(super) async fn run(job: &JobCx, follow: &Upstream) -> Result<JobEnd, JobErr
     }
     job.phase("reloading").await;
     let state = job.shared.conf_state(true, follow);
-    job.shared.write_conf(&state).await?;
+    if job.shared.write_conf(&state).await? && *follow != Upstream::None {
+        job.shared.reload_untold.store(true, Ordering::Relaxed);
+    }
     // Even when no file changed: an earlier write may not have been loaded.
     reload::for_source(&job.shared, &state).await?;
     job.shared.loaded(&state);
@@ -65,7 +68,7 @@ async fn restart(
     } else {
         start::primary(job, timeout).await
     };
-    if let Err(JobError::Failed(failure)) = &end {
+    if let Err(JobError::Failed(failure) | JobError::Diagnosed(failure, _)) = &end {
         tracing::error!(
             ?failure,
             "PostgreSQL was stopped for a restart and did not start again"

@@ -146,7 +146,7 @@ async fn store(
     tries: u32,
 ) -> Result<bool, String> {
     let (name, taken) = (history::name(number), dir.to_owned());
-    on_disk(move || history::take(&taken, number, pgdata::file_mode(&taken))).await?;
+    on_disk(move || history::prepare_for_archive(&taken, number)).await?;
     if archive.library {
         // It stops at a file that is there with another content: it gets only what is known not to be there.
         let mark = status(dir, number, "ready");

@@ -111,6 +111,7 @@ impl Postgres {
             lineage: watch::Sender::new(None),
             unproved: watch::Sender::default(),
             names_unproved: Default::default(),
+            loaded_generation: watch::Sender::default(),
             reload_untold: Default::default(),
             filling: Default::default(),
             led: watch::Sender::default(),

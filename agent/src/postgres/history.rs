@@ -13,7 +13,8 @@ pub fn newest(data_dir: &Path) -> Option<(TimelineHistory, String)> {
     let timeline = timelines(data_dir).ok()?.into_iter().max()?;
     let path = file(data_dir, timeline);
     let text = read_small(&path).ok()??;
-    let history = TimelineHistory::parse(timeline, &String::from_utf8_lossy(&text)).ok()?;
+    let text = if text == SKIPPED { TAKEN } else { &text };
+    let history = TimelineHistory::parse(timeline, &String::from_utf8_lossy(text)).ok()?;
     let modified = fs::metadata(&path).ok()?.modified().ok()?;
     let since = modified.duration_since(UNIX_EPOCH).ok()?;
     let stamp = jiff::Timestamp::from_microsecond(i64::try_from(since.as_micros()).ok()?).ok()?;
@@ -32,6 +33,10 @@ fn iso(stamp: jiff::Timestamp) -> String {
 /// The content of the history file for a number that was skipped. It names no ancestor, so no recovery goes there.
 const TAKEN: &[u8] = b"# This number is taken by another member.\n";
 
+/// The same for the archive, where Barman and pg_probackup take a file without a switch for damaged. This switch lies
+/// before all WAL, so no recovery can take it. With the switches of the next timeline, a standby could go there and stay.
+const SKIPPED: &[u8] = b"1\t0/1\tthe number of this timeline was skipped\n";
+
 /// Makes every timeline up to `above` look taken, so that a promotion starts a higher one (S4).
 ///
 /// PostgreSQL starts the first timeline after its own for which it finds no history file (PostgreSQL
@@ -49,12 +54,21 @@ pub fn occupy(data_dir: &Path, above: Timeline) -> io::Result<()> {
 }
 
 /// Makes one number look taken, if it has no file.
-pub(super) fn take(data_dir: &Path, number: Timeline, mode: u32) -> io::Result<()> {
+fn take(data_dir: &Path, number: Timeline, mode: u32) -> io::Result<()> {
     let path = file(data_dir, number);
     if path.exists() {
         return Ok(());
     }
     write_durably(&path, TAKEN, mode)
+}
+
+/// Gives a number that was skipped the file that is archived. The history of a real timeline stays.
+pub(super) fn prepare_for_archive(data_dir: &Path, number: Timeline) -> io::Result<()> {
+    let path = file(data_dir, number);
+    match read_small(&path)?.as_deref() {
+        None | Some(TAKEN) => write_durably(&path, SKIPPED, file_mode(data_dir)),
+        Some(_) => Ok(()),
+    }
 }
 
 /// Takes back what [`occupy`] wrote for a promotion that did not happen: a standby that finds such a
@@ -68,7 +82,7 @@ pub fn vacate(data_dir: &Path) -> io::Result<()> {
     numbers.sort_unstable();
     for number in numbers.into_iter().rev() {
         let path = file(data_dir, number);
-        if read_small(&path)?.as_deref() != Some(TAKEN) {
+        if !matches!(read_small(&path)?.as_deref(), Some(TAKEN | SKIPPED)) {
             return Ok(());
         }
         fs::remove_file(path)?;
@@ -204,6 +218,26 @@ mod tests {
         let expected = Some(vec![Timeline(2), Timeline(4)]);
         assert_eq!(gaps(&dir, Timeline(5)).expect("read"), expected);
         fs::remove_dir_all(&dir).expect("remove");
+    }
+
+    /// Barman requires at least one line of three fields.
+    #[test]
+    fn a_skipped_number_is_archived_with_a_switch_that_no_recovery_can_take() {
+        let dir = crate::postgres::pgdata::scratch::Scratch::new("skipped");
+        dir.touch("pg_wal/00000002.history");
+        occupy(&dir.0, Timeline(3)).expect("occupy");
+        let archived = |number| {
+            prepare_for_archive(&dir.0, number).expect("written");
+            fs::read_to_string(file(&dir.0, number)).expect("read")
+        };
+        assert_eq!(archived(Timeline(2)), "x");
+        let text = archived(Timeline(3));
+        assert_eq!(text.split('\t').count(), 3);
+        let history = TimelineHistory::parse(Timeline(3), &text).expect("well formed");
+        assert!(!history.contains(Timeline::FIRST, proto::wal::Lsn(2)));
+        assert!(newest(&dir.0).expect("found").0.switches.is_empty());
+        vacate(&dir.0).expect("vacate");
+        assert!(!is_there(&dir.0, Timeline(3)));
     }
 
     #[test]

@@ -76,7 +76,7 @@ impl LineageError {
     pub(super) fn is_refusal(&self) -> bool {
         matches!(
             self,
-            Self::Connect(ConnectError::Denied(_) | ConnectError::Other(_))
+            Self::Connect(ConnectError::Denied(..) | ConnectError::Other(_))
         )
     }
 }
@@ -84,7 +84,7 @@ impl LineageError {
 /// A session of the rewind user, or of the superuser where there is no such user yet.
 pub(super) async fn session(ctx: &PgContext, upstream: &Upstream) -> Result<Client, ConnectError> {
     match connect::remote(ctx, upstream, Role::Rewind).await {
-        Err(ConnectError::Other(_) | ConnectError::Denied(_))
+        Err(ConnectError::Other(_) | ConnectError::Denied(..))
             if ctx.config().postgresql.rewind.is_some() =>
         {
             connect::remote(ctx, upstream, Role::Superuser).await

@@ -70,7 +70,7 @@ async fn refusal<T>(login: impl Future<Output = Result<T, ConnectError>>) -> Opt
     match tokio::time::timeout(LIMIT, login).await {
         Ok(Ok(_)) => None,
         // PostgreSQL's own words alone.
-        Ok(Err(ConnectError::Denied(why) | ConnectError::Other(why))) => Some(why),
+        Ok(Err(ConnectError::Denied(_, why) | ConnectError::Other(why))) => Some(why),
         Ok(Err(err)) => Some(err.to_string()),
         Err(_) => Some(format!("no answer within {} s", LIMIT.as_secs())),
     }

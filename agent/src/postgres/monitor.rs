@@ -32,7 +32,7 @@ impl MonitorError {
     /// Whether the session may have broken because the server was restarted; then the new server is asked over a new
     /// session. After a statement timeout it is the same server.
     pub(super) fn may_be_stale(&self) -> bool {
-        !matches!(self, Self::Connect(ConnectError::Silent(text)) if text.contains("(57014)"))
+        !matches!(self, Self::Connect(ConnectError::Cancelled(_)))
     }
 }
 

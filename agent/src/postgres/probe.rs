@@ -440,7 +440,9 @@ fn verdict(err: &MonitorError) -> Sql {
         // With a wrong password or a missing database the server still serves others.
         MonitorError::Connect(
             ConnectError::Silent(_)
-            | ConnectError::Denied(_)
+            | ConnectError::Full(_)
+            | ConnectError::Cancelled(_)
+            | ConnectError::Denied(..)
             | ConnectError::Other(_)
             | ConnectError::NoAddress(_),
         )

@@ -105,7 +105,9 @@ async fn pre_promote(job: &JobCx) -> Result<(), JobError> {
     };
     match said {
         Ok(_) => Ok(()),
-        Err(JobError::Failed(Failure::Other(why))) => Err(refused(why)),
+        Err(
+            JobError::Failed(Failure::Other(why)) | JobError::Diagnosed(Failure::Other(why), _),
+        ) => Err(refused(why)),
         Err(other) => Err(other),
     }
 }
@@ -205,7 +207,7 @@ pub(super) async fn wait_out_of_recovery(
         match connect::superuser(job.ctx()).await {
             Ok(session) => client = Some(session),
             // The server refuses our logins, but its control file says when it has left recovery.
-            Err(ConnectError::Denied(_) | ConnectError::Other(_)) if in_production(job).await => {
+            Err(ConnectError::Denied(..) | ConnectError::Other(_)) if in_production(job).await => {
                 return Ok(JobEnd::Done);
             }
             Err(_) => {}

@@ -5,6 +5,7 @@ use super::monitor::MonitorError;
 use super::target::credentials;
 use crate::telemetry::Pauses;
 use garden_config::PostgresConfig;
+use proto::core::reason::Cause;
 use proto::core::seen::Sql;
 use proto::time::MonoTime;
 use std::time::Duration;
@@ -87,33 +88,27 @@ impl Refusals {
 
 /// What the server said, and what helps; `None` when it refuses nobody in particular.
 fn refusal(err: &MonitorError) -> Option<(&str, &'static str)> {
-    let text = match err {
-        MonitorError::Connect(ConnectError::Other(text) | ConnectError::Denied(text)) => text,
-        MonitorError::Connect(ConnectError::Silent(text)) if text.contains("(53300)") => text,
-        _ => return None,
+    let MonitorError::Connect(
+        err
+        @ (ConnectError::Other(text) | ConnectError::Denied(_, text) | ConnectError::Full(text)),
+    ) = err
+    else {
+        return None;
     };
-    // PostgreSQL documentation, "PostgreSQL Error Codes".
-    let known = [
-        (
-            "(28P01)",
-            "postgresql.authentication.superuser needs the password that the database has",
-        ),
-        (
-            "(28000)",
-            "pg_hba.conf (postgresql.pg_hba) needs a line for this user, and the user has to exist",
-        ),
-        (
-            "(53300)",
-            "end sessions, or raise max_connections or superuser_reserved_connections",
-        ),
-        (
-            "(3D000)",
-            "postgresql.database has to name a database that exists",
-        ),
-    ];
-    let advice = known.iter().find(|(code, _)| text.contains(code));
-    let otherwise = "see postgresql.authentication.superuser and the log of PostgreSQL";
-    Some((text, advice.map_or(otherwise, |(_, advice)| *advice)))
+    let advice = match err.cause() {
+        Some(Cause::WrongPassword) => {
+            "postgresql.authentication.superuser needs the password that the database has"
+        }
+        Some(Cause::LoginRejected) => {
+            "pg_hba.conf (postgresql.pg_hba) needs a line for this user, and the user has to exist"
+        }
+        Some(Cause::TooManyConnections) => {
+            "end sessions, or raise max_connections or superuser_reserved_connections"
+        }
+        Some(Cause::NoDatabase) => "postgresql.database has to name a database that exists",
+        _ => "see postgresql.authentication.superuser and the log of PostgreSQL",
+    };
+    Some((text, advice))
 }
 
 #[cfg(test)]
@@ -137,13 +132,11 @@ mod tests {
     #[test]
     fn who_is_refused_is_told_what_helps() {
         let advice = |err| refusal(&MonitorError::Connect(err)).map(|(_, advice)| advice);
-        let other = |text: &str| advice(ConnectError::Other(text.to_owned()));
-        assert!(
-            other("password authentication failed (28P01)").is_some_and(|a| a.contains("password"))
-        );
-        assert!(other("no pg_hba.conf entry (28000)").is_some_and(|a| a.contains("pg_hba")));
-        assert!(other("TLS").is_some());
-        let full = ConnectError::Silent(String::from("sorry, too many clients already (53300)"));
+        let denied = |cause| advice(ConnectError::Denied(cause, String::new()));
+        assert!(denied(Cause::WrongPassword).is_some_and(|a| a.contains("password")));
+        assert!(denied(Cause::LoginRejected).is_some_and(|a| a.contains("pg_hba")));
+        assert!(advice(ConnectError::Other(String::from("TLS"))).is_some());
+        let full = ConnectError::Full(String::from("sorry, too many clients already (53300)"));
         assert!(advice(full).is_some_and(|a| a.contains("max_connections")));
         for nobody in [
             ConnectError::Silent(String::from("no session within 3s")),

@@ -6,6 +6,7 @@
 //! lies in the directory while it works is a FIFO ([`pgdata::REWINDING_FIFO`]).
 
 use super::archive;
+use super::causes;
 use super::conf;
 use super::connect::{self, ConninfoKind, Role};
 use super::controldata;
@@ -17,6 +18,7 @@ use super::stop::{self, Stop};
 use super::tool::{self, Tool};
 use crate::clock;
 use garden_config::PostgresConfig;
+use proto::core::reason::{Cause, Diagnosis};
 use proto::core::seen::{ControlData, ControlState, Failure, JobEnd, Upstream};
 use proto::ids::MemberName;
 use proto::wal::{Lsn, Timeline};
@@ -49,6 +51,7 @@ pub(super) async fn run(job: &JobCx, source: &Upstream) -> Result<JobEnd, JobErr
         controldata::read(job.ctx()).await?
     };
     archive::flush(job).await?;
+    refuse_sockets(job, source).await?;
     report_loss(job, source, &control).await;
     rewind(job, source).await?;
     Ok(JobEnd::Done)
@@ -107,6 +110,27 @@ async fn source_is_ready(job: &JobCx, source: &Upstream) -> Result<(), JobError>
             ));
         }
         job.pause(SOURCE_POLL).await?;
+    }
+}
+
+/// From PostgreSQL 15 on, `pg_rewind` tries to read a socket in the source's data directory as a file, and fails when it
+/// has already changed ours. If the source cannot be asked, `pg_rewind` reports that.
+async fn refuse_sockets(job: &JobCx, source: &Upstream) -> Result<(), JobError> {
+    let query = "SELECT name FROM pg_catalog.pg_ls_dir('.', true, false) AS name \
+        WHERE name ~ '^[.]s[.]PGSQL[.][0-9]+$' LIMIT 1";
+    let find = async {
+        let client = lineage::session(job.ctx(), source).await.ok()?;
+        let row = client.query_opt(query, &[]).await.ok()??;
+        row.try_get::<_, String>(0).ok()
+    };
+    match find.await {
+        Some(name) if job.ctx().major_version().await? >= 15 => {
+            let text = format!(
+                "pg_rewind cannot read the socket {name} in the data directory of its source, and was not run"
+            );
+            Err(Diagnosis::new(Cause::SocketInDataDir, text).into())
+        }
+        _ => Ok(()),
     }
 }
 
@@ -192,6 +216,7 @@ async fn rewind(job: &JobCx, source: &Upstream) -> Result<(), JobError> {
     .envs(connect::environment(pg, Role::Rewind))
     .env("PGOPTIONS", "-c statement_timeout=0")
     .env("LC_ALL", "C")
+    .hiding(archive.as_deref().unwrap_or_default())
     .dies_with_us();
     let dir = pg.data_dir.clone();
     let promise = pgdata::read_state(&dir).or_strictest().promised;
@@ -205,7 +230,7 @@ async fn rewind(job: &JobCx, source: &Upstream) -> Result<(), JobError> {
     let started = clock::now();
     let outcome = tokio::select! {
         outcome = tool::run_until(tool, &job.cancel) => outcome,
-        () = tell_of_a_silent_archive(&dir, archive.as_deref()) => std::future::pending().await,
+        () = tell_of_a_silent_archive(&dir, archive.is_some()) => std::future::pending().await,
     };
     let took = clock::now().since(started);
     match outcome {
@@ -223,12 +248,7 @@ async fn rewind(job: &JobCx, source: &Upstream) -> Result<(), JobError> {
             job.blocking(move || pgdata::clear_rewinding(&dir)).await?;
             let said = output.last_words();
             tracing::error!(?took, said, "pg_rewind failed before it changed anything");
-            if said.contains("could not connect") || said.contains("connection to server") {
-                return Err(JobError::Failed(Failure::SourceUnavailable(said)));
-            }
-            Err(JobError::other(
-                lacks_wal(&said, archive.as_deref()).unwrap_or(said),
-            ))
+            Err(before_any_change(said))
         }
         Ok(output) => Err(half_done(output.last_words())),
         Err(err) => Err(half_done(chain(&err))),
@@ -238,11 +258,11 @@ async fn rewind(job: &JobCx, source: &Upstream) -> Result<(), JobError> {
 /// `pg_rewind` waits for its `restore_command` without a limit and without a word, so people are told: it
 /// may be that the archive does not answer. Nothing is ended for it, since nobody knows how long a
 /// good one takes.
-async fn tell_of_a_silent_archive(dir: &Path, command: Option<&str>) {
-    let Some(command) = command else {
+async fn tell_of_a_silent_archive(dir: &Path, has_archive: bool) {
+    if !has_archive {
         // Whoever ends first ends the rewind.
         return std::future::pending().await;
-    };
+    }
     let (mut patience, mut seen) = (ARCHIVE_PATIENCE, None);
     loop {
         tokio::time::sleep(ARCHIVE_POLL).await;
@@ -262,25 +282,32 @@ async fn tell_of_a_silent_archive(dir: &Path, command: Option<&str>) {
             patience *= 2;
             tracing::warn!(
                 pid,
-                "pg_rewind has been waiting for one file from the archive for {} s: look at restore_command: {command}",
+                "pg_rewind has been waiting for one file from the archive for {} s: look at restore_command",
                 since.elapsed().as_secs()
             );
         }
     }
 }
 
-/// Says what to do when `pg_rewind` lacks old WAL; it says in several lines what it has tried.
-fn lacks_wal(said: &str, archive: Option<&str>) -> Option<String> {
+/// The failure of a `pg_rewind` that has printed `said` and changed nothing.
+fn before_any_change(said: String) -> JobError {
+    let cause = causes::of_output(&said);
+    if said.contains("could not connect") || said.contains("connection to server") {
+        return JobError::caused(Failure::SourceUnavailable(said), cause);
+    }
+    JobError::caused(Failure::Other(lacks_wal(&said).unwrap_or(said)), cause)
+}
+
+/// Says what to do when `pg_rewind` lacks old WAL; it says in several lines what it has tried. The text of
+/// `restore_command` is left out, because it may contain a key and everybody may read why a job has failed.
+fn lacks_wal(said: &str) -> Option<String> {
     let file = said.split("could not restore file \"").nth(1);
-    let file = file.and_then(|rest| rest.split('"').next());
-    let why = match (file, archive) {
-        (Some(file), Some(command)) => {
-            format!("the WAL file {file}, and restore_command does not bring it ({command})")
-        }
-        _ if said.contains("could not find previous WAL record") => {
+    let why = match file.and_then(|rest| rest.split('"').next()) {
+        Some(file) => format!("the WAL file {file}, and restore_command does not bring it"),
+        None if said.contains("could not find previous WAL record") => {
             "WAL that is not here any more, and there is no archive that has it".to_owned()
         }
-        _ => return None,
+        None => return None,
     };
     Some(format!(
         "pg_rewind needs {why}: `gardenctl reinit` copies this member again"
@@ -292,7 +319,8 @@ fn half_done(why: String) -> JobError {
         why,
         "pg_rewind was interrupted, so PostgreSQL must not be started on this data directory"
     );
-    JobError::Failed(Failure::HalfDone(why))
+    let cause = causes::of_output(&why);
+    JobError::caused(Failure::HalfDone(why), cause)
 }
 
 /// With `--progress`, `pg_rewind` says how much it is about to copy right before it changes the first
@@ -390,14 +418,14 @@ mod tests {
         let file = "000000020000000000000007";
         let tried =
             format!("pg_rewind: error: could not restore file \"{file}\" from archive | {lacks}");
-        let said = lacks_wal(&tried, Some("cp /a/%f %p")).expect("known");
+        let said = lacks_wal(&tried).expect("known");
         assert!(
-            said.contains(file) && said.contains("(cp /a/%f %p)"),
+            said.contains(file) && said.contains("restore_command"),
             "{said}"
         );
-        let said = lacks_wal(lacks, None).expect("known");
+        let said = lacks_wal(lacks).expect("known");
         assert!(said.contains("no archive"), "{said}");
-        assert_eq!(lacks_wal("pg_rewind: fatal: out of memory", None), None);
+        assert_eq!(lacks_wal("pg_rewind: fatal: out of memory"), None);
     }
 
     #[test]

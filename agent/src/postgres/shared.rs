@@ -2,6 +2,7 @@
 
 use super::PgEvent;
 use super::callbacks::Callbacks;
+use super::causes;
 use super::conf::{ConfError, ConfState};
 use super::connect::ConnectError;
 use super::context::{PgContext, ProgramError};
@@ -10,6 +11,7 @@ use super::pgdata;
 use super::tool::{self, Tool, ToolError};
 use crate::guardian::{GuardianClient, GuardianError};
 use proto::core::decision::WantedConf;
+use proto::core::reason::{Cause, Diagnosis};
 use proto::core::seen::{AppliedConf, Failure, JobEnd, Lineage, Upstream};
 use proto::ids::JobId;
 use proto::wal::Timeline;
@@ -61,7 +63,9 @@ pub(super) struct Shared {
     pub unproved: watch::Sender<BTreeSet<String>>,
     /// Names were put in force where there were none, and the checkpointer may not know of them yet.
     pub names_unproved: AtomicBool,
-    /// Files have changed, and the operator's script was not told yet that PostgreSQL has loaded them.
+    /// The generation of the settings that PostgreSQL has loaded last; `None` until this agent has made it load any.
+    pub loaded_generation: watch::Sender<Option<u64>>,
+    /// The owner's settings or the source have changed, and `on_reload` was not called for that yet.
     pub reload_untold: AtomicBool,
     /// Gaps between the timelines in the archive are being filled.
     pub filling: Arc<AtomicBool>,
@@ -140,6 +144,8 @@ impl Shared {
 
     /// Remembers what PostgreSQL was started with or has loaded.
     pub fn loaded(&self, state: &ConfState) {
+        self.loaded_generation.send_replace(Some(state.generation));
+        self.ctx.reloads.succeeded();
         self.applied.send_replace(AppliedConf {
             generation: state.generation,
             upstream: state.upstream.clone(),
@@ -148,8 +154,11 @@ impl Shared {
         });
     }
 
-    /// Tells the operator's script that PostgreSQL has loaded a changed configuration.
+    /// Calls `on_reload` if [`Self::reload_untold`] says that it is due.
     pub fn tell_reload(&self, standby: bool, upstream: &Upstream) {
+        if !self.reload_untold.swap(false, Ordering::Relaxed) {
+            return;
+        }
         let role = match (standby, upstream) {
             (false, _) => "primary",
             (true, Upstream::Remote { .. }) => "standby_leader",
@@ -272,9 +281,27 @@ pub(super) enum JobError {
     Cancelled,
     /// It failed.
     Failed(Failure),
+    /// It failed, and the cause is known. The rules get only the failure; the cause is for operators.
+    Diagnosed(Failure, Cause),
 }
 
 impl JobError {
+    /// A failure with its cause, if that is known.
+    pub fn caused(failure: Failure, cause: Option<Cause>) -> Self {
+        match cause {
+            Some(cause) => Self::Diagnosed(failure, cause),
+            None => Self::Failed(failure),
+        }
+    }
+
+    /// Why it failed, if that is known.
+    pub fn cause(&self) -> Option<Cause> {
+        match self {
+            Self::Diagnosed(_, cause) => Some(*cause),
+            Self::Cancelled | Self::Failed(_) => None,
+        }
+    }
+
     /// A failure without a kind of its own.
     pub fn other(text: impl Into<String>) -> Self {
         Self::Failed(Failure::Other(text.into()))
@@ -289,8 +316,21 @@ impl JobError {
     }
 
     /// The source is to blame, and nothing was changed.
-    pub fn source(err: &dyn std::error::Error) -> Self {
-        Self::Failed(Failure::SourceUnavailable(chain(err)))
+    pub fn source(err: &(dyn std::error::Error + 'static)) -> Self {
+        let cause = err.downcast_ref().and_then(ConnectError::cause);
+        Self::caused(Failure::SourceUnavailable(chain(err)), cause)
+    }
+}
+
+impl From<Diagnosis> for JobError {
+    fn from(diagnosis: Diagnosis) -> Self {
+        Self::caused(Failure::Other(diagnosis.text), diagnosis.cause)
+    }
+}
+
+impl From<ConnectError> for JobError {
+    fn from(err: ConnectError) -> Self {
+        Self::caused(Failure::Other(chain(&err)), err.cause())
     }
 }
 
@@ -298,16 +338,19 @@ impl From<JobError> for JobEnd {
     fn from(err: JobError) -> Self {
         match err {
             JobError::Cancelled => Self::Cancelled,
-            JobError::Failed(failure) => Self::Failed(failure),
+            JobError::Failed(failure) | JobError::Diagnosed(failure, _) => Self::Failed(failure),
         }
     }
 }
 
 impl From<ToolError> for JobError {
     fn from(err: ToolError) -> Self {
-        match err {
+        match &err {
             ToolError::Cancelled { .. } => Self::Cancelled,
-            other => Self::other(chain(&other)),
+            ToolError::Failed { said, .. } => {
+                Self::caused(Failure::Other(chain(&err)), causes::of_output(said))
+            }
+            _ => Self::other(chain(&err)),
         }
     }
 }
@@ -324,7 +367,6 @@ macro_rules! other_failures {
 other_failures!(
     io::Error,
     ConfError,
-    ConnectError,
     ControlError,
     GuardianError,
     ProgramError,

@@ -3,6 +3,7 @@
 use super::connect::{self, ConnectError, Role};
 use super::context::PgContext;
 use super::target::{credentials, user_of};
+use proto::core::reason::{Cause, Diagnosis};
 use proto::core::seen::Upstream;
 use proto::ids::MemberName;
 use std::time::Duration;
@@ -10,30 +11,52 @@ use std::time::Duration;
 /// All questions together.
 const LIMIT: Duration = Duration::from_secs(8);
 
-/// A reason for people.
-pub async fn trouble(ctx: &PgContext, source: &Upstream) -> String {
+/// Asks both servers; takes at most 8 s.
+pub async fn trouble(ctx: &PgContext, source: &Upstream) -> Diagnosis {
     let asked = async {
+        let delay = apply_delay(ctx).await;
+        if let Some((delay, true)) = &delay {
+            let text = format!("it waits for its recovery_min_apply_delay of {delay}");
+            return Diagnosis::new(Cause::ApplyDelay, text);
+        }
         if let Err(err) = connect::replication(ctx, source, Role::Replication).await {
             let config = ctx.config();
             let user = user_of(credentials(&config.postgresql, Role::Replication));
-            return format!("no replication session as {user}: {err}");
+            let cause = err.cause().unwrap_or(Cause::SourceUnreachable);
+            return Diagnosis::new(cause, format!("no replication session as {user}: {err}"));
         }
         if let Ok(Some(why)) = slot(ctx, source).await {
             return why;
         }
-        match lacks_wal(ctx, source).await {
-            Ok(true) => String::from("WAL that this member needs has been removed there"),
-            Ok(false) | Err(_) => String::from("the log of PostgreSQL on this member says why"),
+        if let Ok(true) = lacks_wal(ctx, source).await {
+            let text = "WAL that this member needs has been removed there";
+            return Diagnosis::new(Cause::WalRemoved, text);
         }
+        // A delayed standby may be the only copy of rows that were deleted by mistake, so no new copy is advised.
+        let cause = delay.map_or(Cause::NotStreaming, |_| Cause::DelayedNotStreaming);
+        Diagnosis::new(cause, "the log of PostgreSQL on this member says why")
     };
-    match tokio::time::timeout(LIMIT, asked).await {
-        Ok(why) => why,
-        Err(_) => format!("it does not answer within {LIMIT:?}"),
-    }
+    tokio::time::timeout(LIMIT, asked)
+        .await
+        .unwrap_or_else(|_| {
+            let text = format!("it does not answer within {LIMIT:?}");
+            Diagnosis::new(Cause::SourceUnreachable, text)
+        })
+}
+
+/// The `recovery_min_apply_delay` of a delayed standby, and whether replay waits for it now. PostgreSQL starts a WAL
+/// receiver only when it has replayed the WAL that it has.
+async fn apply_delay(ctx: &PgContext) -> Option<(String, bool)> {
+    let query = "SELECT pg_catalog.current_setting('recovery_min_apply_delay'), \
+        EXISTS (SELECT FROM pg_catalog.pg_stat_activity WHERE wait_event = 'RecoveryApplyDelay')";
+    let local = connect::superuser(ctx).await.ok()?;
+    let row = local.query_one(query, &[]).await.ok()?;
+    let delay: String = row.try_get(0).ok()?;
+    (delay != "0").then_some((delay, row.try_get(1).ok()?))
 }
 
 /// What is wrong with the slot that this standby streams through.
-async fn slot(ctx: &PgContext, source: &Upstream) -> Result<Option<String>, ConnectError> {
+async fn slot(ctx: &PgContext, source: &Upstream) -> Result<Option<Diagnosis>, ConnectError> {
     let slot = match source {
         Upstream::Member { .. } => Some(MemberName::new(ctx.config().name.as_str()).slot_name()),
         Upstream::Remote { slot, .. } => slot.clone(),
@@ -47,18 +70,19 @@ async fn slot(ctx: &PgContext, source: &Upstream) -> Result<Option<String>, Conn
         FROM pg_catalog.pg_replication_slots WHERE slot_name::text = $1";
     let failed = |err: tokio_postgres::Error| connect::classify(&err);
     let Some(row) = client.query_opt(query, &[&slot]).await.map_err(failed)? else {
-        return Ok(Some(format!("replication slot {slot} is not there")));
+        let text = format!("replication slot {slot} is not there");
+        return Ok(Some(Diagnosis::new(Cause::SlotUnusable, text)));
     };
     let (active, lost): (bool, bool) = (
         row.try_get(0).map_err(failed)?,
         row.try_get(1).map_err(failed)?,
     );
     Ok(if lost {
-        Some(format!(
-            "WAL that replication slot {slot} needs has been removed there"
-        ))
+        let text = format!("WAL that replication slot {slot} needs has been removed there");
+        Some(Diagnosis::new(Cause::WalRemoved, text))
     } else {
-        active.then(|| format!("replication slot {slot} is in use by another standby"))
+        let text = format!("replication slot {slot} is in use by another standby");
+        active.then(|| Diagnosis::new(Cause::SlotUnusable, text))
     })
 }
 

@@ -94,7 +94,7 @@ async fn start_postmaster(
     let pid = job
         .shared
         .guardian
-        .start_postmaster(command, env, None, bounded)
+        .start_postmaster(command.clone(), env, None, bounded)
         .await?;
     // The guardian's own report may already have said more, for example that it has ended.
     job.shared.processes.send_if_modified(|set| {
@@ -107,7 +107,7 @@ async fn start_postmaster(
     job.shared.loaded(state);
     job.shared.course.send_replace(state.timeline);
     tracing::info!(pid, standby = state.standby, "postmaster started");
-    let end = wait_accepting(job, pid, timeout).await?;
+    let end = wait_accepting(job, pid, &command, timeout).await?;
     save_config_copies(job).await;
     if !state.standby {
         gaps::fill(&job.shared);
@@ -191,16 +191,21 @@ pub(super) fn between_attempts(elapsed: Duration) -> Duration {
 
 /// Asks by connecting, which is what clients do, until the server accepts, the process dies, or the
 /// time is over.
-async fn wait_accepting(job: &JobCx, pid: i32, timeout: Duration) -> Result<JobEnd, JobError> {
+async fn wait_accepting(
+    job: &JobCx,
+    pid: i32,
+    command: &[OsString],
+    timeout: Duration,
+) -> Result<JobEnd, JobError> {
     let (began, started) = (Instant::now(), SystemTime::now());
     let until = began + timeout;
     let mut processes = job.shared.processes.subscribe();
     loop {
         if !matches!(*processes.borrow_and_update(), ProcessSet::Alive(alive) if alive == pid) {
-            let why = last_words::of_start(job.ctx(), started).await;
-            return Err(JobError::other(format!(
-                "postmaster {pid} ended while it was starting: {why}"
-            )));
+            let why = last_words::of_start(job.ctx(), command, started).await;
+            return Err(why
+                .after(format!("postmaster {pid} ended while it was starting"))
+                .into());
         }
         let dir = job.ctx().data_dir();
         let starting = pgdata::on_disk(move || pgdata::is_starting(&dir)).await == Some(true);
@@ -211,7 +216,7 @@ async fn wait_accepting(job: &JobCx, pid: i32, timeout: Duration) -> Result<JobE
         match answer {
             Ok(_) => return Ok(JobEnd::Done),
             // The server takes sessions, which is what this job waits for. The sampler says who is refused.
-            Err(ConnectError::Other(text) | ConnectError::Denied(text)) => {
+            Err(ConnectError::Other(text) | ConnectError::Denied(_, text)) => {
                 tracing::warn!(
                     error = text,
                     "PostgreSQL has started but refuses the login of the superuser"
@@ -220,7 +225,11 @@ async fn wait_accepting(job: &JobCx, pid: i32, timeout: Duration) -> Result<JobE
             }
             Err(ConnectError::NoAddress(text)) => return Err(JobError::other(text)),
             Err(
-                ConnectError::Refused(_) | ConnectError::Rejecting(_) | ConnectError::Silent(_),
+                ConnectError::Refused(_)
+                | ConnectError::Rejecting(_)
+                | ConnectError::Silent(_)
+                | ConnectError::Full(_)
+                | ConnectError::Cancelled(_),
             ) => {}
         }
         if Instant::now() >= until || job.cancel.is_cancelled() {

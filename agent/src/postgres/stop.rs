@@ -222,7 +222,7 @@ async fn before_stop(job: &JobCx) -> Result<(), JobError> {
     {
         Ok(_) => {}
         Err(JobError::Cancelled) => return Err(JobError::Cancelled),
-        Err(JobError::Failed(failure)) => tracing::warn!(?failure, "before_stop failed"),
+        Err(failure) => tracing::warn!(?failure, "before_stop failed"),
     }
     Ok(())
 }

@@ -1,11 +1,14 @@
 //! Short work that the member loop orders beside a job, and whose end it is told.
 
+use super::connect::ConnectError;
 use super::pgdata;
 use super::promote::FIRST_COMMITS;
 use super::shared::{ProcessSet, Shared, chain};
 use super::{bootstrap, connect, lineage, promise, receiver, reload, slots, stop};
+use crate::clock;
 use proto::core::decision::WantedConf;
 use proto::core::judge::slots::SlotPlan;
+use proto::core::reason::{Cause, Diagnosis};
 use proto::core::seen::{TaskResult, Upstream};
 use proto::ids::{Epoch, MemberName};
 use serde_json::{Map, Value};
@@ -27,20 +30,32 @@ pub(super) async fn configure(shared: Arc<Shared>, wanted: WantedConf) -> TaskRe
     shared.wanted.send_replace(Some(wanted.clone()));
     let standby = pgdata::has_signal_file(&shared.ctx.data_dir());
     let upstream = shared.applied.borrow().upstream.clone();
-    let state = shared.conf_ordered(wanted, standby, &upstream);
-    match shared.write_conf(&state).await {
-        Ok(true) => shared.reload_untold.store(true, Ordering::Relaxed),
-        Ok(false) => {}
+    let state = shared.conf_ordered(wanted.clone(), standby, &upstream);
+    let changed = match shared.write_conf(&state).await {
+        Ok(changed) => changed,
         Err(err) => return TaskResult::Failed(chain(&err)),
+    };
+    // The agent also changes the files for its own purposes, such as the synchronous standbys.
+    let loaded = *shared.loaded_generation.borrow();
+    if changed && loaded.is_some_and(|generation| generation != state.generation) {
+        shared.reload_untold.store(true, Ordering::Relaxed);
     }
     if matches!(shared.process_set(), ProcessSet::Alive(_)) {
+        let reloads = &shared.ctx.reloads;
+        if let Some(text) = reloads.paused(&wanted, clock::now()).filter(|_| !changed) {
+            return TaskResult::Failed(text);
+        }
         // Also when no file has changed: an earlier write may not have been loaded.
         if let Err(err) = reload::reload(&shared, &state).await {
-            return TaskResult::Failed(chain(&err));
+            let text = chain(&err);
+            // A server that starts, stops or is busy may take the next attempt, and commits may be waiting for it.
+            if matches!(err, ConnectError::Denied(..) | ConnectError::Other(_)) {
+                let cause = err.cause().unwrap_or(Cause::NotReloaded);
+                reloads.failed(wanted, Diagnosis::new(cause, &text), clock::now());
+            }
+            return TaskResult::Failed(text);
         }
-        if shared.reload_untold.swap(false, Ordering::Relaxed) {
-            shared.tell_reload(standby, &upstream);
-        }
+        shared.tell_reload(standby, &upstream);
     }
     let names_before = shared.applied.borrow().sync_names.clone();
     shared.loaded(&state);

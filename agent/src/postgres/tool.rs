@@ -17,7 +17,7 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::process::{Child, Command};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use told::{Teller, masked};
+use told::{Teller, masked, secrets_in};
 
 /// Bytes of each output stream that are kept. The end is kept, since that is where a program says why
 /// it failed; `pg_controldata` and `postgres --describe-config` fit whole.
@@ -96,6 +96,14 @@ impl Tool {
     #[must_use]
     pub fn told(mut self) -> Self {
         self.told = true;
+        self
+    }
+
+    /// Keeps the keys and passwords in `command`, which the program runs in turn, out of its output. Those in its own
+    /// arguments always are.
+    #[must_use]
+    pub fn hiding(mut self, command: &str) -> Self {
+        self.hidden.extend(secrets_in(command));
         self
     }
 
@@ -234,6 +242,8 @@ pub enum ToolError {
 /// Runs a program to its end. Its exit status is for the caller to judge. Dropping the future kills
 /// the whole process group.
 pub async fn run(tool: Tool) -> Result<Output, ToolError> {
+    let args = tool.args.join(std::ffi::OsStr::new(" "));
+    let tool = tool.hiding(&args.to_string_lossy());
     let program = tool.name();
     let started = Instant::now();
     let mut command = tool.command();

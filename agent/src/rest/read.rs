@@ -179,7 +179,7 @@ pub(super) async fn garden(State(shared): State<Arc<Shared>>, Now(published): No
     let (settings, reason) = (&published.settings, &published.reason);
     let advice = advice(
         &published.rule,
-        reason,
+        published.cause,
         &settings.scope,
         settings.me.as_str(),
     );
@@ -195,6 +195,7 @@ pub(super) async fn garden(State(shared): State<Arc<Shared>>, Now(published): No
         "role": published.role.as_str(),
         "rule": published.rule,
         "reason": reason,
+        "cause": published.cause,
         "advice": advice,
         "lease_remaining_ms": left,
         "held_back": published.hold_back,

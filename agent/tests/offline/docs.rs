@@ -57,6 +57,7 @@ fn rules_are_those_of_the_code() {
 fn metrics_are_those_of_the_code() {
     let mut published = leader(&FakeEtcd::default());
     published.rule = String::from("leading");
+    published.cause = Some(proto::core::reason::Cause::DiskFull);
     let page = proto::rest::metrics::page(&published, true, clock::now());
     let mut helps = BTreeMap::new();
     let mut table = String::from("| series | type | |\n|---|---|---|\n");
@@ -237,6 +238,7 @@ fn rules_that_are_explained_exist() {
 fn dashboards_and_alerts_use_series_that_exist() {
     let mut published = leader(&FakeEtcd::default());
     published.rule = String::from("leading");
+    published.cause = Some(proto::core::reason::Cause::DiskFull);
     let page = proto::rest::metrics::page(&published, true, clock::now());
     let known: BTreeSet<&str> = page
         .lines()

@@ -24,7 +24,7 @@ fn the_sentences_of_an_election_are_patronis() {
             "wal position moved since last heart beat loop",
         ),
         (
-            Reason::NotAllowed { why },
+            Reason::NotAllowed { why, cause: None },
             "following a different leader because I am not allowed to promote",
         ),
     ] {

@@ -4,8 +4,10 @@
 //! A rule's id never changes its meaning; the ids are part of the journal's form.
 
 mod advice;
+mod cause;
 
-pub use advice::{ABOUT_RULES, ABOUT_SERVERS, advice, with_advice};
+pub use advice::{ABOUT_RULES, advice, with_advice};
+pub use cause::{Cause, Diagnosis};
 
 use super::judge::election::Verdict;
 use crate::ids::{Epoch, MemberName};
@@ -15,7 +17,7 @@ use std::fmt;
 use std::time::Duration;
 
 macro_rules! reasons {
-    ($($(#[$doc:meta])* $variant:ident $({ $($(#[$attribute:meta])* $field:ident : $ty:ty),* $(,)? })? = $id:literal, $text:literal;)+) => {
+    ($($(#[$doc:meta])* $variant:ident $({ $($(#[$attribute:meta])* $field:ident : $ty:ty),* $(,)? $(; $cause:ident)? })? = $id:literal, $text:literal;)+) => {
         /// The rule that decided.
         #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
         pub enum Reason {
@@ -24,15 +26,19 @@ macro_rules! reasons {
                 $variant $({ $(
                     #[allow(missing_docs, reason = "the sentence beside it says what the field is")]
                     $(#[$attribute])*
-                    $field: $ty
-                ),* })?,
+                    $field: $ty,
+                )* $(
+                    /// What the advice depends on. It is no part of the sentence.
+                    #[serde(default, skip_serializing_if = "Option::is_none")]
+                    $cause: Option<Cause>,
+                )? })?,
             )+
         }
 
         impl Reason {
             /// The rule's stable id.
             pub fn rule(&self) -> &'static str {
-                match self { $(Self::$variant $({ $($field: _),* })? => $id,)+ }
+                match self { $(Self::$variant $({ $($field: _,)* $($cause: _)? })? => $id,)+ }
             }
 
             /// Every rule's id, for coverage reports and the reference page.
@@ -41,7 +47,7 @@ macro_rules! reasons {
 
         impl fmt::Display for Reason {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                match self { $(Self::$variant $({ $($field),* })? => write!(f, $text $($(, $field = Shown($field))*)?),)+ }
+                match self { $(Self::$variant $({ $($field,)* $($cause: _)? })? => write!(f, $text $($(, $field = Shown($field))*)?),)+ }
             }
         }
     };
@@ -60,6 +66,43 @@ shown!(String, MemberName, Epoch, Lsn, u32, Verdict);
 impl fmt::Display for Shown<'_, Duration> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:.1} s", self.0.as_secs_f64())
+    }
+}
+
+/// Who wants the leader to hand over.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Trigger {
+    /// An operator.
+    #[default]
+    Manual,
+    /// The leader itself, because its primary has stalled.
+    Automatic,
+}
+
+impl fmt::Display for Shown<'_, Trigger> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self.0 {
+            Trigger::Manual => "manual",
+            Trigger::Automatic => "automatic",
+        })
+    }
+}
+
+impl Reason {
+    /// What keeps this member from leading, where the rule alone does not say what to do.
+    pub fn cause(&self) -> Option<Cause> {
+        match self {
+            Self::NotAllowed { cause, .. } => *cause,
+            Self::NotBest { verdict } => match verdict {
+                Verdict::NotSynchronous => Some(Cause::NotSynchronous),
+                Verdict::NotInFailsafe => Some(Cause::NotInFailsafe),
+                Verdict::Lagging { .. } => Some(Cause::Lagging),
+                Verdict::OldTimeline { .. } => Some(Cause::OldTimeline),
+                Verdict::NotEnoughVotes { .. } => Some(Cause::NotEnoughVotes),
+                _ => None,
+            },
+            _ => None,
+        }
     }
 }
 
@@ -174,8 +217,8 @@ reasons! {
     HandoverPreparing { what: String } = "handover-prepare", "preparing to hand over: {what}";
     /// A switchover was requested and cannot be carried out. The sentence says why.
     HandoverRefused { why: String } = "handover-refused", "not handing over: {why}";
-    /// The leader stops its PostgreSQL, so that the candidate can take over.
-    HandoverStop { candidate: String } = "handover-stop", "manual failover: demoting myself, {candidate} takes over";
+    /// The leader stops its PostgreSQL, so that the candidate can take over. The trigger is `automatic` after `step-aside`, and otherwise `manual`.
+    HandoverStop { candidate: String, #[serde(default)] trigger: Trigger } = "handover-stop", "{trigger} failover: demoting myself, {candidate} takes over";
     /// PostgreSQL is down, and the candidate must receive the last WAL before the lock is released.
     HandoverWait { candidate: String, lsn: Lsn } = "handover-wait", "waiting until {candidate} has everything up to {lsn}";
     /// The candidate lacks the last WAL, so the old leader starts again. Nothing is lost.
@@ -207,7 +250,7 @@ reasons! {
     /// Nobody leads, and this member leaves the lock to one that has more WAL, or a higher priority. Or it lags too far, is on an old timeline, or waits for an answer.
     NotBest { verdict: Verdict } = "race-not-best", "following a different leader because {verdict}";
     /// Nobody leads, and this member must not: a tag, the watchdog, the guardian, a promotion that has just failed, a promise in failsafe mode, or an etcd that has lost its data.
-    NotAllowed { why: String } = "race-not-allowed", "following a different leader because I am not allowed to promote ({why})";
+    NotAllowed { why: String; cause } = "race-not-allowed", "following a different leader because I am not allowed to promote ({why})";
     /// A switchover or failover names another member, which takes over.
     LeaveToCandidate { candidate: MemberName } = "race-leave", "leaving the leader lock to {candidate}, the candidate of the request";
     /// `primary_race_backoff` is set, and WAL still arrives from the old primary.

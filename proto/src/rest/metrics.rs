@@ -54,6 +54,14 @@ impl Page {
         self.gauge(name, help, u8::from(value));
     }
 
+    /// A gauge of 1 with one more label, which names the state.
+    fn state(&mut self, name: &str, help: &str, (label, value): (&str, &str)) {
+        self.head("gauge", name, help, "");
+        let (labels, value) = (self.labels.trim_end_matches('}'), escape(value));
+        self.text
+            .push_str(&format!("{name}{labels},{label}=\"{value}\"}} 1\n"));
+    }
+
     fn counter(&mut self, name: &str, help: &str, value: impl Display) {
         self.head("counter", name, help, "");
         self.text
@@ -327,17 +335,18 @@ fn own_part(page: &mut Page, published: &Published, now: MonoTime) {
     );
     health_part(page, published);
     if !published.rule.is_empty() {
-        let labels = page.labels.trim_end_matches('}').to_owned();
-        page.head(
-            "gauge",
+        page.state(
             "garden_agent_rule",
             "1 for the rule by which this member last decided.",
-            "",
+            ("rule", &published.rule),
         );
-        page.text.push_str(&format!(
-            "garden_agent_rule{labels},rule=\"{}\"}} 1\n",
-            escape(&published.rule)
-        ));
+    }
+    if let Some(cause) = published.cause {
+        page.state(
+            "garden_agent_failure",
+            "1 for the cause of the failure that this member reports; absent if there is none, or it is unknown.",
+            ("cause", cause.id()),
+        );
     }
 }
 
@@ -374,6 +383,14 @@ mod tests {
             .lines()
             .find(|line| line.starts_with(&format!("{name}{{")))?;
         line.rsplit_once(' ').map(|(_, value)| value.to_owned())
+    }
+
+    #[test]
+    fn a_failure_is_labelled_with_its_cause() {
+        let mut published = leader();
+        assert!(!page(&published, true, NOW).contains("garden_agent_failure"));
+        published.cause = Some(crate::core::reason::Cause::DiskFull);
+        assert!(page(&published, true, NOW).ends_with(",cause=\"disk-full\"} 1\n"));
     }
 
     #[test]

@@ -29,6 +29,7 @@ pub use status::{shown_role, shown_state, status_document};
 use crate::config::Settings;
 use crate::core::decision::LeaseGoal;
 use crate::core::judge::sync;
+use crate::core::reason::Cause;
 use crate::core::seen::{LocalPostgres, Refusal, Sql, Wishes};
 use crate::dcs::view::ClusterView;
 use crate::dcs::{PgRole, PgState, Trouble};
@@ -92,6 +93,9 @@ pub struct Published {
     pub rule: String,
     /// Its sentence.
     pub reason: String,
+    /// The cause of the failure that the sentence reports, if it is known.
+    #[serde(default)]
+    pub cause: Option<Cause>,
     /// How leadership is held.
     pub goal: Option<LeaseGoal>,
     /// Duration of the last cycle in microseconds.
@@ -136,6 +140,7 @@ impl Published {
             next_run: at,
             rule: String::new(),
             reason: String::new(),
+            cause: None,
             goal: None,
             cycle_micros: 0,
             trouble: None,

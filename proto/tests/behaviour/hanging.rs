@@ -125,3 +125,33 @@ fn a_killed_leader_removes_the_request_only_together_with_the_lock() {
     let releases = clears.map(|txn| txn.then.contains(&Op::Delete(Key::Leader)));
     assert_eq!(releases.collect::<Vec<_>>(), [true], "{actions:?}");
 }
+
+#[test]
+fn a_failover_from_a_stalled_primary_is_not_called_manual() {
+    let sentence = |stalled: bool| {
+        let leader = super::requests::asked(r#"{"member": "node2"}"#, json!({}));
+        let leader = leader.with(|scene| {
+            scene.o.health.cannot_write_since = stalled.then(|| NOW - Duration::from_secs(30));
+        });
+        leader.decide().0.reason.to_string()
+    };
+    let end = "failover: demoting myself, node2 takes over";
+    assert_eq!(sentence(false), format!("manual {end}"));
+    assert_eq!(sentence(true), format!("automatic {end}"));
+}
+
+#[test]
+fn a_standby_that_has_left_synchronous_duty_and_stopped_shows_its_own_tags() {
+    let publishes_nosync = |standby: Scene| {
+        let standby = standby.with(|scene| {
+            scene.o.wishes.shutdown = true;
+            scene.m.leaving_sync = Some(NOW);
+        });
+        format!("{:?}", standby.decide().0.actions).contains("nosync")
+    };
+    let sync = r#"{"leader": "node1", "sync_standby": "node2"}"#;
+    let standby =
+        scene("node2", json!({"synchronous_mode": true}), json!({})).key("sync", Some(sync));
+    assert!(publishes_nosync(standby.clone()));
+    assert!(!publishes_nosync(standby.down()));
+}

@@ -58,7 +58,7 @@ pub(super) async fn after_start(
 /// The superuser must be one of the cluster that was made or restored.
 async fn session(job: &JobCx, pg: &PostgresConfig) -> Result<Arc<Client>, JobError> {
     connect::superuser(job.ctx()).await.map_err(|err| match err {
-        ConnectError::Denied(why) | ConnectError::Other(why) => {
+        ConnectError::Denied(_, why) | ConnectError::Other(why) => {
             let user = connect::user_of(&pg.superuser);
             JobError::other(format!(
                 "the new cluster does not let {user} in, who is postgresql.authentication.superuser: {why}"

@@ -40,6 +40,32 @@ pub(super) fn masked(text: &str, hidden: &[Secret]) -> String {
     text
 }
 
+/// The values in a command line that look like secrets: those of options and variables with a name such as `key` or
+/// `password`, and passwords in URLs.
+pub(super) fn secrets_in(command: &str) -> Vec<Secret> {
+    let is_secret = |name: &str| {
+        let name = name.to_ascii_lowercase();
+        let ends = ["key", "secret", "pass", "password", "passphrase", "token"];
+        ends.iter().any(|end| name.ends_with(end))
+    };
+    let (mut found, mut before) = (Vec::new(), "");
+    for word in command.split_whitespace() {
+        let mut assignments = word.match_indices('=').map(|(at, _)| word.split_at(at));
+        let assigned = assignments.find(|(name, _)| is_secret(name));
+        found.extend(assigned.and_then(|(_, value)| value.get(1..)));
+        if before.starts_with('-') && is_secret(before) && !word.starts_with('-') {
+            found.push(word);
+        }
+        let login = word
+            .split_once("://")
+            .and_then(|(_, url)| url.rsplit_once('@'));
+        found.extend(login.and_then(|(login, _)| Some(login.split_once(':')?.1)));
+        before = word;
+    }
+    let plain = |value: &str| Secret::new(value.trim_matches(['\'', '"', ';']));
+    found.into_iter().map(plain).collect()
+}
+
 fn without(text: &str, secret: &str) -> String {
     let (mut masked, mut rest) = (String::with_capacity(text.len()), text);
     while let Some(at) = rest.find(secret).filter(|_| !secret.is_empty()) {
@@ -57,6 +83,15 @@ fn without(text: &str, secret: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn keys_in_a_command_line_are_not_repeated() {
+        let command = "AWS_SECRET_ACCESS_KEY='k1=' get --token k2 --no-password --from=s3://me:k3@host/%f --stanza=main";
+        assert_eq!(
+            masked(command, &secrets_in(command)),
+            "AWS_SECRET_ACCESS_KEY='***' get --token *** --no-password --from=s3://me:***@host/%f --stanza=main"
+        );
+    }
 
     /// `initdb` prints the statement that sets the password when that fails.
     #[test]

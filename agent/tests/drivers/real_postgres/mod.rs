@@ -1,6 +1,7 @@
 //! The driver of PostgreSQL, with real servers.
 
 mod archive;
+mod causes;
 mod habits;
 mod jobs;
 mod owner;

@@ -183,16 +183,17 @@ fn on_reload_gets_the_role_and_runs_only_after_a_change() {
         let a = primary("a", 23144, "").await;
         let mut b = Node::new("b", 23145, &extra);
         assert_eq!(b.job(clone_of(&a)).await, JobEnd::Done);
-        let configure = |b: &Node, names: &str| {
+        let configure = |b: &Node, generation, names: &str| {
             b.driver.configure(WantedConf {
-                generation: 7,
+                generation,
                 sync_names: Some(names.into()),
                 as_primary: true,
             });
         };
-        // The standby is configured for a promotion, but is still a replica.
-        for names in ["x", "x", "y"] {
-            configure(&b, names);
+        // The standby is configured for a promotion, but is still a replica. The owner's settings change with the
+        // generation, and the files with the names; only both together are a reload of the owner's.
+        for (generation, names) in [(7, "x"), (7, "y"), (8, "y"), (8, "x"), (9, "z")] {
+            configure(&b, generation, names);
             assert_eq!(b.task(Task::Configure).await, TaskResult::Done);
         }
         wait_for(|| lines(calls).len() == 2).await;
@@ -202,7 +203,7 @@ fn on_reload_gets_the_role_and_runs_only_after_a_change() {
             above: Timeline::FIRST,
         };
         assert_eq!(b.job(promote).await, JobEnd::Done);
-        configure(&b, "");
+        configure(&b, 10, "");
         assert_eq!(b.task(Task::Configure).await, TaskResult::Done);
         wait_for(|| lines(calls).len() == 3).await;
         assert_eq!(lines(calls)[2], "on_reload primary");

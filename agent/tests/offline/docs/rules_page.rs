@@ -2,7 +2,7 @@
 //! variant), where it is decided (the functions that create it), and which tests mention it.
 
 use super::{files, read, root};
-use proto::core::reason::{ABOUT_RULES, ABOUT_SERVERS};
+use proto::core::reason::{ABOUT_RULES, Cause};
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::path::Path;
@@ -132,21 +132,18 @@ pub fn rules(sentences: &BTreeMap<&str, &str>) -> String {
     text
 }
 
-/// What to do about a rule. Where that depends on the sentence, its part comes first.
-fn advice(rule: &str) -> String {
-    let rows = ABOUT_RULES.iter().filter(|(of, _, _)| *of == rule);
-    let rows = rows.map(|(_, part, advice)| match *part {
-        "" => (*advice).to_owned(),
-        part => format!("\"{part}\": {advice}"),
-    });
-    rows.collect::<Vec<_>>().join(". ")
+/// What to do about a rule.
+fn advice(rule: &str) -> &'static str {
+    let row = ABOUT_RULES.iter().find(|(of, _)| *of == rule);
+    row.map_or("", |(_, advice)| *advice)
 }
 
-/// What may stand behind the sentence of any rule, and what to do about it.
+/// The causes of failures, and what to do about each.
 pub fn about_servers() -> String {
-    let mut text = String::from("| the sentence has | what to do |\n|---|---|\n");
-    for (part, advice) in ABOUT_SERVERS {
-        writeln!(text, "| {part} | {advice} |").expect("text");
+    let mut text = String::from("| cause | meaning | what to do |\n|---|---|---|\n");
+    for cause in Cause::ALL {
+        let (id, meaning, advice) = (cause.id(), cause.meaning(), cause.advice());
+        writeln!(text, "| `{id}` | {meaning} | {advice} |").expect("text");
     }
     text
 }

@@ -1,304 +1,159 @@
 //! What to do next when a rule tells of trouble. The log, `gardenctl list`, `explain` and the reference page of the rules
 //! take it from here. What is well, or passes by itself, has no advice.
 
-/// Trouble that any rule may tell of at the end of its sentence: a part of that sentence, and what to do. The first one
-/// that fits counts. `{scope}` and `{member}` stand for the cluster and the member.
-pub const ABOUT_SERVERS: &[(&str, &str)] = &[
-    (
-        "(28P01)",
-        "Write the password that the database has into postgresql.authentication of each member, then run `gardenctl \
-         reload {scope}`",
-    ),
-    (
-        "(28000)",
-        "Add a line for this user to postgresql.pg_hba of the member that refuses it, then run `gardenctl reload \
-         {scope}`. The user has to exist, too",
-    ),
-    (
-        "has been removed there",
-        "Run `gardenctl reinit {scope} {member}`, which copies its data again",
-    ),
-    (
-        "(53300)",
-        "Raise max_connections and max_wal_senders of the member that refuses it",
-    ),
-    (
-        "No space left on device",
-        "PostgreSQL is started again by itself as soon as there is room",
-    ),
-    (
-        "certificate",
-        "Renew the certificate, or correct the file with the CAs that this member trusts",
-    ),
-    (
-        "to be archived",
-        "Correct archive_command or the archive before the disk is full",
-    ),
-    (
-        "restore_command has been running",
-        "Look whether the archive answers, or end that process. Then PostgreSQL asks for the file again, or goes on \
-         without it",
-    ),
-    (
-        "restore_command failed",
-        "Correct restore_command, or the archive. PostgreSQL is then started again by itself",
-    ),
-    (
-        "no replication session",
-        "Look at the member from which it wants to stream: `gardenctl explain`",
-    ),
-    (
-        "but not streaming",
-        "See the log of PostgreSQL on this member. `gardenctl reinit {scope} {member}` copies its data again",
-    ),
-];
+use super::Cause;
 
-/// A rule, a part of its sentence where the rule alone does not tell what is wrong, and what to do.
-pub const ABOUT_RULES: &[(&str, &str, &str)] = &[
+/// What to do about a rule, unless a [`Cause`] is known. `{scope}` and `{member}` stand for the cluster and the member.
+pub const ABOUT_RULES: &[(&str, &str)] = &[
     (
         "wait-guardian",
-        "",
         "See the lines with `guardian:` in the log of this agent. If this lasts, restart the agent",
     ),
     (
         "data-unreadable",
-        "",
         "Correct the mount, the owner or the permissions. The agent then goes on by itself",
     ),
     (
         "release-no-data",
-        "",
         "Mount the disk again. If the data is lost, leave the directory empty, and it is copied from the new leader",
     ),
     (
         "foreign-system",
-        "",
         "Correct `scope` or `postgresql.data_dir` in the file of this member",
     ),
     (
         "wait-etcd",
-        "",
         "Start etcd, or correct section `etcd3` in the file of this member",
     ),
     (
         "lives-in-v2",
-        "",
         "Move the cluster with `deploy/migrate-node`, or leave it to Patroni",
     ),
     (
         "stop-record",
-        "",
         "Make sure that no PostgreSQL of the cluster is a primary, then delete the key `record` of the cluster with \
          `etcdctl del`",
     ),
     (
         "wait-bootstrap",
-        "",
         "If this lasts, look at the other members: only one with a section `bootstrap`, and without the tag nofailover, \
          creates a cluster",
     ),
     (
         "wait-leader",
-        "",
         "Start a member that has the data of the cluster",
     ),
     (
         "wait-source",
-        "",
         "Start the member that led last. If it is lost, run `gardenctl failover {scope}` and name another one",
     ),
     (
         "bootstrap-failed",
-        "",
         "Correct what has failed; it is in the log of this agent. Then restart the agent",
     ),
     (
         "wait-recopy",
-        "",
         "Start a member that has the data of the cluster",
     ),
     (
         "left-alone",
-        "",
         "Save what you need of this data. Then run `gardenctl reinit {scope} {member}`, which copies it anew",
     ),
     (
         "wait-copy",
-        "",
         "See the log of this member for why the copies fail. `gardenctl reinit --force {scope} {member}` tries again at once",
     ),
     (
         "wait-start",
-        "",
         "See the log of PostgreSQL on this member, and correct what it names",
     ),
     (
         "release-start",
-        "",
         "See the log of PostgreSQL on this member, and correct what it names",
     ),
     (
         "start-too-slow",
-        "",
         "See the log of PostgreSQL on this member. If recoveries take that long here, raise primary_start_timeout",
     ),
     (
         "paused-down",
-        "",
         "Start it by hand, or run `gardenctl resume {scope}`, and the agent starts it",
     ),
     (
         "promotion-stuck",
-        "",
         "Look whether the archive answers: a promotion mostly waits for restore_command",
     ),
     (
         "release-pre-promote",
-        "",
         "Correct the script postgresql.pre_promote",
     ),
     (
         "release-watchdog",
-        "",
         "Repair watchdog.device, or set watchdog.mode to automatic, then run `gardenctl reload {scope} {member}`",
     ),
     (
         "release-pause",
-        "",
         "Start PostgreSQL here as the primary, or run `gardenctl resume {scope}`, and a member takes over",
     ),
     (
         "paused-leading",
-        "",
         "`gardenctl resume {scope}` ends the pause",
     ),
     (
         "paused-following",
-        "",
         "`gardenctl resume {scope}` ends the pause",
     ),
     (
         "paused-free",
-        "",
         "Make sure that PostgreSQL of the last leader is down. Then run `gardenctl resume {scope}`, and a member takes over",
     ),
     (
         "race-unattended",
-        "",
         "Start the agent of that member. If that is impossible, stop its PostgreSQL",
     ),
     (
         "handover-refused",
-        "may still take writes",
-        "Until then, start its agent or let it reach etcd again",
-    ),
-    (
-        "handover-refused",
-        "",
         "`gardenctl explain` says of each member whether it could take over, and why not",
     ),
     (
         "step-aside",
-        "",
         "Repair the disk or the machine of this member. It then comes back as a standby",
     ),
     (
         "handover-back",
-        "",
         "Look why it does not receive everything in time, then request the switchover again",
     ),
     (
         "lease-spent",
-        "",
         "If the log says that this agent did not run, relieve the machine or raise garden.patience. Otherwise bring etcd back",
     ),
-    ("failsafe", "", "Bring etcd back. PostgreSQL needs nothing"),
+    ("failsafe", "Bring etcd back. PostgreSQL needs nothing"),
     (
         "leading-blind",
-        "",
         "Bring etcd back. If etcd is well, this machine or its agent has stood still. PostgreSQL needs nothing",
     ),
     (
         "following-blind",
-        "",
         "Bring etcd back. PostgreSQL needs nothing",
     ),
     (
         "wait-login",
-        "",
         "Correct postgresql.authentication.replication in the file of this member, then run `gardenctl reload {scope} \
          {member}`",
     ),
     (
         "diverged",
-        "",
         "Save what only this member has. Then run `gardenctl reinit {scope} {member}`, which replaces its data by a copy",
-    ),
-    (
-        "race-not-allowed",
-        "nofailover",
-        "Start another member. Or remove the tag from the file of this one, and run `gardenctl reload {scope} {member}`",
-    ),
-    (
-        "race-not-allowed",
-        "watchdog",
-        "Repair watchdog.device, or set watchdog.mode to automatic, then run `gardenctl reload {scope} {member}`",
-    ),
-    (
-        "race-not-allowed",
-        "guardian",
-        "See the lines with `guardian:` in the log of this agent, then restart the agent",
-    ),
-    (
-        "race-not-allowed",
-        "only its last primary",
-        "Start the last primary. If it is lost, run `gardenctl failover {scope}` and name the member with the most WAL",
-    ),
-    (
-        "race-not-best",
-        "in the sync key",
-        "Start a member that was synchronous. If all of these are lost, `gardenctl failover {scope} --candidate {member}` \
-         makes this one lead, and the last commits may be lost",
-    ),
-    (
-        "race-not-best",
-        "in the failsafe key",
-        "The last leader may still take writes without etcd. Let it reach etcd again, or start a member that it knows. \
-         Only if its PostgreSQL is down and stays down, run `gardenctl failover {scope} --candidate {member} \
-         --old-primary-is-down`",
-    ),
-    (
-        "race-not-best",
-        "bytes behind",
-        "Start a member with more WAL. If there is none, `gardenctl failover {scope} --candidate {member}` makes this one \
-         lead, and the commits that it lacks are lost",
-    ),
-    (
-        "race-not-best",
-        "older than the cluster's",
-        "Start a member on the newer timeline. If there is none, `gardenctl failover {scope} --candidate {member}` makes \
-         this one lead, and the commits that it lacks are lost",
-    ),
-    (
-        "race-not-best",
-        "other voters",
-        "Start the other synchronous standbys. If they are lost, `gardenctl failover {scope} --candidate {member}` makes \
-         this one lead, and the last commits may be lost",
     ),
 ];
 
-/// What to do about a sentence of a rule, without its full stop; `None` if all is well or the agents see to it.
-pub fn advice(rule: &str, sentence: &str, scope: &str, member: &str) -> Option<String> {
-    let server = ABOUT_SERVERS
-        .iter()
-        .find(|(part, _)| sentence.contains(part))
-        .map(|(_, advice)| *advice);
-    let decided = || {
-        let mut rows = ABOUT_RULES.iter();
-        rows.find(|(of, part, _)| *of == rule && sentence.contains(part))
-            .map(|(_, _, advice)| *advice)
+/// What to do about a decision, without a full stop; `None` if all is well or the agents see to it.
+pub fn advice(rule: &str, cause: Option<Cause>, scope: &str, member: &str) -> Option<String> {
+    let of_rule = || {
+        let row = ABOUT_RULES.iter().find(|(of, _)| *of == rule);
+        row.map(|(_, advice)| *advice)
     };
-    let text = server.or_else(decided)?;
+    let text = cause.map(Cause::advice).or_else(of_rule)?;
     Some(text.replace("{scope}", scope).replace("{member}", member))
 }
 
@@ -314,9 +169,10 @@ pub fn with_advice(sentence: &str, advice: Option<&str>) -> String {
 mod tests {
     use super::super::Reason;
     use super::*;
+    use crate::core::judge::election::Verdict;
     use std::collections::BTreeSet;
 
-    /// Rules that are no trouble, or trouble that the agents end by themselves.
+    /// Rules that are no trouble, or trouble that the agents end by themselves unless it has a cause.
     #[rustfmt::skip]
     const NEED_NOBODY: &[&str] = &[
         "wait-first-look", "job-running", "job-cancel", "wait-orphans", "wait-v2",
@@ -329,13 +185,13 @@ mod tests {
         "race-backoff", "following", "change-upstream", "restart-timeline", "copy-slots", "check-lineage",
         "rewind", "wait-checkpoint", "copy-anew", "reinitialize", "standby-leading",
         "shutdown-stop", "shutdown-release", "shutdown-leave-sync", "shutdown-done", "suspect",
-        "wait-promises", "fenced-claim", "leave-to-promised", "withdraw",
+        "wait-promises", "fenced-claim", "leave-to-promised", "withdraw", "race-not-allowed", "race-not-best",
     ];
 
     #[test]
     fn each_rule_has_advice_or_needs_nobody() {
         let rules: BTreeSet<&str> = Reason::RULES.iter().map(|(id, _)| *id).collect();
-        let advised: BTreeSet<&str> = ABOUT_RULES.iter().map(|(id, _, _)| *id).collect();
+        let advised: BTreeSet<&str> = ABOUT_RULES.iter().map(|(id, _)| *id).collect();
         let fine: BTreeSet<&str> = NEED_NOBODY.iter().copied().collect();
         let both: Vec<_> = advised.intersection(&fine).collect();
         assert!(both.is_empty(), "{both:?}");
@@ -346,16 +202,23 @@ mod tests {
 
     #[test]
     fn the_cause_counts_more_than_the_rule_and_healthy_states_have_no_advice() {
-        let ask = |rule, sentence| advice(rule, sentence, "demo", "n1");
-        let following = "no action. I am (n1), a secondary, and following a leader (n0)";
-        assert_eq!(ask("following", following), None);
-        let password = format!("{following}, but not streaming: password is wrong (28P01)");
-        let told = ask("following", &password).expect("advice");
+        let ask = |rule, cause| advice(rule, cause, "demo", "n1");
+        assert_eq!(ask("following", None), None);
+        let told = ask("following", Some(Cause::WrongPassword)).expect("advice");
         assert!(told.ends_with("`gardenctl reload demo`"), "{told}");
-        let full = "PostgreSQL failed to start 3 times: No space left on device";
-        assert!(ask("wait-start", full).is_some_and(|told| told.contains("room")));
-        assert!(ask("wait-start", "PostgreSQL failed").is_some_and(|told| told.contains("log")));
-        let ahead = "following a different leader because Wal position of n2 is ahead";
-        assert_eq!(ask("race-not-best", ahead), None, "n2 takes over");
+        assert!(ask("wait-start", Some(Cause::DiskFull)).is_some_and(|told| told.contains("room")));
+        assert!(ask("wait-start", None).is_some_and(|told| told.contains("log")));
+    }
+
+    #[test]
+    fn the_name_of_a_member_does_not_choose_the_advice() {
+        let peer = "certificates-db".into();
+        let verdict = Verdict::PeerIsPrimary { peer };
+        assert_eq!(Reason::NotBest { verdict }.cause(), None);
+        let verdict = Verdict::NotSynchronous;
+        assert_eq!(
+            Reason::NotBest { verdict }.cause(),
+            Some(Cause::NotSynchronous)
+        );
     }
 }

@@ -21,7 +21,7 @@ use super::steps::{ask, release};
 use crate::core::decision::{Action, LogLevel};
 use crate::core::judge::tenure::Lock;
 use crate::core::judge::transactions;
-use crate::core::reason::Reason;
+use crate::core::reason::{Reason, Trigger};
 use crate::core::seen::{Handover, Job, Refusal, RunningJob, Sql, StopMode, StopReason, Task};
 use crate::dcs::{FailoverRecord, PgRole};
 use crate::ids::MemberName;
@@ -271,6 +271,10 @@ fn stop(cx: &mut Context, record: &FailoverRecord, candidate: &MemberName) -> Re
     });
     Reason::HandoverStop {
         candidate: candidate.to_string(),
+        trigger: match why == StopReason::ManualFailover && cx.has_stalled_too_long() {
+            true => Trigger::Automatic,
+            false => Trigger::Manual,
+        },
     }
 }
 

@@ -173,7 +173,7 @@ pub enum Job {
 pub enum StopReason {
     /// A planned switchover.
     Switchover,
-    /// A failover asked for by hand.
+    /// A failover that an operator, or a stalled leader, has requested.
     ManualFailover,
     /// The lock is lost, or cannot be kept.
     LostLock,
@@ -216,7 +216,7 @@ impl Job {
             Self::StartStandby { .. } => "restarting after failure".into(),
             Self::Stop { why, .. } => match why {
                 StopReason::Switchover => "switchover: demote".into(),
-                StopReason::ManualFailover => "manual failover: demote".into(),
+                StopReason::ManualFailover => "failover: demote".into(),
                 StopReason::DemoteCluster => "demoting to a standby cluster".into(),
                 StopReason::OtherSource => "stopping to change primary_conninfo".into(),
                 StopReason::LostLock

@@ -98,7 +98,7 @@ fn called_otherwise(
         return None;
     }
     if call.contains(" on_reload ") && ours == "called" {
-        return Some("every reload of PostgreSQL is told, also the one before a promotion");
+        return Some("every reload for changed settings or a new source is reported");
     }
     if call.contains("garden.history") && ours == "called" {
         return Some("the agent looks whether the archive has a timeline that no leader had");

@@ -68,7 +68,8 @@ fn member_record(cx: &Context) -> MemberRecord {
     let leading = matches!(cx.lock, Lock::Mine(_));
     let unconfirmed = leading && sample.is_some_and(|s| cx.memory.checkpoint.done != s.timeline);
     let mut tags = cx.settings.tags.published();
-    if cx.memory.leaving_sync.is_some() {
+    // Only a running member can be synchronous. The record of a stopped one shows the tags that its owner has set.
+    if cx.memory.leaving_sync.is_some() && cx.alive() {
         tags.insert("nosync".into(), Value::Bool(true));
         tags.insert("sync_priority".into(), json!(0));
     }

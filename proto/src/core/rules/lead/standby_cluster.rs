@@ -1,7 +1,7 @@
 //! Leading a standby cluster, as a standby of its remote primary.
 
 use crate::core::decision::Action;
-use crate::core::reason::Reason;
+use crate::core::reason::{Reason, Trigger};
 use crate::core::rules::context::Context;
 use crate::core::rules::steps::upstream;
 use crate::core::rules::{handover, rejoin, requests};
@@ -21,6 +21,7 @@ pub fn decide(cx: &mut Context, sample: &SqlSample) -> Reason {
         });
         return Reason::HandoverStop {
             candidate: "the remote primary".into(),
+            trigger: Trigger::Manual,
         };
     }
     if let Some(reason) = handover::decide(cx) {

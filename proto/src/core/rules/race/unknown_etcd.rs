@@ -3,7 +3,7 @@
 use super::answers;
 use crate::core::decision::LogLevel;
 use crate::core::judge::election;
-use crate::core::reason::Reason;
+use crate::core::reason::{Cause, Reason};
 use crate::core::rules::context::Context;
 use crate::core::rules::steps::{ask, claim, epochs, outdated, stop};
 use crate::core::seen::{PeerAnswer, SqlSample};
@@ -35,7 +35,11 @@ pub fn unknown_cluster(cx: &mut Context) -> Option<Reason> {
     };
     if !is_named(cx) && !led_last {
         let who = "only its last primary may lead, or a member named with gardenctl failover";
-        return Some(claim::not_allowed(cx, &format!("{what}: {who}")));
+        return Some(claim::forbidden(
+            cx,
+            Some(Cause::NotLastPrimary),
+            &format!("{what}: {who}"),
+        ));
     }
     let native = Duration::from_millis(cx.settings.cluster.native.wait_ms);
     let quarantine = cx.settings.cluster.timing.ttl().max(native);

@@ -3,7 +3,7 @@
 use super::{epochs, outdated};
 use crate::config::SyncMode;
 use crate::core::judge::{sync, transactions};
-use crate::core::reason::Reason;
+use crate::core::reason::{Cause, Reason};
 use crate::core::rules::context::Context;
 use crate::core::seen::{Task, TimePromised};
 use crate::dcs::{Key, Op, RecordState, SyncRecord};
@@ -15,10 +15,18 @@ pub fn held_back(cx: &mut Context) -> Option<Reason> {
         return Some(reason);
     }
     if cx.settings.tags.nofailover() {
-        return Some(not_allowed(cx, "nofailover"));
+        return Some(forbidden(cx, Some(Cause::NoFailoverTag), "nofailover"));
     }
     if cx.seen.watchdog_failed || !cx.seen.guardian.fit {
-        return Some(not_allowed(cx, "watchdog or guardian cannot be used"));
+        let cause = match cx.seen.watchdog_failed {
+            true => Cause::WatchdogUnusable,
+            false => Cause::GuardianUnfit,
+        };
+        return Some(forbidden(
+            cx,
+            Some(cause),
+            "watchdog or guardian cannot be used",
+        ));
     }
     promised_time(cx)
 }
@@ -34,9 +42,15 @@ pub fn failed_lately(cx: &mut Context) -> Option<Reason> {
 }
 
 pub fn not_allowed(cx: &mut Context, why: &str) -> Reason {
+    forbidden(cx, None, why)
+}
+
+/// As [`not_allowed`], with a cause where an operator has to act.
+pub fn forbidden(cx: &mut Context, cause: Option<Cause>, why: &str) -> Reason {
     cx.memory.rejoin.doubt();
     Reason::NotAllowed {
         why: why.to_owned(),
+        cause,
     }
 }
 

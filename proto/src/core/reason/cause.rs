@@ -1,0 +1,138 @@
+//! The causes of failures. A cause is determined once, where the failure arises: from an SQLSTATE, the kind of an error or
+//! PostgreSQL's output. Advice and the metric `garden_agent_failure` follow from it, never from the words of a message.
+
+use serde::{Deserialize, Serialize};
+use std::fmt;
+
+macro_rules! causes {
+    ($($variant:ident = $id:literal, $meaning:literal, $advice:literal;)+) => {
+        /// Why something does not work.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+        pub enum Cause {
+            $(#[doc = $meaning] #[serde(rename = $id)] $variant,)+
+        }
+
+        impl Cause {
+            /// All causes, for the reference page.
+            pub const ALL: &'static [Self] = &[$(Self::$variant,)+];
+
+            /// The stable name in `GET /garden` and in the metric.
+            pub fn id(self) -> &'static str {
+                match self { $(Self::$variant => $id,)+ }
+            }
+
+            /// What has happened, as a sentence.
+            pub fn meaning(self) -> &'static str {
+                match self { $(Self::$variant => $meaning,)+ }
+            }
+
+            /// What to do, without a full stop. `{scope}` and `{member}` stand for the cluster and the member.
+            pub fn advice(self) -> &'static str {
+                match self { $(Self::$variant => $advice,)+ }
+            }
+        }
+    };
+}
+
+causes! {
+    WrongPassword = "wrong-password", "PostgreSQL refuses the password (SQLSTATE 28P01).",
+        "Write the password that the database has into postgresql.authentication of each member, then run `gardenctl \
+         reload {scope}`";
+    LoginRejected = "login-rejected", "No rule admits the user, or the user does not exist (SQLSTATE 28000).",
+        "Add a line for this user to postgresql.pg_hba of the member that refuses it, then run `gardenctl reload \
+         {scope}`. The user has to exist, too";
+    NoDatabase = "no-database", "The database does not exist (SQLSTATE 3D000).",
+        "Set postgresql.database to a database that exists, then run `gardenctl reload {scope}`";
+    TooManyConnections = "too-many-connections", "The server has no connection left (SQLSTATE 53300).",
+        "Raise max_connections and max_wal_senders of the member that refuses it";
+    Certificate = "certificate", "A TLS handshake has failed.",
+        "Renew the certificate, issue it for the name that is connected to, or correct the file with the trusted CAs";
+    SourceUnreachable = "source-unreachable", "The server from which a standby streams does not answer.",
+        "Look at the member from which it wants to stream: `gardenctl explain`";
+    WalRemoved = "wal-removed", "WAL that this member needs has been removed.",
+        "Run `gardenctl reinit {scope} {member}`, which copies its data again";
+    SlotUnusable = "slot-unusable", "The replication slot of a standby is missing or in use.",
+        "Look at pg_replication_slots on the member from which it wants to stream";
+    ApplyDelay = "apply-delay", "A delayed standby waits before it replays the WAL that it has.",
+        "No action is needed: it streams again when it has replayed the WAL that it has";
+    DelayedNotStreaming = "delayed-not-streaming", "A delayed standby does not stream, for an unknown reason.",
+        "See the log of PostgreSQL on this member";
+    NotStreaming = "not-streaming", "A standby does not stream, for an unknown reason.",
+        "See the log of PostgreSQL on this member. `gardenctl reinit {scope} {member}` copies its data again";
+    DiskFull = "disk-full", "A file system is full.",
+        "The agent tries again by itself as soon as there is room";
+    OutOfMemory = "out-of-memory", "PostgreSQL cannot get its shared memory.",
+        "Lower shared_buffers with `gardenctl edit-config {scope}`, or in the file of this member";
+    MissingLibrary = "missing-library", "PostgreSQL cannot load a library.",
+        "Install the library, or remove it from shared_preload_libraries";
+    BadConfiguration = "bad-configuration", "PostgreSQL refuses a configuration file.",
+        "Correct that setting. The agent then tries again by itself";
+    PortInUse = "port-in-use", "Another process listens on PostgreSQL's port.",
+        "Stop that process, or change postgresql.listen";
+    NotReloaded = "not-reloaded", "PostgreSQL's configuration cannot be reloaded, for an unknown reason.",
+        "See the logs of the agent and of PostgreSQL on this member";
+    DirectoryNotEmpty = "directory-not-empty", "The directory of a tablespace or of the WAL is not empty.",
+        "Empty that directory if it holds only the rest of an interrupted copy. The agent then copies again by itself";
+    SocketInDataDir = "socket-in-data-dir", "The source of a rewind has a socket in its data directory.",
+        "Set unix_socket_directories to a directory outside data_dir on all members. That takes a restart of \
+         PostgreSQL; `gardenctl reinit {scope} {member}` copies this member without one";
+    ArchiveBacklog = "archive-backlog", "WAL is not archived.",
+        "Correct archive_command or the archive before the disk is full";
+    RestoreHangs = "restore-hangs", "The `restore_command` does not end.",
+        "Look whether the archive answers, or end that process. Then PostgreSQL asks for the file again, or goes on \
+         without it";
+    RestoreFailed = "restore-failed", "The `restore_command` fails in a way that ends recovery.",
+        "Correct restore_command, or the archive. PostgreSQL is then started again by itself";
+    NoFailoverTag = "nofailover", "Nobody leads, and the tags of this member forbid its promotion.",
+        "Start another member. Or remove the tag from the file of this one, and run `gardenctl reload {scope} {member}`";
+    WatchdogUnusable = "watchdog-unusable", "Nobody leads, and the required watchdog does not work.",
+        "Repair watchdog.device, or set watchdog.mode to automatic, then run `gardenctl reload {scope} {member}`";
+    GuardianUnfit = "guardian-unfit", "Nobody leads, and the guardian could not fence PostgreSQL.",
+        "See the lines with `guardian:` in the log of this agent, then restart the agent";
+    NotLastPrimary = "not-last-primary", "The keys in etcd were lost, and this member was not the last primary.",
+        "Start the last primary. If it is lost, run `gardenctl failover {scope}` and name the member with the most WAL";
+    NotSynchronous = "not-synchronous", "Nobody leads, and this member was not synchronous.",
+        "Start a member that was synchronous. If all of these are lost, `gardenctl failover {scope} --candidate {member}` \
+         makes this one lead, and the last commits may be lost";
+    NotInFailsafe = "not-in-failsafe", "Nobody leads, and the last leader did not know this member.",
+        "The last leader may still take writes without etcd. Let it reach etcd again, or start a member that it knows. \
+         Only if its PostgreSQL is down and stays down, run `gardenctl failover {scope} --candidate {member} \
+         --old-primary-is-down`";
+    Lagging = "lagging", "Nobody leads, and this member lags too far.",
+        "Start a member with more WAL. If there is none, `gardenctl failover {scope} --candidate {member}` makes this one \
+         lead, and the commits that it lacks are lost";
+    OldTimeline = "old-timeline", "Nobody leads, and this member is on an old timeline.",
+        "Start a member on the newer timeline. If there is none, `gardenctl failover {scope} --candidate {member}` makes \
+         this one lead, and the commits that it lacks are lost";
+    NotEnoughVotes = "not-enough-votes", "Nobody leads, and too few synchronous standbys answer.",
+        "Start the other synchronous standbys. If they are lost, `gardenctl failover {scope} --candidate {member}` makes \
+         this one lead, and the last commits may be lost";
+}
+
+/// A failure as people read it, with its cause.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Diagnosis {
+    /// `None` if the agent does not recognize it.
+    pub cause: Option<Cause>,
+    /// What has happened, in PostgreSQL's own words where it has said something. Nothing may depend on them.
+    pub text: String,
+}
+
+impl Diagnosis {
+    /// A failure whose cause is known.
+    pub fn new(cause: Cause, text: impl Into<String>) -> Self {
+        Self {
+            cause: Some(cause),
+            text: text.into(),
+        }
+    }
+
+    /// This failure as the end of a longer sentence.
+    #[must_use]
+    pub fn after(self, beginning: impl fmt::Display) -> Self {
+        Self {
+            text: format!("{beginning}: {}", self.text),
+            ..self
+        }
+    }
+}
