@@ -60,7 +60,10 @@ long_containers() {
     release_programs || return
     as_root ./deploy/gardenos-prod/test || status=1
     ./deploy/package --programs target/release || return
+    as_root ./deploy/systemd/test || status=1
     as_root ./deploy/packaging/test || status=1
+    as_root ./deploy/packaging/test-pages || status=1
+    as_root ./deploy/packaging/test-debian || status=1
     as_root ./deploy/ansible/test || status=1
     return "$status"
 }

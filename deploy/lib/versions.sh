@@ -156,7 +156,8 @@ debian_postgres() {
         printf 'Package: %s\nStatus: install ok installed\nArchitecture: all\nVersion: 9999\n\n' \
             postgresql-common postgresql-client-common locales ssl-cert debconf libpq5 >"$dir/apt/status"
         apt_in "$dir" install --download-only --no-install-recommends "postgresql-$1" "postgresql-client-$1" || return
-        apt_in "$dir" download libpq5/experimental || return
+        # A version moves from experimental to sid when it is released.
+        apt_in "$dir" download libpq5/experimental || apt_in "$dir" download libpq5 || return
         debian_unpack "$dir" lib zlib "postgresql-$1" "postgresql-client-$1" || return
         libraries=$(realpath "$dir/usr/lib/$(uname -m)-linux-gnu")
         loader=("$libraries"/ld-linux-*)

@@ -1,25 +1,47 @@
 # yaml-language-server: $schema=/usr/share/garden-agent/patroni.schema.json
-# An example for three servers, 10.0.0.1 to 10.0.0.3, each with PostgreSQL and a member of etcd. To use it:
+# An example for three servers, 10.0.0.1 to 10.0.0.3, each with PostgreSQL and a member of etcd. Copy it, and edit the
+# marked lines. The three passwords must be the same on all servers. A patroni.yml of Patroni does as well.
 #
-#   install -m 640 -g postgres /usr/share/garden-agent/patroni.yml /etc/garden-agent/
-#
-# and change what is marked there. A patroni.yml of Patroni does as well.
+# /usr/lib/garden-agent/install activates the lines that begin with "#tls" if the server has certificates.
 
 scope: garden                       # name of the cluster
 name: node1                         # CHANGE: each member has its own
 etcd3:
   hosts: [10.0.0.1:2379, 10.0.0.2:2379, 10.0.0.3:2379]    # CHANGE
+#tls   protocol: https
+#tls   cacert: /etc/garden-agent/certs/ca.crt
+#tls   cert: /etc/garden-agent/certs/client.crt
+#tls   key: /etc/garden-agent/certs/client.key
 restapi:
   listen: 0.0.0.0:8008
   connect_address: 10.0.0.1:8008    # CHANGE: this server, as the others reach it
   authentication: {username: admin, password: CHANGE-ME-1}
+#tls   certfile: /etc/garden-agent/certs/server.crt
+#tls   keyfile: /etc/garden-agent/certs/server.key
+#tls   cafile: /etc/garden-agent/certs/ca.crt
+#tls   verify_client: optional      # changes need a certificate, health checks do not
+#tls ctl:
+#tls   cacert: /etc/garden-agent/certs/ca.crt
+#tls   certfile: /etc/garden-agent/certs/client.crt
+#tls   keyfile: /etc/garden-agent/certs/client.key
 
 bootstrap:                          # read once, when the cluster is created; later: gardenctl edit-config
   dcs:
     synchronous_mode: quorum        # no acknowledged commit is lost; false: commits wait for nobody
     postgresql:
       use_pg_rewind: true
-      parameters: {max_connections: 200}
+      parameters:
+        max_connections: 200
+#tls         ssl: "on"
+#tls         ssl_cert_file: /etc/garden-agent/certs/server.crt
+#tls         ssl_key_file: /etc/garden-agent/certs/server.key
+      pg_hba:                       # not under postgresql below, where it would override edit-config
+      - local all all peer
+#tls       - hostnossl all,replication all all reject
+      - host all all 127.0.0.1/32 scram-sha-256                 # these two let the agent in
+      - host replication replicator 127.0.0.1/32 scram-sha-256
+      - host replication replicator 10.0.0.0/24 scram-sha-256   # CHANGE
+      - host all all 10.0.0.0/24 scram-sha-256                  # CHANGE
   initdb: [{encoding: UTF8}, {locale: C.UTF-8}, data-checksums]
 
 postgresql:
@@ -29,13 +51,15 @@ postgresql:
   bin_dir: /usr/lib/postgresql/15/bin         # RHEL: /usr/pgsql-15/bin
   pgpass: /var/lib/postgresql/.pgpass-garden
   authentication:
-    superuser: {username: postgres, password: CHANGE-ME-2}
-    replication: {username: replicator, password: CHANGE-ME-3}
-  pg_hba:
-  - local all all peer
-  - host all all 127.0.0.1/32 scram-sha-256                 # these two let the agent in
-  - host replication replicator 127.0.0.1/32 scram-sha-256
-  - host replication replicator 10.0.0.0/24 scram-sha-256   # CHANGE
-  - host all all 10.0.0.0/24 scram-sha-256                  # CHANGE
+    superuser:                      # pg_rewind uses it, too
+      username: postgres
+      password: CHANGE-ME-2
+#tls       sslmode: verify-full
+#tls       sslrootcert: /etc/garden-agent/certs/ca.crt
+    replication:
+      username: replicator
+      password: CHANGE-ME-3
+#tls       sslmode: verify-full
+#tls       sslrootcert: /etc/garden-agent/certs/ca.crt
   parameters:
     unix_socket_directories: /var/run/postgresql

@@ -30,8 +30,10 @@ const CONTAINERS: [&str; 5] = [
     "docs/how-to/gardenos-public-address.md",
     "docs/how-to/operate-gardenos.md",
 ];
-/// The page with a complete configuration.
+/// The page on installation.
 const INSTALL: &str = "docs/how-to/install.md";
+/// The configuration that this page starts from.
+const EXAMPLE: &str = "deploy/packaging/patroni.yml";
 /// Limit for all commands of one page.
 const PAGE_LIMIT: Duration = Duration::from_secs(600);
 
@@ -153,18 +155,16 @@ fn the_commands_of_the_how_to_pages_work() {
     });
 }
 
-/// A cluster starts with the complete configuration on the installation page.
+/// A cluster starts with the example configuration. `deploy/packaging/test-pages` tries it with TLS.
 #[test]
 fn the_configuration_of_the_install_page_starts_a_cluster() {
     story("install_page", async {
         let cluster = Builder::from_environment()?.prepare()?;
-        let blocks = page(INSTALL)?;
-        let file = blocks.iter().find(|block| block.language == "yaml");
-        let file = file.context("a configuration in the page")?;
+        let example = std::fs::read_to_string(root().join(EXAMPLE)).context(EXAMPLE)?;
         cluster.start_etcd().await?;
         for member in cluster.members() {
-            let mut yaml: Value = serde_norway::from_str(&file.text).context("the page's YAML")?;
-            // Replace what must differ on a single machine. Everything else is as on the page.
+            let mut yaml: Value = serde_norway::from_str(&example).context(EXAMPLE)?;
+            // Replace what must differ on a single machine. Everything else is as in the example.
             let own = std::fs::read_to_string(&member.config)?;
             let own: Value = serde_norway::from_str(&own)?;
             for place in [
