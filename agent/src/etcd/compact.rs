@@ -1,66 +1,39 @@
-//! Compacts etcd if nobody else does.
+//! Compacts an etcd that is about to fill up, if nobody else does.
 //!
-//! etcd keeps every revision of every key until it is compacted, and by default it does not do that by itself. After
-//! some months its database is full, it takes no writes any more, and no cluster that uses it can fail over.
-//!
-//! Each agent notes etcd's revision once an hour. If a leader can still read the revision of two days ago, nobody
-//! compacts etcd, and the leader removes all revisions that are older than a day.
+//! etcd keeps every revision of every key until it is compacted, and by default it does not do that by itself. Once its
+//! database is full, no cluster that uses it can fail over. But compaction removes the history of all keys, also those of
+//! other applications. So it is the last resort: the leader removes the older half of the history only when the database
+//! has reached three quarters of its quota and the oldest revision has not moved for two hours.
 
 use super::endpoints::Endpoints;
 use super::error::Fault;
 use super::keeper::Shared;
-use super::survey::{is_kept, revision};
+use super::survey::{EtcdStatus, NoStatus, REVISIONS_MAX, is_kept, revision, status};
 use crate::clock;
 use etcd_client::Client;
 use proto::core::decision::LeaseGoal;
 use proto::lease::ATTEMPT_LIMIT;
 use proto::time::MonoTime;
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-/// How often each agent looks.
-const LOOK_EVERY: Duration = Duration::from_secs(3600);
+/// How often the leader checks.
+const CHECK_EVERY: Duration = Duration::from_secs(3600);
 
-/// If etcd still has a revision of this age, nobody compacts it.
-const NEGLECTED: Duration = Duration::from_secs(48 * 3600);
-
-/// Younger revisions are kept.
-const KEPT: Duration = Duration::from_secs(24 * 3600);
+/// etcd's automatic compaction runs at least once an hour, however long its retention is.
+const NEGLECTED: Duration = Duration::from_secs(2 * 3600);
 
 /// Limit for each request.
 const LIMIT: Duration = Duration::from_secs(5);
-
-/// The newest revision at each look, with the time; the oldest look comes first.
-#[derive(Default)]
-struct History(VecDeque<(MonoTime, i64)>);
-
-impl History {
-    fn note(&mut self, now: MonoTime, revision: i64) {
-        // Keep one entry that is old enough, and drop the ones before it.
-        while self
-            .0
-            .get(1)
-            .is_some_and(|(at, _)| now.since(*at) >= NEGLECTED)
-        {
-            self.0.pop_front();
-        }
-        self.0.push_back((now, revision));
-    }
-
-    /// The newest revision of at least this age.
-    fn older_than(&self, now: MonoTime, age: Duration) -> Option<i64> {
-        let old = self.0.iter().rev().find(|(at, _)| now.since(*at) >= age);
-        old.map(|(_, revision)| *revision)
-    }
-}
 
 /// The task that compacts etcd.
 pub(super) struct Compactor {
     endpoints: Arc<Endpoints>,
     shared: Arc<Shared>,
-    history: History,
+    /// The oldest revision of a nearly full etcd, and since when it has been the oldest. What is removed is never
+    /// derived from it, so it does no harm after etcd was replaced.
+    oldest: Option<(i64, MonoTime)>,
 }
 
 impl Compactor {
@@ -68,49 +41,94 @@ impl Compactor {
         Self {
             endpoints,
             shared,
-            history: History::default(),
+            oldest: None,
         }
     }
 
     /// Works until it is cancelled.
     pub(super) async fn run(mut self, cancel: CancellationToken) {
+        let mut warned = false;
         loop {
-            let leads = !matches!(self.shared.goal(), LeaseGoal::Session { .. });
-            if let Err(fault) = self.look(clock::now(), leads).await {
-                tracing::debug!(
-                    error = fault.text(),
-                    "etcd's old revisions could not be looked at"
-                );
-            }
             tokio::select! {
                 () = cancel.cancelled() => return,
-                () = tokio::time::sleep(LOOK_EVERY) => {}
+                () = tokio::time::sleep(CHECK_EVERY) => {}
+            }
+            if matches!(self.shared.goal(), LeaseGoal::Session { .. }) {
+                continue;
+            }
+            let url = self.endpoints.current().to_string();
+            let status = status(&self.endpoints, &[url]).await;
+            match self.check(clock::now(), status).await {
+                Ok(()) => warned = false,
+                Err(Fault::Denied(why)) if !warned => {
+                    tracing::warn!(
+                        "etcd may fill up, and this agent cannot compact it ({why}): start etcd with \
+                         --auto-compaction-retention=1h"
+                    );
+                    warned = true;
+                }
+                // An etcd that does not answer is reported by the watch.
+                Err(fault) => tracing::debug!(error = fault.text(), "etcd was not compacted"),
             }
         }
     }
 
-    /// Looks once, and compacts etcd if that is necessary.
-    async fn look(&mut self, now: MonoTime, leads: bool) -> Result<(), Fault> {
-        self.history
-            .note(now, revision(&self.endpoints, LIMIT).await?);
-        let neglected = self.history.older_than(now, NEGLECTED);
-        let old = self.history.older_than(now, KEPT);
-        let (Some(neglected), Some(old), true) = (neglected, old, leads) else {
-            return Ok(());
+    /// Compacts etcd if that is necessary. [`Fault::Denied`] if it may be necessary and our user lacks a permission.
+    async fn check(
+        &mut self,
+        now: MonoTime,
+        status: Result<EtcdStatus, NoStatus>,
+    ) -> Result<(), Fault> {
+        let size_known = match status {
+            Ok(status) if status.used_bytes < status.quota() / 4 * 3 => {
+                self.oldest = None;
+                return Ok(());
+            }
+            Ok(_) => true,
+            Err(NoStatus::Denied) => false,
+            Err(NoStatus::Silent(why)) => return Err(Fault::Away(why)),
         };
-        if !is_kept(&self.endpoints, neglected, LIMIT).await? {
+        let newest = revision(&self.endpoints, LIMIT).await?;
+        let oldest = self.oldest_revision(newest).await?;
+        let known = self.oldest.filter(|(known, _)| *known == oldest);
+        let (_, since) = *self.oldest.insert(known.unwrap_or((oldest, now)));
+        let middle = oldest + (newest - oldest) / 2;
+        if now.since(since) < NEGLECTED || middle == oldest {
             return Ok(());
         }
-        let compact = |mut client: Client| async move { client.compact(old, None).await };
+        match size_known {
+            true => self.compact(middle).await,
+            false if newest - oldest < REVISIONS_MAX => Ok(()),
+            false => Err(Fault::Denied(String::from(
+                "its user may not see the size of the database",
+            ))),
+        }
+    }
+
+    /// Finds it by bisection, because etcd has no request for it.
+    async fn oldest_revision(&self, newest: i64) -> Result<i64, Fault> {
+        let (mut low, mut high) = (1, newest);
+        while low < high {
+            let middle = low + (high - low) / 2;
+            match is_kept(&self.endpoints, middle, LIMIT).await? {
+                true => high = middle,
+                false => low = middle + 1,
+            }
+        }
+        Ok(low)
+    }
+
+    async fn compact(&self, before: i64) -> Result<(), Fault> {
+        let compact = |mut client: Client| async move { client.compact(before, None).await };
         match self.endpoints.repeat(LIMIT, ATTEMPT_LIMIT, compact).await {
             Ok(_) => {
-                tracing::info!(
-                    "nobody compacts etcd, which would fill up: removed all revisions before {old}, which are older than a \
-                     day (garden.compact_etcd: false switches this off)"
+                tracing::warn!(
+                    "nobody compacts etcd, which would fill up: removed the revisions before {before} of all keys. Start \
+                     etcd with --auto-compaction-retention=1h (garden.compact_etcd: false switches this off)"
                 );
                 Ok(())
             }
-            // Our first attempt worked but its answer was lost, or another cluster's leader was faster.
+            // Our first attempt worked but its response was lost, or another cluster's leader was faster.
             Err(Fault::Compacted) => Ok(()),
             Err(fault) => Err(fault),
         }
@@ -128,18 +146,6 @@ mod tests {
         MonoTime(hours * 3600 * 1_000_000_000)
     }
 
-    #[test]
-    fn history_reaches_two_days_back_and_no_further() {
-        let mut history = History::default();
-        for hour in 0..100 {
-            history.note(at(hour), i64::try_from(hour).expect("small"));
-        }
-        assert_eq!(history.older_than(at(99), NEGLECTED), Some(51));
-        assert_eq!(history.older_than(at(99), KEPT), Some(75));
-        assert_eq!(history.0.len(), 49);
-        assert_eq!(History::default().older_than(at(99), KEPT), None);
-    }
-
     /// An etcd server that is stopped when the test ends.
     struct Server(Child, std::path::PathBuf);
 
@@ -151,8 +157,8 @@ mod tests {
         }
     }
 
-    #[tokio::test]
-    async fn a_leader_compacts_an_etcd_that_nobody_else_compacts() {
+    /// An etcd at revision 101.
+    async fn start() -> (Server, Compactor) {
         let (client, peer) = ("http://127.0.0.1:25301", "http://127.0.0.1:25302");
         let dir = std::env::temp_dir().join(format!("garden-compact-{}", std::process::id()));
         let program = std::env::var("GARDEN_ETCD_BIN").unwrap_or_else(|_| String::from("etcd"));
@@ -172,7 +178,7 @@ mod tests {
         ]);
         command.args(["--initial-cluster", &format!("default={peer}")]);
         command.stdout(Stdio::null()).stderr(Stdio::null());
-        let _server = Server(command.spawn().expect("start etcd"), dir);
+        let server = Server(command.spawn().expect("start etcd"), dir);
         let config = EtcdConfig {
             endpoints: vec![client.to_owned()],
             ..EtcdConfig::default()
@@ -184,36 +190,45 @@ mod tests {
             client.get("/k", None).await
         };
         let limit = Duration::from_secs(20);
-        let shared = Arc::new(Shared::new(Duration::ZERO));
-        let mut compactor = Compactor::new(endpoints.clone(), shared);
-        let mut revisions = Vec::new();
-        for (hour, leads) in [(0, true), (24, true), (48, false), (49, true)] {
-            endpoints
-                .repeat(limit, ATTEMPT_LIMIT, put)
-                .await
-                .expect("etcd answers");
-            revisions.push(revision(&endpoints, limit).await.expect("etcd answers"));
-            let first = revisions[0];
-            assert!(
-                is_kept(&endpoints, first, limit)
-                    .await
-                    .expect("etcd answers"),
-                "{hour}"
-            );
-            compactor.look(at(hour), leads).await.expect("etcd answers");
+        while revision(&endpoints, limit).await.expect("etcd answers") < 101 {
+            let done = endpoints.repeat(limit, limit, put).await;
+            done.expect("etcd answers");
         }
-        let kept = [
-            is_kept(&endpoints, revisions[0], limit)
-                .await
-                .expect("etcd answers"),
-            is_kept(&endpoints, revisions[1], limit)
-                .await
-                .expect("etcd answers"),
+        let shared = Arc::new(Shared::new(Duration::ZERO));
+        (server, Compactor::new(endpoints, shared))
+    }
+
+    #[tokio::test]
+    async fn only_an_etcd_that_is_nearly_full_and_that_nobody_compacts_is_compacted() {
+        let (_server, mut compactor) = start().await;
+        let url = compactor.endpoints.current().to_string();
+        let roomy = status(&compactor.endpoints, &[url])
+            .await
+            .expect("a status");
+        let tight = EtcdStatus {
+            quota_bytes: Some(roomy.used_bytes),
+            ..roomy.clone()
+        };
+        // The hour, the status, a compaction by etcd's owner before the check, and the oldest revision after it.
+        let course = [
+            (0, Ok(&roomy), None, 1),
+            (500, Ok(&roomy), None, 1),
+            (501, Err(NoStatus::Denied), None, 1),
+            (600, Err(NoStatus::Denied), None, 1),
+            (601, Ok(&tight), Some(11), 11),
+            (603, Ok(&tight), Some(21), 21),
+            (604, Ok(&tight), None, 21),
+            (605, Ok(&tight), None, 61),
+            (606, Ok(&tight), None, 61),
         ];
-        assert_eq!(
-            kept,
-            [false, true],
-            "all revisions of the last day are left"
-        );
+        for (hour, status, by_owner, expected) in course {
+            if let Some(before) = by_owner {
+                compactor.compact(before).await.expect("compacted");
+            }
+            let checked = compactor.check(at(hour), status.cloned()).await;
+            assert_eq!(checked, Ok(()), "hour {hour}");
+            let oldest = compactor.oldest_revision(101).await;
+            assert_eq!(oldest, Ok(expected), "hour {hour}");
+        }
     }
 }

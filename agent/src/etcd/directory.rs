@@ -139,6 +139,11 @@ impl Directory {
         }
     }
 
+    /// Whether a proxy may be between us and etcd. The only configured address may be one, too.
+    pub(crate) fn may_be_proxy(&self) -> bool {
+        self.use_proxies || self.configured().len() == 1
+    }
+
     /// The number of the current list, and the list itself unless the caller knows it already (`known`).
     pub(crate) fn urls(&self, known: u64) -> (u64, Option<Vec<Arc<str>>>) {
         let list = self.list();

@@ -172,7 +172,8 @@ impl Endpoints {
         }
     }
 
-    async fn client(&self, url: &Arc<str>) -> Result<Client, Fault> {
+    /// The connection to this endpoint; a new one if there is none.
+    pub(super) async fn client(&self, url: &Arc<str>) -> Result<Client, Fault> {
         let known = self.with_slot(url, |slot| {
             slot.used_at = clock::now();
             (slot.client.clone(), slot.finding.clone())
@@ -182,7 +183,7 @@ impl Endpoints {
             return Ok(client);
         }
         let Directory { tls, login, .. } = &*self.directory;
-        let by_proxy = self.directory.use_proxies || self.directory.configured().len() == 1;
+        let by_proxy = self.directory.may_be_proxy();
         let client = connect::client(url, by_proxy, tls.as_ref(), login, &finding).await?;
         self.with_slot(url, |slot| slot.client = Some(client.clone()));
         Ok(client)

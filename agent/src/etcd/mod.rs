@@ -46,7 +46,7 @@ mod watch;
 
 pub use error::EtcdError;
 pub use keeper::Keeper;
-pub use survey::{EtcdMember, EtcdStatus};
+pub use survey::{EtcdMember, EtcdStatus, NoStatus, REVISIONS_MAX};
 
 use crate::http::Stream;
 use compact::Compactor;

@@ -8,6 +8,21 @@ use proto::lease::ATTEMPT_LIMIT;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// More old revisions than anybody needs.
+pub const REVISIONS_MAX: i64 = 100_000;
+
+/// The default of etcd's `--quota-backend-bytes`.
+const DEFAULT_QUOTA: u64 = 2 << 30;
+
+/// Why the state of a server is unknown.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum NoStatus {
+    /// The server runs, but shows its state only to root, as some releases of etcd do.
+    Denied,
+    /// The server does not answer, with the reason.
+    Silent(String),
+}
+
 /// A server of etcd.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EtcdMember {
@@ -15,8 +30,8 @@ pub struct EtcdMember {
     pub name: String,
     /// Where it serves clients.
     pub urls: Vec<String>,
-    /// Its state, or why it does not answer.
-    pub status: Result<EtcdStatus, String>,
+    /// Its state, or why that is unknown.
+    pub status: Result<EtcdStatus, NoStatus>,
 }
 
 /// The state of a server.
@@ -28,6 +43,8 @@ pub struct EtcdStatus {
     pub size_bytes: u64,
     /// The part of it that contains data. Defragmenting gives the rest back.
     pub used_bytes: u64,
+    /// The size at which it takes no more writes. etcd reports it from release 3.6 on.
+    pub quota_bytes: Option<u64>,
     /// Whether it is etcd's leader.
     pub leads: bool,
     /// How far it has applied etcd's raft log.
@@ -37,6 +54,11 @@ pub struct EtcdStatus {
 }
 
 impl EtcdStatus {
+    /// The quota in bytes; etcd's default if the server does not report it.
+    pub fn quota(&self) -> u64 {
+        self.quota_bytes.unwrap_or(DEFAULT_QUOTA)
+    }
+
     /// Whether etcd takes no writes for lack of space. Each server knows the alarms of all.
     pub fn is_full(&self) -> bool {
         self.alarms.iter().any(|alarm| alarm.contains("NOSPACE"))
@@ -97,7 +119,7 @@ impl Etcd {
 }
 
 /// Asks a server for its state, at the first of its addresses that answers.
-async fn status(endpoints: &Endpoints, urls: &[String]) -> Result<EtcdStatus, String> {
+pub(super) async fn status(endpoints: &Endpoints, urls: &[String]) -> Result<EtcdStatus, NoStatus> {
     let ask = |mut client: Client| async move { client.status().await };
     let mut why = String::from("it has no address for clients");
     for url in urls {
@@ -110,15 +132,17 @@ async fn status(endpoints: &Endpoints, urls: &[String]) -> Result<EtcdStatus, St
                     version: status.version().to_owned(),
                     size_bytes: bytes(status.db_size()),
                     used_bytes: bytes(status.raft_used_db_size()),
+                    quota_bytes: Some(bytes(status.db_size_quota())).filter(|quota| *quota > 0),
                     leads: status.leader() == me,
                     applied: status.raft_applied_index(),
                     alarms: status.errors().to_vec(),
                 });
             }
+            Err(Fault::Denied(_)) => return Err(NoStatus::Denied),
             Err(fault) => why = fault.text(),
         }
     }
-    Err(why)
+    Err(NoStatus::Silent(why))
 }
 
 /// etcd's current revision.

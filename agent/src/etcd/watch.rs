@@ -17,12 +17,13 @@ use super::store;
 use super::view::{Change, View};
 use crate::alarm::Alarm;
 use crate::clock;
-use etcd_client::{Client, ResponseHeader, WatchOptions, WatchResponse, WatchStream};
+use etcd_client::{Client, GetOptions, ResponseHeader, WatchOptions, WatchResponse, WatchStream};
 use proto::dcs::{Keyspace, Snapshot};
 use proto::ids::Revision;
 use proto::lease::ATTEMPT_LIMIT;
 use proto::lease::patience::spread;
 use proto::lease::watch::{Listing, Verdict};
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
@@ -36,6 +37,10 @@ const LIST_PAUSE: Duration = Duration::from_millis(200);
 
 /// Pause after the list of etcd's servers could not be read for the first time.
 const DISCOVER_AGAIN: Duration = Duration::from_secs(5);
+
+/// Behind a proxy, a small read at this interval comes before the connection is silent for long enough to be pinged.
+/// `etcd grpc-proxy` 3.4 closes a connection after three pings without a response in between.
+const READ_BEHIND_PROXY_EVERY: Duration = Duration::from_secs(14);
 
 /// The task that watches.
 #[derive(Clone)]
@@ -123,7 +128,26 @@ impl Watcher {
         };
         self.view.list(snapshot, listing == Listing::Current);
         self.outbox.send(EtcdEvent::Alive);
-        self.follow(stream, &url).await
+        tokio::select! {
+            lost = self.follow(stream, &url) => lost,
+            never = self.keep_busy(&url) => match never {},
+        }
+    }
+
+    /// See [`READ_BEHIND_PROXY_EVERY`]. The result does not matter: the checks decide whether the watch works.
+    async fn keep_busy(&self, url: &Arc<str>) -> Infallible {
+        let directory = &self.endpoints.directory;
+        // The connection of the watch, even if requests get a new one later.
+        let client = self.endpoints.client(url).await.ok();
+        let Some(mut client) = client.filter(|_| directory.may_be_proxy()) else {
+            return std::future::pending().await;
+        };
+        loop {
+            tokio::time::sleep(READ_BEHIND_PROXY_EVERY).await;
+            let options = GetOptions::new().with_serializable().with_count_only();
+            let read = client.get(directory.probe_key.as_str(), Some(options));
+            let _ = tokio::time::timeout(READ_BEHIND_PROXY_EVERY, read).await;
+        }
     }
 
     /// The first read. Reports if no endpoint answers, or if the endpoints belong to another cluster.

@@ -1,21 +1,15 @@
 //! etcd itself: its servers, its space, and its history.
 
+use super::Patient;
 use super::checks::Notes;
-use super::{Level, Patient};
 use crate::ctl::cluster::Cluster;
-use crate::etcd::{EtcdMember, EtcdStatus};
+use crate::etcd::{EtcdMember, EtcdStatus, NoStatus, REVISIONS_MAX};
 use proto::cluster_table::megabytes;
 use proto::ids::Revision;
 use std::time::Duration;
 
-/// More old revisions than anybody needs.
-const REVISIONS_MAX: i64 = 100_000;
-
 /// How long etcd has to answer all questions.
 const LIMIT: Duration = Duration::from_secs(3);
-
-/// The space that etcd takes unless it is told otherwise (`--quota-backend-bytes`). It does not tell what it was told.
-const DEFAULT_QUOTA: u64 = 2 << 30;
 
 /// What etcd says about itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -62,17 +56,37 @@ pub fn etcd(patient: &Patient<'_>, notes: &mut Notes) {
         servers,
         keeps_history,
     } = &patient.store;
+    report(
+        servers,
+        *keeps_history,
+        patient.cluster.view.revision,
+        notes,
+    );
+}
+
+fn report(servers: &[EtcdMember], keeps_history: bool, revision: Revision, notes: &mut Notes) {
+    const CHECK: &str = "etcd";
     let answering = servers
         .iter()
-        .filter(|server| server.status.is_ok())
+        .filter(|server| !matches!(server.status, Err(NoStatus::Silent(_))))
         .count();
     for server in servers {
         match &server.status {
-            Err(why) => notes.warn(CHECK, silent(server, why, answering, servers.len())),
-            Ok(status) => space(server, status, patient.cluster.view.revision, notes),
+            Err(NoStatus::Silent(why)) => {
+                notes.warn(CHECK, silent(server, why, answering, servers.len()));
+            }
+            Err(NoStatus::Denied) => {}
+            Ok(status) => space(server, status, revision, notes),
         }
     }
-    history(servers, *keeps_history, notes);
+    history(servers, keeps_history, notes);
+    if servers.iter().any(is_denied) {
+        notes.else_ok(
+            CHECK,
+            "all its servers answer. This user may not see their status, so check their space as root with `etcdctl \
+             endpoint status`",
+        );
+    }
     notes.else_ok(CHECK, "all its servers answer and have space");
 }
 
@@ -81,17 +95,24 @@ fn history(servers: &[EtcdMember], keeps_history: bool, notes: &mut Notes) {
     let statuses = servers
         .iter()
         .filter_map(|server| server.status.as_ref().ok());
-    let used = statuses.map(|status| status.used_bytes).max().unwrap_or(0);
-    if keeps_history && used > DEFAULT_QUOTA / 4 {
+    let large = statuses.filter(|status| status.used_bytes > status.quota() / 4);
+    let what = match large.map(|status| status.used_bytes).max() {
+        Some(used) => format!("it holds {} MB with many old revisions", megabytes(used)),
+        None if servers.iter().any(is_denied) => format!(
+            "it keeps more than {REVISIONS_MAX} old revisions, this user may not see its size"
+        ),
+        None => return,
+    };
+    if keeps_history {
         notes.warn(
             "etcd",
-            format!(
-                "it holds {} MB, most of them old revisions, and may fill up: start it with \
-                 --auto-compaction-retention=1h",
-                megabytes(used)
-            ),
+            format!("{what}, and it may fill up: start it with --auto-compaction-retention=1h"),
         );
     }
+}
+
+fn is_denied(server: &EtcdMember) -> bool {
+    server.status == Err(NoStatus::Denied)
 }
 
 fn name(server: &EtcdMember) -> String {
@@ -131,27 +152,30 @@ fn space(server: &EtcdMember, status: &EtcdStatus, revision: Revision, notes: &m
         );
     }
     // From three quarters on.
-    if status.size_bytes > DEFAULT_QUOTA / 4 * 3 {
+    if status.size_bytes > status.quota() / 4 * 3 {
         let what = if status.used_bytes < status.size_bytes / 2 {
             "`etcdctl defrag` gives most of it back"
         } else {
             "`etcdctl compact` and `defrag` make room"
         };
-        notes.add(
+        let quota = megabytes(status.quota());
+        let takes = match status.quota_bytes {
+            Some(_) => "takes",
+            None => "by default takes",
+        };
+        notes.warn(
             CHECK,
-            Level::Warn,
-            format!(
-                "server {name} needs {size} MB, and by default takes no more than 2048 MB: {what}"
-            ),
+            format!("server {name} needs {size} MB, and {takes} no more than {quota} MB: {what}"),
         );
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use super::super::Level;
     use super::*;
 
-    fn server(status: Result<EtcdStatus, String>) -> EtcdMember {
+    fn server(status: Result<EtcdStatus, NoStatus>) -> EtcdMember {
         EtcdMember {
             name: String::from("e1"),
             urls: vec![String::from("http://h:2379")],
@@ -164,6 +188,7 @@ mod tests {
             version: String::from("3.5.1"),
             size_bytes: size_mb << 20,
             used_bytes: size_mb << 20,
+            quota_bytes: None,
             leads: true,
             applied: 1,
             alarms: Some(alarm.to_owned())
@@ -203,8 +228,31 @@ mod tests {
     }
 
     #[test]
+    fn a_server_that_refuses_its_status_is_not_called_silent() {
+        let servers = [server(Err(NoStatus::Denied))];
+        for (keeps_history, level) in [(false, Level::Ok), (true, Level::Warn)] {
+            let mut notes = Notes::default();
+            report(&servers, keeps_history, Revision(7), &mut notes);
+            assert_eq!(notes.levels(), [level]);
+        }
+    }
+
+    #[test]
+    fn the_quota_that_a_server_reports_replaces_the_default() {
+        for (size, quota_mb, level) in [(1600, 8192, Level::Ok), (90, 100, Level::Warn)] {
+            let status = EtcdStatus {
+                quota_bytes: Some(quota_mb << 20),
+                ..status(size, "")
+            };
+            let mut notes = Notes::default();
+            report(&[server(Ok(status))], false, Revision(7), &mut notes);
+            assert_eq!(notes.levels(), [level], "{size} of {quota_mb} MB");
+        }
+    }
+
+    #[test]
     fn a_lost_server_says_how_many_more_may_be_lost() {
-        let lost = server(Err(String::from("connection refused")));
+        let lost = server(Err(NoStatus::Silent(String::from("connection refused"))));
         assert!(silent(&lost, "x", 2, 3).contains("If one more is lost"));
         assert!(silent(&lost, "x", 4, 5).contains("The others are enough"));
     }

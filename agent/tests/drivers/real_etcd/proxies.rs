@@ -7,6 +7,8 @@ use proto::config::Timing;
 use proto::core::decision::LeaseGoal;
 use proto::dcs::txn::TxnOutcome;
 use proto::dcs::{Key, Op, Txn};
+use proto::ids::Revision;
+use proto::lease::reading::{Milestone, Reading};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 use support::etcd::{Cluster, PATIENCE, config, free_port, keyspace, wait_for};
@@ -95,6 +97,41 @@ async fn a_leader_behind_grpc_proxy_keeps_its_lease() {
     }
     assert_eq!(etcd.keeper().session_id(), id, "the session was never lost");
     ticker.abort();
+}
+
+/// In a quiet cluster the leader's readings confirm the watch, so its connection carries nothing else.
+#[tokio::test]
+async fn grpc_proxy_leaves_an_idle_watch_open() {
+    /// The proxy of etcd 3.4 closes a connection at the fourth ping, which would come after 64 s.
+    const IDLE: Duration = Duration::from_secs(72);
+    let cluster = Cluster::start(1).await;
+    let proxy = Proxy::start(&cluster.servers[0].url());
+    let behind = EtcdConfig {
+        use_proxies: true,
+        ..config([proxy.url.clone()])
+    };
+    let (etcd, mut events) = Etcd::connect(&behind, keyspace(), Timing::default()).expect("fine");
+    let snapshot = |event: &EtcdEvent| match event {
+        EtcdEvent::Snapshot(snapshot) => Some(snapshot.clone()),
+        _ => None,
+    };
+    let empty = wait_for(&mut events, "snapshot", snapshot).await;
+    let end = clock::now() + IDLE;
+    while clock::now() < end {
+        etcd.heard(Some(Reading {
+            cluster_id: empty.cluster_id,
+            revision: empty.revision,
+            milestone: Milestone {
+                newest: Revision(0),
+                keys: 0,
+            },
+            sent_at: clock::now(),
+        }));
+        while let Ok(event) = events.try_recv() {
+            assert!(!matches!(event, EtcdEvent::Gap), "the watch was closed");
+        }
+        tokio::time::sleep(Duration::from_millis(400)).await;
+    }
 }
 
 /// A server that answers every client with these bytes.
