@@ -230,6 +230,14 @@ impl Peers {
             Box::pin(async move {
                 let url = sibling_url(&api_url, "garden/heartbeats").map_err(no_line)?;
                 let opened = client.upgrade(&url, HEARTBEATS, DIAL_LIMIT).await;
+                if let Err(HttpError::NotUpgraded(StatusCode::FORBIDDEN)) = opened {
+                    // A proxy such as Envoy refuses the upgrade alone. Without one, an agent that admits us answers 426.
+                    let plain = client.request(Method::GET, &url, None, DIAL_LIMIT).await;
+                    if plain.is_ok_and(|plain| plain.status == StatusCode::UPGRADE_REQUIRED) {
+                        let why = "a proxy in front of its REST API refuses to upgrade the connection (403)";
+                        return Err(NoLine::Failed(String::from(why)));
+                    }
+                }
                 opened.map_err(no_line)
             })
         })

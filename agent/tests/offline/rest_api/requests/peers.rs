@@ -253,3 +253,32 @@ async fn the_grant_of_an_older_member_counts_only_if_its_status_has_the_right_na
         assert_eq!(verdict.accepted, counts, "{verdict:?}");
     }
 }
+
+/// Envoy answers 403 to an `Upgrade` that it is not configured for, and passes other requests on.
+#[tokio::test]
+async fn only_a_403_of_the_member_itself_counts_as_refused_credentials() {
+    use garden_agent::heartbeats::NoLine;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    for (without_upgrade, refused) in [(426, false), (403, true)] {
+        let listener = TcpListener::bind(("127.0.0.1", 0)).await.expect("bind");
+        let url = format!("http://{}/patroni", listener.local_addr().expect("bound"));
+        tokio::spawn(async move {
+            while let Ok((mut stream, _)) = listener.accept().await {
+                let mut request = [0; 2048];
+                let length = stream.read(&mut request).await.unwrap_or(0);
+                let request = String::from_utf8_lossy(&request[..length]).to_lowercase();
+                let upgrades = request.contains("\r\nupgrade:");
+                let status = if upgrades { 403 } else { without_upgrade };
+                let response = format!("HTTP/1.1 {status} X\r\ncontent-length: 0\r\n\r\n");
+                let _ = stream.write_all(response.as_bytes()).await;
+            }
+        });
+        let dial = Peers::new(&config(|_| ()).ctl).expect("client").dial();
+        let failure = dial(url).await.err().expect("no connection");
+        assert_eq!(
+            matches!(failure, NoLine::Refused(_)),
+            refused,
+            "{failure:?}"
+        );
+    }
+}
