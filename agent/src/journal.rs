@@ -2,14 +2,15 @@
 //! decided again. Bounded, one JSON line an entry, beside the data directory.
 //!
 //! Writing never delays a decision: a separate thread writes, and when it falls behind, entries are
-//! left out and counted. The newest entries are kept in memory for the REST API.
+//! left out and counted. The newest entries are kept in memory for the REST API, and read from the
+//! files when the agent starts.
 
 use proto::config::Settings;
 use proto::core::{Decision, Memory, Observation};
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
 use std::fs::{File, OpenOptions, Permissions};
-use std::io::Write;
+use std::io::{BufRead, BufReader, Write};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
@@ -82,6 +83,24 @@ impl JournalReader {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Puts the newest entries of these files, the oldest file first, before those of this agent. Lines that cannot be
+    /// read are skipped: a crash may have cut one off.
+    fn restore(&self, files: &[PathBuf]) {
+        #[derive(Deserialize)]
+        struct Head {
+            shown: Shown,
+        }
+        let files = files.iter().filter_map(|path| File::open(path).ok());
+        let lines = files.flat_map(|file| BufReader::new(file).split(b'\n').map_while(Result::ok));
+        let heads = lines.filter_map(|line| serde_json::from_slice::<Head>(&line).ok());
+        let earlier: Vec<Shown> = heads.map(|head| head.shown).collect();
+        let mut entries = self.entries();
+        let room = SHOWN_MAX.saturating_sub(entries.len());
+        for shown in earlier.into_iter().rev().take(room) {
+            entries.push_front(shown);
+        }
+    }
+
     /// The newest `limit` entries as JSON lines, oldest first.
     pub fn lines(&self, limit: usize) -> String {
         let entries = self.entries();
@@ -120,16 +139,27 @@ pub fn path(data_dir: &Path) -> PathBuf {
     PathBuf::from(name).join("journal.jsonl")
 }
 
+/// The file that was put aside.
+fn older(path: &Path) -> PathBuf {
+    path.with_extension("jsonl.1")
+}
+
 impl Journal {
     /// Opens the journal beside `data_dir`. Where that is not possible, entries are kept in memory
     /// only, and one line says so.
     pub fn open(data_dir: &Path, member: &str) -> Self {
-        let path = path(data_dir);
+        let (path, reader) = (path(data_dir), JournalReader::default());
         let writer = match FileWriter::open(&path) {
             Ok(file) => {
                 let (sender, receiver) = sync_channel(WAITING_MAX);
                 let thread = std::thread::Builder::new().name(String::from("journal"));
-                match thread.spawn(move || file.run(&receiver)) {
+                let (reader, files) = (reader.clone(), [older(&path), path.clone()]);
+                // In the thread, because a leader's new agent must start before the lease ends.
+                let work = move || {
+                    reader.restore(&files);
+                    file.run(&receiver);
+                };
+                match thread.spawn(work) {
                     Ok(_) => Some(sender),
                     Err(err) => {
                         tracing::warn!("cannot write the journal: {err}");
@@ -144,7 +174,7 @@ impl Journal {
         };
         Self {
             member: member.to_owned(),
-            reader: JournalReader::default(),
+            reader,
             writer,
             seq: 0,
             left_out: 0,
@@ -249,7 +279,7 @@ impl FileWriter {
         let mut line = serde_json::to_vec(entry)?;
         line.push(b'\n');
         if self.size > FILE_BYTES_MAX {
-            std::fs::rename(&self.path, self.path.with_extension("jsonl.1"))?;
+            std::fs::rename(&self.path, older(&self.path))?;
             *self = Self::open(&self.path)?;
         }
         self.file.write_all(&line)?;
@@ -266,7 +296,12 @@ pub enum Replayed {
         /// The rule and its sentence.
         reason: String,
     },
-    /// Another one.
+    /// The same rule, with other details. That is usual for an entry of another version.
+    SameRule {
+        /// The rule, its sentence, and the actions if they have other names now.
+        reason: String,
+    },
+    /// Another rule.
     Differs {
         /// As recorded.
         recorded: String,
@@ -282,6 +317,18 @@ pub enum Replayed {
     },
 }
 
+fn same_rule(recorded: &Decision, now: &Decision) -> String {
+    let names = |decision: &Decision| {
+        let names: Vec<String> = decision.actions.iter().map(action_name).collect();
+        names.join(", ")
+    };
+    let reason = format!("{}: {}", now.reason.rule(), now.reason);
+    match (names(recorded), names(now)) {
+        (recorded, now) if recorded == now => reason,
+        (recorded, now) => format!("{reason} (actions recorded: [{recorded}], now: [{now}])"),
+    }
+}
+
 /// Decides every entry of a journal again.
 pub fn replay(text: &str) -> Vec<Replayed> {
     let one = |(index, line): (usize, &str)| match serde_json::from_str::<Entry>(line) {
@@ -295,6 +342,10 @@ pub fn replay(text: &str) -> Vec<Replayed> {
                 let rule = now.reason.rule();
                 Replayed::Same {
                     reason: format!("{rule}: {}", now.reason),
+                }
+            } else if now.reason.rule() == entry.decision.reason.rule() {
+                Replayed::SameRule {
+                    reason: same_rule(&entry.decision, &now),
                 }
             } else {
                 Replayed::Differs {
@@ -314,6 +365,60 @@ pub fn replay(text: &str) -> Vec<Replayed> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use proto::core::Action;
+
+    #[test]
+    fn a_new_agent_shows_the_entries_of_the_one_before() {
+        let dir = std::env::temp_dir().join(format!("garden-restore-{}", std::process::id()));
+        let path = path(&dir.join("data"));
+        std::fs::create_dir_all(path.parent().expect("a parent")).expect("a directory");
+        let line = |seq: usize| {
+            let shown =
+                r#""wall_ms":1,"mono_ns":1,"member":"a","rule":"r","reason":"x","actions":[]"#;
+            format!("{{\"shown\":{{\"seq\":{seq},{shown}}},\"observation\":7}}\n")
+        };
+        let old: String = (1..=SHOWN_MAX).map(line).collect();
+        std::fs::write(older(&path), old).expect("written");
+        std::fs::write(&path, line(SHOWN_MAX + 1) + "{\"shown\":{\"se").expect("written");
+        let journal = Journal::open(&dir.join("data"), "a");
+        let (done, wait) = sync_channel(1);
+        let writer = journal.writer.as_ref().expect("a writer");
+        assert!(writer.send(ToWriter::Flush(done)).is_ok());
+        wait.recv().expect("flushed");
+        let shown: Vec<u64> = journal.reader.entries().iter().map(|e| e.seq).collect();
+        assert_eq!(shown, (2..=SHOWN_MAX as u64 + 1).collect::<Vec<_>>());
+        let _ = std::fs::remove_dir_all(dir);
+    }
+
+    #[test]
+    fn an_entry_with_the_same_rule_and_other_actions_takes_one_line() {
+        let corpus = concat!(
+            env!("CARGO_MANIFEST_DIR"),
+            "/../proto/tests/corpus/decision"
+        );
+        let file = std::fs::read_dir(corpus).expect("the corpus").next();
+        let text = std::fs::read(file.expect("a file").expect("a file").path()).expect("read");
+        let mut entry: serde_json::Value = serde_json::from_slice(&text).expect("JSON");
+        let observation = serde_json::from_value(entry["observation"].clone()).expect("facts");
+        let memory = serde_json::from_value(entry["memory"].clone()).expect("a memory");
+        let settings = serde_json::from_value(entry["settings"].clone()).expect("settings");
+        let (mut decision, _) = proto::core::decide(&observation, &memory, &settings);
+        decision.actions.push(Action::Answer {
+            wish: proto::core::decision::Wish::ScheduledRestart,
+            outcome: proto::core::decision::WishOutcome::Started,
+        });
+        entry["decision"] = serde_json::to_value(&decision).expect("JSON");
+        entry["shown"] = serde_json::json!({
+            "seq": 1, "wall_ms": 1, "mono_ns": 1, "member": "a", "rule": "r", "reason": "x", "actions": [],
+        });
+        let replayed = replay(&entry.to_string());
+        let [Replayed::SameRule { reason }] = replayed.as_slice() else {
+            panic!("{replayed:?}");
+        };
+        assert!(reason.starts_with(decision.reason.rule()), "{reason}");
+        assert!(reason.contains("Answer], now: ["), "{reason}");
+        assert_eq!(reason.lines().count(), 1);
+    }
 
     #[test]
     fn nobody_else_may_read_the_journal_also_when_an_earlier_version_made_it() {

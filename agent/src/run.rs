@@ -56,10 +56,12 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
             config,
             ignore_listen_port,
             print,
+            startable,
         } => {
             let options = validate::ValidateOptions {
                 ignore_listen_port,
                 print,
+                startable,
             };
             validated(config.as_deref(), options)
         }
@@ -196,6 +198,10 @@ fn replay(file: &PathBuf) -> ExitCode {
     for outcome in journal::replay(&text) {
         match outcome {
             Replayed::Same { reason } => println!("same     {reason}"),
+            Replayed::SameRule { reason } => {
+                same = false;
+                println!("DIFFERS in details, same rule: {reason}");
+            }
             Replayed::Differs { recorded, now } => {
                 same = false;
                 println!("DIFFERS\n  recorded: {recorded}\n  now: {now}");
