@@ -100,6 +100,10 @@ impl Member {
                 tracing::error!("{clash}");
             }
         }
+        // Only before the first contact with etcd; later the key may still show a restart that was cancelled.
+        if self.last_seen == proto::time::WallTime::default() {
+            self.inherit_scheduled_restart(&view);
+        }
         self.observation.dcs.view = Some(view);
         self.trust.snapshot(&mut self.observation.dcs, moment());
         let orders = self.holder.adopt(&mut self.observation, &self.settings.me);

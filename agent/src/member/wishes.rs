@@ -6,6 +6,7 @@ use crate::rest::{ReplyTo, RestRequest};
 use proto::core::seen::{
     FailsafeCaller, Job, Process, ReinitWish, RestartWish, ScheduledRestart, Sql,
 };
+use proto::dcs::ClusterView;
 use proto::rest::RestartBody;
 
 impl Member {
@@ -34,6 +35,32 @@ impl Member {
         }
     }
 
+    /// Takes over the restart that the agent before this one had scheduled. Its member key has it for `ttl` after its end.
+    pub(super) fn inherit_scheduled_restart(&mut self, view: &ClusterView) {
+        let key = view.member(&self.settings.me);
+        let stored = key.and_then(|key| key.scheduled_restart.as_ref()?.as_object());
+        let wishes = &mut self.observation.wishes;
+        let Some(mut fields) = stored
+            .filter(|_| wishes.scheduled_restart.is_none())
+            .cloned()
+        else {
+            return;
+        };
+        // With it, the rules drop the restart if PostgreSQL has been restarted meanwhile.
+        let started = fields.shift_remove("postmaster_start_time");
+        let started = started.and_then(|time| time.as_str().map(str::to_owned));
+        let body = RestartBody::parse(&fields, false, crate::clock::wall()).ok();
+        wishes.scheduled_restart = body.and_then(|body| scheduled(body, started));
+        match &wishes.scheduled_restart {
+            Some(restart) => {
+                tracing::info!("the restart at {} is still scheduled", restart.schedule)
+            }
+            None => tracing::warn!(
+                "a scheduled restart was dropped: its time passed while no agent was running"
+            ),
+        }
+    }
+
     fn busy(&self) -> Option<(u16, String)> {
         let job = self.observation.job.as_ref()?;
         // This job only waits until the standby has started. If that hangs, a restart must be possible.
@@ -44,20 +71,11 @@ impl Member {
     }
 
     fn restart(&mut self, body: RestartBody, reply: ReplyTo) {
-        if let Some((text, at)) = body.schedule {
+        if let Some(restart) = scheduled(body.clone(), self.postmaster_start_time()) {
             if self.observation.wishes.scheduled_restart.is_some() {
                 return respond(reply, (409, "Another restart is already scheduled".into()));
             }
-            self.observation.wishes.scheduled_restart = Some(ScheduledRestart {
-                schedule: text,
-                at,
-                postmaster_start_time: self.postmaster_start_time(),
-                role: body.role,
-                below_version: body.below_version,
-                timeout: body.timeout,
-                restart_pending: body.restart_pending,
-                raw: body.raw,
-            });
+            self.observation.wishes.scheduled_restart = Some(restart);
             return respond(reply, (202, "Restart scheduled".into()));
         }
         if let Some(busy) = self.busy() {
@@ -138,6 +156,21 @@ impl Member {
             respond(reply, kept.map_or_else(refused, |()| accepted));
         });
     }
+}
+
+/// `None` for a restart without a schedule.
+fn scheduled(body: RestartBody, postmaster_start_time: Option<String>) -> Option<ScheduledRestart> {
+    let (schedule, at) = body.schedule?;
+    Some(ScheduledRestart {
+        schedule,
+        at,
+        postmaster_start_time,
+        role: body.role,
+        below_version: body.below_version,
+        timeout: body.timeout,
+        restart_pending: body.restart_pending,
+        raw: body.raw,
+    })
 }
 
 /// Sends the answer. The client may have disconnected, which does not matter.
