@@ -19,6 +19,7 @@ pub mod guardian;
 pub mod heartbeats;
 pub mod peers;
 pub mod postgres;
+pub mod preflight;
 pub mod rest;
 
 mod alarm;

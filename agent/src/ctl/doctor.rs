@@ -1,5 +1,5 @@
-//! `doctor`: finds what is wrong with a cluster, and what soon will be. It says nothing about what is as it should be,
-//! unless it is asked to, and its exit code is 1 only for what somebody must look at now.
+//! `doctor`: finds what is wrong with a cluster, and what soon will be. On a terminal it shows passed checks only
+//! on request. Its exit code is 1 only for what somebody must look at now.
 //!
 //! ```text
 //! configuration, records in etcd, answers of the agents ─▶ checks ─▶ findings ─▶ a table
@@ -8,10 +8,13 @@
 mod certificates;
 mod checks;
 mod commits;
+mod exposure;
+mod former_names;
 mod logins;
 mod machines;
 mod members;
 mod moving;
+mod preflight;
 mod records;
 mod replication;
 mod store;
@@ -24,12 +27,14 @@ use super::session::{QUESTION_LIMIT, Session};
 use super::sheet::{Column, Sheet};
 use super::terminal::{Screen, Tone};
 use super::{remarks, say, sayn};
+use crate::preflight::Problem;
 use certificates::Certificate;
 use proto::core::reason::with_advice;
 use proto::dcs::RecordState;
 use proto::ids::MemberName;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
+use std::io::IsTerminal;
 use std::time::Duration;
 use store::Store;
 
@@ -89,6 +94,8 @@ pub struct Documents {
     pub garden: Value,
     /// The members that do not let this one in; null when it has not told.
     pub logins: Value,
+    /// What its first failover would lack; `None` if it has not checked that.
+    pub problems: Option<Vec<Problem>>,
     /// How many seconds its clock is ahead of the one here; negative when it is behind.
     pub clock_ahead: Option<i64>,
 }
@@ -99,6 +106,8 @@ pub struct Patient<'c> {
     pub cluster: &'c Cluster,
     /// etcd itself.
     pub store: Store,
+    /// The addresses of etcd that admit everybody.
+    pub open_etcd: Vec<String>,
     /// The agents of its members.
     pub agents: BTreeMap<MemberName, Agent>,
     /// Whether the lease record was renewed while we watched; `None` when nobody holds one.
@@ -110,6 +119,15 @@ pub struct Patient<'c> {
 }
 
 impl Patient<'_> {
+    /// The level of a setting that lets others in. It must not stop a migration from Patroni, which makes it no worse.
+    fn exposure(&self) -> Level {
+        let mut members = self.cluster.members();
+        match members.any(|(_, record)| record.capabilities.is_none()) {
+            true => Level::Warn,
+            false => Level::Fail,
+        }
+    }
+
     /// A text that the agent of a member says about itself; nothing for a member of Patroni.
     fn says(&self, name: &str, key: &str) -> Option<&str> {
         let Agent::Answers(documents) = self.agents.get(&name.into())? else {
@@ -130,34 +148,30 @@ impl Patient<'_> {
 
 /// `doctor`.
 pub async fn doctor(session: &Session, args: Doctor) -> CtlResult<()> {
-    let cluster = session
-        .look_or(args.cluster_name.as_deref(), args.group)
-        .await?;
-    let (agents, served) = ask_agents(session, &cluster).await;
-    let mut certificates = certificates::of_files(session.config());
-    certificates.extend(certificates::of_etcd(session.config()).await);
-    certificates.extend(served);
-    let patient = Patient {
-        cluster: &cluster,
-        store: Store::ask(&cluster).await,
-        agents,
-        record_renewed: watch_record(&cluster).await?,
-        notes: session.notes().to_vec(),
-        certificates,
-    };
-    let mut findings = checks::all(&patient);
-    let checked = findings.len();
-    if !args.all {
+    let look = || session.look_or(args.cluster_name.as_deref(), args.group);
+    let mut cluster = look().await?;
+    let mut findings = examine(session, &cluster).await?;
+    // A silent member makes that take as long as a failover.
+    if has_another_leader(&cluster).await {
+        cluster = look().await?;
+        findings = examine(session, &cluster).await?;
+    }
+    let healthy = findings.iter().all(|finding| finding.level == Level::Ok);
+    if healthy && !args.all {
+        let (scope, names, checked) = (&cluster.scope, cluster.names(), findings.len());
+        say!(
+            "No problems found in cluster {scope} ({names}); --all shows what was checked ({checked})."
+        );
+    }
+    if !std::io::stdout().is_terminal() {
+        // Scripts that were written for version 0.1.0 search for passed checks, too.
+        findings.extend(former_names::of(&findings));
+    } else if !args.all {
         findings.retain(|finding| finding.level > Level::Ok);
     }
     // The worst comes first.
     findings.sort_by_key(|finding| std::cmp::Reverse(finding.level));
-    if findings.is_empty() {
-        let (scope, names) = (&cluster.scope, cluster.names());
-        say!(
-            "No problems found in cluster {scope} ({names}); --all shows what was checked ({checked})."
-        );
-    } else {
+    if !findings.is_empty() {
         let caption = format!("Cluster: {}", cluster.scope);
         sayn!(
             "{}",
@@ -171,6 +185,43 @@ pub async fn doctor(session: &Session, args: Doctor) -> CtlResult<()> {
         true => Err(CtlError::Failed),
         false => Ok(()),
     }
+}
+
+/// Collects the facts, all at the same time, and runs the checks.
+async fn examine(session: &Session, cluster: &Cluster) -> CtlResult<Vec<Finding>> {
+    let config = session.config();
+    let etcd = async {
+        let store = Store::ask(cluster).await;
+        let open = exposure::open_addresses(config, cluster, &store.servers).await;
+        (store, open)
+    };
+    let ((agents, served), of_etcd, (store, open_etcd), record_renewed) = tokio::join!(
+        ask_agents(session, cluster),
+        certificates::of_etcd(config),
+        etcd,
+        watch_record(cluster)
+    );
+    let mut certificates = certificates::of_files(config);
+    certificates.extend(of_etcd);
+    certificates.extend(served);
+    Ok(checks::all(&Patient {
+        cluster,
+        store,
+        open_etcd,
+        agents,
+        record_renewed: record_renewed?,
+        notes: session.notes().to_vec(),
+        certificates,
+    }))
+}
+
+/// Whether etcd names a leader now, and another one than when `cluster` was read.
+async fn has_another_leader(cluster: &Cluster) -> bool {
+    if cluster.etcd_away.is_some() {
+        return false;
+    }
+    let now = cluster.read_again().await;
+    now.is_ok_and(|now| now.leader().is_some() && now.leader() != cluster.leader())
 }
 
 fn table(findings: &[Finding]) -> Sheet {
@@ -239,6 +290,9 @@ async fn ask_agents(
                         logins: document(&logins, name)
                             .and_then(|document| document.get("refused").cloned())
                             .unwrap_or_default(),
+                        problems: document(&logins, name).and_then(|document| {
+                            serde_json::from_value(document.get("problems")?.clone()).ok()
+                        }),
                         clock_ahead: date.and_then(|date| ahead(date, asked, answered)),
                     })),
                     Err(_) => Agent::Silent(format!(

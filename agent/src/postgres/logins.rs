@@ -4,6 +4,7 @@
 use super::connect::{self, ConnectError, Role};
 use super::context::PgContext;
 use super::target::{credentials, user_of};
+use proto::core::reason::{Cause, Diagnosis};
 use proto::core::seen::Upstream;
 use proto::ids::MemberName;
 use std::collections::BTreeMap;
@@ -22,6 +23,8 @@ pub struct Refusal {
     pub purpose: &'static str,
     /// What PostgreSQL said, with its error code, or why it could not be reached.
     pub reason: String,
+    /// Known if the server has refused the login; `None` if it is down, for example.
+    pub cause: Option<Cause>,
 }
 
 /// Tries to log in to these members, each given with its `conn_url`, and to the server of this one. A member that is not
@@ -66,19 +69,22 @@ async fn remote(ctx: &PgContext, name: MemberName, conn_url: String) -> Vec<Refu
     told(ctx, [(Role::Replication, wal), (Role::Rewind, sql)])
 }
 
-async fn refusal<T>(login: impl Future<Output = Result<T, ConnectError>>) -> Option<String> {
-    match tokio::time::timeout(LIMIT, login).await {
-        Ok(Ok(_)) => None,
+async fn refusal<T>(login: impl Future<Output = Result<T, ConnectError>>) -> Option<Diagnosis> {
+    let (cause, text) = match tokio::time::timeout(LIMIT, login).await {
+        Ok(Ok(_)) => return None,
         // PostgreSQL's own words alone.
-        Ok(Err(ConnectError::Denied(_, why) | ConnectError::Other(why))) => Some(why),
-        Ok(Err(err)) => Some(err.to_string()),
-        Err(_) => Some(format!("no answer within {} s", LIMIT.as_secs())),
-    }
+        Ok(Err(ConnectError::Denied(cause, why))) => (Some(cause), why),
+        Ok(Err(ConnectError::Other(why))) => (None, why),
+        Ok(Err(err)) => (err.cause(), err.to_string()),
+        Err(_) => (None, format!("no answer within {} s", LIMIT.as_secs())),
+    };
+    Some(Diagnosis { cause, text })
 }
 
-fn told(ctx: &PgContext, attempts: [(Role, Option<String>); 2]) -> Vec<Refusal> {
+fn told(ctx: &PgContext, attempts: [(Role, Option<Diagnosis>); 2]) -> Vec<Refusal> {
     let pg = &ctx.config().postgresql;
-    let refusal = |(role, reason): (Role, Option<String>)| {
+    let refusal = |(role, found): (Role, Option<Diagnosis>)| {
+        let Diagnosis { cause, text } = found?;
         Some(Refusal {
             user: user_of(credentials(pg, role)),
             purpose: match role {
@@ -86,7 +92,8 @@ fn told(ctx: &PgContext, attempts: [(Role, Option<String>); 2]) -> Vec<Refusal> 
                 Role::Replication => "replication",
                 Role::Rewind => "pg_rewind",
             },
-            reason: reason?,
+            reason: text,
+            cause,
         })
     };
     attempts.into_iter().filter_map(refusal).collect()

@@ -73,7 +73,7 @@ mod tasks;
 mod units;
 pub mod waits;
 mod wal_end;
-mod would_start;
+pub(crate) mod would_start;
 
 pub use context::{Copied, PgContext};
 pub use handle::{PgEvent, Postgres};

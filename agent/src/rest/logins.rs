@@ -1,10 +1,11 @@
-//! `GET /garden/logins`: whether this member can log in wherever a failover needs it. Each answer takes sessions on every
+//! `GET /garden/logins`: whether this member can log in wherever a failover needs it, and what else it would lack. Each answer takes sessions on every
 //! member, so only those may ask who may change something, and one answer is made at a time.
 
 use super::answer::Answer;
 use super::shared::{Shared, Tried};
 use crate::clock;
 use crate::postgres::{Refusal, logins as try_all};
+use crate::preflight;
 use axum::extract::State;
 use proto::dcs::{ClusterView, MemberEntry};
 use proto::ids::MemberName;
@@ -25,12 +26,14 @@ pub(super) async fn logins(State(shared): State<Arc<Shared>>) -> Answer {
     if let Some(tried) = last.as_ref().filter(|tried| tried.at >= asked) {
         return Answer::json(200, tried.document.clone());
     }
-    let refused = try_all(&shared.state.postgres, &servers(&seen)).await;
+    let (postgres, servers) = (&shared.state.postgres, servers(&seen));
+    let (refused, problems) =
+        tokio::join!(try_all(postgres, &servers), preflight::problems(postgres));
     let refused = refused
         .iter()
         .map(|(name, found)| (name.as_str(), told(found)));
     let refused: BTreeMap<_, _> = refused.collect();
-    let document = to_text(&json!({ "refused": refused }));
+    let document = to_text(&json!({ "refused": refused, "problems": problems }));
     let at = clock::now();
     *last = Some(Tried {
         document: document.clone(),
@@ -52,6 +55,6 @@ fn servers(view: &ClusterView) -> BTreeMap<MemberName, String> {
 }
 
 fn told(refusals: &[Refusal]) -> Value {
-    let one = |refused: &Refusal| json!({"user": refused.user, "for": refused.purpose, "reason": refused.reason});
+    let one = |refused: &Refusal| json!({"user": refused.user, "for": refused.purpose, "reason": refused.reason, "cause": refused.cause});
     refusals.iter().map(one).collect()
 }

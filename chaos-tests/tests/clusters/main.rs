@@ -6,6 +6,7 @@ mod bootstrap;
 mod calm;
 mod configuration;
 mod crash_restart;
+mod doctor;
 mod emergencies;
 mod etcd_outage;
 mod failover;

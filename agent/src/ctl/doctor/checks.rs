@@ -1,15 +1,15 @@
 //! All checks, and how they report. Each reports at least one finding, so that `--all` shows what was looked at.
 
 use super::{
-    Finding, Level, Patient, certificates, logins, machines, members, moving, records, replication,
-    store,
+    Finding, Level, Patient, certificates, exposure, logins, machines, members, moving, preflight,
+    records, replication, store,
 };
 
 /// A check looks at the patient and adds findings.
 type Check = fn(&Patient<'_>, &mut Notes);
 
 /// In the order in which a person would look.
-const CHECKS: [Check; 22] = [
+const CHECKS: &[Check] = &[
     records::configuration,
     store::etcd,
     records::records,
@@ -31,6 +31,10 @@ const CHECKS: [Check; 22] = [
     replication::archive,
     replication::timeline_in_archive,
     logins::check,
+    preflight::check,
+    exposure::etcd,
+    exposure::overrides,
+    exposure::shared_credentials,
     certificates::check,
 ];
 

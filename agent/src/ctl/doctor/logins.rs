@@ -1,14 +1,16 @@
 //! Whether the members can log in to each other, as they have to after a failover.
 
 use super::checks::Notes;
-use super::{Agent, Patient};
+use super::{Agent, Level, Patient};
+use crate::preflight::Topic;
+use proto::core::reason::Cause;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
 const CHECK: &str = "logins";
 
-/// Who is refused: the user, what for, and what PostgreSQL says.
-type Problem<'p> = (&'p str, &'p str, &'p str);
+/// Who is refused: the user, what for, what PostgreSQL says, and the id of the [`Cause`].
+type Problem<'p> = (&'p str, &'p str, &'p str, Option<&'p str>);
 
 /// Members that are refused, each with one that refuses it.
 type Pairs<'p> = BTreeSet<(&'p str, &'p str)>;
@@ -33,13 +35,15 @@ pub fn check(patient: &Patient<'_>, notes: &mut Notes) {
                 .member(name)
                 .is_some_and(|(_, record)| record.is_running())
         };
-        for (to, refusals) in refused.iter().filter(|(to, _)| runs(to)) {
-            for problem in refusals
+        for (to, refusals) in refused {
+            let problems = refusals
                 .as_array()
                 .into_iter()
                 .flatten()
-                .filter_map(problem)
-            {
+                .filter_map(problem);
+            // An agent that is locked out cannot tell that its server runs.
+            let locked_out = |cause: Option<&str>| from == to.as_str() && cause.is_some();
+            for problem in problems.filter(|(.., cause)| runs(to) || locked_out(*cause)) {
                 found
                     .entry(problem)
                     .or_default()
@@ -47,8 +51,19 @@ pub fn check(patient: &Patient<'_>, notes: &mut Notes) {
             }
         }
     }
+    // PostgreSQL answers a missing user like a wrong password, which would lead to the wrong advice.
+    found.retain(|(_, purpose, ..), _| *purpose != "pg_rewind" || !lacks_rewind_user(patient));
     for (problem, pairs) in found {
-        notes.warn(CHECK, sentence(&patient.cluster.scope, problem, &pairs));
+        // An agent without a login can neither check nor promote its server.
+        let level = match pairs.iter().any(|(from, to)| from == to) {
+            true => Level::Fail,
+            false => Level::Warn,
+        };
+        notes.add(
+            CHECK,
+            level,
+            sentence(&patient.cluster.scope, problem, &pairs),
+        );
     }
     refused_leader(patient, notes);
     notes.else_ok(
@@ -60,6 +75,16 @@ pub fn check(patient: &Patient<'_>, notes: &mut Notes) {
             false => "the members can log in to each other",
         },
     );
+}
+
+fn lacks_rewind_user(patient: &Patient<'_>) -> bool {
+    patient.agents.values().any(|agent| match agent {
+        Agent::Answers(documents) => {
+            let mut problems = documents.problems.iter().flatten();
+            problems.any(|problem| problem.topic == Topic::RewindUser)
+        }
+        Agent::Silent(_) => false,
+    })
 }
 
 /// Members whose REST API does not let the leader in.
@@ -85,10 +110,24 @@ fn refused_leader(patient: &Patient<'_>, notes: &mut Notes) {
 
 fn problem(refusal: &Value) -> Option<Problem<'_>> {
     let text = |key: &str| refusal.get(key)?.as_str();
-    Some((text("user")?, text("for")?, text("reason")?))
+    let reason = text("reason")?;
+    let cause = text("cause").or_else(|| cause_by_sqlstate(reason));
+    Some((text("user")?, text("for")?, reason, cause))
 }
 
-fn sentence(scope: &str, (user, purpose, reason): Problem<'_>, pairs: &Pairs<'_>) -> String {
+/// Earlier versions send no cause, only the SQLSTATE at the end of the text.
+fn cause_by_sqlstate(reason: &str) -> Option<&'static str> {
+    let known = [
+        ("(28P01)", Cause::WrongPassword),
+        ("(28000)", Cause::LoginRejected),
+        ("(53300)", Cause::TooManyConnections),
+        ("(3D000)", Cause::NoDatabase),
+    ];
+    let (_, cause) = known.into_iter().find(|(code, _)| reason.contains(code))?;
+    Some(cause.id())
+}
+
+fn sentence(scope: &str, (user, purpose, reason, cause): Problem<'_>, pairs: &Pairs<'_>) -> String {
     let join = |names: BTreeSet<&str>| names.into_iter().collect::<Vec<_>>().join(", ");
     let (from, to) = pairs
         .iter()
@@ -103,34 +142,22 @@ fn sentence(scope: &str, (user, purpose, reason): Problem<'_>, pairs: &Pairs<'_>
         _ => to.as_str(),
     };
     let reload = format!("then run `gardenctl reload {scope}`");
-    // See "PostgreSQL Error Codes" in PostgreSQL's manual.
-    let advice = [
-        (
-            "(28P01)",
-            format!(
-                "Write the password that the database has into postgresql.authentication of {from}, {reload}"
-            ),
+    let advice = match Cause::ALL.iter().find(|known| Some(known.id()) == cause) {
+        Some(Cause::WrongPassword) => format!(
+            "Write the password that the database has into postgresql.authentication of {from}, {reload}"
         ),
-        (
-            "(28000)",
-            format!(
-                "Add a line for this login to postgresql.pg_hba of {to}, {reload}. The user has to exist, too"
-            ),
+        Some(Cause::LoginRejected) => format!(
+            "Add a line for this login to postgresql.pg_hba of {to}, {reload}. The user has to exist, too"
         ),
-        (
-            "(53300)",
-            format!("Raise max_connections and max_wal_senders of {to}"),
-        ),
-        (
-            "(3D000)",
-            format!("postgresql.database of {from} has to name a database that exists"),
-        ),
-    ];
-    let known = advice.into_iter().find(|(code, _)| reason.contains(code));
-    let advice = known.map_or_else(
-        || format!("See the log of PostgreSQL on {to}"),
-        |(_, advice)| advice,
-    );
+        Some(Cause::TooManyConnections) => {
+            format!("Raise max_connections and max_wal_senders of {to}")
+        }
+        Some(Cause::NoDatabase) => {
+            format!("postgresql.database of {from} has to name a database that exists")
+        }
+        Some(Cause::Certificate) => String::from(Cause::Certificate.advice()),
+        _ => format!("See the log of PostgreSQL on {to}"),
+    };
     format!("{from} cannot log in to {whom} as {user} (for {purpose}): {reason}. {advice}")
 }
 
@@ -142,7 +169,8 @@ mod tests {
     fn a_refusal_names_who_it_is_and_what_helps() {
         let told = |reason, pairs: &[(&'static str, &'static str)]| {
             let pairs = pairs.iter().copied().collect();
-            sentence("demo", ("rep", "replication", reason), &pairs)
+            let problem = ("rep", "replication", reason, cause_by_sqlstate(reason));
+            sentence("demo", problem, &pairs)
         };
         let password = "password authentication failed (28P01)";
         assert_eq!(

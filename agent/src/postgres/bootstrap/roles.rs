@@ -5,17 +5,10 @@ use crate::postgres::connect::{self, ConnectError, Role};
 use crate::postgres::pgdata;
 use crate::postgres::shared::{JobCx, JobError};
 use crate::postgres::tool::Tool;
+use crate::preflight::REWIND_FUNCTIONS;
 use garden_config::{AgentConfig, BootstrapConfig, Credentials, PostgresConfig};
 use std::sync::Arc;
 use tokio_postgres::Client;
-
-/// Functions that `pg_rewind` calls on its source (PostgreSQL documentation, "pg_rewind", "Notes").
-const REWIND_FUNCTIONS: [&str; 4] = [
-    "pg_catalog.pg_ls_dir(text, boolean, boolean)",
-    "pg_catalog.pg_stat_file(text, boolean)",
-    "pg_catalog.pg_read_binary_file(text)",
-    "pg_catalog.pg_read_binary_file(text, bigint, bigint, boolean)",
-];
 
 /// Roles and the operator's script, in Patroni's order.
 pub(super) async fn after_start(

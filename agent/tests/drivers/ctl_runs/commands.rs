@@ -2,6 +2,7 @@
 
 mod advice;
 mod diagnosis;
+mod exposure;
 
 use crate::ctl_support::{Stage, etcd};
 use expect_test::expect;

@@ -120,7 +120,18 @@ async fn the_doctor_finds_nothing_in_a_healthy_cluster_and_fails_on_serious_prob
     let outcome = stage.gardenctl(&["doctor"], "");
     let line = "No problems found in cluster demo (gd-a, gd-b, gd-c); --all shows what was checked";
     assert!(outcome.stdout.starts_with(line), "{outcome:?}");
-    assert_eq!((outcome.code, outcome.stdout.lines().count()), (Some(0), 1));
+    assert_eq!(outcome.code, Some(0));
+    // This is no terminal, so scripts find the passed checks, also under the names of version 0.1.0.
+    for check in [
+        "leader",
+        "standbys",
+        "servers",
+        "synchronous mode",
+        "pending",
+    ] {
+        let row = format!("| OK     | {check}  ");
+        assert!(outcome.stdout.contains(&row), "{check}: {}", outcome.stdout);
+    }
 
     let lowered = r#"{"state": "running", "role": "primary", "timeline": 5, "pending_restart": true,
         "pending_restart_reason": {"max_connections": {"old_value": "200", "new_value": "100"}}}"#;
@@ -128,7 +139,8 @@ async fn the_doctor_finds_nothing_in_a_healthy_cluster_and_fails_on_serious_prob
     let outcome = stage.gardenctl(&["doctor"], "");
     assert_eq!(outcome.code, Some(0), "{}", outcome.stdout);
     for warning in [
-        "| WARN   | pending restart | gd-a needs a restart for max_connections",
+        "| WARN   | pending restart ",
+        "| gd-a needs a restart for max_connections",
         "`gardenctl restart demo --pending` restarts them one after the other, the leader first",
     ] {
         assert!(outcome.stdout.contains(warning), "{}", outcome.stdout);

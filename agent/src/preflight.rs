@@ -1,0 +1,130 @@
+//! What the first failover will need on this member, checked beforehand for `gardenctl doctor`.
+//!
+//! The agent does it, because only the agent sees the files with its own user and through the restrictions of its
+//! systemd unit. Nothing is written.
+
+mod files;
+mod rewind;
+
+pub(crate) use rewind::REWIND_FUNCTIONS;
+
+use crate::postgres::would_start::libraries;
+use crate::postgres::{PgContext, pgdata};
+use garden_config::AgentConfig;
+use garden_config::secret::Secret;
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+
+/// For each check that queries the server, with its login.
+const LIMIT: Duration = Duration::from_secs(5);
+
+/// What a [`Problem`] is about.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Topic {
+    /// A directory that the agent must write.
+    Directory,
+    /// The journal, without which the member works.
+    Journal,
+    /// A program of PostgreSQL.
+    Program,
+    /// A library that PostgreSQL loads at its start.
+    Library,
+    /// The user of `pg_rewind` does not exist.
+    RewindUser,
+    /// Something else that `pg_rewind` needs.
+    Rewind,
+    /// A socket in the data directory, which only some versions of `pg_rewind` cannot handle.
+    Socket,
+    /// A password from an example.
+    Password,
+    /// A topic of a later version.
+    #[serde(other)]
+    Other,
+}
+
+/// Something that is missing. `GET /garden/logins` has these in `problems`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Problem {
+    /// What it is about.
+    pub topic: Topic,
+    /// The fact and what to do, without any secret.
+    pub text: String,
+}
+
+impl Problem {
+    fn new(topic: Topic, text: impl Into<String>) -> Self {
+        let text = text.into();
+        Self { topic, text }
+    }
+}
+
+/// Runs all checks. What cannot be checked, because the server or the disk does not answer, is left out: other checks of
+/// `doctor` report that.
+pub async fn problems(ctx: &PgContext) -> Vec<Problem> {
+    let on_disk = ctx.clone();
+    let (files, rewind, libraries) = tokio::join!(
+        pgdata::on_disk(move || files::problems(&on_disk)),
+        rewind::problems(ctx),
+        tokio::time::timeout(LIMIT, missing_libraries(ctx))
+    );
+    let mut found = files.unwrap_or_default();
+    found.extend(rewind);
+    found.extend(libraries.ok().flatten());
+    found.extend(example_passwords(&ctx.config()));
+    found
+}
+
+/// The libraries of all roles count, because a failover changes the role.
+async fn missing_libraries(ctx: &PgContext) -> Option<Problem> {
+    const NAME: &str = "shared_preload_libraries";
+    let config = ctx.config();
+    let pg = &config.postgresql;
+    let roles = pg.parameters_by_role.values().chain([&pg.parameters]);
+    let lists: Vec<&str> = roles.filter_map(|role| role.get(NAME)?.as_str()).collect();
+    let mut missing = libraries::missing(ctx, &lists.join(",")).await?;
+    missing.sort();
+    missing.dedup();
+    let text = format!(
+        "{NAME} names {}, which is not installed, so PostgreSQL would not start again. Install it, or remove it from the \
+         parameter",
+        missing.join(", ")
+    );
+    (!missing.is_empty()).then(|| Problem::new(Topic::Library, text))
+}
+
+/// The package and the manual use `CHANGE-ME`, with or without a number.
+fn example_passwords(config: &AgentConfig) -> Option<Problem> {
+    fn of(login: Option<&(String, Secret)>) -> Option<&Secret> {
+        login.map(|(_, password)| password)
+    }
+    let pg = &config.postgresql;
+    let rewind = pg.rewind.as_ref().and_then(|user| user.password.as_ref());
+    let passwords = [
+        (
+            "restapi.authentication",
+            of(config.restapi.authentication.as_ref()),
+        ),
+        ("etcd3", config.etcd.password.as_ref()),
+        (
+            "postgresql.authentication.superuser",
+            pg.superuser.password.as_ref(),
+        ),
+        (
+            "postgresql.authentication.replication",
+            pg.replication.password.as_ref(),
+        ),
+        ("postgresql.authentication.rewind", rewind),
+    ];
+    let is_example = |password: &Secret| password.reveal().to_uppercase().starts_with("CHANGE-ME");
+    let keys: Vec<&str> = passwords
+        .into_iter()
+        .filter_map(|(key, password)| password.is_some_and(is_example).then_some(key))
+        .collect();
+    let text = format!(
+        "the password of {} is still CHANGE-ME from the example, which everybody knows. Set a new one (for PostgreSQL \
+         with ALTER ROLE, for etcd with `etcdctl user passwd`), write it into each member's file, and reload the agents",
+        keys.join(", ")
+    );
+    (!keys.is_empty()).then(|| Problem::new(Topic::Password, text))
+}

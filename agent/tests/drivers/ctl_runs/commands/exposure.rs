@@ -1,0 +1,109 @@
+//! `gardenctl doctor`: who else has access to the cluster, and a leader that changes while it checks.
+
+use super::diagnosis::healthy;
+use super::usual;
+use crate::ctl_support::{Outcome, Stage};
+use std::io::{BufRead, BufReader};
+use tokio::net::{TcpListener, TcpStream};
+
+/// The level of the first row that contains `text`.
+fn level<'o>(outcome: &'o Outcome, text: &str) -> Option<&'o str> {
+    let row = outcome.stdout.lines().find(|line| line.contains(text))?;
+    row.split('|').nth(1).map(str::trim)
+}
+
+/// Makes etcd available at an address of this test's network namespace that is not a loopback address.
+async fn expose(stage: &Stage) -> String {
+    const HOST: &str = "198.51.100.1";
+    let mut ip = std::process::Command::new("ip");
+    let added = ip.args(["address", "add", HOST, "dev", "lo"]).status();
+    assert!(added.expect("run ip").success());
+    let listener = TcpListener::bind((HOST, 0)).await.expect("bind");
+    let address = listener.local_addr().expect("bound");
+    let port = stage.etcd.servers[0].port;
+    tokio::spawn(async move {
+        while let Ok((mut client, _)) = listener.accept().await {
+            let mut etcd = TcpStream::connect(("127.0.0.1", port)).await.expect("etcd");
+            tokio::spawn(
+                async move { tokio::io::copy_bidirectional(&mut client, &mut etcd).await },
+            );
+        }
+    });
+    address.to_string()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn an_etcd_that_admits_everybody_on_the_network_is_a_failure() {
+    const OPEN: &str = "needs neither a password nor a client certificate";
+    let stage = usual().await;
+    healthy(&stage);
+    assert_eq!(level(&stage.gardenctl(&["doctor"], ""), OPEN), None);
+
+    // Credentials in the file do not protect an etcd that does not ask for them.
+    let address = expose(&stage).await;
+    let config =
+        format!("scope: demo\netcd3: {{host: '{address}', username: root, password: x}}\n");
+    std::fs::write(stage.file("ctl.yml"), config).expect("written");
+    let beside_patroni = stage.gardenctl(&["doctor"], "");
+    assert_eq!(
+        level(&beside_patroni, OPEN),
+        Some("WARN"),
+        "{beside_patroni:?}"
+    );
+    let mut keys = stage.usual();
+    for (_, value) in keys
+        .iter_mut()
+        .filter(|(key, _)| key.starts_with("members/"))
+    {
+        value.insert_str(1, r#""garden":{"protocol":1,"record":true,"fence":true},"#);
+    }
+    stage.put(&keys).await;
+    let outcome = stage.gardenctl(&["doctor"], "");
+    assert_eq!(level(&outcome, OPEN), Some("FAIL"), "{outcome:?}");
+
+    let mut admin = stage.etcd.admin().await;
+    admin.user_add("root", "x", None).await.expect("add a user");
+    admin.user_grant_role("root", "root").await.expect("grant");
+    admin.auth_enable().await.expect("enable");
+    let outcome = stage.gardenctl(&["doctor"], "");
+    assert_eq!(level(&outcome, "access to etcd"), Some("OK"), "{outcome:?}");
+}
+
+#[tokio::test]
+async fn credentials_in_the_dynamic_configuration_are_named_but_not_shown() {
+    let stage = usual().await;
+    healthy(&stage);
+    let config = r#"{"postgresql":{"authentication":{"superuser":{"password":"hush-hush"}}}}"#;
+    stage.put(&stage.usual_but(&[("config", config)])).await;
+    let outcome = stage.gardenctl(&["doctor"], "");
+    let text = "postgresql.authentication in the dynamic configuration has no effect";
+    assert_eq!(level(&outcome, text), Some("WARN"), "{outcome:?}");
+    assert!(!outcome.stdout.contains("hush-hush"), "{outcome:?}");
+}
+
+#[test]
+fn the_doctor_names_the_leader_of_now_if_it_has_changed_during_the_checks() {
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    let stage = runtime.block_on(usual());
+    healthy(&stage);
+    let slow = std::net::TcpListener::bind(("127.0.0.1", 0)).expect("bind");
+    let address = slow.local_addr().expect("bound");
+    let member = format!(r#"{{"api_url":"http://{address}/patroni","state":"running"}}"#);
+    runtime.block_on(stage.put(&stage.usual_but(&[("members/gd-c", &member)])));
+    let promoted = stage.usual_but(&[("leader", "gd-b")]);
+    let said = std::thread::scope(|scope| {
+        let doctor = scope.spawn(|| stage.gardenctl(&["doctor"], ""));
+        for stream in slow.incoming().flatten() {
+            let mut request = String::new();
+            let _ = BufReader::new(&stream).read_line(&mut request);
+            if request.contains("/garden/logins") {
+                runtime.block_on(stage.put(&promoted));
+                break;
+            }
+        }
+        drop(slow);
+        doctor.join().expect("it ends").stdout
+    });
+    let leader = said.lines().find(|line| line.contains("| leader "));
+    assert!(leader.is_some_and(|line| line.contains("gd-b")), "{said}");
+}
