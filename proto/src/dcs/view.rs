@@ -129,6 +129,9 @@ pub struct ClusterView {
     pub members: BTreeMap<MemberName, MemberEntry>,
     /// `/initialize`.
     pub initialize: Option<Initialize>,
+    /// Revision of `/initialize`.
+    #[serde(default)]
+    pub initialize_modified: Option<Revision>,
     /// `/config`.
     pub config: ConfigRecord,
     /// `/status`, or `/optime/leader`.
@@ -201,7 +204,10 @@ impl ClusterView {
                 });
             }
             Key::Member(name) => return self.read_member(name, entry),
-            Key::Initialize => self.initialize = Some(Initialize::parse(value, entry.lease)),
+            Key::Initialize => {
+                self.initialize = Some(Initialize::parse(value, entry.lease));
+                self.initialize_modified = Some(entry.modified);
+            }
             Key::Config => {
                 self.config = ConfigRecord::parse(value, entry.modified);
                 if let ConfigRecord::Garbled { problem, .. } = &self.config {

@@ -27,3 +27,4 @@ mod slots;
 mod standby_cluster;
 mod timelines;
 mod unattended;
+mod upgraded;

@@ -19,7 +19,8 @@ pub const ABOUT_RULES: &[(&str, &str)] = &[
     ),
     (
         "foreign-system",
-        "Correct `scope` or `postgresql.data_dir` in the file of this member",
+        "After pg_upgrade, run `gardenctl adopt-upgrade` on the last leader and give the standbys empty data directories. \
+         Otherwise correct `scope` or `postgresql.data_dir` in the file of this member",
     ),
     (
         "wait-etcd",

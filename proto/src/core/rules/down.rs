@@ -1,5 +1,7 @@
 //! PostgreSQL is not running, and no process of it is left.
 
+mod upgraded;
+
 use super::context::Context;
 use super::steps::{ask, guard, release, upstream};
 use super::{handover, inherit, rejoin, requests};
@@ -264,7 +266,8 @@ fn rejoin(cx: &mut Context, leader: &MemberName) -> Reason {
 
 /// Nobody leads: come up in recovery, so that our position can be compared with the others'.
 fn nobody_leads(cx: &mut Context) -> Reason {
-    handover::waits_for_successor(cx).unwrap_or_else(|| start_alone(cx))
+    let first = handover::waits_for_successor(cx).or_else(|| upgraded::claim_before_start(cx));
+    first.unwrap_or_else(|| start_alone(cx))
 }
 
 fn start_alone(cx: &mut Context) -> Reason {
