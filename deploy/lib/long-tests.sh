@@ -40,7 +40,12 @@ long_patroni() {
     long_tests '(binary(clusters) | binary(drivers)) & test(/^(patroni|ctl_runs::query)::|a_patroni_member/)'
 }
 
-long_pages() { long_tests 'binary(clusters) & test(/^(pages|emergencies)::/)'; }
+long_pages() {
+    GARDEN_POSTGRES_17=$(postgres_binaries 17) || return
+    GARDEN_POSTGRES_17_OLDER=$(postgres_binaries 17-older) || return
+    export GARDEN_POSTGRES_17 GARDEN_POSTGRES_17_OLDER
+    long_tests 'binary(clusters) & test(/^(pages|emergencies)::/)'
+}
 
 long_upgrades() {
     local commit status=0 tests='binary(clusters) & test(/^upgrade::/)'

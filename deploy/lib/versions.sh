@@ -9,6 +9,7 @@ postgres_release() {
         14) echo 14.23 14.23.0 ;;
         16) echo 16.14 16.15.0 ;;
         17) echo 17.10 17.11.0 ;;
+        17-older) echo 17.9 17.9.0 ;; # for the test of a minor upgrade
         18) echo 18.6 18.6.0 ;;
         *) die "no binaries of PostgreSQL $1 are known here" ;;
     esac

@@ -1,8 +1,10 @@
 //! The command line: `patronictl`'s, and commands of our own.
 
 mod commands;
+mod maintenance;
 
 pub use commands::*;
+pub use maintenance::*;
 
 use crate::manual::{Completion, Man};
 use clap::{Args, Parser, Subcommand, ValueEnum};
@@ -69,6 +71,16 @@ pub enum Command {
         after_help = "Examples:\n  gardenctl restart demo node2\n  gardenctl restart demo --pending\n  gardenctl restart demo node2 --scheduled 'sunday 03:00'"
     )]
     Restart(Restart),
+    /// Apply pending restarts and newly installed programs to all members, one at a time
+    #[command(
+        after_help = "Examples:\n  gardenctl roll --dry-run\n  gardenctl roll demo --all --force"
+    )]
+    Roll(Roll),
+    /// Make a stopped cluster continue with the data directory that pg_upgrade has made
+    #[command(
+        after_help = "Example:\n  gardenctl adopt-upgrade --data-dir /var/lib/postgresql/17/garden"
+    )]
+    AdoptUpgrade(AdoptUpgrade),
     /// Make the agents read their configuration files again
     #[command(after_help = "Example:\n  gardenctl reload demo")]
     Reload(Reload),

@@ -18,6 +18,7 @@ mod preflight;
 mod records;
 mod replication;
 mod store;
+mod versions;
 
 use super::args::Doctor;
 use super::ask::Answers;
@@ -156,6 +157,7 @@ pub async fn doctor(session: &Session, args: Doctor) -> CtlResult<()> {
         cluster = look().await?;
         findings = examine(session, &cluster).await?;
     }
+    findings.extend(versions::next_start(session, &cluster).await);
     let healthy = findings.iter().all(|finding| finding.level == Level::Ok);
     if healthy && !args.all {
         let (scope, names, checked) = (&cluster.scope, cluster.names(), findings.len());

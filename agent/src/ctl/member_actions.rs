@@ -6,6 +6,7 @@ use super::console::{self, confirm, prompt};
 use super::error::{CtlError, CtlResult, chain, declined, says};
 use super::order;
 use super::progress::Progress;
+use super::restarts;
 use super::say;
 use super::select::{Chosen, Purpose, choose, confirmed, names};
 use super::session::{QUESTION_LIMIT, Session};
@@ -31,7 +32,10 @@ const NOT_NOW: &str = "restart conditions are not satisfied";
 
 /// `restart`.
 pub async fn restart(session: &Session, args: Restart) -> CtlResult<()> {
-    let cluster = session.look(&args.cluster_name, args.group).await?;
+    let mut cluster = session.look(&args.cluster_name, args.group).await?;
+    if args.pending && args.scheduled.is_none() {
+        restarts::update_pending(session, &mut cluster).await;
+    }
     let force = args.force.force;
     let mut chosen = choose(
         &cluster,
@@ -52,6 +56,9 @@ pub async fn restart(session: &Session, args: Restart) -> CtlResult<()> {
     let scheduled = console::scheduled(&when)?;
     if args.pending && scheduled.is_none() {
         chosen.retain(|(_, record)| record.pending_restart);
+        if chosen.is_empty() {
+            console::note("no member has a pending restart");
+        }
     }
     if args.any && chosen.len() > 1 {
         let at = fastrand::usize(..chosen.len());
@@ -76,19 +83,47 @@ pub async fn restart(session: &Session, args: Restart) -> CtlResult<()> {
         );
     }
     order::sort(&mut chosen, cluster.leader());
+    restart_each(
+        session,
+        &cluster,
+        &chosen,
+        (&args, scheduled.is_some()),
+        &body,
+    )
+    .await
+}
+
+/// Sends the request to one member after the other. Of several immediate restarts, the first that fails is the last.
+async fn restart_each(
+    session: &Session,
+    cluster: &Cluster,
+    chosen: &[Chosen<'_>],
+    (args, scheduled): (&Restart, bool),
+    body: &str,
+) -> CtlResult<()> {
     let mut again = Vec::new();
-    for (name, record) in chosen {
+    for (index, &(name, record)) in chosen.iter().enumerate() {
         // Without --force the refusal of the agent is shown.
-        if force && scheduled.is_some() && record.scheduled_restart.is_some() {
+        if args.force.force && scheduled && record.scheduled_restart.is_some() {
             flush_one(session, (name, record), Quiet::WhenDone).await?;
         }
         let progress = Progress::start(format!("restarting {name}"));
-        let asked = session.demand(name, record, Method::POST, "restart", Some(body.clone()));
+        let asked = session.demand(name, record, Method::POST, "restart", Some(body.to_owned()));
         let answer = progress.during(session, &[(name, record)], asked).await?;
         if args.pending && answer.text().contains(NOT_NOW) {
             again.push(name.as_str());
         }
         tell_restart(name, &answer);
+        if scheduled || chosen.len() == 1 || answer.text().contains(NOT_NOW) {
+            continue;
+        }
+        let left = chosen.get(index + 1..).unwrap_or_default();
+        if !answer.status.is_success() {
+            return restarts::stop(session, (name, record), left, &answer).await;
+        }
+        if !left.is_empty() {
+            restarts::until_streaming(session, cluster, name).await?;
+        }
     }
     if !again.is_empty() {
         console::note(&format!(

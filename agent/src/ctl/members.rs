@@ -87,6 +87,10 @@ async fn read(
         text.push_str(&members(&cluster, layout, extended, Screen::of_output()));
         if is_table(layout) {
             trouble.extend(remarks::all(&cluster));
+            trouble.extend(cluster.words.iter().filter_map(|(name, document)| {
+                let text = super::show::newer_postgres(document.as_ref().ok()?)?;
+                Some(format!("{name}: {text}"))
+            }));
         }
     }
     Ok((text, trouble))

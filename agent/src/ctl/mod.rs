@@ -4,6 +4,7 @@
 //! args ─▶ session: configuration, etcd, agents ─▶ cluster: its records, as the members say that they are now (ask)
 //!            ├─▶ members, show, sheet       list, topology, history, dsn, version: tables and other formats
 //!            ├─▶ select, member_actions     restart, reload, reinit, flush: requests to each member
+//!            ├─▶ roll                       restarts and a switchover, one after the other
 //!            ├─▶ handover, pause            switchover, failover, pause, resume: requests to one agent
 //!            ├─▶ edit, forget, remove, …    changes in etcd
 //!            ├─▶ query                      SQL
@@ -11,8 +12,9 @@
 //! ```
 //!
 //! Commands that only look work without agents, and without etcd. When an agent refuses a request, the command prints
-//! `Failed: …` and exits with 0, as `patronictl` does, because scripts read the text.
+//! `Failed: …` and exits with 0, as `patronictl` does, because scripts read the text. Only a `restart` of several members stops there, with 1.
 
+mod adopt_upgrade;
 mod args;
 mod ask;
 mod cluster;
@@ -32,11 +34,14 @@ mod member_actions;
 mod members;
 mod order;
 mod outlook;
+mod overridden;
 mod pause;
 mod progress;
 mod query;
 mod remarks;
 mod remove;
+mod restarts;
+mod roll;
 mod select;
 mod session;
 mod sheet;
@@ -174,6 +179,8 @@ async fn run(cli: Cli) -> CtlResult<()> {
         Command::Dsn(args) => show::dsn(session, args).await,
         Command::Query(args) => query::query(session, args).await,
         Command::Restart(args) => member_actions::restart(session, args).await,
+        Command::Roll(args) => roll::roll(session, args).await,
+        Command::AdoptUpgrade(args) => adopt_upgrade::adopt_upgrade(session, args).await,
         Command::Reload(args) => member_actions::reload(session, args).await,
         Command::Reinit(args) => member_actions::reinit(session, args).await,
         Command::Switchover(args) => handover::switchover(session, args).await,

@@ -30,26 +30,33 @@ pub enum First {
 
 /// What the pending restart of the leader asks for.
 pub fn first(leader: &MemberRecord) -> First {
-    let reasons = leader.pending_restart_reason.as_ref();
+    // A standby that is restarted too early keeps the old value, and needs another restart.
+    if lowered(leader) > 0 {
+        First::Leader
+    } else if changes(leader).any(Ordering::is_lt) {
+        First::Standbys
+    } else {
+        First::Anybody
+    }
+}
+
+/// How many of these parameters the pending restart of a member lowers.
+pub fn lowered(record: &MemberRecord) -> usize {
+    changes(record).filter(|change| change.is_gt()).count()
+}
+
+/// The old value compared with the new one, for each of these parameters that waits for a restart.
+fn changes(record: &MemberRecord) -> impl Iterator<Item = Ordering> {
+    let reasons = record.pending_restart_reason.as_ref();
     let reasons = reasons.and_then(Value::as_object).into_iter().flatten();
-    let changes = reasons.filter(|(name, _)| ORDERED.contains(&name.as_str()));
     let number = |change: &Value, key: &str| -> Option<i64> {
         match change.get(key)? {
             Value::String(text) => text.trim().parse().ok(),
             value => value.as_i64(),
         }
     };
-    let mut first = First::Anybody;
-    for (_, change) in changes {
-        let (old, new) = (number(change, "old_value"), number(change, "new_value"));
-        match old.cmp(&new) {
-            // A standby that is restarted too early keeps the old value, and needs another restart.
-            Ordering::Greater => return First::Leader,
-            Ordering::Less => first = First::Standbys,
-            Ordering::Equal => {}
-        }
-    }
-    first
+    let changes = reasons.filter(|(name, _)| ORDERED.contains(&name.as_str()));
+    changes.map(move |(_, change)| number(change, "old_value").cmp(&number(change, "new_value")))
 }
 
 /// Puts the members into the right order.

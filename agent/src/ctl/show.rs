@@ -66,6 +66,12 @@ pub async fn dsn(session: &Session, args: Dsn) -> CtlResult<()> {
         .look_or(args.cluster_name.as_deref(), args.group)
         .await?;
     let (role, member) = (args.role, args.member.as_deref());
+    if args.all_hosts
+        && let Some(text) = all_hosts(&cluster, role.unwrap_or(Role::Leader))
+    {
+        say!("{text}");
+        return Ok(());
+    }
     match one_member(&cluster, role, member)?.and_then(address) {
         Some((host, port)) => {
             say!("host={host} port={port}");
@@ -79,6 +85,26 @@ pub async fn dsn(session: &Session, args: Dsn) -> CtlResult<()> {
             ),
         ),
     }
+}
+
+/// A connection string with which libpq 14 or later chooses the member. `None` if no member has an address.
+fn all_hosts(cluster: &Cluster, role: Role) -> Option<String> {
+    let addresses = cluster.members().filter_map(|(_, record)| address(record));
+    let (hosts, ports): (Vec<String>, Vec<String>) = addresses
+        .map(|(host, port)| (host, port.to_string()))
+        .unzip();
+    let wanted = match role {
+        // libpq cannot tell the leader of a standby cluster from the other members.
+        _ if cluster.config.standby_cluster.is_some() => "any",
+        Role::Leader | Role::Primary => "read-write",
+        Role::Replica | Role::Standby | Role::StandbyLeader => "standby",
+        Role::Any => "any",
+    };
+    // Without a timeout, a host that is down blocks each connection for minutes.
+    (!hosts.is_empty()).then(|| {
+        let (hosts, ports) = (hosts.join(","), ports.join(","));
+        format!("host={hosts} port={ports} target_session_attrs={wanted} connect_timeout=2")
+    })
 }
 
 /// Where a member's PostgreSQL listens.
@@ -167,8 +193,24 @@ async fn agent_version(session: &Session, record: &MemberRecord) -> String {
     }
 }
 
+/// A remark if `GET /garden` of a member says that newer programs are installed than its server runs.
+pub fn newer_postgres(document: &Value) -> Option<String> {
+    let installed = document.get("newer_postgres")?.as_u64()?;
+    let running = document.pointer("/status/server_version")?.as_u64()?;
+    let advice = match installed / 10_000 == running / 10_000 {
+        true => "`gardenctl roll` restarts the members one at a time",
+        false => {
+            "It cannot start with another major version: correct postgresql.bin_dir, or use pg_upgrade"
+        }
+    };
+    let (installed, running) = (server_version(installed), server_version(running));
+    Some(format!(
+        "PostgreSQL {installed} is installed, but {running} still runs. {advice}"
+    ))
+}
+
 /// 140008 is 14.8, and 90624 is 9.6.24.
-fn server_version(number: u64) -> String {
+pub fn server_version(number: u64) -> String {
     let (major, rest) = (number / 10_000, number % 10_000);
     match major {
         10.. => format!("{major}.{rest}"),

@@ -3,23 +3,31 @@
 //!
 //! A running server goes on with its old settings when a file of the operator's has an error, and does not start with
 //! it. The server's own program reads the settings as a start does; the access rules are read by the running server.
+//! `trial` finds values that are valid but prevent a start.
 
-use super::conf;
+mod installed;
+pub mod libraries;
+mod trial;
+
+pub use installed::Installed;
+
+use super::conf::{self, ConfState};
 use super::connect;
 use super::context::{PgContext, SHORT_PROGRAM_LIMIT};
 use super::hba;
 use super::pgdata;
 use super::settings;
-use super::shared::{JobCx, JobError};
+use super::shared::{JobCx, JobError, ProcessSet};
 use proto::core::seen::Upstream;
 use std::path::{Path, PathBuf};
 
 /// Refuses to go on when PostgreSQL would not come back. Nothing was stopped then.
 pub(super) async fn check(job: &JobCx, standby: bool, follow: &Upstream) -> Result<(), JobError> {
-    let role = settings::conf_role(&job.shared.conf_state(standby, follow));
-    let refused = match bad_setting(job.ctx()).await {
-        None => bad_access_rule(job.ctx(), role).await,
-        found => found,
+    let state = job.shared.conf_state(standby, follow);
+    let refused = match job.shared.process_set() {
+        ProcessSet::Alive(_) => start_obstacle(job.ctx(), &state).await,
+        // No running server is at stake, so the start itself is the better test of the values.
+        _ => bad_setting(job.ctx()).await,
     };
     match refused {
         None => Ok(()),
@@ -27,6 +35,17 @@ pub(super) async fn check(job: &JobCx, standby: bool, follow: &Upstream) -> Resu
             "PostgreSQL would not start again with its configuration, so it was not stopped: {what}"
         ))),
     }
+}
+
+/// Why PostgreSQL would not start again with the configuration for `state`. `None` if no reason is found.
+pub async fn start_obstacle(ctx: &PgContext, state: &ConfState) -> Option<String> {
+    // Clients may be held while this runs.
+    let (setting, rule, value) = tokio::join!(
+        bad_setting(ctx),
+        bad_access_rule(ctx, settings::conf_role(state)),
+        trial::obstacle(ctx, state)
+    );
+    setting.or(rule).or(value)
 }
 
 /// The first error in a file that the agent does not write: its own is written anew before the start.

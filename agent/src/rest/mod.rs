@@ -26,6 +26,7 @@ mod heartbeats;
 mod jobs;
 mod listen;
 mod logins;
+mod maintenance;
 mod openapi;
 mod read;
 mod routes;

@@ -174,6 +174,7 @@ pub(super) async fn metrics(State(shared): State<Arc<Shared>>, Now(published): N
 
 /// `GET /garden`: what `gardenctl list` and `explain` show, with the status document, so that they ask once.
 pub(super) async fn garden(State(shared): State<Arc<Shared>>, Now(published): Now) -> Answer {
+    let newer_postgres = super::maintenance::newer_postgres(&shared, &published).await;
     let now = clock::now();
     let left = published.leader_until.map(|until| millis(now.until(until)));
     let (settings, reason) = (&published.settings, &published.reason);
@@ -209,6 +210,7 @@ pub(super) async fn garden(State(shared): State<Arc<Shared>>, Now(published): No
         "left_out": left_out(&shared.state.postgres),
         "local_settings": Some(&config.overrides.local).filter(|keys| !keys.is_empty()),
         "overridden": Some(&config.overrides.differing).filter(|keys| !keys.is_empty()),
+        "newer_postgres": newer_postgres,
         "slots": slots(&published),
         "target_timeline": sample(&published).and_then(|sample| sample.target_timeline),
         "copied_bytes": shared.state.postgres.copied.bytes(),

@@ -5,7 +5,7 @@ use super::access::{self, Gate};
 use super::answer::{self, Answer};
 use super::extract::{BODY_BYTES_MAX, Parameters};
 use super::shared::Shared;
-use super::{config, handover, heartbeats, jobs, logins, openapi, read};
+use super::{config, handover, heartbeats, jobs, logins, maintenance, openapi, read};
 use axum::Router;
 use axum::extract::{DefaultBodyLimit, Extension, State};
 use axum::handler::Handler;
@@ -87,6 +87,8 @@ pub(super) fn router(shared: Arc<Shared>) -> Router {
         .on(operation("GET", "garden/records", Open, NoBody, &[200, 503], "The records of the cluster as this member last read them from etcd."), read::records)
         .on(operation("GET", "garden/journal", Open, NoBody, &[200, 400], "The latest decisions as JSON lines, at most `limit` of them."), read::journal)
         .on(operation("GET", "garden/logins", Checked, NoBody, &[200, 401, 403, 503], "Tries whether this member can log in to PostgreSQL on all members, as a failover needs it."), logins::logins)
+        .on(operation("GET", "garden/restart", Checked, NoBody, &[200, 400, 401, 403], "Whether PostgreSQL has loaded the configuration up to `revision` of etcd, and whether it would start again."), maintenance::outlook)
+        .on(operation("POST", "garden/drain", Checked, Mandatory, &[200, 400, 401, 403, 411], "Treat this standby for `seconds`, at most 60, as if it had the tag noloadbalance."), maintenance::drain)
         .on(operation("GET", "garden/heartbeats", Members, NoBody, &[101, 401, 403, 426, 503], "The leader opens the connection for its heartbeats."), heartbeats::open)
         .on(operation("GET", "openapi.json", Open, NoBody, &[200], "This document."), openapi::document)
         .on(operation("PATCH", "config", Checked, Mandatory, &[200, 400, 401, 403, 409, 411, 503], "Merge into the dynamic configuration."), config::patch)

@@ -1,6 +1,7 @@
 //! What all requests share: the state of the agent as the server sees it, and the caller.
 
 use super::access::Allowlist;
+use super::maintenance::Maintenance;
 use super::{RestRequest, RestState, heartbeats};
 use crate::clock;
 use garden_config::AgentConfig;
@@ -32,6 +33,8 @@ pub(super) struct Shared {
     pub(super) logins: tokio::sync::Mutex<Option<Tried>>,
     /// One permit for each connection of heartbeats.
     pub(super) heartbeats: Arc<Semaphore>,
+    /// For the requests of `gardenctl roll`.
+    pub(super) maintenance: Maintenance,
 }
 
 /// Where this member could log in.
@@ -50,12 +53,15 @@ impl Shared {
             allowlist: watch::Sender::new(Arc::new(allowlist)),
             logins: tokio::sync::Mutex::new(None),
             heartbeats: Arc::new(Semaphore::new(heartbeats::CONNECTIONS_MAX)),
+            maintenance: Maintenance::default(),
         }
     }
 
     /// The published status, as far as it still counts.
     pub(super) fn published(&self) -> Arc<Published> {
-        self.state.published.borrow().as_of(clock::now())
+        let now = clock::now();
+        let published = self.state.published.borrow().as_of(now);
+        self.maintenance.apply(published, now)
     }
 
     /// The configuration in force.

@@ -1,5 +1,7 @@
 //! Files of the configuration that are changed while the agents run, and the ways in which agents are started.
 
+mod roll;
+
 use anyhow::{Context, ensure};
 use chaos_tests::steps::BOOTSTRAP_LIMIT;
 use chaos_tests::{Builder, story, wait};

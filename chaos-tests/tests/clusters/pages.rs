@@ -3,6 +3,7 @@
 
 mod blocks;
 mod host;
+mod maintenance;
 
 use anyhow::{Context, Result, ensure};
 use blocks::Block;
@@ -134,6 +135,7 @@ fn the_commands_of_the_how_to_pages_work() {
             pages.push(format!("docs/how-to/{}", entry?.file_name().display()));
         }
         pages.retain(|name| name != RESTORE && !CONTAINERS.contains(&name.as_str()));
+        pages.retain(|name| !maintenance::PAGES.contains(&name.as_str()));
         pages.extend(["docs/migrating-from-patroni.md", "docs/upgrading.md"].map(str::to_owned));
         pages.sort();
         let cluster = Builder::from_environment()?.quick();

@@ -45,6 +45,9 @@ pub struct Dsn {
     /// This member
     #[arg(short, long)]
     pub member: Option<String>,
+    /// List all members, so that libpq finds one with the role, also after a failover
+    #[arg(long, conflicts_with = "member")]
+    pub all_hosts: bool,
 }
 
 #[derive(Clone, Debug, Args)]

@@ -45,6 +45,7 @@ pub fn all(patient: &Patient<'_>) -> Vec<Finding> {
         check(patient, &mut notes);
     }
     moving::check(patient, &mut notes);
+    super::versions::installed(patient, &mut notes);
     notes.0
 }
 

@@ -336,7 +336,8 @@ async fn restart_reload_and_reinit_work_the_same_way() {
     agents.answer("", "POST /reinitialize", 503, "restart already in progress");
     agents.answer("", "DELETE /restart", 404, "no restarts are scheduled");
     for (args, input) in [
-        (&["restart", "demo", "--force"][..], ""),
+        (&["restart", "demo", "gd-a", "--force"][..], ""),
+        (&["restart", "demo", "--force", "--scheduled", LATER], ""),
         (&["reload", "demo", "--force"], ""),
         (&["reinit", "demo", "gd-b", "--force"], ""),
         (&["reinit", "demo", "gd-b"], "y\ny\n"),

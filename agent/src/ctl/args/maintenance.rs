@@ -1,0 +1,43 @@
+//! The arguments of the commands for planned maintenance.
+
+use super::{Force, Group};
+use clap::Args;
+use std::path::PathBuf;
+
+#[derive(Clone, Debug, Args)]
+pub struct Roll {
+    /// Cluster. Default: scope in the configuration
+    pub cluster_name: Option<String>,
+    #[command(flatten)]
+    pub group: Group,
+    /// Check the settings and print the plan, but restart nothing
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Also restart the members that have nothing pending
+    #[arg(long)]
+    pub all: bool,
+    /// Do not wait for clients: neither drain the standbys nor hold the clients of a pooler
+    #[arg(long)]
+    pub now: bool,
+    /// How long a standby fails the check /replica before its restart
+    #[arg(long, value_name = "SECONDS", default_value_t = 3)]
+    pub drain: u64,
+    /// How long a member may take to start, and then to catch up
+    #[arg(long, value_name = "SECONDS", default_value_t = 300, value_parser = clap::value_parser!(u64).range(1..=3000))]
+    pub timeout: u64,
+    #[command(flatten)]
+    pub force: Force,
+}
+
+#[derive(Clone, Debug, Args)]
+pub struct AdoptUpgrade {
+    /// Cluster. Default: scope in the configuration
+    pub cluster_name: Option<String>,
+    #[command(flatten)]
+    pub group: Group,
+    /// The new data directory of the last leader
+    #[arg(long, value_name = "DIR")]
+    pub data_dir: PathBuf,
+    #[command(flatten)]
+    pub force: Force,
+}

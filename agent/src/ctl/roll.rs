@@ -1,0 +1,108 @@
+//! `roll`: applies pending restarts and newly installed programs to the whole cluster, one member at a time.
+//!
+//! ```text
+//! wait: all members healthy ─▶ survey: configuration loaded, would it start? ─▶ plan ─▶ steps, each followed by wait
+//! ```
+//!
+//! Nothing is stored. The plan follows from what the members report, so the same command continues an interrupted roll.
+
+mod plan;
+mod steps;
+pub mod survey;
+mod wait;
+
+use super::args::Roll;
+use super::cluster::Cluster;
+use super::console::confirm;
+use super::error::{CtlResult, declined, says};
+use super::say;
+use super::session::Session;
+use plan::Plan;
+use proto::ids::MemberName;
+use std::time::{Duration, Instant};
+use wait::Health;
+
+/// How long the members may take to become healthy before the first step, for example after an interrupted roll.
+const START_LIMIT: Duration = Duration::from_secs(60);
+
+/// `roll`.
+pub async fn roll(session: &Session, args: Roll) -> CtlResult<()> {
+    let name = args.cluster_name.as_deref();
+    let cluster = session.cluster_or(name, args.group).await?;
+    refuse_now(&cluster)?;
+    let limit = Duration::from_secs(args.timeout);
+    let health = Health::of(&cluster, limit.min(START_LIMIT));
+    let cluster = health.reached(session, &cluster).await?;
+    let (cluster, plan) = planned(session, &cluster, args.all).await?;
+    if plan.steps.is_empty() {
+        say!("Nothing to do: no member needs a restart. --all restarts them anyway.");
+        return Ok(());
+    }
+    say!("Plan for cluster {}:\n{plan}", cluster.scope);
+    if args.dry_run {
+        return Ok(());
+    }
+    if !args.force.force && !confirm("Are you sure you want to carry out this plan?")? {
+        return declined("Aborted roll");
+    }
+    let began = Instant::now();
+    let mut run = steps::Run {
+        session,
+        args: &args,
+        health: Health::of(&cluster, limit),
+        cluster,
+    };
+    for (index, step) in plan.steps.iter().enumerate() {
+        say!("[{}/{}] {step}", index + 1, plan.steps.len());
+        run.carry_out(step).await?;
+    }
+    let (cluster, left) = planned(session, &run.cluster, false).await?;
+    if !left.steps.is_empty() {
+        return says(
+            format!("some members still need a restart:\n{left}"),
+            "if the configuration was changed meanwhile, run the command again. In a standby cluster, lower \
+             max_connections and similar parameters on the remote primary first",
+        );
+    }
+    let leader = cluster.leader().map_or("no member", |name| name.as_str());
+    let seconds = began.elapsed().as_secs();
+    say!("Done in {seconds} s. {leader} is the leader, and no member needs a restart.");
+    Ok(())
+}
+
+/// The plan, and the state of the cluster that it is based on. Fails if a member of the plan would not start.
+async fn planned(session: &Session, cluster: &Cluster, all: bool) -> CtlResult<(Cluster, Plan)> {
+    let reports = survey::when_applied(session, cluster).await?;
+    let health = Health::of(cluster, START_LIMIT);
+    let cluster = health.reached(session, cluster).await?;
+    let plan = Plan::new(&cluster, &reports, all);
+    let affected = |name: &MemberName| plan.steps.iter().any(|step| step.member == *name);
+    let reports = reports.iter().filter(|(name, _)| affected(name));
+    survey::refuse_obstacles(reports)?;
+    Ok((cluster, plan))
+}
+
+/// Refuses a roll while the operator has other plans for the cluster.
+fn refuse_now(cluster: &Cluster) -> CtlResult<()> {
+    let scope = &cluster.scope;
+    if cluster.members().next().is_none() {
+        return says(
+            format!("cluster {scope} has no members"),
+            "check the name of the cluster, and that its agents run",
+        );
+    }
+    if cluster.config.pause {
+        return says(
+            "the cluster is paused, so a member that does not start would not be replaced",
+            format!("run `gardenctl resume {scope}` first"),
+        );
+    }
+    let request = cluster.view.failover.as_ref();
+    if request.is_some_and(|request| request.scheduled_at.is_some()) {
+        return says(
+            "a switchover is scheduled",
+            format!("wait for it, or cancel it with `gardenctl flush {scope} switchover`"),
+        );
+    }
+    Ok(())
+}

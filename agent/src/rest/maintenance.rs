@@ -1,0 +1,137 @@
+//! The requests of `gardenctl roll`: whether a restart would succeed, and taking a standby out of the read checks.
+
+use super::RestRequest;
+use super::answer::Answer;
+use super::extract::{Body, Parameters};
+use super::shared::Shared;
+use crate::clock;
+use crate::postgres::conf::ConfState;
+use crate::postgres::connect;
+use crate::postgres::guc::{Installed, start_obstacle};
+use axum::extract::State;
+use proto::dcs::PgRole;
+use proto::rest::Published;
+use proto::rest::json::to_text;
+use proto::rest::status::sample;
+use proto::time::MonoTime;
+use serde_json::{Value, json};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{Mutex, watch};
+use tokio::time::timeout;
+
+/// How long a request waits until PostgreSQL has loaded the configuration.
+const APPLY_LIMIT: Duration = Duration::from_secs(3);
+
+/// `gardenctl list` gives an agent one second in all.
+const VERSION_LIMIT: Duration = Duration::from_millis(300);
+
+/// Limit for counting the transactions.
+const COUNT_LIMIT: Duration = Duration::from_secs(2);
+
+/// A longer time is what the tag `noloadbalance` is for.
+const DRAIN_SECONDS_MAX: u64 = 60;
+
+const TRANSACTIONS: &str = "SELECT pg_catalog.count(*) FROM pg_catalog.pg_stat_activity \
+    WHERE backend_type = 'client backend' AND xact_start IS NOT NULL AND pid <> pg_catalog.pg_backend_pid()";
+
+/// What these requests keep between them.
+#[derive(Default)]
+pub(super) struct Maintenance {
+    drained_until: watch::Sender<MonoTime>,
+    installed: Arc<Mutex<Installed>>,
+    /// One trial of the settings runs at a time.
+    trial: Mutex<()>,
+}
+
+impl Maintenance {
+    /// While a standby is drained, the REST API shows it with the tag `noloadbalance`. The rules never see that.
+    pub(super) fn apply(&self, mut published: Arc<Published>, now: MonoTime) -> Arc<Published> {
+        if now < *self.drained_until.borrow() && published.role == PgRole::Replica {
+            let settings = Arc::make_mut(&mut Arc::make_mut(&mut published).settings);
+            let tags = &mut settings.tags.0;
+            tags.insert("noloadbalance".into(), true.into());
+        }
+        published
+    }
+}
+
+/// The installed version for `GET /garden`, if it is newer than that of the running server.
+pub(super) async fn newer_postgres(shared: &Shared, published: &Published) -> Option<u32> {
+    let running = sample(published)?.server_version;
+    // Anybody may send this request, so a slow disk must not collect tasks.
+    let lock = Arc::clone(&shared.maintenance.installed).lock_owned();
+    let ctx = shared.state.postgres.clone();
+    let version = async move {
+        let mut installed = lock.await;
+        tokio::spawn(async move { installed.version(&ctx).await }).await
+    };
+    let installed = timeout(VERSION_LIMIT, version).await.ok()?.ok()??;
+    (installed > running).then_some(installed)
+}
+
+/// `GET /garden/restart`. With `revision`, `applied` also requires that the agent has read etcd up to that revision.
+pub(super) async fn outlook(
+    State(shared): State<Arc<Shared>>,
+    Parameters(query): Parameters,
+) -> Answer {
+    let Ok(revision) = query.get("revision").map_or(Ok(0), str::parse) else {
+        return Answer::page(400);
+    };
+    let running = sample(&shared.published()).is_some();
+    let applied = running && timeout(APPLY_LIMIT, applied(&shared, revision)).await == Ok(Some(()));
+    let (published, ctx) = (shared.published(), &shared.state.postgres);
+    let conf = &published.postgres.conf;
+    let state = ConfState {
+        upstream: conf.upstream.clone(),
+        as_primary: conf.as_primary,
+        standby: !conf.as_primary,
+        ..ConfState::default()
+    };
+    let _turn = shared.maintenance.trial.lock().await;
+    let obstacle = match running {
+        true => start_obstacle(ctx, &state).await,
+        false => None,
+    };
+    let installed = shared.maintenance.installed.lock().await.version(ctx).await;
+    let document = json!({
+        "applied": applied,
+        "obstacle": obstacle,
+        "running_version": sample(&published).map(|sample| sample.server_version),
+        "installed_version": installed,
+    });
+    Answer::json(200, to_text(&document))
+}
+
+/// Waits until PostgreSQL has loaded the configuration, and the status has the pending restarts that follow from it.
+async fn applied(shared: &Shared, revision: i64) -> Option<()> {
+    let mut published = shared.state.published.clone();
+    let loaded = |now: &Arc<Published>| {
+        let seen = now.view.as_ref().map_or(0, |view| view.revision.0);
+        seen >= revision && now.postgres.conf.generation == now.settings.conf_generation
+    };
+    published.wait_for(loaded).await.ok()?;
+    let since = clock::now();
+    // If the queue is full, the next regular sample will do.
+    let _ = shared.state.requests.try_send(RestRequest::Sample);
+    let sampled = published.wait_for(|now| now.postgres.sql_at >= since);
+    sampled.await.ok().map(|_| ())
+}
+
+/// `POST /garden/drain`. The state ends by itself after `seconds`, so a caller that dies leaves nothing behind.
+pub(super) async fn drain(State(shared): State<Arc<Shared>>, Body(body): Body) -> Answer {
+    let seconds = body.get("seconds").and_then(Value::as_u64);
+    let Some(seconds) = seconds.filter(|seconds| *seconds <= DRAIN_SECONDS_MAX) else {
+        let why = format!("seconds must be a whole number from 0 to {DRAIN_SECONDS_MAX}");
+        return Answer::text(400, why);
+    };
+    let until = clock::now() + Duration::from_secs(seconds);
+    shared.maintenance.drained_until.send_replace(until);
+    let count = async {
+        let client = connect::superuser(&shared.state.postgres).await.ok()?;
+        let row = client.query_one(TRANSACTIONS, &[]).await.ok()?;
+        row.try_get::<_, i64>(0).ok()
+    };
+    let transactions = timeout(COUNT_LIMIT, count).await.ok().flatten();
+    Answer::json(200, to_text(&json!({ "transactions": transactions })))
+}

@@ -1,0 +1,240 @@
+//! `gardenctl roll`, and `gardenctl restart` of several members.
+
+use anyhow::{Context, Result, ensure};
+use chaos_tests::steps::{BOOTSTRAP_LIMIT, SETTLE_LIMIT};
+use chaos_tests::workload::Writer;
+use chaos_tests::{Builder, Cluster, Member, checker, story, wait};
+use serde_json::{Value, json};
+use std::process::{Child, Command, Stdio};
+
+const ROLL: [&str; 4] = ["roll", "--force", "--drain", "0"];
+
+async fn set(cluster: &Cluster, parameters: Value) -> Result<()> {
+    cluster
+        .patch(json!({"postgresql": {"parameters": parameters}}))
+        .await
+}
+
+fn postmasters(cluster: &Cluster) -> Vec<Option<i32>> {
+    cluster.members().iter().map(Member::postmaster).collect()
+}
+
+async fn all_show(cluster: &Cluster, name: &str, wanted: &str) -> Result<()> {
+    for member in cluster.members() {
+        let value = member.sql(&format!("SHOW {name}")).await?;
+        ensure!(value == wanted, "{name} of {} is {value}", member.name);
+    }
+    Ok(())
+}
+
+/// Runs a command that must exit with 1 and print `reason`.
+async fn fails(cluster: &Cluster, args: &[&str], reason: &str) -> Result<String> {
+    let (status, text) = cluster.ctl(args).await?;
+    println!("{text}");
+    ensure!(
+        status.code() == Some(1) && text.contains(reason),
+        "{args:?}: {status}\n{text}"
+    );
+    Ok(text)
+}
+
+/// A roll that is killed when this is dropped.
+struct Background(Child);
+
+impl Background {
+    fn start(cluster: &Cluster, drain: &str) -> Result<Self> {
+        let mut command = Command::new(&cluster.binaries().ctl);
+        command.arg("-c").arg(&cluster.member(0)?.config);
+        command.args(["roll", "--force", "--drain", drain]);
+        command.env("HOME", cluster.dir()).stdin(Stdio::null());
+        Ok(Self(command.spawn().context("start gardenctl")?))
+    }
+}
+
+impl Drop for Background {
+    fn drop(&mut self) {
+        let _ = self.0.kill().and_then(|()| self.0.wait());
+    }
+}
+
+#[test]
+fn a_roll_that_is_killed_continues_when_it_is_run_again() {
+    story("roll_killed", async {
+        let builder = Builder::from_environment()?.quick().etcds(1);
+        let builder = builder.configure(|settings| settings.synchronous_mode = json!("quorum"));
+        let cluster = builder.start().await?;
+        let settled = cluster.settle(BOOTSTRAP_LIMIT).await?;
+        let writer = Writer::through_haproxy(&cluster).await?;
+        let before = postmasters(&cluster);
+        set(&cluster, json!({"max_connections": 60})).await?;
+        // It comes right after the change, so it has to wait for the members.
+        let plan = cluster.ctl_ok(&["roll", "--dry-run"]).await?;
+        ensure!(
+            plan.matches("max_connections 50->60").count() == 3,
+            "{plan}"
+        );
+        let index = *settled.replicas.first().context("a standby")?;
+        let first = cluster.member(index)?;
+
+        let roll = Background::start(&cluster, "600")?;
+        first.check_until("/replica", 503).await?;
+        drop(roll);
+        first.check_until("/replica", 200).await?;
+        ensure!(postmasters(&cluster) == before, "a member was restarted");
+
+        let roll = Background::start(&cluster, "2")?;
+        first.sql_until("SHOW max_connections", "60").await?;
+        drop(roll);
+        let restarted = first.postmaster();
+        println!("{}", cluster.ctl_ok(&ROLL).await?);
+        ensure!(first.postmaster() == restarted, "it was restarted twice");
+        all_show(&cluster, "max_connections", "60").await?;
+        let after = cluster.settle(SETTLE_LIMIT).await?;
+        ensure!(
+            after.timeline == settled.timeline + 1,
+            "one switchover: {after:?}"
+        );
+        let verdict = checker::check(&cluster, after.leader, &[writer.stop().await]).await?;
+        ensure!(verdict.clean(), "{verdict}");
+        ensure!(cluster.ctl_ok(&ROLL).await?.contains("Nothing to do"));
+        Ok(())
+    });
+}
+
+#[test]
+fn a_roll_lowers_one_parameter_and_raises_another_in_strict_mode() {
+    story("roll_lowered", async {
+        let builder = Builder::from_environment()?.quick().etcds(1).members(2);
+        let strict = json!({"synchronous_mode_strict": true});
+        let cluster = builder
+            .configure(|settings| settings.dynamic = strict)
+            .start()
+            .await?;
+        let settled = cluster.settle(BOOTSTRAP_LIMIT).await?;
+        set(
+            &cluster,
+            json!({"max_connections": 40, "max_wal_senders": 12}),
+        )
+        .await?;
+        let text = cluster.ctl_ok(&ROLL).await?;
+        println!("{text}");
+        ensure!(text.contains("commits wait"), "{text}");
+        all_show(&cluster, "max_connections", "40").await?;
+        all_show(&cluster, "max_wal_senders", "12").await?;
+        ensure!(cluster.settle(SETTLE_LIMIT).await?.leader == settled.leader);
+        // `restart --pending` also waits until the members have seen a change.
+        set(&cluster, json!({"max_connections": 45})).await?;
+        cluster
+            .ctl_ok(&["restart", "garden", "--pending", "--force"])
+            .await?;
+        all_show(&cluster, "max_connections", "45").await
+    });
+}
+
+#[test]
+fn settings_that_cannot_start_never_reach_the_primary() {
+    story("roll_refused", async {
+        let cluster = Builder::from_environment()?
+            .quick()
+            .etcds(1)
+            .start()
+            .await?;
+        let settled = cluster.settle(BOOTSTRAP_LIMIT).await?;
+        let before = postmasters(&cluster);
+        set(
+            &cluster,
+            json!({"shared_preload_libraries": "pg_stat_statements,not_installed"}),
+        )
+        .await?;
+        fails(&cluster, &ROLL, "not_installed").await?;
+        fails(&cluster, &["doctor"], "would not start again").await?;
+        let restart = ["restart", "garden", "--pending", "--force"];
+        let text = fails(&cluster, &restart, "not_installed").await?;
+        ensure!(text.matches("Failed: restart").count() == 1, "{text}");
+        set(&cluster, json!({"shared_preload_libraries": null})).await?;
+
+        // The members' own files set this parameter.
+        for (size, starts) in [("640GB", false), ("64MB", true)] {
+            for member in cluster.members() {
+                let from = member.log_bytes();
+                let change = json!({"postgresql": {"parameters": {"shared_buffers": size}}});
+                member.reconfigure(&change).await?;
+                wait::until("the reload", SETTLE_LIMIT, || async {
+                    let log = member.log_since(from);
+                    log.contains("configuration was reloaded")
+                        .then_some(())
+                        .ok_or(log)
+                })
+                .await?;
+            }
+            if !starts {
+                fails(&cluster, &ROLL, "MB of shared memory").await?;
+                fails(&cluster, &restart, "MB of shared memory").await?;
+            }
+        }
+        ensure!(postmasters(&cluster) == before, "a member was stopped");
+
+        // Only a real start finds this error.
+        set(
+            &cluster,
+            json!({"logging_collector": "on", "log_directory": "/proc/none"}),
+        )
+        .await?;
+        fails(&cluster, &ROLL, "could not open log file").await?;
+        let now = postmasters(&cluster);
+        let stopped = now
+            .iter()
+            .zip(&before)
+            .filter(|(now, before)| now != before);
+        ensure!(stopped.count() == 1 && now[settled.leader] == before[settled.leader]);
+        set(
+            &cluster,
+            json!({"logging_collector": null, "log_directory": null}),
+        )
+        .await?;
+        ensure!(cluster.settle(SETTLE_LIMIT).await?.leader == settled.leader);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_single_member_is_restarted_in_place_but_not_in_a_pause() {
+    story("roll_single", async {
+        let builder = Builder::from_environment()?.quick().etcds(1).members(1);
+        let cluster = builder.start().await?;
+        cluster.settle(BOOTSTRAP_LIMIT).await?;
+        let before = postmasters(&cluster);
+        let all = ["roll", "--all", "--force"];
+        cluster.ctl_ok(&["pause", "--wait"]).await?;
+        fails(&cluster, &all, "paused").await?;
+        cluster.ctl_ok(&["resume", "--wait"]).await?;
+        ensure!(postmasters(&cluster) == before);
+        let text = cluster.ctl_ok(&all).await?;
+        ensure!(
+            text.contains("in place") && postmasters(&cluster) != before,
+            "{text}"
+        );
+        Ok(())
+    });
+}
+
+#[test]
+fn the_dsn_with_all_hosts_reaches_the_role_that_was_asked_for() {
+    story("dsn_all_hosts", async {
+        let builder = Builder::from_environment()?.quick().etcds(1).members(2);
+        let cluster = builder.start().await?;
+        cluster.settle(BOOTSTRAP_LIMIT).await?;
+        for (role, in_recovery) in [("primary", "f"), ("replica", "t")] {
+            let dsn = cluster
+                .ctl_ok(&["dsn", "--all-hosts", "--role", role])
+                .await?;
+            ensure!(dsn.contains("host=127.0.0.1,127.0.0.1 "), "{dsn}");
+            let password = chaos_tests::template::SUPERUSER_PASSWORD;
+            let dsn = format!("{} user=postgres password={password}", dsn.trim());
+            let args = [&dsn, "-Atc", "SELECT pg_is_in_recovery()"].map(Into::into);
+            let (_, text) = cluster.postgres_program("psql", &args)?;
+            ensure!(text.trim() == in_recovery, "{dsn}: {text}");
+        }
+        Ok(())
+    });
+}
