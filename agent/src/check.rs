@@ -1,10 +1,11 @@
-//! What the configuration asks for outside of itself: certificates and the watchdog. `--validate-config` and the
+//! What the configuration asks for outside of itself: certificates, the watchdog and the kernel. `--validate-config` and the
 //! start ask the same questions, so that a file that passes also starts, and nothing that protects the cluster is
 //! left out without a word.
 
 use crate::tls;
 use garden_config::{AgentConfig, WatchdogConfig, WatchdogMode};
 use garden_guardian::note::chain;
+use garden_guardian::{kernel, namespace};
 use nix::unistd::{AccessFlags, access};
 
 /// Why the agent cannot start with this configuration; empty: it can.
@@ -16,7 +17,20 @@ pub fn problems(config: &AgentConfig) -> Vec<String> {
     certificate
         .into_iter()
         .chain(watchdog(&config.watchdog))
+        .chain(kernel::check_pidfd().err().map(|err| err.to_string()))
+        .chain(pid_namespace(config.garden.pid_namespace))
         .collect()
+}
+
+/// The guardian would refuse to start PostgreSQL.
+fn pid_namespace(wanted: bool) -> Option<String> {
+    (wanted && !namespace::is_possible()).then(|| {
+        String::from(
+            "garden.pid_namespace is on, but this process may not create user and PID namespaces. Under systemd, \
+             set RestrictNamespaces=no in a drop-in (systemctl edit garden-agent); also check the sysctl \
+             user.max_user_namespaces. Or switch the setting off",
+        )
+    })
 }
 
 /// The device is only looked at: opening it starts it.

@@ -23,6 +23,7 @@
 
 pub mod clock;
 pub mod fence;
+pub mod kernel;
 pub mod namespace;
 pub mod note;
 pub mod proc;

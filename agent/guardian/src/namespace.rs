@@ -184,8 +184,8 @@ fn clone3(flags: i32, pid: i32) -> nix::Result<i32> {
         arguments.set_tid = (&raw const pid) as u64;
         arguments.set_tid_size = 1;
     }
-    // SAFETY: without CLONE_VM this is fork: the child has a copy of everything, and this process has one
-    // thread, so no lock is held in it. `pid` outlives the call.
+    // SAFETY: without CLONE_VM this is fork: the child has a copy of everything. The guardian has one
+    // thread, so no lock is held in it, and the child of `is_possible` takes none. `pid` outlives the call.
     let result = unsafe {
         libc::syscall(
             libc::SYS_clone3,
@@ -202,10 +202,16 @@ struct Ids(nix::unistd::Uid, nix::unistd::Gid);
 
 /// Maps this user and group to themselves: the only ones that a user without privileges may map.
 fn map_ids(Ids(uid, gid): Ids) -> bool {
-    let put = |name: &str, text: String| std::fs::write(format!("/proc/self/{name}"), text).is_ok();
-    put("setgroups", String::from("deny"))
-        && put("uid_map", format!("{uid} {uid} 1"))
-        && put("gid_map", format!("{gid} {gid} 1"))
+    use std::io::Write;
+    // Nothing is allocated: the agent also calls this, in a copy of a process that has other threads.
+    let map = |file: &str, id: u32| {
+        let mut text = [b' '; 32];
+        write!(text.as_mut_slice(), "{id} {id} 1").is_ok()
+            && std::fs::write(file, text.trim_ascii_end()).is_ok()
+    };
+    std::fs::write("/proc/self/setgroups", "deny").is_ok()
+        && map("/proc/self/uid_map", uid.as_raw())
+        && map("/proc/self/gid_map", gid.as_raw())
 }
 
 /// The first process of the namespace: starts the postmaster, waits for it, and ends with it.

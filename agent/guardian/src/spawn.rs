@@ -91,7 +91,18 @@ impl<'a> Prepared<'a> {
         }
         let pair =
             |(name, value): &(Vec<u8>, Vec<u8>)| text(&[name.as_slice(), b"=", value].concat());
-        let env = start.env.iter().map(pair).collect::<Result<_, _>>()?;
+        let mut env: Vec<CString> = start.env.iter().map(pair).collect::<Result<_, _>>()?;
+        // Backends inherit the postmaster's protection unless PostgreSQL is told to reset it. The kernel would then
+        // kill every other program before the query that uses up the memory (PostgreSQL manual, "Linux Memory
+        // Overcommit"). The value for backends is 0, or the owner's PG_OOM_ADJUST_VALUE.
+        if oom_score < 0
+            && !start
+                .env
+                .iter()
+                .any(|(name, _)| name == b"PG_OOM_ADJUST_FILE")
+        {
+            env.push(c"PG_OOM_ADJUST_FILE=/proc/self/oom_score_adj".to_owned());
+        }
         let log = (!start.log.is_empty())
             .then(|| text(&start.log))
             .transpose()?;
@@ -305,6 +316,28 @@ pub fn set_oom_score(score: i32) -> bool {
 mod tests {
     use super::*;
     use std::process::Command;
+
+    #[test]
+    fn backends_of_a_protected_postmaster_get_an_ordinary_oom_score() {
+        let environment = |score: i32, own: &[(&str, &str)]| {
+            let bytes = |(name, value): &(&str, &str)| {
+                (name.as_bytes().to_vec(), value.as_bytes().to_vec())
+            };
+            let start = Start {
+                argv: vec![b"postgres".to_vec()],
+                env: own.iter().map(bytes).collect(),
+                log: Vec::new(),
+                cwd: Vec::new(),
+                bounded: false,
+            };
+            Prepared::new(&start, Path::new("/"), score).unwrap().env
+        };
+        let reset = c"PG_OOM_ADJUST_FILE=/proc/self/oom_score_adj";
+        assert_eq!(environment(-900, &[]), [reset.to_owned()]);
+        assert!(environment(300, &[]).is_empty());
+        let own = environment(-900, &[("PG_OOM_ADJUST_FILE", "/a")]);
+        assert_eq!(own, [c"PG_OOM_ADJUST_FILE=/a".to_owned()]);
+    }
 
     /// `postgresql.bin_name.postgres`: the lock file says that this is the server, whatever it is called.
     #[test]

@@ -8,11 +8,11 @@
     reason = "fork, and one page shared between two processes"
 )]
 
-use super::{fence, proc, spawn};
+use super::{fence, kernel, spawn};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::mman::{MapFlags, ProtFlags, mmap_anonymous};
 use nix::sys::signal::{Signal, kill};
-use nix::unistd::{ForkResult, Pid, fork, getpid};
+use nix::unistd::{ForkResult, Pid, fork};
 use std::num::NonZeroUsize;
 use std::os::fd::{AsFd, AsRawFd};
 use std::ptr::NonNull;
@@ -43,7 +43,7 @@ impl Witness {
     /// Starts it. To be called while this process has nothing open that must end with it.
     ///
     /// # Errors
-    /// As of mmap(2) and fork(2).
+    /// As of mmap(2), pidfd_open(2) and fork(2).
     pub fn start(data_dir: &[u8]) -> nix::Result<Self> {
         let size = NonZeroUsize::MIN.saturating_add(4095);
         let access = ProtFlags::PROT_READ | ProtFlags::PROT_WRITE;
@@ -51,7 +51,7 @@ impl Witness {
         let page = unsafe { mmap_anonymous(None, size, access, MapFlags::MAP_SHARED)? };
         // SAFETY: the page is zeroed, aligned, large enough for the number, and never unmapped.
         let duty: &'static AtomicU32 = unsafe { NonNull::cast::<AtomicU32>(page).as_ref() };
-        let guardian = proc::pidfd(getpid().as_raw()).ok_or(nix::Error::ESRCH)?;
+        let guardian = kernel::own_pidfd()?;
         // SAFETY: this process has one thread, and the child keeps to itself.
         match unsafe { fork() }? {
             ForkResult::Child => watch(&guardian, data_dir, duty),
