@@ -20,7 +20,7 @@ use nix::sys::stat::Mode;
 use nix::unistd::{AccessFlags, access, write};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// The magic character that allows a device to be closed without a reset (kernel documentation,
 /// "The Linux Watchdog driver API").
@@ -34,6 +34,11 @@ const WDIOF_MAGICCLOSE: u32 = 0x0100;
 
 /// The device's timeout can be set.
 const WDIOF_SETTIMEOUT: u32 = 0x0080;
+
+/// The first and the longest pause before a required device that has failed is tried again. A member cannot know
+/// whether the device works without taking the lock, so each attempt can delay a failover by a moment.
+const RETRY_MIN: Duration = Duration::from_secs(30);
+const RETRY_MAX: Duration = Duration::from_secs(300);
 
 /// Why a watchdog cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -106,6 +111,18 @@ pub struct Watchdog {
     config: WatchdogConfig,
     timing: Option<Timing>,
     device: Option<Device>,
+    failure: Option<Failure>,
+    /// The log has said that the reset comes too late.
+    warned_late: bool,
+}
+
+/// The last activation of a required device has failed.
+#[derive(Clone, Copy, Debug)]
+struct Failure {
+    retry_at: Instant,
+    pause: Duration,
+    /// The member has not given up the lock since.
+    leading: bool,
 }
 
 impl Watchdog {
@@ -115,11 +132,15 @@ impl Watchdog {
             config,
             timing: None,
             device: None,
+            failure: None,
+            warned_late: false,
         }
     }
 
-    /// Takes a changed configuration. `off` takes effect at once, the rest with the next activation.
+    /// Takes a changed configuration. `off` takes effect at once, the rest with the next activation. A device that has
+    /// failed gets another chance, because the operator may have repaired it.
     pub fn reconfigure(&mut self, config: WatchdogConfig) {
+        self.failure = None;
         if config == self.config {
             return;
         }
@@ -135,8 +156,8 @@ impl Watchdog {
     /// Idempotent.
     ///
     /// # Errors
-    /// Only in mode `required`: then this member must not lead. Otherwise a failure is logged once, and
-    /// leadership goes on with the guardian alone.
+    /// Only in mode `required`: then this member must not lead, and [`Self::is_healthy`] is false until the next
+    /// attempt is due. Calls before that do nothing. In other modes, leadership goes on with the guardian alone.
     pub fn activate(&mut self, ttl: Duration, loop_wait: Duration) -> Result<(), WatchdogError> {
         let timing = Timing::new(&self.config, ttl, loop_wait);
         let unchanged = self.timing == Some(timing);
@@ -149,15 +170,31 @@ impl Watchdog {
         if unchanged && (self.device.is_some() || !required) {
             return Ok(());
         }
+        if let Some(failure) = &mut self.failure {
+            failure.leading = true;
+            if Instant::now() < failure.retry_at {
+                return Ok(());
+            }
+        }
         match self.start(timing) {
             Ok(()) => {
+                self.failure = None;
                 tracing::info!(
                     "watchdog active, timeout {} seconds",
                     timing.timeout.as_secs()
                 );
                 Ok(())
             }
-            Err(error) if required => Err(error),
+            Err(error) if required => {
+                let last = self.failure.map_or(Duration::ZERO, |failure| failure.pause);
+                let pause = (last * 2).clamp(RETRY_MIN, RETRY_MAX);
+                self.failure = Some(Failure {
+                    retry_at: Instant::now() + pause,
+                    pause,
+                    leading: true,
+                });
+                Err(error)
+            }
             Err(error) => {
                 tracing::debug!(
                     "watchdog not used: {}",
@@ -186,6 +223,23 @@ impl Watchdog {
         result
     }
 
+    /// A warning, once, if the active device resets the machine only after another member may have taken over, which is
+    /// `takeover` after the last renewal. Its timeout stays that of Patroni: one that fits a lease of a few seconds
+    /// would reset the machine whenever the agent is replaced or stalls briefly.
+    pub fn too_late_for(&mut self, takeover: Duration) -> Option<String> {
+        let timeout = self.timing?.timeout;
+        if self.warned_late || !self.is_active() || timeout <= takeover {
+            return None;
+        }
+        self.warned_late = true;
+        Some(format!(
+            "the watchdog resets this machine after {} s, but another member can take over after {} s: only the \
+             guardian fences in time. To let the watchdog fence, too, run `gardenctl edit-config -s garden.profile=ttl`",
+            timeout.as_secs(),
+            takeover.as_secs()
+        ))
+    }
+
     /// Tells the device that the lease was renewed. A device that no longer listens will fire, which is
     /// what it is there for.
     pub fn ping(&mut self) {
@@ -203,6 +257,9 @@ impl Watchdog {
             device.close();
             tracing::info!("watchdog stopped");
         }
+        if let Some(failure) = &mut self.failure {
+            failure.leading = false;
+        }
         self.timing = None;
     }
 
@@ -217,7 +274,9 @@ impl Watchdog {
             return true;
         }
         let known = matches!(self.config.driver.as_str(), "default" | "testing");
+        let failed = |failure: Failure| failure.leading || Instant::now() < failure.retry_at;
         known
+            && !self.failure.is_some_and(failed)
             && Timing::new(&self.config, ttl, loop_wait).check().is_ok()
             && access(&self.config.device, AccessFlags::W_OK).is_ok()
     }

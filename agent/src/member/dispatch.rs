@@ -122,7 +122,12 @@ impl Member {
             match self.watchdog.activate(timing.ttl(), timing.loop_wait()) {
                 // Every decision comes by here, so the watchdog is fed as long as the loop works.
                 Ok(()) => self.watchdog.ping(),
-                Err(err) => tracing::error!("watchdog: {err}"),
+                Err(err) => tracing::error!("watchdog: {}", garden_guardian::note::chain(&err)),
+            }
+            if let LeaseGoal::Record { wait, .. } = &goal
+                && let Some(warning) = self.watchdog.too_late_for(*wait)
+            {
+                tracing::warn!("{warning}");
             }
         } else if self.watchdog_can_be_disabled() {
             self.watchdog.disable();

@@ -117,3 +117,49 @@ fn switching_it_off_closes_it_at_once() {
     assert_eq!(read(&mut reader), "V");
     let _ = std::fs::remove_file(path);
 }
+
+/// The permissions allow the device, but it cannot be opened, as when systemd holds it.
+#[test]
+fn a_failed_activation_makes_the_member_ineligible_until_the_next_attempt() {
+    let (path, reader) = fifo("busy");
+    drop(reader);
+    let settings = config(WatchdogMode::Required, &path);
+    let mut watchdog = Watchdog::new(settings.clone());
+    let pause_ends = |watchdog: &mut Watchdog| {
+        let failure = watchdog.failure.as_mut().unwrap();
+        failure.retry_at = Instant::now();
+        failure.pause
+    };
+    assert!(watchdog.activate(TTL, LOOP).is_err());
+    assert!(!watchdog.is_healthy(TTL, LOOP));
+    assert!(watchdog.activate(TTL, LOOP).is_ok(), "reported once");
+    watchdog.disable();
+    assert!(!watchdog.is_healthy(TTL, LOOP));
+
+    let first = pause_ends(&mut watchdog);
+    assert!(watchdog.is_healthy(TTL, LOOP));
+    assert!(watchdog.activate(TTL, LOOP).is_err());
+    assert!(pause_ends(&mut watchdog) > first);
+    assert!(!watchdog.is_healthy(TTL, LOOP), "it still has the lock");
+
+    let _reader = open(&path, OFlag::O_RDONLY | OFlag::O_NONBLOCK, Mode::empty()).unwrap();
+    watchdog.reconfigure(settings);
+    assert!(watchdog.is_healthy(TTL, LOOP));
+    watchdog.activate(TTL, LOOP).unwrap();
+    assert!(watchdog.is_active());
+    let _ = std::fs::remove_file(path);
+}
+
+#[test]
+fn a_reset_after_the_takeover_is_reported_once() {
+    let (path, _reader) = fifo("late");
+    let mut watchdog = Watchdog::new(config(WatchdogMode::Automatic, &path));
+    let short = Duration::from_secs(6);
+    assert_eq!(watchdog.too_late_for(short), None);
+    watchdog.activate(TTL, LOOP).unwrap();
+    assert_eq!(watchdog.too_late_for(TTL), None);
+    let warning = watchdog.too_late_for(short).unwrap();
+    assert!(warning.contains("after 16 s") && warning.contains("after 6 s"));
+    assert_eq!(watchdog.too_late_for(short), None);
+    let _ = std::fs::remove_file(path);
+}
