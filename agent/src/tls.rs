@@ -5,7 +5,7 @@
 //! in the common name only, keys on P-521, encrypted keys.
 //!
 //! `keys` reads files, `provider` has the cryptography, `verify` judges the other side with the help of `chain`,
-//! `names` and `certificate`, `explain` says why it was refused, and `files` notices that files have changed.
+//! `names`, `revocation` and `certificate`, `explain` says why it was refused, and `files` notices that files have changed.
 
 mod certificate;
 mod chain;
@@ -14,11 +14,13 @@ mod files;
 mod keys;
 mod names;
 mod provider;
+mod revocation;
 mod verify;
 
 pub(crate) use certificate::validity;
 pub(crate) use explain::explain;
 pub use files::ClientFiles;
+pub use revocation::RevocationFiles;
 
 use garden_config::secret::Secret;
 use garden_config::{CtlConfig, ServerTls, VerifyClient};
@@ -135,6 +137,14 @@ fn client_certificate(ctl: &CtlConfig) -> Option<(PathBuf, Option<PathBuf>)> {
 
 /// The rustls configuration of a client. Reads the files; blocks for as long as that takes.
 pub fn client_config(tls: &ClientTls) -> Result<Arc<ClientConfig>, TlsError> {
+    client_config_checking(tls, &RevocationFiles::default())
+}
+
+/// [`client_config`] that also refuses revoked certificates, if it trusts the CAs of a file.
+pub fn client_config_checking(
+    tls: &ClientTls,
+    revocation: &RevocationFiles,
+) -> Result<Arc<ClientConfig>, TlsError> {
     let provider = provider();
     let verifier = match &tls.trust {
         Trust::Anybody => verify::Server::anybody(&provider),
@@ -143,7 +153,10 @@ pub fn client_config(tls: &ClientTls) -> Result<Arc<ClientConfig>, TlsError> {
             verify::Server::trusting(&provider, anchors, tls.any_host_name)?
         }
         Trust::Ca(path) => {
-            verify::Server::trusting(&provider, keys::anchors(path)?, tls.any_host_name)?
+            let anchors = keys::anchors(path)?;
+            let mut verifier = verify::Server::trusting(&provider, anchors, tls.any_host_name)?;
+            verifier.revocation_lists = revocation.read();
+            verifier
         }
     };
     let builder = ClientConfig::builder_with_provider(provider)

@@ -31,22 +31,21 @@ impl Purpose {
     }
 }
 
-/// See the module.
-pub(super) struct Certificate<'a> {
-    pub(super) fields: TbsCertificate,
+/// The outer form of a certificate or of a revocation list.
+pub(super) struct Signed<'a> {
     /// The bytes that the issuer signed.
-    signed: &'a [u8],
+    pub(super) content: &'a [u8],
     /// The signature's algorithm, without the outer tag, as `rustls` compares it.
     algorithm: &'a [u8],
     signature: &'a [u8],
 }
 
-impl<'a> Certificate<'a> {
+impl<'a> Signed<'a> {
     /// Reads the DER form.
     pub(super) fn read(der: &'a [u8]) -> Result<Self> {
         let mut reader = SliceReader::new(der)?;
         Header::decode(&mut reader)?;
-        let signed = reader.tlv_bytes()?;
+        let content = reader.tlv_bytes()?;
         let algorithm = Header::decode(&mut reader)?;
         let algorithm = reader.read_slice(algorithm.length)?;
         let signature = BitStringRef::decode(&mut reader)?.as_bytes();
@@ -54,10 +53,44 @@ impl<'a> Certificate<'a> {
             tag: Tag::BitString,
         };
         Ok(Self {
-            fields: TbsCertificate::from_der(signed)?,
-            signed,
+            content,
             algorithm,
             signature: signature.ok_or(no_bytes)?,
+        })
+    }
+
+    /// Whether the owner of the certificate `issuer`, in DER form, made the signature.
+    pub(super) fn is_by(&self, issuer: &[u8], algorithms: &WebPkiSupportedAlgorithms) -> bool {
+        let Ok(key) = public_key(issuer) else {
+            return false;
+        };
+        let Ok(key) = RawPublicKeyEntity::try_from(&key) else {
+            return false;
+        };
+        let mut fitting = algorithms
+            .all
+            .iter()
+            .filter(|algorithm| algorithm.signature_alg_id().as_ref() == self.algorithm);
+        fitting.any(|algorithm| {
+            key.verify_signature(*algorithm, self.content, self.signature)
+                .is_ok()
+        })
+    }
+}
+
+/// See the module.
+pub(super) struct Certificate<'a> {
+    pub(super) fields: TbsCertificate,
+    signed: Signed<'a>,
+}
+
+impl<'a> Certificate<'a> {
+    /// Reads the DER form.
+    pub(super) fn read(der: &'a [u8]) -> Result<Self> {
+        let signed = Signed::read(der)?;
+        Ok(Self {
+            fields: TbsCertificate::from_der(signed.content)?,
+            signed,
         })
     }
 
@@ -146,20 +179,7 @@ impl<'a> Certificate<'a> {
         issuer: &[u8],
         algorithms: &WebPkiSupportedAlgorithms,
     ) -> bool {
-        let Ok(key) = public_key(issuer) else {
-            return false;
-        };
-        let Ok(key) = RawPublicKeyEntity::try_from(&key) else {
-            return false;
-        };
-        let mut fitting = algorithms
-            .all
-            .iter()
-            .filter(|algorithm| algorithm.signature_alg_id().as_ref() == self.algorithm);
-        fitting.any(|algorithm| {
-            key.verify_signature(*algorithm, self.signed, self.signature)
-                .is_ok()
-        })
+        self.signed.is_by(issuer, algorithms)
     }
 }
 

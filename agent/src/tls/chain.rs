@@ -8,10 +8,10 @@ use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls_pki_types::{CertificateDer, UnixTime};
 
 /// Most authorities between a certificate and a trusted one.
-const AUTHORITIES_MAX: usize = 8;
+pub(super) const AUTHORITIES_MAX: usize = 8;
 
 /// Most certificates that a peer may send for us to choose from.
-const SENT_MAX: usize = 16;
+pub(super) const SENT_MAX: usize = 16;
 
 /// Who is trusted, with what, and when.
 pub(super) struct Trusted<'a> {

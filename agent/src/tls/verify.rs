@@ -4,6 +4,7 @@
 
 use super::certificate::{Certificate, Purpose, public_key};
 use super::chain::Trusted;
+use super::revocation::{self, Lists};
 use super::{TlsError, names};
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -130,6 +131,8 @@ pub(super) struct Server {
     provider: Arc<CryptoProvider>,
     accepted: Accepted,
     any_host_name: bool,
+    /// `None`: revocation is not checked.
+    pub(super) revocation_lists: Option<Lists>,
 }
 
 impl Server {
@@ -139,6 +142,7 @@ impl Server {
             provider: provider.clone(),
             accepted: Accepted::Any,
             any_host_name: true,
+            revocation_lists: None,
         }
     }
 
@@ -162,6 +166,7 @@ impl Server {
             provider: provider.clone(),
             accepted,
             any_host_name,
+            revocation_lists: None,
         })
     }
 
@@ -190,19 +195,23 @@ impl ServerCertVerifier for Server {
             Accepted::None => return Err(CertificateError::UnknownIssuer.into()),
             Accepted::Trusted(anchors, chain) => (anchors, chain),
         };
+        let trusted = Trusted {
+            anchors,
+            algorithms: &self.provider.signature_verification_algorithms,
+            now,
+        };
         match chain.verify_server_cert(leaf, sent, host, ocsp, now) {
+            Ok(_) => {}
             Err(err) if only_the_name(&err) => self.check_name(leaf, host).map_err(|_| err)?,
             // One of the trusted certificates itself is refused as a stranger when it is not marked as an authority.
             Err(err) if only_the_form(&err) || anchors.contains(leaf) => {
-                let trusted = Trusted {
-                    anchors,
-                    algorithms: &self.provider.signature_verification_algorithms,
-                    now,
-                };
                 trusted.check(leaf, sent, Purpose::Server)?;
                 self.check_name(leaf, host)?;
             }
-            other => return other,
+            Err(err) => return Err(err),
+        }
+        if let Some(lists) = &self.revocation_lists {
+            revocation::check(&trusted, lists, leaf, sent)?;
         }
         Ok(ServerCertVerified::assertion())
     }

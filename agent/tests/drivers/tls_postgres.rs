@@ -110,7 +110,8 @@ fn present(pki: &Pki, server: &Server, name: &str) {
             .output();
         let output = String::from_utf8_lossy(&output.expect("run openssl").stdout).into_owned();
         let wanted = std::fs::read_to_string(pki.certificate(name)).expect("read");
-        output.contains(wanted.trim())
+        // Of a chain, only the first certificate is shown.
+        output.contains(wanted.split("-----END").next().unwrap_or_default())
     };
     while !shown() {
         assert!(
@@ -182,6 +183,127 @@ fn connections_succeed_exactly_when_those_of_libpq_do() {
                         "{name}, {mode}, {root:?}, {host}: libpq {theirs}, ours {ours}"
                     ));
                 }
+            }
+        }
+    }
+    drop(server);
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
+/// `openssl ca -gencrl`: writes `NAME.crl`, a list of `issuer` with these certificates on it.
+fn revocation_list(pki: &Pki, name: &str, issuer: &str, revoked: &[&str], more: &[&str]) {
+    let settings = format!(
+        "[ca]\ndefault_ca=a\n[a]\ndatabase={name}.db\ndefault_md=sha256\ndefault_crl_days=9\n\
+         certificate={issuer}.crt\nprivate_key={issuer}.key\n[v2]\nauthorityKeyIdentifier=keyid\n"
+    );
+    std::fs::write(pki.dir.join("ca.cnf"), settings).expect("write");
+    std::fs::write(pki.dir.join(format!("{name}.db")), "").expect("write");
+    for certificate in revoked {
+        let file = format!("{certificate}.crt");
+        pki.openssl(&["ca", "-config", "ca.cnf", "-revoke", &file]);
+    }
+    let file = format!("{name}.crl");
+    pki.openssl(&[&["ca", "-config", "ca.cnf", "-gencrl", "-out", &file], more].concat());
+}
+
+/// The lists of the next test, as files and as directories of the same name.
+fn revocation_lists(pki: &Pki) {
+    let past = [
+        "-crl_lastupdate",
+        "200101000000Z",
+        "-crl_nextupdate",
+        "200201000000Z",
+    ];
+    revocation_list(pki, "empty", "ca", &[], &[]);
+    revocation_list(pki, "leaves", "ca", &["manual", "modern"], &[]);
+    revocation_list(pki, "version2", "ca", &["modern"], &["-crlexts", "v2"]);
+    revocation_list(pki, "expired", "ca", &[], &past);
+    revocation_list(pki, "forged", "impostor", &[], &[]);
+    revocation_list(pki, "own", "middle", &[], &[]);
+    revocation_list(pki, "authority", "ca", &["middle"], &[]);
+    let path = |name: &str| pki.dir.join(format!("{name}.crl"));
+    let read = |name: &str| std::fs::read_to_string(path(name)).expect("read");
+    std::fs::write(path("both"), read("empty") + &read("own")).expect("write");
+    std::fs::write(path("authority"), read("authority") + &read("own")).expect("write");
+    for name in ["empty", "leaves"] {
+        std::fs::create_dir(pki.dir.join(name)).expect("create a directory");
+        std::fs::copy(path(name), pki.dir.join(name).join("a.crl")).expect("copy");
+        pki.openssl(&["rehash", name]);
+    }
+}
+
+#[test]
+fn revoked_certificates_are_refused_as_by_libpq() {
+    if crate::again::done_as_postgres() {
+        return;
+    }
+    let pki = Pki::new("revoked");
+    pki.self_signed("ca", "ca", "P-256", &[]);
+    pki.self_signed("impostor", "ca", "P-256", &[]);
+    pki.issue("manual", "localhost", "P-256", "ca", &[]);
+    pki.issue(
+        "modern",
+        "x",
+        "P-256",
+        "ca",
+        &["subjectAltName=DNS:localhost"],
+    );
+    pki.issue(
+        "middle",
+        "middle",
+        "P-256",
+        "ca",
+        &["basicConstraints=CA:TRUE"],
+    );
+    pki.issue(
+        "deep",
+        "y",
+        "P-256",
+        "middle",
+        &["subjectAltName=DNS:localhost"],
+    );
+    pki.chain("deep", &["deep", "middle"]);
+    revocation_lists(&pki);
+    std::fs::copy(pki.certificate("manual"), pki.certificate("now")).expect("copy");
+    std::fs::copy(pki.key("manual"), pki.key("now")).expect("copy");
+    let server = Server::start(&pki);
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    let file = |name: &str| text(&pki.dir.join(name)).to_owned();
+    let mut wrong = Vec::new();
+    for (name, key, list, accepted) in [
+        ("manual", "sslcrl", "empty.crl", true),
+        ("manual", "sslcrl", "leaves.crl", false),
+        ("manual", "sslcrl", "version2.crl", true),
+        ("manual", "sslcrl", "missing.crl", true),
+        ("modern", "sslcrl", "version2.crl", false),
+        ("modern", "sslcrl", "expired.crl", false),
+        ("modern", "sslcrl", "forged.crl", false),
+        ("modern", "sslcrldir", "empty", true),
+        ("modern", "sslcrldir", "leaves", false),
+        ("modern", "sslcrldir", "missing", false),
+        ("deep", "sslcrl", "both.crl", true),
+        ("deep", "sslcrl", "own.crl", false),
+        ("deep", "sslcrl", "empty.crl", false),
+        ("deep", "sslcrl", "authority.crl", false),
+    ] {
+        present(&pki, &server, name);
+        for mode in ["require", "verify-full"] {
+            let options = [
+                ("sslmode", mode.to_owned()),
+                ("sslrootcert", file("ca.crt")),
+                (key, file(list)),
+            ];
+            let words = options
+                .each_ref()
+                .map(|(k, v)| format!("{k}={v}"))
+                .join(" ");
+            let theirs = libpq(&format!("host=localhost port={PORT} user=postgres {words}"));
+            let options = BTreeMap::from(options.map(|(k, v)| (k.to_owned(), v)));
+            let ours = runtime.block_on(ours("localhost", &options));
+            if (theirs, ours) != (accepted, accepted) {
+                wrong.push(format!(
+                    "{name}, {mode}, {list}: libpq {theirs}, ours {ours}"
+                ));
             }
         }
     }
