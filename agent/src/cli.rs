@@ -39,6 +39,8 @@ pub enum Invocation {
         ignore_listen_port: bool,
         /// Print the merged configuration when it is fine.
         print: bool,
+        /// Refuse only what the agent cannot start with.
+        startable: bool,
     },
     /// Write an example.
     GenerateSample {
@@ -101,6 +103,9 @@ struct Arguments {
     /// With --validate-config: print the merged configuration without its passwords
     #[arg(short, long)]
     print: bool,
+    /// With --validate-config: refuse only what the agent cannot start with, and warn of the rest
+    #[arg(long)]
+    startable: bool,
     /// Write an example of a configuration
     #[arg(long, group = "mode")]
     generate_sample_config: bool,
@@ -163,6 +168,7 @@ pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Invocation
             config,
             ignore_listen_port,
             print,
+            startable: arguments.startable,
         }
     } else if arguments.generate_sample_config {
         Invocation::GenerateSample { output: config }
@@ -213,6 +219,7 @@ mod tests {
                 config: config.clone(),
                 ignore_listen_port,
                 print,
+                startable: false,
             })
         };
         assert_eq!(parsed("g --validate-config a.yml"), validate(false, false));
@@ -244,6 +251,7 @@ mod tests {
                 config: config.clone(),
                 ignore_listen_port,
                 print,
+                startable: false,
             })
         };
         assert_eq!(parsed("g --validate a.yml"), validated(false, false));

@@ -1,6 +1,7 @@
 //! The dynamic configuration as far as it can be used. A part that has the wrong form keeps the value that it had
 //! before, and everything else takes effect: one slip in `/config` must not freeze the whole cluster.
 
+use super::effective::LOCAL_ONLY;
 use super::keys::{self, Described};
 use super::known::nearest;
 use super::merge;
@@ -71,13 +72,34 @@ pub fn unknown(document: &Map<String, Value>) -> Vec<Unknown> {
                 "" => key.to_owned(),
                 section => format!("{section}.{key}"),
             };
+            let misplaced = section.is_empty() && keys::of("postgresql").contains(&key.as_str());
             found.push(Unknown {
                 key: path(key),
-                meant: nearest(key, &known).map(path),
+                meant: match misplaced {
+                    true => Some(format!("postgresql.{key}")),
+                    false => nearest(key, &known).map(path),
+                },
             });
         }
     }
     found
+}
+
+/// A sentence for each key of a dynamic document that is read from the members' own files only.
+pub fn ineffective(document: &Map<String, Value>) -> Vec<String> {
+    let sentence = |key: &&str| {
+        at(document, &["postgresql", *key]).filter(|value| !value.is_null())?;
+        let exposed = match *key {
+            "authentication" => {
+                ". Remove it and change its passwords: GET /config and etcd show them in plain text"
+            }
+            _ => "",
+        };
+        Some(format!(
+            "postgresql.{key} has no effect here, because it is read from each member's own file only{exposed}"
+        ))
+    };
+    LOCAL_ONLY.iter().filter_map(sentence).collect()
 }
 
 /// The document with each part that cannot be used as it was in `before`, and what was wrong with them.
@@ -112,7 +134,7 @@ pub fn usable(
 }
 
 /// The value at a path, when there is one.
-fn at<'d>(document: &'d Map<String, Value>, path: &[&str]) -> Option<&'d Value> {
+pub(crate) fn at<'d>(document: &'d Map<String, Value>, path: &[&str]) -> Option<&'d Value> {
     let (first, rest) = path.split_first()?;
     let mut value = document.get(*first)?;
     for key in rest {
@@ -157,9 +179,9 @@ mod tests {
                 "postgresql: expected a mapping",
             ),
             (
-                json!({"postgresql": {"pg_hba": "a"}}),
+                json!({"postgresql": {"create_replica_methods": "a"}}),
                 json!({"postgresql": {}}),
-                "postgresql.pg_hba: expected a list",
+                "postgresql.create_replica_methods: expected a list",
             ),
             (
                 json!({"slots": ["a"]}),

@@ -82,6 +82,9 @@ pub enum ConfigError {
         "Provided config file {0} not existing or no read rights. Check the -c/--config-file parameter"
     )]
     ProvidedFile(PathBuf),
+    /// An error, and a sentence about a character in the file that may have caused it.
+    #[error("{0}; possible cause: {1}")]
+    Hinted(Box<ConfigError>, String),
 }
 
 impl ConfigError {
@@ -92,6 +95,7 @@ impl ConfigError {
                 Some(key)
             }
             Self::NoStore(_) => Some("etcd3"),
+            Self::Hinted(error, _) => error.key(),
             _ => None,
         }
     }

@@ -26,6 +26,8 @@ pub enum Form {
     FlagOrWord(&'static [&'static str]),
     /// A list of texts.
     Texts,
+    /// Access rules: a list of lines, or a block of text.
+    Rules,
     /// A text, or a list of texts.
     TextOrTexts,
     /// Options of a program: a list of texts and of mappings with one pair, or a mapping.
@@ -59,6 +61,7 @@ impl Form {
             Self::Word(words) => is_word(words),
             Self::FlagOrWord(words) => parse_bool(value).is_some() || is_word(words),
             Self::Texts => value.is_array(),
+            Self::Rules => super::rules::lines(value).is_some(),
             Self::TextOrTexts | Self::LogFormat => value.is_string() || value.is_array(),
             Self::Options => value.is_array() || value.is_object(),
             Self::Mapping | Self::Section | Self::SectionWithMethods => value.is_object(),
@@ -82,6 +85,7 @@ impl Form {
             Self::Word(words) => return or(words),
             Self::FlagOrWord(words) => return format!("true, false or {}", or(words)),
             Self::Texts => "a list",
+            Self::Rules => super::rules::EXPECTED,
             Self::TextOrTexts | Self::LogFormat => "a text or a list",
             Self::Options => "a list or a mapping of options",
             Self::Mapping | Self::Section | Self::SectionWithMethods => "a mapping",

@@ -147,13 +147,13 @@ pub const KEYS: &[Key] = &[
     key("bootstrap.dcs.postgresql.parameters", Mapping, "", "PostgreSQL parameters of all members; the only place for those that must be equal everywhere, such as max_connections."),
     key("bootstrap.dcs.postgresql.use_slots", Flag, "true", "Use replication slots for members."),
     key("bootstrap.dcs.postgresql.use_pg_rewind", Flag, "false", "Bring a diverged member back with pg_rewind."),
-    key("bootstrap.dcs.postgresql.pg_hba", Texts, "", "All lines of pg_hba.conf."),
-    key("bootstrap.dcs.postgresql.pg_ident", Texts, "", "All lines of pg_ident.conf."),
+    key("bootstrap.dcs.postgresql.pg_hba", Form::Rules, "", "All lines of pg_hba.conf."),
+    key("bootstrap.dcs.postgresql.pg_ident", Form::Rules, "", "All lines of pg_ident.conf."),
     key("bootstrap.dcs.garden", Section, "", "How leadership is held when all members are garden-agents."),
     key("bootstrap.dcs.garden.profile", Word(PROFILES), "fast", "A set of the times below that fit together."),
     key("bootstrap.method", Text, "initdb", "Name of a section here whose command creates the cluster."),
     key("bootstrap.initdb", Options, "", "Options of initdb."),
-    key("bootstrap.pg_hba", Texts, "", "Lines that are added to the new pg_hba.conf."),
+    key("bootstrap.pg_hba", Form::Rules, "", "Lines that are added to the new pg_hba.conf."),
     key("bootstrap.post_bootstrap", Text, "", "Command that runs once the new cluster accepts connections."),
     key("bootstrap.post_init", Text, "", "Old name of post_bootstrap."),
     key("bootstrap.users", Mapping, "", "Not supported, as in Patroni 4: create users in post_bootstrap."),
@@ -179,14 +179,14 @@ pub const KEYS: &[Key] = &[
     key("postgresql.parameters_primary", Mapping, "", "Parameters on the primary, over those."),
     key("postgresql.parameters_replica", Mapping, "", "Parameters on replicas, over those."),
     key("postgresql.parameters_standby_leader", Mapping, "", "Parameters on the leader of a standby cluster, over those."),
-    key("postgresql.pg_hba", Texts, "", "All lines of pg_hba.conf."),
-    key("postgresql.pg_hba_primary", Texts, "", "The same on the primary."),
-    key("postgresql.pg_hba_replica", Texts, "", "The same on replicas."),
-    key("postgresql.pg_hba_standby_leader", Texts, "", "The same on the leader of a standby cluster."),
-    key("postgresql.pg_ident", Texts, "", "All lines of pg_ident.conf."),
-    key("postgresql.pg_ident_primary", Texts, "", "The same on the primary."),
-    key("postgresql.pg_ident_replica", Texts, "", "The same on replicas."),
-    key("postgresql.pg_ident_standby_leader", Texts, "", "The same on the leader of a standby cluster."),
+    key("postgresql.pg_hba", Form::Rules, "", "All lines of pg_hba.conf."),
+    key("postgresql.pg_hba_primary", Form::Rules, "", "The same on the primary."),
+    key("postgresql.pg_hba_replica", Form::Rules, "", "The same on replicas."),
+    key("postgresql.pg_hba_standby_leader", Form::Rules, "", "The same on the leader of a standby cluster."),
+    key("postgresql.pg_ident", Form::Rules, "", "All lines of pg_ident.conf."),
+    key("postgresql.pg_ident_primary", Form::Rules, "", "The same on the primary."),
+    key("postgresql.pg_ident_replica", Form::Rules, "", "The same on replicas."),
+    key("postgresql.pg_ident_standby_leader", Form::Rules, "", "The same on the leader of a standby cluster."),
     key("postgresql.recovery_conf", Mapping, "", "Recovery settings of standbys, such as restore_command."),
     key("postgresql.custom_conf", Text, "", "Configuration file to include instead of postgresql.base.conf."),
     key("postgresql.use_pg_rewind", Flag, "false", "Bring this member back with pg_rewind after it has diverged."),
@@ -200,7 +200,7 @@ pub const KEYS: &[Key] = &[
     key("postgresql.callbacks.on_start", Text, "", "PostgreSQL has started."),
     key("postgresql.callbacks.on_stop", Text, "", "PostgreSQL has stopped."),
     key("postgresql.callbacks.on_restart", Text, "", "PostgreSQL has restarted in the same role."),
-    key("postgresql.callbacks.on_reload", Text, "", "PostgreSQL has loaded its configuration again."),
+    key("postgresql.callbacks.on_reload", Text, "", "PostgreSQL has loaded changed settings, or a standby its new source."),
     key("postgresql.callbacks.on_role_change", Text, "", "PostgreSQL was promoted or demoted."),
     key("postgresql.pre_promote", Text, "", "Command that runs before a promotion; if it fails, there is no promotion."),
     key("postgresql.before_stop", Text, "", "Command that runs before PostgreSQL is stopped."),
@@ -220,7 +220,7 @@ pub const KEYS: &[Key] = &[
     key("watchdog.mode", FlagOrWord(&["off", "automatic", "required"]), "automatic", "Never use it, use it if it works, or refuse to run without it."),
     key("watchdog.device", Text, "/dev/watchdog", "Its file."),
     key("watchdog.driver", Text, "default", "default, or testing, which writes to a FIFO."),
-    key("watchdog.safety_margin", Number(-1), "5", "Seconds between the reset and the end of the lease; -1: half of ttl."),
+    key("watchdog.safety_margin", Number(-1), "5", "The device resets the machine ttl less this many seconds after the last ping; -1: after half of ttl. That is before a failover only with garden.profile ttl."),
 
     key("garden", Section, "", "Settings of garden-agent that Patroni does not have."),
 ];
@@ -332,6 +332,15 @@ pub(crate) fn of(section: &str) -> Vec<&'static str> {
         .filter(|name| !name.contains('.'))
         .chain(own)
         .collect()
+}
+
+/// The sections, right below the top, that have a key of this name.
+pub(crate) fn sections_with(name: &str) -> Vec<String> {
+    let section = |described: Described| {
+        let (section, key) = described.path.split_once('.')?;
+        (key == name).then(|| section.to_owned())
+    };
+    all().into_iter().filter_map(section).collect()
 }
 
 #[cfg(test)]

@@ -57,7 +57,13 @@ pub(super) fn unknown_keys(doc: &Map<String, Value>, origins: &Origins) -> Vec<S
                 origins.of(key)
             ));
         } else if !top.contains(&key.as_str()) {
-            notes.push(unknown(key, key, &top, origins));
+            notes.push(match keys::sections_with(key).join(" or ").as_str() {
+                "" => unknown(key, key, &top, origins),
+                sections => format!(
+                    "{}: unknown key {key} is ignored; it belongs below {sections}",
+                    origins.of(key)
+                ),
+            });
         }
     }
     for section in [

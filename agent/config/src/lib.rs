@@ -5,6 +5,7 @@
 //! never the YAML.
 
 pub mod cache;
+pub mod characters;
 pub mod dynamic;
 mod effective;
 pub mod env;
@@ -16,6 +17,7 @@ mod known;
 mod local;
 pub mod merge;
 pub mod reload;
+pub mod rules;
 pub mod schema;
 pub mod secret;
 mod source;

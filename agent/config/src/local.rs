@@ -20,6 +20,8 @@ pub struct LocalConfig {
     /// Sentences about passwords that YAML has changed. A member goes on with them, as Patroni does; a new cluster
     /// would have passwords that nobody knows.
     pub(super) changed_passwords: Vec<String>,
+    /// Those notes that are about invisible and look-alike characters, which may be the cause of any error.
+    pub(super) odd_characters: Vec<String>,
 }
 
 /// The document holds passwords, so it does not show itself.
@@ -46,6 +48,7 @@ impl LocalConfig {
             origins,
             notes,
             changed_passwords: Vec::new(),
+            odd_characters: Vec::new(),
         }
     }
 
@@ -79,13 +82,19 @@ impl LocalConfig {
         dynamic: &Map<String, Value>,
     ) -> Result<(AgentConfig, Vec<String>), ConfigError> {
         let (dynamic, problems) = dynamic::usable(dynamic, &Map::new());
-        let (mut config, warnings) = effective::build(self.doc(), &dynamic, &self.origins)?;
+        let (mut config, warnings) = effective::build(self.doc(), &dynamic, &self.origins)
+            .map_err(|error| match self.odd_characters.first() {
+                Some(hint) => ConfigError::Hinted(Box::new(error), hint.clone()),
+                None => error,
+            })?;
         if let Some(bootstrap) = &mut config.bootstrap {
             let problems = self.changed_passwords.iter().cloned();
             bootstrap.problems.extend(problems);
         }
         let problems = problems
             .iter()
+            .map(ToString::to_string)
+            .chain(dynamic::ineffective(&dynamic))
             .map(|problem| format!("dynamic configuration: {problem}"));
         let notes = self.notes.iter().cloned().chain(problems).chain(warnings);
         Ok((config, notes.collect()))
@@ -147,7 +156,7 @@ impl LocalConfig {
     /// Where PGDATA is, which must be known before the cached dynamic document can be read.
     pub fn data_dir(&self) -> Option<std::path::PathBuf> {
         let path = self.doc().get("postgresql")?.get("data_dir")?.as_str()?;
-        (!path.is_empty()).then(|| super::value::path(path))
+        (!path.is_empty()).then(|| self.origins.resolve(path))
     }
 
     /// `bootstrap.dcs` with its timeouts clamped: the first dynamic document. `None` without a

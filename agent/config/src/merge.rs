@@ -11,50 +11,21 @@ use std::collections::BTreeMap;
 /// |---|---|
 /// | null | the key is removed |
 /// | mapping, over a mapping | merged recursively |
-/// | mapping, otherwise | stored without the nulls inside, and not at all when nothing else is in it |
+/// | mapping, otherwise | stored as it is: a null inside can mean something, such as a permanent slot with defaults |
 /// | other, whose text equals the old one's | nothing: the old value and its type stay |
 /// | other | replaces; lists are never merged |
 pub fn patch(target: &mut Map<String, Value>, patch: &Map<String, Value>) -> bool {
-    merge(target, patch, &without_nulls)
-}
-
-/// As [`patch`], for files over each other: a null that has nothing to remove stays, since it can mean
-/// something there, such as a permanent slot with defaults.
-pub fn layer(target: &mut Map<String, Value>, over: &Map<String, Value>) -> bool {
-    merge(target, over, &|value| Some(value.clone()))
-}
-
-/// What is left of a new value when its nulls have removed nothing.
-fn without_nulls(value: &Value) -> Option<Value> {
-    let Value::Object(map) = value else {
-        return Some(value.clone()).filter(|value| !value.is_null());
-    };
-    let kept: Map<String, Value> = map
-        .iter()
-        .filter_map(|(key, value)| Some((key.clone(), without_nulls(value)?)))
-        .collect();
-    (map.is_empty() || !kept.is_empty()).then_some(Value::Object(kept))
-}
-
-fn merge(
-    target: &mut Map<String, Value>,
-    patch: &Map<String, Value>,
-    new: &dyn Fn(&Value) -> Option<Value>,
-) -> bool {
     let mut changed = false;
     for (key, value) in patch {
         changed |= match (target.get_mut(key), value) {
             (None, Value::Null) => false,
             // `remove` would move the last key into the hole; the order of keys is visible outside.
             (Some(_), Value::Null) => target.shift_remove(key).is_some(),
-            (None, value) => match new(value) {
-                Some(value) => target.insert(key.clone(), value).is_none(),
-                None => false,
-            },
-            (Some(Value::Object(old)), Value::Object(over)) => merge(old, over, new),
+            (None, value) => target.insert(key.clone(), value.clone()).is_none(),
+            (Some(Value::Object(old)), Value::Object(over)) => self::patch(old, over),
             (Some(old), value) if !value.is_object() && same_text(old, value) => false,
             (Some(old), value) => {
-                *old = new(value).unwrap_or_else(|| Value::Object(Map::new()));
+                *old = value.clone();
                 true
             }
         };

@@ -68,7 +68,7 @@ fn property(all: &[Described], described: &Described) -> Value {
         Form::FlagOrWord(words) => {
             json!({"anyOf": [{"type": ["boolean", "null"]}, {"enum": words}]})
         }
-        Form::Texts => json!({"type": ["array", "null"], "items": text}),
+        Form::Texts | Form::Rules => json!({"type": ["array", "null"], "items": text}),
         Form::TextOrTexts => json!({"anyOf": [text, texts]}),
         Form::Options => json!({"anyOf": [
             {"type": ["array", "null"], "items": pair}, {"type": "object"},

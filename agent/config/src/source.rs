@@ -3,7 +3,7 @@
 use super::env::{self, Captured};
 use super::error::ConfigError;
 use super::local::LocalConfig;
-use super::{merge, yaml};
+use super::{characters, merge, value, yaml};
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 use std::fs;
@@ -44,6 +44,8 @@ struct Layer {
     doc: Map<String, Value>,
     /// Sentences about passwords that YAML has changed.
     changed_passwords: Vec<String>,
+    /// Sentences about invisible and look-alike characters.
+    odd_characters: Vec<String>,
 }
 
 /// Reads the configuration from the source chosen at start, as often as wanted.
@@ -53,6 +55,8 @@ pub struct Loader {
     environment: Captured,
     /// The path that was given, when there is nothing.
     absent: Option<PathBuf>,
+    /// The working directory at the start, against which relative paths are resolved.
+    base: PathBuf,
 }
 
 /// The variables hold passwords, so only the source shows.
@@ -82,6 +86,7 @@ impl Loader {
             source,
             environment,
             absent: path.filter(|path| !path.exists()).map(Path::to_owned),
+            base: std::env::current_dir().unwrap_or_default(),
         })
     }
 
@@ -108,7 +113,13 @@ impl Loader {
         let local = self.load_any()?;
         match &self.absent {
             _ if !local.doc().is_empty() => Ok(local),
-            Some(path) => Err(ConfigError::NoFile(path.clone())),
+            Some(path) => Err(match fs::metadata(path) {
+                Err(source) if source.kind() == std::io::ErrorKind::PermissionDenied => {
+                    let path = path.clone();
+                    ConfigError::Read { path, source }
+                }
+                _ => ConfigError::NoFile(path.clone()),
+            }),
             // What is missing in a file is told key by key.
             None if matches!(self.source, Source::File(_) | Source::Directory(_)) => Ok(local),
             None => Err(ConfigError::Empty),
@@ -128,23 +139,29 @@ impl Loader {
                 name: Source::Environment.name(),
                 doc,
                 changed_passwords: Vec::new(),
+                odd_characters: Vec::new(),
             });
         }
         let mut doc = Map::new();
         let mut keys = BTreeMap::new();
         let mut changed_passwords = Vec::new();
+        let mut odd_characters = Vec::new();
         for mut layer in layers {
+            odd_characters.append(&mut layer.odd_characters);
             changed_passwords.append(&mut layer.changed_passwords);
-            merge::layer(&mut doc, &layer.doc);
+            merge::patch(&mut doc, &layer.doc);
             note_keys(&mut keys, "", &layer.doc, &layer.name);
         }
         let origins = Origins {
             keys,
             variables: self.environment.keys().cloned().collect(),
             whole: self.source.name(),
+            base: self.base.clone(),
         };
+        notes.extend(odd_characters.iter().cloned());
         let mut local = LocalConfig::new(doc, self.source.clone(), origins, notes);
         local.changed_passwords = changed_passwords;
+        local.odd_characters = odd_characters;
         Ok(local)
     }
 
@@ -204,7 +221,8 @@ fn read_file(path: &Path) -> Result<Layer, ConfigError> {
             "{length} bytes are too many for a configuration"
         ))));
     }
-    let text = fs::read_to_string(path).map_err(failed)?;
+    let bytes = fs::read(path).map_err(failed)?;
+    let text = characters::decode(bytes).map_err(|why| failed(std::io::Error::other(why)))?;
     parse_layer(path.display().to_string(), Some(path.to_owned()), &text)
 }
 
@@ -222,7 +240,9 @@ fn parse_layer(name: String, file: Option<PathBuf>, text: &str) -> Result<Layer,
     let told = |line: &u64| {
         format!("{name}: line {line}: YAML reads this password as another text: put it in quotes")
     };
+    let odd = characters::in_text(text).take(characters::REPORTED_MAX);
     Ok(Layer {
+        odd_characters: odd.map(|found| format!("{name}: {found}")).collect(),
         changed_passwords: document.changed_passwords.iter().map(told).collect(),
         name,
         doc,
@@ -236,9 +256,15 @@ pub(super) struct Origins {
     keys: BTreeMap<String, String>,
     variables: Vec<String>,
     whole: String,
+    base: PathBuf,
 }
 
 impl Origins {
+    /// A configured path, made absolute with the directory in which the program was started.
+    pub(super) fn resolve(&self, text: &str) -> PathBuf {
+        self.base.join(value::path(text)).components().collect()
+    }
+
     /// The file or variable that set a key, else the whole source.
     pub(super) fn of(&self, dotted: &str) -> String {
         let Some(layer) = self.keys.get(dotted) else {

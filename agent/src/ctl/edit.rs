@@ -9,7 +9,7 @@ use super::say;
 use super::session::Session;
 use super::show::config_text;
 use super::terminal::{Screen, Tone};
-use garden_config::{dynamic, merge, value, yaml};
+use garden_config::{characters, dynamic, merge, rules, value, yaml};
 use proto::config::ClusterConfig;
 use proto::dcs::{Compare, Key, Op, Txn};
 use serde_json::{Map, Value};
@@ -66,7 +66,10 @@ pub async fn edit(session: &Session, args: EditConfig) -> CtlResult<()> {
     }
     let txn = Txn::when(
         vec![Compare::Unchanged(Key::Config, modified)],
-        vec![Op::put(Key::Config, Value::Object(after).to_string())],
+        vec![Op::put(
+            Key::Config,
+            Value::Object(after.clone()).to_string(),
+        )],
     );
     if !cluster.commit(&txn).await? {
         return says(
@@ -75,12 +78,19 @@ pub async fn edit(session: &Session, args: EditConfig) -> CtlResult<()> {
         );
     }
     say!("Configuration changed");
+    super::overridden::report(session, &cluster, &before, &after).await;
     Ok(())
 }
 
 /// Refuses a new value that can have no meaning, unless somebody insists, and tells of other slips. What was wrong before
 /// does not keep anybody from another change.
 fn judge(before: &Map<String, Value>, after: &Map<String, Value>, insists: bool) -> CtlResult<()> {
+    if let Some(why) = rules::refusal(before, after) {
+        return says(
+            why,
+            "nothing was changed. Access rules that the members cannot read are refused, also with --force",
+        );
+    }
     let old = slips(before);
     let news = |slip: &String| !old.contains(slip);
     let problems: Vec<String> = dynamic::problems(after)
@@ -108,7 +118,10 @@ pub fn slips(document: &Map<String, Value>) -> Vec<String> {
     let problems = problems.iter().map(ToString::to_string);
     let unknown = unknown.iter().map(ToString::to_string);
     let adjusted = ClusterConfig::parse(&usable).notes;
-    problems.chain(unknown).chain(adjusted).collect()
+    let all = problems.chain(unknown).chain(adjusted);
+    all.chain(dynamic::ineffective(document))
+        .chain(characters::in_document(document))
+        .collect()
 }
 
 fn changes_named(args: &EditConfig) -> bool {

@@ -8,8 +8,9 @@ use super::lapsed;
 use crate::etcd::old_store::OldStore;
 use crate::etcd::{Etcd, EtcdError};
 use crate::http::{HttpClient, HttpError, HttpOptions, HttpResponse, sibling_url};
-use garden_config::{ControlConfig, Loader, Source, env};
+use garden_config::{ConfigError, ControlConfig, Loader, Source, env};
 use hyper::Method;
+use nix::unistd::{AccessFlags, access};
 use proto::dcs::{Keyspace, MemberRecord};
 use proto::ids::MemberName;
 use serde_json::{Map, Value};
@@ -54,6 +55,9 @@ impl Session {
         let named = global.config_file.clone();
         // An empty variable counts as one that is not set.
         let named = named.filter(|path| !path.as_os_str().is_empty());
+        if let Some(file) = named.as_deref().filter(|file| is_forbidden(file)) {
+            return unreadable(file);
+        }
         let environment = env::capture();
         let mut loader = Loader::for_control(named.as_deref(), environment.clone())?;
         if named.is_none() && *loader.source() == Source::Environment {
@@ -63,7 +67,14 @@ impl Session {
         if let Some(url) = global.dcs_url.as_deref().filter(|url| !url.is_empty()) {
             local.use_store(url)?;
         }
-        let (mut config, warnings) = local.control()?;
+        let (mut config, warnings) = match (local.control(), forbidden(&AGENT_FILES)) {
+            (Err(ConfigError::NoStore(_)), Some(file))
+                if *loader.source() == Source::Environment =>
+            {
+                return unreadable(file);
+            }
+            (control, _) => control?,
+        };
         for warning in warnings {
             tracing::warn!("{warning}");
         }
@@ -279,6 +290,26 @@ fn agent_file() -> Option<PathBuf> {
         .filter(|path| std::fs::File::open(path).is_ok())
         .map(Path::to_owned)
         .next()
+}
+
+/// The first of these files that this user may not read.
+fn forbidden<'a>(files: &[&'a str]) -> Option<&'a Path> {
+    let mut paths = files.iter().map(|file| Path::new(*file));
+    paths.find(|path| is_forbidden(path))
+}
+
+fn is_forbidden(path: &Path) -> bool {
+    access(path, AccessFlags::R_OK) == Err(nix::Error::EACCES)
+}
+
+fn unreadable<T>(file: &Path) -> CtlResult<T> {
+    says(
+        format!(
+            "cannot read the configuration {}: permission denied",
+            file.display()
+        ),
+        "run the command as the user of the agent, for example with `sudo -u postgres`, or use -c FILE with another file",
+    )
 }
 
 /// The URL of the agent that this configuration is for.

@@ -5,6 +5,7 @@ use super::extract::Body;
 use super::shared::Shared;
 use axum::extract::State;
 use garden_config::merge::{patch as merge, same_map};
+use garden_config::rules;
 use proto::dcs::txn::TxnOutcome;
 use proto::dcs::{ClusterView, Compare, ConfigRecord, Key, Op, Txn};
 use proto::rest::json::to_text;
@@ -31,7 +32,11 @@ pub(super) async fn patch(State(shared): State<Arc<Shared>>, Body(changes): Body
     else {
         return Answer::page_because(503, NOTHING_TO_MERGE_INTO);
     };
+    let before = document.clone();
     if merge(&mut document, &changes) {
+        if let Some(why) = rules::refusal(&before, &document) {
+            return Answer::text(400, why);
+        }
         let when = vec![Compare::Unchanged(Key::Config, modified)];
         let txn = Txn::when(when, vec![stored(&document)]);
         if !matches!(
@@ -51,11 +56,12 @@ pub(super) async fn put(State(shared): State<Arc<Shared>>, Body(document): Body)
     let Some(snapshot) = shared.state.etcd.read(limit).await else {
         return Answer::page(502);
     };
-    let unchanged = match ClusterView::read(&snapshot).config {
-        ConfigRecord::Document { document: old, .. } => same_map(&old, &document),
-        ConfigRecord::Absent | ConfigRecord::Garbled { .. } => false,
-    };
-    if !unchanged {
+    let view = ClusterView::read(&snapshot);
+    let old = view.config.document();
+    if let Some(why) = rules::refusal(old.unwrap_or(&Map::new()), &document) {
+        return Answer::text(400, why);
+    }
+    if !old.is_some_and(|old| same_map(old, &document)) {
         let txn = Txn::always(vec![stored(&document)]);
         if !matches!(
             shared.state.etcd.commit(&txn, limit).await,

@@ -2,12 +2,14 @@
 //! and says what was expected. The data directory stays as it was. These tests run the real program, so they see what
 //! an operator sees.
 
+mod habits;
+
 use etcd::{Cluster, scratch};
 use std::fs;
 use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output, Stdio};
+use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 use support::etcd;
 
@@ -74,9 +76,8 @@ impl Case {
         self.dir.join("data")
     }
 
-    fn run(&self) -> Output {
-        let file = self.dir.join("patroni.yml");
-        fs::write(&file, &self.text).expect("write the configuration");
+    /// A program as the user of this case, in its directory.
+    fn command(&self, program: &str) -> Command {
         let mut command = Command::new("setpriv");
         // Seldom as root: PostgreSQL refuses to run as root, and missing permissions would not be noticed.
         let (uid, gid) = (
@@ -90,14 +91,24 @@ impl Case {
                 command.args(["unshare", "--map-root-user"]);
             }
         }
-        let mut child = command
-            .arg(env!("CARGO_BIN_EXE_garden-agent"))
+        command.arg(program).current_dir(&self.dir);
+        command
+    }
+
+    fn spawn(&self) -> Child {
+        let file = self.dir.join("patroni.yml");
+        fs::write(&file, &self.text).expect("write the configuration");
+        self.command(env!("CARGO_BIN_EXE_garden-agent"))
             .arg(&file)
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
             .spawn()
-            .expect("start the agent");
+            .expect("start the agent")
+    }
+
+    fn run(&self) -> Output {
+        let mut child = self.spawn();
         let until = Instant::now() + LIMIT;
         while child.try_wait().expect("ask for its end").is_none() {
             if Instant::now() > until {

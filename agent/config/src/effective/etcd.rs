@@ -75,18 +75,23 @@ fn choose(top: &Section<'_>) -> Result<EtcdSection, ConfigError> {
     if !has_etcd {
         return Err(ConfigError::NoStore(top.origin("etcd3")));
     }
-    if !has("etcd") {
-        return Ok(EtcdSection::V3);
-    }
-    let instead = match has("etcd3") {
+    Ok(match has("etcd") {
+        true => EtcdSection::V2,
+        false => EtcdSection::V3,
+    })
+}
+
+/// What the agent logs about a section `etcd`. The control tool would repeat it with each command.
+pub(super) fn remark(top: &Section<'_>) -> Option<String> {
+    top.map.get("etcd")?;
+    let instead = match top.map.contains_key("etcd3") {
         true => ", and section etcd3 is ignored, as by Patroni",
         false => "",
     };
-    top.notes.push(format!(
+    Some(format!(
         "{}: section etcd: its endpoints are used through etcd's v3 API{instead}",
         top.origin("etcd")
-    ));
-    Ok(EtcdSection::V2)
+    ))
 }
 
 fn first_text(section: &Section<'_>, keys: &[&str]) -> Result<Option<String>, ConfigError> {

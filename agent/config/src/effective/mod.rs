@@ -10,6 +10,7 @@ mod etcd;
 mod methods;
 mod overrides;
 mod parameters;
+mod pitfalls;
 mod postgres;
 mod read;
 mod restapi;
@@ -18,6 +19,7 @@ mod sections;
 pub use etcd::percent_decode;
 pub use overrides::Overrides;
 pub use parameters::{CONTROLLED, RECOVERY, Rule};
+pub(crate) use postgres::LOCAL_ONLY;
 
 use super::error::ConfigError;
 use super::source::Origins;
@@ -58,7 +60,7 @@ pub(super) fn build(
     let garden = sections::garden(&section("garden")?);
     let restapi_section = section("restapi")?;
     let restapi = restapi::restapi(&restapi_section)?;
-    let config = AgentConfig {
+    let mut config = AgentConfig {
         namespace: namespace(&top)?,
         site: top.text("site")?,
         log: sections::log(&section("log")?)?,
@@ -77,7 +79,15 @@ pub(super) fn build(
         name,
         scope,
     };
-    Ok((config, notes.into_inner()))
+    let problems = pitfalls::of_new_cluster(&config, local);
+    if let Some(bootstrap) = &mut config.bootstrap {
+        bootstrap.problems.extend(problems);
+    }
+    let remark = etcd::remark(&top);
+    let mut notes = notes.into_inner();
+    notes.extend(remark);
+    notes.extend(pitfalls::warnings(&config.postgresql));
+    Ok((config, notes))
 }
 
 /// Builds what the control tool needs.

@@ -84,6 +84,7 @@ pub(super) fn effective(
 ) -> (BTreeMap<String, Value>, Map<String, Value>) {
     let mut merged = BTreeMap::new();
     merge::parameters(&mut merged, dynamic);
+    merged.retain(|_, value| !value.is_null());
     let controlled = controlled(&merged, postgresql);
     let mut local_only = BTreeMap::new();
     merge::parameters(&mut local_only, local);

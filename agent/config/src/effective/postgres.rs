@@ -26,7 +26,7 @@ pub(super) const ROLES: [(ConfRole, &str); 3] = [
 ];
 
 /// Dynamic keys that would differ between members and are dropped.
-pub(super) const LOCAL_ONLY: [&str; 7] = [
+pub(crate) const LOCAL_ONLY: [&str; 7] = [
     "connect_address",
     "proxy_address",
     "listen",
@@ -78,12 +78,13 @@ pub(super) fn build(
         config_base_name: text_or(section, "config_base_name", "postgresql")?,
         parameters_by_role: parameters::by_role(section),
         parameters,
-        pg_hba: section.lines("pg_hba").filter(|lines| !lines.is_empty()),
-        pg_hba_by_role: lines_by_role(section, "pg_hba"),
-        pg_ident: section.lines("pg_ident").filter(|lines| !lines.is_empty()),
-        pg_ident_by_role: lines_by_role(section, "pg_ident"),
+        pg_hba: section.lines("pg_hba")?.filter(|lines| !lines.is_empty()),
+        pg_hba_by_role: lines_by_role(section, "pg_hba")?,
+        pg_ident: section.lines("pg_ident")?.filter(|lines| !lines.is_empty()),
+        pg_ident_by_role: lines_by_role(section, "pg_ident")?,
         recovery_conf: parameters::recovery_conf(section, recovery),
-        custom_conf: section.path("custom_conf")?,
+        // PostgreSQL resolves it, against the directory of the including file.
+        custom_conf: section.text("custom_conf")?.map(PathBuf::from),
         use_pg_rewind: authentication
             .legacy_rewind
             .unwrap_or_else(|| section.flag("use_pg_rewind")),
@@ -208,7 +209,7 @@ fn pgpass(section: &Section<'_>) -> Result<PathBuf, ConfigError> {
     let path = match section.path("pgpass")? {
         Some(path) => path,
         None => std::env::home_dir()
-            .unwrap_or_else(|| PathBuf::from("."))
+            .unwrap_or_else(|| section.origins.resolve("."))
             .join("pgpass"),
     };
     if path.exists() && !path.is_file() {
@@ -221,13 +222,18 @@ fn pgpass(section: &Section<'_>) -> Result<PathBuf, ConfigError> {
     Ok(path)
 }
 
-fn lines_by_role(section: &Section<'_>, key: &str) -> BTreeMap<ConfRole, Vec<String>> {
-    let lines = |suffix: &str| section.lines(&format!("{key}_{suffix}"));
-    // An empty list means "do not write": it stays in the map to say so.
-    ROLES
-        .iter()
-        .filter_map(|(role, suffix)| Some((*role, lines(suffix)?)))
-        .collect()
+fn lines_by_role(
+    section: &Section<'_>,
+    key: &str,
+) -> Result<BTreeMap<ConfRole, Vec<String>>, ConfigError> {
+    let mut by_role = BTreeMap::new();
+    for (role, suffix) in ROLES {
+        // An empty list means "do not write": it stays in the map to say so.
+        if let Some(lines) = section.lines(&format!("{key}_{suffix}"))? {
+            by_role.insert(role, lines);
+        }
+    }
+    Ok(by_role)
 }
 
 fn options(section: &Section<'_>, key: &str, tool: &str, forbidden: &[&str]) -> Vec<String> {
@@ -305,6 +311,13 @@ fn credentials(section: &Section<'_>) -> Result<Credentials, ConfigError> {
     let mut options = BTreeMap::new();
     for key in env::CREDENTIAL_KEYS.into_iter().skip(2) {
         if let Some(text) = section.text(key)? {
+            let text = match (key, text.as_str()) {
+                ("sslrootcert", "system") => text,
+                ("sslcert" | "sslkey" | "sslrootcert" | "sslcrl" | "sslcrldir", _) => {
+                    section.origins.resolve(&text).display().to_string()
+                }
+                _ => text,
+            };
             options.insert(key.to_owned(), text);
         }
     }

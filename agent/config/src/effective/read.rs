@@ -1,9 +1,10 @@
 //! Reading typed values out of a section, with messages that name source and key.
 
 use crate::error::ConfigError;
+use crate::rules;
 use crate::secret::Secret;
 use crate::source::Origins;
-use crate::value::{parse_int, path, python_text, truthy};
+use crate::value::{parse_int, python_text, truthy};
 use serde_json::{Map, Value};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -133,8 +134,9 @@ impl<'a> Section<'a> {
         }
     }
 
+    /// An absolute path, because the guardian and PostgreSQL have other working directories than the agent.
     pub(super) fn path(&self, key: &str) -> Result<Option<PathBuf>, ConfigError> {
-        Ok(self.text(key)?.map(|text| path(&text)))
+        Ok(self.text(key)?.map(|text| self.origins.resolve(&text)))
     }
 
     /// A password. A number is accepted, but YAML may have changed its text already.
@@ -179,15 +181,12 @@ impl<'a> Section<'a> {
         }
     }
 
-    /// Lines of a file that is managed. Not a list: a note, and the file is not managed.
-    pub(super) fn lines(&self, key: &str) -> Option<Vec<String>> {
-        match self.get(key)? {
-            Value::Array(items) => Some(items.iter().map(python_text).collect()),
-            _ => {
-                self.unusable(key, "a list of lines", "ignoring it");
-                None
-            }
-        }
+    /// Access rules. An empty list is a value of its own; any other empty value counts as absent.
+    pub(super) fn lines(&self, key: &str) -> Result<Option<Vec<String>>, ConfigError> {
+        self.get(key)
+            .filter(|value| value.is_array() || truthy(value))
+            .map(|value| rules::lines(value).ok_or_else(|| self.wrong(key, rules::EXPECTED)))
+            .transpose()
     }
 
     /// User and password that a request must carry: `authentication`, or `auth` with both in one text. Templates leave

@@ -2,7 +2,7 @@
 
 use super::read::Section;
 use crate::error::ConfigError;
-use crate::value::{python_text, split_host_port};
+use crate::value::{python_text, split_host_port, truthy};
 use crate::{CtlConfig, RestApiConfig, ServerTls, VerifyClient};
 use serde_json::Value;
 
@@ -29,7 +29,7 @@ pub(super) fn restapi(section: &Section<'_>) -> Result<RestApiConfig, ConfigErro
         connect_address,
         authentication: section.authentication()?,
         tls: server_tls(section)?,
-        allowlist: allowlist(section),
+        allowlist: allowlist(section)?,
         allowlist_include_members: section.flag("allowlist_include_members"),
         http_extra_headers: section.texts("http_extra_headers"),
         https_extra_headers: section.texts("https_extra_headers"),
@@ -87,8 +87,8 @@ fn verify_client(section: &Section<'_>) -> Result<VerifyClient, ConfigError> {
 }
 
 /// A text instead of a list opens Patroni's API to everybody; here it is read as what it means.
-fn allowlist(section: &Section<'_>) -> Vec<String> {
-    match section.get("allowlist") {
+fn allowlist(section: &Section<'_>) -> Result<Vec<String>, ConfigError> {
+    Ok(match section.get("allowlist") {
         None => Vec::new(),
         Some(Value::Array(items)) => items.iter().map(python_text).collect(),
         Some(Value::String(text)) => {
@@ -102,15 +102,11 @@ fn allowlist(section: &Section<'_>) -> Vec<String> {
                 .filter(|t| !t.is_empty())
                 .collect()
         }
+        Some(value) if !truthy(value) => Vec::new(),
         Some(_) => {
-            section.unusable(
-                "allowlist",
-                "a list of hosts, addresses or networks",
-                "ignoring it",
-            );
-            Vec::new()
+            return Err(section.wrong("allowlist", "a list of hosts, addresses or networks"));
         }
-    }
+    })
 }
 
 fn server_tokens(section: &Section<'_>) -> Result<String, ConfigError> {

@@ -221,11 +221,15 @@ pub(super) fn bootstrap(
             words.filter(|words| !words.is_empty())
         }
     };
+    let pg_hba = section.lines("pg_hba").unwrap_or_else(|error| {
+        problems.push(error.line());
+        None
+    });
     Ok(Some(BootstrapConfig {
         dcs: bootstrap_dcs(section)?,
         method: methods::bootstrap_method(section, &mut problems)?,
         initdb,
-        pg_hba: section.lines("pg_hba").unwrap_or_default(),
+        pg_hba: pg_hba.unwrap_or_default(),
         post_bootstrap,
         problems,
     }))

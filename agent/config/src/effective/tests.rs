@@ -1,5 +1,6 @@
 mod etcd;
 mod guards;
+mod habits;
 mod values;
 
 use super::methods;
@@ -30,7 +31,7 @@ fn local(more: &str, env: &[(&str, &str)]) -> LocalConfig {
     let mut doc = crate::yaml::from_str(FILE).expect("valid");
     let extra = crate::yaml::from_str(more).expect("valid");
     if let (Value::Object(doc), Value::Object(extra)) = (&mut doc, &extra) {
-        crate::merge::layer(doc, extra);
+        crate::merge::patch(doc, extra);
     }
     let dir = std::env::temp_dir().join(format!(
         "garden-config-{}-{:?}",

@@ -50,6 +50,7 @@ fn the_sample_starts_and_passes_its_own_checks_once_filled_in() {
         .effective(&local.bootstrap_dcs().expect("bootstrap"))
         .expect("effective");
     let options = validate::ValidateOptions {
+        startable: false,
         ignore_listen_port: true,
         print: false,
     };

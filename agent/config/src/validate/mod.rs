@@ -25,6 +25,8 @@ pub struct ValidateOptions {
     pub ignore_listen_port: bool,
     /// Print the merged configuration when it is fine.
     pub print: bool,
+    /// Refuse only what the agent cannot start with. The other findings of Patroni's checks become warnings.
+    pub startable: bool,
 }
 
 /// Runs the checks, prints problems to stderr and, when asked, the configuration to stdout. Returns whether the
@@ -40,7 +42,11 @@ pub fn run(local: &LocalConfig, options: ValidateOptions, outside: Vec<String>) 
     let notes = remarks.iter().chain(&trouble);
     let notes: Vec<String> = notes.map(|note| format!("warning: {note}")).collect();
     if !problems.is_empty() {
-        world::complain(&problems);
+        // A character that cannot be seen may be the cause.
+        let odd = local.odd_characters.iter();
+        let odd = odd.filter(|note| !problems.iter().any(|line| line.contains(*note)));
+        let odd: Vec<String> = odd.map(|note| format!("warning: {note}")).collect();
+        world::complain(&[problems, odd].concat());
         return false;
     }
     world::complain(&notes);
@@ -117,7 +123,18 @@ pub fn findings(local: &LocalConfig, options: ValidateOptions) -> Findings {
     checker.tags(doc);
     let mut found = checker.found;
     match local.effective(&local.bootstrap_dcs().unwrap_or_default()) {
-        Ok((_, notes)) => found.remarks.extend(notes),
+        Ok((config, notes)) => {
+            found.remarks.extend(notes);
+            let is_new = !config.postgresql.data_dir.join("PG_VERSION").exists();
+            let problems = config.bootstrap.map(|section| section.problems);
+            let problems = problems.unwrap_or_default();
+            // A member of an existing cluster does not use the section.
+            if is_new && found.problems.is_empty() && !options.startable {
+                found.problems = problems;
+            } else {
+                found.remarks.extend(problems);
+            }
+        }
         // What Patroni's checks let through may still not start.
         Err(error) => {
             found.remarks.extend(local.notes().iter().cloned());
@@ -156,19 +173,27 @@ impl Checker<'_> {
         } else {
             python_text(value)
         };
-        self.found
-            .problems
-            .push(format!("{path} {value} {message}"));
+        self.object(format!("{path} {value} {message}"));
     }
 
     fn undefined(&mut self, path: &str) {
-        self.found.problems.push(format!("{path}  is not defined."));
+        self.object(format!("{path}  is not defined."));
+    }
+
+    /// Records a finding about the form of the file, in which Patroni's checks are stricter than the agent.
+    fn object(&mut self, line: String) {
+        match self.world.options.startable {
+            true => self.found.remarks.push(line),
+            false => self.found.problems.push(line),
+        }
     }
 
     fn fields(&mut self, path: &str, map: &Map<String, Value>, fields: &[Field]) {
         for field in fields {
             let path = join(path, field.key);
             match map.get(field.key) {
+                // Debian's template leaves keys empty. Both agents run with that, although Patroni's check refuses it.
+                Some(Value::Null) if !field.required => {}
                 Some(value) => self.value(&path, value, &field.shape),
                 None if field.required => self.undefined(&path),
                 None => {}
@@ -269,7 +294,14 @@ impl Checker<'_> {
             ));
             return;
         }
-        self.complain(path, value, &format!("didn't pass validation: {message}"));
+        let message = format!("didn't pass validation: {message}");
+        // These checks are about the machine: the data directory, the programs, and whether etcd responds.
+        let needed = ["etcd", "postgresql.data_dir", "postgresql.bin_name"];
+        if needed.iter().any(|prefix| path.starts_with(prefix)) {
+            let line = format!("{path} {} {message}", python_text(value));
+            return self.found.problems.push(line);
+        }
+        self.complain(path, value, &message);
     }
 
     fn list(&mut self, path: &str, value: &Value, each: impl Fn(&mut Self, &str, &Value)) {
@@ -379,7 +411,7 @@ impl Checker<'_> {
                 [flag, priority]
                     if tags.contains_key(flag.key) && tags.contains_key(priority.key) =>
                 {
-                    self.found.problems.push(format!(
+                    self.object(format!(
                         "tags  Multiple of ('{}', '{}') provided",
                         flag.key, priority.key
                     ));

@@ -15,9 +15,13 @@ postgresql:
 
 /// The messages for the file above with a patch over it, without those about missing programs.
 fn lines(more: &str) -> Vec<String> {
+    problems(more, false)
+}
+
+fn problems(more: &str, startable: bool) -> Vec<String> {
     let mut doc = yaml::from_str(GOOD).expect("valid");
     if let (Value::Object(doc), Ok(Value::Object(more))) = (&mut doc, yaml::from_str(more)) {
-        crate::merge::layer(doc, &more);
+        crate::merge::patch(doc, &more);
     }
     let env = [(String::from("PATRONI_CONFIGURATION"), doc.to_string())]
         .into_iter()
@@ -28,6 +32,7 @@ fn lines(more: &str) -> Vec<String> {
     let options = ValidateOptions {
         ignore_listen_port: true,
         print: false,
+        startable,
     };
     let about_programs = |line: &String| line.starts_with("postgresql.bin_dir  does not contain");
     findings(&local, options)
@@ -144,13 +149,31 @@ fn a_password_of_the_wrong_type_is_not_shown() {
         lines,
         ["postgresql.authentication.superuser.password *** is not a string"]
     );
-    // An empty value hides nothing.
-    let lines =
-        super::tests::lines("postgresql: {authentication: {rewind: {username: w, password: }}}");
-    assert_eq!(
-        lines,
-        ["postgresql.authentication.rewind.password None is not a string"]
-    );
+}
+
+/// `pg_createconfig_patroni` writes these.
+#[test]
+fn optional_keys_without_a_value_pass() {
+    let more = "bootstrap: {dcs: {postgresql: {parameters: }}}
+postgresql: {authentication: {rewind: {username: w, password: }}}";
+    assert_eq!(lines(more), Vec::<String>::new());
+}
+
+#[test]
+fn the_check_for_an_upgrade_refuses_only_what_cannot_start() {
+    for (more, starts) in [
+        ("log: {level: debug}", true),
+        ("postgresql: {connect_address: null, pg_hba: a}", true),
+        ("tags: {nofailover: true, failover_priority: 0}", true),
+        ("bootstrap: {dcs: {ttl: 30}, pg_hba: 5}", true),
+        ("postgresql: {pg_hba: {a: b}}", false),
+        ("postgresql: {data_dir: null}", false),
+        ("postgresql: {bin_dir: /nonexistent}", false),
+        ("etcd3: {srv: null, host: '127.0.0.1:1'}", false),
+    ] {
+        assert!(!lines(more).is_empty(), "{more}");
+        assert_eq!(problems(more, true).is_empty(), starts, "{more}");
+    }
 }
 
 #[test]

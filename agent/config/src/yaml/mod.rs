@@ -15,6 +15,7 @@ mod resolve;
 
 pub use emit::{to_flow, to_string, to_string_wide};
 
+use crate::characters;
 use crate::value::python_text;
 use events::{Event, Mark, ParseError, Parser, Properties};
 use serde_json::{Map, Value};
@@ -78,6 +79,26 @@ pub struct Document {
 
 /// [`from_str`], with what its author should know.
 pub fn read(text: &str) -> Result<Document, YamlError> {
+    compose(text).map_err(|error| blame_character(text, error))
+}
+
+/// The parser fails where it notices the damage, which is often a line after the character that has caused it.
+fn blame_character(text: &str, error: YamlError) -> YamlError {
+    let before = characters::in_text(text).take_while(|found| found.line <= error.line);
+    let Some(found) = before.last() else {
+        return error;
+    };
+    match compose(&characters::replaced(text)) {
+        Err(other) if other.line <= error.line => error,
+        _ => YamlError {
+            line: found.line,
+            column: found.column,
+            problem: format!("found {}", found.odd),
+        },
+    }
+}
+
+fn compose(text: &str) -> Result<Document, YamlError> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let mut composer = Composer {
         parser: Parser::new(text)?,

@@ -1,4 +1,5 @@
 //! Runs of `gardenctl`, with a real etcd.
 
 mod commands;
+mod overridden;
 mod query;

@@ -56,13 +56,19 @@ async fn a_patch_of_the_configuration_does_not_overwrite_a_concurrent_change() {
             Some(r#"{"ttl": 20, "loop_wait": null, "a": {"b": null}}"#),
         )
         .await;
-    let document = r#"{"ttl": 20, "failsafe_mode": true}"#;
+    let document = r#"{"ttl": 20, "failsafe_mode": true, "a": {"b": null}}"#;
     assert_eq!((reply.code, reply.body.as_str()), (200, document));
     assert_eq!(
         server.etcd.get("config").as_deref(),
-        Some(r#"{"ttl":20,"failsafe_mode":true}"#)
+        Some(r#"{"ttl":20,"failsafe_mode":true,"a":{"b":null}}"#)
     );
     let before = server.etcd.view().revision;
+    for method in ["PATCH", "PUT"] {
+        let unreadable = Some(r#"{"postgresql": {"pg_hba": {"a": "b"}}}"#);
+        let refused = server.ask(method, "/config", unreadable).await;
+        assert_eq!(refused.code, 400);
+        assert!(refused.body.contains("postgresql.pg_hba: expected a list"));
+    }
     let same = server
         .ask("PATCH", "/config", Some(r#"{"ttl": "20"}"#))
         .await;

@@ -358,8 +358,7 @@ pub fn patch(input: &[u8]) -> Seen {
     let mut after = before.clone();
     let changed = merge::patch(&mut after, &change);
     assert_eq!(changed, after != before, "{before:?} {change:?}");
-    // A mapping with nothing but nulls changes nothing.
-    for (key, value) in change.iter().filter(|(_, value)| !value.is_object()) {
+    for (key, value) in &change {
         assert_eq!(value.is_null(), !after.contains_key(key), "{key}");
     }
     for (key, value) in &change {

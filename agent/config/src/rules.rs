@@ -1,0 +1,64 @@
+//! The lines of `pg_hba.conf` and `pg_ident.conf` in a configuration. An access rule is never ignored: it is used, or
+//! the configuration is refused.
+
+use super::dynamic::{self, Problem};
+use serde_json::{Map, Value};
+
+/// What to write instead of a value that [`lines`] cannot read.
+pub(crate) const EXPECTED: &str =
+    "a list with one rule in each item; put a rule in quotes if it contains \": \"";
+
+/// The rules of a list, or of a block of text. `None` for any other value.
+pub(crate) fn lines(value: &Value) -> Option<Vec<String>> {
+    match value {
+        Value::String(text) => Some(text.trim().lines().map(str::to_owned).collect()),
+        Value::Array(items) => items
+            .iter()
+            .filter(|item| !item.is_null())
+            .map(|item| item.as_str().map(str::to_owned))
+            .collect(),
+        _ => None,
+    }
+}
+
+/// The access rules of a dynamic document that cannot be read.
+pub(crate) fn unreadable(document: &Map<String, Value>) -> Vec<Problem> {
+    let mut problems = dynamic::problems(document);
+    problems.retain(|problem| {
+        problem.key.starts_with("postgresql.pg_hba")
+            || problem.key.starts_with("postgresql.pg_ident")
+    });
+    problems
+}
+
+/// Why a change of the dynamic configuration must be refused: it brings access rules that cannot be read. Rules that
+/// were unreadable before, and stay as they are, do not prevent other changes.
+pub fn refusal(before: &Map<String, Value>, after: &Map<String, Value>) -> Option<String> {
+    let is_changed = |problem: &Problem| {
+        let path: Vec<&str> = problem.key.split('.').collect();
+        dynamic::at(before, &path) != dynamic::at(after, &path)
+    };
+    let problem = unreadable(after).into_iter().find(is_changed)?;
+    Some(problem.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn only_a_change_that_brings_unreadable_rules_is_refused() {
+        let document = |rules: Value| {
+            Map::from_iter([(
+                String::from("postgresql"),
+                json!({"pg_ident_replica": rules}),
+            )])
+        };
+        let (good, bad) = (document(json!("a b c")), document(json!([{"a": "b"}])));
+        assert_eq!(refusal(&bad, &good), None);
+        assert_eq!(refusal(&bad, &bad), None);
+        let refused = refusal(&good, &bad).expect("refused");
+        assert!(refused.starts_with("postgresql.pg_ident_replica: expected a list"));
+    }
+}
