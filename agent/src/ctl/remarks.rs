@@ -55,6 +55,7 @@ pub fn all(cluster: &Cluster) -> Vec<String> {
             Some(Err(_)) | None => None,
         };
         let told = document.and_then(|document| trouble(cluster, name, document));
+        let told = told.or_else(|| document.and_then(replay_paused));
         let archive = document.and_then(archive);
         let file = document.and_then(|document| not_reloaded(&cluster.scope, name, document));
         let alone = document.and_then(commits_alone).map(str::to_owned);
@@ -119,7 +120,7 @@ pub fn unheard(scope: &str, name: &MemberName, err: &HttpError) -> String {
 }
 
 /// Whether the agent runs, and the TLS handshake with it has failed.
-pub fn is_tls(err: &HttpError) -> bool {
+fn is_tls(err: &HttpError) -> bool {
     crate::http::tls_failure(err).is_some()
 }
 
@@ -135,6 +136,16 @@ fn trouble(cluster: &Cluster, name: &MemberName, document: &Value) -> Option<Str
         document.get("job")?;
         let failure = document.get("failure")?.as_str()?;
         Some(format!("{reason}; before that, {failure}"))
+    })
+}
+
+/// What a standby says whose replay is paused. It still streams, so nothing else shows that its data is getting old.
+pub fn replay_paused(document: &Value) -> Option<String> {
+    let paused = document.pointer("/status/xlog/paused")?.as_bool()?;
+    paused.then(|| {
+        String::from(
+            "WAL replay is paused. The agent resumes it unless the cluster is paused; PostgreSQL's log gives the cause",
+        )
     })
 }
 
