@@ -161,11 +161,15 @@ postgresql: {authentication: {rewind: {username: w, password: }}}";
 
 #[test]
 fn the_check_for_an_upgrade_refuses_only_what_cannot_start() {
+    // The section bootstrap is judged only if nothing else is wrong, so the programs must be found.
+    let bootstrap = "bootstrap: {dcs: {ttl: 30}, pg_hba: 5}
+postgresql:
+  bin_name: {pg_ctl: sh, initdb: sh, pg_controldata: sh, pg_basebackup: sh, postgres: sh, pg_isready: sh}";
     for (more, starts) in [
         ("log: {level: debug}", true),
         ("postgresql: {connect_address: null, pg_hba: a}", true),
         ("tags: {nofailover: true, failover_priority: 0}", true),
-        ("bootstrap: {dcs: {ttl: 30}, pg_hba: 5}", true),
+        (bootstrap, true),
         ("postgresql: {pg_hba: {a: b}}", false),
         ("postgresql: {data_dir: null}", false),
         ("postgresql: {bin_dir: /nonexistent}", false),
