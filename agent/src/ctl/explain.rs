@@ -153,6 +153,7 @@ fn words(scope: &str, name: &MemberName, document: &Value) -> Vec<String> {
     if let Some(why) = text("failure").filter(|why| !reason.contains(why)) {
         lines.push(format!("last: {why}"));
     }
+    lines.extend(remarks::replay_paused(document));
     lines.extend(remarks::archive(document));
     lines.extend(remarks::not_reloaded(scope, name, document));
     if let Some(job) = text("job") {

@@ -3,6 +3,7 @@
 use super::pgdata;
 use super::reload;
 use super::shared::{JobCx, JobError, ProcessSet};
+use super::slots::sync_worker;
 use super::start;
 use super::stop::{self, Stop};
 use super::would_start;
@@ -30,6 +31,7 @@ pub(super) async fn run(job: &JobCx, follow: &Upstream) -> Result<JobEnd, JobErr
     // Even when no file changed: an earlier write may not have been loaded.
     reload::for_source(&job.shared, &state).await?;
     job.shared.loaded(&state);
+    tokio::spawn(sync_worker::end_outdated(job.ctx().clone()));
     if *follow != Upstream::None {
         job.shared.tell_reload(true, follow);
     }

@@ -87,7 +87,7 @@ SELECT recovering, \
    state, sync_state, sync_priority, write_lsn, flush_lsn, replay_lsn \
    FROM pg_catalog.pg_stat_replication) s), \
  (SELECT pg_catalog.json_agg(pg_catalog.row_to_json(s))::text FROM (SELECT slot_name, slot_type, \
-   database, plugin, active, xmin IS NOT NULL AS has_xmin, restart_lsn, confirmed_flush_lsn, \
+   database, plugin, active, temporary, xmin IS NOT NULL AS has_xmin, restart_lsn, confirmed_flush_lsn, \
    SLOTS FROM pg_catalog.pg_replication_slots) s), \
  CASE WHEN recovering AND NOT EXISTS (SELECT FROM receiver) THEN \
    (SELECT EXTRACT(epoch FROM pg_catalog.clock_timestamp() - backend_start)::float8 \
@@ -380,6 +380,7 @@ struct SlotJson {
     lost: bool,
     failover: bool,
     synced: bool,
+    temporary: bool,
 }
 
 impl From<SlotJson> for SlotRow {
@@ -396,6 +397,7 @@ impl From<SlotJson> for SlotRow {
             lost: row.lost,
             failover: row.failover,
             synced: row.synced,
+            temporary: row.temporary,
         }
     }
 }

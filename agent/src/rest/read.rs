@@ -10,6 +10,7 @@ use crate::postgres::{PgContext, guc};
 use axum::extract::State;
 use axum::http::{HeaderMap, Method};
 use proto::config::ClusterConfig;
+use proto::core::judge::slots::{SlotInput, owner};
 use proto::core::reason::advice;
 use proto::core::seen::SlotRow;
 use proto::dcs::ConfigRecord;
@@ -259,9 +260,21 @@ fn left_out(postgres: &PgContext) -> Option<Vec<String>> {
 fn slots(published: &Published) -> Option<Vec<Value>> {
     let sample = sample(published)?;
     let end = sample.flush_lsn.max(sample.receive_lsn);
+    let settings = &published.settings;
+    let input = published.view.as_deref().map(|view| SlotInput {
+        me: &settings.me,
+        tags: &settings.tags,
+        view,
+        sample,
+        config: &settings.cluster,
+    });
     let slot = |slot: &SlotRow| {
         let kept = slot.restart_lsn.some().map(|from| end.bytes_ahead_of(from));
-        json!({"name": slot.name, "active": slot.active, "lost": slot.lost, "kept_bytes": kept})
+        json!({
+            "name": slot.name, "active": slot.active, "lost": slot.lost, "kept_bytes": kept,
+            "logical": slot.logical, "failover": slot.failover, "temporary": slot.temporary,
+            "owner": input.map(|input| owner(&input, slot)),
+        })
     };
     Some(sample.slots.iter().map(slot).collect())
 }

@@ -15,6 +15,13 @@ use proto::ids::MemberName;
 pub fn streams(patient: &Patient<'_>, notes: &mut Notes) {
     const CHECK: &str = "replication";
     let cluster = patient.cluster;
+    for (name, agent) in &patient.agents {
+        if let Agent::Answers(documents) = agent
+            && let Some(trouble) = remarks::replay_paused(&documents.garden)
+        {
+            notes.warn(CHECK, format!("{name}: {trouble}"));
+        }
+    }
     if cluster.leader().is_none() {
         return notes.add(CHECK, Level::Ok, "there is no leader to stream from");
     }

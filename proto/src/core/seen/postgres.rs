@@ -205,6 +205,9 @@ pub struct SlotRow {
     pub failover: bool,
     /// Kept up by PostgreSQL's own slot synchronisation.
     pub synced: bool,
+    /// It ends with its session.
+    #[serde(default)]
+    pub temporary: bool,
 }
 
 /// `pg_controldata`, as far as rules read it.

@@ -23,7 +23,7 @@ pub enum Owner {
 pub fn owner(input: &SlotInput<'_>, row: &SlotRow) -> Owner {
     let SlotInput { view, config, .. } = *input;
     let name = row.name.as_str();
-    if row.failover || row.synced || is_internal(name) {
+    if row.failover || row.synced || row.temporary || is_internal(name) {
         return Owner::Postgresql;
     }
     if config.ignore_slots.iter().any(|m| is_ignored(m, row)) {

@@ -53,6 +53,11 @@ pub fn decide(cx: &mut Context, sample: &SqlSample) -> Reason {
     if let Some(reason) = rejoin::on_the_right_branch(cx, &me) {
         return reason;
     }
+    if sample.replay_paused {
+        // PostgreSQL pauses when the remote primary has raised a setting such as `max_connections`. Resuming stops the
+        // server, and its next start takes the new value from the control file.
+        cx.push(Action::ResumeReplay);
+    }
     cx.configured(None, false);
     Reason::StandbyLeading {
         me: cx.settings.me.clone(),

@@ -12,6 +12,9 @@ use crate::ids::{Epoch, MemberName};
 use crate::time::MonoTime;
 use std::time::Duration;
 
+/// Members that were running when etcd lost its data get this long to appear, before a new standby cluster begins.
+const SEED_WAIT: Duration = Duration::from_secs(3);
+
 /// S23: etcd was wiped or replaced, and knows nothing of this cluster. Who may lead without losing
 /// commits was written there and is gone; so only the last primary leads on, or whom an operator names.
 /// Each of them waits until a lease that was given out in the lost etcd must have ended.
@@ -19,6 +22,15 @@ pub fn unknown_cluster(cx: &mut Context) -> Option<Reason> {
     let view = cx.view()?;
     if knows_cluster(cx) {
         return None;
+    }
+    if seeds_standby_cluster(cx, view) {
+        let until = cx.seen.dcs.watching_since? + SEED_WAIT;
+        if cx.seen.now >= until {
+            return None;
+        }
+        cx.wake(until);
+        let why = "etcd knows nothing of this standby cluster: waiting for other members";
+        return Some(claim::not_allowed(cx, why));
     }
     let (what, led_last) = if outdated::is_outdated(cx) {
         let led = cx.memory.leading.led.or(cx.seen.postgres.led);
@@ -50,6 +62,19 @@ pub fn unknown_cluster(cx: &mut Context) -> Option<Reason> {
     cx.wake(until);
     let why = format!("{what}: another member may still lead it");
     Some(claim::not_allowed(cx, &why))
+}
+
+/// Whether this is a new standby cluster that begins with an existing data directory. Its leader takes no writes, but it
+/// writes `standby_cluster` to `/config`, which would demote a real primary. The file alone may be left from before a
+/// promotion of the cluster, so nothing else may point to an earlier life: a stored configuration, a leader that this
+/// agent has seen, or a trace in etcd.
+fn seeds_standby_cluster(cx: &Context, view: &ClusterView) -> bool {
+    cx.settings.cluster.standby_cluster.is_some()
+        && cx.seen.no_stored_config
+        && cx.memory.last_locked.is_none()
+        && view.initialize.is_none()
+        && view.record.is_none()
+        && !view.members.values().any(|entry| entry.record.is_primary())
 }
 
 pub fn knows_cluster(cx: &Context) -> bool {

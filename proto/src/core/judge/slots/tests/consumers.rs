@@ -99,7 +99,7 @@ fn slots_of_postgresql_and_ignored_ones_are_left_alone() {
             ..logical("native", 5)
         });
         node.row(SlotRow {
-            synced: true,
+            temporary: true,
             ..physical("session", 5)
         });
         at(&node, &mut history, 0);
