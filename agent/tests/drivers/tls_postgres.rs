@@ -232,6 +232,24 @@ fn revocation_lists(pki: &Pki) {
     }
 }
 
+/// The server's certificate, the setting and its value, and whether the connection succeeds.
+const REVOCATIONS: &[(&str, &str, &str, bool)] = &[
+    ("manual", "sslcrl", "empty.crl", true),
+    ("manual", "sslcrl", "leaves.crl", false),
+    ("manual", "sslcrl", "version2.crl", true),
+    ("manual", "sslcrl", "missing.crl", true),
+    ("modern", "sslcrl", "version2.crl", false),
+    ("modern", "sslcrl", "expired.crl", false),
+    ("modern", "sslcrl", "forged.crl", false),
+    ("modern", "sslcrldir", "empty", true),
+    ("modern", "sslcrldir", "leaves", false),
+    ("modern", "sslcrldir", "missing", false),
+    ("deep", "sslcrl", "both.crl", true),
+    ("deep", "sslcrl", "own.crl", false),
+    ("deep", "sslcrl", "empty.crl", false),
+    ("deep", "sslcrl", "authority.crl", false),
+];
+
 #[test]
 fn revoked_certificates_are_refused_as_by_libpq() {
     if crate::again::done_as_postgres() {
@@ -270,22 +288,7 @@ fn revoked_certificates_are_refused_as_by_libpq() {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let file = |name: &str| text(&pki.dir.join(name)).to_owned();
     let mut wrong = Vec::new();
-    for (name, key, list, accepted) in [
-        ("manual", "sslcrl", "empty.crl", true),
-        ("manual", "sslcrl", "leaves.crl", false),
-        ("manual", "sslcrl", "version2.crl", true),
-        ("manual", "sslcrl", "missing.crl", true),
-        ("modern", "sslcrl", "version2.crl", false),
-        ("modern", "sslcrl", "expired.crl", false),
-        ("modern", "sslcrl", "forged.crl", false),
-        ("modern", "sslcrldir", "empty", true),
-        ("modern", "sslcrldir", "leaves", false),
-        ("modern", "sslcrldir", "missing", false),
-        ("deep", "sslcrl", "both.crl", true),
-        ("deep", "sslcrl", "own.crl", false),
-        ("deep", "sslcrl", "empty.crl", false),
-        ("deep", "sslcrl", "authority.crl", false),
-    ] {
+    for &(name, key, list, accepted) in REVOCATIONS {
         present(&pki, &server, name);
         for mode in ["require", "verify-full"] {
             let options = [
