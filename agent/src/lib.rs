@@ -18,6 +18,7 @@ pub mod etcd;
 pub mod guardian;
 pub mod heartbeats;
 pub mod peers;
+pub mod pooler;
 pub mod postgres;
 pub mod preflight;
 pub mod rest;

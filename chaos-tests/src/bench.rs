@@ -3,6 +3,7 @@
 pub mod commits;
 mod costs;
 mod gaps;
+mod maintenance;
 
 use crate::builder::Builder;
 use crate::cluster::Cluster;
@@ -20,6 +21,8 @@ pub enum Part {
     Asynchronous,
     /// What a quiet asynchronous cluster costs its machines, PostgreSQL and etcd.
     Costs,
+    /// Errors and pauses of pgbench behind PgBouncer: switchovers, and one `gardenctl roll` for every ten of them.
+    Maintenance,
 }
 
 /// Everything that was measured.
@@ -57,6 +60,7 @@ pub async fn run(builder: Builder, parts: &[Part], rounds: usize) -> Result<Figu
         match part {
             Part::Quorum => gaps::with_quorum(&cluster, rounds, &mut figures).await?,
             Part::Asynchronous => gaps::asynchronous(&cluster, rounds, &mut figures).await?,
+            Part::Maintenance => maintenance::measure(&cluster, rounds, &mut figures).await?,
             Part::Costs => costs::measure(&cluster, &mut figures).await?,
         }
     }
@@ -66,7 +70,7 @@ pub async fn run(builder: Builder, parts: &[Part], rounds: usize) -> Result<Figu
 async fn start(builder: Builder, part: Part, progress: Progress) -> Result<Cluster> {
     let builder = builder.configure(|settings| {
         settings.synchronous_mode = match part {
-            Part::Quorum => json!("quorum"),
+            Part::Quorum | Part::Maintenance => json!("quorum"),
             Part::Asynchronous | Part::Costs => Value::Bool(false),
         };
         if part == Part::Costs {
@@ -74,6 +78,10 @@ async fn start(builder: Builder, part: Part, progress: Progress) -> Result<Clust
             settings.local = json!({"postgresql": {"parameters": {"autovacuum": "off"}}});
         }
     });
+    let builder = match part {
+        Part::Maintenance => crate::pgbouncer::configure(builder),
+        _ => builder,
+    };
     let cluster = builder.start().await?;
     let agent = cluster.binaries().agent.display();
     progress.say(&format!("a cluster of {agent}"));

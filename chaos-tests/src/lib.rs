@@ -51,6 +51,8 @@ pub mod member;
 pub mod mixed;
 pub mod netns;
 pub mod operate;
+pub mod pgbench;
+pub mod pgbouncer;
 pub mod ports;
 pub mod post_mortem;
 pub mod process;

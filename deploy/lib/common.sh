@@ -86,6 +86,7 @@ build_packages=(
 cluster_packages=(
     etcd-server=/usr/bin/etcd
     haproxy=/usr/sbin/haproxy
+    pgbouncer=/usr/sbin/pgbouncer
 )
 # What the page on restoring a cluster uses.
 # shellcheck disable=SC2034 # for the scripts that source this file

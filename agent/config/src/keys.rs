@@ -151,6 +151,7 @@ pub const KEYS: &[Key] = &[
     key("bootstrap.dcs.postgresql.pg_ident", Form::Rules, "", "All lines of pg_ident.conf."),
     key("bootstrap.dcs.garden", Section, "", "How leadership is held when all members are garden-agents."),
     key("bootstrap.dcs.garden.profile", Word(PROFILES), "fast", "A set of the times below that fit together."),
+    key("bootstrap.dcs.garden.poolers", Mappings, "", "PgBouncers that hold clients during a planned change of the primary, each with console, databases and probe."),
     key("bootstrap.method", Text, "initdb", "Name of a section here whose command creates the cluster."),
     key("bootstrap.initdb", Options, "", "Options of initdb."),
     key("bootstrap.pg_hba", Form::Rules, "", "Lines that are added to the new pg_hba.conf."),
@@ -223,6 +224,7 @@ pub const KEYS: &[Key] = &[
     key("watchdog.safety_margin", Number(-1), "5", "The device resets the machine ttl less this many seconds after the last ping; -1: after half of ttl. That is before a failover only with garden.profile ttl."),
 
     key("garden", Section, "", "Settings of garden-agent that Patroni does not have."),
+    key("garden.pooler_authentication", Section, "", "The login to the admin consoles of garden.poolers."),
 ];
 
 /// Keys of one role of `postgresql.authentication`.
@@ -291,6 +293,10 @@ pub fn all() -> Vec<Described> {
     for (section, settings) in OWN {
         all.extend(below(section, settings.iter().map(Key::from)));
     }
+    all.extend(below(
+        "garden.pooler_authentication",
+        ACCOUNT.iter().copied(),
+    ));
     for role in ROLES {
         let section = format!("postgresql.authentication.{role}");
         all.push(Described {
@@ -370,7 +376,10 @@ mod tests {
     #[test]
     fn sections_have_the_keys_right_below_them() {
         assert!(of("").contains(&"postgresql") && !of("").contains(&"postgresql.listen"));
-        assert_eq!(of("garden"), ["compact_etcd", "pid_namespace"]);
+        assert_eq!(
+            of("garden"),
+            ["pooler_authentication", "compact_etcd", "pid_namespace"]
+        );
         assert!(of("restapi").contains(&"authentication"));
     }
 }

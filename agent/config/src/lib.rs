@@ -63,6 +63,8 @@ pub struct AgentConfig {
     pub watchdog: WatchdogConfig,
     /// Settings that Patroni does not have.
     pub garden: GardenConfig,
+    /// `garden.pooler_authentication`: the login to the consoles of the poolers. It is never read from etcd.
+    pub pooler_authentication: Credentials,
     /// How to initialise a cluster; without it this member never does.
     pub bootstrap: Option<BootstrapConfig>,
     /// PostgreSQL.

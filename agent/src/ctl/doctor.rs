@@ -14,6 +14,7 @@ mod logins;
 mod machines;
 mod members;
 mod moving;
+mod poolers;
 mod preflight;
 mod records;
 mod replication;
@@ -95,6 +96,8 @@ pub struct Documents {
     pub garden: Value,
     /// The members that do not let this one in; null when it has not told.
     pub logins: Value,
+    /// The problems that it has found in the poolers; null when it has not checked them.
+    pub poolers: Value,
     /// What its first failover would lack; `None` if it has not checked that.
     pub problems: Option<Vec<Problem>>,
     /// How many seconds its clock is ahead of the one here; negative when it is behind.
@@ -295,6 +298,9 @@ async fn ask_agents(
                         problems: document(&logins, name).and_then(|document| {
                             serde_json::from_value(document.get("problems")?.clone()).ok()
                         }),
+                        poolers: document(&logins, name)
+                            .and_then(|document| document.get("poolers").cloned())
+                            .unwrap_or_default(),
                         clock_ahead: date.and_then(|date| ahead(date, asked, answered)),
                     })),
                     Err(_) => Agent::Silent(format!(

@@ -49,6 +49,7 @@ struct Wish {
     candidate: Option<String>,
     scheduled: Option<Stamp>,
     old_primary_is_down: bool,
+    now: bool,
 }
 
 /// `switchover`.
@@ -84,6 +85,7 @@ pub async fn switchover(session: &Session, args: Switchover) -> CtlResult<()> {
         candidate,
         scheduled,
         old_primary_is_down: false,
+        now: args.now,
     };
     go(session, &cluster, wish, force).await
 }
@@ -112,6 +114,7 @@ pub async fn failover(session: &Session, args: Failover) -> CtlResult<()> {
         candidate,
         scheduled: None,
         old_primary_is_down: args.old_primary_is_down,
+        now: false,
     };
     if cluster.leader().is_none() {
         refuse_second_primary(&cluster, &wish)?;
@@ -284,6 +287,7 @@ async fn go(session: &Session, cluster: &Cluster, wish: Wish, force: bool) -> Ct
     match code {
         200 | 202 => {
             say!("{} {body}", console::timestamp());
+            super::held::print(cluster).await;
             let mut now = cluster.read_again().await?;
             session.refresh(&mut now).await;
             sayn!("{}", members::table(&now));
@@ -331,6 +335,9 @@ fn advice(cluster: &Cluster, wish: &Wish, refusal: &str) -> String {
             "no standby has all commits at the moment: `gardenctl list` shows when one is a Sync Standby",
         );
     }
+    if refusal.contains("clients cannot be held") {
+        return String::from("the leader is unchanged; `gardenctl doctor` checks the poolers");
+    }
     if refusal.contains("leader name does not match") {
         return String::from("another member leads by now: `gardenctl list` shows which");
     }
@@ -375,6 +382,9 @@ async fn ask(session: &Session, cluster: &Cluster, wish: &Wish) -> Result<HttpRe
     if wish.old_primary_is_down {
         body.insert("old_primary_is_down".into(), json!(true));
     }
+    if wish.now {
+        body.insert("now".into(), json!(true));
+    }
     let send = |endpoint| {
         session.request(
             record,
@@ -406,10 +416,11 @@ async fn write_key(cluster: &Cluster, wish: &Wish) -> CtlResult<()> {
     let at = wish.scheduled.as_ref().map(|at| at.render('T'));
     let value = match name(&wish.candidate) {
         Some(candidate) if wish.old_primary_is_down => FailoverRecord::overriding(&candidate),
-        candidate => FailoverRecord::value(
+        candidate => FailoverRecord::value_with(
             name(&wish.leader).as_ref(),
             candidate.as_ref(),
             at.as_deref(),
+            wish.now,
         ),
     };
     let txn = Txn::always(vec![Op::put(Key::Failover, value)]);

@@ -114,6 +114,9 @@ async fn restart_each(
             again.push(name.as_str());
         }
         tell_restart(name, &answer);
+        if cluster.leader() == Some(name) {
+            super::held::print(cluster).await;
+        }
         if scheduled || chosen.len() == 1 || answer.text().contains(NOT_NOW) {
             continue;
         }
@@ -199,6 +202,9 @@ fn restart_body(args: &Restart, version: &str, scheduled: Option<&Stamp>) -> Ctl
     }
     if let Some(timeout) = &args.timeout {
         body.insert("timeout".into(), json!(timeout));
+    }
+    if args.now {
+        body.insert("now".into(), json!(true));
     }
     Ok(to_text(&body))
 }

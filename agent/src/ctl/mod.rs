@@ -28,6 +28,7 @@ mod error;
 mod explain;
 mod forget;
 mod handover;
+mod held;
 pub(crate) mod journals;
 mod lapsed;
 mod member_actions;

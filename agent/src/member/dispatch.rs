@@ -65,6 +65,7 @@ impl Member {
                 self.begin(Task::Checkpoint);
                 self.postgres.checkpoint();
             }
+            Action::Poolers(order) => self.order_poolers(order),
             Action::Slots(plan) => {
                 self.begin(Task::Slots);
                 self.postgres.slots(plan);
@@ -188,6 +189,16 @@ impl Member {
                     ..Done::plain(task, result)
                 })
                 .await;
+        });
+    }
+
+    fn order_poolers(&mut self, order: proto::core::seen::PoolerOrder) {
+        self.begin(Task::Poolers);
+        let (context, done) = (self.context.clone(), self.done.clone());
+        tokio::spawn(async move {
+            let result = TaskResult::Poolers(crate::pooler::run(&context, order).await);
+            // This fails only when the agent ends.
+            let _ = done.send(Done::plain(Task::Poolers, result)).await;
         });
     }
 

@@ -228,7 +228,12 @@ impl Member {
         match event {
             Event::Etcd(event) => self.etcd_event(event),
             Event::Guardian(event) => self.guardian_event(event),
-            Event::Postgres(event) => self.postgres_event(event),
+            Event::Postgres(event) => {
+                if let PgEvent::JobEnded(finished) = &event {
+                    self.store_dynamic_after(finished);
+                }
+                self.postgres_event(event);
+            }
             Event::Rest(request) => self.rest_request(request),
             Event::Done(done) => self.task_done(done),
             Event::Terminate => {
@@ -333,6 +338,8 @@ fn label(task: Task) -> &'static str {
         Task::Challenge => "question to the leader in /record",
         Task::Promise => "promise not to follow the old leader",
         Task::Configure => "PostgreSQL configuration",
+        Task::ClientHold => "/hold",
+        Task::Poolers => "poolers",
         Task::Slots => "replication slots",
         Task::Checkpoint => "checkpoint",
         Task::Peers => "question to the other members",

@@ -89,6 +89,7 @@ impl Member {
         self.observation.wishes.restart = Some(RestartWish {
             id,
             timeout: body.timeout,
+            now: body.raw.get("now") == Some(&true.into()),
         });
         self.replies.insert(id, reply);
     }
@@ -110,6 +111,7 @@ impl Member {
         self.observation.wishes.restart = Some(RestartWish {
             id: self.next_wish,
             timeout: None,
+            now: false,
         });
     }
 

@@ -163,6 +163,22 @@ pub async fn direct(
     first_of(&addresses, &session).await
 }
 
+/// A session through a proxy or with a pooler's console. PgBouncer must ignore the startup parameter `options`.
+pub async fn plain(
+    (host, port): (&str, u16),
+    database: &str,
+    credentials: &Credentials,
+) -> Result<Client, ConnectError> {
+    let session = Session {
+        database,
+        application_name: "garden-agent",
+        credentials,
+        kind: SessionKind::Plain,
+        kept_password: None,
+    };
+    connect(&Address::Tcp(host.to_owned(), port), &session).await
+}
+
 /// A session with another server, in the configured database.
 pub async fn remote(
     ctx: &PgContext,

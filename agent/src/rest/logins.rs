@@ -27,13 +27,17 @@ pub(super) async fn logins(State(shared): State<Arc<Shared>>) -> Answer {
         return Answer::json(200, tried.document.clone());
     }
     let (postgres, servers) = (&shared.state.postgres, servers(&seen));
-    let (refused, problems) =
-        tokio::join!(try_all(postgres, &servers), preflight::problems(postgres));
+    let (refused, problems, poolers) = tokio::join!(
+        try_all(postgres, &servers),
+        preflight::problems(postgres),
+        crate::pooler::findings(postgres)
+    );
     let refused = refused
         .iter()
         .map(|(name, found)| (name.as_str(), told(found)));
     let refused: BTreeMap<_, _> = refused.collect();
-    let document = to_text(&json!({ "refused": refused, "problems": problems }));
+    let document =
+        to_text(&json!({ "refused": refused, "problems": problems, "poolers": poolers }));
     let at = clock::now();
     *last = Some(Tried {
         document: document.clone(),

@@ -81,6 +81,10 @@ fn garden() -> Value {
             "const": true,
             "description": "Synchronous mode is on, and this primary acknowledges commits without a standby.",
         },
+        "client_hold": {
+            "type": "object",
+            "description": "The current or last hold of clients in the poolers: the value of the key hold in etcd.",
+        },
         "longest_stall_ms": {
             "type": "integer",
             "description": "The longest stall of this agent or of its lease since the agent started.",
@@ -117,11 +121,13 @@ fn body(known: &Operation) -> Value {
     let text = json!({"type": "string"});
     let flag = json!({"type": "boolean"});
     let properties = match known.segment {
-        "switchover" => json!({"leader": text, "candidate": text, "scheduled_at": any}),
+        "switchover" => {
+            json!({"leader": text, "candidate": text, "scheduled_at": any, "now": flag})
+        }
         "failover" => json!({"candidate": text}),
         "restart" => json!({
             "schedule": text, "role": {"enum": ["primary", "standby_leader", "replica"]},
-            "postgres_version": text, "timeout": any, "restart_pending": flag,
+            "postgres_version": text, "timeout": any, "restart_pending": flag, "now": flag,
         }),
         "reinitialize" => json!({"force": flag, "from-leader": flag}),
         "failsafe" => json!({

@@ -204,6 +204,7 @@ pub(super) async fn garden(State(shared): State<Arc<Shared>>, Now(published): No
         "goal": published.goal,
         "job": published.job,
         "refused": published.refused,
+        "client_hold": published.last_view.as_ref().and_then(|view| Some(&view.hold.as_ref()?.record)),
         "refusing_members": Some(refusing).filter(|members| !members.is_empty()),
         "failure": shared.state.postgres.failure.text(),
         "archiving": shared.state.postgres.archiving.trouble(),

@@ -15,6 +15,7 @@ mod one_primary;
 mod pages;
 mod patroni;
 mod pause;
+mod poolers;
 mod quiet_lease;
 mod random;
 mod restore;

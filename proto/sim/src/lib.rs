@@ -37,6 +37,7 @@ pub mod mutation;
 pub mod network;
 pub mod patroni;
 pub mod people;
+pub mod poolers;
 pub mod postgres;
 pub mod reader;
 pub mod run;

@@ -98,7 +98,11 @@ impl World {
         let job = agent.o.job.as_ref().map(|running| &running.job);
         if matches!(job, None | Some(Job::StartStandby { .. })) && agent.o.wishes.restart.is_none()
         {
-            agent.o.wishes.restart = Some(RestartWish { id, timeout: None });
+            agent.o.wishes.restart = Some(RestartWish {
+                id,
+                timeout: None,
+                now: false,
+            });
             self.decide(n);
         }
     }

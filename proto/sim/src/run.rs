@@ -7,6 +7,7 @@ pub use plan::{Plan, Shape};
 
 use super::clock::{SEC, T, nanos};
 use super::faults::{Fault, Kind};
+use super::poolers::Bouncer;
 use super::story::Story;
 use super::world::World;
 use std::collections::BTreeMap;
@@ -43,9 +44,18 @@ impl Outcome {
 #[derive(Default)]
 pub struct Nursery {
     healthy: BTreeMap<Shape, World>,
+    poolers: Vec<Bouncer>,
 }
 
 impl Nursery {
+    /// Its clusters hold their clients in these poolers.
+    pub fn with_poolers(poolers: Vec<Bouncer>) -> Self {
+        Self {
+            poolers,
+            ..Self::default()
+        }
+    }
+
     /// Who leads in a cluster of this shape.
     pub fn primary(&mut self, shape: &Shape) -> usize {
         let world = self.cluster(shape);
@@ -62,7 +72,10 @@ impl Nursery {
         let mut world = match self.healthy.get(&plain) {
             Some(world) => world.clone(),
             None => {
-                let world = grow(&plain, 1, false).map_err(|w| w.failed.unwrap_or_default())?;
+                let mut world = grow(&plain, 1, false).map_err(|w| w.failed.unwrap_or_default())?;
+                if !self.poolers.is_empty() {
+                    world.add_poolers(&self.poolers);
+                }
                 self.healthy.insert(plain, world.clone());
                 world
             }

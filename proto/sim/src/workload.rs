@@ -21,6 +21,7 @@ impl World {
         for n in 0..self.nodes.len() {
             self.read_recovered(n);
         }
+        self.check_poolers();
         let wait = self.rng.u64(40..260) * MS;
         self.after(wait, Ev::Client);
     }

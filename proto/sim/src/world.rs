@@ -169,6 +169,7 @@ pub struct World {
     pub hits: BTreeMap<usize, usize>,
     /// What operators asked for, and when.
     pub people: super::people::Requests,
+    pub poolers: Vec<super::poolers::Bouncer>,
     /// Clients leave off.
     pub quiet: bool,
     /// Nobody looks after these servers: there is nothing to check.
@@ -214,6 +215,7 @@ impl World {
             faults: Rc::default(),
             hits: BTreeMap::new(),
             people: super::people::Requests::default(),
+            poolers: Vec::new(),
             quiet: false,
             bare: false,
             use_rewind: true,

@@ -6,12 +6,14 @@
 //! exists fits together.
 
 pub mod garden;
+mod poolers;
 mod slots;
 mod standby;
 mod tags;
 mod timing;
 
 pub use garden::{GardenConfig, NativeConfig};
+pub use poolers::{Pooler, host_and_port};
 pub use slots::{PermanentSlot, SlotMatcher};
 pub use standby::StandbyCluster;
 pub use tags::Tags;
@@ -81,6 +83,9 @@ pub struct ClusterConfig {
     pub standby_cluster: Option<StandbyCluster>,
     /// Our own section: how leadership is held when all members are ours.
     pub native: NativeConfig,
+    /// `garden.poolers`: where clients are held during a planned change of the primary.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub poolers: Vec<Pooler>,
     /// Sentences about values that were adjusted or refused, for the log.
     pub notes: Vec<String>,
 }
@@ -179,6 +184,7 @@ impl ClusterConfig {
             ignore_slots: slots::parse_ignore_slots(doc),
             use_slots: read.use_slots(),
             standby_cluster,
+            poolers: poolers::parse(doc, &mut notes),
             native: NativeConfig::parse(
                 doc.get("garden"),
                 (timing.ttl(), read.choice("failsafe_mode") != Some(false)),

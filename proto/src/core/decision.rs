@@ -1,7 +1,7 @@
 //! What a decision orders, and why.
 
 use super::judge::slots::SlotPlan;
-use super::seen::{Job, Led, Task, Upstream};
+use super::seen::{Job, Led, PoolerOrder, Task, Upstream};
 use crate::config::ClusterConfig;
 use crate::dcs::txn::Txn;
 use crate::dcs::{PgRole, PgState};
@@ -90,6 +90,8 @@ pub enum Action {
     Configure(WantedConf),
     /// `CHECKPOINT`, so that a rewind from here is possible.
     Checkpoint,
+    /// Survey, pause or resume the poolers.
+    Poolers(PoolerOrder),
     /// Bring the replication slots to this state.
     Slots(SlotPlan),
     /// Ask `GET <api_url>`, all in parallel, no longer than `limit`.
@@ -173,6 +175,7 @@ impl Action {
             Self::Write { task, .. } => Some(*task),
             Self::Configure(_) => Some(Task::Configure),
             Self::Checkpoint => Some(Task::Checkpoint),
+            Self::Poolers(_) => Some(Task::Poolers),
             Self::Slots(_) => Some(Task::Slots),
             Self::ClearMark => Some(Task::ClearMark),
             Self::AskPeers { .. } => Some(Task::Peers),

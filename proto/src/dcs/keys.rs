@@ -33,6 +33,8 @@ pub enum Key {
     Record,
     /// Ours: a member's promise to follow an older epoch no more.
     Fence(MemberName),
+    /// Ours: the poolers that are paused for a planned change of the primary.
+    Hold,
 }
 
 impl fmt::Display for Key {
@@ -50,6 +52,7 @@ impl fmt::Display for Key {
             Self::Sync => f.write_str("sync"),
             Self::Failsafe => f.write_str("failsafe"),
             Self::Record => f.write_str("record"),
+            Self::Hold => f.write_str("hold"),
             Self::Fence(name) => write!(f, "fence/{name}"),
         }
     }
@@ -77,6 +80,7 @@ impl Key {
             "sync" => Self::Sync,
             "failsafe" => Self::Failsafe,
             "record" => Self::Record,
+            "hold" => Self::Hold,
             _ => return None,
         })
     }
@@ -149,6 +153,7 @@ mod tests {
             Key::Sync,
             Key::Failsafe,
             Key::Record,
+            Key::Hold,
             Key::Fence("a".into()),
         ];
         for key in all {

@@ -7,6 +7,7 @@
 
 mod cluster;
 mod history;
+mod hold;
 mod lease;
 mod member;
 mod request;
@@ -15,6 +16,7 @@ mod sync;
 use crate::wal::Lsn;
 pub use cluster::*;
 pub use history::*;
+pub use hold::*;
 pub use lease::*;
 pub use member::*;
 pub use request::*;

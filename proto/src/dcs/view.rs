@@ -155,6 +155,9 @@ pub struct ClusterView {
     pub record_garbled: bool,
     /// `/fence/*`.
     pub fences: BTreeMap<MemberName, FenceEntry>,
+    /// `/hold`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hold: Option<HoldEntry>,
     /// What could not be read. Treated as absent where that is safe; `record_garbled`,
     /// [`ConfigRecord::Garbled`] and [`Initialize::Invalid`] are the stop signs.
     pub garbled: Vec<Garbled>,
@@ -240,6 +243,7 @@ impl ClusterView {
                     return Err(problem);
                 }
             },
+            Key::Hold => self.hold = Some(HoldEntry::parse(value, entry.modified)?),
             Key::Fence(name) => {
                 self.fences
                     .insert(name, FenceEntry::parse(value, entry.modified)?);

@@ -64,6 +64,8 @@ pub struct HandoverRequest {
     pub scheduled_at: Option<String>,
     /// Of a failover: the operator has made sure that the last leader takes no writes.
     pub old_primary_is_down: bool,
+    /// The switchover goes ahead even if clients cannot be held in the poolers.
+    pub now: bool,
 }
 
 impl HandoverRequest {
@@ -120,6 +122,7 @@ impl HandoverRequest {
             scheduled_at,
             old_primary_is_down: kind == HandoverKind::Failover
                 && body.get("old_primary_is_down") == Some(&Value::Bool(true)),
+            now: body.get("now") == Some(&Value::Bool(true)),
         })
     }
 
@@ -128,10 +131,11 @@ impl HandoverRequest {
         if let Some(candidate) = self.candidate.as_ref().filter(|_| self.old_primary_is_down) {
             return FailoverRecord::overriding(candidate);
         }
-        FailoverRecord::value(
+        FailoverRecord::value_with(
             self.leader.as_ref(),
             self.candidate.as_ref(),
             self.scheduled_at.as_deref(),
+            self.now,
         )
     }
 

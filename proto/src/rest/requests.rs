@@ -132,6 +132,8 @@ impl RestartBody {
                 }
                 // Only its presence counts, as with Patroni.
                 "restart_pending" => read.restart_pending = true,
+                // See `RestartWish::now`. It stays in `raw`.
+                "now" if value.is_boolean() => {}
                 other => {
                     let text = format!("Unknown filter for the scheduled restart: {other}");
                     return Err(Reply::new(400, text));

@@ -11,6 +11,7 @@ mod following;
 mod handover;
 mod hanging;
 mod heartbeats;
+mod hold;
 mod journal;
 mod leading;
 mod lost_etcd;

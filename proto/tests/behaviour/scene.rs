@@ -277,5 +277,6 @@ pub fn restart_wish(scene: &mut Scene) {
     scene.o.wishes.restart = Some(RestartWish {
         id: 9,
         timeout: None,
+        now: false,
     });
 }

@@ -73,6 +73,9 @@ pub(super) fn build(
         tags: sections::tags(&section("tags")?),
         watchdog: sections::watchdog(&section("watchdog")?)?,
         garden,
+        pooler_authentication: postgres::credentials(
+            &section("garden")?.sub("pooler_authentication")?,
+        )?,
         bootstrap: sections::bootstrap(local, &section("bootstrap")?)?,
         postgresql: postgres::build(&section("postgresql")?, dynamic, &scope)?,
         overrides: overrides::find(local, dynamic),

@@ -307,7 +307,7 @@ pub(super) fn superuser_of(section: &Section<'_>) -> Result<Credentials, ConfigE
 }
 
 /// One role, reduced to the 12 keys.
-fn credentials(section: &Section<'_>) -> Result<Credentials, ConfigError> {
+pub(super) fn credentials(section: &Section<'_>) -> Result<Credentials, ConfigError> {
     let mut options = BTreeMap::new();
     for key in env::CREDENTIAL_KEYS.into_iter().skip(2) {
         if let Some(text) = section.text(key)? {

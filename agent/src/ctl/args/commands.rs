@@ -118,6 +118,9 @@ pub struct Restart {
     /// Seconds that the start may take. After that a leader may lose its role
     #[arg(long)]
     pub timeout: Option<String>,
+    /// Go ahead even if an open transaction keeps clients from being held in garden.poolers
+    #[arg(long)]
+    pub now: bool,
     #[command(flatten)]
     pub force: Force,
 }
@@ -173,6 +176,9 @@ pub struct Switchover {
     /// Time, for example 2031-01-05T03:00 or 'sunday 03:00'
     #[arg(long, value_name = "TIMESTAMP")]
     pub scheduled: Option<String>,
+    /// Go ahead even if an open transaction keeps clients from being held in garden.poolers
+    #[arg(long)]
+    pub now: bool,
     #[command(flatten)]
     pub force: Force,
 }

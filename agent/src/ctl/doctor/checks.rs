@@ -44,6 +44,7 @@ pub fn all(patient: &Patient<'_>) -> Vec<Finding> {
     for check in CHECKS {
         check(patient, &mut notes);
     }
+    super::poolers::check(patient, &mut notes);
     moving::check(patient, &mut notes);
     super::versions::installed(patient, &mut notes);
     notes.0

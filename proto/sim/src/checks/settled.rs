@@ -14,6 +14,9 @@ impl World {
             Ok(leader) => leader,
             Err(why) => return Some(why),
         };
+        if self.poolers.iter().any(|pooler| pooler.paused) {
+            return Some("a pooler is paused".into());
+        }
         let name = &self.names[leader];
         for n in (0..self.nodes.len()).filter(|n| !self.nodes[*n].is_copy) {
             let me = &self.names[n];

@@ -57,6 +57,7 @@ impl World {
             Action::Hold(goal) => self.set_goal(n, goal),
             Action::Start(job) => {
                 let job = self.mistaken_promotion(n, job);
+                self.note_held_clients(n, &job);
                 self.start_job(n, job);
             }
             Action::Cancel(id) => self.cancel_job(n, id),
@@ -76,6 +77,7 @@ impl World {
                 self.pg_after(n, few, Step::Checkpoint);
                 self.task_after(n, few + MS, Task::Checkpoint, TaskResult::Done);
             }
+            Action::Poolers(order) => self.order_poolers(n, order, few),
             Action::Slots(_) => {
                 self.begin(n, Task::Slots);
                 self.task_after(n, few, Task::Slots, TaskResult::Done);

@@ -131,6 +131,7 @@ impl World {
                     self.job_step(n, stage);
                 }
             }
+            ToAgent::Poolers(order) => self.at_the_consoles(n, &order),
             ToAgent::Configured => self.configured(n),
             ToAgent::Cut { epoch } => self.cut_done(n, epoch),
         }

@@ -167,6 +167,8 @@ pub enum ToAgent {
         stage: Stage,
     },
     Configured,
+    /// The order reaches the consoles.
+    Poolers(Box<proto::core::seen::PoolerOrder>),
     Cut {
         epoch: u64,
     },
@@ -185,6 +187,7 @@ impl ToAgent {
             | Self::VouchLimit { .. }
             | Self::Job { .. }
             | Self::Configured
+            | Self::Poolers(_)
             | Self::Cut { .. } => false,
             _ => true,
         }

@@ -380,7 +380,8 @@ pub fn request_failover(view: &ClusterView, s: &Settings, candidate: &MemberName
 
 /// Names the candidate that the leader chose, so that all others leave the lock to it.
 pub fn name_candidate(request: &FailoverRecord, candidate: &MemberName) -> Txn {
-    let value = FailoverRecord::value(request.leader.as_ref(), Some(candidate), None);
+    let value =
+        FailoverRecord::value_with(request.leader.as_ref(), Some(candidate), None, request.now);
     Txn::when(
         vec![Compare::Unchanged(Key::Failover, request.modified)],
         vec![Op::put(Key::Failover, value)],

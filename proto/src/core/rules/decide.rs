@@ -10,8 +10,8 @@ use super::context::Context;
 use super::lead::{promotion, recovered};
 use super::steps::{ask, claim, doubt, epochs, guard, outdated, release, stalls, standing, stop};
 use super::{
-    down, empty, finished, follow, handover, health, housekeeping, inherit, lead, lease_goal, race,
-    rejoin, requests, shutdown,
+    down, empty, finished, follow, handover, health, hold, housekeeping, inherit, lead, lease_goal,
+    race, rejoin, requests, shutdown,
 };
 use crate::config::Settings;
 use crate::core::decision::{Action, Decision, Standing};
@@ -36,6 +36,7 @@ pub fn decide(o: &Observation, memory: &Memory, s: &Settings) -> (Decision, Memo
     }
     finished::take_note(&mut cx);
     requests::take_note(&mut cx);
+    hold::note_result(&mut cx);
     epochs::note_epoch(&mut cx);
     outdated::take_note(&mut cx);
     stalls::take_note(&mut cx);
@@ -46,6 +47,7 @@ pub fn decide(o: &Observation, memory: &Memory, s: &Settings) -> (Decision, Memo
     recovered::hold_back_while_recovering(&mut cx);
     promotion::watch(&mut cx);
     let reason = judge(&mut cx);
+    hold::watch(&mut cx);
     requests::refuse_what_waits(&mut cx, &reason);
     handover::refuse_what_waits(&mut cx);
     release::let_it_archive(&mut cx);

@@ -17,13 +17,14 @@ pub use kill::after_kill;
 
 use self::admission::{Admit, admissible, is_planned};
 use super::context::Context;
+use super::hold::{self, Gate};
 use super::steps::{ask, release};
 use crate::core::decision::{Action, LogLevel};
 use crate::core::judge::tenure::Lock;
 use crate::core::judge::transactions;
 use crate::core::reason::{Reason, Trigger};
 use crate::core::seen::{Handover, Job, Refusal, RunningJob, Sql, StopMode, StopReason, Task};
-use crate::dcs::{FailoverRecord, PgRole};
+use crate::dcs::{FailoverRecord, PgRole, PlannedChange};
 use crate::ids::MemberName;
 use crate::time::MonoTime;
 use crate::wal::Lsn;
@@ -114,6 +115,7 @@ pub fn refuse_what_waits(cx: &mut Context) {
         .as_ref()
         .is_some_and(|h| h.stop_ordered.is_some());
     let begun = begun || cx.memory.stepping_down.is_some();
+    let begun = begun || cx.memory.hold.prepares(PlannedChange::Switchover);
     if !matches!(cx.lock, Lock::Mine(_)) || !cx.seen.dcs.confirmed || begun {
         return;
     }
@@ -220,10 +222,27 @@ fn prepare(cx: &mut Context, record: &FailoverRecord) -> Option<Reason> {
             what: format!("naming {candidate} as the candidate"),
         });
     }
-    Some(stop(cx, record, &candidate))
+    Some(hold_and_stop(cx, record, &candidate))
 }
 
-fn stop(cx: &mut Context, record: &FailoverRecord, candidate: &MemberName) -> Reason {
+/// Only a switchover holds the clients first.
+fn hold_and_stop(cx: &mut Context, record: &FailoverRecord, candidate: &MemberName) -> Reason {
+    if !is_planned(cx, record) || cx.seen.job.is_some() {
+        return stop(cx, record, candidate, false);
+    }
+    match hold::before(cx, PlannedChange::Switchover, record.now) {
+        Gate::Open { checkpointed } => stop(cx, record, candidate, checkpointed),
+        Gate::Wait(what) => Reason::HandoverPreparing { what: what.into() },
+        Gate::Refused(why) => refuse(cx, record, why),
+    }
+}
+
+fn stop(
+    cx: &mut Context,
+    record: &FailoverRecord,
+    candidate: &MemberName,
+    checkpointed: bool,
+) -> Reason {
     if let Some(running) = &cx.seen.job {
         // Only the start of a primary that recovers is looked at here. Its end is not waited for any more.
         if !running.cancelled {
@@ -265,7 +284,7 @@ fn stop(cx: &mut Context, record: &FailoverRecord, candidate: &MemberName) -> Re
             true => StopMode::Immediate,
             false => StopMode::Fast,
         },
-        checkpoint_first: answers && why == StopReason::Switchover,
+        checkpoint_first: answers && why == StopReason::Switchover && !checkpointed,
         timeout: limit.or((!answers).then_some(SILENT_STOP_LIMIT)),
         why,
     });

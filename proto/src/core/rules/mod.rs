@@ -8,6 +8,9 @@ mod context;
 // Single steps that several branches take.
 mod steps;
 
+// Holds clients for the planned changes among the courses and branches.
+mod hold;
+
 // Courses that several branches take part in.
 mod handover;
 mod inherit;

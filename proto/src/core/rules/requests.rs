@@ -3,11 +3,13 @@
 //! ([`restart_now`]).
 
 use super::context::Context;
+use super::hold::{self, Gate};
 use super::steps::{standing, upstream};
 use crate::core::decision::{Action, LogLevel, Wish, WishOutcome};
 use crate::core::judge::tenure::Lock;
 use crate::core::reason::Reason;
 use crate::core::seen::{Asked, Job, RunningJob, Upstream};
+use crate::dcs::PlannedChange;
 use crate::ids::{JobId, MemberName};
 use std::time::Duration;
 
@@ -97,6 +99,7 @@ pub fn refuse_what_waits(cx: &mut Context, reason: &Reason) {
     });
     let running = cx.seen.job.as_ref().map(|running| &running.job);
     let restarts = matches!(running, Some(Job::Restart { wish: Some(_), .. }));
+    let restarts = restarts || is_holding(cx);
     let copies = matches!(running, Some(Job::Reinitialize { wish: Some(_), .. }));
     let restart = cx
         .memory
@@ -138,6 +141,23 @@ fn done(cx: &mut Context, wish: Wish, outcome: WishOutcome) {
     cx.push(Action::Answer { wish, outcome });
 }
 
+/// A restart has begun once the clients are being held for it, however long its checkpoint takes.
+fn is_holding(cx: &Context) -> bool {
+    cx.memory.hold.prepares(PlannedChange::Restart)
+}
+
+/// Whether the restart may begin, or why it is refused; `None` while the clients are being held.
+fn clients_held(cx: &mut Context, insist: bool) -> Option<Result<(), String>> {
+    match hold::before(cx, PlannedChange::Restart, insist) {
+        Gate::Open { .. } => Some(Ok(())),
+        Gate::Wait(_) => None,
+        Gate::Refused(why) => {
+            cx.log(LogLevel::Warning, format!("not restarting: {why}"));
+            Some(Err(why))
+        }
+    }
+}
+
 pub fn restart_wish(cx: &mut Context) -> Option<Reason> {
     let follow = cx.seen.postgres.conf.upstream.clone();
     restart_now(cx, follow)
@@ -147,8 +167,14 @@ pub fn restart_wish(cx: &mut Context) -> Option<Reason> {
 pub fn restart_now(cx: &mut Context, follow: Upstream) -> Option<Reason> {
     let wish = match cx.seen.wishes.restart.clone() {
         Some(wish) if cx.memory.requests.restart_done == Some(wish.id) => return None,
-        Some(_) if is_late(cx, cx.memory.requests.restart) => return None,
-        Some(wish) => (wish.timeout, Some(wish.id)),
+        Some(_) if is_late(cx, cx.memory.requests.restart) && !is_holding(cx) => return None,
+        Some(wish) => {
+            if let Err(why) = clients_held(cx, wish.now)? {
+                done(cx, Wish::Restart(wish.id), WishOutcome::Refused(why));
+                return None;
+            }
+            (wish.timeout, Some(wish.id))
+        }
         None => (scheduled_restart(cx)?, None),
     };
     let (timeout, id) = wish;
@@ -181,7 +207,8 @@ fn scheduled_restart(cx: &mut Context) -> Option<Option<u64>> {
     }
     let sample = cx.sample()?;
     let late = Duration::from_millis(left.unsigned_abs())
-        > cx.settings.cluster.timing.loop_wait().mul_f32(1.5);
+        > cx.settings.cluster.timing.loop_wait().mul_f32(1.5)
+        && !is_holding(cx);
     let restarted = restart
         .postmaster_start_time
         .as_ref()
@@ -198,7 +225,8 @@ fn scheduled_restart(cx: &mut Context) -> Option<Option<u64>> {
     let outcome = match (late || restarted, meets) {
         (true, _) => WishOutcome::Refused("its time has passed".into()),
         (false, false) => WishOutcome::Refused("restart conditions are not satisfied".into()),
-        (false, true) => WishOutcome::Started,
+        (false, true) => clients_held(cx, restart.raw.get("now") == Some(&true.into()))?
+            .map_or_else(WishOutcome::Refused, |()| WishOutcome::Started),
     };
     let now = outcome == WishOutcome::Started;
     cx.push(Action::Answer {

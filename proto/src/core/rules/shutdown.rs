@@ -1,11 +1,13 @@
 //! The agent ends.
 
 use super::context::Context;
+use super::hold::{self, Gate};
 use super::steps::{ask, release};
 use crate::core::decision::{Action, LogLevel};
 use crate::core::judge::tenure::Lock;
 use crate::core::reason::Reason;
 use crate::core::seen::{Job, Process, RunningJob, SteppingDown, StopMode, StopReason};
+use crate::dcs::PlannedChange;
 use crate::wal::{Lsn, Timeline};
 use std::time::Duration;
 
@@ -45,7 +47,7 @@ pub fn shutdown(cx: &mut Context) -> Reason {
         return Reason::ShutdownStop;
     }
     if cx.alive() {
-        if let Some(reason) = leave_sync(cx) {
+        if let Some(reason) = leave_sync(cx).or_else(|| hold_clients(cx)) {
             return reason;
         }
         let timeout = cx.settings.cluster.primary_stop_timeout;
@@ -60,6 +62,28 @@ pub fn shutdown(cx: &mut Context) -> Reason {
     if cx.seen.postgres.process == Process::Orphans {
         return Reason::Orphans;
     }
+    release_and_exit(cx)
+}
+
+/// The leader holds the clients if a standby can take over. S2: it stops waiting for that when its lease is in doubt.
+fn hold_clients(cx: &mut Context) -> Option<Reason> {
+    let soft_deadline = cx.tenure()?.soft_deadline;
+    let mut members = cx.view()?.members.iter();
+    let standby = members.any(|(name, m)| *name != cx.settings.me && m.record.is_running());
+    let leads = cx.seen.dcs.confirmed
+        && cx.seen.guardian.alive
+        && cx.seen.now < soft_deadline
+        && cx.memory.stepping_down.is_none();
+    let waits =
+        standby && leads && matches!(hold::before(cx, PlannedChange::Stop, true), Gate::Wait(_));
+    waits.then(|| {
+        cx.wake(soft_deadline);
+        Reason::ShutdownStop
+    })
+}
+
+/// PostgreSQL is down.
+fn release_and_exit(cx: &mut Context) -> Reason {
     let down = cx
         .memory
         .stepping_down
@@ -72,6 +96,9 @@ pub fn shutdown(cx: &mut Context) -> Reason {
         release::order(cx, position);
         cx.wake_in(Duration::from_millis(50));
         return Reason::ShutdownRelease;
+    }
+    if hold::delays_exit(cx) {
+        return Reason::WaitSuccessor;
     }
     if ours {
         cx.log(

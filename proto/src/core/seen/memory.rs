@@ -8,6 +8,7 @@ mod bootstrap;
 mod doubt;
 mod etcd;
 mod handover;
+mod hold;
 mod housekeeping;
 mod leading;
 mod promotion;
@@ -24,6 +25,7 @@ pub use bootstrap::Bootstrap;
 pub use doubt::Doubt;
 pub use etcd::EtcdProgress;
 pub use handover::{Handover, LeaderRequest, Refusal};
+pub use hold::{ClientHold, HoldAttempt, HoldStep, OpenHold};
 pub use housekeeping::{Checkpoint, Housekeeping};
 pub use leading::{Leading, Recovered, SteppingDown};
 pub use promotion::{Candidacy, Promotion};
@@ -115,6 +117,9 @@ pub struct Memory {
     pub checkpoint: Checkpoint,
     /// A switchover or failover that we, as the leader, are carrying out.
     pub handover: Option<Handover>,
+    /// Clients that are held in the poolers.
+    #[serde(default, skip_serializing_if = "ClientHold::is_empty")]
+    pub hold: ClientHold,
     /// The request in `/failover`.
     #[serde(flatten)]
     pub leader_request: LeaderRequest,

@@ -3,11 +3,13 @@
 mod jobs;
 mod memory;
 mod observation;
+mod poolers;
 mod postgres;
 mod wishes;
 
 pub use jobs::*;
 pub use memory::*;
 pub use observation::*;
+pub use poolers::*;
 pub use postgres::*;
 pub use wishes::*;

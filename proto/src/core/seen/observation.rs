@@ -237,6 +237,10 @@ pub enum Task {
     Lineage,
     /// Asking the members whether we may go on without etcd.
     AskFailsafe,
+    /// `/hold`.
+    ClientHold,
+    /// Surveying, pausing or resuming the poolers.
+    Poolers,
 }
 
 /// How short work ended.
@@ -261,6 +265,8 @@ pub enum TaskResult {
     Refused(String),
     /// The promise is on disk, the stream is cut, and this is what it cut off.
     Promised(FencePromise),
+    /// What the poolers responded.
+    Poolers(super::PoolerReport),
     /// All members agreed, or not.
     Failsafe {
         /// Every one accepted.

@@ -24,6 +24,9 @@ pub struct RestartWish {
     pub id: u64,
     /// Limit in seconds; none means `primary_start_timeout`.
     pub timeout: Option<u64>,
+    /// The restart goes ahead even if clients cannot be held in the poolers.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub now: bool,
 }
 
 /// A restart at a time, with its conditions.

@@ -9,6 +9,9 @@ use serde_json::{Map, Value, json};
 /// The field of [`FailoverRecord::old_primary_is_down`], which Patroni ignores.
 const OVERRIDE: &str = "old_primary_is_down";
 
+/// The field of [`FailoverRecord::now`], which Patroni ignores.
+const NOW: &str = "now";
+
 /// `/failover`: a switchover when it names a leader, else a failover.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FailoverRecord {
@@ -21,6 +24,9 @@ pub struct FailoverRecord {
     /// The operator has made sure that the last leader takes no writes, where the members cannot know that.
     #[serde(default)]
     pub old_primary_is_down: bool,
+    /// The switchover goes ahead even if clients cannot be held in the poolers.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub now: bool,
     /// For compare-and-set.
     pub modified: Revision,
 }
@@ -39,8 +45,8 @@ impl FailoverRecord {
     pub fn parse(value: &str, modified: Revision) -> Result<Option<Self>, String> {
         let name = |n: Option<String>| n.filter(|n| !n.is_empty()).map(MemberName::new);
         let fields = object(value);
-        let is_set = |map: &Map<String, Value>| map.get(OVERRIDE) == Some(&Value::Bool(true));
-        let old_primary_is_down = fields.as_ref().is_ok_and(is_set);
+        let flag = |key: &str| fields.as_ref().ok()?.get(key)?.as_bool();
+        let (old_primary_is_down, now) = (flag(OVERRIDE) == Some(true), flag(NOW) == Some(true));
         let (leader, candidate, scheduled) = match fields {
             Ok(map) => (
                 text(&map, "leader"),
@@ -70,6 +76,7 @@ impl FailoverRecord {
             candidate,
             scheduled_at,
             old_primary_is_down,
+            now,
             modified,
         }))
     }
@@ -80,6 +87,16 @@ impl FailoverRecord {
         candidate: Option<&MemberName>,
         scheduled_at: Option<&str>,
     ) -> String {
+        Self::value_with(leader, candidate, scheduled_at, false)
+    }
+
+    /// The same with the field [`Self::now`].
+    pub fn value_with(
+        leader: Option<&MemberName>,
+        candidate: Option<&MemberName>,
+        scheduled_at: Option<&str>,
+        now: bool,
+    ) -> String {
         let mut map = Map::new();
         if let Some(leader) = leader {
             map.insert("leader".into(), json!(leader));
@@ -89,6 +106,9 @@ impl FailoverRecord {
         }
         if let Some(at) = scheduled_at {
             map.insert("scheduled_at".into(), json!(at));
+        }
+        if now {
+            map.insert(NOW.into(), json!(true));
         }
         Value::Object(map).to_string()
     }

@@ -218,6 +218,7 @@ pub fn failover(input: &[u8]) -> Seen {
             FailoverRecord::parse(&written, AT).as_ref(),
             Ok(&Some(FailoverRecord {
                 old_primary_is_down: false,
+                now: false,
                 ..record.clone()
             }))
         );
@@ -289,6 +290,15 @@ pub fn fence(input: &[u8]) -> Seen {
     let written = entry.promise.to_value();
     fits(&written, input);
     assert_eq!(FenceEntry::parse(&written, AT), Ok(entry));
+    Seen::Accepted
+}
+
+pub fn hold(input: &[u8]) -> Seen {
+    let parse = |text: &str| proto::dcs::HoldEntry::parse(text, AT);
+    let Ok(entry) = parse(&text(input)).inspect_err(|problem| told_briefly(problem)) else {
+        return Seen::Refused;
+    };
+    assert_eq!(parse(&entry.record.to_value()), Ok(entry));
     Seen::Accepted
 }
 

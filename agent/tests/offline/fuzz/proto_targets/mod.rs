@@ -37,7 +37,7 @@ const fn all(name: &'static str, read: fn(&[u8]) -> Seen, weight: u64) -> Target
 }
 
 #[rustfmt::skip]
-pub const TARGETS: [Target; 24] = [
+pub const TARGETS: [Target; 25] = [
     both("dcs_member", dcs::member, dcs::MEMBER_WORDS, 30),
     both("dcs_initialize", dcs::initialize, &[], 20),
     both("dcs_config", dcs::config, dcs::CONFIG_WORDS, 60),
@@ -48,6 +48,7 @@ pub const TARGETS: [Target; 24] = [
     both("dcs_failsafe", dcs::failsafe, &[], 20),
     both("dcs_record", dcs::record, &[], 30),
     both("dcs_fence", dcs::fence, &[], 20),
+    both("dcs_hold", dcs::hold, &[], 5),
     both("dcs_key", dcs::key, &["members/", "fence/"], 20),
     both("dcs_snapshot", dcs::snapshot, dcs::CONFIG_WORDS, 30),
     both("decision", decision::decision, decision::WORDS, 4),

@@ -284,6 +284,7 @@ fn a_future_switchover_prefers_its_candidate_as_long_as_it_answers() {
         situation(json!({})).optime(10_000_000).with(|s| {
             s.view.failover = Some(FailoverRecord {
                 old_primary_is_down: false,
+                now: false,
                 leader: Some("A".into()),
                 candidate: Some("C".into()),
                 scheduled_at: Some(Schedule {
@@ -315,6 +316,7 @@ fn a_stepping_down_leader_takes_the_lock_back_only_if_nobody_else_can() {
         situation(json!({})).with(|s| {
             s.view.failover = Some(FailoverRecord {
                 old_primary_is_down: false,
+                now: false,
                 leader: Some("A".into()),
                 candidate: None,
                 scheduled_at: None,
@@ -342,6 +344,7 @@ fn a_switchover_needs_a_synchronous_member() {
         .with(|s| {
             s.view.failover = Some(FailoverRecord {
                 old_primary_is_down: false,
+                now: false,
                 leader: Some("A".into()),
                 candidate: Some("C".into()),
                 scheduled_at: None,

@@ -1,0 +1,43 @@
+//! Whether clients can be held in the poolers. Each agent checks them, because any member may have to resume one.
+
+use super::checks::Notes;
+use super::{Agent, Patient};
+use std::collections::BTreeMap;
+
+const CHECK: &str = "poolers";
+
+/// Only for clusters with `garden.poolers`.
+pub fn check(patient: &Patient<'_>, notes: &mut Notes) {
+    let hold = patient.cluster.view.hold.as_ref();
+    if let Some(entry) = hold.filter(|entry| !entry.record.is_over()) {
+        let (by, since) = (&entry.record.by, &entry.record.started_at);
+        for pooler in &entry.record.paused {
+            let console = &pooler.console;
+            let text = format!("{console} was paused by {by} at {since}, and is not resumed yet");
+            notes.warn(CHECK, text);
+        }
+    }
+    if patient.cluster.config.poolers.is_empty() {
+        return;
+    }
+    let mut found: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for (name, agent) in &patient.agents {
+        let Agent::Answers(documents) = agent else {
+            continue;
+        };
+        let problems: Vec<&str> = match documents.poolers.as_array() {
+            Some(problems) => problems.iter().filter_map(|text| text.as_str()).collect(),
+            None => vec![UNCHECKED],
+        };
+        for problem in problems {
+            found.entry(problem).or_default().push(name.as_str());
+        }
+    }
+    for (problem, members) in found {
+        notes.warn(CHECK, format!("{problem} ({})", members.join(", ")));
+    }
+    notes.else_ok(CHECK, "every member can pause and resume the poolers");
+}
+
+const UNCHECKED: &str =
+    "the poolers were not checked; Patroni and older versions of the agent hold no clients";

@@ -1,0 +1,41 @@
+//! Reports what the clients of the poolers noticed of a switchover or a restart.
+
+use super::cluster::Cluster;
+use super::say;
+use proto::dcs::HoldRecord;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// A hold ends by itself within this time.
+const LIMIT: Duration = Duration::from_secs(11);
+
+const POLL: Duration = Duration::from_millis(50);
+
+/// The hold that was made since `before` was read, after waiting for its end. `None` if there was none, or if etcd does
+/// not respond.
+pub async fn outcome(before: &Cluster) -> Option<HoldRecord> {
+    if before.config.poolers.is_empty() {
+        return None;
+    }
+    let earlier = before.view.hold.as_ref();
+    let earlier = earlier.map(|entry| &entry.record.started_at);
+    let until = Instant::now() + LIMIT;
+    loop {
+        let now = before.read_again().await.ok()?;
+        let record = now.view.hold.as_ref()?.record.clone();
+        if Some(&record.started_at) == earlier {
+            return None;
+        }
+        if record.is_over() || Instant::now() >= until {
+            return Some(record);
+        }
+        sleep(POLL).await;
+    }
+}
+
+/// Prints [`outcome`].
+pub async fn print(before: &Cluster) {
+    if let Some(record) = outcome(before).await {
+        say!("Poolers: {record}");
+    }
+}

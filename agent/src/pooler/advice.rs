@@ -1,0 +1,69 @@
+//! Finds what would stall clients or keep them from being held. `gardenctl doctor` shows it.
+
+use super::console::{Console, State};
+use super::route;
+use crate::postgres::PgContext;
+use proto::config::Pooler;
+use tokio::task::JoinSet;
+
+/// A hold may last nearly this many seconds, and its clients wait in PgBouncer's queue.
+const QUERY_WAIT_MIN: f64 = 10.0;
+
+/// One sentence for each problem of the configured poolers, as seen from this member. `None` without poolers.
+pub async fn findings(ctx: &PgContext) -> Option<Vec<String>> {
+    let mut tasks = JoinSet::new();
+    for pooler in ctx.cluster().poolers.clone() {
+        let ctx = ctx.clone();
+        tasks.spawn(async move {
+            let (console, route) = tokio::join!(of_console(&ctx, &pooler), of_route(&ctx, &pooler));
+            let found = console.into_iter().chain(route);
+            let named = found.map(|problem| format!("{}: {problem}", pooler.console));
+            named.collect::<Vec<_>>()
+        });
+    }
+    let found = tasks.join_all().await;
+    (!found.is_empty()).then(|| found.concat())
+}
+
+async fn of_console(ctx: &PgContext, pooler: &Pooler) -> Vec<String> {
+    let state = async { State::read(&Console::open(ctx, pooler).await?).await };
+    let state = match state.await {
+        Ok(state) => state,
+        Err(err) => return vec![err.to_string()],
+    };
+    let databases = pooler.databases.iter().filter_map(|name| {
+        let why = state.why_not(name)?;
+        Some(format!("database {name} {why}; its clients are not held"))
+    });
+    let mut found: Vec<String> = databases.collect();
+    let seconds = |name: &str| state.setting(name).parse::<f64>().ok();
+    if let Some(retry) = seconds("server_login_retry").filter(|retry| *retry > 1.0) {
+        found.push(format!(
+            "server_login_retry is {retry} s, so one failed login stalls clients for that long; set it to 1"
+        ));
+    }
+    let too_short = |wait: &f64| *wait > 0.0 && *wait < QUERY_WAIT_MIN;
+    if let Some(wait) = seconds("query_wait_timeout").filter(too_short) {
+        found.push(format!(
+            "query_wait_timeout is {wait} s, so held clients may be disconnected; set it to {QUERY_WAIT_MIN} or more"
+        ));
+    }
+    let config = ctx.config();
+    let user = crate::postgres::connect::user_of(&config.pooler_authentication);
+    let mut admins = state.setting("admin_users").split(',');
+    if !admins.any(|admin| admin.trim() == user.as_str()) && state.setting("auth_type") != "any" {
+        found.push(format!("{user} is not in admin_users, and cannot pause"));
+    }
+    found
+}
+
+async fn of_route(ctx: &PgContext, pooler: &Pooler) -> Option<String> {
+    let address = pooler.probe.as_ref()?;
+    match route::probe(ctx, address).await {
+        Ok(true) => None,
+        Ok(false) => Some(format!("the probe address {address} leads to a standby")),
+        Err(err) => Some(format!(
+            "the probe address {address} cannot be used, so clients are held longer than needed: {err}"
+        )),
+    }
+}

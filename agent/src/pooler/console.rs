@@ -1,0 +1,156 @@
+//! A session with PgBouncer's admin console, which takes only simple queries.
+
+use crate::postgres::PgContext;
+use crate::postgres::connect::{self, ConnectError};
+use garden_guardian::note::chain;
+use proto::config::{Pooler, host_and_port};
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tokio::time::timeout;
+use tokio_postgres::{Client, SimpleQueryMessage};
+
+/// How long a login or a command may take.
+const LIMIT: Duration = Duration::from_secs(2);
+
+/// Why the console cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ConsoleError {
+    /// PgBouncer is down, or does not respond.
+    #[error("the console is unreachable: {0}")]
+    Unreachable(String),
+    /// PgBouncer runs, and refuses the login or a command.
+    #[error("the console refuses the agent: {0}")]
+    Refused(String),
+}
+
+fn silent() -> ConsoleError {
+    ConsoleError::Unreachable(format!("no response within {} s", LIMIT.as_secs()))
+}
+
+fn failed(err: tokio_postgres::Error) -> ConsoleError {
+    match err.as_db_error() {
+        Some(refusal) => ConsoleError::Refused(refusal.message().to_owned()),
+        None => ConsoleError::Unreachable(chain(&err)),
+    }
+}
+
+/// One row of a `SHOW` command, by column name. Versions of PgBouncer differ in their columns.
+#[derive(Debug)]
+pub(super) struct Row(BTreeMap<String, String>);
+
+impl Row {
+    /// The value; empty for NULL and for a missing column.
+    pub fn get(&self, column: &str) -> &str {
+        self.0.get(column).map_or("", String::as_str)
+    }
+}
+
+pub(super) struct Console(Client);
+
+impl Console {
+    pub async fn open(ctx: &PgContext, pooler: &Pooler) -> Result<Self, ConsoleError> {
+        let address = host_and_port(&pooler.console)
+            .ok_or_else(|| ConsoleError::Unreachable("expected HOST:PORT".into()))?;
+        let config = ctx.config();
+        let login = connect::plain(address, "pgbouncer", &config.pooler_authentication);
+        match timeout(LIMIT, login).await.map_err(|_| silent())? {
+            Ok(client) => Ok(Self(client)),
+            Err(ConnectError::Denied(_, why) | ConnectError::Other(why)) => Err(
+                ConsoleError::Refused(format!("{why}; check garden.pooler_authentication")),
+            ),
+            Err(err) => Err(ConsoleError::Unreachable(err.to_string())),
+        }
+    }
+
+    pub async fn query(&self, command: &str) -> Result<Vec<Row>, ConsoleError> {
+        let messages = timeout(LIMIT, self.0.simple_query(command)).await;
+        let messages = messages.map_err(|_| silent())?.map_err(failed)?;
+        let rows = messages.iter().filter_map(|message| {
+            let SimpleQueryMessage::Row(row) = message else {
+                return None;
+            };
+            let values = row.columns().iter().enumerate().filter_map(|(at, column)| {
+                Some((column.name().to_owned(), row.try_get(at).ok()??.to_owned()))
+            });
+            Some(Row(values.collect()))
+        });
+        Ok(rows.collect())
+    }
+
+    /// The sum of a column of `SHOW POOLS` over the pools of a database.
+    pub async fn count(&self, database: &str, column: &str) -> Result<u64, ConsoleError> {
+        let pools = self.query("SHOW POOLS").await?;
+        let pools = pools.iter().filter(|pool| pool.get("database") == database);
+        let counts = pools.filter_map(|pool| pool.get(column).parse().ok());
+        Ok(counts.fold(0, u64::saturating_add))
+    }
+
+    /// Those of these databases that are paused.
+    pub async fn paused(&self, names: &[String]) -> Result<Vec<String>, ConsoleError> {
+        let databases = self.query("SHOW DATABASES").await?;
+        let paused = databases.iter().filter(|row| row.get("paused") == "1");
+        let paused = paused.map(|row| row.get("name").to_owned());
+        Ok(paused.filter(|name| names.contains(name)).collect())
+    }
+
+    /// Returns whether all transactions have ended within `limit`. If not, this session cannot be used any more.
+    pub async fn pause(&self, database: &str, limit: Duration) -> Result<bool, ConsoleError> {
+        let command = format!("PAUSE {}", quoted(database));
+        match timeout(limit, self.0.simple_query(&command)).await {
+            Ok(response) => response.map(|_| true).map_err(failed),
+            Err(_) => Ok(false),
+        }
+    }
+
+    pub async fn resume(&self, database: &str) -> Result<(), ConsoleError> {
+        let command = format!("RESUME {}", quoted(database));
+        self.query(&command).await.map(drop)
+    }
+}
+
+fn quoted(name: &str) -> String {
+    format!("\"{}\"", name.replace('"', "\"\""))
+}
+
+/// A PgBouncer's settings, databases and pools at one moment.
+pub(super) struct State {
+    config: Vec<Row>,
+    databases: Vec<Row>,
+    pools: Vec<Row>,
+}
+
+impl State {
+    pub async fn read(console: &Console) -> Result<Self, ConsoleError> {
+        Ok(Self {
+            config: console.query("SHOW CONFIG").await?,
+            databases: console.query("SHOW DATABASES").await?,
+            pools: console.query("SHOW POOLS").await?,
+        })
+    }
+
+    /// The value of a setting; empty if there is no such setting.
+    pub fn setting(&self, name: &str) -> &str {
+        let row = self.config.iter().find(|row| row.get("key") == name);
+        row.map_or("", |row| row.get("value"))
+    }
+
+    /// Why this database must not be paused, as the end of a sentence.
+    pub fn why_not(&self, name: &str) -> Option<&'static str> {
+        let Some(database) = self.databases.iter().find(|row| row.get("name") == name) else {
+            return Some("is unknown to this PgBouncer");
+        };
+        // A user's own mode overrides that of the database, and shows only in the pools.
+        let pools = self.pools.iter().filter(|row| row.get("database") == name);
+        let mut modes: Vec<&str> = pools.map(|pool| pool.get("pool_mode")).collect();
+        if modes.is_empty() {
+            modes.push(match database.get("pool_mode") {
+                "" => self.setting("pool_mode"),
+                mode => mode,
+            });
+        }
+        if modes.contains(&"session") {
+            return Some("uses session pooling, which cannot be paused");
+        }
+        (database.get("paused") == "1").then_some("is paused already")
+    }
+}

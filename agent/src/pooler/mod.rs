@@ -1,0 +1,139 @@
+//! The driver for PgBouncer: surveys, pauses and resumes databases through the admin console. When to do so is decided
+//! in `proto::core`.
+//!
+//! Databases are paused one by one (`PAUSE db`). Unlike a general pause, that is visible in every version of PgBouncer,
+//! and it leaves session pools, other clusters and an operator's own pause alone.
+
+mod advice;
+mod console;
+mod route;
+mod transactions;
+
+pub use advice::findings;
+
+use crate::clock;
+use crate::postgres::PgContext;
+use console::{Console, ConsoleError, State};
+use proto::config::Pooler;
+use proto::core::seen::{DRAIN_LIMIT, PoolerOrder, PoolerReport};
+use proto::time::MonoTime;
+use std::time::Duration;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+
+/// How long a `PAUSE` is put off while a server login is in progress.
+const LOGIN_LIMIT: Duration = Duration::from_millis(500);
+
+/// How long a `PAUSE` may take once [`DRAIN_LIMIT`] has passed.
+const LATE_PAUSE_LIMIT: Duration = Duration::from_millis(50);
+
+/// Carries out the order on all its poolers at the same time. Failures are part of the report.
+pub async fn run(ctx: &PgContext, order: PoolerOrder) -> PoolerReport {
+    let (PoolerOrder::Survey(poolers)
+    | PoolerOrder::Pause { poolers, .. }
+    | PoolerOrder::Resume { poolers, .. }) = &order;
+    let mut tasks = JoinSet::new();
+    for pooler in poolers {
+        tasks.spawn(on_one(ctx.clone(), pooler.clone(), order.clone()));
+    }
+    let mut all = PoolerReport::default();
+    for report in tasks.join_all().await {
+        all.done.extend(report.done);
+        all.skipped.extend(report.skipped);
+        all.obstacles.extend(report.obstacles);
+        all.clients = all.clients.saturating_add(report.clients);
+    }
+    all
+}
+
+async fn on_one(ctx: PgContext, pooler: Pooler, order: PoolerOrder) -> PoolerReport {
+    let result = match &order {
+        PoolerOrder::Survey(_) => survey(&ctx, &pooler).await,
+        PoolerOrder::Pause { not_after, .. } => pause(&ctx, &pooler, *not_after).await,
+        PoolerOrder::Resume { wait, .. } => resume(&ctx, &pooler, *wait).await,
+    };
+    result.unwrap_or_else(|err| {
+        let mut report = PoolerReport::default();
+        let sentence = format!("{}: {err}", pooler.console);
+        match (order, err) {
+            // A PgBouncer that is down must not block maintenance. One that refuses the agent has clients.
+            (PoolerOrder::Survey(_), ConsoleError::Unreachable(_))
+            | (PoolerOrder::Resume { .. }, _) => report.skipped.push(sentence),
+            (PoolerOrder::Survey(_), ConsoleError::Refused(_)) => {
+                report.skipped.push(sentence.clone());
+                report.obstacles.push(sentence);
+            }
+            (PoolerOrder::Pause { .. }, _) => report.obstacles.push(sentence),
+        }
+        report
+    })
+}
+
+async fn survey(ctx: &PgContext, pooler: &Pooler) -> Result<PoolerReport, ConsoleError> {
+    let console = Console::open(ctx, pooler).await?;
+    let state = State::read(&console).await?;
+    let mut report = PoolerReport::default();
+    let mut usable = pooler.clone();
+    usable.databases.retain(|name| {
+        let why = state.why_not(name);
+        let sentence = why.map(|why| format!("{}: database {name} {why}", pooler.console));
+        report.skipped.extend(sentence);
+        why.is_none()
+    });
+    // Such a transaction is unlikely to end soon, and the other clients would wait for it in vain.
+    report.obstacles = transactions::open(ctx, &console, &usable, DRAIN_LIMIT).await?;
+    if !usable.databases.is_empty() {
+        report.done.push(usable);
+    }
+    Ok(report)
+}
+
+async fn pause(
+    ctx: &PgContext,
+    pooler: &Pooler,
+    not_after: MonoTime,
+) -> Result<PoolerReport, ConsoleError> {
+    let mut console = Console::open(ctx, pooler).await?;
+    let drained = Instant::now() + DRAIN_LIMIT;
+    let mut blocked = false;
+    for name in &pooler.databases {
+        // PgBouncer counts a login that a pause interrupts as failed, and then waits for `server_login_retry`.
+        let until = drained.min(Instant::now() + LOGIN_LIMIT);
+        while console.count(name, "sv_login").await? > 0 && Instant::now() < until {
+            sleep(Duration::from_millis(5)).await;
+        }
+        if clock::now() > not_after {
+            let late = "it was not paused in time".to_owned();
+            return Err(ConsoleError::Unreachable(late));
+        }
+        let limit = drained.saturating_duration_since(Instant::now());
+        if !console.pause(name, limit.max(LATE_PAUSE_LIMIT)).await? {
+            // The pause is in force, but this connection gets no response until the transactions have ended.
+            blocked = true;
+            console = Console::open(ctx, pooler).await?;
+        }
+    }
+    let mut report = PoolerReport::default();
+    if blocked {
+        report.obstacles = transactions::open(ctx, &console, pooler, Duration::ZERO).await?;
+    }
+    Ok(report)
+}
+
+async fn resume(
+    ctx: &PgContext,
+    pooler: &Pooler,
+    wait: Duration,
+) -> Result<PoolerReport, ConsoleError> {
+    let (console, ()) = tokio::join!(Console::open(ctx, pooler), route::wait(ctx, pooler, wait));
+    let console = console?;
+    let mut report = PoolerReport::default();
+    // `RESUME` fails for a database that is not paused: another member was first, or PgBouncer was restarted.
+    for name in console.paused(&pooler.databases).await? {
+        let waiting = console.count(&name, "cl_waiting").await?;
+        report.clients = report.clients.saturating_add(waiting);
+        console.resume(&name).await?;
+    }
+    report.done.push(pooler.clone());
+    Ok(report)
+}

@@ -1,0 +1,56 @@
+//! Waits until a pooler's route, such as HAProxy, leads to the new primary.
+
+use crate::postgres::PgContext;
+use crate::postgres::connect::{self, ConnectError};
+use garden_guardian::note::chain;
+use proto::config::{Pooler, host_and_port};
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+
+/// The time that a route gets if it cannot be probed.
+const UNPROBED: Duration = Duration::from_secs(1);
+
+/// A connection to a server that has just gone away may hang.
+const PROBE_LIMIT: Duration = Duration::from_secs(2);
+
+const PROBE_EVERY: Duration = Duration::from_millis(20);
+
+/// Returns when the route leads to a primary and to nothing else, or after `limit`.
+pub(super) async fn wait(ctx: &PgContext, pooler: &Pooler, limit: Duration) {
+    if limit.is_zero() {
+        return;
+    }
+    let Some(address) = &pooler.probe else {
+        return sleep(UNPROBED.min(limit)).await;
+    };
+    let routed = async {
+        loop {
+            // HAProxy may have both servers up for a moment, and then gives them connections in turn.
+            let one = || probe(ctx, address);
+            match tokio::join!(one(), one(), one()) {
+                (Ok(true), Ok(true), Ok(true)) => return,
+                (Err(ConnectError::Denied(..)), ..) => return sleep(UNPROBED).await,
+                _ => sleep(PROBE_EVERY).await,
+            }
+        }
+    };
+    if timeout(limit, routed).await.is_err() {
+        let console = &pooler.console;
+        tracing::warn!("resuming {console} although {address} does not lead to the primary yet");
+    }
+}
+
+/// Whether a new connection to this address reaches a primary.
+pub(super) async fn probe(ctx: &PgContext, address: &str) -> Result<bool, ConnectError> {
+    let address = host_and_port(address).ok_or_else(|| ConnectError::NoAddress(address.into()))?;
+    let config = ctx.config();
+    let postgres = &config.postgresql;
+    let query = async {
+        let client = connect::plain(address, &postgres.database, &postgres.superuser).await?;
+        let row = client.query_one("SELECT NOT pg_catalog.pg_is_in_recovery()", &[]);
+        let primary = row.await.and_then(|row| row.try_get::<_, bool>(0));
+        primary.map_err(|err| ConnectError::Other(chain(&err)))
+    };
+    let silent = || ConnectError::Silent(format!("no response within {} s", PROBE_LIMIT.as_secs()));
+    timeout(PROBE_LIMIT, query).await.map_err(|_| silent())?
+}

@@ -1,0 +1,116 @@
+//! Runs PgBouncer with transaction pooling in front of a cluster's HAProxy.
+
+use crate::binaries::server_account;
+use crate::builder::Builder;
+use crate::cluster::Cluster;
+use crate::ports::address;
+use crate::process::{Launch, Process};
+use crate::template::{self, SUPERUSER, SUPERUSER_PASSWORD};
+use crate::wait;
+use anyhow::{Context, Result, ensure};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::Duration;
+
+/// Where Debian installs it.
+const PROGRAM: &str = "/usr/sbin/pgbouncer";
+
+/// The pooled database.
+const DATABASE: &str = "postgres";
+
+const ADMIN: &str = "garden";
+const ADMIN_PASSWORD: &str = "console-secret";
+
+/// The first PgBouncer listens this far above HAProxy's port for writes, within the cluster's block of ports.
+const PORT_OFFSET: u16 = 5;
+
+/// A running PgBouncer. It ends with its cluster.
+#[derive(Debug)]
+pub struct PgBouncer {
+    /// Its port, for clients and for the console.
+    pub port: u16,
+    _process: Process,
+}
+
+impl PgBouncer {
+    /// Starts the PgBouncer with this number, from 0 to 4, with the settings that the manual recommends.
+    ///
+    /// # Errors
+    /// When it is not installed, or does not accept connections.
+    pub async fn start(cluster: &Cluster, index: u16) -> Result<Self> {
+        Self::start_with(cluster, index, "server_login_retry = 1").await
+    }
+
+    /// The same with these lines of `[pgbouncer]` instead of the recommended ones.
+    ///
+    /// # Errors
+    /// As [`PgBouncer::start`].
+    pub async fn start_with(cluster: &Cluster, index: u16, settings: &str) -> Result<Self> {
+        let program = Path::new(PROGRAM);
+        ensure!(program.exists(), "no {PROGRAM}: install pgbouncer");
+        let writes = cluster.ports().writes;
+        let port = writes + PORT_OFFSET + index;
+        let dir = cluster.dir().join(format!("pgbouncer{}", index + 1));
+        std::fs::create_dir(&dir).context("create PgBouncer's directory")?;
+        let users =
+            format!("\"{ADMIN}\" \"{ADMIN_PASSWORD}\"\n\"{SUPERUSER}\" \"{SUPERUSER_PASSWORD}\"\n");
+        std::fs::write(dir.join("users.txt"), users).context("write users.txt")?;
+        let config = dir.join("pgbouncer.ini");
+        let text = format!(
+            "[databases]\n{DATABASE} = host=127.0.0.1 port={writes}\n\
+             [pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {port}\nunix_socket_dir =\n\
+             auth_type = scram-sha-256\nauth_file = users.txt\nadmin_users = {ADMIN}\n\
+             pool_mode = transaction\ndefault_pool_size = 10\nignore_startup_parameters = options\n{settings}\n"
+        );
+        std::fs::write(&config, text).context("write pgbouncer.ini")?;
+        let process = Process::spawn(&Launch {
+            program,
+            args: vec![config.into_os_string()],
+            env: BTreeMap::new(),
+            cwd: &dir,
+            log: &dir.join("pgbouncer.log"),
+            user: server_account()?.as_ref(),
+            network: None,
+        })?;
+        wait::until("PgBouncer listens", Duration::from_secs(20), || async {
+            let connected = tokio::net::TcpStream::connect(address(port)).await;
+            connected.map(drop).map_err(|err| err.to_string())
+        })
+        .await?;
+        Ok(Self {
+            port,
+            _process: process,
+        })
+    }
+}
+
+/// Gives every member the login to the consoles.
+pub fn configure(builder: Builder) -> Builder {
+    let login = json!({"username": ADMIN, "password": ADMIN_PASSWORD});
+    let local = json!({"garden": {"pooler_authentication": login}});
+    builder.configure(|settings| template::overlay(&mut settings.local, &local))
+}
+
+/// Writes these PgBouncers into `garden.poolers`, and waits until every agent uses the new list.
+///
+/// # Errors
+/// When a member does not accept it.
+pub async fn register(cluster: &Cluster, bouncers: &[&PgBouncer]) -> Result<()> {
+    let probe = address(cluster.ports().writes);
+    let entry = |bouncer: &&PgBouncer| json!({"console": address(bouncer.port), "databases": [DATABASE], "probe": probe});
+    let poolers: Value = bouncers.iter().map(entry).collect();
+    cluster
+        .patch(json!({"garden": {"poolers": poolers}}))
+        .await?;
+    for member in cluster.members() {
+        wait::until("the poolers are known", crate::operate::NOTICED, || async {
+            let document = member.document("/garden/logins").await;
+            let document = document.map_err(|err| err.to_string())?;
+            let known = document.get("poolers").is_some_and(Value::is_array);
+            known.then_some(()).ok_or_else(|| document.to_string())
+        })
+        .await?;
+    }
+    Ok(())
+}

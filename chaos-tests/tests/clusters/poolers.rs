@@ -1,0 +1,170 @@
+//! Clients of a real PgBouncer are held during planned changes of the primary.
+
+use anyhow::{Context, Result, ensure};
+use chaos_tests::pgbench::Pgbench;
+use chaos_tests::pgbouncer::{self, PgBouncer};
+use chaos_tests::steps::{BOOTSTRAP_LIMIT, SETTLE_LIMIT};
+use chaos_tests::{Builder, Cluster, session, story};
+use nix::sys::signal::Signal;
+use serde_json::json;
+
+/// A cluster with quorum commits that HAProxy routes to.
+async fn cluster(local: serde_json::Value) -> Result<Cluster> {
+    let builder = Builder::from_environment()?.quick().etcds(1);
+    let builder = builder.configure(|settings| {
+        settings.synchronous_mode = json!("quorum");
+        settings.local = local;
+    });
+    let cluster = pgbouncer::configure(builder).start().await?;
+    let settled = cluster.settle(BOOTSTRAP_LIMIT).await?;
+    cluster.routed(&settled).await?;
+    Ok(cluster)
+}
+
+/// Returns what `gardenctl` has printed, and the candidate.
+async fn switchover(cluster: &Cluster, more: &[&str]) -> Result<(String, usize)> {
+    let settled = cluster.settle(SETTLE_LIMIT).await?;
+    let next = *settled.replicas.first().context("a standby")?;
+    let name = cluster.member(next)?.name.as_str();
+    let args = [&["switchover", "--force", "--candidate", name], more].concat();
+    Ok((cluster.ctl_ok(&args).await?, next))
+}
+
+async fn restart_leader(cluster: &Cluster, more: &[&str]) -> Result<String> {
+    let leader = cluster.member(cluster.settle(SETTLE_LIMIT).await?.leader)?;
+    let args = [&["restart", "garden", &leader.name, "--force"], more].concat();
+    Ok(cluster.ctl(&args).await?.1)
+}
+
+#[test]
+fn clients_see_no_error_in_switchovers_a_restart_and_a_stop_of_the_leader() {
+    story("held_clients", async {
+        let cluster = cluster(json!(null)).await?;
+        let one = PgBouncer::start(&cluster, 0).await?;
+        let two = PgBouncer::start(&cluster, 1).await?;
+        pgbouncer::register(&cluster, &[&one, &two]).await?;
+        let changes = async {
+            for _ in 0..2 {
+                let (printed, next) = switchover(&cluster, &[]).await?;
+                println!("{printed}");
+                ensure!(printed.contains("clients were held for"), "{printed}");
+                ensure!(!printed.contains("not covered"), "{printed}");
+                cluster.led_by(next).await?;
+            }
+            let printed = restart_leader(&cluster, &[]).await?;
+            ensure!(printed.contains("clients were held for"), "{printed}");
+            let leader = cluster.member(cluster.settle(SETTLE_LIMIT).await?.leader)?;
+            leader.signal_agent(Signal::SIGTERM)?;
+            let next = wait_for_another(&cluster, &leader.name).await?;
+            let hold = cluster.member(next)?.document("/garden").await?;
+            ensure!(hold["client_hold"]["change"] == "stop", "{hold}");
+            Ok(())
+        };
+        let first = Pgbench::new(&cluster, one.port).await?;
+        let second = Pgbench::new(&cluster, two.port).await?;
+        let (((), inner), outer) = first.during(second.during(changes)).await?;
+        println!("{inner:?} {outer:?}");
+        ensure!(inner.errors.is_empty(), "{inner:?}");
+        ensure!(outer.errors.is_empty(), "{outer:?}");
+        Ok(())
+    });
+}
+
+async fn wait_for_another(cluster: &Cluster, old: &str) -> Result<usize> {
+    chaos_tests::wait::until("another primary", SETTLE_LIMIT, || async {
+        for (index, member) in cluster.members().iter().enumerate() {
+            if member.name != old && member.check("/primary").await == Some(200) {
+                return Ok(index);
+            }
+        }
+        Err(String::from("there is none"))
+    })
+    .await
+}
+
+#[test]
+fn an_open_transaction_is_named_and_only_now_goes_ahead() {
+    story("open_transaction", async {
+        let cluster = cluster(json!(null)).await?;
+        let bouncer = PgBouncer::start(&cluster, 0).await?;
+        pgbouncer::register(&cluster, &[&bouncer]).await?;
+        let clients = Pgbench::new(&cluster, bouncer.port).await?;
+        let requests = async {
+            let stuck = session::client(bouncer.port).await?;
+            stuck.batch_execute("BEGIN; SELECT 1").await?;
+            // The first request may find the transaction only after its PAUSE, and the second one finds it before.
+            let refusals = [
+                switchover(&cluster, &[]).await?.0,
+                restart_leader(&cluster, &[]).await?,
+            ];
+            for printed in refusals {
+                let named = printed.contains("application \"chaos\", idle in transaction");
+                ensure!(named && printed.contains("--now"), "{printed}");
+            }
+            stuck.batch_execute("SELECT 1").await?;
+            let (printed, next) = switchover(&cluster, &["--now"]).await?;
+            ensure!(printed.contains("not covered: a transaction"), "{printed}");
+            cluster.led_by(next).await?;
+            ensure!(stuck.batch_execute("COMMIT").await.is_err());
+            Ok(())
+        };
+        let ((), noticed) = clients.during(requests).await?;
+        ensure!(noticed.errors.is_empty(), "{noticed:?}");
+        Ok(())
+    });
+}
+
+#[test]
+fn clients_continue_when_the_pausing_agent_is_killed() {
+    story("pauser_killed", async {
+        // This script runs between the PAUSE and the stop of PostgreSQL.
+        let cluster = cluster(json!({"postgresql": {"before_stop": "sleep 5"}})).await?;
+        let bouncer = PgBouncer::start(&cluster, 0).await?;
+        pgbouncer::register(&cluster, &[&bouncer]).await?;
+        let clients = Pgbench::new(&cluster, bouncer.port).await?;
+        let leader = cluster.member(cluster.settle(SETTLE_LIMIT).await?.leader)?;
+        let killed = async {
+            leader.signal_agent(Signal::SIGTERM)?;
+            leader.logs("holding the clients of postgres").await?;
+            leader.signal_agent(Signal::SIGKILL)
+        };
+        // It returns only when the clients commit again.
+        let ((), noticed) = clients.during(killed).await?;
+        println!("{noticed:?}");
+        leader.start()?;
+        cluster.settle(SETTLE_LIMIT).await?;
+        let hold = cluster.key("hold").await?.unwrap_or_default();
+        ensure!(hold.contains(r#""paused":[]"#), "{hold}");
+        Ok(())
+    });
+}
+
+#[test]
+fn doctor_names_settings_that_stall_clients_and_such_poolers_are_left_out() {
+    story("pooler_advice", async {
+        let cluster = cluster(json!(null)).await?;
+        let settings = "pool_mode = session\nquery_wait_timeout = 5";
+        let careless = PgBouncer::start_with(&cluster, 0, settings).await?;
+        pgbouncer::register(&cluster, &[&careless]).await?;
+        let entry =
+            |port: u16| json!({"console": format!("127.0.0.1:{port}"), "databases": ["postgres"]});
+        let poolers = [entry(careless.port), entry(careless.port + 1)];
+        let change = json!({"garden": {"poolers": poolers}});
+        cluster.patch(change).await?;
+        let (printed, next) = switchover(&cluster, &[]).await?;
+        for left_out in ["uses session pooling", "the console is unreachable"] {
+            ensure!(printed.contains(left_out), "{printed}");
+        }
+        cluster.led_by(next).await?;
+        let (_, printed) = cluster.ctl(&["doctor"]).await?;
+        for finding in [
+            "server_login_retry is 15 s",
+            "query_wait_timeout is 5 s",
+            "uses session pooling",
+            "the console is unreachable",
+        ] {
+            ensure!(printed.contains(finding), "{finding}: {printed}");
+        }
+        Ok(())
+    });
+}

@@ -1,0 +1,187 @@
+//! Ends a hold. PgBouncer has no time limit for a pause, so every member watches `/hold`.
+//!
+//! | member | resumes |
+//! |---|---|
+//! | the leader | as soon as it takes writes again |
+//! | the one that paused | at once if the change did not begin; after [`SUCCESSOR_GRACE`] if another member is the primary |
+//! | any | [`LIMIT`] after it first saw the record, also without etcd |
+
+use super::super::context::Context;
+use super::super::steps::standing;
+use super::{order, report, write};
+use crate::core::decision::{Action, LogLevel};
+use crate::core::judge::tenure::Lock;
+use crate::core::seen::{HoldStep, Job, OpenHold, PoolerOrder, PoolerReport};
+use crate::dcs::HoldRecord;
+use std::time::Duration;
+
+/// The longest hold. After it, clients get errors if there is still no primary.
+pub const LIMIT: Duration = Duration::from_secs(9);
+
+/// The new primary may be a Patroni or an old version, or may not reach a pooler. The old one waits this long for it.
+const SUCCESSOR_GRACE: Duration = Duration::from_secs(1);
+
+/// The pause after the first failed `RESUME`. It doubles up to [`RETRY_MAX`].
+const RETRY: Duration = Duration::from_millis(250);
+const RETRY_MAX: Duration = Duration::from_secs(4);
+
+/// Runs after the rules in every decision.
+pub fn watch(cx: &mut Context) {
+    let hold = &mut cx.memory.hold;
+    hold.attempt = hold.attempt.take().filter(|attempt| attempt.wanted);
+    if let Some(attempt) = &mut hold.attempt {
+        attempt.wanted = false;
+    }
+    let step = hold.attempt.as_ref().map(|attempt| &attempt.step);
+    let pausing = matches!(step, Some(HoldStep::Announce { .. } | HoldStep::Pause));
+    if pausing {
+        return;
+    }
+    let stored = cx.view().and_then(|view| view.hold.as_ref());
+    let stored = stored.map(|entry| &entry.record);
+    let Some(mut open) = current(cx, stored) else {
+        return;
+    };
+    let stored = stored.filter(|stored| stored.started_at == open.record.started_at);
+    let outdated = stored.is_some_and(|stored| merge(&mut open, stored));
+    if outdated {
+        write(cx, &open.record);
+    }
+    if !open.record.is_over() {
+        resume_if_due(cx, &mut open);
+    } else if !outdated && !open.resuming {
+        let text = format!("the poolers are resumed: {}", open.record);
+        return cx.log(LogLevel::Info, text);
+    }
+    cx.memory.hold.open = Some(open);
+}
+
+/// Whether an agent that stops must stay, because it may be the only one that can resume what it has paused.
+pub fn delays_exit(cx: &mut Context) -> bool {
+    let own = |open: &&OpenHold| open.record.by == cx.settings.me;
+    let Some(open) = cx.memory.hold.open.as_ref().filter(own) else {
+        return false;
+    };
+    let until = open.since + LIMIT + SUCCESSOR_GRACE;
+    cx.seen.now < until && {
+        cx.wake_in(Duration::from_millis(100));
+        true
+    }
+}
+
+/// Takes the hold to work on out of the memory, or begins to watch the one in etcd. A hold whose key has disappeared is
+/// still resumed.
+fn current(cx: &mut Context, stored: Option<&HoldRecord>) -> Option<OpenHold> {
+    let is_replaced = |open: &OpenHold| {
+        // A hold that is over may be an older one, from a restored etcd.
+        let newer = |s: &HoldRecord| s.started_at != open.record.started_at && !s.is_over();
+        stored.is_some_and(newer) && !open.resuming && (!open.unused || open.record.is_over())
+    };
+    let known = cx.memory.hold.open.take().filter(|open| !is_replaced(open));
+    known.or_else(|| {
+        let stored = stored.filter(|stored| !stored.is_over())?;
+        Some(OpenHold::new(stored.clone(), cx.seen.now))
+    })
+}
+
+/// Adds what other members have written. Returns whether etcd lacks something that this member knows.
+fn merge(open: &mut OpenHold, stored: &HoldRecord) -> bool {
+    let record = &mut open.record;
+    if open.unused && !record.is_over() {
+        return false;
+    }
+    record
+        .paused
+        .retain(|pooler| stored.paused.contains(pooler));
+    record.held_ms = record.held_ms.max(stored.held_ms);
+    record.clients = record.clients.max(stored.clients);
+    if stored.not_covered.len() >= record.not_covered.len() {
+        record.not_covered.clone_from(&stored.not_covered);
+    }
+    record != stored
+}
+
+/// Notes the result of a `RESUME`. Runs before the rules, which may give the driver its next order.
+pub fn note_result(cx: &mut Context) {
+    let Some(report) = report(cx) else {
+        return;
+    };
+    let (now, configured) = (cx.seen.now, &cx.settings.cluster.poolers);
+    let Some(open) = cx.memory.hold.open.as_mut().filter(|open| open.resuming) else {
+        return;
+    };
+    open.resuming = false;
+    let record = &mut open.record;
+    if !report.done.is_empty() {
+        record.clients = record.clients.saturating_add(report.clients);
+        record.held_ms = u64::try_from(now.since(open.since).as_millis()).unwrap_or(u64::MAX);
+    }
+    // A pooler that does not respond is tried for as long as it is configured.
+    let overdue = now.since(open.since) >= LIMIT;
+    record.paused.retain(|pooler| {
+        let removed = configured.iter().all(|p| p.console != pooler.console);
+        !(report.done.contains(pooler) || (overdue && removed))
+    });
+    open.not_before = now + (RETRY * (1 << open.failures.min(8))).min(RETRY_MAX);
+    open.failures = open.failures.saturating_add(1);
+    if open.failures == 1 {
+        log_failures(cx, report);
+    }
+}
+
+fn log_failures(cx: &mut Context, report: &PoolerReport) {
+    for why in &report.skipped {
+        let text = format!("a pooler could not be resumed, and is tried again: {why}");
+        cx.log(LogLevel::Error, text);
+    }
+}
+
+fn resume_if_due(cx: &mut Context, open: &mut OpenHold) {
+    let (now, end) = (cx.seen.now, open.since + LIMIT);
+    if open.resuming {
+        return;
+    }
+    if now < open.not_before {
+        return cx.wake(open.not_before);
+    }
+    let wait = if open.unused || now >= end {
+        Duration::ZERO
+    } else if serves_clients(cx) || is_succeeded(cx, open) {
+        now.until(end)
+    } else {
+        return cx.wake(end);
+    };
+    let poolers = open.record.paused.clone();
+    open.resuming = order(cx, PoolerOrder::Resume { poolers, wait });
+}
+
+/// Whether this member is the primary, and is not about to stop.
+fn serves_clients(cx: &Context) -> bool {
+    let stops = |job: &Job| matches!(job, Job::Stop { .. } | Job::Restart { .. });
+    let ordered = |action: &Action| matches!(action, Action::Start(job) if stops(job));
+    standing::leader_until(cx).is_some()
+        && cx.is_primary()
+        && cx.hold_back.is_none()
+        && !cx
+            .seen
+            .job
+            .as_ref()
+            .is_some_and(|running| stops(&running.job))
+        && !cx.actions.iter().any(ordered)
+}
+
+/// Whether this member has paused, and another one has been the primary for [`SUCCESSOR_GRACE`].
+fn is_succeeded(cx: &mut Context, open: &mut OpenHold) -> bool {
+    let Lock::Other(leader) = &cx.lock else {
+        return false;
+    };
+    let role = cx.member(leader).and_then(|member| member.role.as_deref());
+    if open.record.by != cx.settings.me || !matches!(role, Some("primary" | "master")) {
+        return false;
+    }
+    let due = *open.replaced_at.get_or_insert(cx.seen.now) + SUCCESSOR_GRACE;
+    if cx.seen.now < due {
+        cx.wake(due);
+    }
+    cx.seen.now >= due
+}

@@ -1,0 +1,95 @@
+//! Holding clients in the poolers during a planned change of the primary.
+
+use crate::dcs::{HoldRecord, PlannedChange};
+use crate::time::MonoTime;
+use serde::{Deserialize, Serialize};
+
+/// Everything that is remembered about holds. It is empty in a cluster without poolers.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ClientHold {
+    /// The hold that this leader is preparing.
+    pub attempt: Option<HoldAttempt>,
+    /// The hold that somebody has to end.
+    pub open: Option<OpenHold>,
+}
+
+impl ClientHold {
+    /// Whether there is nothing to remember.
+    pub fn is_empty(&self) -> bool {
+        self.attempt.is_none() && self.open.is_none()
+    }
+
+    /// Whether a hold is being prepared for this change.
+    pub fn prepares(&self, change: PlannedChange) -> bool {
+        self.attempt.as_ref().is_some_and(|a| a.change == change)
+    }
+}
+
+/// A hold before the change begins.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HoldAttempt {
+    /// What it is for.
+    pub change: PlannedChange,
+    /// How far it is.
+    pub step: HoldStep,
+    /// When this step began.
+    pub since: MonoTime,
+    /// The work of this step has been ordered.
+    pub ordered: bool,
+    /// A rule has asked for it in this decision. Otherwise the request is gone, and the attempt ends.
+    pub wanted: bool,
+}
+
+/// The steps of an attempt, in their order.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum HoldStep {
+    /// `CHECKPOINT` runs while clients still work.
+    Checkpoint,
+    /// The poolers are asked what can be paused.
+    Survey,
+    /// This record is written to `/hold`. Its first `own` poolers are paused next; the others remain from an earlier hold.
+    Announce {
+        /// The record.
+        record: HoldRecord,
+        /// How many of its poolers the survey has found.
+        own: usize,
+    },
+    /// `PAUSE` has been sent.
+    Pause,
+}
+
+/// A hold from the moment when this member saw it in etcd, until it is over.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OpenHold {
+    /// The record, without the poolers that have been resumed since.
+    pub record: HoldRecord,
+    /// When this member first saw it. The time limit counts from here.
+    pub since: MonoTime,
+    /// This member has sent a `PAUSE` that no change has used in time. It resumes whatever etcd says, because that `PAUSE`
+    /// may have arrived after the `RESUME` of another member.
+    pub unused: bool,
+    /// A `RESUME` has been ordered, and its result is not noted yet.
+    pub resuming: bool,
+    /// How often it has failed.
+    pub failures: u32,
+    /// When it may be tried again.
+    pub not_before: MonoTime,
+    /// Since when another member has been seen as the primary.
+    pub replaced_at: Option<MonoTime>,
+}
+
+impl OpenHold {
+    /// A hold that was first seen `now`.
+    pub fn new(record: HoldRecord, now: MonoTime) -> Self {
+        Self {
+            record,
+            since: now,
+            unused: false,
+            resuming: false,
+            failures: 0,
+            not_before: now,
+            replaced_at: None,
+        }
+    }
+}

@@ -1,0 +1,43 @@
+//! What the pooler driver is asked to do, and what it reports.
+
+use crate::config::Pooler;
+use crate::time::MonoTime;
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+
+/// How long open transactions may take to end after a `PAUSE`. All other clients already wait during that time.
+pub const DRAIN_LIMIT: Duration = Duration::from_millis(1500);
+
+/// One request to all poolers at once. The driver ends each within seconds, with a [`PoolerReport`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum PoolerOrder {
+    /// Find out which databases can be paused. Changes nothing.
+    Survey(Vec<Pooler>),
+    /// `PAUSE` these databases, and wait [`DRAIN_LIMIT`] for their transactions.
+    Pause {
+        /// Which.
+        poolers: Vec<Pooler>,
+        /// No `PAUSE` is sent after this time, because another member may have resumed the pooler by then.
+        not_after: MonoTime,
+    },
+    /// `RESUME` these databases.
+    Resume {
+        /// Which.
+        poolers: Vec<Pooler>,
+        /// How long to wait first until each pooler's route leads to the primary alone.
+        wait: Duration,
+    },
+}
+
+/// The result of a [`PoolerOrder`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PoolerReport {
+    /// After a survey, the databases that can be paused. After a resume, the poolers that were resumed.
+    pub done: Vec<Pooler>,
+    /// What was left out or has failed, and is no reason to refuse a change.
+    pub skipped: Vec<String>,
+    /// What prevents the hold, such as an open transaction.
+    pub obstacles: Vec<String>,
+    /// After a resume, how many clients were waiting.
+    pub clients: u64,
+}
