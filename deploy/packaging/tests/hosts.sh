@@ -100,20 +100,27 @@ prepare() {
         --opt com.docker.network.bridge.inhibit_ipv4=true "$network" >/dev/null
 }
 
-# start_hosts NODE...: each has the package in /root, not yet installed.
+# start_hosts NODE...: each has the package in /root, not yet installed. Data is kept in memory, so that the hosts do not
+# stall each other on one disk, except on the node that `rebooted` names.
 start_hosts() {
-    local node
+    local node memory
     for node in "$@"; do
+        memory=(--tmpfs /var/lib/postgresql --tmpfs /var/lib/garden-etcd --tmpfs /var/lib/etcd)
+        [ "$node" != "${rebooted:-}" ] || memory=()
         docker run --detach --name "$network-$node" --hostname "$node" --network "$network" --ip "10.0.0.${node#node}" \
             --cap-add ALL --cap-drop SYS_RESOURCE --security-opt seccomp=unconfined --security-opt apparmor=unconfined \
             --security-opt systempaths=unconfined --cgroupns private --tmpfs /run --tmpfs /run/lock --tmpfs /tmp \
-            --env container=docker "$image" >/dev/null
+            "${memory[@]}" --env container=docker "$image" >/dev/null
         nodes+=("$node")
         docker cp -q "$work/garden-agent_1.deb" "$network-$node:/root/"
-        on "$node" sh -c "echo 'APT::Get::Assume-Yes true;' >/etc/apt/apt.conf.d/yes"
         # Not every engine lets a container raise limits. The drop-in applies to all units garden-*.
-        on "$node" sh -c "mkdir -p /etc/systemd/system/garden-.service.d && printf '%s\n' '[Service]' OOMScoreAdjust=0 \
-            LimitMEMLOCK=65536 LimitRTPRIO=0 LimitNOFILE=10000 >/etc/systemd/system/garden-.service.d/limits.conf"
+        typed "$node" "mkdir /etc/systemd/system/garden-.service.d
+            printf '%s\n' '[Service]' OOMScoreAdjust=0 LimitMEMLOCK=65536 LimitRTPRIO=0 LimitNOFILE=10000 \
+                >/etc/systemd/system/garden-.service.d/limits.conf
+            echo 'APT::Get::Assume-Yes true;' >/etc/apt/apt.conf.d/yes
+            echo force-unsafe-io >/etc/dpkg/dpkg.cfg.d/quick
+            chown postgres: /var/lib/postgresql
+            chown etcd: /var/lib/etcd"
     done
     for node in "$@"; do
         wait_for 60 "$node runs" on "$node" systemctl is-system-running
@@ -135,13 +142,23 @@ block() {
         END { if (!found) { print "echo the page has no such block; exit 1"; exit 1 } }' "$project/docs/$1"
 }
 
-# typed NODE SCRIPT: runs commands of a page, with the node's own name where the page asks for it.
+# typed NODE SCRIPT: runs commands of a page, with the node's own name where the page asks for it. The output is in $work/NODE.
 typed() {
-    on "$1" bash -euc "${2//me=node1/me=$1}" >"$work/typed" 2>&1 || die "on $1: $2"$'\n'"$(cat "$work/typed")"
+    on "$1" bash -euc "${2//me=node1/me=$1}" >"$work/$1" 2>&1 || die "on $1: $2"$'\n'"$(cat "$work/$1")"
 }
 
 # on_each SCRIPT: one node after the other.
 on_each() {
     local node
     for node in "${nodes[@]}"; do typed "$node" "$1"; done
+}
+
+# on_all SCRIPT: all nodes at the same time.
+on_all() {
+    local node job jobs=()
+    for node in "${nodes[@]}"; do
+        typed "$node" "$1" &
+        jobs+=($!)
+    done
+    for job in "${jobs[@]}"; do wait "$job"; done
 }
