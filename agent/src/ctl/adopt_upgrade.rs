@@ -60,6 +60,8 @@ pub async fn adopt_upgrade(session: &Session, args: AdoptUpgrade) -> CtlResult<(
     ];
     let mut then = vec![Op::put(Key::Initialize, new.to_string())];
     then.extend(OUTDATED.map(Op::Delete));
+    let members = cluster.view.members.keys().cloned();
+    then.extend(members.map(Key::Member).map(Op::Delete));
     if !cluster.commit(&Txn::when(when, then)).await? {
         return says(
             "the cluster has changed in the meantime; nothing was changed",
@@ -86,7 +88,9 @@ fn stopped(
             "check the name of the cluster. If its keys were removed, start the upgraded member: it leads after ttl",
         ));
     };
-    if let Some(name) = view.leader_name().or(view.members.keys().next()) {
+    // The key of a member stays for a while after its agent has stopped.
+    let running = view.members.iter().find(|(_, m)| m.record.is_running());
+    if let Some(name) = view.leader_name().or(running.map(|(name, _)| name)) {
         return Err((format!("the agent of {name} still runs"), STOP));
     }
     if paused {
@@ -151,7 +155,7 @@ mod tests {
                 "has shut down",
             ),
             (
-                json!({"initialize": "7", "record": record("released"), "members/b": "{}"}),
+                json!({"initialize": "7", "record": record("released"), "members/b": r#"{"state": "running"}"#}),
                 "b still runs",
             ),
         ] {

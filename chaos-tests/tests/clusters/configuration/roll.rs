@@ -175,23 +175,15 @@ fn settings_that_cannot_start_never_reach_the_primary() {
         ensure!(postmasters(&cluster) == before, "a member was stopped");
 
         // Only a real start finds this error.
-        set(
-            &cluster,
-            json!({"logging_collector": "on", "log_directory": "/proc/none"}),
-        )
-        .await?;
-        fails(&cluster, &ROLL, "could not open log file").await?;
+        set(&cluster, json!({"max_connections": 60, "ssl": "on"})).await?;
+        fails(&cluster, &ROLL, "could not load server certificate").await?;
         let now = postmasters(&cluster);
         let stopped = now
             .iter()
             .zip(&before)
             .filter(|(now, before)| now != before);
         ensure!(stopped.count() == 1 && now[settled.leader] == before[settled.leader]);
-        set(
-            &cluster,
-            json!({"logging_collector": null, "log_directory": null}),
-        )
-        .await?;
+        set(&cluster, json!({"ssl": null})).await?;
         ensure!(cluster.settle(SETTLE_LIMIT).await?.leader == settled.leader);
         Ok(())
     });

@@ -26,6 +26,13 @@ fn programs(variable: &str) -> Result<PathBuf> {
     Ok(dir.into())
 }
 
+/// With quorum commits each standby can become the leader in a switchover.
+async fn three_members() -> Result<Cluster> {
+    let builder = Builder::from_environment()?.quick().etcds(1);
+    let builder = builder.configure(|settings| settings.synchronous_mode = json!("quorum"));
+    builder.start().await
+}
+
 /// Makes node1 the leader, as on the pages.
 async fn host(cluster: &Cluster) -> Result<Host<'_>> {
     cluster.settle(BOOTSTRAP_LIMIT).await?;
@@ -99,11 +106,7 @@ fn a_roll_installs_a_minor_release_and_changes_a_parameter() {
 #[test]
 fn passwords_change_without_a_client_error_or_a_broken_stream() {
     story("rotate_passwords", async {
-        let cluster = Builder::from_environment()?
-            .quick()
-            .etcds(1)
-            .start()
-            .await?;
+        let cluster = three_members().await?;
         let mut host = host(&cluster).await?;
         let leader = cluster.member(0)?;
         let writer = Writer::through_haproxy(&cluster).await?;
@@ -182,11 +185,7 @@ async fn refused_before_adoption(cluster: &Cluster, new: &Path) -> Result<()> {
 fn a_major_upgrade_keeps_unlogged_rows_and_does_not_wait_for_a_lease() {
     story("major_upgrade", async {
         let new = programs("GARDEN_POSTGRES_17")?;
-        let cluster = Builder::from_environment()?
-            .quick()
-            .etcds(1)
-            .start()
-            .await?;
+        let cluster = three_members().await?;
         let mut host = host(&cluster).await?;
         // The old cluster gets a history of timelines.
         cluster.ctl_ok(&["switchover", "--force"]).await?;
