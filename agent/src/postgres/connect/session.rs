@@ -2,13 +2,14 @@
 
 use super::passfile;
 use super::{CONNECT_LIMIT, ConnectError, user_of};
-use crate::postgres::pgdata;
 use crate::postgres::startup::{Inside, Startup};
 use crate::postgres::target::Address;
-use crate::tls::{self, ClientTls, Trust};
+use crate::postgres::{causes, pgdata};
+use crate::tls::{self, ClientTls, RevocationFiles, Trust};
 use garden_config::Credentials;
 use garden_config::secret::Secret;
 use nix::sys::socket::{setsockopt, sockopt};
+use proto::core::reason::Cause;
 use std::io;
 use std::path::PathBuf;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -70,7 +71,7 @@ pub(super) async fn connect(
     let first = limited(address, session, mode).await;
     match first {
         // As libpq does: without TLS after a failed handshake, or when `pg_hba.conf` wants it so.
-        Err(ConnectError::Other(_) | ConnectError::Denied(_)) if mode == TlsMode::Prefer => {
+        Err(ConnectError::Other(_) | ConnectError::Denied(..)) if mode == TlsMode::Prefer => {
             limited(address, session, TlsMode::Disable).await
         }
         other => other,
@@ -198,9 +199,12 @@ pub(in crate::postgres) fn classify(err: &tokio_postgres::Error) -> ConnectError
         let source = std::error::Error::source(err).map(ToString::to_string);
         let text = source.map_or_else(|| err.to_string(), |source| format!("{err}: {source}"));
         // The server hung up: it crashed, or it is out of memory. It is there all the same.
-        let io_error = std::error::Error::source(err).is_some_and(|e| e.is::<io::Error>());
-        let hung_up = err.is_closed() || (io_error && !text.contains("TLS"));
-        return if hung_up {
+        let io_error = std::error::Error::source(err).and_then(|e| e.downcast_ref::<io::Error>());
+        // The library tells a failed handshake from other errors of I/O only by its message.
+        let hung_up = err.is_closed() || (io_error.is_some() && !text.contains("TLS"));
+        return if io_error.is_some_and(causes::is_bad_certificate) {
+            ConnectError::Denied(Cause::Certificate, text)
+        } else if hung_up {
             ConnectError::Silent(text)
         } else {
             ConnectError::Other(text)
@@ -210,14 +214,14 @@ pub(in crate::postgres) fn classify(err: &tokio_postgres::Error) -> ConnectError
     let code = db.code();
     if *code == SqlState::CANNOT_CONNECT_NOW {
         ConnectError::Rejecting(text)
-    } else if *code == SqlState::TOO_MANY_CONNECTIONS
-        || *code == SqlState::QUERY_CANCELED
-        || *code == SqlState::ADMIN_SHUTDOWN
-        || *code == SqlState::CRASH_SHUTDOWN
-    {
+    } else if *code == SqlState::TOO_MANY_CONNECTIONS {
+        ConnectError::Full(text)
+    } else if *code == SqlState::QUERY_CANCELED {
+        ConnectError::Cancelled(text)
+    } else if *code == SqlState::ADMIN_SHUTDOWN || *code == SqlState::CRASH_SHUTDOWN {
         ConnectError::Silent(text)
-    } else if code.code().starts_with("28") {
-        ConnectError::Denied(text)
+    } else if let Some(cause) = causes::of_refusal(code) {
+        ConnectError::Denied(cause, text)
     } else {
         ConnectError::Other(text)
     }
@@ -317,11 +321,21 @@ impl Session<'_> {
         let verified = matches!(mode, TlsMode::VerifyCa | TlsMode::VerifyFull);
         let home = || std::env::var_os("HOME").map(PathBuf::from);
         let default_root = || home().map(|home| home.join(".postgresql/root.crt"));
+        let mut revocation = RevocationFiles {
+            file: self.option("sslcrl").map(PathBuf::from),
+            directory: self.option("sslcrldir").map(PathBuf::from),
+        };
+        let has_lists = revocation != RevocationFiles::default();
+        if !has_lists {
+            revocation.file = home().map(|home| home.join(".postgresql/root.crl"));
+        }
         let trust = match self.option("sslrootcert") {
             Some("system") => Trust::System,
             Some(path) => Trust::Ca(PathBuf::from(path)),
             None if verified => default_root().map_or(Trust::System, Trust::Ca),
-            None => Trust::Anybody,
+            None => default_root()
+                .filter(|root| has_lists && root.exists())
+                .map_or(Trust::Anybody, Trust::Ca),
         };
         let certificate = self.option("sslcert").map(|cert| {
             (
@@ -335,7 +349,7 @@ impl Session<'_> {
             certificate,
             key_password: self.option("sslpassword").map(Secret::new),
         };
-        let built = pgdata::on_disk(move || tls::client_config(&tls)).await;
+        let built = pgdata::on_disk(move || tls::client_config_checking(&tls, &revocation)).await;
         match built {
             Some(Ok(config)) => {
                 let mut config = (*config).clone();
