@@ -4,6 +4,8 @@
 //! `./deploy/test --long` builds the released version once, from the repository's history.
 
 mod absent;
+mod interfaces;
+mod schedule;
 mod space;
 
 use anyhow::{Context, Result, ensure};

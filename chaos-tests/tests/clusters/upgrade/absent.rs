@@ -35,7 +35,7 @@ fn a_released_standby_that_was_down_for_ttl_replaces_a_lost_leader() {
 }
 
 /// Starts node1 first, so that it leads.
-async fn start_in_order(cluster: &Cluster) -> Result<()> {
+pub(super) async fn start_in_order(cluster: &Cluster) -> Result<()> {
     cluster.start_etcd().await?;
     for member in cluster.members() {
         member.start()?;
