@@ -4,9 +4,10 @@ use proto::core::reason::Cause;
 use tokio_postgres::error::SqlState;
 
 /// Parts of the untranslated messages of the server and its programs, PostgreSQL 14 to 18. The first row that fits counts.
-const MESSAGES: [(&str, Cause); 16] = [
+const MESSAGES: [(&str, Cause); 17] = [
     ("could not map anonymous shared memory", Cause::OutOfMemory),
     ("could not create shared memory segment", Cause::OutOfMemory),
+    ("could not create any TCP/IP sockets", Cause::PortInUse),
     ("No space left on device", Cause::DiskFull),
     ("could not access file \"", Cause::MissingLibrary),
     ("could not load library \"", Cause::MissingLibrary),

@@ -67,8 +67,8 @@ causes! {
         "Install the library, or remove it from shared_preload_libraries";
     BadConfiguration = "bad-configuration", "PostgreSQL refuses a configuration file.",
         "Correct that setting. The agent then tries again by itself";
-    PortInUse = "port-in-use", "Another process listens on PostgreSQL's port.",
-        "Stop that process, or change postgresql.listen";
+    PortInUse = "port-in-use", "PostgreSQL cannot listen, mostly because its port is in use.",
+        "Stop the process that uses the port, or correct postgresql.listen";
     NotReloaded = "not-reloaded", "PostgreSQL's configuration cannot be reloaded, for an unknown reason.",
         "See the logs of the agent and of PostgreSQL on this member";
     DirectoryNotEmpty = "directory-not-empty", "The directory of a tablespace or of the WAL is not empty.",
