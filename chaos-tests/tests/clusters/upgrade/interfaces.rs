@@ -4,12 +4,12 @@
 //! To record a release, run this test with `GARDEN_RECORD=.../garden-agent-COMMIT`, the directory of its programs.
 
 use anyhow::{Context, Result, ensure};
+use chaos_tests::process::{self, Launch};
 use chaos_tests::template::SCOPE;
 use chaos_tests::{Binaries, Builder, Cluster, Member, steps, story, wait};
 use serde_json::Value;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 type Facts = BTreeSet<String>;
 
@@ -110,8 +110,7 @@ async fn facts(cluster: &Cluster) -> Result<Facts> {
         "--validate-config /none",
         "replay /none",
     ] {
-        let output = Command::new(agent).args(words.split(' ')).output()?;
-        let code = output.status.code().context("an exit code")?;
+        let (code, _) = execute(agent, words.split(' '))?;
         facts.insert(format!("exit garden-agent {words}: {code}"));
     }
     for words in RUNS {
@@ -123,11 +122,28 @@ async fn facts(cluster: &Cluster) -> Result<Facts> {
     Ok(facts)
 }
 
+/// The exit code and the output. The harness collects all children that have ended, so only it can wait for one.
+fn execute<'w>(program: &Path, words: impl Iterator<Item = &'w str>) -> Result<(i32, String)> {
+    let dir = std::env::temp_dir();
+    let log = dir.join(format!("garden-interfaces-{}.out", std::process::id()));
+    let launch = Launch {
+        program,
+        args: words.map(Into::into).collect(),
+        env: BTreeMap::new(),
+        cwd: &dir,
+        log: &log,
+        user: None,
+        network: None,
+    };
+    let (status, output) = process::run(&launch, steps::SETTLE_LIMIT)?;
+    std::fs::remove_file(&log)?;
+    Ok((status.code().context("an exit code")?, output))
+}
+
 /// The options of a command, and its subcommands with theirs. `words` begins with the name of the program.
 fn help(program: &Path, words: &[&str], facts: &mut Facts) -> Result<()> {
-    let mut command = Command::new(program);
-    let output = command.args(words.iter().skip(1)).arg("--help").output()?;
-    let (text, name) = (String::from_utf8(output.stdout)?, words.join(" "));
+    let (_, text) = execute(program, words.iter().skip(1).copied().chain(["--help"]))?;
+    let name = words.join(" ");
     let mut in_commands = false;
     for line in text.lines() {
         if !line.starts_with(' ') {

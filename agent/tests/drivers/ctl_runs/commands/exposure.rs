@@ -104,6 +104,8 @@ fn the_doctor_names_the_leader_of_now_if_it_has_changed_during_the_checks() {
         drop(slow);
         doctor.join().expect("it ends").stdout
     });
-    let leader = said.lines().find(|line| line.contains("| leader "));
-    assert!(leader.is_some_and(|line| line.contains("gd-b")), "{said}");
+    assert!(
+        said.contains("gd-b leads and its PostgreSQL runs"),
+        "{said}"
+    );
 }
