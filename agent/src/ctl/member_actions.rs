@@ -10,11 +10,9 @@ use super::restarts;
 use super::say;
 use super::select::{Chosen, Purpose, choose, confirmed, names};
 use super::session::{QUESTION_LIMIT, Session};
-use crate::http::HttpResponse;
 use clap::CommandFactory;
 use hyper::Method;
 use proto::dcs::{Compare, FailoverRecord, Key, Op, PgState, Txn};
-use proto::ids::MemberName;
 use proto::rest::json::to_text;
 use proto::rest::stamp::Stamp;
 use serde_json::{Map, Value, json};
@@ -113,7 +111,7 @@ async fn restart_each(
         if args.pending && answer.text().contains(NOT_NOW) {
             again.push(name.as_str());
         }
-        tell_restart(name, &answer);
+        restarts::report(name, &answer);
         if cluster.leader() == Some(name) {
             super::held::print(cluster).await;
         }
@@ -135,21 +133,6 @@ async fn restart_each(
         ));
     }
     Ok(())
-}
-
-fn tell_restart(name: &MemberName, answer: &HttpResponse) {
-    say!(
-        "{}",
-        match answer.status.as_u16() {
-            200 => format!("Success: restart on member {name}"),
-            202 => format!("Success: restart scheduled on member {name}"),
-            409 => format!("Failed: another restart is already scheduled on member {name}"),
-            code => format!(
-                "Failed: restart for member {name}, status code={code}, ({})",
-                answer.text()
-            ),
-        }
-    );
 }
 
 fn confirm_restart(

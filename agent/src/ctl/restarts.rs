@@ -3,6 +3,7 @@
 use super::cluster::Cluster;
 use super::error::{CtlResult, says};
 use super::roll::survey;
+use super::say;
 use super::select::Chosen;
 use super::session::{QUESTION_LIMIT, Session};
 use crate::http::HttpResponse;
@@ -29,6 +30,22 @@ pub async fn update_pending(session: &Session, cluster: &mut Cluster) {
     if asked {
         session.refresh(cluster).await;
     }
+}
+
+/// Prints the result of one request, in the words of `patronictl`.
+pub fn report(name: &MemberName, answer: &HttpResponse) {
+    say!(
+        "{}",
+        match answer.status.as_u16() {
+            200 => format!("Success: restart on member {name}"),
+            202 => format!("Success: restart scheduled on member {name}"),
+            409 => format!("Failed: another restart is already scheduled on member {name}"),
+            code => format!(
+                "Failed: restart for member {name}, status code={code}, ({})",
+                answer.text()
+            ),
+        }
+    );
 }
 
 /// The error after a failed restart, with PostgreSQL's reason if the agent has it.

@@ -9,7 +9,6 @@
 //! The file has no name: values may be secrets, which neither a directory nor the list of processes should show.
 
 pub use super::units::{Setting, human, parse_bool, parse_int, parse_real, same_value};
-pub use super::would_start::{Installed, libraries, start_obstacle};
 
 use super::conf::escape;
 use super::context::{PgContext, ProgramError, SHORT_PROGRAM_LIMIT};

@@ -78,3 +78,4 @@ pub(crate) mod would_start;
 pub use context::{Copied, PgContext};
 pub use handle::{PgEvent, Postgres};
 pub use logins::{Refusal, logins};
+pub use would_start::{Installed, libraries, start_obstacle};

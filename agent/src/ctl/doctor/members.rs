@@ -332,9 +332,7 @@ pub fn restarts(patient: &Patient<'_>, notes: &mut Notes) {
         };
         notes.warn(
             CHECK,
-            format!(
-                "`gardenctl restart {scope} --pending` restarts them one after the other{order}"
-            ),
+            format!("`gardenctl roll {scope}` restarts them one after the other{order}"),
         );
     }
     notes.else_ok(CHECK, "nobody needs one");

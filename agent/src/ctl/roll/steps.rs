@@ -7,7 +7,7 @@ use crate::ctl::cluster::Cluster;
 use crate::ctl::error::{CtlResult, says};
 use crate::ctl::progress::Progress;
 use crate::ctl::session::{QUESTION_LIMIT, Session};
-use crate::ctl::{order, say};
+use crate::ctl::{held, order, say};
 use hyper::Method;
 use proto::dcs::MemberRecord;
 use proto::ids::MemberName;
@@ -37,15 +37,6 @@ pub struct Run<'r> {
     pub cluster: Cluster,
 }
 
-fn has_poolers(cluster: &Cluster) -> bool {
-    let garden = cluster
-        .view
-        .config
-        .document()
-        .and_then(|all| all.get("garden"));
-    garden.is_some_and(|garden| garden.pointer("/poolers/0").is_some())
-}
-
 impl Run<'_> {
     /// Returns when the member is restarted and the cluster is healthy again.
     pub async fn carry_out(&mut self, step: &Step) -> CtlResult<()> {
@@ -66,42 +57,15 @@ impl Run<'_> {
             Way::Switchover => self.switchover(&now, name, record).await?,
         };
         if step.way != Way::Standby {
-            self.report_clients(&now, name).await?;
+            match held::outcome(&now).await {
+                Some(hold) => say!("      {hold}"),
+                None => {
+                    say!("      no pooler held the clients, so those of {name} had to reconnect")
+                }
+            }
         }
         let seconds = began.elapsed().as_secs_f64();
         say!("      {name} is back, and the cluster is healthy ({seconds:.1} s)");
-        Ok(())
-    }
-
-    /// Prints what the clients of the old leader `name` noticed. `before` is the state before the step.
-    async fn report_clients(&self, before: &Cluster, name: &MemberName) -> CtlResult<()> {
-        let hold = |cluster: &Cluster| {
-            let document = cluster.words.get(name)?.as_ref().ok()?;
-            document.get("client_hold").cloned()
-        };
-        let old = hold(before);
-        let paused = |now: &Cluster| {
-            let first = hold(now)?.pointer("/paused/0")?.to_string();
-            Some(format!("the pooler {first} is still paused"))
-        };
-        let now = self
-            .health
-            .reached_and(self.session, before, paused)
-            .await?;
-        let Some(hold) = hold(&now).filter(|hold| Some(hold) != old.as_ref()) else {
-            say!("      no pooler held the clients, so those of {name} had to reconnect");
-            return Ok(());
-        };
-        let number = |key: &str| hold.get(key).and_then(Value::as_u64).unwrap_or(0);
-        say!(
-            "      {} clients were held for {} ms",
-            number("clients"),
-            number("held_ms")
-        );
-        let gaps = hold.get("not_covered").and_then(Value::as_array);
-        for gap in gaps.into_iter().flatten().filter_map(Value::as_str) {
-            say!("      not covered: {gap}");
-        }
         Ok(())
     }
 
@@ -234,7 +198,7 @@ impl Run<'_> {
         // Agents that cannot hold clients refuse this field.
         if let Some(fields) = body.as_object_mut()
             && self.args.now
-            && has_poolers(cluster)
+            && !cluster.config.poolers.is_empty()
         {
             fields.insert("now".into(), true.into());
         }

@@ -141,7 +141,7 @@ async fn the_doctor_finds_nothing_in_a_healthy_cluster_and_fails_on_serious_prob
     for warning in [
         "| WARN   | pending restart ",
         "| gd-a needs a restart for max_connections",
-        "`gardenctl restart demo --pending` restarts them one after the other, the leader first",
+        "`gardenctl roll demo` restarts them one after the other, the leader first",
     ] {
         assert!(outcome.stdout.contains(warning), "{}", outcome.stdout);
     }

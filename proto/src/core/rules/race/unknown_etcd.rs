@@ -60,7 +60,9 @@ pub fn unknown_cluster(cx: &mut Context) -> Option<Reason> {
         return None;
     }
     cx.wake(until);
-    let why = format!("{what}: another member may still lead it");
+    // Rounded up to 10 s, because each new sentence is logged.
+    let left = cx.seen.now.until(until).as_millis().div_ceil(10_000) * 10;
+    let why = format!("{what}: another member may still lead it; this wait ends within {left} s");
     Some(claim::not_allowed(cx, &why))
 }
 
