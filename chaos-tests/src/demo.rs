@@ -1,12 +1,15 @@
-//! The demo: starts a cluster and a writer, breaks the cluster in four ways, and prints a table.
+//! The demo: starts a cluster and a writer, changes a parameter under load, breaks the cluster in four ways, and prints a table.
 
 use crate::builder::Builder;
 use crate::checker;
 use crate::cluster::{Cluster, Settled};
+use crate::pgbench::Pgbench;
+use crate::pgbouncer::{self, PgBouncer};
 use crate::report::{Line, Report};
 use crate::steps::{self, BOOTSTRAP_LIMIT, Measured};
 use crate::workload::Writer;
 use anyhow::Result;
+use serde_json::json;
 use std::future::Future;
 use std::time::{Duration, Instant};
 
@@ -72,7 +75,10 @@ pub struct Outcome {
 /// # Errors
 /// When the cluster does not start, or does not come to rest after an event.
 pub async fn run(builder: Builder) -> Result<Outcome> {
-    let mut demo = Demo::start(builder).await?;
+    let mut demo = Demo::start(pgbouncer::configure(builder)).await?;
+    if !demo.cluster.binaries().is_patroni() {
+        demo.roll().await?;
+    }
     demo.switchover().await?;
     demo.kill_postmaster().await?;
     let lost = demo.lose_leader().await?;
@@ -109,6 +115,41 @@ impl Demo {
         };
         demo.routed().await?;
         Ok(demo)
+    }
+
+    /// Changes a parameter that needs a restart, while pgbench writes through PgBouncer.
+    async fn roll(&mut self) -> Result<()> {
+        self.breathe().await?;
+        let what = "gardenctl roll of max_connections".to_owned();
+        self.progress
+            .say(&format!("{what}, with 8 clients behind PgBouncer"));
+        let cluster = &self.cluster;
+        let bouncer = PgBouncer::start(cluster, 0).await?;
+        pgbouncer::register(cluster, &[&bouncer]).await?;
+        let clients = Pgbench::new(cluster, bouncer.port).await?;
+        let change = json!({"postgresql": {"parameters": {"max_connections": 60}}});
+        cluster.patch(change).await?;
+        let from = Instant::now();
+        let roll = clients.during(cluster.ctl_ok(&["roll", "--force", "--drain", "1"]));
+        let (output, noticed) = self.progress.during(cluster, roll).await?;
+        cluster.patch(json!({"garden": {"poolers": null}})).await?;
+        output
+            .lines()
+            .for_each(|line| self.progress.say(&format!("  {line}")));
+        let note = format!(
+            "{} client errors behind PgBouncer, longest pause {} ms",
+            noticed.errors.len(),
+            noticed.pause.as_millis()
+        );
+        self.writer
+            .wait_ack_after(Instant::now(), steps::SETTLE_LIMIT)
+            .await?;
+        let measured = Measured {
+            from,
+            gap: self.writer.ledger().gap(from, Instant::now()),
+            settled: cluster.settle(steps::SETTLE_LIMIT).await?,
+        };
+        self.done(what, measured, vec![note]).await
     }
 
     async fn switchover(&mut self) -> Result<()> {
