@@ -126,6 +126,8 @@ mod tests {
     use proto::rest::records::snapshot;
     use serde_json::{Value, json};
 
+    const ID: &str = "7268616322854375442";
+
     fn refusal(keys: &Value, paused: bool) -> Option<String> {
         let view = ClusterView::read(&snapshot(keys.as_object().expect("an object")));
         stopped(&view, paused).err().map(|(text, _)| text)
@@ -140,22 +142,22 @@ mod tests {
     /// In each refused case a primary of the old version may still run.
     #[test]
     fn only_a_cluster_that_was_shut_down_in_order_gets_a_new_identifier() {
-        let released = json!({"initialize": "7", "record": record("released")});
+        let released = json!({"initialize": ID, "record": record("released")});
         assert_eq!(refusal(&released, false), None);
         assert!(refusal(&released, true).is_some_and(|text| text.contains("paused")));
         for (keys, expected) in [
             (json!({}), "no system identifier"),
-            (json!({"initialize": "7"}), "has shut down"),
+            (json!({"initialize": ID}), "has shut down"),
             (
-                json!({"initialize": "7", "record": record("held")}),
+                json!({"initialize": ID, "record": record("held")}),
                 "has shut down",
             ),
             (
-                json!({"initialize": "7", "record": record("compatible")}),
+                json!({"initialize": ID, "record": record("compatible")}),
                 "has shut down",
             ),
             (
-                json!({"initialize": "7", "record": record("released"), "members/b": r#"{"state": "running"}"#}),
+                json!({"initialize": ID, "record": record("released"), "members/b": r#"{"state": "running"}"#}),
                 "b still runs",
             ),
         ] {
