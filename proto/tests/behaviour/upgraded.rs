@@ -48,3 +48,42 @@ fn in_any_doubt_an_upgraded_member_starts_in_recovery() {
         assert_ne!(rule(&scene, 6), "race-claim", "{what}");
     }
 }
+
+/// node1 has claimed the lock, and its guardian has confirmed the deadline.
+fn about_to_start(dynamic: Value) -> Scene {
+    let mut scene = scene("node1", dynamic, json!({})).down();
+    scene.o.postgres.control.as_mut().expect("control").state = ControlState::ShutDown;
+    for action in scene.decide().0.actions {
+        if let Action::Arm { epoch, deadline } = action {
+            scene.o.guardian.armed = Some(Armed { epoch, deadline });
+        }
+    }
+    scene
+}
+
+#[test]
+fn an_upgraded_primary_in_strict_mode_starts_with_the_placeholder() {
+    let placeholder = proto::core::judge::standby_names::placeholder();
+    for (strict, expected) in [(true, placeholder), (false, String::new())] {
+        let dynamic = json!({"synchronous_mode": true, "synchronous_mode_strict": strict});
+        let mut scene = about_to_start(dynamic);
+        scene.o.postgres.conf = AppliedConf::default();
+        let mut actions = scene.decide().0.actions.into_iter();
+        let names = actions.find_map(|action| match action {
+            Action::Configure(wanted) => wanted.sync_names,
+            _ => None,
+        });
+        assert_eq!(names, Some(expected), "strict: {strict}");
+    }
+}
+
+#[test]
+fn a_failed_watchdog_prevents_the_start_of_a_primary_but_stops_none() {
+    let fails = |scene: &mut Scene| scene.o.watchdog_failed = true;
+    let (_, job) = about_to_start(json!({})).job();
+    assert!(matches!(job, Some(Job::StartPrimary { .. })), "{job:?}");
+    let stopped = about_to_start(json!({})).with(fails);
+    assert_eq!(stopped.job(), (String::from("release-watchdog"), None));
+    let running = || scene("node1", json!({}), json!({}));
+    assert_eq!(running().with(fails).job(), running().job());
+}

@@ -6,6 +6,7 @@ use super::context::Context;
 use super::steps::{ask, guard, release, upstream};
 use super::{handover, inherit, rejoin, requests};
 use crate::core::decision::{Action, Wish, WishOutcome};
+use crate::core::judge::standby_names::placeholder;
 use crate::core::judge::tenure::{Lock, Tenure};
 use crate::core::reason::Reason;
 use crate::core::seen::{ControlState, Job, Process, RewindState, StopReason, Upstream};
@@ -202,6 +203,11 @@ fn start_leader(cx: &mut Context, tenure: &Tenure) -> Reason {
         });
         return Reason::StartForPromotion;
     }
+    // As before a promotion. In pause the watchdog is not used.
+    if cx.seen.watchdog_failed && !cx.paused() {
+        leads_no_more(cx);
+        return release::begin(cx, None, Reason::ReleasedForWatchdog);
+    }
     // S2: the deadline stands before the server can be writable again.
     if !guard::armed(cx, tenure) {
         return Reason::ArmFirst;
@@ -294,8 +300,14 @@ fn start_alone(cx: &mut Context) -> Reason {
     Reason::StartAlone
 }
 
-/// Names that a crashed primary must have in force before it is started again.
+/// Names that a crashed or upgraded primary must have in force before it is started. An upgraded directory has none,
+/// and in strict mode it must not acknowledge commits alone (S9).
 fn names_for_start(cx: &Context) -> Option<String> {
-    (cx.settings.cluster.is_synchronous() && !cx.seen.postgres.conf.as_primary)
-        .then(|| cx.seen.postgres.conf.sync_names.clone())
+    let (cluster, conf) = (&cx.settings.cluster, &cx.seen.postgres.conf);
+    (cluster.is_synchronous() && !conf.as_primary).then(|| {
+        match cluster.synchronous_mode_strict && conf.sync_names.is_empty() {
+            true => placeholder(),
+            false => conf.sync_names.clone(),
+        }
+    })
 }
