@@ -4,7 +4,9 @@
 //! whole job has succeeded.
 
 use super::pgdata::{self, outside};
+use super::wipe::unescape;
 use std::io;
+use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::time::Duration;
 
@@ -22,12 +24,17 @@ pub(super) async fn during_program<T>(
     polling(dir, what, work, mark_if_filled).await
 }
 
-/// Runs an operator's script, and writes nothing into the directory meanwhile: see [`outside`].
+/// Runs an operator's script, and writes nothing into the directory meanwhile (see [`outside`]), unless that is a
+/// mount point.
 pub(super) async fn during_script<T>(
     dir: &Path,
     what: &str,
     work: impl Future<Output = T>,
 ) -> io::Result<T> {
+    if is_mount_point(dir) {
+        // The parent of a container's volume is lost with the container. No script can remove a mount point.
+        return during_program(dir, what, work).await;
+    }
     if let Err(err) = outside::write(dir, what) {
         // The parent directory is not writable, so the script cannot remove the data directory either.
         tracing::warn!(
@@ -38,6 +45,16 @@ pub(super) async fn during_script<T>(
         return during_program(dir, what, work).await;
     }
     polling(dir, what, work, outside::write).await
+}
+
+/// A bind mount may have the device number of its parent, so the mount table is read (proc(5), `mountinfo`).
+fn is_mount_point(dir: &Path) -> bool {
+    let (Ok(dir), Ok(table)) = (dir.canonicalize(), std::fs::read("/proc/self/mountinfo")) else {
+        return false;
+    };
+    let lines = table.split(|byte| *byte == b'\n');
+    let mut points = lines.filter_map(|line| line.split(|byte| *byte == b' ').nth(4));
+    points.any(|point| unescape(point) == dir.as_os_str().as_bytes())
 }
 
 async fn polling<T>(

@@ -72,6 +72,27 @@ fn a_data_directory_that_is_a_mount_point_can_be_copied_again() {
     });
 }
 
+/// The parent of a container's volume does not survive the container, so a mark there would be lost.
+#[test]
+fn a_mount_point_is_marked_inside_while_a_script_fills_it() {
+    as_postgres_on_a_mount("b", async {
+        let a = primary("a", 23604, "").await;
+        let path = root_of("b").join("copy.sh");
+        let settings = format!(
+            "postgresql: {{create_replica_methods: [copy], copy: {{command: '/bin/sh {}'}}}}",
+            path.display()
+        );
+        let mut b = Node::new("b", 23605, &settings);
+        script(
+            &path,
+            "for word; do case $word in --connstring=*) source=${word#*=} ;; --datadir=*) dir=${word#*=} ;; esac; done\n\
+             /usr/lib/postgresql/15/bin/pg_basebackup -D \"$dir\" -d \"$source\" -c fast || exit\n\
+             for _ in $(seq 100); do [ -e \"$dir/garden.unfinished\" ] && exit 0; sleep 0.1; done; exit 1",
+        );
+        assert_eq!(b.job(clone_of(&a)).await, JobEnd::Done);
+    });
+}
+
 #[test]
 fn replica_methods_are_tried_in_order_with_their_parameters() {
     as_postgres(async {
