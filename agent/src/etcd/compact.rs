@@ -3,12 +3,13 @@
 //! etcd keeps every revision of every key until it is compacted, and by default it does not do that by itself. Once its
 //! database is full, no cluster that uses it can fail over. But compaction removes the history of all keys, also those of
 //! other applications. So it is the last resort: the leader removes the older half of the history only when the database
-//! has reached three quarters of its quota and the oldest revision has not moved for two hours.
+//! has reached three quarters of its quota and the oldest revision has not moved for two hours. If the quota is
+//! unknown, the `NOSPACE` alarm reveals it; until then the leader can only warn.
 
 use super::endpoints::Endpoints;
 use super::error::Fault;
 use super::keeper::Shared;
-use super::survey::{EtcdStatus, NoStatus, REVISIONS_MAX, is_kept, revision, status};
+use super::survey::{EtcdStatus, NoStatus, is_kept, revision, status};
 use crate::clock;
 use etcd_client::Client;
 use proto::core::decision::LeaseGoal;
@@ -24,6 +25,9 @@ const CHECK_EVERY: Duration = Duration::from_secs(3600);
 /// etcd's automatic compaction runs at least once an hour, however long its retention is.
 const NEGLECTED: Duration = Duration::from_secs(2 * 3600);
 
+/// After this time without a compaction, an unknown size or quota is worth a warning. A daily compaction causes none.
+const LONG_NEGLECTED: Duration = Duration::from_secs(48 * 3600);
+
 /// Limit for each request.
 const LIMIT: Duration = Duration::from_secs(5);
 
@@ -31,9 +35,12 @@ const LIMIT: Duration = Duration::from_secs(5);
 pub(super) struct Compactor {
     endpoints: Arc<Endpoints>,
     shared: Arc<Shared>,
-    /// The oldest revision of a nearly full etcd, and since when it has been the oldest. What is removed is never
+    /// The oldest revision of an etcd that may fill up, and since when it has been the oldest. What is removed is never
     /// derived from it, so it does no harm after etcd was replaced.
     oldest: Option<(i64, MonoTime)>,
+    /// The size of the database in bytes when `NOSPACE` was first seen. It is forgotten with the alarm, because the owner
+    /// may have raised the quota.
+    full_at: Option<u64>,
 }
 
 impl Compactor {
@@ -42,6 +49,7 @@ impl Compactor {
             endpoints,
             shared,
             oldest: None,
+            full_at: None,
         }
     }
 
@@ -73,19 +81,27 @@ impl Compactor {
         }
     }
 
-    /// Compacts etcd if that is necessary. [`Fault::Denied`] if it may be necessary and our user lacks a permission.
+    /// Compacts etcd if that is necessary. [`Fault::Denied`] if it may be necessary and we cannot tell, or lack a permission.
     async fn check(
         &mut self,
         now: MonoTime,
         status: Result<EtcdStatus, NoStatus>,
     ) -> Result<(), Fault> {
-        let size_known = match status {
-            Ok(status) if status.used_bytes < status.quota() / 4 * 3 => {
-                self.oldest = None;
-                return Ok(());
+        let unknown = match status {
+            Ok(status) => {
+                let full_at = self.full_at.unwrap_or(status.size_bytes);
+                self.full_at = status.is_full().then_some(full_at);
+                let quota = status.quota_bytes.or(self.full_at);
+                if status.used_bytes >= quota.unwrap_or(status.quota()) / 4 * 3 {
+                    None
+                } else if quota.is_none() {
+                    Some("etcd before 3.6 does not report its quota")
+                } else {
+                    self.oldest = None;
+                    return Ok(());
+                }
             }
-            Ok(_) => true,
-            Err(NoStatus::Denied) => false,
+            Err(NoStatus::Denied) => Some("its user may not see the size of the database"),
             Err(NoStatus::Silent(why)) => return Err(Fault::Away(why)),
         };
         let newest = revision(&self.endpoints, LIMIT).await?;
@@ -96,12 +112,10 @@ impl Compactor {
         if now.since(since) < NEGLECTED || middle == oldest {
             return Ok(());
         }
-        match size_known {
-            true => self.compact(middle).await,
-            false if newest - oldest < REVISIONS_MAX => Ok(()),
-            false => Err(Fault::Denied(String::from(
-                "its user may not see the size of the database",
-            ))),
+        match unknown {
+            None => self.compact(middle).await,
+            Some(_) if now.since(since) < LONG_NEGLECTED => Ok(()),
+            Some(why) => Err(Fault::Denied(String::from(why))),
         }
     }
 
@@ -202,31 +216,50 @@ mod tests {
     async fn only_an_etcd_that_is_nearly_full_and_that_nobody_compacts_is_compacted() {
         let (_server, mut compactor) = start().await;
         let url = compactor.endpoints.current().to_string();
-        let roomy = status(&compactor.endpoints, &[url])
+        let found = status(&compactor.endpoints, &[url])
             .await
             .expect("a status");
-        let tight = EtcdStatus {
-            quota_bytes: Some(roomy.used_bytes),
-            ..roomy.clone()
+        let with = |quota_bytes, used_bytes, alarm: Option<&str>| EtcdStatus {
+            quota_bytes,
+            size_bytes: 1000,
+            used_bytes,
+            alarms: alarm.into_iter().map(String::from).collect(),
+            ..found.clone()
         };
-        // The hour, the status, a compaction by etcd's owner before the check, and the oldest revision after it.
+        let (roomy, tight) = (with(Some(9000), 900, None), with(Some(1000), 900, None));
+        let no_quota = with(None, 900, None);
+        let full = with(None, 900, Some("alarm:NOSPACE"));
+        let defragmented = EtcdStatus {
+            size_bytes: 500,
+            ..with(None, 500, Some("alarm:NOSPACE"))
+        };
+        // The hour, the status, a compaction by etcd's owner before the check, the oldest revision after it, and whether
+        // the agent warns.
         let course = [
-            (0, Ok(&roomy), None, 1),
-            (500, Ok(&roomy), None, 1),
-            (501, Err(NoStatus::Denied), None, 1),
-            (600, Err(NoStatus::Denied), None, 1),
-            (601, Ok(&tight), Some(11), 11),
-            (603, Ok(&tight), Some(21), 21),
-            (604, Ok(&tight), None, 21),
-            (605, Ok(&tight), None, 61),
-            (606, Ok(&tight), None, 61),
+            (0, Ok(&roomy), None, 1, false),
+            (500, Ok(&roomy), None, 1, false),
+            (501, Err(NoStatus::Denied), None, 1, false),
+            (600, Err(NoStatus::Denied), None, 1, true),
+            (601, Ok(&tight), Some(11), 11, false),
+            (603, Ok(&tight), Some(21), 21, false),
+            (604, Ok(&tight), None, 21, false),
+            (605, Ok(&tight), None, 61, false),
+            (606, Ok(&tight), None, 61, false),
+            (630, Ok(&no_quota), None, 61, false),
+            (660, Ok(&no_quota), None, 61, true),
+            (661, Ok(&full), None, 81, false),
+            (662, Ok(&defragmented), None, 81, false),
+            (670, Ok(&defragmented), None, 81, false),
         ];
-        for (hour, status, by_owner, expected) in course {
+        for (hour, status, by_owner, expected, warns) in course {
             if let Some(before) = by_owner {
                 compactor.compact(before).await.expect("compacted");
             }
             let checked = compactor.check(at(hour), status.cloned()).await;
-            assert_eq!(checked, Ok(()), "hour {hour}");
+            match warns {
+                true => assert!(matches!(checked, Err(Fault::Denied(_))), "hour {hour}"),
+                false => assert_eq!(checked, Ok(()), "hour {hour}"),
+            }
             let oldest = compactor.oldest_revision(101).await;
             assert_eq!(oldest, Ok(expected), "hour {hour}");
         }
