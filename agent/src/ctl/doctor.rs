@@ -31,6 +31,7 @@ use super::terminal::{Screen, Tone};
 use super::{remarks, say, sayn};
 use crate::preflight::Problem;
 use certificates::Certificate;
+use proto::core::reason::Cause;
 use proto::core::reason::with_advice;
 use proto::dcs::RecordState;
 use proto::ids::MemberName;
@@ -83,8 +84,8 @@ pub struct Finding {
 pub enum Agent {
     /// Its documents.
     Answers(Box<Documents>),
-    /// Nothing usable, and why.
-    Silent(String),
+    /// Nothing usable, and why: in words, and as a cause if that is known.
+    Silent(String, Option<Cause>),
 }
 
 /// What an agent says.
@@ -275,10 +276,14 @@ async fn ask_agents(
     let (mut agents, mut served) = (BTreeMap::new(), Vec::new());
     for (name, _) in cluster.members() {
         let agent = match statuses.get(name) {
-            None => Agent::Silent(String::from(
-                "its record in etcd has no address of its agent",
-            )),
-            Some(Err(err)) => Agent::Silent(chain(err)),
+            None => Agent::Silent(
+                String::from("its record in etcd has no address of its agent"),
+                None,
+            ),
+            Some(Err(err)) => Agent::Silent(
+                chain(err),
+                crate::http::tls_failure(err).map(|_| Cause::Certificate),
+            ),
             Some(Ok(answer)) => {
                 served.extend(answer.certificate_until.map(|until| Certificate {
                     of: format!("the REST API of {name}"),
@@ -303,10 +308,10 @@ async fn ask_agents(
                             .unwrap_or_default(),
                         clock_ahead: date.and_then(|date| ahead(date, asked, answered)),
                     })),
-                    Err(_) => Agent::Silent(format!(
-                        "status {} and no status document",
-                        answer.status.as_u16()
-                    )),
+                    Err(_) => Agent::Silent(
+                        format!("status {} and no status document", answer.status.as_u16()),
+                        None,
+                    ),
                 }
             }
         };

@@ -169,9 +169,6 @@ impl Member {
                     "{label}: etcd refused the write, because a key has changed meanwhile"
                 ),
                 TxnOutcome::LeaseGone => tracing::warn!("{label}: our etcd lease is gone"),
-                TxnOutcome::Unknown(why) if why.starts_with("not sent") => {
-                    tracing::warn!("{label}: etcd has not written this: {why}");
-                }
                 TxnOutcome::Unknown(why) => {
                     tracing::warn!("{label}: etcd may or may not have written this: {why}");
                 }

@@ -22,7 +22,7 @@ pub fn check(patient: &Patient<'_>, notes: &mut Notes) {
         .iter()
         .filter_map(|(from, agent)| match agent {
             Agent::Answers(documents) => Some((from.as_str(), documents.logins.as_object()?)),
-            Agent::Silent(_) => None,
+            Agent::Silent(..) => None,
         });
     let mut found: BTreeMap<Problem<'_>, Pairs<'_>> = BTreeMap::new();
     let mut nobody = true;
@@ -83,7 +83,7 @@ fn lacks_rewind_user(patient: &Patient<'_>) -> bool {
             let mut problems = documents.problems.iter().flatten();
             problems.any(|problem| problem.topic == Topic::RewindUser)
         }
-        Agent::Silent(_) => false,
+        Agent::Silent(..) => false,
     })
 }
 

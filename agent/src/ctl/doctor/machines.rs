@@ -35,7 +35,7 @@ pub fn stalls(patient: &Patient<'_>, notes: &mut Notes) {
             Agent::Answers(documents) => {
                 Some((documents.garden.get("longest_stall_ms")?.as_u64()?, name))
             }
-            Agent::Silent(_) => None,
+            Agent::Silent(..) => None,
         });
     let advice = |(ms, name)| Some((ms, name, recommended(ms, native.patience.0)?));
     if let Some((ms, name, seconds)) = stalls.max().and_then(advice).filter(|_| native.adaptive) {

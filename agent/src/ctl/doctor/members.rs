@@ -5,6 +5,7 @@ use super::super::{outlook, remarks};
 use super::checks::Notes;
 use super::{Agent, Level, Patient};
 use proto::config::Tags;
+use proto::core::reason::Cause;
 use proto::dcs::{MemberRecord, RecordEntry, RecordState};
 use proto::ids::{Epoch, MemberName};
 use proto::rest::cluster::is_promoting;
@@ -141,7 +142,7 @@ fn extends(patient: &Patient<'_>, entry: &RecordEntry) -> bool {
 /// A quiet record stands still while all is well, so nothing is known about it if its owner cannot be asked.
 fn is_unknown(patient: &Patient<'_>, entry: &RecordEntry) -> bool {
     let owner = patient.agents.get(&entry.record.owner);
-    entry.record.challenge_ms.is_some() && matches!(owner, Some(Agent::Silent(_)))
+    entry.record.challenge_ms.is_some() && matches!(owner, Some(Agent::Silent(..)))
 }
 
 /// Whether the agents answer, and agree about the time and their version.
@@ -150,9 +151,9 @@ pub fn agents(patient: &Patient<'_>, notes: &mut Notes) {
     let mut versions: BTreeMap<String, Vec<&str>> = BTreeMap::new();
     for (name, agent) in &patient.agents {
         let documents = match agent {
-            Agent::Silent(why) => {
+            Agent::Silent(why, cause) => {
                 // An agent that shows a certificate runs.
-                let what = if why.contains("certificate") {
+                let what = if *cause == Some(Cause::Certificate) {
                     "renew the certificate, or correct its restapi.cafile or section ctl of the configuration"
                 } else {
                     "start it, or see its log"

@@ -13,7 +13,7 @@ pub fn check(patient: &Patient<'_>, notes: &mut Notes) {
     for (name, agent) in &patient.agents {
         let problems = match agent {
             Agent::Answers(documents) => documents.problems.as_ref(),
-            Agent::Silent(_) => None,
+            Agent::Silent(..) => None,
         };
         match problems {
             Some(_) => checked.push(name.as_str()),

@@ -130,7 +130,7 @@ fn without_effect(patient: &Patient<'_>, notes: &mut Notes) {
                 .and_then(|v| v.as_u64())
                 .is_some_and(|v| v < 170_000)
         }
-        Agent::Silent(_) => false,
+        Agent::Silent(..) => false,
     };
     let works = config.use_slots && !patient.agents.values().any(is_old);
     if config.native.manage_synchronized_standby_slots && !works {
