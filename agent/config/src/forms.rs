@@ -26,7 +26,7 @@ pub enum Form {
     FlagOrWord(&'static [&'static str]),
     /// A list of texts.
     Texts,
-    /// Access rules: a list of lines, or a block of text.
+    /// Access rules: a list of lines.
     Rules,
     /// A text, or a list of texts.
     TextOrTexts,

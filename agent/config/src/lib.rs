@@ -71,6 +71,8 @@ pub struct AgentConfig {
     pub postgresql: PostgresConfig,
     /// The shared settings that this member's file overrides.
     pub overrides: Overrides,
+    /// The keys, with dots, of access rules that are not in force because their values cannot be read.
+    pub unread_rules: Vec<String>,
 }
 
 /// What gardenctl needs of the same file: everything optional that a control host may lack.

@@ -1,5 +1,6 @@
-//! The lines of `pg_hba.conf` and `pg_ident.conf` in a configuration. An access rule is never ignored: it is used, or
-//! the configuration is refused.
+//! The lines of `pg_hba.conf` and `pg_ident.conf` in a configuration. Any value but a list of rules is refused in a new
+//! cluster and in an edit. A member of an existing cluster runs without it and reports that. Text is not read as lines,
+//! because released versions ignored it: applying it after an upgrade could lock everybody out.
 
 use super::dynamic::{self, Problem};
 use serde_json::{Map, Value};
@@ -8,10 +9,10 @@ use serde_json::{Map, Value};
 pub(crate) const EXPECTED: &str =
     "a list with one rule in each item; put a rule in quotes if it contains \": \"";
 
-/// The rules of a list, or of a block of text. `None` for any other value.
+/// The rules of a list. `None` for any other value, except empty text.
 pub(crate) fn lines(value: &Value) -> Option<Vec<String>> {
     match value {
-        Value::String(text) => Some(text.trim().lines().map(str::to_owned).collect()),
+        Value::String(text) if text.is_empty() => Some(Vec::new()),
         Value::Array(items) => items
             .iter()
             .filter(|item| !item.is_null())
@@ -55,9 +56,10 @@ mod tests {
                 json!({"pg_ident_replica": rules}),
             )])
         };
-        let (good, bad) = (document(json!("a b c")), document(json!([{"a": "b"}])));
+        let (good, bad) = (document(json!(["a b c"])), document(json!([{"a": "b"}])));
         assert_eq!(refusal(&bad, &good), None);
         assert_eq!(refusal(&bad, &bad), None);
+        assert!(refusal(&good, &document(json!("a b c"))).is_some());
         let refused = refusal(&good, &bad).expect("refused");
         assert!(refused.starts_with("postgresql.pg_ident_replica: expected a list"));
     }

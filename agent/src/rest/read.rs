@@ -212,6 +212,7 @@ pub(super) async fn garden(State(shared): State<Arc<Shared>>, Now(published): No
         "left_out": left_out(&shared.state.postgres),
         "local_settings": Some(&config.overrides.local).filter(|keys| !keys.is_empty()),
         "overridden": Some(&config.overrides.differing).filter(|keys| !keys.is_empty()),
+        "unread_rules": Some(&config.unread_rules).filter(|keys| !keys.is_empty()),
         "newer_postgres": newer_postgres,
         "slots": slots(&published),
         "target_timeline": sample(&published).and_then(|sample| sample.target_timeline),

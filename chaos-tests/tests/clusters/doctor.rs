@@ -85,6 +85,7 @@ fn files_programs_and_settings_are_checked_on_each_member() {
             "pgpass": journal.join("pgpass"),
             "parameters_primary": {"shared_preload_libraries": "pg_stat_statements, absent"},
             "bin_name": {"pg_waldump": "absent"},
+            "pg_ident": "a b c",
             "authentication": {"superuser": {"password": "CHANGE-ME-2"}},
         }});
         member.reconfigure(&file).await?;
@@ -92,6 +93,7 @@ fn files_programs_and_settings_are_checked_on_each_member() {
             "postgresql.pg_hba of the dynamic configuration is not in force on node1, node2",
             "node2: the agent needs to write the directory of postgresql.pgpass",
             "node2: shared_preload_libraries names absent, which is not installed",
+            "postgresql.pg_ident is not in force on node2",
             "node2: pg_waldump, which is needed",
             "node2: the password of postgresql.authentication.superuser is still CHANGE-ME",
             "node2 cannot log in to its own PostgreSQL",

@@ -79,6 +79,7 @@ pub(super) fn build(
         bootstrap: sections::bootstrap(local, &section("bootstrap")?)?,
         postgresql: postgres::build(&section("postgresql")?, dynamic, &scope)?,
         overrides: overrides::find(local, dynamic),
+        unread_rules: notes.take_unread_rules(),
         name,
         scope,
     };

@@ -115,6 +115,9 @@ pub(super) fn of_new_cluster(config: &AgentConfig, local: &Map<String, Value>) -
     let mut problems: Vec<String> = unreadable
         .map(|problem| format!("bootstrap.dcs.{problem}"))
         .collect();
+    let unread = config.unread_rules.iter();
+    let unread = unread.filter(|key| key.starts_with("postgresql."));
+    problems.extend(unread.map(|key| format!("{key}: expected {}", rules::EXPECTED)));
     let pg = &config.postgresql;
     if pg.pg_hba.is_none() && pg.pg_hba_by_role.is_empty() && bootstrap.pg_hba.is_empty() {
         // The cluster would run with the rules of initdb, which trust every local user.

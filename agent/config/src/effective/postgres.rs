@@ -78,10 +78,14 @@ pub(super) fn build(
         config_base_name: text_or(section, "config_base_name", "postgresql")?,
         parameters_by_role: parameters::by_role(section),
         parameters,
-        pg_hba: section.lines("pg_hba")?.filter(|lines| !lines.is_empty()),
-        pg_hba_by_role: lines_by_role(section, "pg_hba")?,
-        pg_ident: section.lines("pg_ident")?.filter(|lines| !lines.is_empty()),
-        pg_ident_by_role: lines_by_role(section, "pg_ident")?,
+        pg_hba: section
+            .readable_lines("pg_hba")
+            .filter(|lines| !lines.is_empty()),
+        pg_hba_by_role: lines_by_role(section, "pg_hba"),
+        pg_ident: section
+            .readable_lines("pg_ident")
+            .filter(|lines| !lines.is_empty()),
+        pg_ident_by_role: lines_by_role(section, "pg_ident"),
         recovery_conf: parameters::recovery_conf(section, recovery),
         // PostgreSQL resolves it, against the directory of the including file.
         custom_conf: section.text("custom_conf")?.map(PathBuf::from),
@@ -222,18 +226,15 @@ fn pgpass(section: &Section<'_>) -> Result<PathBuf, ConfigError> {
     Ok(path)
 }
 
-fn lines_by_role(
-    section: &Section<'_>,
-    key: &str,
-) -> Result<BTreeMap<ConfRole, Vec<String>>, ConfigError> {
+fn lines_by_role(section: &Section<'_>, key: &str) -> BTreeMap<ConfRole, Vec<String>> {
     let mut by_role = BTreeMap::new();
     for (role, suffix) in ROLES {
         // An empty list means "do not write": it stays in the map to say so.
-        if let Some(lines) = section.lines(&format!("{key}_{suffix}"))? {
+        if let Some(lines) = section.readable_lines(&format!("{key}_{suffix}")) {
             by_role.insert(role, lines);
         }
     }
-    Ok(by_role)
+    by_role
 }
 
 fn options(section: &Section<'_>, key: &str, tool: &str, forbidden: &[&str]) -> Vec<String> {

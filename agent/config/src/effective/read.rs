@@ -10,17 +10,26 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-/// What a build collects on the way: sentences for the log.
+/// What a build collects on the way.
 #[derive(Debug, Default)]
-pub(super) struct Notes(RefCell<Vec<String>>);
+pub(super) struct Notes {
+    /// Sentences for the log.
+    sentences: RefCell<Vec<String>>,
+    /// See [`crate::AgentConfig::unread_rules`].
+    unread_rules: RefCell<Vec<String>>,
+}
 
 impl Notes {
     pub(super) fn push(&self, note: impl Into<String>) {
-        self.0.borrow_mut().push(note.into());
+        self.sentences.borrow_mut().push(note.into());
+    }
+
+    pub(super) fn take_unread_rules(&self) -> Vec<String> {
+        self.unread_rules.take()
     }
 
     pub(super) fn into_inner(self) -> Vec<String> {
-        self.0.into_inner()
+        self.sentences.into_inner()
     }
 }
 
@@ -120,6 +129,12 @@ impl<'a> Section<'a> {
             .push(format!("{origin}: {key}: expected {expected}; {instead}"));
     }
 
+    /// Notes that an access rule is not used, for the log and for `gardenctl doctor`.
+    pub(super) fn unread_rule(&self, key: &str, expected: &str, instead: &str) {
+        self.unusable(key, expected, instead);
+        self.notes.unread_rules.borrow_mut().push(self.key(key));
+    }
+
     /// The value, unless it is absent or null.
     pub(super) fn get(&self, key: &str) -> Option<&Value> {
         self.map.get(key).filter(|value| !value.is_null())
@@ -187,6 +202,15 @@ impl<'a> Section<'a> {
             .filter(|value| value.is_array() || truthy(value))
             .map(|value| rules::lines(value).ok_or_else(|| self.wrong(key, rules::EXPECTED)))
             .transpose()
+    }
+
+    /// As [`Self::lines`], but a value that cannot be read is only reported, because the member may have run with it
+    /// for years. A list with such an item counts as empty, so that no other rules are written in its place.
+    pub(super) fn readable_lines(&self, key: &str) -> Option<Vec<String>> {
+        self.lines(key).unwrap_or_else(|_| {
+            self.unread_rule(key, rules::EXPECTED, "these access rules are NOT in force");
+            self.get(key)?.is_array().then(Vec::new)
+        })
     }
 
     /// User and password that a request must carry: `authentication`, or `auth` with both in one text. Templates leave

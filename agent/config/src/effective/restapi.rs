@@ -23,14 +23,17 @@ pub(super) fn restapi(section: &Section<'_>) -> Result<RestApiConfig, ConfigErro
     let backlog = section
         .int("request_queue_size")?
         .map_or(Ok(5), u32::try_from);
+    let allowlist = allowlist(section);
     Ok(RestApiConfig {
         listen_host: address.host,
         listen_port: address.port,
         connect_address,
         authentication: section.authentication()?,
         tls: server_tls(section)?,
-        allowlist: allowlist(section)?,
-        allowlist_include_members: section.flag("allowlist_include_members"),
+        // An unreadable list must not open the API. The members stay admitted: a primary that they refuse during an
+        // outage of etcd stops.
+        allowlist_include_members: allowlist.is_none() || section.flag("allowlist_include_members"),
+        allowlist: allowlist.unwrap_or_default(),
         http_extra_headers: section.texts("http_extra_headers"),
         https_extra_headers: section.texts("https_extra_headers"),
         request_queue_size: backlog
@@ -86,9 +89,10 @@ fn verify_client(section: &Section<'_>) -> Result<VerifyClient, ConfigError> {
     }
 }
 
-/// A text instead of a list opens Patroni's API to everybody; here it is read as what it means.
-fn allowlist(section: &Section<'_>) -> Result<Vec<String>, ConfigError> {
-    Ok(match section.get("allowlist") {
+/// A text instead of a list opens Patroni's API to everybody; here it is read as what it means. `None` if the value
+/// cannot be read.
+fn allowlist(section: &Section<'_>) -> Option<Vec<String>> {
+    Some(match section.get("allowlist") {
         None => Vec::new(),
         Some(Value::Array(items)) => items.iter().map(python_text).collect(),
         Some(Value::String(text)) => {
@@ -104,7 +108,13 @@ fn allowlist(section: &Section<'_>) -> Result<Vec<String>, ConfigError> {
         }
         Some(value) if !truthy(value) => Vec::new(),
         Some(_) => {
-            return Err(section.wrong("allowlist", "a list of hosts, addresses or networks"));
+            let expected = "a list of hosts, addresses or networks";
+            section.unread_rule(
+                "allowlist",
+                expected,
+                "admitting only the cluster's members",
+            );
+            return None;
         }
     })
 }

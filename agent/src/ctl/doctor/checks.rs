@@ -34,6 +34,7 @@ const CHECKS: &[Check] = &[
     preflight::check,
     exposure::etcd,
     exposure::overrides,
+    exposure::unread_rules,
     exposure::shared_credentials,
     certificates::check,
 ];

@@ -107,6 +107,27 @@ pub fn overrides(patient: &Patient<'_>, notes: &mut Notes) {
     );
 }
 
+/// Access rules that a member runs without, because it cannot read them.
+pub fn unread_rules(patient: &Patient<'_>, notes: &mut Notes) {
+    for (name, agent) in &patient.agents {
+        let Agent::Answers(documents) = agent else {
+            continue;
+        };
+        let keys = documents
+            .garden
+            .get("unread_rules")
+            .and_then(Value::as_array);
+        for key in keys.into_iter().flatten().filter_map(Value::as_str) {
+            let text = format!(
+                "{key} is not in force on {name}, because it is not a list with one entry in each item. Check that the \
+                 entries are complete, write them as a list, and run `gardenctl reload {}`",
+                patient.cluster.scope
+            );
+            notes.add("access rules", patient.exposure(), text);
+        }
+    }
+}
+
 fn controls_access(key: &str) -> bool {
     let key = key.strip_prefix("postgresql.").unwrap_or(key);
     key.starts_with("pg_hba") || key.starts_with("pg_ident") || key == "parameters.ssl"

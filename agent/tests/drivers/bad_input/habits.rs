@@ -31,17 +31,17 @@ fn becomes_true(condition: impl Fn() -> bool) -> bool {
 }
 
 #[test]
-fn a_cluster_with_relative_paths_and_rules_as_text_starts_and_reloads() {
+fn a_cluster_with_relative_paths_reloads_and_keeps_its_rules_if_they_become_text() {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let cluster = runtime.block_on(Cluster::start(1));
     let mut case = Case::new("relative", &cluster.servers[0].url());
     case.text = case.text.replace(&format!("{}/", case.dir.display()), "");
-    let rules = "local all all peer\n    host all all 127.0.0.1/32 scram-sha-256";
+    let rules = "[local all all peer, host all all 127.0.0.1/32 scram-sha-256]";
     let case = case.with(
         "data_dir: data",
         &format!(
             "data_dir: data/postgresql0\n  parameters: {{unix_socket_directories: '..', work_mem: 5MB}}\n  \
-             pg_hba: |\n    {rules}"
+             pg_hba: {rules}"
         ),
     );
     let address = case.text.split("listen: ").nth(1);
@@ -53,6 +53,7 @@ fn a_cluster_with_relative_paths_and_rules_as_text_starts_and_reloads() {
     let pid = Pid::from_raw(agent.id().try_into().expect("a pid"));
     let reloaded = becomes_true(|| is_primary(address)) && {
         let changed = case.text.replace("work_mem: 5MB", "work_mem: 77MB");
+        let changed = changed.replace(rules, "local all all reject");
         fs::write(case.dir.join("patroni.yml"), changed).expect("write the configuration");
         kill(pid, Signal::SIGHUP).expect("reload");
         becomes_true(|| read("postgresql.conf").contains("77MB") && is_primary(address))
@@ -62,16 +63,11 @@ fn a_cluster_with_relative_paths_and_rules_as_text_starts_and_reloads() {
     assert!(reloaded, "{}", words(&output));
     let written = read("pg_hba.conf");
     assert!(
-        written.ends_with(&format!("{}\n", rules.replace("    ", ""))),
+        written.ends_with("local all all peer\nhost all all 127.0.0.1/32 scram-sha-256\n"),
         "{written}"
     );
-}
-
-#[test]
-fn access_rules_that_cannot_be_read_are_refused() {
-    let case = Case::new("rules", NOWHERE).with("  pgpass:", "  pg_hba: {local: all}\n  pgpass:");
-    case.is_refused(&["postgresql.pg_hba", "expected a list"]);
-    assert!(!case.data().exists());
+    let log = words(&output);
+    assert!(log.contains("these access rules are NOT in force"), "{log}");
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! What people really write: relative paths, rules as a block of text, keys in the wrong place, copied text.
 
 use super::{FILE, local, map, warnings};
-use crate::{ConfRole, ConfigError, Loader, LocalConfig};
+use crate::{ConfigError, Loader, LocalConfig};
 use serde_json::{Map, json};
 use std::path::{Path, PathBuf};
 
@@ -66,32 +66,25 @@ postgresql:
 }
 
 #[test]
-fn access_rules_in_a_block_of_text_are_read_as_lines() {
-    let more =
-        "bootstrap: {pg_hba: e, dcs: {postgresql: {pg_ident: \"c\\nd\\n\", pg_hba_replica: f}}}
-postgresql:
-  pg_hba: |
-    a
-    b";
-    let local = local(more, &[]);
-    let dcs = local.bootstrap_dcs().expect("a section");
-    let (config, notes) = local.effective(&dcs).expect("effective");
-    assert_eq!(notes, Vec::<String>::new());
-    let pg = config.postgresql;
-    assert_eq!(pg.pg_hba.expect("rules"), ["a", "b"]);
-    assert_eq!(pg.pg_ident.expect("rules"), ["c", "d"]);
-    assert_eq!(pg.pg_hba_by_role[&ConfRole::Replica], ["f"]);
-    assert_eq!(config.bootstrap.expect("a section").pg_hba, ["e"]);
+fn an_unreadable_allowlist_admits_only_the_members() {
+    let local = local("restapi: {allowlist: {a: b}}", &[]);
+    let (config, _) = local.effective(&Map::new()).expect("effective");
+    assert!(config.restapi.allowlist.is_empty() && config.restapi.allowlist_include_members);
+    assert_eq!(config.unread_rules, ["restapi.allowlist"]);
 }
 
 #[test]
-fn access_rules_that_cannot_be_read_prevent_the_start_or_the_bootstrap() {
-    for value in ["{a: b}", "5", "true", "[a, {b: c}]", "[[a]]"] {
+fn unreadable_access_rules_prevent_the_bootstrap_but_not_the_start() {
+    for value in ["\"a\\nb\"", "{a: b}", "5", "true", "[a, {b: c}]", "[[a]]"] {
         for key in ["pg_hba", "pg_ident", "pg_hba_primary", "pg_ident_replica"] {
-            let error = local(&format!("postgresql: {{{key}: {value}}}"), &[])
-                .effective(&Map::new())
-                .expect_err(value);
-            assert_eq!(error.key(), Some(format!("postgresql.{key}").as_str()));
+            let own = format!("postgresql: {{{key}: {value}}}");
+            let (config, notes) = local(&own, &[]).effective(&Map::new()).expect(value);
+            assert_eq!(config.unread_rules, [format!("postgresql.{key}")]);
+            assert!(notes.concat().contains("NOT in force"), "{notes:?}");
+            let pg = config.postgresql;
+            assert_eq!((pg.pg_hba, pg.pg_ident), (None, None));
+            let problems = bootstrap_problems(&format!("bootstrap: {{dcs: {{ttl: 30}}}}\n{own}"));
+            assert!(problems.starts_with(&format!("postgresql.{key}: expected a list")));
             let shared = format!("bootstrap: {{dcs: {{postgresql: {{{key}: {value}}}}}}}");
             let expected = format!("bootstrap.dcs.postgresql.{key}: expected a list");
             assert!(bootstrap_problems(&shared).contains(&expected), "{shared}");
@@ -102,8 +95,6 @@ fn access_rules_that_cannot_be_read_prevent_the_start_or_the_bootstrap() {
             "{value}"
         );
     }
-    let error = local("restapi: {allowlist: {a: b}}", &[]).effective(&Map::new());
-    assert_eq!(error.expect_err("refused").key(), Some("restapi.allowlist"));
 }
 
 #[test]
