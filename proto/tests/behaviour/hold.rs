@@ -62,3 +62,89 @@ fn a_member_whose_pause_came_late_resumes_although_the_hold_is_over() {
         assert_eq!(resumes(&scene), unused);
     }
 }
+
+/// The leader has ordered the checkpoint of a hold, which still runs 3 s later.
+fn in_checkpoint(scene: Scene) -> Scene {
+    let memory = scene.decide().1;
+    assert!(memory.hold.attempt.is_some(), "{memory:?}");
+    scene.with(|scene| {
+        scene.m = memory;
+        scene.o.now = NOW + Duration::from_secs(3);
+        scene.o.dcs.confirmed_at = scene.o.now;
+        scene.o.in_flight.insert(Task::Checkpoint);
+    })
+}
+
+fn orders(scene: &Scene, wanted: fn(&Action) -> bool) -> bool {
+    scene.decide().0.actions.iter().any(wanted)
+}
+
+#[test]
+fn an_agent_that_stops_in_a_paused_cluster_resumes_its_poolers_first() {
+    let exit = |action: &Action| matches!(action, Action::Exit { .. });
+    let mut dynamic = poolers();
+    dynamic["pause"] = json!(true);
+    let stops = asked(SWITCHOVER, dynamic).with(|scene| scene.o.wishes.shutdown = true);
+    assert!(orders(&stops, exit));
+    let holds = stops.key("hold", Some(OPEN)).with(|scene| {
+        let record = serde_json::from_str(OPEN).expect("a record");
+        scene.m.hold.open = Some(OpenHold {
+            unused: true,
+            ..OpenHold::new(record, NOW)
+        });
+    });
+    assert!(resumes(&holds) && !orders(&holds, exit));
+    assert!(orders(&holds, |action| matches!(action, Action::Disarm)));
+}
+
+#[test]
+fn the_candidate_is_asked_again_after_the_checkpoint() {
+    let pooler = |action: &Action| matches!(action, Action::Poolers(_));
+    let over = in_checkpoint(asked(SWITCHOVER, poolers())).with(|scene| scene.o.in_flight.clear());
+    assert!(orders(&over, |a| matches!(a, Action::AskPeers { .. })));
+    assert!(!orders(&over, pooler));
+    for alive in [true, false] {
+        let answered = over.clone().with(|scene| {
+            scene.m = over.decide().1;
+            for answer in scene.o.peers.values_mut() {
+                answer.asked_at = scene.o.now;
+                answer.status = answer.status.take().filter(|_| alive);
+            }
+        });
+        assert_eq!(orders(&answered, pooler), alive);
+        assert_eq!(answered.decide().1.hold.attempt.is_some(), alive);
+    }
+}
+
+/// No standby streams, so the leader has to change something, as it would without the request.
+#[test]
+fn synchronous_standbys_are_managed_during_the_checkpoint() {
+    let mut dynamic = poolers();
+    dynamic["synchronous_mode"] = json!(true);
+    let sync = r#"{"leader":"node1","sync_standby":"node2"}"#;
+    let waits = in_checkpoint(asked(SWITCHOVER, dynamic).key("sync", Some(sync)));
+    let idle = waits.clone().key("failover", None).decide().1;
+    let (decision, memory) = waits.decide();
+    assert_eq!(decision.reason.rule(), "handover-prepare");
+    assert_ne!(idle.sync, Memory::default().sync);
+    assert_eq!(memory.sync, idle.sync);
+    let dropped = waits.key("sync", Some(r#"{"leader":"node1","sync_standby":"node3"}"#));
+    assert_eq!(dropped.decide().1.hold.attempt, None);
+    assert_eq!(dropped.job().1, None);
+}
+
+#[test]
+fn a_slow_monitoring_query_does_not_end_the_hold() {
+    let slow = in_checkpoint(asked(SWITCHOVER, poolers()))
+        .with(|scene| scene.o.postgres.sql = Sql::Silent);
+    assert_eq!(slow.job(), ("handover-prepare".into(), None));
+}
+
+#[test]
+fn a_failover_request_ends_the_wait_of_an_agent_that_stops() {
+    let leader = asked(SWITCHOVER, poolers()).key("failover", None);
+    let waits = in_checkpoint(leader.with(|scene| scene.o.wishes.shutdown = true));
+    assert_eq!(waits.job().1, None);
+    let (_, job) = waits.key("failover", Some(FAILOVER)).job();
+    assert!(matches!(job, Some(Job::Stop { .. })), "{job:?}");
+}

@@ -12,9 +12,10 @@ mod resume;
 pub use resume::{delays_exit, note_result, watch};
 
 use super::context::Context;
+use super::steps::ask;
 use crate::core::decision::{Action, LogLevel};
 use crate::core::seen::{
-    HoldAttempt, HoldStep, OpenHold, PoolerOrder, PoolerReport, Task, TaskResult,
+    HoldAttempt, HoldStep, OpenHold, PoolerOrder, PoolerReport, Sql, Task, TaskResult,
 };
 use crate::dcs::{Compare, HoldRecord, Key, Op, PlannedChange, Txn};
 use std::time::Duration;
@@ -28,6 +29,9 @@ const STOP_CHECKPOINT_LIMIT: Duration = Duration::from_secs(5);
 /// Limit of each later step. It is well below [`resume::LIMIT`], so a `PAUSE` that ends in time is still in force.
 const STEP_LIMIT: Duration = Duration::from_secs(5);
 
+/// How long the other members have to respond after the checkpoint. It is a part of the survey's [`STEP_LIMIT`].
+const PEERS_LIMIT: Duration = Duration::from_secs(1);
+
 /// Whether a planned change may begin.
 pub enum Gate {
     /// Yes. `checkpointed`: a checkpoint has just been run for it.
@@ -40,7 +44,13 @@ pub enum Gate {
 
 /// Prepares the hold for a change. With `insist` the change is never refused: what cannot be held is reported instead.
 pub fn before(cx: &mut Context, change: PlannedChange, insist: bool) -> Gate {
-    if !applies(cx) {
+    if !applies(cx, change) {
+        if cx.memory.hold.prepares(change) {
+            cx.memory.hold.attempt = None;
+            let text =
+                "clients are not held: the primary has failed, or garden.poolers was removed";
+            cx.log(LogLevel::Warning, text);
+        }
         return Gate::Open {
             checkpointed: false,
         };
@@ -70,11 +80,22 @@ pub fn before(cx: &mut Context, change: PlannedChange, insist: bool) -> Gate {
     }
 }
 
+/// Whether a switchover waits for its checkpoint in this decision. Clients still work then.
+pub fn switchover_waits_for_checkpoint(cx: &Context) -> bool {
+    cx.memory.hold.attempt.as_ref().is_some_and(|attempt| {
+        attempt.wanted
+            && attempt.change == PlannedChange::Switchover
+            && attempt.step == HoldStep::Checkpoint
+    })
+}
+
 /// Only a working primary has clients that a hold could help.
-fn applies(cx: &Context) -> bool {
+fn applies(cx: &Context, change: PlannedChange) -> bool {
+    // The load of the checkpoint can make a monitoring query time out.
+    let slow = cx.memory.hold.prepares(change) && cx.alive() && cx.seen.postgres.sql == Sql::Silent;
     !cx.settings.cluster.poolers.is_empty()
         && cx.tenure().is_some()
-        && cx.is_primary()
+        && (cx.is_primary() || slow)
         && !cx.memory.trouble.is_some_and(|trouble| trouble.hangs())
 }
 
@@ -99,6 +120,10 @@ fn advance(
         });
     }
     if attempt.step == HoldStep::Survey {
+        if !attempt.ordered && !knows_candidate(cx, attempt) {
+            cx.wake_in(Duration::from_millis(50));
+            return Ok(Some("asking the other members"));
+        }
         survey(cx, attempt, insist)?;
     }
     announce(cx, attempt);
@@ -130,6 +155,17 @@ fn checkpoint(cx: &mut Context, attempt: &mut HoldAttempt) -> bool {
     }
     cx.wake(until);
     false
+}
+
+/// Whether the caller has judged the candidate of a switchover by facts from after the checkpoint, in which the candidate
+/// may have failed or left `/sync`.
+fn knows_candidate(cx: &mut Context, attempt: &HoldAttempt) -> bool {
+    if attempt.change != PlannedChange::Switchover {
+        return true;
+    }
+    let peers = ask::peers(cx);
+    ask::asked_since(cx, peers, attempt.since, PEERS_LIMIT)
+        && !cx.seen.in_flight.contains(&Task::Sync)
 }
 
 fn survey(cx: &mut Context, attempt: &mut HoldAttempt, insist: bool) -> Result<(), String> {

@@ -8,7 +8,7 @@ mod synchronous;
 
 use super::context::Context;
 use super::steps::{guard, release};
-use super::{handover, requests};
+use super::{handover, hold, requests};
 use crate::core::decision::Action;
 use crate::core::judge::{self, tenure::Tenure};
 use crate::core::reason::Reason;
@@ -50,7 +50,7 @@ pub fn decide(cx: &mut Context, tenure: Tenure) -> Reason {
     }
     cx.memory.role = Some(PgRole::Primary);
     cx.memory.leading.last_primary = true;
-    if let Some(reason) = handover::decide(cx) {
+    if let Some(reason) = hand_over(cx) {
         return reason;
     }
     if let Some(reason) = requests::restart_wish(cx) {
@@ -62,6 +62,19 @@ pub fn decide(cx: &mut Context, tenure: Tenure) -> Reason {
     }
     synchronous::replicate_synchronously(cx, sample);
     leading(cx, tenure)
+}
+
+/// The checkpoint before a hold can take a minute, and commits must not wait that long for a standby that has failed.
+/// The candidate is checked against `/sync` in every decision, also in the one that orders the stop.
+fn hand_over(cx: &mut Context) -> Option<Reason> {
+    let reason = handover::decide(cx)?;
+    if hold::switchover_waits_for_checkpoint(cx)
+        && let Some(sample) = cx.sample()
+        && !recovered::hold_back_after_crash(cx, sample)
+    {
+        synchronous::replicate_synchronously(cx, sample);
+    }
+    Some(reason)
 }
 
 fn leading(cx: &mut Context, tenure: Tenure) -> Reason {
@@ -99,7 +112,7 @@ fn paused(cx: &mut Context) -> Reason {
     if cx.is_primary() {
         cx.memory.leading.by_request = false;
         cx.memory.role = Some(PgRole::Primary);
-        if let Some(reason) = handover::decide(cx) {
+        if let Some(reason) = hand_over(cx) {
             return reason;
         }
         if let Some(reason) = requests::restart_wish(cx) {

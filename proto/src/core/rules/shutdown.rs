@@ -24,7 +24,13 @@ pub fn shutdown(cx: &mut Context) -> Reason {
     // S2: a stop under way is carried out. What shows a pause now may be old news that comes late, and a primary would
     // be left behind without a deadline.
     if cx.paused() && !stopping {
-        cx.push(Action::Disarm);
+        let stays = hold::delays_exit(cx);
+        if !stays || cx.seen.guardian.armed.is_some() {
+            cx.push(Action::Disarm);
+        }
+        if stays {
+            return Reason::WaitSuccessor;
+        }
         cx.push(Action::Exit {
             code: 0,
             why: "shut down in pause: PostgreSQL stays".into(),
@@ -67,6 +73,11 @@ pub fn shutdown(cx: &mut Context) -> Reason {
 
 /// The leader holds the clients if a standby can take over. S2: it stops waiting for that when its lease is in doubt.
 fn hold_clients(cx: &mut Context) -> Option<Reason> {
+    let request = cx.view()?.failover.as_ref();
+    if request.is_some_and(|request| !request.is_switchover()) {
+        // A failover never waits for a hold.
+        return None;
+    }
     let soft_deadline = cx.tenure()?.soft_deadline;
     let mut members = cx.view()?.members.iter();
     let standby = members.any(|(name, m)| *name != cx.settings.me && m.record.is_running());
