@@ -61,7 +61,7 @@ impl PgBouncer {
             "[databases]\n{DATABASE} = host=127.0.0.1 port={writes}\n\
              [pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {port}\nunix_socket_dir =\n\
              auth_type = scram-sha-256\nauth_file = users.txt\nadmin_users = {ADMIN}\n\
-             pool_mode = transaction\ndefault_pool_size = 10\nignore_startup_parameters = options\n{settings}\n"
+             pool_mode = transaction\ndefault_pool_size = 10\n{settings}\n"
         );
         std::fs::write(&config, text).context("write pgbouncer.ini")?;
         let process = Process::spawn(&Launch {

@@ -163,7 +163,7 @@ pub async fn direct(
     first_of(&addresses, &session).await
 }
 
-/// A session through a proxy or with a pooler's console. PgBouncer must ignore the startup parameter `options`.
+/// A session through a proxy or with a pooler's console. A name that does not resolve gives [`ConnectError::NoAddress`].
 pub async fn plain(
     (host, port): (&str, u16),
     database: &str,
@@ -173,7 +173,7 @@ pub async fn plain(
         database,
         application_name: "garden-agent",
         credentials,
-        kind: SessionKind::Plain,
+        kind: SessionKind::Proxied,
         kept_password: None,
     };
     connect(&Address::Tcp(host.to_owned(), port), &session).await

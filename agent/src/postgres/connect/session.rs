@@ -38,6 +38,8 @@ pub(super) enum SessionKind {
     Plain,
     /// A walsender.
     Replication,
+    /// With a pooler or through a proxy. It sends no `options`, which PgBouncer refuses.
+    Proxied,
 }
 
 /// Who connects, for what.
@@ -112,7 +114,15 @@ async fn open(
             )
         }
         Address::Tcp(host, port) => {
-            let socket = reach(host, *port).await.map_err(|err| unreachable(&err))?;
+            let socket = reach(host, *port)
+                .await
+                .map_err(|err| match unreachable(&err) {
+                    // The name of a stopped container does not resolve. For PostgreSQL that proves nothing about the server.
+                    ConnectError::Other(why) if session.kind == SessionKind::Proxied => {
+                        ConnectError::NoAddress(format!("{host}: {why}"))
+                    }
+                    other => other,
+                })?;
             tune(&socket);
             let stream = Startup::new(socket, replication);
             if mode == TlsMode::Disable {
@@ -293,7 +303,7 @@ impl Session<'_> {
             SessionKind::Plain => {
                 config.options(format!("-c statement_timeout={STATEMENT_TIMEOUT_MS}"))
             }
-            SessionKind::Replication => &mut config,
+            SessionKind::Replication | SessionKind::Proxied => &mut config,
         };
         config.ssl_mode(match mode {
             TlsMode::Disable => SslMode::Disable,
@@ -365,5 +375,28 @@ impl Session<'_> {
                 "reading certificates takes too long",
             ))),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_name_that_does_not_resolve_is_unreachable_only_for_a_pooler() {
+        // The lookup of this name fails without a request to a name server.
+        let address = Address::Tcp("no\0host".into(), 6432);
+        let credentials = Credentials::default();
+        let session = |kind| Session {
+            database: "pgbouncer",
+            application_name: "test",
+            credentials: &credentials,
+            kind,
+            kept_password: None,
+        };
+        let pooler = open(&address, &session(SessionKind::Proxied), TlsMode::Disable).await;
+        assert!(matches!(pooler, Err(ConnectError::NoAddress(_))));
+        let server = open(&address, &session(SessionKind::Plain), TlsMode::Disable).await;
+        assert!(matches!(server, Err(ConnectError::Other(_))));
     }
 }
