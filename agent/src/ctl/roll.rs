@@ -6,6 +6,7 @@
 //!
 //! Nothing is stored. The plan follows from what the members report, so the same command continues an interrupted roll.
 
+mod command;
 mod plan;
 mod steps;
 pub mod survey;
@@ -30,10 +31,12 @@ pub async fn roll(session: &Session, args: Roll) -> CtlResult<()> {
     let name = args.cluster_name.as_deref();
     let cluster = session.cluster_or(name, args.group).await?;
     refuse_now(&cluster)?;
+    let only = args.members.as_slice();
+    refuse_unknown(&cluster, only)?;
     let limit = Duration::from_secs(args.timeout);
     let health = Health::of(&cluster, limit.min(START_LIMIT));
     let cluster = health.reached(session, &cluster).await?;
-    let (cluster, plan) = planned(session, &cluster, args.all).await?;
+    let (cluster, plan) = planned(session, &cluster, args.all || !only.is_empty(), only).await?;
     if plan.steps.is_empty() {
         say!("Nothing to do: no member needs a restart. --all restarts them anyway.");
         return Ok(());
@@ -56,7 +59,7 @@ pub async fn roll(session: &Session, args: Roll) -> CtlResult<()> {
         say!("[{}/{}] {step}", index + 1, plan.steps.len());
         run.carry_out(step).await?;
     }
-    let (cluster, left) = planned(session, &run.cluster, false).await?;
+    let (cluster, left) = planned(session, &run.cluster, false, only).await?;
     if !left.steps.is_empty() {
         return says(
             format!("some members still need a restart:\n{left}"),
@@ -66,20 +69,40 @@ pub async fn roll(session: &Session, args: Roll) -> CtlResult<()> {
     }
     let leader = cluster.leader().map_or("no member", |name| name.as_str());
     let seconds = began.elapsed().as_secs();
-    say!("Done in {seconds} s. {leader} is the leader, and no member needs a restart.");
+    let nobody = match only {
+        [] => "no member",
+        _ => "none of the named members",
+    };
+    say!("Done in {seconds} s. {leader} is the leader, and {nobody} needs a restart.");
     Ok(())
 }
 
 /// The plan, and the state of the cluster that it is based on. Fails if a member of the plan would not start.
-async fn planned(session: &Session, cluster: &Cluster, all: bool) -> CtlResult<(Cluster, Plan)> {
+async fn planned(
+    session: &Session,
+    cluster: &Cluster,
+    all: bool,
+    only: &[String],
+) -> CtlResult<(Cluster, Plan)> {
     let reports = survey::when_applied(session, cluster).await?;
     let health = Health::of(cluster, START_LIMIT);
     let cluster = health.reached(session, cluster).await?;
-    let plan = Plan::new(&cluster, &reports, all);
+    let plan = Plan::new(&cluster, &reports, all, only);
     let affected = |name: &MemberName| plan.steps.iter().any(|step| step.member == *name);
     let reports = reports.iter().filter(|(name, _)| affected(name));
     survey::refuse_obstacles(reports)?;
     Ok((cluster, plan))
+}
+
+fn refuse_unknown(cluster: &Cluster, names: &[String]) -> CtlResult<()> {
+    let Some(name) = names.iter().find(|name| cluster.member(name).is_none()) else {
+        return Ok(());
+    };
+    let known: Vec<&str> = cluster.members().map(|(name, _)| name.as_str()).collect();
+    says(
+        format!("{name} is not a member of cluster {}", cluster.scope),
+        format!("its members are {}", known.join(", ")),
+    )
 }
 
 /// Refuses a roll while the operator has other plans for the cluster.

@@ -16,6 +16,12 @@ pub struct Roll {
     /// Also restart the members that have nothing pending
     #[arg(long)]
     pub all: bool,
+    /// Restart exactly this member, even if it has nothing pending. Can be repeated
+    #[arg(long = "member", value_name = "NAME", conflicts_with = "all")]
+    pub members: Vec<String>,
+    /// Restart each member with this shell command, which gets the name of the member in $1
+    #[arg(long, value_name = "CMD")]
+    pub restart_command: Option<String>,
     /// Do not wait for clients: neither drain the standbys nor hold the clients of a pooler
     #[arg(long)]
     pub now: bool,

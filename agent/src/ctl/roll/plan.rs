@@ -88,21 +88,25 @@ impl Facts {
 }
 
 impl Plan {
-    /// With `all`, members are restarted even if nothing is pending.
-    pub fn new(cluster: &Cluster, reports: &Reports, all: bool) -> Self {
+    /// With `all`, members are restarted even if nothing is pending. If `only` names members, the others are left alone.
+    pub fn new(cluster: &Cluster, reports: &Reports, all: bool, only: &[String]) -> Self {
         let facts = |(name, record): (&MemberName, &MemberRecord)| {
             let mut changes = pending(record);
             let version = reports.get(name).and_then(|r| r.version_change.as_ref());
             changes.extend(version.map(|change| format!("PostgreSQL {change}")));
             if all && changes.is_empty() {
-                changes.push("--all".into());
+                changes.push(if only.is_empty() { "--all" } else { "--member" }.into());
+            }
+            let mut lowered = order::lowered(record);
+            if !only.is_empty() && !only.iter().any(|wanted| wanted == name.as_str()) {
+                (changes, lowered) = (Vec::new(), 0);
             }
             let tags = Tags(record.tags.clone());
             let synchronous = !cluster.config.is_synchronous() || can_be_synchronous(record);
             Facts {
                 name: name.clone(),
                 changes,
-                lowered: order::lowered(record),
+                lowered,
                 candidate: !tags.nofailover() && !tags.nostream() && synchronous,
             }
         };

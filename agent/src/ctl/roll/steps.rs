@@ -40,16 +40,9 @@ pub struct Run<'r> {
 impl Run<'_> {
     /// Returns when the member is restarted and the cluster is healthy again.
     pub async fn carry_out(&mut self, step: &Step) -> CtlResult<()> {
-        let now = self.health.reached(self.session, &self.cluster).await?;
-        super::refuse_now(&now)?;
-        let same_leader = now.leader() == self.cluster.leader();
-        let member = now.member(step.member.as_str());
-        let Some((name, record)) = member.filter(|_| same_leader) else {
-            return says(
-                "the leader has changed during the roll",
-                "`gardenctl timeline` shows why. Run the command again to get a new plan",
-            );
-        };
+        let name = &step.member;
+        let (now, record) = self.checked(&self.cluster, name).await?;
+        let record = &record;
         let began = Instant::now();
         self.cluster = match step.way {
             Way::Standby => self.standby(&now, name, record).await?,
@@ -64,9 +57,31 @@ impl Run<'_> {
                 }
             }
         }
+        if step.way == Way::Switchover && self.args.restart_command.is_some() {
+            let (now, record) = self.checked(&self.cluster, name).await?;
+            self.cluster = self.standby(&now, name, &record).await?;
+        }
         let seconds = began.elapsed().as_secs_f64();
         say!("      {name} is back, and the cluster is healthy ({seconds:.1} s)");
         Ok(())
+    }
+
+    /// The cluster and the member's record, once the cluster is healthy. Fails if the leader is not that of `before`.
+    async fn checked(
+        &self,
+        before: &Cluster,
+        name: &MemberName,
+    ) -> CtlResult<(Cluster, MemberRecord)> {
+        let now = self.health.reached(self.session, before).await?;
+        super::refuse_now(&now)?;
+        let record = now.member(name.as_str()).map(|(_, record)| record.clone());
+        match record.filter(|_| now.leader() == before.leader()) {
+            Some(record) => Ok((now, record)),
+            None => says(
+                "the leader has changed during the roll",
+                "`gardenctl timeline` shows why. Run the command again to get a new plan",
+            ),
+        }
     }
 
     async fn standby(
@@ -84,7 +99,9 @@ impl Run<'_> {
             self.wait_for_readers(record).await;
         }
         let work = async {
-            let now = self.restart(cluster, name, record).await?;
+            // During the drain this standby may have been promoted, or another one may have failed.
+            let (now, record) = self.checked(cluster, name).await?;
+            let now = self.restart(&now, name, &record).await?;
             self.caught_up(&now, name, |record| record.xlog_location)
                 .await
         };
@@ -154,7 +171,13 @@ impl Run<'_> {
         name: &MemberName,
         record: &MemberRecord,
     ) -> CtlResult<Cluster> {
-        let mut body = json!({ "timeout": self.args.timeout });
+        if let Some(command) = &self.args.restart_command {
+            say!("      running the restart command for {name}");
+            super::command::run(command, name).await?;
+            return self.restarted(cluster, name).await;
+        }
+        // With the role, the agent refuses the request if it has been promoted since the last check.
+        let mut body = json!({ "timeout": self.args.timeout, "role": "replica" });
         if cluster.leader() == Some(name) {
             // A leader that exceeds a timeout loses its role, so the cluster's own setting decides.
             body = json!({});
@@ -183,7 +206,10 @@ impl Run<'_> {
             |cluster: &Cluster| wait::status(cluster, name, "postmaster_start_time").cloned();
         let old = started(before);
         let same = |now: &Cluster| {
-            (old.is_some() && started(now) == old).then(|| format!("{name} has not restarted"))
+            // The record of an agent that is being replaced can stay in etcd, and look healthy.
+            let absent = !now.words.get(name).is_some_and(Result::is_ok);
+            (old.is_some() && (absent || started(now) == old))
+                .then(|| format!("{name} has not restarted"))
         };
         self.health.reached_and(self.session, before, same).await
     }

@@ -4,8 +4,10 @@ use anyhow::{Context, Result, ensure};
 use chaos_tests::steps::{BOOTSTRAP_LIMIT, SETTLE_LIMIT};
 use chaos_tests::workload::Writer;
 use chaos_tests::{Builder, Cluster, Member, checker, story, wait};
+use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use std::process::{Child, Command, Stdio};
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 
 const ROLL: [&str; 4] = ["roll", "--force", "--drain", "0"];
 
@@ -55,6 +57,90 @@ impl Drop for Background {
     fn drop(&mut self) {
         let _ = self.0.kill().and_then(|()| self.0.wait());
     }
+}
+
+/// A roll whose standard streams the test uses.
+fn piped(cluster: &Cluster, args: &[&str]) -> Result<tokio::process::Child> {
+    let mut command = tokio::process::Command::new(&cluster.binaries().ctl);
+    command.arg("-c").arg(&cluster.member(0)?.config);
+    command.args(["roll", "--force"]).args(args);
+    command.env("HOME", cluster.dir()).kill_on_drop(true);
+    command.stdin(Stdio::piped()).stdout(Stdio::piped());
+    command.spawn().context("start gardenctl")
+}
+
+#[test]
+fn a_standby_that_is_promoted_during_its_drain_is_not_restarted() {
+    story("roll_promoted", async {
+        let builder = Builder::from_environment()?.quick().etcds(1).members(2);
+        let cluster = builder.start().await?;
+        let settled = cluster.settle(BOOTSTRAP_LIMIT).await?;
+        let standby = cluster.member(*settled.replicas.first().context("a standby")?)?;
+        let before = standby.postmaster();
+        let roll = piped(&cluster, &["--member", &standby.name, "--drain", "15"])?;
+        standby.check_until("/replica", 503).await?;
+        let switchover = ["switchover", "--force", "--candidate", &standby.name];
+        cluster.ctl_ok(&switchover).await?;
+        let output = roll.wait_with_output().await?;
+        ensure!(output.status.code() == Some(1), "{output:?}");
+        ensure!(standby.postmaster() == before, "the primary was restarted");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_restart_command_replaces_the_named_members_as_standbys() {
+    story("roll_command", async {
+        let builder = Builder::from_environment()?.quick().etcds(1);
+        let cluster = builder.start().await?;
+        let settled = cluster.settle(BOOTSTRAP_LIMIT).await?;
+        let leader = cluster.member(settled.leader)?;
+        let standby = cluster.member(settled.replicas[0])?;
+        let other = cluster.member(settled.replicas[1])?;
+        let before = postmasters(&cluster);
+        fails(
+            &cluster,
+            &["roll", "--member", "nobody"],
+            "nobody is not a member",
+        )
+        .await?;
+        let failing = ["--member", &standby.name, "--restart-command", "exit 7"];
+        fails(
+            &cluster,
+            &[&ROLL[..], &failing[..]].concat(),
+            "exit status: 7",
+        )
+        .await?;
+        ensure!(postmasters(&cluster) == before, "a member was restarted");
+
+        set(&cluster, json!({"max_files_per_process": 900})).await?;
+        let command = r#"echo "replace $1" && read -r status && exit "$status""#;
+        let members = ["--member", &leader.name, "--member", &standby.name];
+        let options = ["--drain", "0", "--restart-command", command];
+        let mut roll = piped(&cluster, &[members, options].concat())?;
+        let mut input = roll.stdin.take().context("stdin")?;
+        let mut lines = BufReader::new(roll.stdout.take().context("stdout")?).lines();
+        let mut expected = [standby, leader].into_iter();
+        while let Some(line) = lines.next_line().await? {
+            println!("{line}");
+            let Some(name) = line.strip_prefix("replace ") else {
+                continue;
+            };
+            let member = expected.next().context("one command too many")?;
+            ensure!(member.name == name, "{line}");
+            ensure!(member.check("/primary").await == Some(503), "{name} leads");
+            member.signal_agent(Signal::SIGTERM)?;
+            ensure!(member.wait_agent(SETTLE_LIMIT), "{name} does not stop");
+            // The command ends while the agent is still absent.
+            input.write_all(b"0\n").await?;
+            tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+            member.start()?;
+        }
+        ensure!(roll.wait().await?.success() && expected.next().is_none());
+        ensure!(leader.sql("SHOW max_files_per_process").await? == "900");
+        ensure!(other.postmaster() == before[settled.replicas[1]]);
+        Ok(())
+    });
 }
 
 #[test]
