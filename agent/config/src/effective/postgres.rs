@@ -62,6 +62,7 @@ pub(super) fn build(
     let (parameters, recovery) = parameters(local, section, dynamic, scope, &listen);
     let authentication = Authentication::read(section)?;
     let methods = methods::replica_methods(section);
+    let rules = |key: &str| section.readable_lines(key).filter(|all| !all.is_empty());
     Ok(PostgresConfig {
         connect_address: connect_address(section, &listen_hosts, listen.port)?,
         proxy_address: address(section, "proxy_address", PORT)?,
@@ -78,13 +79,9 @@ pub(super) fn build(
         config_base_name: text_or(section, "config_base_name", "postgresql")?,
         parameters_by_role: parameters::by_role(section),
         parameters,
-        pg_hba: section
-            .readable_lines("pg_hba")
-            .filter(|lines| !lines.is_empty()),
+        pg_hba: rules("pg_hba"),
         pg_hba_by_role: lines_by_role(section, "pg_hba"),
-        pg_ident: section
-            .readable_lines("pg_ident")
-            .filter(|lines| !lines.is_empty()),
+        pg_ident: rules("pg_ident"),
         pg_ident_by_role: lines_by_role(section, "pg_ident"),
         recovery_conf: parameters::recovery_conf(section, recovery),
         // PostgreSQL resolves it, against the directory of the including file.
