@@ -87,6 +87,17 @@ fn no_pooler_stays_paused_whenever_the_pausing_member_fails() {
             }
         }
     }
+    // The time between PAUSE and stop can be shorter than those intervals, so one course is cut at every millisecond.
+    for at in 0..160 {
+        let fault = Fault {
+            node: nursery.primary(&quorum()),
+            primary: false,
+            ..on_primary(PowerLoss, at * MS, 14 * SEC)
+        };
+        let outcome = after(&[request(Restart), fault], 1, &mut nursery);
+        let stopped = outcome.reached("stopped-with-clients-held");
+        left_to_others += u32::from(outcome.reached("pooler-paused") && !stopped);
+    }
     assert!(left_to_others > 0, "no fault came between PAUSE and stop");
 }
 
