@@ -25,7 +25,7 @@ pub mod validate;
 pub mod value;
 pub mod yaml;
 
-pub use effective::{CONTROLLED, Overrides, RECOVERY, Rule, percent_decode};
+pub use effective::{CONTROLLED, Overrides, RECOVERY, Rule, invalid_controlled, percent_decode};
 pub use error::ConfigError;
 pub use local::{LocalConfig, clamp};
 pub use proto::config::GardenConfig;

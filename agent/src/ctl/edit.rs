@@ -121,6 +121,7 @@ pub fn slips(document: &Map<String, Value>) -> Vec<String> {
     let all = problems.chain(unknown).chain(adjusted);
     all.chain(dynamic::ineffective(document))
         .chain(characters::in_document(document))
+        .chain(garden_config::invalid_controlled(document).into_values())
         .collect()
 }
 

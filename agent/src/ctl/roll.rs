@@ -7,6 +7,7 @@
 //! Nothing is stored. The plan follows from what the members report, so the same command continues an interrupted roll.
 
 mod command;
+mod invalid;
 mod plan;
 mod steps;
 pub mod survey;
@@ -37,6 +38,7 @@ pub async fn roll(session: &Session, args: Roll) -> CtlResult<()> {
     let health = Health::of(&cluster, limit.min(START_LIMIT));
     let cluster = health.reached(session, &cluster).await?;
     let (cluster, plan) = planned(session, &cluster, args.all || !only.is_empty(), only).await?;
+    invalid::check(&cluster)?;
     if plan.steps.is_empty() {
         say!("Nothing to do: no member needs a restart. --all restarts them anyway.");
         return Ok(());

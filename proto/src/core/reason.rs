@@ -162,8 +162,8 @@ reasons! {
     LeftAlone { why: String } = "left-alone", "the data directory is neither started nor removed: {why}";
 
     // PostgreSQL is down.
-    /// The leader's PostgreSQL crashed, and is started again as the primary.
-    RecoverPrimary = "recover-primary", "PostgreSQL crashed while we lead: starting it again in place";
+    /// The leader's PostgreSQL has crashed or was upgraded, and is started as the primary.
+    RecoverPrimary = "recover-primary", "PostgreSQL of the leader is not running: starting it as the primary";
     /// The leader's PostgreSQL crashed. If no standby could take over, it is started again here.
     CrashAsk = "crash-ask", "PostgreSQL crashed while we lead: asking whether a standby can take over";
     /// The leader's PostgreSQL crashed, and a standby that has every commit takes over faster than a recovery would end.

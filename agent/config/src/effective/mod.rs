@@ -18,7 +18,7 @@ mod sections;
 
 pub use etcd::percent_decode;
 pub use overrides::Overrides;
-pub use parameters::{CONTROLLED, RECOVERY, Rule};
+pub use parameters::{CONTROLLED, RECOVERY, Rule, invalid_controlled};
 pub(crate) use postgres::LOCAL_ONLY;
 
 use super::error::ConfigError;

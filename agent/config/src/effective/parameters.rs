@@ -149,6 +149,33 @@ fn controlled(
     settings
 }
 
+/// The controlled parameters of a dynamic document whose values are not valid, each with a sentence for the operator.
+pub fn invalid_controlled(document: &Map<String, Value>) -> BTreeMap<&'static str, String> {
+    let mut given = BTreeMap::new();
+    let postgresql = document.get("postgresql");
+    if let Some(parameters) = postgresql.and_then(|section| section.get("parameters")?.as_object())
+    {
+        merge::parameters(&mut given, parameters);
+    }
+    let invalid = |&(name, _, rule): &(&'static str, &str, Rule)| {
+        let value = given.get(name).filter(|value| !value.is_null())?;
+        let expected = match rule {
+            Rule::Fixed => return None,
+            Rule::WalLevel => "replica or logical".to_owned(),
+            Rule::On => "on".to_owned(),
+            Rule::Boolean => "on or off".to_owned(),
+            Rule::AtLeast(least) => format!("a whole number of at least {least}"),
+            Rule::Megabytes(least) => format!("a size of at least {least}MB"),
+        };
+        let text = python_text(value);
+        let sentence = format!(
+            "postgresql.parameters.{name} is {text}, but must be {expected}; the default applies instead"
+        );
+        check(rule, value).is_none().then_some((name, sentence))
+    };
+    CONTROLLED.iter().filter_map(invalid).collect()
+}
+
 fn check(rule: Rule, value: &Value) -> Option<Value> {
     match rule {
         Rule::Fixed => None,

@@ -218,6 +218,29 @@ fn a_roll_lowers_one_parameter_and_raises_another_in_strict_mode() {
 }
 
 #[test]
+fn a_typing_error_is_not_rolled_out_as_the_default() {
+    story("roll_invalid", async {
+        let builder = Builder::from_environment()?.quick().etcds(1).members(1);
+        let cluster = builder.start().await?;
+        cluster.settle(BOOTSTRAP_LIMIT).await?;
+        let before = postmasters(&cluster);
+        let edit = ["edit-config", "-p", "max_connections=6O", "--force"];
+        let (_, text) = cluster.ctl(&edit).await?;
+        ensure!(text.contains("must be a whole number"), "{text}");
+        fails(&cluster, &ROLL, "max_connections is not valid").await?;
+        let misspelt = json!({"max_connections": 50, "max_conections": 60});
+        set(&cluster, misspelt).await?;
+        let (status, text) = cluster.ctl(&ROLL).await?;
+        ensure!(
+            status.success() && text.contains("max_conections"),
+            "{text}"
+        );
+        ensure!(postmasters(&cluster) == before, "a member was stopped");
+        Ok(())
+    });
+}
+
+#[test]
 fn settings_that_cannot_start_never_reach_the_primary() {
     story("roll_refused", async {
         let cluster = Builder::from_environment()?
