@@ -39,7 +39,7 @@ pub fn replicate_synchronously(cx: &mut Context, sample: &SqlSample) {
         SyncMode::On => sync::step_on(&input, &mut cx.memory.sync),
         SyncMode::Quorum => quorum::step_quorum(&input, &mut cx.memory.sync),
     };
-    log_blocked(cx, &step);
+    log_blocked(cx, &step, sample);
     let known = cx.sync_key_is_known();
     let step = sync::unless_in_doubt(step, &view.sync, &cx.settings.me, known);
     carry_out(cx, step, sample);
@@ -76,11 +76,17 @@ fn log_changes(cx: &mut Context, sample: &SqlSample) {
 }
 
 /// Strict mode: warns once each time that commits are left without a standby. Monitoring searches for this text.
-fn log_blocked(cx: &mut Context, step: &SyncStep) {
+fn log_blocked(cx: &mut Context, step: &SyncStep, sample: &SqlSample) {
+    let mut states = sample
+        .wal_senders
+        .iter()
+        .map(|sender| sender.sync_state.as_str());
+    let confirms = states.any(|state| matches!(state, "sync" | "quorum"));
     let at_once = match step {
         SyncStep::SetNames(names) if names.contains(STRICT_PLACEHOLDER) => true,
         SyncStep::Wait(SyncWait::NoStandby) => false,
-        SyncStep::Settled => {
+        // A standby may return and leave again before `/sync` has settled.
+        _ if confirms || matches!(step, SyncStep::Settled) => {
             cx.memory.sync.blocked = None;
             return;
         }
