@@ -270,7 +270,8 @@ fn a_hanging_slot_synchronization_worker_is_ended_when_the_source_changes() {
             return Ok(());
         }
         cluster.patch(settings("sync_replication_slots")?).await?;
-        let workers = "FROM pg_stat_activity WHERE application_name LIKE '%slotsync worker'";
+        // A worker logs in with `primary_conninfo`, and so under its member's name.
+        let workers = "FROM pg_stat_activity WHERE backend_type = 'client backend' AND application_name LIKE 'node_'";
         leader
             .sql_until(&format!("SELECT count(*) {workers}"), "2")
             .await?;

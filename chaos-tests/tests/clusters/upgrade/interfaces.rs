@@ -77,6 +77,8 @@ fn promised() -> Result<Facts> {
         let text = std::fs::read_to_string(file?.path())?;
         promised.extend(text.lines().map(str::to_owned));
     }
+    // `/failsafe` responds with 502 while there is no list of members. 0.1.0 kept none by default.
+    promised.retain(|fact| !fact.ends_with("/failsafe: 502"));
     ensure!(!promised.is_empty(), "no release was recorded");
     Ok(promised)
 }
