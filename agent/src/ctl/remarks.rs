@@ -17,7 +17,13 @@ const PAUSED: [&str; 2] = ["paused-leading", "paused-following"];
 /// About all members. There is none about a healthy cluster.
 pub fn all(cluster: &Cluster) -> Vec<String> {
     let mut remarks = Vec::new();
-    if cluster.config.pause {
+    let mut reports = cluster.words.values().flatten();
+    let moving = reports.any(|report| report.get("rule").is_some_and(|rule| rule == "lives-in-v2"));
+    if cluster.config.pause && moving {
+        remarks.push(String::from(
+            "the cluster is paused while it moves out of etcd's v2 store. Do not resume it: `migrate-node` does that after the last node",
+        ));
+    } else if cluster.config.pause {
         remarks.push(format!(
             "the cluster is paused, so there is no automatic failover. `gardenctl resume {}` ends the pause",
             cluster.scope
@@ -40,7 +46,8 @@ pub fn all(cluster: &Cluster) -> Vec<String> {
     let unknown = cluster.members().next().is_none() && cluster.view.initialize.is_none();
     if unknown && cluster.etcd_away.is_none() {
         remarks.push(format!(
-            "etcd knows no cluster {}. Look whether the name is right, and namespace in the configuration",
+            "etcd knows no cluster {}. Check the name, and namespace in the configuration. If Patroni runs with a section `etcd`, \
+             the cluster is in the v2 store, which only patronictl reads",
             cluster.scope
         ));
     }

@@ -131,7 +131,7 @@ reasons! {
     OldStoreUnread = "wait-v2", "waiting for etcd's v2 store: a cluster of this name may live there";
     /// The cluster's keys are in version 2 of etcd's API, where an old Patroni leads it. This member leaves it alone.
     LivesInOldStore { leader: String } = "lives-in-v2",
-        "the cluster lives in etcd's v2 store, where {leader} leads: nothing is done here until deploy/migrate-node has moved it";
+        "the cluster lives in etcd's v2 store, where {leader} leads: nothing is done here until migrate-node has moved it";
     /// Somebody edited `/record`, or a newer version wrote it.
     RecordGarbled = "stop-record", "the lease record in etcd cannot be read: nobody may lead until an operator has looked at it";
 

@@ -28,7 +28,7 @@ pub const ABOUT_RULES: &[(&str, &str)] = &[
     ),
     (
         "lives-in-v2",
-        "Move the cluster with `deploy/migrate-node`, or leave it to Patroni",
+        "Run `migrate-node` on each node that still runs Patroni, or leave the cluster to Patroni",
     ),
     (
         "stop-record",
