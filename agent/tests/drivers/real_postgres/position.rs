@@ -237,3 +237,25 @@ fn the_end_of_the_wal_of_a_stopped_or_rewound_standby_is_read() {
         assert!(ends_at_minimum(&mut a).await);
     });
 }
+
+/// Each request to a remote archive takes longer than the short `wal_retrieve_retry_interval`.
+#[test]
+fn a_standby_with_a_slow_archive_finds_the_end_of_its_wal() {
+    as_postgres(async {
+        let slow = "{postgresql: {recovery_conf: {restore_command: 'sleep 0.3; exit 1'}, \
+                    parameters: {wal_retrieve_retry_interval: null}}}";
+        let a = primary("a", 21610, "").await;
+        let mut b = Node::new("b", 21611, slow);
+        assert_eq!(b.job(clone_of(&a)).await, JobEnd::Done);
+        b.streams_from(&a).await;
+        crash(&mut b).await;
+        start_alone(&mut b).await;
+        b.sample(|pg| sql_of(pg).is_some_and(|sql| !sql.lower_bound))
+            .await;
+        let follow = Job::Follow {
+            follow: a.upstream(),
+        };
+        assert_eq!(b.job(follow).await, JobEnd::Done);
+        b.streams_from(&a).await;
+    });
+}
