@@ -132,7 +132,11 @@ async fn resume(
     for name in console.paused(&pooler.databases).await? {
         let waiting = console.count(&name, "cl_waiting").await?;
         report.clients = report.clients.saturating_add(waiting);
-        console.resume(&name).await?;
+        if let Err(err) = console.resume(&name).await
+            && console.paused(&pooler.databases).await?.contains(&name)
+        {
+            return Err(err);
+        }
     }
     report.done.push(pooler.clone());
     Ok(report)
