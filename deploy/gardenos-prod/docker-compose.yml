@@ -233,7 +233,8 @@ services:
       dockerfile: deploy/Dockerfile
       target: pgbouncer
     depends_on: [haproxy]
-    networks: [services]
+    # The agents reach its console in the network "database".
+    networks: [database, services]
     ports:
       - "${BIND_DATABASE:-127.0.0.1}:${PGBOUNCER_PORT:-6432}:6432"
     volumes:

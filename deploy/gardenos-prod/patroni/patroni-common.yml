@@ -5,6 +5,7 @@
 #   20-node.yml        patroni-N-prod.yml: name and addresses
 #   30-parameters.yml  memory and connections, from scripts/compute-parameters
 #   40-backup.yml      pgBackRest, and the database of pg_cron, from scripts/configure
+#   50-poolers.yml     PgBouncer, if its profile is selected, from scripts/configure
 #   90-secrets.yml     passwords, from scripts/configure
 #
 # After a change: scripts/configure, then scripts/reload. `bootstrap` counts

@@ -198,3 +198,10 @@ wait_whole() {
         sleep 1
     done
 }
+
+# poolers: the value of garden.poolers for the stack's PgBouncer, as JSON.
+poolers() {
+    local name
+    name=$(setting POSTGRES_DB)
+    printf '[{"console": "pgbouncer:6432", "databases": ["%s"], "probe": "haproxy:5000"}]' "${name:-postgres}"
+}

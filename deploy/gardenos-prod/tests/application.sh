@@ -108,11 +108,14 @@ people_use() {
     shift 2
     visitor official env "SSL_CERT_FILE=$stack/certs/clients/ca.crt" "$cache/bin/python" "$stack/tests/official.py"
     visitor browser /usr/bin/python3 "$stack/tests/browser.py" --authority "$stack/certs/clients/ca.crt"
+    # A plain client of port 5000 under the same load shows how much of a pause the services add.
+    start_writer
     sleep 5
     say "$what, as people see it"
     "$@"
     wait_for 120 "the cluster is whole again" whole
     sleep 5
+    finish writer
     for name in official browser; do
         finish "$name"
         for doing in "sign in" read write upload; do at_most "$doing ($name) stood still" "$(gap "$name" "$doing")" "$limit"; done

@@ -71,7 +71,7 @@ def writer(args):
                 if connection is None:
                     connection = psycopg.connect(args.dsn, autocommit=True)
                 n += 1
-                connection.execute("INSERT INTO ledger(n) VALUES (%s)", (n,))
+                connection.execute("INSERT INTO ledger(n) VALUES (%s)", (n,), prepare=False)
                 ledger.write(f"{n}\n")
                 gaps.worked()
                 time.sleep(args.pause)
