@@ -61,7 +61,7 @@ postgresql:
     replication: {username: replicator, password: secret-two}
     superuser: {username: postgres, password: secret-one}
   bin_name: {pg_ctl: pg_ctl}
-  parameters: {unix_socket_directories: '.'}
+  parameters: {unix_socket_directories: /var/run/postgresql}
   pg_hba: [local all all trust]
   pg_ident: [map a b]
   pg_ctl_timeout: 60
