@@ -5,13 +5,30 @@
 //! `pg_last_wal_receive_lsn()` is null: no WAL receiver is started before the end of the local WAL (seen on 14 to
 //! 18, `agent/tests/drivers/real_postgres/position.rs`). What is on the disk may have been acknowledged, so a position counts
 //! only when that end is reached (S3).
+//!
+//! Without a WAL receiver there are two proofs. The startup process pauses at the end of the WAL, but only for what
+//! `restore_command` has left of `wal_retrieve_retry_interval`, which may be nothing. So when replay stalls, `pg_wal`
+//! is read, too.
 
+use super::context::PgContext;
+use super::unreplayed;
 use proto::wal::Lsn;
 use serde::Deserialize;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+/// `pg_wal` is read when replay has not moved for this long. The pause doubles with each reading at the same position.
+const STALL: Duration = Duration::from_secs(2);
+
+/// The longest pause between two readings.
+const PAUSE_MAX: Duration = Duration::from_secs(60);
 
 /// The startup process as JSON. `waits`: it has found no more WAL, neither here nor in an archive, and pauses before
 /// it looks again.
 pub(super) const STARTUP: &str = "(SELECT pg_catalog.row_to_json(s)::text FROM (SELECT pid, \
+    (EXTRACT(epoch FROM backend_start) * 1000000)::int8 AS started, \
     COALESCE(wait_event IN ('RecoveryRetrieveRetryInterval', 'RecoveryWalStream'), false) AS waits \
     FROM pg_catalog.pg_stat_activity WHERE backend_type = 'startup' LIMIT 1) s)";
 
@@ -19,25 +36,49 @@ pub(super) const STARTUP: &str = "(SELECT pg_catalog.row_to_json(s)::text FROM (
 #[derive(Clone, Copy, Debug, Deserialize)]
 pub(super) struct Startup {
     pid: i32,
+    started: Option<i64>,
     waits: bool,
+}
+
+/// A startup process: its number, which repeats in a PID namespace, and its start in microseconds since 1970.
+type Life = (i32, Option<i64>);
+
+impl Startup {
+    fn life(self) -> Life {
+        (self.pid, self.started)
+    }
 }
 
 /// What earlier looks have shown. The process stands for this life of the server: a crash of any backend begins
 /// another one under the same postmaster.
 #[derive(Debug, Default)]
 pub(super) struct Backlog {
-    waited: Option<(i32, Lsn)>,
-    ended: Option<i32>,
+    waited: Option<(Life, Lsn)>,
+    ended: Option<Life>,
 }
 
 impl Backlog {
-    /// Whether `replayed` is only a lower bound of what the standby holds.
+    /// Whether `replayed` is only a lower bound of what the standby holds. It never waits.
     pub(super) fn remains(
         &mut self,
+        ctx: &PgContext,
         received: Lsn,
         replayed: Lsn,
         startup: Option<Startup>,
     ) -> bool {
+        if !self.may_remain(received, replayed, startup) {
+            return false;
+        }
+        let life = startup.map(Startup::life);
+        let proven = life.is_some_and(|life| ctx.disk_proof.holds(ctx, (life, replayed)));
+        if proven {
+            self.ended = life;
+        }
+        !proven
+    }
+
+    /// The same by what the server reports alone.
+    fn may_remain(&mut self, received: Lsn, replayed: Lsn, startup: Option<Startup>) -> bool {
         if received != Lsn::NONE {
             *self = Self::default();
             return false;
@@ -45,10 +86,10 @@ impl Backlog {
         let Some(startup) = startup else {
             return true;
         };
-        if self.ended == Some(startup.pid) {
+        if self.ended == Some(startup.life()) {
             return false;
         }
-        let now = (startup.pid, replayed);
+        let now = (startup.life(), replayed);
         if !startup.waits {
             // It looks for the next file. Most looks hit that where `restore_command` takes long.
             self.waited = self.waited.filter(|waited| *waited == now);
@@ -56,11 +97,72 @@ impl Backlog {
         }
         // A single look may have hit the moment between two files.
         if self.waited == Some(now) {
-            self.ended = Some(startup.pid);
+            self.ended = Some(startup.life());
             return false;
         }
         self.waited = Some(now);
         true
+    }
+}
+
+/// The proof from `pg_wal`. The monitor and a promise share it, so that a promise need not wait for another stall.
+#[derive(Clone, Debug, Default)]
+pub(super) struct DiskProof(Arc<Mutex<Option<Stall>>>);
+
+/// Replay at one position.
+#[derive(Debug)]
+struct Stall {
+    place: (Life, Lsn),
+    since: Instant,
+    pause: Duration,
+    reading: Option<oneshot::Receiver<Result<bool, String>>>,
+    at_end: bool,
+    logged: bool,
+}
+
+impl DiskProof {
+    /// Whether `pg_wal` was found to end here while replay was here. It starts a reading in the background if one is due.
+    fn holds(&self, ctx: &PgContext, place: (Life, Lsn)) -> bool {
+        let Ok(mut stall) = self.0.lock() else {
+            return false;
+        };
+        stall.take_if(|stall| stall.place != place);
+        let stall = stall.get_or_insert_with(|| Stall {
+            place,
+            since: Instant::now(),
+            pause: STALL,
+            reading: None,
+            at_end: false,
+            logged: false,
+        });
+        stall.collect();
+        if !stall.at_end && stall.reading.is_none() && stall.since.elapsed() >= stall.pause {
+            let (sender, receiver) = oneshot::channel();
+            let ctx = ctx.clone();
+            tokio::spawn(async move { sender.send(unreplayed::exists(&ctx, place.1).await) });
+            stall.reading = Some(receiver);
+        }
+        stall.at_end
+    }
+}
+
+impl Stall {
+    /// Takes the result of a reading that has ended.
+    fn collect(&mut self) {
+        let found = match self.reading.as_mut().map(oneshot::Receiver::try_recv) {
+            None | Some(Err(oneshot::error::TryRecvError::Empty)) => return,
+            Some(Ok(found)) => found,
+            Some(Err(err)) => Err(err.to_string()),
+        };
+        self.reading = None;
+        self.since = Instant::now();
+        self.pause = (self.pause * 2).min(PAUSE_MAX);
+        self.at_end = found == Ok(false);
+        if let (Err(why), false) = (found, self.logged) {
+            self.logged = true;
+            let replayed = self.place.1;
+            tracing::warn!("cannot determine whether the local WAL ends at {replayed}: {why}");
+        }
     }
 }
 
@@ -69,25 +171,42 @@ mod tests {
     use super::*;
 
     fn startup(pid: i32, waits: bool) -> Option<Startup> {
-        Some(Startup { pid, waits })
+        let started = Some(1);
+        Some(Startup {
+            pid,
+            started,
+            waits,
+        })
+    }
+
+    #[test]
+    fn a_later_startup_process_with_the_same_number_has_proven_nothing() {
+        let mut backlog = Backlog::default();
+        assert!(backlog.may_remain(Lsn::NONE, Lsn(7), startup(1, true)));
+        assert!(!backlog.may_remain(Lsn::NONE, Lsn(7), startup(1, true)));
+        let later = startup(1, false).map(|s| Startup {
+            started: Some(2),
+            ..s
+        });
+        assert!(backlog.may_remain(Lsn::NONE, Lsn(5), later));
     }
 
     #[test]
     fn the_end_is_reached_when_the_startup_process_waits_twice_at_one_place() {
         let mut backlog = Backlog::default();
-        assert!(backlog.remains(Lsn::NONE, Lsn(5), startup(1, false)));
-        assert!(backlog.remains(Lsn::NONE, Lsn(6), startup(1, true)));
+        assert!(backlog.may_remain(Lsn::NONE, Lsn(5), startup(1, false)));
+        assert!(backlog.may_remain(Lsn::NONE, Lsn(6), startup(1, true)));
         assert!(
-            backlog.remains(Lsn::NONE, Lsn(7), startup(1, true)),
+            backlog.may_remain(Lsn::NONE, Lsn(7), startup(1, true)),
             "it moved"
         );
-        assert!(!backlog.remains(Lsn::NONE, Lsn(7), startup(1, true)));
+        assert!(!backlog.may_remain(Lsn::NONE, Lsn(7), startup(1, true)));
         assert!(
-            !backlog.remains(Lsn::NONE, Lsn(9), startup(1, false)),
+            !backlog.may_remain(Lsn::NONE, Lsn(9), startup(1, false)),
             "WAL of an archive"
         );
         assert!(
-            backlog.remains(Lsn::NONE, Lsn(5), startup(2, false)),
+            backlog.may_remain(Lsn::NONE, Lsn(5), startup(2, false)),
             "another life"
         );
     }
@@ -95,14 +214,14 @@ mod tests {
     #[test]
     fn a_slow_archive_hides_the_end_only_for_a_while() {
         let mut backlog = Backlog::default();
-        assert!(backlog.remains(Lsn::NONE, Lsn(7), startup(1, true)));
-        assert!(backlog.remains(Lsn::NONE, Lsn(7), startup(1, false)));
-        assert!(!backlog.remains(Lsn::NONE, Lsn(7), startup(1, true)));
+        assert!(backlog.may_remain(Lsn::NONE, Lsn(7), startup(1, true)));
+        assert!(backlog.may_remain(Lsn::NONE, Lsn(7), startup(1, false)));
+        assert!(!backlog.may_remain(Lsn::NONE, Lsn(7), startup(1, true)));
         let mut backlog = Backlog::default();
-        assert!(backlog.remains(Lsn::NONE, Lsn(7), startup(1, true)));
-        assert!(backlog.remains(Lsn::NONE, Lsn(8), startup(1, false)));
+        assert!(backlog.may_remain(Lsn::NONE, Lsn(7), startup(1, true)));
+        assert!(backlog.may_remain(Lsn::NONE, Lsn(8), startup(1, false)));
         assert!(
-            backlog.remains(Lsn::NONE, Lsn(8), startup(1, true)),
+            backlog.may_remain(Lsn::NONE, Lsn(8), startup(1, true)),
             "it moved between the two"
         );
     }
@@ -110,7 +229,7 @@ mod tests {
     #[test]
     fn a_server_that_has_received_was_at_the_end() {
         let mut backlog = Backlog::default();
-        assert!(!backlog.remains(Lsn(1), Lsn(5), None));
-        assert!(backlog.remains(Lsn::NONE, Lsn(5), None));
+        assert!(!backlog.may_remain(Lsn(1), Lsn(5), None));
+        assert!(backlog.may_remain(Lsn::NONE, Lsn(5), None));
     }
 }

@@ -1,6 +1,7 @@
 //! What every part of the driver needs: the configuration in force, and where the programs are.
 
 use super::archiver::Archiving;
+use super::backlog::DiskProof;
 use super::controldata::Known;
 use super::kept::Kept;
 use super::patience::Patience;
@@ -93,6 +94,8 @@ pub struct PgContext {
     pub(super) kept: Kept,
     /// The control file as it was read last.
     pub(super) control: Known,
+    /// Whether `pg_wal` ends where the replay of a restarted standby has stalled.
+    pub(super) disk_proof: DiskProof,
     cache: Arc<Mutex<Cache>>,
 }
 
@@ -166,6 +169,7 @@ impl PgContext {
             patience: Patience::default(),
             kept: Kept::default(),
             control: Known::default(),
+            disk_proof: DiskProof::default(),
             cache: Arc::default(),
         }
     }

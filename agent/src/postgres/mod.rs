@@ -71,6 +71,7 @@ mod stop;
 pub(crate) mod target;
 mod tasks;
 mod units;
+mod unreplayed;
 pub mod waits;
 mod wal_end;
 pub(crate) mod would_start;

@@ -324,7 +324,7 @@ impl ProbeState {
         sample.lower_bound = sample.in_recovery
             && self
                 .backlog
-                .remains(sample.receive_lsn, sample.replay_lsn, details.startup);
+                .remains(ctx, sample.receive_lsn, sample.replay_lsn, details.startup);
         self.settle_timeline(ctx, &mut sample).await;
         self.confirm_sync_names(ctx, &mut sample).await?;
         sample.pending_restart = self.pending.settings(session, self.conf.generation).await?;

@@ -189,7 +189,7 @@ async fn cut(shared: &Shared, client: &Client) -> Result<(), String> {
 /// this standby names both together; without one, the timeline is the newest that the control file has
 /// met, which lags behind until the next restartpoint.
 async fn position(shared: &Shared, client: &Client) -> Result<(Timeline, Lsn), String> {
-    let lsn = end_of_wal(client).await?;
+    let lsn = end_of_wal(shared, client).await?;
     let row = client
         .query_one(
             "SELECT GREATEST((SELECT timeline_id FROM pg_catalog.pg_control_checkpoint()), \
@@ -217,7 +217,7 @@ async fn position(shared: &Shared, client: &Client) -> Result<(Timeline, Lsn), S
 
 /// The end of the WAL that this standby holds. After a restart replay may have reached far less, and a promise that
 /// says too little hides acknowledged commits (S3).
-async fn end_of_wal(client: &Client) -> Result<Lsn, String> {
+async fn end_of_wal(shared: &Shared, client: &Client) -> Result<Lsn, String> {
     let query = format!(
         "SELECT pg_catalog.pg_last_wal_receive_lsn()::text, pg_catalog.pg_last_wal_replay_lsn()::text, {STARTUP}"
     );
@@ -238,7 +238,7 @@ async fn end_of_wal(client: &Client) -> Result<Lsn, String> {
         };
         let (received, replayed) = (lsn(text(0)?), lsn(text(1)?));
         let startup = text(2)?.and_then(|text| serde_json::from_str::<Startup>(&text).ok());
-        if !backlog.remains(received, replayed, startup) {
+        if !backlog.remains(&shared.ctx, received, replayed, startup) {
             return received
                 .max(replayed)
                 .some()

@@ -112,10 +112,7 @@ pub fn server_settings(
         }
     }
     settings.retain(|name, _| !is_recovery_setting(name));
-    // A restore_command that takes longer than the interval leaves the startup process no pause. Without a source, only
-    // that pause shows that a standby has replayed all its WAL (`super::backlog`), which it must before it may connect.
-    let recovery = recovery_settings(config, cluster, state, None, version);
-    if state.standby && (state.upstream.streams() || !recovery.contains_key("restore_command")) {
+    if state.standby {
         let (name, value) = RECONNECT;
         settings.entry(name.into()).or_insert_with(|| value.into());
     }

@@ -10,7 +10,7 @@ use std::time::Duration;
 const LIMIT: Duration = Duration::from_millis(700);
 
 /// What `pg_waldump` reports when no record follows the position.
-const NO_RECORD: &str = "could not find a valid record after";
+pub(super) const NO_RECORD: &str = "could not find a valid record after";
 
 /// [`ControlData::wal_ends_at_minimum`]; `None` if it is unknown.
 pub(super) async fn is_at_minimum(ctx: &PgContext, control: &ControlData) -> Option<bool> {
@@ -41,7 +41,7 @@ pub(super) async fn is_at_minimum(ctx: &PgContext, control: &ControlData) -> Opt
 }
 
 /// The names of all WAL segments; `None` if the directory cannot be read.
-fn segments(wal: &Path) -> Option<Vec<String>> {
+pub(super) fn segments(wal: &Path) -> Option<Vec<String>> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir(wal).ok()? {
         let name = entry.ok()?.file_name().to_string_lossy().into_owned();

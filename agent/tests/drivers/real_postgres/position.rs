@@ -238,18 +238,23 @@ fn the_end_of_the_wal_of_a_stopped_or_rewound_standby_is_read() {
     });
 }
 
-/// Each request to a remote archive takes longer than the short `wal_retrieve_retry_interval`.
+/// An archive that has nothing, and needs longer to say so than `wal_retrieve_retry_interval`: PostgreSQL never pauses.
+/// A request hangs while the data directory has a file `hold-NAME`. Without prefetching, replay gets as far as that segment.
+const SLOW_ARCHIVE: &str = "{postgresql: {\
+    recovery_conf: {restore_command: 'while test -e hold-%f; do sleep 0.1; done; sleep 0.3; exit 1'}, \
+    parameters: {wal_retrieve_retry_interval: 1ms, recovery_prefetch: 'off'}}}";
+
 #[test]
 fn a_standby_with_a_slow_archive_finds_the_end_of_its_wal() {
     as_postgres(async {
-        let slow = "{postgresql: {recovery_conf: {restore_command: 'sleep 0.3; exit 1'}, \
-                    parameters: {wal_retrieve_retry_interval: null}}}";
         let a = primary("a", 21610, "").await;
-        let mut b = Node::new("b", 21611, slow);
+        let mut b = Node::new("b", 21611, SLOW_ARCHIVE);
         assert_eq!(b.job(clone_of(&a)).await, JobEnd::Done);
         b.streams_from(&a).await;
         crash(&mut b).await;
         start_alone(&mut b).await;
+        let interval = b.query("SHOW wal_retrieve_retry_interval").await;
+        assert_eq!(interval.as_deref(), Some("1ms"));
         b.sample(|pg| sql_of(pg).is_some_and(|sql| !sql.lower_bound))
             .await;
         let follow = Job::Follow {
@@ -257,5 +262,46 @@ fn a_standby_with_a_slow_archive_finds_the_end_of_its_wal() {
         };
         assert_eq!(b.job(follow).await, JobEnd::Done);
         b.streams_from(&a).await;
+    });
+}
+
+/// PostgreSQL asks the archive for each segment before it reads its own copy.
+#[test]
+fn a_slow_archive_that_stalls_replay_at_a_segment_switch_is_not_the_end() {
+    /// Long enough for a reading of `pg_wal`.
+    const HELD: Duration = Duration::from_secs(6);
+    as_postgres(async {
+        let a = primary("a", 21610, "").await;
+        let mut b = Node::new("b", 21611, SLOW_ARCHIVE);
+        assert_eq!(b.job(clone_of(&a)).await, JobEnd::Done);
+        b.streams_from(&a).await;
+        b.query("SELECT pg_wal_replay_pause()").await;
+        a.query("CREATE TABLE before_the_switch ()").await;
+        b.query_until("SELECT pg_get_wal_replay_pause_state()", "paused")
+            .await;
+        a.query("SELECT pg_switch_wal()").await;
+        a.query("CREATE TABLE after_the_switch ()").await;
+        let acknowledged = a.query("SELECT pg_current_wal_flush_lsn()").await;
+        let acknowledged: Lsn = acknowledged.expect("a row").parse().expect("a position");
+        let flushed = format!("SELECT (pg_last_wal_receive_lsn() >= '{acknowledged}')::text");
+        b.query_until(&flushed, "true").await;
+        crash(&mut b).await;
+        let name = format!("SELECT pg_walfile_name('{acknowledged}')");
+        let name = a.query(&name).await.expect("a name");
+        let hold = b.data().join(format!("hold-{name}"));
+        std::fs::write(&hold, "").expect("write");
+        start_alone(&mut b).await;
+        let started = clock::now();
+        b.sample(|pg| {
+            let sql = sql_of(pg).filter(|_| pg.sql_at > started);
+            sql.is_some_and(|sql| {
+                assert!(sql.lower_bound && sql.replay_lsn < acknowledged, "{sql:?}");
+                pg.sql_at.since(started) >= HELD
+            })
+        })
+        .await;
+        std::fs::remove_file(hold).expect("remove");
+        let promised = promise(&mut b, Epoch(4)).await.lsn;
+        assert!(promised >= acknowledged, "{promised} of {acknowledged}");
     });
 }
