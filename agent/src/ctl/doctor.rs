@@ -350,3 +350,19 @@ async fn watch_record(cluster: &Cluster) -> CtlResult<Option<bool>> {
     }
     Ok(Some(false))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::ahead;
+
+    #[test]
+    fn a_slow_response_is_not_taken_for_a_wrong_clock() {
+        let at = |second| jiff::Timestamp::from_second(second).expect("a time");
+        let date = "Thu, 01 Jan 1970 00:01:40 GMT";
+        assert_eq!(ahead(date, at(100), at(107)), Some(0));
+        assert_eq!(ahead(date, at(93), at(100)), Some(0));
+        assert_eq!(ahead(date, at(110), at(117)), Some(-10));
+        assert_eq!(ahead(date, at(80), at(87)), Some(13));
+        assert_eq!(ahead("soon", at(80), at(87)), None);
+    }
+}
