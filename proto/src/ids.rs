@@ -11,7 +11,7 @@ const NAME_BYTES: usize = 63;
 
 /// The name of a member: `name` in the configuration, the last part of its key in etcd, and its
 /// `application_name` on replication connections, of which a server keeps [`MemberName::standby_name`].
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct MemberName(String);
 

@@ -9,6 +9,7 @@ pub mod dcs;
 pub mod fence;
 pub mod ids;
 pub mod lease;
+pub mod lost;
 pub mod rest;
 pub mod time;
 pub mod wal;

@@ -10,6 +10,7 @@ pub(super) use files::save_config_copies;
 
 use super::connect::{self, ConninfoKind, Role};
 use super::lineage;
+use super::lost;
 use super::mark;
 use super::pgdata::{self, DurableState};
 use super::place;
@@ -90,6 +91,7 @@ pub(super) async fn again(
             .of_place());
         }
     }
+    lost::keep(job, leader, by, &Stop::immediate()).await?;
     stop::halt(job, &Stop::immediate()).await?;
     // Each method empties the directory for itself, or works on what is there.
     fill(job, Some(source), follow, leader, basebackup_only, by).await

@@ -185,11 +185,21 @@ pub async fn remote(
     upstream: &Upstream,
     role: Role,
 ) -> Result<Client, ConnectError> {
+    remote_to(ctx, upstream, role, &ctx.config().postgresql.database).await
+}
+
+/// The same in any database.
+pub async fn remote_to(
+    ctx: &PgContext,
+    upstream: &Upstream,
+    role: Role,
+    database: &str,
+) -> Result<Client, ConnectError> {
     let kind = match role {
         Role::Superuser => SessionKind::Superuser,
         Role::Replication | Role::Rewind => SessionKind::Plain,
     };
-    to_upstream(ctx, upstream, role, kind).await
+    to_upstream(ctx, upstream, role, kind, database).await
 }
 
 /// A session in replication mode (`replication=true` in the startup packet) for `IDENTIFY_SYSTEM`,
@@ -199,7 +209,8 @@ pub async fn replication(
     upstream: &Upstream,
     role: Role,
 ) -> Result<Client, ConnectError> {
-    to_upstream(ctx, upstream, role, SessionKind::Replication).await
+    let database = &ctx.config().postgresql.database;
+    to_upstream(ctx, upstream, role, SessionKind::Replication, database).await
 }
 
 /// Replication mode with the local server, by the configured replication user.
@@ -222,6 +233,7 @@ async fn to_upstream(
     upstream: &Upstream,
     role: Role,
     kind: SessionKind,
+    database: &str,
 ) -> Result<Client, ConnectError> {
     let config = ctx.config();
     let pg = &config.postgresql;
@@ -233,7 +245,7 @@ async fn to_upstream(
         })
         .collect();
     let session = Session {
-        database: &pg.database,
+        database,
         application_name: &config.name,
         credentials: target::credentials(pg, role),
         kind,

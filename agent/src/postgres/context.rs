@@ -4,6 +4,7 @@ use super::archiver::Archiving;
 use super::backlog::DiskProof;
 use super::controldata::Known;
 use super::kept::Kept;
+use super::lost::Lost;
 use super::patience::Patience;
 use super::reload_retry::Reloads;
 use garden_config::AgentConfig;
@@ -84,6 +85,8 @@ pub struct PgContext {
     pub copied: Copied,
     /// What went wrong last.
     pub failure: LastFailure,
+    /// The WAL that this member has discarded.
+    pub lost: Lost,
     /// Reloads that keep failing.
     pub reloads: Reloads,
     /// Whether WAL is archived.
@@ -164,6 +167,7 @@ impl PgContext {
             cluster,
             copied: Copied::default(),
             failure: LastFailure::default(),
+            lost: Lost::default(),
             reloads: Reloads::default(),
             archiving: Archiving::default(),
             patience: Patience::default(),

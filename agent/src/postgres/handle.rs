@@ -5,6 +5,7 @@ use super::callbacks::Callbacks;
 use super::context::PgContext;
 use super::driver::Driver;
 use super::health;
+use super::lost;
 use super::promise;
 use super::sampler::{Pace, sampler};
 use super::shared::{ProcessSet, Shared};
@@ -125,6 +126,7 @@ impl Postgres {
         tokio::spawn(sampler(shared.clone(), pace.clone(), stop.clone()));
         tokio::spawn(health::watch(shared.clone(), stop.clone()));
         tokio::spawn(archiver::watch(shared.clone(), stop.clone()));
+        tokio::spawn(lost::expire(shared.ctx.clone(), stop.clone()));
         tokio::spawn(Driver::new(shared.clone(), pace.clone()).run(inbox, stop));
         (
             Self {

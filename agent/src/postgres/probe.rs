@@ -168,6 +168,7 @@ pub async fn sample(ctx: &PgContext, state: &mut ProbeState) -> LocalPostgres {
         wal_epoch: promise.wal_epoch,
         led: promise.led,
         time_promised: KeptTime::now(promise.time_promised),
+        awaits_approval: ctx.lost.awaits_approval() && ctx.cluster().native.rewind_needs_approval,
     }
 }
 

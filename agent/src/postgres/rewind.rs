@@ -11,17 +11,17 @@ use super::conf;
 use super::connect::{self, ConninfoKind, Role};
 use super::controldata;
 use super::lineage;
+use super::lost;
 use super::pgdata;
 use super::shared::{JobCx, JobError, ProcessSet, chain};
 use super::start::remove_signal_files;
 use super::stop::{self, Stop};
 use super::tool::{self, Tool};
+use super::wipe::By;
 use crate::clock;
 use garden_config::PostgresConfig;
 use proto::core::reason::{Cause, Diagnosis};
 use proto::core::seen::{ControlData, ControlState, Failure, JobEnd, Upstream};
-use proto::ids::MemberName;
-use proto::wal::{Lsn, Timeline};
 use std::ffi::OsString;
 use std::path::Path;
 use std::time::Duration;
@@ -34,25 +34,20 @@ const SOURCE_CHECKPOINT_LIMIT: Duration = Duration::from_secs(30);
 /// How often it is asked.
 const SOURCE_POLL: Duration = Duration::from_millis(200);
 
-/// Counting what a rewind throws away is for the log; it may not delay the rewind.
-const COUNT_LIMIT: Duration = Duration::from_secs(5);
-
-/// [`proto::core::seen::Job::Rewind`]. PostgreSQL is down at the end, whatever the end is.
+/// [`proto::core::seen::Job::Rewind`]. PostgreSQL may still run if the job ends before `pg_rewind` is needed.
 pub(super) async fn run(job: &JobCx, source: &Upstream) -> Result<JobEnd, JobError> {
     job.phase("checking the source").await;
     source_is_ready(job, source).await?;
     let limit = job.ctx().config().postgresql.pg_ctl_timeout;
-    stop::halt(job, &Stop::fast(Some(limit))).await?;
-    let control = controldata::read(job.ctx()).await?;
-    let control = if tells_its_timeline(&control) {
-        control
-    } else {
+    let stop = Stop::fast(Some(limit));
+    // Before the checkpoint of a stop or of crash recovery can remove segments.
+    lost::keep(job, source, By::Agent, &stop).await?;
+    stop::halt(job, &stop).await?;
+    if !tells_its_timeline(&controldata::read(job.ctx()).await?) {
         crash_recovery(job).await?;
-        controldata::read(job.ctx()).await?
-    };
+    }
     archive::flush(job).await?;
     refuse_sockets(job, source).await?;
-    report_loss(job, source, &control).await;
     rewind(job, source).await?;
     Ok(JobEnd::Done)
 }
@@ -136,58 +131,6 @@ async fn refuse_sockets(job: &JobCx, source: &Upstream) -> Result<(), JobError> 
 
 fn unavailable(why: &str) -> JobError {
     JobError::Failed(Failure::SourceUnavailable(why.to_owned()))
-}
-
-/// Says in the log what the rewind drops: the commits behind the point of divergence exist only here.
-async fn report_loss(job: &JobCx, source: &Upstream, control: &ControlData) {
-    let name = match source {
-        Upstream::Member { name, .. } => name.clone(),
-        Upstream::Remote { .. } | Upstream::None => MemberName::from("remote"),
-    };
-    let Ok(lineage) = lineage::ask(job.ctx(), name, source).await else {
-        return;
-    };
-    let (timeline, end) = (
-        control.timeline,
-        control.checkpoint_end.unwrap_or(control.checkpoint),
-    );
-    let Some(divergence) = lineage
-        .history
-        .switch_point(timeline)
-        .filter(|point| *point < end)
-    else {
-        return;
-    };
-    let commits = count_commits(job, timeline, divergence, end).await;
-    tracing::warn!(
-        timeline = timeline.0,
-        from = %divergence,
-        to = %end,
-        bytes = end.bytes_ahead_of(divergence),
-        commits,
-        "pg_rewind will drop WAL that only this member has"
-    );
-}
-
-/// Commit records between two positions, as far as they can be counted in time.
-async fn count_commits(job: &JobCx, timeline: Timeline, from: Lsn, to: Lsn) -> Option<usize> {
-    let wal = job.ctx().data_dir().join("pg_wal");
-    let tool = Tool::new(job.ctx().bin("pg_waldump"), ["--rmgr=Transaction"])
-        .arg(format!("--timeline={}", timeline.0))
-        .arg(format!("--start={from}"))
-        .arg(format!("--end={to}"))
-        .arg("--path")
-        .arg(wal)
-        .env("LC_ALL", "C")
-        .limit(COUNT_LIMIT);
-    let output = tool::run_until(tool, &job.cancel).await.ok()?;
-    Some(
-        output
-            .text()
-            .lines()
-            .filter(|line| line.contains("desc: COMMIT"))
-            .count(),
-    )
 }
 
 /// How long one file from the archive may take before people are told of it; doubled each time.
@@ -391,6 +334,7 @@ pub(super) async fn crash_recovery(job: &JobCx) -> Result<(), JobError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use proto::wal::Timeline;
 
     #[test]
     fn a_standby_beyond_its_last_checkpoint_recovers_before_a_rewind() {

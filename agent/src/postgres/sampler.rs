@@ -100,6 +100,7 @@ pub(super) async fn sampler(shared: Arc<Shared>, pace: Arc<Pace>, stop: Cancella
         };
         state.conf = shared.applied.borrow().clone();
         let sample = Arc::new(probe::sample(&shared.ctx, &mut state).await);
+        shared.ctx.lost.note(&shared.ctx, &sample).await;
         idle.note(&sample, state.wal_file.as_deref());
         if let Sql::Sample(seen) = &sample.sql {
             shared.course.send_replace(seen.target_timeline);

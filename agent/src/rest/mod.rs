@@ -26,6 +26,7 @@ mod heartbeats;
 mod jobs;
 mod listen;
 mod logins;
+mod lost;
 mod maintenance;
 mod openapi;
 mod read;

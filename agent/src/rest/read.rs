@@ -217,6 +217,7 @@ pub(super) async fn garden(State(shared): State<Arc<Shared>>, Now(published): No
         "slots": slots(&published),
         "target_timeline": sample(&published).and_then(|sample| sample.target_timeline),
         "copied_bytes": shared.state.postgres.copied.bytes(),
+        "lost": shared.state.postgres.lost.public(),
         "trouble": published.trouble,
         "commits_without_standby": published.commits_alone().then_some(true),
         "longest_stall_ms": Some(millis(published.longest_stall)).filter(|ms| *ms > 0),

@@ -5,7 +5,7 @@ use super::access::{self, Gate};
 use super::answer::{self, Answer};
 use super::extract::{BODY_BYTES_MAX, Parameters};
 use super::shared::Shared;
-use super::{config, handover, heartbeats, jobs, logins, maintenance, openapi, read};
+use super::{config, handover, heartbeats, jobs, logins, lost, maintenance, openapi, read};
 use axum::Router;
 use axum::extract::{DefaultBodyLimit, Extension, State};
 use axum::handler::Handler;
@@ -89,6 +89,8 @@ pub(super) fn router(shared: Arc<Shared>) -> Router {
         .on(operation("GET", "garden/logins", Checked, NoBody, &[200, 401, 403, 503], "Tries whether this member can log in to PostgreSQL on all members, as a failover needs it."), logins::logins)
         .on(operation("GET", "garden/restart", Checked, NoBody, &[200, 400, 401, 403], "Whether PostgreSQL has loaded the configuration up to `revision` of etcd, and whether it would start again."), maintenance::outlook)
         .on(operation("POST", "garden/drain", Checked, Mandatory, &[200, 400, 401, 403, 411], "Treat this standby for `seconds`, at most 60, as if it had the tag noloadbalance."), maintenance::drain)
+        .on(operation("GET", "garden/lost", Checked, NoBody, &[200, 401, 403], "The diverged WAL that this member has discarded, with its commits by table."), lost::list)
+        .on(operation("POST", "garden/lost", Checked, NoBody, &[200, 401, 403, 409], "Allow this member to discard the commits for which it awaits approval."), lost::approve)
         .on(operation("GET", "garden/heartbeats", Members, NoBody, &[101, 401, 403, 426, 503], "The leader opens the connection for its heartbeats."), heartbeats::open)
         .on(operation("GET", "openapi.json", Open, NoBody, &[200], "This document."), openapi::document)
         .on(operation("PATCH", "config", Checked, Mandatory, &[200, 400, 401, 403, 409, 411, 503], "Merge into the dynamic configuration."), config::patch)

@@ -187,6 +187,14 @@ settings! {
         suspect_ms: u64 = 1500 => "4625",
         /// PostgreSQL 17 and later: keep the standbys that may be promoted in `synchronized_standby_slots`, so that no consumer of a failover slot gets ahead of them.
         manage_synchronized_standby_slots: bool = false,
+        /// A member with commits that the leader lacks waits for `gardenctl lost --approve` before it is rewound or copied again.
+        rewind_needs_approval: bool = false,
+        /// Megabytes of diverged WAL that a member saves before it is rewound or copied again. With 0 the commits are only counted.
+        lost_wal_max_mb: u64 = 1024,
+        /// How long a member may take to save and read its diverged WAL.
+        lost_wal_timeout: Millis = Millis(30_000) => "30s",
+        /// Days after which saved WAL and its record are removed; at least 1.
+        lost_wal_keep_days: u64 = 7,
     }
     /// The owner has chosen neither a profile nor a time, so the times follow from `patience`, and the lease adapts.
     adaptive: bool

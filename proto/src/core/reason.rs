@@ -92,7 +92,7 @@ impl Reason {
     /// What keeps this member from leading, where the rule alone does not say what to do.
     pub fn cause(&self) -> Option<Cause> {
         match self {
-            Self::NotAllowed { cause, .. } => *cause,
+            Self::NotAllowed { cause, .. } | Self::Diverged { cause, .. } => *cause,
             Self::NotBest { verdict } => match verdict {
                 Verdict::NotSynchronous => Some(Cause::NotSynchronous),
                 Verdict::NotInFailsafe => Some(Cause::NotInFailsafe),
@@ -282,8 +282,8 @@ reasons! {
     WaitCheckpoint { leader: MemberName } = "wait-checkpoint", "waiting for a checkpoint of {leader} before pg_rewind";
     /// This member has WAL that the leader lacks and cannot be rewound, so its data is replaced by a copy.
     CopyAnew { leader: MemberName, why: String } = "copy-anew", "reinitializing due to diverged timelines from {leader}: {why}";
-    /// This member has WAL that the leader lacks, and the settings allow neither a rewind nor a copy, so an operator decides. Or `pg_rewind` has failed and will be tried again.
-    Diverged { why: String } = "diverged", "our timeline has diverged and neither pg_rewind nor a new copy is possible or allowed: {why}";
+    /// This member has WAL that the leader lacks, and the settings allow neither a rewind nor a copy, so an operator decides. Or `pg_rewind` has failed and will be tried again, or the member waits for an approval.
+    Diverged { why: String; cause } = "diverged", "our timeline has diverged and neither pg_rewind nor a new copy is possible or allowed: {why}";
     /// Somebody asked for a new copy of this member's data.
     Reinitialize = "reinitialize", "reinitialize requested";
     /// All is well: this member leads a standby cluster, and follows the remote primary.

@@ -366,6 +366,11 @@ fn health_part(page: &mut Page, published: &Published) {
         "1 while the disk of the data directory or of pg_wal is full or nearly full.",
         published.trouble.is_some_and(|trouble| !trouble.hangs()),
     );
+    page.flag(
+        "garden_rewind_awaits_approval",
+        "1 while this member waits for approval before it discards commits.",
+        published.postgres.awaits_approval,
+    );
     page.gauge(
         "garden_agent_longest_stall_seconds",
         "The longest stall of this agent or of its lease since the agent started.",

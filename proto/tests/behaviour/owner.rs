@@ -153,3 +153,25 @@ fn a_rewind_that_changed_nothing_is_tried_again_at_leisure() {
     }
     assert_eq!(pauses, [0, 10, 20, 40, 80, 160, 320, 640, 640, 640]);
 }
+
+#[test]
+fn a_member_that_awaits_approval_is_neither_rewound_nor_copied_until_its_owner_acts() {
+    let diverged = scene("node2", json!({}), json!({}))
+        .doubts()
+        .diverged_from("node1");
+    for (rewinds, rule) in [(true, "rewind"), (false, "copy-anew")] {
+        let approved = diverged.clone().with(|scene| {
+            (scene.s.use_pg_rewind, scene.s.wipe_on_divergence) = (rewinds, true);
+            scene.m.last_locked = Some(std::sync::Arc::new(proto::core::seen::LastLocked {
+                leader: Some("node1".into()),
+                ..Default::default()
+            }));
+        });
+        assert_eq!(approved.job().0, rule);
+        let waits = approved.with(|scene| scene.o.postgres.awaits_approval = true);
+        assert_eq!(waits.job(), ("diverged".into(), None));
+        let cause = waits.decide().0.reason.cause();
+        assert_eq!(cause, Some(proto::core::reason::Cause::AwaitsApproval));
+        assert_eq!(waits.with(asked).job().0, "reinitialize");
+    }
+}

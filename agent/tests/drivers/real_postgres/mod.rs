@@ -4,6 +4,7 @@ mod archive;
 mod causes;
 mod habits;
 mod jobs;
+mod lost;
 mod owner;
 mod position;
 mod promotion;

@@ -70,6 +70,7 @@ impl World {
             wal_epoch: disk.wal_epoch,
             led: disk.led,
             time_promised: disk.time_promised,
+            awaits_approval: false,
         }
     }
 

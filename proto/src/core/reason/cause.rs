@@ -76,6 +76,8 @@ causes! {
     SocketInDataDir = "socket-in-data-dir", "The source of a rewind has a socket in its data directory.",
         "Set unix_socket_directories to a directory outside data_dir on all members. That takes a restart of \
          PostgreSQL; `gardenctl reinit {scope} {member}` copies this member without one";
+    AwaitsApproval = "awaits-approval", "Rejoining would discard commits, and `garden.rewind_needs_approval` is on.",
+        "See the commits with `gardenctl lost {scope}`. To discard them, run `gardenctl lost {scope} --approve {member}`";
     ArchiveBacklog = "archive-backlog", "WAL is not archived.",
         "Correct archive_command or the archive before the disk is full";
     RestoreHangs = "restore-hangs", "The `restore_command` does not end.",

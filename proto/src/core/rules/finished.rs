@@ -131,6 +131,7 @@ fn copied(cx: &mut Context, finished: &Finished) {
             };
             cx.callback("on_start", PgRole::Replica);
         }
+        JobEnd::Cancelled if cx.seen.postgres.awaits_approval => {}
         _ => {
             // Before the copy another start may have failed, whose data are gone.
             cx.memory.starts.last_failed &= cx.seen.postgres.data_dir == DataDir::Initialised;

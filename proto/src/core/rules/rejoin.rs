@@ -6,7 +6,7 @@ use crate::core::decision::{Action, LogLevel};
 use crate::core::judge::lag;
 use crate::core::judge::remedy::{self, Remedy, divergence};
 use crate::core::judge::tenure::Lock;
-use crate::core::reason::Reason;
+use crate::core::reason::{Cause, Reason};
 use crate::core::seen::{
     ControlState, Job, Lineage, Receiver, RewindState, Sql, SqlSample, StopMode, StopReason, Task,
     TaskResult, Upstream,
@@ -164,6 +164,7 @@ fn not_compared(cx: &Context, leader: &MemberName) -> Reason {
     match history.and_then(|history| divergence::noted(&cx.seen.postgres, history)) {
         Some(diverged) => Reason::Diverged {
             why: format!("{diverged}, and this member cannot log in to {leader}: {refusal}"),
+            cause: None,
         },
         None => Reason::WaitLogin {
             leader,
@@ -212,11 +213,18 @@ fn carry_out(cx: &mut Context, leader: &MemberName, found: Remedy) -> Option<Rea
             cx.wake_in(Duration::from_secs(1));
             None
         }
+        // The sample that follows an approval wakes the loop.
+        Remedy::Rewind { .. } | Remedy::CopyAnew { .. } if cx.seen.postgres.awaits_approval => {
+            Some(Reason::Diverged {
+                why: format!("waiting for approval to discard commits that {leader} does not have"),
+                cause: Some(Cause::AwaitsApproval),
+            })
+        }
         Remedy::Rewind { why } => Some(rewind_from(cx, leader, why)),
         Remedy::CopyAnew { why } => Some(copy_anew(cx, leader, why)),
         Remedy::LeaveAlone { why } => {
             cx.wake_in(Duration::from_secs(5));
-            Some(Reason::Diverged { why })
+            Some(Reason::Diverged { why, cause: None })
         }
     }
 }
@@ -386,6 +394,7 @@ fn copy_anew(cx: &mut Context, leader: &MemberName, why: String) -> Reason {
     if ours.is_some_and(|ours| ours != lineage.system_id) {
         return Reason::Diverged {
             why: "the leader has another system identifier".into(),
+            cause: None,
         };
     }
     throw_away(cx, leader, source, &why);

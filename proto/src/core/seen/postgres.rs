@@ -291,6 +291,9 @@ pub struct LocalPostgres {
     /// What was promised to a primary without etcd, kept on disk.
     #[serde(default)]
     pub time_promised: TimePromised,
+    /// A job has found commits that the leader lacks, and the owner has yet to allow that they are discarded.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub awaits_approval: bool,
 }
 
 /// Checks of a running PostgreSQL that its monitoring query cannot make. All `None`: nothing is wrong.

@@ -6,6 +6,7 @@ use proto::config::SECONDS_MAX;
 use proto::core::judge::standby_names::{Form, parse_names, render_names};
 use proto::core::judge::vouching::Heartbeat;
 use proto::fence::wire::{MAX_MESSAGE, Message, Request};
+use proto::lost::waldump::Counter;
 use proto::rest::size;
 use proto::rest::stamp::{Stamp, status_form};
 use proto::time::WallTime;
@@ -15,6 +16,19 @@ use std::collections::BTreeSet;
 
 /// Above those of the examples.
 const TIMELINE: Timeline = Timeline(1000);
+
+pub fn waldump(input: &[u8]) -> Seen {
+    let mut counter = Counter::new(Lsn(1));
+    let records = text(input).lines().filter(|l| counter.read(l)).count();
+    let tail = counter.tail();
+    assert!(tail.commits <= records as u64 && tail.first_commit <= tail.last_commit);
+    assert!(tail.catalog_commits + tail.commits_with_unknown_tables <= tail.commits);
+    assert!(tail.tables.iter().all(|t| t.commits <= tail.commits));
+    match records {
+        0 => Seen::Refused,
+        _ => Seen::Accepted,
+    }
+}
 
 pub fn history(input: &[u8]) -> Seen {
     let history = match TimelineHistory::parse(TIMELINE, &text(input)) {

@@ -1,0 +1,194 @@
+//! Diverged WAL is saved and counted before a rewind or a new copy discards it.
+
+use crate::postgres::{Node, TIMEOUT, as_postgres, clone_of, primary, sql_of};
+use garden_agent::postgres::{PgContext, Postgres};
+use proto::config::NativeConfig;
+use proto::core::seen::{Job, JobEnd, Process, Upstream};
+use proto::ids::Epoch;
+use proto::lost::Tail;
+use proto::wal::{Lsn, Timeline};
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// The old primary and the new one. The old one has committed three inserts into `t` after the promotion, the last one
+/// in another segment, and was killed.
+async fn failover(port: u16, edit: impl FnOnce(&mut NativeConfig)) -> (Node, Node) {
+    let extra = "postgresql: {parameters: {autovacuum: 'off'}}";
+    let mut a = Node::with_cluster("a", port, extra, |cluster| edit(&mut cluster.native));
+    a.make_cluster().await;
+    a.query("CREATE TABLE t(n int)").await;
+    let mut b = Node::new("b", port + 1, extra);
+    assert_eq!(b.job(clone_of(&a)).await, JobEnd::Done);
+    b.streams_from(&a).await;
+    let promote = Job::Promote {
+        epoch: Epoch(0),
+        above: Timeline::FIRST,
+    };
+    assert_eq!(b.job(promote).await, JobEnd::Done);
+    for sql in [
+        "INSERT INTO t VALUES (1)",
+        "BEGIN; INSERT INTO t VALUES (0); ROLLBACK",
+        "INSERT INTO t VALUES (2), (3)",
+        "SELECT pg_switch_wal()",
+        "INSERT INTO t VALUES (4)",
+    ] {
+        a.query(sql).await;
+    }
+    a.guardian.fence().expect("killed");
+    a.sample(|pg| pg.process == Process::Gone).await;
+    (a, b)
+}
+
+fn rewind(source: &Node) -> Job {
+    Job::Rewind {
+        source: source.upstream(),
+    }
+}
+
+fn reinitialize(source: &Node) -> Job {
+    Job::Reinitialize {
+        source: source.upstream(),
+        follow: source.upstream(),
+        basebackup_only: false,
+        wish: Some(1),
+    }
+}
+
+/// The only record of a member, which must have the commits of [`failover`].
+fn the_tail(node: &Node) -> Tail {
+    let [tail] = <[Tail; 1]>::try_from(node.ctx.lost.tails()).expect("one record");
+    assert_eq!((tail.commits, tail.complete), (3, true), "{tail:?}");
+    let tables: Vec<_> = tail.tables.iter().map(|t| (t.label(), t.inserts)).collect();
+    assert_eq!(tables, [("postgres.public.t", 4)]);
+    tail
+}
+
+fn mode(path: &Path) -> u32 {
+    std::fs::metadata(path)
+        .expect("exists")
+        .permissions()
+        .mode()
+        & 0o777
+}
+
+/// Starts a second driver on the same files, as a restarted agent does, and waits for `count` records.
+async fn restarted(node: &Node, count: usize) -> Vec<Tail> {
+    let ctx = PgContext::new(node.ctx.config.clone(), node.ctx.cluster.clone());
+    let _driver = Postgres::spawn(ctx.clone(), node.guardian.clone());
+    let stored = || std::fs::read_dir(node.root.join("data.garden/lost")).map(Iterator::count);
+    while ctx.lost.tails().len() != count || stored().ok() != Some(count) {
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    ctx.lost.tails()
+}
+
+/// A crashed primary first runs as a standby, so its control file does not show where its WAL ends. The rewind then
+/// discarded its commits without a warning.
+#[test]
+fn the_commits_of_a_killed_primary_are_saved_before_the_rewind_and_expire() {
+    as_postgres(async {
+        let (mut a, b) = failover(23400, |_| {}).await;
+        let alone = Job::StartStandby {
+            follow: Upstream::None,
+            timeout: TIMEOUT,
+        };
+        assert_eq!(a.job(alone).await, JobEnd::Done);
+        a.query_until("SELECT count(*) FROM t", "4").await;
+        // Only the old primary can name the table now.
+        b.query("DROP TABLE t").await;
+        assert_eq!(a.job(rewind(&b)).await, JobEnd::Done);
+        let mut tail = the_tail(&a);
+        assert_eq!(tail.not_kept, None);
+        assert!(tail.first_commit.is_some() && tail.last_commit <= Some(tail.recorded));
+        let dir = PathBuf::from(tail.directory.clone().expect("saved"));
+        assert_eq!(mode(&dir), 0o700);
+        for file in std::fs::read_dir(&dir).expect("list") {
+            assert_eq!(mode(&file.expect("a file").path()), 0o600);
+        }
+        let mut inspect = std::process::Command::new("sh");
+        inspect.arg("-c").args(&tail.inspect);
+        let printed = String::from_utf8(inspect.output().expect("runs").stdout).expect("text");
+        assert_eq!(printed.matches("desc: COMMIT").count(), 3, "{printed}");
+
+        assert_eq!(restarted(&a, 1).await, [tail.clone()]);
+        tail.expires = tail.recorded;
+        let expired = serde_json::to_vec(&tail).expect("plain data");
+        std::fs::write(dir.join("tail.json"), expired).expect("write");
+        restarted(&a, 0).await;
+        assert!(!dir.exists());
+    });
+}
+
+#[test]
+fn a_rewind_waits_for_approval_and_keeps_one_record() {
+    as_postgres(async {
+        let (mut a, b) = failover(23402, |native| native.rewind_needs_approval = true).await;
+        assert_eq!(a.job(rewind(&b)).await, JobEnd::Cancelled);
+        a.sample(|pg| pg.awaits_approval).await;
+        let first = the_tail(&a);
+        assert_eq!(a.job(rewind(&b)).await, JobEnd::Cancelled);
+        assert!(restarted(&a, 1).await[0].awaits_approval);
+        assert_eq!(a.ctx.lost.approve(&a.ctx).await.len(), 1);
+        assert_eq!(a.job(rewind(&b)).await, JobEnd::Done);
+        let last = the_tail(&a);
+        assert!(last.approved && !last.awaits_approval);
+        assert_eq!(last.recorded, first.recorded);
+    });
+}
+
+#[test]
+fn reinit_counts_as_approval_and_saves_only_what_the_limit_allows() {
+    as_postgres(async {
+        let (mut a, b) = failover(23404, |native| {
+            (native.rewind_needs_approval, native.lost_wal_max_mb) = (true, 16);
+        })
+        .await;
+        assert_eq!(a.job(reinitialize(&b)).await, JobEnd::Done);
+        let tail = the_tail(&a);
+        assert_eq!(tail.saved_bytes, 16 << 20);
+        assert!(tail.not_kept.is_some_and(|why| why.contains("max_mb")));
+    });
+}
+
+#[test]
+fn a_member_that_cannot_save_its_wal_counts_it_and_rejoins() {
+    as_postgres(async {
+        let (mut a, b) = failover(23406, |_| {}).await;
+        std::fs::create_dir_all(a.root.join("data.garden")).expect("create");
+        std::fs::write(a.root.join("data.garden/lost"), "").expect("a file is in the way");
+        assert_eq!(a.job(rewind(&b)).await, JobEnd::Done);
+        let tail = the_tail(&a);
+        assert!(tail.not_kept.is_some() && tail.directory.is_none());
+    });
+}
+
+#[test]
+fn only_a_standby_beyond_the_fork_has_a_record_after_a_new_copy() {
+    as_postgres(async {
+        let extra = "postgresql: {parameters: {autovacuum: 'off'}}";
+        let a = primary("a", 23410, extra).await;
+        a.query("CREATE TABLE t(n int)").await;
+        let [mut b, mut c] = [("b", 23411), ("c", 23412)].map(|(n, p)| Node::new(n, p, extra));
+        for node in [&mut b, &mut c] {
+            assert_eq!(node.job(clone_of(&a)).await, JobEnd::Done);
+            node.streams_from(&a).await;
+        }
+        assert_eq!(c.job(reinitialize(&a)).await, JobEnd::Done);
+        assert_eq!(c.ctx.lost.tails(), []);
+        let promote = Job::Promote {
+            epoch: Epoch(0),
+            above: Timeline::FIRST,
+        };
+        assert_eq!(b.job(promote).await, JobEnd::Done);
+        for rows in ["(1)", "(2), (3)", "(4)"] {
+            a.query(&format!("INSERT INTO t VALUES {rows}")).await;
+        }
+        let end = a.query("SELECT pg_current_wal_flush_lsn()").await;
+        let end: Lsn = end.expect("a position").parse().expect("well formed");
+        c.sample(|pg| sql_of(pg).is_some_and(|sql| sql.replay_lsn >= end))
+            .await;
+        assert_eq!(c.job(reinitialize(&b)).await, JobEnd::Done);
+        assert_eq!(the_tail(&c).not_kept, None);
+    });
+}

@@ -1,0 +1,104 @@
+//! WAL that a member has discarded, or is about to discard, because the leader does not have it.
+//!
+//! A [`Tail`] is the record of one such piece of WAL. [`waldump`] counts its transactions.
+
+pub mod fork;
+pub mod waldump;
+
+use crate::ids::MemberName;
+use crate::time::WallTime;
+use crate::wal::{Lsn, Timeline};
+use serde::{Deserialize, Serialize};
+
+/// The WAL of one member after the point where the history of the leader leaves its own. `timeline`, `fork` and
+/// `end_timeline` identify it. The same JSON is stored on disk and sent by the REST API.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Tail {
+    /// The member that had the WAL.
+    pub member: MemberName,
+    /// The last timeline that the member shares with the leader.
+    pub timeline: Timeline,
+    /// Where the leader's history leaves that timeline: the position of its line in `/history`.
+    pub fork: Lsn,
+    /// The timeline on which the WAL ends; later than `timeline` if the member has followed or made another promotion.
+    pub end_timeline: Timeline,
+    /// Where the last record that was read begins.
+    pub end: Lsn,
+    /// Committed transactions, including prepared ones. Subtransactions belong to their parent.
+    pub commits: u64,
+    /// How many of `commits` changed nothing but system catalogs, as `ANALYZE` and `GRANT` do.
+    pub catalog_commits: u64,
+    /// How many of `commits` may have changed tables that `tables` lacks, because they began before the fork, removed files
+    /// or logged no rows.
+    pub commits_with_unknown_tables: u64,
+    /// The earliest commit, by the clock of the primary that wrote it.
+    pub first_commit: Option<WallTime>,
+    /// The latest commit.
+    pub last_commit: Option<WallTime>,
+    /// Whether the WAL was read to its end. Otherwise all counts are lower bounds, and 0 commits means "unknown".
+    pub complete: bool,
+    /// The changes of the committed transactions, most commits first, without system catalogs. Empty on open routes.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub tables: Vec<Table>,
+    /// Why the WAL was not saved, or only in part; `None` if all of it was. Contains no path.
+    pub not_kept: Option<String>,
+    /// The directory with the saved segments, on the member's machine. `None` if there are none, and on open routes.
+    pub directory: Option<String>,
+    /// A shell command that prints the saved records. `None` whenever `directory` is.
+    pub inspect: Option<String>,
+    /// The size of the saved segments in bytes.
+    pub saved_bytes: u64,
+    /// When the record was made.
+    pub recorded: WallTime,
+    /// When the record and the segments are removed, unless the member still awaits approval.
+    pub expires: WallTime,
+    /// The WAL is still in the data directory, and the member waits for its owner before it discards it.
+    pub awaits_approval: bool,
+    /// The owner has allowed the member to discard this WAL.
+    pub approved: bool,
+}
+
+/// What the committed transactions of a [`Tail`] did to one table. Indexes are not listed, and TOAST tables only
+/// if their names are unknown.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Table {
+    /// `tablespace/database/filenode`, as `pg_waldump` prints it.
+    pub file: String,
+    /// `database.schema.table`, if it is known.
+    pub name: Option<String>,
+    /// Transactions that changed the table.
+    pub commits: u64,
+    /// Inserted rows.
+    pub inserts: u64,
+    /// Updated rows.
+    pub updates: u64,
+    /// Deleted rows.
+    pub deletes: u64,
+}
+
+impl Table {
+    /// The name, or else the file numbers.
+    pub fn label(&self) -> &str {
+        self.name.as_deref().unwrap_or(&self.file)
+    }
+}
+
+impl Tail {
+    /// The record without table names and paths, for routes that need no authentication.
+    #[must_use]
+    pub fn public(&self) -> Self {
+        Self {
+            tables: Vec::new(),
+            directory: None,
+            inspect: None,
+            ..self.clone()
+        }
+    }
+
+    /// Whether discarding this WAL loses commits, or may do so.
+    pub fn may_hold_commits(&self) -> bool {
+        self.commits > 0 || !self.complete
+    }
+}
