@@ -6,23 +6,17 @@ use super::console::{self, confirm, prompt};
 use super::error::{CtlError, CtlResult, chain, declined, says};
 use super::order;
 use super::progress::Progress;
+use super::reinit_wait::wait_for_copies;
 use super::restarts;
 use super::say;
 use super::select::{Chosen, Purpose, choose, confirmed, names};
 use super::session::{QUESTION_LIMIT, Session};
 use clap::CommandFactory;
 use hyper::Method;
-use proto::dcs::{Compare, FailoverRecord, Key, Op, PgState, Txn};
+use proto::dcs::{Compare, FailoverRecord, Key, Op, Txn};
 use proto::rest::json::to_text;
 use proto::rest::stamp::Stamp;
-use serde_json::{Map, Value, json};
-use std::time::Duration;
-
-/// Pause between two looks at a member that is being copied anew.
-const REINIT_POLL: Duration = Duration::from_secs(2);
-
-/// A copy that has not begun after so many looks has failed.
-const REINIT_LOOKS: u32 = 15;
+use serde_json::{Map, json};
 
 /// What an agent answers whose pending restart has to wait for that of the leader, or is over: `max_connections` and its
 /// like are raised on the standbys first, and lowered on the leader first.
@@ -301,67 +295,6 @@ async fn reinit_one(
     }
 }
 
-/// Waits until each member runs with its new data. The state alone would not do: for a moment after the request
-/// PostgreSQL still runs with the old data.
-async fn wait_for_copies(session: &Session, mut waiting: Vec<Chosen<'_>>) -> CtlResult<()> {
-    let progress = Progress::start(String::from("copying"));
-    let mut idle = 0;
-    while !waiting.is_empty() {
-        let pause = tokio::time::sleep(REINIT_POLL);
-        progress.during(session, &waiting, pause).await;
-        let mut still = Vec::new();
-        let mut busy = false;
-        for (name, record) in waiting {
-            // A member of Patroni answers with its status, too.
-            let answer = session
-                .demand(name, record, Method::GET, "garden", None)
-                .await?;
-            match copy_of(&answer.json().unwrap_or_default()) {
-                Copy::Done => say!("Reinitialize is completed on: {name}"),
-                Copy::Busy => {
-                    busy = true;
-                    still.push((name, record));
-                }
-                Copy::Idle(_) if idle < REINIT_LOOKS => still.push((name, record)),
-                Copy::Idle(state) => {
-                    return says(
-                        format!(
-                            "reinitialize has not completed on {name}: its PostgreSQL is {state}"
-                        ),
-                        format!("`gardenctl explain {name}` and the log of its agent say why"),
-                    );
-                }
-            }
-        }
-        waiting = still;
-        idle = if busy { 0 } else { idle + 1 };
-    }
-    Ok(())
-}
-
-/// How far a copy is.
-#[derive(Debug, PartialEq, Eq)]
-enum Copy {
-    /// PostgreSQL runs, and the agent has nothing else to do.
-    Done,
-    /// The agent is working on it.
-    Busy,
-    /// Neither; and the state of PostgreSQL.
-    Idle(String),
-}
-
-fn copy_of(document: &Value) -> Copy {
-    let text = |key: &str| document.get(key).and_then(Value::as_str);
-    let state = text("state").unwrap_or("unknown");
-    if text("job").is_some() || state == PgState::CreatingReplica.as_str() {
-        Copy::Busy
-    } else if state == PgState::Running.as_str() {
-        Copy::Done
-    } else {
-        Copy::Idle(state.to_owned())
-    }
-}
-
 /// `flush`.
 pub async fn flush(session: &Session, args: Flush) -> CtlResult<()> {
     let (target, named) = args
@@ -478,20 +411,4 @@ async fn clear_switchover(cluster: &Cluster) -> CtlResult<()> {
         )],
     );
     cluster.commit(&txn).await.map(|_| ())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_copy_is_complete_when_postgres_runs_and_the_agent_is_idle() {
-        let copy = |document: Value| copy_of(&document);
-        let old = json!({"state": "running", "job": "reinitialize"});
-        assert_eq!(copy(old), Copy::Busy, "with the old data");
-        assert_eq!(copy(json!({"state": "creating replica"})), Copy::Busy);
-        assert_eq!(copy(json!({"state": "running"})), Copy::Done);
-        let stopped = Copy::Idle(String::from("stopped"));
-        assert_eq!(copy(json!({"state": "stopped"})), stopped);
-    }
 }

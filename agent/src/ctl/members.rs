@@ -88,6 +88,10 @@ async fn read(
         if is_table(layout) {
             trouble.extend(remarks::all(&cluster));
             trouble.extend(cluster.words.iter().filter_map(|(name, document)| {
+                let progress = proto::overview::progress::Progress::of(document.as_ref().ok()?)?;
+                Some(format!("{name}: {progress}"))
+            }));
+            trouble.extend(cluster.words.iter().filter_map(|(name, document)| {
                 let text = super::show::newer_postgres(document.as_ref().ok()?)?;
                 Some(format!("{name}: {text}"))
             }));

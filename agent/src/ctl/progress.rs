@@ -5,6 +5,7 @@ use super::session::Session;
 use hyper::Method;
 use proto::dcs::MemberRecord;
 use proto::ids::MemberName;
+use proto::overview::progress::Progress as Copying;
 use serde_json::Value;
 use std::io::{self, IsTerminal, Write};
 use std::pin::pin;
@@ -37,6 +38,11 @@ impl Progress {
             since: Instant::now(),
             shown: io::stderr().is_terminal(),
         }
+    }
+
+    /// Whether the line is shown, which needs a terminal.
+    pub fn is_shown(&self) -> bool {
+        self.shown
     }
 
     /// Does the work, and shows meanwhile what these members are doing.
@@ -89,6 +95,10 @@ async fn look(session: &Session, members: &[Watched<'_>]) -> Vec<(String, Value)
 fn line(what: &str, since: Duration, states: &[(String, Value)]) -> String {
     let mut text = format!("{what} … {} s", since.as_secs());
     for (name, document) in states {
+        if let Some(copying) = Copying::of(document).filter(|copying| copying.failure.is_none()) {
+            text.push_str(&format!("; {name}: {copying}"));
+            continue;
+        }
         let said = document.get("reason").or_else(|| document.get("state"));
         let said = said.and_then(Value::as_str).unwrap_or("no answer");
         text.push_str(&format!("; {name}: {said}"));
@@ -109,6 +119,19 @@ fn write_line(text: &str) {
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[test]
+    fn the_line_has_the_total_and_the_time_left_of_a_clone() {
+        let progress = json!({"kind": "clone", "done_bytes": 120 << 20, "total_bytes": 480 << 20, "seconds_left": 36});
+        let states = [(
+            "node2".to_owned(),
+            json!({"reason": "x", "progress": progress}),
+        )];
+        assert_eq!(
+            line("copying", Duration::from_secs(12), &states),
+            "copying … 12 s; node2: clone: 120 MB of 480 MB (25%), about 36 s left"
+        );
+    }
 
     #[test]
     fn the_line_has_phases_and_bytes_and_stays_one() {

@@ -129,6 +129,8 @@ impl Driver {
         };
         let (ended, pace) = (ended.clone(), self.pace.clone());
         let failure = self.shared.ctx.failure.clone();
+        let progress = self.shared.ctx.progress.clone();
+        progress.job_started(&job);
         tokio::spawn(async move {
             let work = job.clone();
             // A task of its own, so that a panic is a failed job and not a lost one.
@@ -140,6 +142,7 @@ impl Driver {
             };
             tracing::info!(job = id.0, what = job.label(), ?end, "job ended");
             failure.note(&job, &end, cause);
+            progress.job_ended(&job, &end);
             let at = clock::now();
             pace.fresh().await;
             let _ = ended.send(Finished { id, job, at, end }).await;

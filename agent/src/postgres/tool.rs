@@ -6,6 +6,7 @@
 
 mod told;
 
+use super::progress::Meter;
 use garden_config::env;
 use garden_config::secret::Secret;
 use std::ffi::OsString;
@@ -48,6 +49,8 @@ pub struct Tool {
     pub dies_with_us: bool,
     /// See [`Tool::told`].
     pub told: bool,
+    /// See [`Tool::measured`].
+    pub meter: Option<Meter>,
     /// Passwords that the program may print.
     pub hidden: Vec<Secret>,
 }
@@ -96,6 +99,13 @@ impl Tool {
     #[must_use]
     pub fn told(mut self) -> Self {
         self.told = true;
+        self
+    }
+
+    /// Gives the progress lines on its standard error to `meter`, instead of the log and the [`Output`].
+    #[must_use]
+    pub fn measured(mut self, meter: &Meter) -> Self {
+        self.meter = Some(meter.clone());
         self
     }
 
@@ -257,7 +267,7 @@ pub async fn run(tool: Tool) -> Result<Output, ToolError> {
         program: program.clone(),
         hidden: tool.hidden.clone(),
     });
-    let work = group.capture(teller.as_ref());
+    let work = group.capture(teller.as_ref(), tool.meter.as_ref());
     let ended = match tool.limit {
         None => Ok(work.await),
         Some(limit) => tokio::time::timeout(limit, work).await.map_err(|_| limit),
@@ -309,6 +319,7 @@ impl Group {
     async fn capture(
         &mut self,
         teller: Option<&Teller>,
+        meter: Option<&Meter>,
     ) -> io::Result<(ExitStatus, Vec<u8>, Vec<u8>)> {
         let Some(child) = self.0.as_mut() else {
             return Err(io::Error::other("the child is gone"));
@@ -318,8 +329,8 @@ impl Group {
         let status = {
             let reading = async {
                 tokio::join!(
-                    tail(&mut stdout, &mut out, teller),
-                    tail(&mut stderr, &mut err, teller)
+                    tail(&mut stdout, &mut out, teller, None),
+                    tail(&mut stderr, &mut err, teller, meter)
                 )
             };
             tokio::pin!(reading);
@@ -364,14 +375,21 @@ async fn tail<R: AsyncRead + Unpin>(
     stream: &mut Option<R>,
     kept: &mut Vec<u8>,
     teller: Option<&Teller>,
+    meter: Option<&Meter>,
 ) {
     let Some(stream) = stream else { return };
-    let (mut chunk, mut open) = (vec![0_u8; 8192], Vec::new());
+    let (mut chunk, mut open, mut unsifted) = (vec![0_u8; 8192], Vec::new(), Vec::new());
     while let Ok(n) = stream.read(&mut chunk).await {
         if n == 0 {
+            kept.append(&mut unsifted);
             return;
         }
         let read = chunk.get(..n).unwrap_or_default();
+        let sifted = meter.map(|meter| {
+            unsifted.extend_from_slice(read);
+            meter.sift(&mut unsifted)
+        });
+        let read = sifted.as_deref().unwrap_or(read);
         kept.extend_from_slice(read);
         if let Some(teller) = teller {
             open.extend_from_slice(read);
