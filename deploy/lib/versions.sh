@@ -259,3 +259,14 @@ ansible_tools() {
     fi
     echo "$venv"
 }
+
+# promtool_binary: prints the path of Prometheus' promtool. Debian 12 has it in the package of the server, which would start
+# a service if it were installed.
+promtool_binary() {
+    local dir=$project/target/cache/debian-promtool
+    if [ ! -e "$dir/.complete" ]; then
+        debian_lists "$dir" bookworm && apt_in "$dir" download prometheus && debian_unpack "$dir" prometheus || return
+        touch "$dir/.complete"
+    fi
+    echo "$dir/usr/bin/promtool"
+}

@@ -1,144 +1,207 @@
 # Alert rules for Prometheus. Thresholds are for the default settings; change those of lag to your needs.
+# alerts-test.yml has their tests.
 groups:
 - name: garden-agent
   rules:
   - alert: PostgresNoLeader
-    expr: sum by (scope) (patroni_primary + patroni_standby_leader) < 1
+    # A member whose PostgreSQL is down still reports the role that it had.
+    expr: sum by (scope) ((patroni_primary + patroni_standby_leader) * patroni_postgres_running) < 1
     for: 30s
     labels: {severity: critical}
     annotations:
       summary: "{{ $labels.scope }} has no leader"
-      description: "No member runs as the primary. gardenctl explain says why; docs/how-to/troubleshoot.md."
+      description: "No member runs as the primary. gardenctl explain says why."
+      runbook: docs/how-to/alerts.md#postgresnoleader
   - alert: PostgresTwoPrimaries
-    expr: sum by (scope) (patroni_primary) > 1
+    expr: sum by (scope) (patroni_primary * patroni_postgres_running) > 1
     for: 15s
     labels: {severity: critical}
     annotations:
       summary: "{{ $labels.scope }} has more than one primary"
       description: "For some seconds after a failover the old primary's last scrape may still count. Longer: look at once."
+      runbook: docs/how-to/alerts.md#postgrestwoprimaries
   - alert: PostgresClusterUnlocked
-    expr: max by (scope) (patroni_cluster_unlocked) == 1
+    # A member that cannot read etcd reports "unlocked", too.
+    expr: max by (scope) (patroni_cluster_unlocked and time() - patroni_dcs_last_seen < 30) == 1
     for: 30s
     labels: {severity: critical}
     annotations:
       summary: "nobody holds the leader lock of {{ $labels.scope }}"
+      runbook: docs/how-to/alerts.md#postgresclusterunlocked
   - alert: AgentDown
     expr: up{job="patroni"} == 0
     for: 1m
     labels: {severity: critical}
     annotations:
       summary: "the agent on {{ $labels.instance }} does not answer"
+      runbook: docs/how-to/alerts.md#agentdown
   - alert: PostgresDown
     expr: patroni_postgres_running == 0
     for: 2m
     labels: {severity: warning}
     annotations:
       summary: "PostgreSQL of {{ $labels.name }} in {{ $labels.scope }} is not running"
+      runbook: docs/how-to/alerts.md#postgresdown
   - alert: AgentStandsStill
     expr: garden_agent_published_age_seconds > 30
     for: 30s
     labels: {severity: critical}
     annotations:
       summary: "the agent of {{ $labels.name }} decides nothing any more"
+      runbook: docs/how-to/alerts.md#agentstandsstill
   - alert: LeaseShort
-    expr: garden_agent_record_lease == 1 and patroni_primary == 1 and patroni_is_paused == 0 and garden_agent_lease_remaining_seconds < 1.5
+    # Zero means that the member is not the leader.
+    expr: garden_agent_record_lease == 1 and patroni_primary == 1 and patroni_is_paused == 0 and garden_agent_lease_remaining_seconds > 0 < 1.5
     for: 15s
     labels: {severity: warning}
     annotations:
       summary: "the lease of {{ $labels.name }} is renewed late"
       description: "Checks leave it above three quarters of its length. Look at etcd's latency."
+      runbook: docs/how-to/alerts.md#leaseshort
   - alert: PrimaryHeldBack
-    expr: garden_agent_held_back == 1
+    # A former primary is held back, too, but holds no lease.
+    expr: garden_agent_held_back == 1 and garden_agent_lease_remaining_seconds > 0
     for: 30s
     labels: {severity: critical}
     annotations:
       summary: "{{ $labels.name }} leads but takes no clients"
       description: "What was recovered is not on enough synchronous standbys, or it can neither renew nor commit."
+      runbook: docs/how-to/alerts.md#primaryheldback
   - alert: EtcdNotSeen
     expr: time() - patroni_dcs_last_seen > 60
     for: 1m
     labels: {severity: critical}
     annotations:
       summary: "{{ $labels.name }} has not seen etcd for a minute"
+      runbook: docs/how-to/alerts.md#etcdnotseen
   - alert: FailsafeMode
     expr: patroni_failsafe_mode_is_active == 1
     for: 10s
     labels: {severity: critical}
     annotations:
       summary: "{{ $labels.scope }} goes on without etcd"
+      runbook: docs/how-to/alerts.md#failsafemode
   - alert: ReplicaNotStreaming
     expr: patroni_replica == 1 and patroni_postgres_streaming == 0
     for: 2m
     labels: {severity: warning}
     annotations:
       summary: "{{ $labels.name }} does not stream"
+      runbook: docs/how-to/alerts.md#replicanotstreaming
   - alert: ReplicaLag
     expr: max by (scope) (patroni_xlog_location) - on (scope) group_right () (patroni_xlog_replayed_location > 0) > 268435456
     for: 5m
     labels: {severity: warning}
     annotations:
       summary: "{{ $labels.name }} is {{ $value | humanize1024 }}B behind"
+      runbook: docs/how-to/alerts.md#replicalag
   - alert: NoSynchronousStandby
-    expr: max by (scope) (patroni_sync_standby + patroni_quorum_standby) == 0 and on (scope) max_over_time(max by (scope) (patroni_sync_standby + patroni_quorum_standby)[1d:5m]) > 0
+    # A standby that cannot read etcd does not know whether it is synchronous. CommitsWithoutStandby needs no etcd.
+    expr: >-
+      max by (scope) (patroni_sync_standby + patroni_quorum_standby) == 0
+      and on (scope) (garden_agent_synchronous_mode == 1 and patroni_primary == 1 and patroni_postgres_running == 1)
+      unless on (scope) patroni_cluster_unlocked + patroni_replica + patroni_postgres_streaming == 3
+      unless on (scope) patroni_cluster_unlocked + patroni_primary == 2
     for: 2m
     labels: {severity: warning}
     annotations:
-      summary: "{{ $labels.scope }} has lost its last synchronous standby"
+      summary: "{{ $labels.scope }} has no synchronous standby"
+      runbook: docs/how-to/alerts.md#nosynchronousstandby
   - alert: CommitsWithoutStandby
     expr: garden_agent_commits_without_standby == 1
     for: 15s
     labels: {severity: warning}
     annotations:
       summary: "{{ $labels.name }} acknowledges commits without a synchronous standby"
+      runbook: docs/how-to/alerts.md#commitswithoutstandby
   - alert: PostgresStalled
     expr: garden_agent_postgres_stalled == 1
     for: 5s
     labels: {severity: critical}
     annotations:
       summary: "PostgreSQL on {{ $labels.name }} cannot write to its disk, or accepts no new session"
+      runbook: docs/how-to/alerts.md#postgresstalled
   - alert: DiskNearlyFull
     expr: garden_agent_disk_nearly_full == 1
     for: 30s
     labels: {severity: critical}
     annotations:
       summary: "the disk of PostgreSQL on {{ $labels.name }} is full or nearly full"
+      runbook: docs/how-to/alerts.md#disknearlyfull
   - alert: ReplayPaused
     expr: patroni_xlog_paused == 1
     for: 15m
     labels: {severity: warning}
     annotations:
       summary: "replay on {{ $labels.name }} is paused"
+      runbook: docs/how-to/alerts.md#replaypaused
   - alert: Diverged
     expr: garden_agent_rule{rule=~"diverged|stop-record|wait-guardian|data-unreadable|wait-recopy"} == 1
     for: 1m
     labels: {severity: critical}
     annotations:
       summary: "{{ $labels.name }} needs an operator: {{ $labels.rule }}"
+      runbook: docs/how-to/alerts.md#diverged
   - alert: TimelineChanged
-    expr: changes(max by (scope) (patroni_postgres_timeline)[10m:15s]) > 0
+    # A member whose PostgreSQL is down reports timeline 0.
+    expr: max by (scope) (patroni_postgres_timeline) > max by (scope) (max_over_time(patroni_postgres_timeline[1d] offset 10m) > 0)
     labels: {severity: info}
     annotations:
       summary: "{{ $labels.scope }} has changed its primary"
+      runbook: docs/how-to/alerts.md#timelinechanged
   - alert: FailoverOften
-    expr: changes(max by (scope) (patroni_postgres_timeline)[1h:15s]) > 2
+    # increase() extrapolates, and would turn two failovers into a little more than two.
+    expr: round(sum by (scope) (increase(garden_agent_failovers_total[1h]))) > 2
     labels: {severity: warning}
     annotations:
-      summary: "{{ $labels.scope }} changed its primary {{ $value }} times within an hour"
+      summary: "{{ $labels.scope }} had {{ $value }} failovers within an hour"
+      runbook: docs/how-to/alerts.md#failoveroften
   - alert: WatchdogUnusable
     expr: garden_agent_watchdog_failed == 1
     for: 1m
     labels: {severity: warning}
     annotations:
       summary: "the watchdog that {{ $labels.name }} must have cannot be used"
+      runbook: docs/how-to/alerts.md#watchdogunusable
   - alert: PendingRestart
     expr: patroni_pending_restart == 1
     for: 1d
     labels: {severity: info}
     annotations:
       summary: "{{ $labels.name }} waits for a restart of PostgreSQL"
+      runbook: docs/how-to/alerts.md#pendingrestart
   - alert: PausedLong
     expr: max by (scope) (patroni_is_paused) == 1
     for: 4h
     labels: {severity: warning}
     annotations:
       summary: "{{ $labels.scope }} has been paused for hours: no failover happens"
+      runbook: docs/how-to/alerts.md#pausedlong
+  - alert: WalArchivingFails
+    expr: garden_agent_archiving_failed == 1
+    for: 5m
+    labels: {severity: critical}
+    annotations:
+      summary: "{{ $labels.name }} does not archive its WAL"
+      runbook: docs/how-to/alerts.md#walarchivingfails
+  - alert: NoFailoverCandidate
+    # The leader's forecast counts. A pause has its own alert.
+    expr: garden_failover_ready == 0 and garden_agent_lease_remaining_seconds > 0 and patroni_is_paused == 0
+    for: 5m
+    labels: {severity: warning}
+    annotations:
+      summary: "no member of {{ $labels.scope }} could take over from {{ $labels.name }}"
+      runbook: docs/how-to/alerts.md#nofailovercandidate
+  - alert: CommitsLost
+    expr: garden_lost_commits > 0
+    labels: {severity: warning}
+    annotations:
+      summary: "{{ $labels.name }} has discarded {{ $value }} commits that clients may have seen acknowledged"
+      runbook: docs/how-to/alerts.md#commitslost
+  - alert: RewindAwaitsApproval
+    expr: garden_rewind_awaits_approval == 1
+    for: 1m
+    labels: {severity: warning}
+    annotations:
+      summary: "{{ $labels.name }} does not rejoin until an operator approves that it discards commits"
+      runbook: docs/how-to/alerts.md#rewindawaitsapproval

@@ -49,6 +49,7 @@ impl Member {
         let standing = &decision.standing;
         let micros = clock::now().since(began).as_micros();
         let reason = self.state_log.with_trouble(self.sentence(&decision.reason));
+        let failovers = self.published.borrow().failovers;
         let snapshot = Published {
             at: o.now,
             settings: Arc::clone(&self.settings),
@@ -83,6 +84,8 @@ impl Member {
             goal: Some(standing.goal.clone()),
             trouble: self.memory.trouble,
             longest_stall: self.memory.stalls.longest,
+            failovers: failovers.after(&decision.reason, standing.role),
+            archiving_failed: self.context.archiving.trouble().is_some(),
             cycle_micros: u64::try_from(micros).unwrap_or(u64::MAX),
         };
         self.published.send_replace(Arc::new(snapshot));

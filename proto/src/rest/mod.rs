@@ -6,6 +6,7 @@
 //! ([`requests`], [`handover`]). The server in the agent only moves bytes.
 
 pub mod cluster;
+pub mod failovers;
 #[cfg(test)]
 pub(crate) mod fixture;
 pub mod handover;
@@ -106,6 +107,12 @@ pub struct Published {
     /// The longest stall that this agent has survived.
     #[serde(default)]
     pub longest_stall: Duration,
+    /// The failovers that made this member the leader.
+    #[serde(default)]
+    pub failovers: failovers::Failovers,
+    /// WAL files wait because archiving fails or hangs.
+    #[serde(default)]
+    pub archiving_failed: bool,
 }
 
 impl Published {
@@ -138,6 +145,8 @@ impl Published {
             refused: None,
             system_id: None,
             next_run: at,
+            failovers: failovers::Failovers::default(),
+            archiving_failed: false,
             rule: String::new(),
             reason: String::new(),
             cause: None,

@@ -1,0 +1,425 @@
+# Tests of alerts.yml: promtool test rules deploy/monitoring/alerts-test.yml
+# Each check lists all alerts that fire, so it also shows that the others are quiet. A sample is 15 s unless a case says
+# otherwise; "1x40" is the value 1 for ten minutes, and "_" is a failed scrape.
+rule_files: [alerts.yml]
+evaluation_interval: 15s
+tests:
+- name: a healthy cluster
+  interval: 15s
+  input_series:
+  - {series: 'patroni_primary{scope="demo",name="a"}', values: 1x80}
+  - {series: 'patroni_standby_leader{scope="demo",name="a"}', values: 0x80}
+  - {series: 'patroni_postgres_running{scope="demo",name="a"}', values: 1x80}
+  - {series: 'patroni_sync_standby{scope="demo",name="a"}', values: 0x80}
+  - {series: 'patroni_quorum_standby{scope="demo",name="a"}', values: 0x80}
+  - {series: 'patroni_cluster_unlocked{scope="demo",name="a"}', values: 0x80}
+  - {series: 'patroni_dcs_last_seen{scope="demo",name="a"}', values: 0+15x80}
+  - {series: 'garden_agent_synchronous_mode{scope="demo",name="a"}', values: 1x80}
+  - {series: 'up{job="patroni",instance="a:8008"}', values: 1x80}
+  - {series: 'patroni_is_paused{scope="demo",name="a"}', values: 0x80}
+  - {series: 'patroni_xlog_location{scope="demo",name="a"}', values: 900000000+1000x80}
+  - {series: 'patroni_xlog_replayed_location{scope="demo",name="a"}', values: 0x80}
+  - {series: 'patroni_postgres_timeline{scope="demo",name="a"}', values: 3x80}
+  - {series: 'patroni_failsafe_mode_is_active{scope="demo",name="a"}', values: 0x80}
+  - {series: 'patroni_pending_restart{scope="demo",name="a"}', values: 0x80}
+  - {series: 'garden_agent_record_lease{scope="demo",name="a"}', values: 1x80}
+  - {series: 'garden_agent_lease_remaining_seconds{scope="demo",name="a"}', values: 4x80}
+  - {series: 'garden_agent_held_back{scope="demo",name="a"}', values: 0x80}
+  - {series: 'garden_agent_published_age_seconds{scope="demo",name="a"}', values: 1x80}
+  - {series: 'garden_agent_commits_without_standby{scope="demo",name="a"}', values: 0x80}
+  - {series: 'garden_agent_postgres_stalled{scope="demo",name="a"}', values: 0x80}
+  - {series: 'garden_agent_disk_nearly_full{scope="demo",name="a"}', values: 0x80}
+  - {series: 'garden_agent_watchdog_failed{scope="demo",name="a"}', values: 0x80}
+  - {series: 'garden_agent_archiving_failed{scope="demo",name="a"}', values: 0x80}
+  - {series: 'garden_agent_failovers_total{scope="demo",name="a"}', values: 0x80}
+  - {series: 'garden_failover_ready{scope="demo",name="a"}', values: 1x80}
+  - {series: 'garden_lost_commits{scope="demo",name="a"}', values: 0x80}
+  - {series: 'garden_rewind_awaits_approval{scope="demo",name="a"}', values: 0x80}
+  - {series: 'garden_agent_rule{scope="demo",name="a",rule="leading"}', values: 1x80}
+  - {series: 'patroni_primary{scope="demo",name="b"}', values: 0x80}
+  - {series: 'patroni_standby_leader{scope="demo",name="b"}', values: 0x80}
+  - {series: 'patroni_postgres_running{scope="demo",name="b"}', values: 1x80}
+  - {series: 'patroni_replica{scope="demo",name="b"}', values: 1x80}
+  - {series: 'patroni_postgres_streaming{scope="demo",name="b"}', values: 1x80}
+  - {series: 'patroni_sync_standby{scope="demo",name="b"}', values: 0x80}
+  - {series: 'patroni_quorum_standby{scope="demo",name="b"}', values: 1x80}
+  - {series: 'patroni_cluster_unlocked{scope="demo",name="b"}', values: 0x80}
+  - {series: 'patroni_dcs_last_seen{scope="demo",name="b"}', values: 0+15x80}
+  - {series: 'patroni_xlog_replayed_location{scope="demo",name="b"}', values: 899000000+1000x80}
+  - {series: 'patroni_xlog_paused{scope="demo",name="b"}', values: 0x80}
+  promql_expr_test:
+  - expr: count by (alertname, name) (ALERTS{alertstate="firing"})
+    eval_time: 20m
+    exp_samples: []
+
+- name: etcd is down, and the leader continues with its quorum
+  interval: 15s
+  input_series:
+  - {series: 'patroni_primary{scope="demo",name="a"}', values: 1x80}
+  - {series: 'patroni_standby_leader{scope="demo",name="a"}', values: 0x80}
+  - {series: 'patroni_postgres_running{scope="demo",name="a"}', values: 1x80}
+  - {series: 'patroni_sync_standby{scope="demo",name="a"}', values: 0x80}
+  - {series: 'patroni_quorum_standby{scope="demo",name="a"}', values: 0x80}
+  - {series: 'patroni_cluster_unlocked{scope="demo",name="a"}', values: 0x5 1x74}
+  - {series: 'patroni_dcs_last_seen{scope="demo",name="a"}', values: 0+15x4 60x75}
+  - {series: 'garden_agent_synchronous_mode{scope="demo",name="a"}', values: 1x80}
+  - {series: 'patroni_failsafe_mode_is_active{scope="demo",name="a"}', values: 0x4 1x75}
+  - {series: 'patroni_primary{scope="demo",name="b"}', values: 0x80}
+  - {series: 'patroni_standby_leader{scope="demo",name="b"}', values: 0x80}
+  - {series: 'patroni_postgres_running{scope="demo",name="b"}', values: 1x80}
+  - {series: 'patroni_replica{scope="demo",name="b"}', values: 1x80}
+  - {series: 'patroni_postgres_streaming{scope="demo",name="b"}', values: 1x80}
+  - {series: 'patroni_sync_standby{scope="demo",name="b"}', values: 0x80}
+  - {series: 'patroni_quorum_standby{scope="demo",name="b"}', values: 1x5 0x74}
+  - {series: 'patroni_cluster_unlocked{scope="demo",name="b"}', values: 0x5 1x74}
+  - {series: 'patroni_dcs_last_seen{scope="demo",name="b"}', values: 0+15x4 60x75}
+  promql_expr_test:
+  - expr: count by (alertname, name) (ALERTS{alertstate="firing"})
+    eval_time: 2m
+    exp_samples:
+    - {labels: '{alertname="FailsafeMode",name="a"}', value: 1}
+  - expr: count by (alertname, name) (ALERTS{alertstate="firing"})
+    eval_time: 10m
+    exp_samples:
+    - {labels: '{alertname="FailsafeMode",name="a"}', value: 1}
+    - {labels: '{alertname="EtcdNotSeen",name="a"}', value: 1}
+    - {labels: '{alertname="EtcdNotSeen",name="b"}', value: 1}
+
+- name: only the synchronous standby cannot read etcd
+  interval: 15s
+  input_series:
+  - {series: 'patroni_primary{scope="demo",name="a"}', values: 1x80}
+  - {series: 'patroni_standby_leader{scope="demo",name="a"}', values: 0x80}
+  - {series: 'patroni_postgres_running{scope="demo",name="a"}', values: 1x80}
+  - {series: 'patroni_sync_standby{scope="demo",name="a"}', values: 0x80}
+  - {series: 'patroni_quorum_standby{scope="demo",name="a"}', values: 0x80}
+  - {series: 'patroni_cluster_unlocked{scope="demo",name="a"}', values: 0x80}
+  - {series: 'patroni_dcs_last_seen{scope="demo",name="a"}', values: 0+15x80}
+  - {series: 'garden_agent_synchronous_mode{scope="demo",name="a"}', values: 1x80}
+  - {series: 'patroni_primary{scope="demo",name="b"}', values: 0x80}
+  - {series: 'patroni_standby_leader{scope="demo",name="b"}', values: 0x80}
+  - {series: 'patroni_postgres_running{scope="demo",name="b"}', values: 1x80}
+  - {series: 'patroni_replica{scope="demo",name="b"}', values: 1x80}
+  - {series: 'patroni_postgres_streaming{scope="demo",name="b"}', values: 1x80}
+  - {series: 'patroni_sync_standby{scope="demo",name="b"}', values: 0x80}
+  - {series: 'patroni_quorum_standby{scope="demo",name="b"}', values: 1x5 0x74}
+  - {series: 'patroni_cluster_unlocked{scope="demo",name="b"}', values: 0x5 1x74}
+  - {series: 'patroni_dcs_last_seen{scope="demo",name="b"}', values: 0+15x4 60x75}
+  promql_expr_test:
+  - expr: count by (alertname, name) (ALERTS{alertstate="firing"})
+    eval_time: 10m
+    exp_samples:
+    - {labels: '{alertname="EtcdNotSeen",name="b"}', value: 1}
+
+- name: all servers are down, and two of them were primaries
+  interval: 15s
+  input_series:
+  - {series: 'patroni_primary{scope="demo",name="a"}', values: 1x80}
+  - {series: 'patroni_standby_leader{scope="demo",name="a"}', values: 0x80}
+  - {series: 'patroni_postgres_running{scope="demo",name="a"}', values: 0x80}
+  - {series: 'patroni_sync_standby{scope="demo",name="a"}', values: 0x80}
+  - {series: 'patroni_quorum_standby{scope="demo",name="a"}', values: 0x80}
+  - {series: 'patroni_cluster_unlocked{scope="demo",name="a"}', values: 1x80}
+  - {series: 'patroni_dcs_last_seen{scope="demo",name="a"}', values: 0+15x80}
+  - {series: 'garden_agent_synchronous_mode{scope="demo",name="a"}', values: 1x80}
+  - {series: 'garden_agent_held_back{scope="demo",name="a"}', values: 1x80}
+  - {series: 'garden_agent_lease_remaining_seconds{scope="demo",name="a"}', values: 0x80}
+  - {series: 'garden_agent_record_lease{scope="demo",name="a"}', values: 1x80}
+  - {series: 'patroni_is_paused{scope="demo",name="a"}', values: 0x80}
+  - {series: 'garden_failover_ready{scope="demo",name="a"}', values: 0x80}
+  - {series: 'patroni_primary{scope="demo",name="b"}', values: 1x80}
+  - {series: 'patroni_standby_leader{scope="demo",name="b"}', values: 0x80}
+  - {series: 'patroni_postgres_running{scope="demo",name="b"}', values: 0x80}
+  - {series: 'patroni_sync_standby{scope="demo",name="b"}', values: 0x80}
+  - {series: 'patroni_quorum_standby{scope="demo",name="b"}', values: 0x80}
+  - {series: 'patroni_cluster_unlocked{scope="demo",name="b"}', values: 1x80}
+  - {series: 'patroni_dcs_last_seen{scope="demo",name="b"}', values: 0+15x80}
+  - {series: 'garden_agent_synchronous_mode{scope="demo",name="b"}', values: 1x80}
+  - {series: 'garden_agent_held_back{scope="demo",name="b"}', values: 1x80}
+  - {series: 'garden_agent_lease_remaining_seconds{scope="demo",name="b"}', values: 0x80}
+  - {series: 'garden_agent_record_lease{scope="demo",name="b"}', values: 1x80}
+  - {series: 'patroni_is_paused{scope="demo",name="b"}', values: 0x80}
+  - {series: 'garden_failover_ready{scope="demo",name="b"}', values: 0x80}
+  promql_expr_test:
+  - expr: count by (alertname, name) (ALERTS{alertstate="firing"})
+    eval_time: 10m
+    exp_samples:
+    - {labels: '{alertname="PostgresNoLeader"}', value: 1}
+    - {labels: '{alertname="PostgresClusterUnlocked"}', value: 1}
+    - {labels: '{alertname="PostgresDown",name="a"}', value: 1}
+    - {labels: '{alertname="PostgresDown",name="b"}', value: 1}
+
+- name: two primaries run
+  interval: 15s
+  input_series:
+  - {series: 'patroni_primary{scope="demo",name="a"}', values: 1x80}
+  - {series: 'patroni_standby_leader{scope="demo",name="a"}', values: 0x80}
+  - {series: 'patroni_postgres_running{scope="demo",name="a"}', values: 1x80}
+  - {series: 'patroni_primary{scope="demo",name="b"}', values: 1x80}
+  - {series: 'patroni_standby_leader{scope="demo",name="b"}', values: 0x80}
+  - {series: 'patroni_postgres_running{scope="demo",name="b"}', values: 1x80}
+  promql_expr_test:
+  - expr: count by (alertname, name) (ALERTS{alertstate="firing"})
+    eval_time: 1m
+    exp_samples:
+    - {labels: '{alertname="PostgresTwoPrimaries"}', value: 1}
+
+- name: a failover takes one scrape
+  interval: 15s
+  input_series:
+  - {series: 'patroni_primary{scope="demo",name="a"}', values: 1x4 0x75}
+  - {series: 'patroni_standby_leader{scope="demo",name="a"}', values: 0x80}
+  - {series: 'patroni_postgres_running{scope="demo",name="a"}', values: 1x80}
+  - {series: 'patroni_primary{scope="demo",name="b"}', values: 0x5 1x74}
+  - {series: 'patroni_standby_leader{scope="demo",name="b"}', values: 0x80}
+  - {series: 'patroni_postgres_running{scope="demo",name="b"}', values: 1x80}
+  promql_expr_test:
+  - expr: count by (alertname, name) (ALERTS{alertstate="firing"})
+    eval_time: 75s
+    exp_samples: []
+  - expr: count by (alertname, name) (ALERTS{alertstate="firing"})
+    eval_time: 2m
+    exp_samples: []
+
+- name: a standby cluster has no primary
+  interval: 15s
+  input_series:
+  - {series: 'patroni_primary{scope="demo",name="a"}', values: 0x80}
+  - {series: 'patroni_standby_leader{scope="demo",name="a"}', values: 1x80}
+  - {series: 'patroni_postgres_running{scope="demo",name="a"}', values: 1x80}
+  - {series: 'patroni_sync_standby{scope="demo",name="a"}', values: 0x80}
+  - {series: 'patroni_quorum_standby{scope="demo",name="a"}', values: 0x80}
+  - {series: 'patroni_cluster_unlocked{scope="demo",name="a"}', values: 0x80}
+  - {series: 'patroni_dcs_last_seen{scope="demo",name="a"}', values: 0+15x80}
+  - {series: 'garden_agent_synchronous_mode{scope="demo",name="a"}', values: 1x80}
+  promql_expr_test:
+  - expr: count by (alertname, name) (ALERTS{alertstate="firing"})
+    eval_time: 10m
+    exp_samples: []
+
+- name: the synchronous standby is lost, and then synchronous mode is switched off
+  interval: 15s
+  input_series:
+  - {series: 'patroni_primary{scope="demo",name="a"}', values: 1x80}
+  - {series: 'patroni_standby_leader{scope="demo",name="a"}', values: 0x80}
+  - {series: 'patroni_postgres_running{scope="demo",name="a"}', values: 1x80}
+  - {series: 'patroni_sync_standby{scope="demo",name="a"}', values: 0x80}
+  - {series: 'patroni_quorum_standby{scope="demo",name="a"}', values: 0x80}
+  - {series: 'patroni_cluster_unlocked{scope="demo",name="a"}', values: 0x80}
+  - {series: 'patroni_dcs_last_seen{scope="demo",name="a"}', values: 0+15x80}
+  - {series: 'garden_agent_synchronous_mode{scope="demo",name="a"}', values: 1x40 0x39}
+  - {series: 'garden_agent_commits_without_standby{scope="demo",name="a"}', values: 0x4 1x35 0x39}
+  - {series: 'patroni_primary{scope="demo",name="b"}', values: 0x80}
+  - {series: 'patroni_standby_leader{scope="demo",name="b"}', values: 0x80}
+  - {series: 'patroni_postgres_running{scope="demo",name="b"}', values: 1x80}
+  - {series: 'patroni_replica{scope="demo",name="b"}', values: 1x80}
+  - {series: 'patroni_postgres_streaming{scope="demo",name="b"}', values: 1x4 0x35 1x39}
+  - {series: 'patroni_sync_standby{scope="demo",name="b"}', values: 0x80}
+  - {series: 'patroni_quorum_standby{scope="demo",name="b"}', values: 1x4 0x75}
+  - {series: 'patroni_cluster_unlocked{scope="demo",name="b"}', values: 0x80}
+  - {series: 'patroni_dcs_last_seen{scope="demo",name="b"}', values: 0+15x80}
+  promql_expr_test:
+  - expr: count by (alertname, name) (ALERTS{alertstate="firing"})
+    eval_time: 5m
+    exp_samples:
+    - {labels: '{alertname="NoSynchronousStandby"}', value: 1}
+    - {labels: '{alertname="CommitsWithoutStandby",name="a"}', value: 1}
+    - {labels: '{alertname="ReplicaNotStreaming",name="b"}', value: 1}
+  - expr: count by (alertname, name) (ALERTS{alertstate="firing"})
+    eval_time: 11m
+    exp_samples: []
+
+- name: the leader is held back, and renews its lease late
+  interval: 15s
+  input_series:
+  - {series: 'patroni_primary{scope="demo",name="a"}', values: 1x80}
+  - {series: 'patroni_is_paused{scope="demo",name="a"}', values: 0x80}
+  - {series: 'garden_agent_record_lease{scope="demo",name="a"}', values: 1x80}
+  - {series: 'garden_agent_held_back{scope="demo",name="a"}', values: 1x80}
+  - {series: 'garden_agent_lease_remaining_seconds{scope="demo",name="a"}', values: 1.2x80}
+  promql_expr_test:
+  - expr: count by (alertname, name) (ALERTS{alertstate="firing"})
+    eval_time: 1m
+    exp_samples:
+    - {labels: '{alertname="PrimaryHeldBack",name="a"}', value: 1}
+    - {labels: '{alertname="LeaseShort",name="a"}', value: 1}
+
+- name: agents are down or stalled
+  interval: 15s
+  input_series:
+  - {series: 'up{job="patroni",instance="a:8008"}', values: 0x80}
+  - {series: 'garden_agent_published_age_seconds{scope="demo",name="b"}', values: 0+15x80}
+  promql_expr_test:
+  - expr: count by (alertname, name) (ALERTS{alertstate="firing"})
+    eval_time: 30s
+    exp_samples: []
+  - expr: count by (alertname, name) (ALERTS{alertstate="firing"})
+    eval_time: 2m
+    exp_samples:
+    - {labels: '{alertname="AgentDown"}', value: 1}
+    - {labels: '{alertname="AgentStandsStill",name="b"}', value: 1}
+
+- name: machines have trouble
+  interval: 15s
+  input_series:
+  - {series: 'garden_agent_postgres_stalled{scope="demo",name="a"}', values: 1x80}
+  - {series: 'garden_agent_disk_nearly_full{scope="demo",name="b"}', values: 1x80}
+  - {series: 'garden_agent_watchdog_failed{scope="demo",name="c"}', values: 1x80}
+  promql_expr_test:
+  - expr: count by (alertname, name) (ALERTS{alertstate="firing"})
+    eval_time: 2m
+    exp_samples:
+    - {labels: '{alertname="PostgresStalled",name="a"}', value: 1}
+    - {labels: '{alertname="DiskNearlyFull",name="b"}', value: 1}
+    - {labels: '{alertname="WatchdogUnusable",name="c"}', value: 1}
+
+- name: replay is paused on one standby, and another is down
+  interval: 15s
+  input_series:
+  - {series: 'patroni_xlog_location{scope="demo",name="a"}', values: 900000000x80}
+  - {series: 'patroni_xlog_replayed_location{scope="demo",name="a"}', values: 0x80}
+  - {series: 'patroni_xlog_location{scope="demo",name="b"}', values: 0x80}
+  - {series: 'patroni_xlog_replayed_location{scope="demo",name="b"}', values: 100000000x80}
+  - {series: 'patroni_xlog_paused{scope="demo",name="b"}', values: 1x80}
+  - {series: 'patroni_xlog_location{scope="demo",name="c"}', values: 0x80}
+  - {series: 'patroni_xlog_replayed_location{scope="demo",name="c"}', values: 0x80}
+  promql_expr_test:
+  - expr: count by (alertname, name) (ALERTS{alertstate="firing"})
+    eval_time: 4m
+    exp_samples: []
+  - expr: count by (alertname, name) (ALERTS{alertstate="firing"})
+    eval_time: 16m
+    exp_samples:
+    - {labels: '{alertname="ReplicaLag",name="b"}', value: 1}
+    - {labels: '{alertname="ReplayPaused",name="b"}', value: 1}
+
+- name: members need an operator
+  interval: 15s
+  input_series:
+  - {series: 'garden_agent_rule{scope="demo",name="a",rule="diverged"}', values: 1x80}
+  - {series: 'garden_rewind_awaits_approval{scope="demo",name="b"}', values: 1x80}
+  promql_expr_test:
+  - expr: count by (alertname, name) (ALERTS{alertstate="firing"})
+    eval_time: 2m
+    exp_samples:
+    - {labels: '{alertname="Diverged",name="a"}', value: 1}
+    - {labels: '{alertname="RewindAwaitsApproval",name="b"}', value: 1}
+
+- name: commits were discarded, and their record expires
+  interval: 15s
+  input_series:
+  - {series: 'garden_lost_commits{scope="demo",name="a"}', values: 0x4 156x20 0x20}
+  promql_expr_test:
+  - expr: count by (alertname, name) (ALERTS{alertstate="firing"})
+    eval_time: 1m
+    exp_samples: []
+  - expr: count by (alertname, name) (ALERTS{alertstate="firing"})
+    eval_time: 2m
+    exp_samples:
+    - {labels: '{alertname="CommitsLost",name="a"}', value: 1}
+  - expr: count by (alertname, name) (ALERTS{alertstate="firing"})
+    eval_time: 8m
+    exp_samples: []
+
+- name: archiving fails briefly on one member, and for long on another
+  interval: 15s
+  input_series:
+  - {series: 'garden_agent_archiving_failed{scope="demo",name="a"}', values: 1x8 0x71}
+  - {series: 'garden_agent_archiving_failed{scope="demo",name="b"}', values: 1x80}
+  promql_expr_test:
+  - expr: count by (alertname, name) (ALERTS{alertstate="firing"})
+    eval_time: 2m
+    exp_samples: []
+  - expr: count by (alertname, name) (ALERTS{alertstate="firing"})
+    eval_time: 6m
+    exp_samples:
+    - {labels: '{alertname="WalArchivingFails",name="b"}', value: 1}
+
+- name: no member could take over, and then the cluster is paused
+  interval: 15s
+  input_series:
+  - {series: 'garden_failover_ready{scope="demo",name="a"}', values: 0x80}
+  - {series: 'garden_agent_lease_remaining_seconds{scope="demo",name="a"}', values: 4x80}
+  - {series: 'patroni_is_paused{scope="demo",name="a"}', values: 0x40 1x39}
+  - {series: 'garden_failover_ready{scope="demo",name="b"}', values: 0x80}
+  - {series: 'garden_agent_lease_remaining_seconds{scope="demo",name="b"}', values: 0x80}
+  - {series: 'patroni_is_paused{scope="demo",name="b"}', values: 0x40 1x39}
+  promql_expr_test:
+  - expr: count by (alertname, name) (ALERTS{alertstate="firing"})
+    eval_time: 4m
+    exp_samples: []
+  - expr: count by (alertname, name) (ALERTS{alertstate="firing"})
+    eval_time: 6m
+    exp_samples:
+    - {labels: '{alertname="NoFailoverCandidate",name="a"}', value: 1}
+  - expr: count by (alertname, name) (ALERTS{alertstate="firing"})
+    eval_time: 12m
+    exp_samples: []
+
+- name: three switchovers
+  interval: 1m
+  input_series:
+  - {series: 'patroni_postgres_timeline{scope="demo",name="a"}', values: 1x14 2x4 3x4 4x40}
+  - {series: 'garden_agent_failovers_total{scope="demo",name="a"}', values: 0x65}
+  promql_expr_test:
+  - expr: count by (alertname, name) (ALERTS{alertstate="firing"})
+    eval_time: 14m
+    exp_samples: []
+  - expr: count by (alertname, name) (ALERTS{alertstate="firing"})
+    eval_time: 26m
+    exp_samples:
+    - {labels: '{alertname="TimelineChanged"}', value: 1}
+  - expr: count by (alertname, name) (ALERTS{alertstate="firing"})
+    eval_time: 40m
+    exp_samples: []
+
+- name: three failovers, and an agent that restarts
+  interval: 1m
+  input_series:
+  - {series: 'garden_agent_failovers_total{scope="demo",name="a"}', values: 0x14 1x4 _ 0x48 1x10}
+  - {series: 'garden_agent_failovers_total{scope="demo",name="b"}', values: 0x29 1x50}
+  promql_expr_test:
+  - expr: count by (alertname, name) (ALERTS{alertstate="firing"})
+    eval_time: 65m
+    exp_samples: []
+  - expr: count by (alertname, name) (ALERTS{alertstate="firing"})
+    eval_time: 72m
+    exp_samples:
+    - {labels: '{alertname="FailoverOften"}', value: 1}
+  - expr: count by (alertname, name) (ALERTS{alertstate="firing"})
+    eval_time: 80m
+    exp_samples: []
+
+- name: PostgreSQL is restarted on the same timeline
+  interval: 1m
+  input_series:
+  - {series: 'patroni_postgres_timeline{scope="demo",name="a"}', values: 3x14 0x14 3x2 0 3x20}
+  promql_expr_test:
+  - expr: count by (alertname, name) (ALERTS{alertstate="firing"})
+    eval_time: 16m
+    exp_samples: []
+  - expr: count by (alertname, name) (ALERTS{alertstate="firing"})
+    eval_time: 31m
+    exp_samples: []
+  - expr: count by (alertname, name) (ALERTS{alertstate="firing"})
+    eval_time: 35m
+    exp_samples: []
+
+- name: a pause and a pending restart are forgotten
+  interval: 5m
+  input_series:
+  - {series: 'patroni_is_paused{scope="demo",name="a"}', values: 1x300}
+  - {series: 'patroni_pending_restart{scope="demo",name="a"}', values: 1x300}
+  promql_expr_test:
+  - expr: count by (alertname, name) (ALERTS{alertstate="firing"})
+    eval_time: 3h
+    exp_samples: []
+  - expr: count by (alertname, name) (ALERTS{alertstate="firing"})
+    eval_time: 5h
+    exp_samples:
+    - {labels: '{alertname="PausedLong"}', value: 1}
+  - expr: count by (alertname, name) (ALERTS{alertstate="firing"})
+    eval_time: 24h5m
+    exp_samples:
+    - {labels: '{alertname="PausedLong"}', value: 1}
+    - {labels: '{alertname="PendingRestart",name="a"}', value: 1}

@@ -1,0 +1,78 @@
+//! Counts the failovers that made this member the leader. Timelines cannot tell a failover from a switchover.
+
+use crate::core::Reason;
+use crate::core::judge::election::Verdict;
+use crate::dcs::PgRole;
+use serde::{Deserialize, Serialize};
+
+/// The counter, which begins at zero when the agent starts.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Failovers {
+    /// How often this member took over without a request that named it.
+    pub count: u64,
+    /// Its last claim of the lock was such a takeover, and it does not lead yet.
+    claimed: bool,
+}
+
+impl Failovers {
+    /// The counter after a decision with this reason and role.
+    #[must_use]
+    pub fn after(self, reason: &Reason, role: PgRole) -> Self {
+        if matches!(role, PgRole::Primary | PgRole::StandbyLeader) {
+            let count = self.count.saturating_add(self.claimed.into());
+            return Self {
+                count,
+                claimed: false,
+            };
+        }
+        let claimed = match reason {
+            Reason::ClaimAsCandidate
+            | Reason::Claim {
+                verdict: Verdict::Requested,
+            } => false,
+            Reason::Claim { .. } | Reason::FencedClaim { .. } => true,
+            _ => self.claimed,
+        };
+        Self { claimed, ..self }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ids::Epoch;
+    use PgRole::{Primary, Replica};
+
+    #[test]
+    fn only_a_takeover_without_a_request_counts() {
+        let claim = || Reason::Claim {
+            verdict: Verdict::Best,
+        };
+        for (case, claims, count) in [
+            ("failover", vec![(claim(), Replica), (claim(), Replica)], 1),
+            (
+                "by a quorum",
+                vec![(Reason::FencedClaim { epoch: Epoch(2) }, Replica)],
+                1,
+            ),
+            ("switchover", vec![(Reason::ClaimAsCandidate, Replica)], 0),
+            (
+                "switchover after a lost race",
+                vec![(claim(), Replica), (Reason::ClaimAsCandidate, Replica)],
+                0,
+            ),
+            (
+                "the primary takes its lock again",
+                vec![(claim(), Primary)],
+                0,
+            ),
+        ] {
+            let promotion = [Replica, Primary, Primary].map(|role| (Reason::Promote, role));
+            let steps = claims.into_iter().chain(promotion);
+            let end = steps.fold(Failovers::default(), |before, (reason, role)| {
+                before.after(&reason, role)
+            });
+            assert_eq!(end.count, count, "{case}");
+        }
+    }
+}
