@@ -3,7 +3,7 @@
 #![doc(hidden)]
 #![allow(missing_docs, reason = "the functions behind these are documented")]
 
-use crate::ctl::{console, journals};
+use crate::ctl::console;
 use crate::http::HttpResponse;
 use crate::postgres::connect::ConninfoKind;
 use crate::postgres::pgdata::{self, PostmasterPid};
@@ -127,7 +127,8 @@ pub fn log_line(config: &LogConfig, message: &str) -> (String, Vec<String>) {
 
 /// Steps of the last change of leadership in the journals of two members, and how long it took.
 pub fn last_change(text: &str) -> Option<(usize, String)> {
-    let change = journals::last_change(journals::parse(text, "asked"))?;
+    use proto::overview::change::{last_change, parse};
+    let change = last_change(parse(text, "asked"))?;
     Some((change.steps.len(), crate::ctl::timeline::told(&change)))
 }
 

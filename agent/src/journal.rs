@@ -7,6 +7,7 @@
 
 use proto::config::Settings;
 use proto::core::{Decision, Memory, Observation};
+use proto::overview::evidence::Evidence;
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
 use std::fs::{File, OpenOptions, Permissions};
@@ -48,6 +49,9 @@ pub struct Shown {
     /// Entries before this one that were left out, since the writer was behind.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub left_out: u64,
+    /// The facts for the receipt of a change of leader; `None` in entries of older versions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub evidence: Option<Evidence>,
 }
 
 #[expect(
@@ -198,6 +202,7 @@ impl Journal {
             reason: decision.reason.to_string(),
             actions: decision.actions.iter().map(action_name).collect(),
             left_out: self.left_out,
+            evidence: Some(Evidence::of(o, memory, s, decision)),
         };
         {
             let mut entries = self.reader.entries();

@@ -98,7 +98,7 @@ impl Peers {
         Ok(())
     }
 
-    fn client(&self) -> HttpClient {
+    pub(crate) fn client(&self) -> HttpClient {
         self.client
             .read()
             .unwrap_or_else(std::sync::PoisonError::into_inner)
@@ -251,6 +251,13 @@ impl Peers {
         serde_json::from_value(refused).ok()
     }
 
+    /// The journal of the member at this address, as JSON lines; `None` if it gives none within `limit`.
+    pub async fn journal(&self, api_url: &str, limit: Duration) -> Option<String> {
+        let url = sibling_url(api_url, "garden/journal?limit=500").ok()?;
+        let answer = self.client().request(Method::GET, &url, None, limit).await;
+        Some(answer.ok().filter(|a| a.status.is_success())?.text())
+    }
+
     /// Whether the agent at this `api_url` says that it is another than the member `name` of this cluster.
     pub async fn is_stranger(&self, cluster: &Cluster, name: &MemberName, api_url: &str) -> bool {
         let status = self.client().poll_with(api_url, None, LIVENESS_LIMIT).await;
@@ -357,7 +364,7 @@ fn no_line(err: HttpError) -> NoLine {
     }
 }
 
-fn chain(err: &dyn std::error::Error) -> String {
+pub(crate) fn chain(err: &dyn std::error::Error) -> String {
     let mut text = err.to_string();
     let mut source = err.source();
     while let Some(cause) = source {

@@ -18,7 +18,7 @@ pub const PREFIX: &str = "garden-demo-";
 /// How often the demo says that something still takes time.
 const STILL: Duration = Duration::from_secs(5);
 /// How many lines of `gardenctl timeline` are shown for an event.
-const PHASE_LINES_MAX: usize = 12;
+const PHASE_LINES_MAX: usize = 14;
 
 /// Prints what happens, with the time since the beginning.
 #[derive(Clone, Copy, Debug)]
@@ -103,6 +103,10 @@ impl Demo {
             "node{} leads, the others stream from it",
             settled.leader + 1
         ));
+        if !cluster.binaries().is_patroni() {
+            let port = cluster.member(settled.leader)?.rest_port;
+            progress.say(&format!("status page: http://127.0.0.1:{port}/garden/ui"));
+        }
         let writer = Writer::through_haproxy(&cluster).await?;
         progress.say("a writer inserts rows through HAProxy");
         let report = Report::default();

@@ -140,6 +140,11 @@ pub enum Command {
     /// Show the steps of the last change of leader, in milliseconds
     #[command(after_help = "Examples:\n  gardenctl timeline\n  gardenctl timeline --all")]
     Timeline(Timeline),
+    /// Show which commits each change of leader has lost
+    #[command(
+        after_help = "Examples:\n  gardenctl lost\n  gardenctl lost --format json\n  gardenctl lost --approve node1"
+    )]
+    Lost(Lost),
     /// Say why each member leads or does not, and what happens if the leader is lost
     #[command(after_help = "Examples:\n  gardenctl explain\n  gardenctl explain node2")]
     Explain(Explain),

@@ -8,7 +8,7 @@
 //!            ├─▶ handover, pause            switchover, failover, pause, resume: requests to one agent
 //!            ├─▶ edit, forget, remove, …    changes in etcd
 //!            ├─▶ query                      SQL
-//!            └─▶ timeline, explain, doctor  our own; journals, outlook and remarks hold their conclusions
+//!            └─▶ timeline, lost, explain, … our own; `proto::overview` holds their conclusions
 //! ```
 //!
 //! Commands that only look work without agents, and without etcd. When an agent refuses a request, the command prints
@@ -29,17 +29,17 @@ mod explain;
 mod forget;
 mod handover;
 mod held;
-pub(crate) mod journals;
 mod lapsed;
+mod lost;
 mod member_actions;
 mod members;
 mod order;
-mod outlook;
 mod overridden;
 mod pause;
 mod progress;
 mod query;
-mod remarks;
+mod records;
+mod reinit_wait;
 mod remove;
 mod restarts;
 mod roll;
@@ -199,6 +199,7 @@ async fn run(cli: Cli) -> CtlResult<()> {
         Command::DemoteCluster(args) => pause::demote(session, args).await,
         Command::PromoteCluster(args) => pause::promote(session, args).await,
         Command::Timeline(args) => timeline::timeline(session, args).await,
+        Command::Lost(args) => lost::lost(session, args).await,
         Command::Explain(args) => explain::explain(session, args).await,
         Command::Doctor(args) => doctor::doctor(session, args).await,
         // Done above, because they need no configuration.

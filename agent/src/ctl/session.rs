@@ -20,6 +20,10 @@ use std::time::Duration;
 /// How long etcd may take before the members are asked instead.
 const LOOK_LIMIT: Duration = Duration::from_secs(3);
 
+/// How long each server of etcd may take in [`Session::glance`], and all of them together.
+const GLANCE_LIMITS: (Duration, Duration) =
+    (Duration::from_millis(300), Duration::from_millis(900));
+
 /// A restart blocks for as long as PostgreSQL needs to write its checkpoint and come back.
 pub const RESTART_LIMIT: Duration = Duration::from_secs(3600);
 
@@ -172,6 +176,17 @@ impl Session {
     pub async fn look_or(&self, named: Option<&str>, group: Group) -> CtlResult<Cluster> {
         let scope = self.scope_or(named)?.to_owned();
         self.look(&scope, group).await
+    }
+
+    /// The records in etcd without the members' own reports, so that a host that is down costs little time. If etcd is
+    /// slow or away, this is [`Self::look_or`].
+    pub async fn glance(&self, named: Option<&str>, group: Group) -> CtlResult<Cluster> {
+        let scope = self.scope_or(named)?;
+        let (etcd, (each, all)) = (self.etcd(scope, group)?, GLANCE_LIMITS);
+        match etcd.read_with(all, each).await {
+            Ok(snapshot) => Ok(Cluster::new(scope, group.group, snapshot, etcd)),
+            Err(_) => self.look(scope, group).await,
+        }
     }
 
     fn etcd(&self, scope: &str, group: Group) -> CtlResult<Etcd> {

@@ -2,30 +2,39 @@
 
 use super::args::Timeline;
 use super::cluster::Cluster;
-use super::error::{CtlResult, chain};
-use super::journals::{self, Change, Entry};
-use super::session::{QUESTION_LIMIT, Session};
+use super::error::CtlResult;
+use super::records::Records;
+use super::session::Session;
 use super::sheet::{Column, Sheet};
 use super::terminal::Screen;
-use super::{outlook, say, sayn};
-use hyper::Method;
+use super::{say, sayn};
 use jiff::tz::TimeZone;
+use proto::overview::change::{self, Change, Entry};
+use proto::overview::receipt;
 use serde_json::{Value, json};
 
 /// `timeline`.
 pub async fn timeline(session: &Session, args: Timeline) -> CtlResult<()> {
     let cluster = session
-        .look_or(args.cluster_name.as_deref(), args.group)
+        .glance(args.cluster_name.as_deref(), args.group)
         .await?;
-    let entries = fetch(session, &cluster, args.limit).await;
-    let Some(change) = journals::last_change(entries) else {
+    let records = Records::fetch(session, &cluster, args.limit).await;
+    let Some(change) = change::last_change(records.entries.clone()) else {
         say!(
             "No change of leadership in the journals of cluster {}",
             cluster.scope
         );
         return Ok(());
     };
+    if let Some(waited) = change.waited() {
+        say!("{waited}");
+    }
+    // Scripts read this line, so it keeps its form.
     say!("{}", headline(&cluster, &change));
+    let receipts = receipt::all(&records.sources(&cluster));
+    if let Some(receipt) = receipts.iter().rfind(|receipt| receipt.is_of(&change)) {
+        say!("{}", receipt.sentence());
+    }
     let screen = Screen::of_output();
     sayn!("{}", steps(&change).draw(None, screen));
     let first = change.steps.first().map(|(_, entry)| &entry.member);
@@ -36,10 +45,10 @@ pub async fn timeline(session: &Session, args: Timeline) -> CtlResult<()> {
     {
         say!("The times are from the clocks of the members, which may differ.");
     }
-    if not_released(&change) {
+    if not_released(&change) && change.waited_ms().is_none() {
         say!(
             "If the old leader was lost and not stopped, the others had to be sure of that first, which takes about {} s.",
-            outlook::after_loss(&cluster)
+            proto::overview::forecast::after_loss(&cluster.facts())
         );
     }
     if let Some((waited, entry)) = change.held_back() {
@@ -58,25 +67,6 @@ pub async fn timeline(session: &Session, args: Timeline) -> CtlResult<()> {
 fn not_released(change: &Change) -> bool {
     let first = change.steps.first();
     first.is_some_and(|(_, entry)| entry.rule.starts_with("race-"))
-}
-
-/// Reads the journals of all members. A warning names each member that gives none.
-async fn fetch(session: &Session, cluster: &Cluster, limit: u32) -> Vec<Entry> {
-    let endpoint = format!("garden/journal?limit={limit}");
-    let mut entries = Vec::new();
-    for (name, record) in cluster.members() {
-        let answer = session
-            .request(record, Method::GET, Some(&endpoint), None, QUESTION_LIMIT)
-            .await;
-        match answer {
-            Ok(answer) if answer.status.is_success() => {
-                entries.extend(journals::parse(&answer.text(), name.as_str()));
-            }
-            Ok(_) => tracing::warn!("{name} is a member of Patroni and keeps no journal"),
-            Err(err) => tracing::warn!("the journal of {name} cannot be read: {}", chain(&err)),
-        }
-    }
-    entries
 }
 
 fn headline(cluster: &Cluster, change: &Change) -> String {

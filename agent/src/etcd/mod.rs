@@ -238,13 +238,21 @@ impl Etcd {
     /// # Errors
     /// No endpoint answered, or etcd refused our credentials.
     pub async fn read(&self, limit: Duration) -> Result<Snapshot, EtcdError> {
+        self.read_with(limit, ATTEMPT_LIMIT.min(limit)).await
+    }
+
+    /// [`Self::read`] that tries the next endpoint after `each`.
+    ///
+    /// # Errors
+    /// As [`Self::read`].
+    pub async fn read_with(&self, limit: Duration, each: Duration) -> Result<Snapshot, EtcdError> {
         let Inner {
             endpoints,
             keyspace,
             ..
         } = &*self.inner;
         let ask = |client| store::range(client, keyspace.clone());
-        match endpoints.repeat(limit, ATTEMPT_LIMIT.min(limit), ask).await {
+        match endpoints.repeat(limit, each, ask).await {
             Ok((response, _)) => Ok(store::snapshot(&response, keyspace)),
             Err(fault) => Err(endpoints.error(limit, fault)),
         }

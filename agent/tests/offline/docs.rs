@@ -58,7 +58,7 @@ fn metrics_are_those_of_the_code() {
     let mut published = leader(&FakeEtcd::default());
     published.rule = String::from("leading");
     published.cause = Some(proto::core::reason::Cause::DiskFull);
-    let page = proto::rest::metrics::page(&published, true, clock::now());
+    let page = proto::rest::metrics::page(&published, true, 0, clock::now());
     let mut helps = BTreeMap::new();
     let mut table = String::from("| series | type | |\n|---|---|---|\n");
     for line in page.lines() {
@@ -239,7 +239,7 @@ fn dashboards_and_alerts_use_series_that_exist() {
     let mut published = leader(&FakeEtcd::default());
     published.rule = String::from("leading");
     published.cause = Some(proto::core::reason::Cause::DiskFull);
-    let page = proto::rest::metrics::page(&published, true, clock::now());
+    let page = proto::rest::metrics::page(&published, true, 0, clock::now());
     let known: BTreeSet<&str> = page
         .lines()
         .filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next())

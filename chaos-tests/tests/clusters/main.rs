@@ -11,6 +11,7 @@ mod emergencies;
 mod etcd_outage;
 mod failover;
 mod log_phrases;
+mod lost;
 mod one_primary;
 mod pages;
 mod patroni;

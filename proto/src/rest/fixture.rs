@@ -12,13 +12,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The moment of all fixtures.
-pub(super) const NOW: MonoTime = MonoTime(1_000_000_000_000);
+pub(crate) const NOW: MonoTime = MonoTime(1_000_000_000_000);
 
 pub(crate) fn object(value: Value) -> Map<String, Value> {
     value.as_object().cloned().unwrap_or_default()
 }
 
-pub(super) fn settings(dynamic: Value, tags: Value) -> Settings {
+pub(crate) fn settings(dynamic: Value, tags: Value) -> Settings {
     let dynamic = object(dynamic);
     Settings {
         me: "gd-a".into(),
@@ -42,7 +42,7 @@ pub(super) fn settings(dynamic: Value, tags: Value) -> Settings {
     }
 }
 
-pub(super) fn view(entries: &[(&str, &str)]) -> ClusterView {
+pub(crate) fn view(entries: &[(&str, &str)]) -> ClusterView {
     let mut snapshot = Snapshot::default();
     for (key, value) in entries {
         let entry = Entry {
@@ -74,7 +74,7 @@ fn with_sample(published: &mut Published, sample: SqlSample) {
 }
 
 /// Changes the sample of a fixture.
-pub(super) fn edit_sample(published: &mut Published, edit: impl FnOnce(&mut SqlSample)) {
+pub(crate) fn edit_sample(published: &mut Published, edit: impl FnOnce(&mut SqlSample)) {
     let mut postgres = LocalPostgres::clone(&published.postgres);
     if let Sql::Sample(sample) = &mut postgres.sql {
         edit(sample);
@@ -92,7 +92,7 @@ fn sample() -> SqlSample {
 }
 
 /// Holds the lock and runs as a primary.
-pub(super) fn leader() -> Published {
+pub(crate) fn leader() -> Published {
     let mut published = member(Value::Null, Value::Null);
     published.role = PgRole::Primary;
     published.leader_until = Some(NOW + Duration::from_secs(20));

@@ -1,6 +1,8 @@
 //! `GET /metrics` in Prometheus' text format: the series of Patroni with their
 //! names, types and labels, then our own under `garden_agent_`.
 
+mod alerting;
+
 use super::Published;
 use super::stamp::Stamp;
 use super::status::{
@@ -69,8 +71,14 @@ impl Page {
     }
 }
 
-/// The whole page. `failsafe_member`: this member is listed in the last `/failsafe` that was seen.
-pub fn page(published: &Published, failsafe_member: bool, now: MonoTime) -> String {
+/// The whole page. `failsafe_member`: this member is listed in the last `/failsafe` that was seen. `lost_commits`: the
+/// commits that it has discarded and that may have been acknowledged.
+pub fn page(
+    published: &Published,
+    failsafe_member: bool,
+    lost_commits: u64,
+    now: MonoTime,
+) -> String {
     let settings = &published.settings;
     let (scope, name) = (escape(&settings.scope), escape(settings.me.as_str()));
     let labels = format!("{{scope=\"{scope}\",name=\"{name}\"}}");
@@ -81,6 +89,11 @@ pub fn page(published: &Published, failsafe_member: bool, now: MonoTime) -> Stri
     server_part(&mut page, published);
     wal_part(&mut page, published);
     cluster_part(&mut page, published, failsafe_member);
+    page.gauge(
+        "garden_lost_commits",
+        "Commits that may have been acknowledged, in this member's records of diverged WAL.",
+        lost_commits,
+    );
     own_part(&mut page, published, now);
     page.text
 }
@@ -334,6 +347,14 @@ fn own_part(page: &mut Page, published: &Published, now: MonoTime) {
             .is_some_and(|v| tenure::is_native(v)),
     );
     health_part(page, published);
+    if let Some(ready) = crate::overview::local::failover_ready(published, now) {
+        page.flag(
+            "garden_failover_ready",
+            "1 if a member would take over if this leader were lost, 0 if none would; absent on standbys and while that is unknown.",
+            ready,
+        );
+    }
+    alerting::part(page, published);
     if !published.rule.is_empty() {
         page.state(
             "garden_agent_rule",
@@ -393,14 +414,14 @@ mod tests {
     #[test]
     fn a_failure_is_labelled_with_its_cause() {
         let mut published = leader();
-        assert!(!page(&published, true, NOW).contains("garden_agent_failure"));
+        assert!(!page(&published, true, 0, NOW).contains("garden_agent_failure"));
         published.cause = Some(crate::core::reason::Cause::DiskFull);
-        assert!(page(&published, true, NOW).ends_with(",cause=\"disk-full\"} 1\n"));
+        assert!(page(&published, true, 0, NOW).ends_with(",cause=\"disk-full\"} 1\n"));
     }
 
     #[test]
     fn all_series_come_in_the_published_order_with_help_and_type() {
-        let page = page(&leader(), true, NOW);
+        let page = page(&leader(), true, 0, NOW);
         let expected = "patroni_version patroni_postgres_running patroni_postmaster_start_time \
             patroni_primary patroni_xlog_location patroni_standby_leader patroni_replica \
             patroni_sync_standby patroni_quorum_standby patroni_xlog_received_location \
@@ -431,7 +452,7 @@ mod tests {
 
     #[test]
     fn values_are_those_of_the_status() {
-        let leading = page(&leader(), true, NOW);
+        let leading = page(&leader(), true, 0, NOW);
         for (name, expected) in [
             ("patroni_version", "040104"),
             ("patroni_postmaster_start_time", "1784887200.123456"),
@@ -449,7 +470,7 @@ mod tests {
             assert_eq!(value(&leading, name).as_deref(), Some(expected), "{name}");
         }
         assert!(leading.contains("patroni_primary{scope=\"garden\",name=\"gd-a\"} 1\n"));
-        let following = page(&replica(), false, NOW);
+        let following = page(&replica(), false, 0, NOW);
         assert_eq!(
             value(&following, "patroni_postgres_streaming").as_deref(),
             Some("1")
@@ -464,7 +485,7 @@ mod tests {
     fn a_server_that_does_not_answer_has_no_replication_series() {
         let mut published = replica();
         published.postgres = std::sync::Arc::default();
-        let page = page(&published, false, NOW);
+        let page = page(&published, false, 0, NOW);
         assert_eq!(value(&page, "patroni_postgres_streaming"), None);
         assert_eq!(
             value(&page, "patroni_postgres_state").as_deref(),

@@ -341,6 +341,20 @@ pub struct Timeline {
 }
 
 #[derive(Clone, Debug, Args)]
+pub struct Lost {
+    /// Cluster. Default: scope in the configuration
+    pub cluster_name: Option<String>,
+    #[command(flatten)]
+    pub group: Group,
+    /// Format
+    #[arg(short, long, value_enum, default_value = "pretty")]
+    pub format: Format,
+    /// Allow this member to discard the commits for which it waits
+    #[arg(long, value_name = "MEMBER", conflicts_with = "format")]
+    pub approve: Option<String>,
+}
+
+#[derive(Clone, Debug, Args)]
 pub struct Explain {
     /// Member. Default: all
     pub member: Option<String>,

@@ -1,8 +1,10 @@
-//! The last change of leader, put together from the journals of several members. [`super::timeline`] reads the journals
-//! and prints the result.
+//! The last change of leader, put together from the journals of several members.
 //!
 //! Entries of other versions may have fewer fields or more, and rules that are not known here.
 
+use super::evidence::{CLAIMS, Evidence};
+use crate::wal::Timeline;
+use serde::Deserialize;
 use serde_json::Value;
 use std::collections::BTreeMap;
 
@@ -17,6 +19,8 @@ pub struct Entry {
     pub rule: String,
     /// Its sentence.
     pub reason: String,
+    /// What the member knew then; `None` from older versions.
+    pub evidence: Option<Evidence>,
 }
 
 /// A step of a change of leader.
@@ -58,6 +62,8 @@ pub struct Change {
     pub steps: Vec<(Step, Entry)>,
     /// All decisions of all members in that time.
     pub entries: Vec<Entry>,
+    /// The last evidence that the old primary worked, in milliseconds since 1970.
+    pub worked_ms: Option<i64>,
 }
 
 impl Change {
@@ -65,6 +71,32 @@ impl Change {
     pub fn took_ms(&self) -> i64 {
         let at = |step: Option<&(Step, Entry)>| step.map_or(0, |(_, entry)| entry.wall_ms);
         at(self.steps.last()).saturating_sub(at(self.steps.first()))
+    }
+
+    /// About how many milliseconds clients could not write: from the last evidence that the old primary worked until the
+    /// new one passed its health check. `None` without such evidence, and while the promotion lasts.
+    pub fn waited_ms(&self) -> Option<i64> {
+        let (_, routed) = self.steps.iter().find(|(step, _)| *step == Step::Routed)?;
+        Some(routed.wall_ms.saturating_sub(self.worked_ms?)).filter(|waited| *waited >= 0)
+    }
+
+    /// [`Self::waited_ms`] as a sentence, rounded to what the evidence supports.
+    pub fn waited(&self) -> Option<String> {
+        let ms = self.waited_ms()?;
+        let tenths = (ms.saturating_add(50) / 100).max(1);
+        Some(match tenths {
+            ..100 => format!("Clients waited about {}.{} s.", tenths / 10, tenths % 10),
+            _ => format!("Clients waited about {} s.", (tenths + 5) / 10),
+        })
+    }
+
+    /// The new timeline, if the journal names it.
+    pub fn timeline(&self) -> Option<Timeline> {
+        let (_, entry) = self
+            .steps
+            .iter()
+            .find(|(step, _)| *step == Step::Promoted)?;
+        entry.evidence.as_ref()?.promotes_to
     }
 
     /// If the new leader had to leave the free lock alone for a while: for how many milliseconds, and its first such
@@ -172,7 +204,7 @@ const FENCED: &[&str] = &[
 /// Rules by which a member leaves a free lock alone, whatever the others do.
 const HELD_BACK: &[&str] = &["race-not-allowed", "race-backoff"];
 
-const ELECTED: &[&str] = &["race-claim", "race-candidate", "fenced-claim"];
+const ELECTED: &[&str] = CLAIMS;
 
 const PROMOTED: &[&str] = &["promote"];
 
@@ -194,7 +226,52 @@ fn parse_line(line: &str, asked: &str) -> Option<Entry> {
             .or(text("detail"))
             .unwrap_or_default()
             .to_owned(),
+        evidence: (value
+            .get("evidence")
+            .filter(|evidence| evidence.is_object()))
+        .and_then(|evidence| Evidence::deserialize(evidence).ok()),
     })
+}
+
+/// When the old primary is last known to have worked. `story` has the decisions of the change before the promotion.
+fn worked_ms(story: &[&Entry], old: Option<&str>) -> Option<i64> {
+    let known = (story.iter()).filter_map(|entry| Some((*entry, entry.evidence.as_ref()?)));
+    let own = known
+        .clone()
+        .filter(|(entry, _)| Some(&*entry.member) == old);
+    if let Some(since) = own.clone().find_map(|(_, evidence)| evidence.stalled_since) {
+        return Some(since.0);
+    }
+    if let Some((entry, _)) = own.clone().rfind(|(_, evidence)| evidence.primary) {
+        return Some(entry.wall_ms);
+    }
+    // The agent of the old leader may outlive its PostgreSQL, so its signs of life count only until a member reacted.
+    let signs = known.filter_map(|(_, evidence)| evidence.leader_seen.map(|at| at.0));
+    let noticed = story
+        .iter()
+        .find(|entry| DETECTED.contains(&entry.rule.as_str()));
+    let sign = signs.max().or(own.map(|(entry, _)| entry.wall_ms).next())?;
+    Some(noticed.map_or(sign, |entry| sign.min(entry.wall_ms)))
+}
+
+/// The steps of a change. `after` begins with the promotion.
+fn steps_of(story: &[&Entry], after: &[Entry], to: &str) -> Vec<(Step, Entry)> {
+    let is = |entry: &Entry, rules: &[&str]| rules.contains(&entry.rule.as_str());
+    let own = |entry: &Entry, rules: &[&str]| entry.member == to && is(entry, rules);
+    let before = || story.iter().copied();
+    let found = [
+        (Step::Detected, before().find(|entry| is(entry, DETECTED))),
+        (Step::Fenced, before().rfind(|entry| is(entry, FENCED))),
+        (Step::Elected, before().find(|entry| own(entry, ELECTED))),
+        (Step::Promoted, after.first()),
+        (Step::Routed, after.iter().find(|entry| own(entry, LEADING))),
+    ];
+    let found = found
+        .into_iter()
+        .filter_map(|(step, entry)| Some((step, entry?.clone())));
+    let mut steps: Vec<(Step, Entry)> = found.collect();
+    steps.sort_by_key(|(_, entry)| entry.wall_ms);
+    steps
 }
 
 /// The last change of leader in these journals. The entries of each member must be in their order.
@@ -230,31 +307,10 @@ pub fn last_change(mut entries: Vec<Entry>) -> Option<Change> {
         .map(|(_, entry)| entry)
         .collect();
 
-    let mut steps = Vec::new();
-    let mut put = |step: Step, entry: Option<&Entry>| {
-        steps.extend(entry.map(|entry| (step, entry.clone())));
-    };
-    put(
-        Step::Detected,
-        story.iter().copied().find(|entry| is(entry, DETECTED)),
-    );
-    put(
-        Step::Fenced,
-        story.iter().copied().rfind(|entry| is(entry, FENCED)),
-    );
-    let mine = |entry: &&&Entry| entry.member == to && is(entry, ELECTED);
-    put(Step::Elected, story.iter().find(mine).copied());
-    put(Step::Promoted, after.first());
-    let routed = after
-        .iter()
-        .find(|entry| entry.member == to && is(entry, LEADING));
-    put(Step::Routed, routed);
-    steps.sort_by_key(|(_, entry)| entry.wall_ms);
-
+    let steps = steps_of(&story, after, &to);
     let start = steps.first().map_or(i64::MIN, |(_, entry)| entry.wall_ms);
-    let end = routed
-        .or(after.first())
-        .map_or(i64::MAX, |entry| entry.wall_ms);
+    let end = steps.last().map_or(i64::MAX, |(_, entry)| entry.wall_ms);
+    let worked_ms = worked_ms(&story, led);
     let from = led.map(str::to_owned);
     entries.retain(|entry| (start..=end).contains(&entry.wall_ms));
     Some(Change {
@@ -262,161 +318,9 @@ pub fn last_change(mut entries: Vec<Entry>) -> Option<Change> {
         to,
         steps,
         entries,
+        worked_ms,
     })
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use proptest::prelude::*;
-    use proto::core::Reason;
-
-    fn entries(lines: &[(i64, &str, &str)]) -> Vec<Entry> {
-        let entry = |(wall_ms, member, rule): &(i64, &str, &str)| Entry {
-            wall_ms: *wall_ms,
-            member: (*member).to_owned(),
-            rule: (*rule).to_owned(),
-            reason: String::new(),
-        };
-        lines.iter().map(entry).collect()
-    }
-
-    fn told(lines: &[(i64, &str, &str)]) -> (Option<String>, String, Vec<(&'static str, i64)>) {
-        let change = last_change(entries(lines)).expect("a change of leadership");
-        let steps = change
-            .steps
-            .iter()
-            .map(|(step, entry)| (step.name(), entry.wall_ms));
-        (change.from.clone(), change.to.clone(), steps.collect())
-    }
-
-    #[test]
-    fn every_rule_that_is_named_exists() {
-        let known: Vec<&str> = Reason::RULES.iter().map(|(id, _)| *id).collect();
-        for rule in [
-            STEADY, FOLLOWING, LEADING, LED, DETECTED, FENCED, HELD_BACK, ELECTED, PROMOTED,
-        ]
-        .concat()
-        {
-            assert!(known.contains(&rule), "{rule}");
-        }
-    }
-
-    #[test]
-    fn a_quorum_fenced_failover_is_told_by_the_standbys_alone() {
-        let (from, to, steps) = told(&[
-            (0, "b", "following"),
-            (0, "c", "following"),
-            (500, "b", "suspect"),
-            (510, "b", "withdraw"),
-            (520, "b", "following"),
-            (9_000, "c", "suspect"),
-            (9_010, "b", "suspect"),
-            (9_040, "b", "wait-promises"),
-            (9_060, "b", "fenced-claim"),
-            (9_070, "b", "promote"),
-            (9_071, "b", "job-running"),
-            (9_150, "b", "leading"),
-            (9_160, "c", "following"),
-        ]);
-        assert_eq!((from, to.as_str()), (None, "b"));
-        assert_eq!(
-            steps,
-            [
-                ("detected", 9_000),
-                ("fenced", 9_040),
-                ("elected", 9_060),
-                ("promoted", 9_070),
-                ("routed", 9_150)
-            ]
-        );
-    }
-
-    /// Its machine is lost, and with it the journal of who led last.
-    #[test]
-    fn who_led_before_the_last_leader_is_not_taken_for_it() {
-        let (from, to, _) = told(&[
-            (0, "a", "leading"),
-            (0, "b", "following"),
-            (100, "a", "recover-primary"),
-            (900, "a", "following"),
-            (9_010, "b", "suspect"),
-            (9_040, "b", "wait-promises"),
-            (9_060, "b", "fenced-claim"),
-            (9_070, "b", "promote"),
-            (9_150, "b", "leading"),
-        ]);
-        assert_eq!((from, to.as_str()), (None, "b"));
-    }
-
-    #[test]
-    fn a_switchover_begins_with_the_old_leader() {
-        let (from, _, steps) = told(&[
-            (0, "a", "leading"),
-            (0, "b", "following"),
-            (100, "a", "handover-prepare"),
-            (150, "a", "handover-stop"),
-            (260, "a", "handover-wait"),
-            (270, "a", "releasing"),
-            (275, "b", "race-candidate"),
-            (280, "b", "promote"),
-            (340, "b", "leading"),
-            (900, "a", "start-standby"),
-        ]);
-        assert_eq!(from.as_deref(), Some("a"));
-        assert_eq!(steps.first(), Some(&("detected", 100)));
-        assert_eq!(steps.get(1), Some(&("fenced", 270)));
-        assert_eq!(steps.last(), Some(&("routed", 340)));
-    }
-
-    #[test]
-    fn a_failover_from_a_stalled_primary_begins_with_its_request() {
-        let (_, _, steps) = told(&[
-            (0, "a", "leading"),
-            (100, "a", "step-aside"),
-            (150, "a", "handover-stop"),
-            (160, "a", "handover-kill"),
-            (700, "b", "promote"),
-        ]);
-        assert_eq!(steps[..2], [("detected", 100), ("fenced", 160)]);
-    }
-
-    #[test]
-    fn a_quiet_cluster_has_no_story() {
-        assert_eq!(
-            last_change(entries(&[(0, "a", "leading"), (0, "b", "following")])),
-            None
-        );
-        assert_eq!(last_change(Vec::new()), None);
-    }
-
-    #[test]
-    fn lines_of_other_versions_are_understood_or_left_out() {
-        let text = "{\"wall_ms\": 5, \"rule\": \"leading\", \"detail\": \"x\", \"new\": [1]}\n\nnonsense\n{\"rule\": \"x\"}\n";
-        let read = parse(text, "a");
-        assert_eq!(read.len(), 1);
-        assert_eq!(
-            (read[0].member.as_str(), read[0].reason.as_str()),
-            ("a", "x")
-        );
-    }
-
-    proptest! {
-        #[test]
-        fn any_journal_is_told_in_order(
-            lines in proptest::collection::vec((0..50i64, 0..3usize, 0..Reason::RULES.len()), 0..60),
-        ) {
-            let entries = lines.iter().map(|(at, member, rule)| Entry {
-                wall_ms: *at,
-                member: format!("m{member}"),
-                rule: Reason::RULES[*rule].0.to_owned(),
-                reason: String::new(),
-            });
-            if let Some(change) = last_change(entries.collect()) {
-                let times: Vec<i64> = change.steps.iter().map(|(_, e)| e.wall_ms).collect();
-                prop_assert!(times.is_sorted());
-                prop_assert!(change.took_ms() >= 0);
-            }
-        }
-    }
-}
+mod tests;

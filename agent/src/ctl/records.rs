@@ -1,0 +1,59 @@
+//! The journals and the records of discarded WAL of all members, for `timeline` and `lost`.
+
+use super::ask::ASK_LIMIT;
+use super::cluster::Cluster;
+use super::error::chain;
+use super::session::Session;
+use proto::ids::MemberName;
+use proto::overview::change::{self, Entry};
+use proto::overview::receipt::Sources;
+use serde_json::Value;
+use std::collections::BTreeMap;
+
+/// What the members have responded.
+pub struct Records {
+    /// The entries of all journals.
+    pub entries: Vec<Entry>,
+    /// `GET /garden` of each member that has it.
+    pub documents: BTreeMap<MemberName, Value>,
+}
+
+impl Records {
+    /// Sends all requests at once, and waits for [`ASK_LIMIT`] at most. `limit` is the number of entries for each journal.
+    /// A warning names each member that gives no journal.
+    pub async fn fetch(session: &Session, cluster: &Cluster, limit: u32) -> Self {
+        let (scope, urls) = (&cluster.scope, cluster.contacts());
+        let journal = format!("garden/journal?limit={limit}");
+        let (journals, documents) = tokio::join!(
+            session.ask_all(scope, &urls, Some(&journal), ASK_LIMIT),
+            session.ask_all(scope, &urls, Some("garden"), ASK_LIMIT)
+        );
+        let mut entries = Vec::new();
+        for (name, answer) in journals {
+            match answer {
+                Ok(answer) if answer.status.is_success() => {
+                    entries.extend(change::parse(&answer.text(), name.as_str()));
+                }
+                Ok(_) => tracing::warn!("{name} is a member of Patroni and keeps no journal"),
+                Err(err) => tracing::warn!("the journal of {name} cannot be read: {}", chain(&err)),
+            }
+        }
+        let documents = documents.into_iter().filter_map(|(name, answer)| {
+            let answer = answer.ok().filter(|answer| answer.status.is_success())?;
+            Some((name, answer.json().ok()?))
+        });
+        Self {
+            entries,
+            documents: documents.collect(),
+        }
+    }
+
+    /// The input for receipts.
+    pub fn sources<'a>(&'a self, cluster: &'a Cluster) -> Sources<'a> {
+        Sources {
+            view: &cluster.view,
+            entries: &self.entries,
+            documents: &self.documents,
+        }
+    }
+}

@@ -1,0 +1,79 @@
+//! The value of `garden_lost_commits`.
+//!
+//! Only the promoted member knows whether a failover was covered by synchronous commits. Its journal is requested once for
+//! each record with commits, during a scrape. Without such a record nothing is requested.
+
+use super::shared::Shared;
+use crate::clock;
+use proto::dcs::ClusterView;
+use proto::lost::Tail;
+use proto::overview::{change, receipt};
+use proto::time::MonoTime;
+use proto::wal::{Lsn, Timeline};
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tokio::sync::Mutex;
+
+/// The longest delay of a scrape.
+const REQUEST_LIMIT: Duration = Duration::from_secs(1);
+
+/// The pause after a failed request doubles between these limits.
+const PAUSES: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(600));
+
+/// What is known about the failover at one fork.
+#[derive(Clone, Copy)]
+enum Cover {
+    Synchronous(bool),
+    Failed { at: MonoTime, pause: Duration },
+}
+
+/// The results so far, by timeline and fork.
+#[derive(Default)]
+pub(super) struct Covers(Mutex<BTreeMap<(Timeline, Lsn), Cover>>);
+
+/// Commits in this member's records that may have been acknowledged. In doubt a commit counts.
+pub(super) async fn count(shared: &Shared, view: Option<&ClusterView>) -> u64 {
+    let mut tails = shared.state.postgres.lost.public();
+    tails.retain(|tail| tail.commits > 0);
+    let deadline = clock::now() + REQUEST_LIMIT;
+    let mut covers = shared.covers.0.lock().await;
+    covers.retain(|key, _| tails.iter().any(|tail| (tail.timeline, tail.fork) == *key));
+    let mut commits = 0u64;
+    for tail in &tails {
+        let (key, now) = ((tail.timeline, tail.fork), clock::now());
+        let next_pause = match covers.get(&key) {
+            None => Some(PAUSES.0),
+            Some(Cover::Failed { at, pause }) if now >= *at + *pause => {
+                Some(PAUSES.1.min(*pause * 2))
+            }
+            Some(_) => None,
+        };
+        if let Some(pause) = next_pause.filter(|_| now < deadline) {
+            let found = was_synchronous(shared, view, tail, now.until(deadline)).await;
+            covers.insert(
+                key,
+                found.map_or(Cover::Failed { at: now, pause }, Cover::Synchronous),
+            );
+        }
+        if !matches!(covers.get(&key), Some(Cover::Synchronous(true))) {
+            commits = commits.saturating_add(tail.commits);
+        }
+    }
+    commits
+}
+
+async fn was_synchronous(
+    shared: &Shared,
+    view: Option<&ClusterView>,
+    tail: &Tail,
+    limit: Duration,
+) -> Option<bool> {
+    let line = receipt::line_of(view?, tail)?;
+    let promoted = line.new_leader.as_deref()?;
+    let url = view?.member(&promoted.into())?.api_url.as_deref()?;
+    let journal = shared.state.peers.journal(url, limit).await?;
+    Some(receipt::was_synchronous(
+        &change::parse(&journal, promoted),
+        line,
+    ))
+}

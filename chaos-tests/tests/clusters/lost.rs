@@ -1,0 +1,327 @@
+//! The receipt of a failover, compared with the rows that are missing afterwards.
+//!
+//! Each write is one transaction that inserts one row and has its own number. The test learns which writes were committed
+//! from the old primary itself, so writes without an acknowledgement are accounted for exactly.
+
+use anyhow::{Context, Result, ensure};
+use chaos_tests::steps::{BOOTSTRAP_LIMIT, SETTLE_LIMIT};
+use chaos_tests::{Builder, Cluster, Fault, Member, session, story, wait};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::task::JoinSet;
+
+const WRITERS: usize = 4;
+
+/// Rows that the writers commit before the WAL senders are stopped and, without synchronous commits, after that.
+const ROWS: usize = 40;
+
+type Rows = BTreeSet<i64>;
+
+static NEXT: AtomicI64 = AtomicI64::new(1);
+
+async fn start(synchronous: bool, approval: bool) -> Result<Cluster> {
+    let builder = Builder::from_environment()?.quick().etcds(1);
+    let builder = builder.configure(|settings| {
+        settings.synchronous_mode = json!(synchronous);
+        // Autovacuum commits transactions of its own.
+        settings.dynamic = json!({
+            "maximum_lag_on_failover": 1u64 << 30,
+            "postgresql": {"parameters": {"autovacuum": "off"}},
+            "garden": {"rewind_needs_approval": approval},
+        });
+    });
+    let cluster = builder.start().await?;
+    let leader = cluster.member(cluster.settle(BOOTSTRAP_LIMIT).await?.leader)?;
+    leader.sql("CREATE TABLE writes (n bigint)").await?;
+    Ok(cluster)
+}
+
+async fn rows(member: &Member) -> Result<Rows> {
+    let client = session::client(member.postgres_port).await?;
+    let rows = client.query("SELECT n FROM writes", &[]).await?;
+    Ok(rows.iter().map(|row| row.get(0)).collect())
+}
+
+async fn write(port: u16, acknowledged: Arc<Mutex<Rows>>) -> Result<()> {
+    let client = session::client(port).await?;
+    loop {
+        let n = NEXT.fetch_add(1, Ordering::Relaxed);
+        client
+            .batch_execute(&format!("INSERT INTO writes VALUES ({n})"))
+            .await?;
+        acknowledged.lock().expect("no panic").insert(n);
+        tokio::time::sleep(Duration::from_millis(2)).await;
+    }
+}
+
+/// Kills the leader under load, shortly after its WAL senders were stopped. Returns the acknowledged writes.
+async fn lose_under_load(cluster: &Cluster, old: usize, synchronous: bool) -> Result<Rows> {
+    let member = cluster.member(old)?;
+    let acknowledged = Arc::new(Mutex::new(Rows::new()));
+    let mut writers = JoinSet::new();
+    for _ in 0..WRITERS {
+        writers.spawn(write(member.postgres_port, acknowledged.clone()));
+    }
+    let count = || acknowledged.lock().expect("no panic").len();
+    let reach = |wanted: usize| {
+        wait::until("acknowledged writes", SETTLE_LIMIT, move || async move {
+            (count() >= wanted)
+                .then_some(())
+                .ok_or(format!("{} of {wanted}", count()))
+        })
+    };
+    reach(ROWS).await?;
+    let client = session::client(member.postgres_port).await?;
+    for row in client
+        .query("SELECT pid FROM pg_stat_replication", &[])
+        .await?
+    {
+        kill(Pid::from_raw(row.get(0)), Signal::SIGSTOP)?;
+    }
+    if synchronous {
+        // The commits of the writers may have been sent already. This one is certain to be discarded.
+        let port = member.postgres_port;
+        writers.spawn(write(port, acknowledged.clone()));
+        let waiting = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
+        member
+            .sql_until(waiting, &(WRITERS + 1).to_string())
+            .await?;
+    } else {
+        reach(count() + ROWS).await?;
+    }
+    Fault::LoseNode(old).inject(cluster)?;
+    // Each writer ends with the error of its connection.
+    writers.join_all().await;
+    Ok(acknowledged.lock().expect("no panic").clone())
+}
+
+/// Every row that the dead primary has committed, acknowledged or not, from a crash recovery of a copy of its data.
+fn committed(cluster: &Cluster, old: &Member) -> Result<Rows> {
+    let data = old.data_dir();
+    let (copy, out) = (data.with_extension("copy"), data.with_extension("rows"));
+    let copied = std::process::Command::new("cp")
+        .arg("-a")
+        .arg(&data)
+        .arg(&copy)
+        .status()?;
+    ensure!(copied.success(), "cp: {copied}");
+    std::fs::remove_file(copy.join("postmaster.pid"))?;
+    let port = old.postgres_port.to_string();
+    let options = format!(
+        "-c port={port} -c listen_addresses= -c unix_socket_directories={} -c hba_file={}/trust.conf \
+         -c fsync=off -c archive_mode=off",
+        copy.display(),
+        copy.display()
+    );
+    std::fs::write(copy.join("trust.conf"), "local all all trust\n")?;
+    let run = |program: &str, args: &[&str]| {
+        let args: Vec<_> = args.iter().map(Into::into).collect();
+        let (status, output) = cluster.postgres_program(program, &args)?;
+        ensure!(status.success(), "{program}: {output}");
+        Ok(())
+    };
+    let (dir, file) = (copy.display().to_string(), out.display().to_string());
+    run(
+        "pg_ctl",
+        &[
+            "start",
+            "-w",
+            "-D",
+            &dir,
+            "-l",
+            &format!("{dir}/log.txt"),
+            "-o",
+            &options,
+        ],
+    )?;
+    let read = run(
+        "psql",
+        &[
+            "-XAt",
+            "-h",
+            &dir,
+            "-p",
+            &port,
+            "-U",
+            "postgres",
+            "-o",
+            &file,
+            "-c",
+            "TABLE writes",
+        ],
+    );
+    run("pg_ctl", &["stop", "-w", "-m", "immediate", "-D", &dir])?;
+    read?;
+    std::fs::remove_dir_all(&copy)?;
+    let text = std::fs::read_to_string(&out)?;
+    text.lines().map(|line| Ok(line.parse()?)).collect()
+}
+
+/// Waits until the receipt for the timeline after `old` passes a check.
+async fn receipt(cluster: &Cluster, old: u64, is_ready: fn(&Value) -> bool) -> Result<Value> {
+    wait::until("the receipt", SETTLE_LIMIT, || async {
+        let output = cluster.ctl_ok(&["lost", "--format", "json"]).await;
+        let output = output.map_err(|err| format!("{err:#}"))?;
+        let line = output.lines().find(|line| line.starts_with('['));
+        let all: Vec<Value> =
+            serde_json::from_str(line.unwrap_or_default()).map_err(|_| output.clone())?;
+        let last = all
+            .last()
+            .filter(|last| last["timeline"].as_u64() > Some(old));
+        last.filter(|last| is_ready(last))
+            .cloned()
+            .ok_or(format!("{:?}", all.last()))
+    })
+    .await
+}
+
+fn has_old_leaders_wal(receipt: &Value) -> bool {
+    let mut tails = receipt["discarded"].as_array().into_iter().flatten();
+    tails.any(|tail| tail["member"] == receipt["from"])
+}
+
+async fn metric(member: &Member) -> Result<u64> {
+    let page = member.ask("GET", "/metrics", None).await?.body;
+    let line = page
+        .lines()
+        .find(|line| line.starts_with("garden_lost_commits{"));
+    let value = line.and_then(|line| line.rsplit(' ').next());
+    Ok(value.context("garden_lost_commits")?.parse()?)
+}
+
+async fn failovers(synchronous: bool) -> Result<()> {
+    let rounds = if std::env::var_os("GARDEN_LONG").is_some() {
+        30
+    } else {
+        2
+    };
+    let cluster = start(synchronous, false).await?;
+    let (mut written, mut gone, mut gone_acknowledged, mut reported) = (0, 0, 0, 0);
+    for round in 1..=rounds {
+        let before = cluster.settle(SETTLE_LIMIT).await?;
+        let old = cluster.member(before.leader)?;
+        let earlier = metric(old).await?;
+        let acknowledged = lose_under_load(&cluster, before.leader, synchronous).await?;
+        let committed = committed(&cluster, old)?;
+        ensure!(
+            committed.is_superset(&acknowledged),
+            "round {round}: the copy lacks rows"
+        );
+
+        let early = receipt(&cluster, before.timeline, |_| true).await?;
+        let honest = match synchronous {
+            true => early["state"] == "nothing_lost" && early["basis"] == "synchronous",
+            false => early["state"] != "nothing_lost" && early["exact"] == false,
+        };
+        ensure!(
+            honest,
+            "round {round}, while the old leader is down: {early}"
+        );
+
+        Fault::ReturnNode(before.leader).inject(&cluster)?;
+        let after = cluster.settle(SETTLE_LIMIT).await?;
+        let receipt = receipt(&cluster, before.timeline, has_old_leaders_wal).await?;
+        let missing = &committed - &rows(cluster.member(after.leader)?).await?;
+        let noticed = (&missing & &acknowledged).len();
+        let lost = if synchronous { 0 } else { missing.len() };
+        ensure!(!missing.is_empty(), "round {round} has discarded nothing");
+        ensure!(
+            synchronous == (noticed == 0),
+            "round {round}: {noticed} acknowledged rows are missing"
+        );
+        ensure!(
+            receipt["discarded_commits"] == missing.len()
+                && receipt["lost_commits"] == lost
+                && receipt["exact"] == true,
+            "round {round}: {} rows are missing, but the receipt is {receipt}",
+            missing.len()
+        );
+        let rise = metric(old).await? - earlier;
+        ensure!(
+            rise == lost as u64,
+            "round {round}: the metric rose by {rise}, not by {lost}"
+        );
+        let timeline = cluster.ctl_ok(&["timeline"]).await?;
+        let text = receipt["text"].as_str().context("a sentence")?;
+        ensure!(
+            timeline.contains(text) && timeline.contains("Clients waited about"),
+            "{timeline}"
+        );
+        written += acknowledged.len();
+        gone += missing.len();
+        gone_acknowledged += noticed;
+        reported += receipt["lost_commits"].as_u64().context("a count")?;
+    }
+    println!(
+        "{rounds} failovers, synchronous: {synchronous}; {written} acknowledged writes; {gone} committed rows missing, \
+         {gone_acknowledged} of them acknowledged; {reported} commits reported as lost"
+    );
+    Ok(())
+}
+
+#[test]
+fn the_receipt_of_an_asynchronous_failover_counts_exactly_the_missing_rows() {
+    story("lost_asynchronous", failovers(false));
+}
+
+#[test]
+fn the_receipt_of_a_synchronous_failover_reports_no_commit_as_lost() {
+    story("lost_synchronous", failovers(true));
+}
+
+#[test]
+fn a_member_keeps_its_commits_until_the_rewind_is_approved() {
+    story("lost_approval", async {
+        let cluster = start(false, true).await?;
+        let before = cluster.settle(SETTLE_LIMIT).await?;
+        let old = cluster.member(before.leader)?;
+        let (status, output) = cluster.ctl(&["lost", "--approve", &old.name]).await?;
+        ensure!(
+            !status.success() && output.contains("does not wait"),
+            "{output}"
+        );
+
+        lose_under_load(&cluster, before.leader, false).await?;
+        receipt(&cluster, before.timeline, |_| true).await?;
+        Fault::ReturnNode(before.leader).inject(&cluster)?;
+        let waiting = receipt(&cluster, before.timeline, has_old_leaders_wal).await?;
+        ensure!(waiting["state"] == "lost", "{waiting}");
+        // Without the setting the rewind would begin at once.
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        ensure!(
+            cluster.look().await.is_err(),
+            "it has rejoined without approval"
+        );
+        let shown = cluster.ctl_ok(&["lost"]).await?;
+        println!("{shown}");
+        for part in [
+            "would discard",
+            "pg_waldump",
+            &format!("--approve {}", old.name),
+        ] {
+            ensure!(shown.contains(part), "no {part:?} in {shown}");
+        }
+
+        // A standby that had more WAL than the new leader waits, too.
+        let waiting = receipt(&cluster, before.timeline, has_old_leaders_wal).await?;
+        let tails = waiting["discarded"].as_array().into_iter().flatten();
+        for tail in tails.filter(|tail| tail["awaits_approval"] == true) {
+            let member = tail["member"].as_str().context("a member")?;
+            cluster.ctl_ok(&["lost", "--approve", member]).await?;
+        }
+        cluster.settle(SETTLE_LIMIT).await?;
+        let done = receipt(&cluster, before.timeline, has_old_leaders_wal).await?;
+        ensure!(done["lost_commits"] == waiting["lost_commits"], "{done}");
+        let shown = cluster.ctl_ok(&["lost"]).await?;
+        ensure!(
+            shown.contains("has discarded") && shown.contains("public.writes"),
+            "{shown}"
+        );
+        Ok(())
+    });
+}

@@ -1,0 +1,202 @@
+//! The facts in a journal entry from which a receipt, and the time that clients waited, are worked out later.
+//!
+//! The journal is on disk, so they survive a restart of the agent. No rule reads them.
+
+use crate::config::{Settings, SyncMode};
+use crate::core::judge::election;
+use crate::core::seen::{ControlState, DataDir, Job, JobEnd, Process, Sql, SqlSample};
+use crate::core::{Action, Decision, Memory, Observation};
+use crate::ids::MemberName;
+use crate::time::{MonoTime, WallTime};
+use crate::wal::{Lsn, Timeline};
+use serde::{Deserialize, Serialize};
+use std::ops::Not;
+
+/// Rules by which a member requests the lock.
+pub(super) const CLAIMS: &[&str] = &["race-claim", "race-candidate", "fenced-claim"];
+
+/// What a member knew when it made a decision. Times are by its own clock.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Evidence {
+    /// This is the first decision after a start of the agent, so it has not seen what happened to the data before.
+    #[serde(skip_serializing_if = "Not::not")]
+    pub agent_started: bool,
+    /// The timeline of its data.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub timeline: Option<Timeline>,
+    /// Its PostgreSQL runs as a primary and is not being stopped.
+    #[serde(skip_serializing_if = "Not::not")]
+    pub primary: bool,
+    /// Its PostgreSQL streams from another server.
+    #[serde(skip_serializing_if = "Not::not")]
+    pub streaming: bool,
+    /// Since when its PostgreSQL could not write, or accepted no session.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stalled_since: Option<WallTime>,
+    /// The end of its WAL, after a clean shutdown as a primary.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub shutdown: Option<(Timeline, Lsn)>,
+    /// Its data directory is rewound, removed or copied again, or is empty.
+    #[serde(skip_serializing_if = "Not::not")]
+    pub discards: bool,
+    /// The last leader that it knows of.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub leader: Option<MemberName>,
+    /// The last sign of life of that leader, if it is another member.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub leader_seen: Option<WallTime>,
+    /// It requests the lock, and has every commit that was acknowledged synchronously (S3).
+    #[serde(skip_serializing_if = "Not::not")]
+    pub synchronous: bool,
+    /// It promotes its PostgreSQL to this timeline.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub promotes_to: Option<Timeline>,
+}
+
+impl Evidence {
+    /// The evidence of a decision. `memory` is the one from before it.
+    pub fn of(seen: &Observation, memory: &Memory, settings: &Settings, made: &Decision) -> Self {
+        let started = made.actions.iter().filter_map(|action| match action {
+            Action::Start(job) => Some(job),
+            _ => None,
+        });
+        let mut jobs = started.chain(seen.job.as_ref().map(|running| &running.job));
+        let sample = sample(seen);
+        let stopping = seen.job.as_ref().is_some_and(|job| job.goes_down());
+        let control = seen.postgres.control.as_ref();
+        let on_disk = control.map(|control| control.timeline.max(control.min_recovery_timeline));
+        let leader = (memory.last_locked.as_ref()).and_then(|last| last.leader.clone());
+        let other = leader.as_ref().filter(|name| **name != settings.me);
+        let health = &seen.health;
+        let stalls = [health.cannot_write_since, health.no_session_since];
+        let receiver = sample.and_then(|sample| sample.receiver.as_ref());
+        Self {
+            agent_started: memory.began.is_none(),
+            timeline: sample.map_or(on_disk, |sample| sample.timeline),
+            primary: sample.is_some_and(|sample| !sample.in_recovery) && !stopping,
+            streaming: receiver.is_some_and(|receiver| receiver.status == "streaming"),
+            stalled_since: stalls.into_iter().flatten().min().map(|at| wall(seen, at)),
+            shutdown: shutdown(seen),
+            discards: seen.postgres.data_dir == DataDir::Empty || jobs.clone().any(discards),
+            leader_seen: other.and_then(|name| last_sign(seen, memory, name)),
+            leader,
+            synchronous: CLAIMS.contains(&made.reason.rule()) && is_covered(seen, settings),
+            promotes_to: jobs.find_map(|job| match job {
+                Job::Promote { above, .. } => Some(above.next()),
+                _ => None,
+            }),
+        }
+    }
+}
+
+fn sample(seen: &Observation) -> Option<&SqlSample> {
+    match (&seen.postgres.sql, seen.postgres.process) {
+        (Sql::Sample(sample), Process::Alive { .. }) => Some(sample),
+        _ => None,
+    }
+}
+
+fn wall(seen: &Observation, at: MonoTime) -> WallTime {
+    let ago = i64::try_from(seen.now.since(at).as_millis()).unwrap_or(i64::MAX);
+    WallTime(seen.wall.0.saturating_sub(ago))
+}
+
+fn discards(job: &Job) -> bool {
+    matches!(
+        job,
+        Job::Rewind { .. } | Job::Reinitialize { .. } | Job::Clone { .. } | Job::RemoveData
+    )
+}
+
+fn shutdown(seen: &Observation) -> Option<(Timeline, Lsn)> {
+    if let Some(running) = &seen.job {
+        return running.ended;
+    }
+    if seen.postgres.process != Process::Gone {
+        return None;
+    }
+    if let Some(JobEnd::Stopped { shutdown }) = seen.finished.as_ref().map(|job| &job.end) {
+        return *shutdown;
+    }
+    let control = seen.postgres.control.as_ref();
+    let control = control.filter(|control| control.state == ControlState::ShutDown)?;
+    Some((control.timeline, control.checkpoint_end?))
+}
+
+fn last_sign(seen: &Observation, memory: &Memory, leader: &MemberName) -> Option<WallTime> {
+    let heartbeat = seen.heartbeats.get(leader).map(|heartbeat| heartbeat.at);
+    let agent = wall(
+        seen,
+        heartbeat.max(memory.doubt.alive).max(memory.doubt.heard)?,
+    );
+    // Under load the last commit is more exact. It is no evidence by itself: an idle primary commits nothing for hours.
+    let commit = sample(seen).and_then(|sample| sample.replayed_timestamp.as_deref());
+    let commit = commit.and_then(WallTime::parse);
+    Some(commit.map_or(agent, |commit| commit.max(agent).min(seen.wall)))
+}
+
+/// Whether this member, which may take the lock, is certain to have what the old primary has acknowledged.
+fn is_covered(seen: &Observation, settings: &Settings) -> bool {
+    let (Some(view), Some(sample)) = (&seen.dcs.view, sample(seen)) else {
+        return false;
+    };
+    let (me, config, key) = (&settings.me, &settings.cluster, &view.sync);
+    let waits = !matches!(sample.synchronous_commit.as_str(), "off" | "local");
+    // An empty key means that the primary committed without a standby. A key of our own says nothing about another primary.
+    let kept = !key.standbys.is_empty() && key.leader.as_ref() != Some(me);
+    if !(waits && kept && election::sync_active(view, config)) || config.pause {
+        return false;
+    }
+    // A manual failover skips the votes that make a quorum safe.
+    let forced = (view.failover.as_ref())
+        .is_some_and(|request| !request.is_switchover() && request.candidate.as_ref() == Some(me));
+    match forced {
+        true => key.lists(me) && key.quorum == 0,
+        false => key.lists(me) || config.synchronous_mode == SyncMode::Quorum,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::dcs::{ClusterView, FailoverRecord, SyncRecord};
+    use crate::ids::Revision;
+    use serde_json::json;
+
+    #[test]
+    fn only_a_member_that_commits_waited_for_is_covered() {
+        use SyncMode::{Off, On, Quorum};
+        let manual = Some(r#"{"member": "b"}"#);
+        let cases = [
+            (On, "b", 0, None, "on", true),
+            (On, "b", 0, manual, "on", true),
+            (On, "c", 0, manual, "on", false),
+            (On, "", 0, None, "on", false),
+            (On, "b", 0, None, "local", false),
+            (Off, "b", 0, None, "on", false),
+            (Quorum, "b,c", 1, None, "on", true),
+            (Quorum, "b,c", 1, manual, "on", false),
+            (Quorum, "", 0, None, "on", false),
+        ];
+        for case @ (mode, standbys, quorum, request, commit, covered) in cases {
+            let key = format!(r#"{{"leader":"a","sync_standby":"{standbys}","quorum":{quorum}}}"#);
+            let mut seen = Observation::default();
+            seen.dcs.view = Some(ClusterView {
+                sync: SyncRecord::parse(&key, Revision(1)).unwrap(),
+                failover: request
+                    .and_then(|text| FailoverRecord::parse(text, Revision(1)).unwrap()),
+                ..ClusterView::default()
+            });
+            seen.postgres.process = Process::Alive { pid: 1 };
+            seen.postgres.sql = Sql::Sample(Box::new(SqlSample {
+                synchronous_commit: commit.to_owned(),
+                ..SqlSample::default()
+            }));
+            let mut settings = crate::rest::fixture::settings(json!({}), json!({}));
+            settings.me = MemberName::from("b");
+            settings.cluster.synchronous_mode = mode;
+            assert_eq!(is_covered(&seen, &settings), covered, "{case:?}");
+        }
+    }
+}

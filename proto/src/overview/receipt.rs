@@ -1,0 +1,269 @@
+//! What each change of leader has cost, from `/history`, the journals and the records of discarded WAL.
+//!
+//! "Nothing lost" needs positive evidence. A member without a record of discarded WAL proves nothing: it may be Patroni,
+//! have a new disk, or have let the record expire.
+
+mod journal;
+#[cfg(test)]
+mod tests;
+mod text;
+
+use super::change::{self, Change, Entry};
+use crate::dcs::{ClusterView, HistoryLine};
+use crate::ids::MemberName;
+use crate::lost::Tail;
+use crate::time::WallTime;
+use crate::wal::{Lsn, Timeline};
+use journal::Fate;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use std::collections::BTreeMap;
+
+/// What receipts are made from.
+#[derive(Clone, Copy, Debug)]
+pub struct Sources<'a> {
+    /// The records of etcd.
+    pub view: &'a ClusterView,
+    /// The journals that could be read. The entries of each member are in their order.
+    pub entries: &'a [Entry],
+    /// `GET /garden` of each member that responded.
+    pub documents: &'a BTreeMap<MemberName, Value>,
+}
+
+/// The three things that a receipt can say.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum State {
+    /// No acknowledged commit was lost.
+    NothingLost,
+    /// The evidence is missing.
+    Unknown,
+    /// Commits were lost that may have been acknowledged.
+    Lost,
+}
+
+/// Why a receipt has its state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Basis {
+    /// The old leader shut down cleanly, and the new one had all its WAL.
+    CleanShutdown,
+    /// The old leader has rejoined without discarding anything.
+    Rejoined,
+    /// The WAL of the old leader after the fork was read to its end.
+    Counted,
+    /// The new leader had every commit that was acknowledged synchronously.
+    Synchronous,
+    /// The old leader does not respond, or has not been compared with the new one yet.
+    NotBack,
+    /// The WAL of the old leader could not be read to its end.
+    Unreadable,
+    /// The old leader has discarded its data, and has no record of it.
+    NoRecord,
+    /// The journal of the old leader does not cover the change.
+    NoJournal,
+    /// The old leader is Patroni or an older agent.
+    OtherSoftware,
+    /// It is not known which member led before.
+    OldLeaderUnknown,
+}
+
+/// What one change of leader has cost.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Receipt {
+    /// The timeline that began; `None` for discarded WAL that belongs to no line of `/history`.
+    pub timeline: Option<Timeline>,
+    /// Where it left the old one.
+    pub fork: Lsn,
+    /// When it began.
+    pub at: Option<WallTime>,
+    /// The old leader.
+    pub from: Option<String>,
+    /// The new leader.
+    pub to: Option<String>,
+    /// The best evidence, or what is missing.
+    pub basis: Basis,
+    /// What members have discarded, the most commits first. They overlap: a standby has a part of the old leader's WAL.
+    pub tails: Vec<Tail>,
+}
+
+impl Receipt {
+    /// Which of the three it is.
+    pub fn state(&self) -> State {
+        match self.basis {
+            Basis::Synchronous => State::NothingLost,
+            _ if self.discarded() > 0 => State::Lost,
+            Basis::CleanShutdown | Basis::Rejoined | Basis::Counted => State::NothingLost,
+            _ => State::Unknown,
+        }
+    }
+
+    /// Discarded commits, acknowledged or not. Each is counted once, however many members had it.
+    pub fn discarded(&self) -> u64 {
+        self.tails.first().map_or(0, |tail| tail.commits)
+    }
+
+    /// Commits that are lost and may have been acknowledged; `None` while the state is unknown.
+    pub fn lost(&self) -> Option<u64> {
+        match self.state() {
+            State::NothingLost => Some(0),
+            State::Unknown => None,
+            State::Lost => Some(self.discarded()),
+        }
+    }
+
+    /// Whether [`Self::lost`] is the whole loss, and not a lower bound.
+    pub fn is_exact(&self) -> bool {
+        // The WAL of two abandoned timelines may overlap or not.
+        let mut ends = (self.tails.iter().filter(|tail| tail.commits > 0)).map(|t| t.end_timeline);
+        let first = ends.next();
+        match self.state() {
+            State::NothingLost => true,
+            State::Unknown => false,
+            State::Lost => self.basis == Basis::Counted && ends.all(|end| Some(end) == first),
+        }
+    }
+}
+
+/// The last change of leader.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LastChange {
+    /// Its phases; `None` if no journal has them.
+    pub change: Option<Change>,
+    /// Its receipt; `None` until the new leader has written `/history`.
+    pub receipt: Option<Receipt>,
+}
+
+/// The last change of leader with its receipt; `None` if there has been none. If the journals only have an earlier change
+/// than `/history`, its phases are left out.
+pub fn last(sources: &Sources<'_>) -> Option<LastChange> {
+    let change = change::last_change(sources.entries.to_vec());
+    let receipt = all(sources).into_iter().rfind(|r| r.timeline.is_some());
+    let (change, receipt) = match (change, receipt) {
+        (None, None) => return None,
+        (Some(change), Some(receipt)) if change.timeline() > receipt.timeline => {
+            (Some(change), None)
+        }
+        (Some(change), Some(receipt)) if !receipt.is_of(&change) => (None, Some(receipt)),
+        both => both,
+    };
+    Some(LastChange { change, receipt })
+}
+
+impl Receipt {
+    /// Whether this is the receipt of that change. The journals of older agents do not name the timeline.
+    pub fn is_of(&self, change: &Change) -> bool {
+        self.to.as_ref() == Some(&change.to)
+            && change
+                .timeline()
+                .is_none_or(|new| Some(new) == self.timeline)
+    }
+}
+
+/// A receipt for each line of `/history`, oldest first. Discarded WAL that belongs to no line comes before them.
+pub fn all(sources: &Sources<'_>) -> Vec<Receipt> {
+    let listed = sources
+        .documents
+        .values()
+        .filter_map(|d| d.get("lost")?.as_array());
+    let mut tails: Vec<Tail> = (listed.flatten())
+        .filter_map(|tail| Tail::deserialize(tail).ok())
+        .collect();
+    tails.sort_by_key(|tail| std::cmp::Reverse((tail.commits, tail.end)));
+    let (mut receipts, mut before) = (Vec::new(), None);
+    for line in &sources.view.history.lines {
+        let own = tails.extract_if(.., |tail| belongs(tail, line)).collect();
+        receipts.push(of_line(sources, line, before, own));
+        before = Some(line);
+    }
+    while let Some((timeline, fork)) = tails.first().map(|tail| (tail.timeline, tail.fork)) {
+        let same = |tail: &mut Tail| (tail.timeline, tail.fork) == (timeline, fork);
+        let receipt = Receipt {
+            timeline: None,
+            fork,
+            at: None,
+            from: None,
+            to: None,
+            basis: Basis::OldLeaderUnknown,
+            tails: tails.extract_if(.., same).collect(),
+        };
+        receipts.insert(0, receipt);
+    }
+    receipts
+}
+
+/// The line of `/history` at which a tail forks off.
+pub fn line_of<'v>(view: &'v ClusterView, tail: &Tail) -> Option<&'v HistoryLine> {
+    view.history.lines.iter().find(|line| belongs(tail, line))
+}
+
+/// Whether the journal of the new leader shows that the change in this line was covered by synchronous commits.
+pub fn was_synchronous(entries: &[Entry], line: &HistoryLine) -> bool {
+    journal::claim(entries, line).is_some_and(|claim| claim.synchronous)
+}
+
+/// A promotion that has skipped numbers has a line with a higher number than the timeline that it left.
+fn belongs(tail: &Tail, line: &HistoryLine) -> bool {
+    tail.fork == line.lsn && tail.timeline <= line.timeline
+}
+
+fn of_line(
+    sources: &Sources<'_>,
+    line: &HistoryLine,
+    before: Option<&HistoryLine>,
+    tails: Vec<Tail>,
+) -> Receipt {
+    let skipped = before.is_some_and(|before| before.timeline.next() != line.timeline);
+    let claim = journal::claim(sources.entries, line);
+    let from = (before.and_then(|before| before.new_leader.clone()))
+        .or_else(|| journal::primary_of(sources.entries, line.timeline))
+        .or_else(|| Some(claim?.leader.as_ref()?.to_string()));
+    let basis = match &from {
+        // Another member may have led in between, on a timeline that was abandoned.
+        Some(old) if !skipped => old_leader(sources, line, old, &tails),
+        _ => Basis::OldLeaderUnknown,
+    };
+    let mut receipt = Receipt {
+        timeline: Some(line.timeline.next()),
+        fork: line.lsn,
+        at: line.timestamp.as_deref().and_then(WallTime::parse),
+        from,
+        to: line.new_leader.clone(),
+        basis,
+        tails,
+    };
+    // The other evidence is stronger, because it also covers clients that do not wait for a standby.
+    if receipt.state() != State::NothingLost && was_synchronous(sources.entries, line) {
+        receipt.basis = Basis::Synchronous;
+    }
+    receipt
+}
+
+/// What the old leader can show.
+fn old_leader(sources: &Sources<'_>, line: &HistoryLine, old: &str, tails: &[Tail]) -> Basis {
+    if let Some(own) = tails.iter().find(|tail| tail.member.as_str() == old) {
+        return match own.complete {
+            true => Basis::Counted,
+            false => Basis::Unreadable,
+        };
+    }
+    let name = MemberName::from(old);
+    let document = sources.documents.get(&name);
+    let status = |key: &str| document?.get("status")?.get(key);
+    let text = |key: &str| status(key).and_then(Value::as_str);
+    let works = text("replication_state") == Some("streaming") || text("role") == Some("primary");
+    let timeline = status("timeline").and_then(Value::as_u64);
+    let is_back = works && timeline > Some(u64::from(line.timeline.0));
+    let is_patroni = (sources.view.member(&name)).is_some_and(|m| m.capabilities.is_none());
+    match journal::fate(sources.entries, old, line) {
+        Fate::ShutDown => Basis::CleanShutdown,
+        Fate::Rejoined => Basis::Rejoined,
+        Fate::Untouched if is_back => Basis::Rejoined,
+        _ if is_patroni || document.is_some_and(|d| d.get("lost").is_none()) => {
+            Basis::OtherSoftware
+        }
+        Fate::Discarded if is_back => Basis::NoRecord,
+        Fate::NotCovered if is_back => Basis::NoJournal,
+        Fate::Untouched | Fate::Discarded | Fate::NotCovered => Basis::NotBack,
+    }
+}

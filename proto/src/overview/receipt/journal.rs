@@ -1,0 +1,109 @@
+//! What the journals prove about one line of `/history`.
+
+use crate::dcs::HistoryLine;
+use crate::overview::change::Entry;
+use crate::overview::evidence::{CLAIMS, Evidence};
+use crate::wal::Timeline;
+
+/// A new timeline begins where the shutdown checkpoint ends, except for alignment and the header of a page. A checkpoint
+/// further back is that of an earlier shutdown.
+const PADDING_MAX: u64 = 64;
+
+/// What became of the old leader's WAL, according to its own journal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Fate {
+    /// It ended with a clean shutdown at the fork.
+    ShutDown,
+    /// The member has reached a later timeline with all of it.
+    Rejoined,
+    /// The member has discarded nothing so far.
+    Untouched,
+    /// The member was rewound or copied again.
+    Discarded,
+    /// The journal is missing, too short, or has a gap.
+    NotCovered,
+}
+
+/// The evidence of the request for the lock that led to the promotion in this line.
+pub(super) fn claim<'e>(entries: &'e [Entry], line: &HistoryLine) -> Option<&'e Evidence> {
+    let promotes = |entry: &&Entry| {
+        (entry.evidence.as_ref()).is_some_and(|e| e.promotes_to == Some(line.timeline.next()))
+    };
+    let own = (entries.iter().rev()).filter(|e| Some(&e.member) == line.new_leader.as_ref());
+    own.skip_while(|entry| !promotes(entry))
+        .take_while(|entry| !matches!(entry.rule.as_str(), "leading" | "following"))
+        .find(|entry| CLAIMS.contains(&entry.rule.as_str()))?
+        .evidence
+        .as_ref()
+}
+
+fn writes_on(entry: &Entry, timeline: Timeline) -> bool {
+    entry.evidence.as_ref().is_some_and(|evidence| {
+        (evidence.primary && evidence.timeline == Some(timeline))
+            || evidence.promotes_to == Some(timeline)
+    })
+}
+
+/// The member that was the primary on this timeline.
+pub(super) fn primary_of(entries: &[Entry], timeline: Timeline) -> Option<String> {
+    let own = entries.iter().filter(|entry| writes_on(entry, timeline));
+    own.max_by_key(|entry| entry.wall_ms)
+        .map(|entry| entry.member.clone())
+}
+
+/// Follows the journal of the old leader from its last decision as the primary of the timeline that ended.
+pub(super) fn fate(entries: &[Entry], old: &str, line: &HistoryLine) -> Fate {
+    let own: Vec<&Entry> = entries.iter().filter(|entry| entry.member == old).collect();
+    let Some(led) = own
+        .iter()
+        .rposition(|entry| writes_on(entry, line.timeline))
+    else {
+        return Fate::NotCovered;
+    };
+    // While no agent ran, a person may have rewound the data. That is ruled out when it is found on the old timeline.
+    let mut unwatched = false;
+    for entry in own.iter().skip(led) {
+        let Some(evidence) = &entry.evidence else {
+            return Fate::NotCovered;
+        };
+        unwatched |= evidence.agent_started;
+        if let Some((timeline, end)) = evidence.shutdown
+            && timeline == line.timeline
+            && end <= line.lsn
+            && line.lsn.bytes_ahead_of(end) <= PADDING_MAX
+            && !started_again(&own, entry, line)
+        {
+            return Fate::ShutDown;
+        }
+        if evidence.discards {
+            return Fate::Discarded;
+        }
+        match evidence.timeline {
+            Some(timeline) if timeline <= line.timeline => unwatched = false,
+            Some(_) if unwatched => return Fate::NotCovered,
+            Some(_) if evidence.streaming || evidence.primary => return Fate::Rejoined,
+            Some(_) | None => {}
+        }
+    }
+    match unwatched {
+        true => Fate::NotCovered,
+        false => Fate::Untouched,
+    }
+}
+
+/// Whether the member started as the primary of the old timeline after this entry. It may then have committed, and died
+/// before its next entry.
+fn started_again(own: &[&Entry], stopped: &Entry, line: &HistoryLine) -> bool {
+    let on_old = |entry: &Entry| {
+        (entry.evidence.as_ref()).is_none_or(|evidence| evidence.timeline <= Some(line.timeline))
+    };
+    let mut later = own
+        .iter()
+        .skip_while(|entry| !std::ptr::eq(**entry, stopped));
+    later.any(|e| {
+        matches!(
+            e.rule.as_str(),
+            "recover-primary" | "handover-back" | "restart"
+        ) && on_old(e)
+    })
+}
