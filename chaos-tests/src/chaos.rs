@@ -13,6 +13,7 @@
 
 mod chapter;
 mod episode;
+mod forecast;
 mod load;
 mod options;
 mod plan;
@@ -23,6 +24,7 @@ mod rows;
 mod trouble;
 mod watch;
 
+pub use forecast::{Forecast, Said};
 pub use options::{ETCDS, Options};
 pub use plot::html;
 pub use record::{Chapter, Run, Session};

@@ -56,8 +56,10 @@ pub fn leave(cluster: Cluster) -> Result<String> {
              ./deploy/demo --crash          the leader's node is gone, as after a power cut\n    \
              ./deploy/demo --start          it comes back\n    \
              ./deploy/demo --stop           the end\n\n\
+         The status page is at http://127.0.0.1:{}/garden/ui.\n\
          HAProxy shows its view at http://127.0.0.1:{}/; the agents' logs are $DIR/node*/agent.log.\n",
         file.display(),
+        cluster.ports().rest,
         cluster.ports().statistics
     );
     cluster.keep(&text)?;

@@ -88,6 +88,14 @@ cluster_packages=(
     haproxy=/usr/sbin/haproxy
     pgbouncer=/usr/sbin/pgbouncer
 )
+# What the tests of the status page use.
+# shellcheck disable=SC2034 # for the scripts that source this file
+browser_packages=(
+    chromium=/usr/bin/chromium
+    chromium-driver=/usr/bin/chromedriver
+    curl=/usr/bin/curl
+    fonts-inter=/usr/share/doc/fonts-inter
+)
 # What the page on restoring a cluster uses.
 # shellcheck disable=SC2034 # for the scripts that source this file
 backup_package=(pgbackrest=/usr/bin/pgbackrest)

@@ -41,6 +41,7 @@ long_patroni() {
 }
 
 long_pages() {
+    install_missing "${browser_packages[@]}" || return
     GARDEN_POSTGRES_17=$(postgres_binaries 17) || return
     GARDEN_POSTGRES_17_OLDER=$(postgres_binaries 17-older) || return
     export GARDEN_POSTGRES_17 GARDEN_POSTGRES_17_OLDER

@@ -10,6 +10,7 @@ pub mod fence;
 pub mod ids;
 pub mod lease;
 pub mod lost;
+pub mod overview;
 pub mod rest;
 pub mod time;
 pub mod wal;

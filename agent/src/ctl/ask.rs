@@ -5,6 +5,7 @@ use super::args::Group;
 use super::cluster::Cluster;
 use super::console;
 use super::contacts::{self, Contacts};
+use super::error::chain;
 use super::session::Session;
 use crate::etcd::Etcd;
 use crate::http::{HttpError, HttpResponse, sibling_url};
@@ -12,6 +13,7 @@ use hyper::Method;
 use proto::dcs::Snapshot;
 use proto::ids::MemberName;
 use proto::lease::peer::{self, Identity};
+use proto::overview::NoReport;
 use proto::rest::live::{self, Answer};
 use proto::rest::records;
 use serde_json::{Map, Value, json};
@@ -56,7 +58,7 @@ impl Session {
         let words = |(name, answer): (MemberName, Result<HttpResponse, HttpError>)| {
             let words = match answer {
                 Ok(response) => Ok(response.json().ok()?),
-                Err(err) => Err(err),
+                Err(err) => Err(no_report(&err)),
             };
             Some((name, words))
         };
@@ -139,6 +141,14 @@ impl Session {
             answers.insert(name, answer);
         }
         answers
+    }
+}
+
+/// A failed request, as the overview needs it.
+pub fn no_report(err: &HttpError) -> NoReport {
+    NoReport {
+        error: chain(err),
+        tls: crate::http::tls_failure(err).is_some(),
     }
 }
 

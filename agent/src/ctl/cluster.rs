@@ -4,21 +4,17 @@ use super::args::Role;
 use super::contacts::Contacts;
 use super::error::{CtlError, CtlResult};
 use crate::etcd::Etcd;
-use crate::http::HttpError;
+use garden_config::dynamic;
 use proto::config::ClusterConfig;
 use proto::dcs::txn::TxnOutcome;
 use proto::dcs::{ClusterView, MemberRecord, Snapshot, Txn};
 use proto::ids::MemberName;
+use proto::overview::{EtcdState, Facts, Reports};
 use proto::rest::live::Heard;
-use serde_json::Value;
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Budget of one read or write in etcd.
 pub const ETCD_LIMIT: Duration = Duration::from_secs(10);
-
-/// `GET /garden` of each garden-agent, or why it was not to be had.
-pub type Words = BTreeMap<MemberName, Result<Value, HttpError>>;
 
 /// See the module.
 pub struct Cluster {
@@ -39,7 +35,7 @@ pub struct Cluster {
     /// What the agents have told beyond the records.
     pub heard: Heard,
     /// What the agents say of themselves, from the same question. Nothing while etcd is away.
-    pub words: Words,
+    pub words: Reports,
     etcd: Etcd,
 }
 
@@ -61,8 +57,27 @@ impl Cluster {
             etcd_away: None,
             etcd_full: false,
             heard: Heard::default(),
-            words: Words::new(),
+            words: Reports::new(),
             etcd,
+        }
+    }
+
+    /// The input of [`proto::overview`].
+    pub fn facts(&self) -> Facts {
+        let problems = self.view.config.document().map(dynamic::problems);
+        let problems = problems.into_iter().flatten();
+        Facts {
+            scope: self.scope.clone(),
+            view: self.view.clone(),
+            config: self.config.clone(),
+            config_problems: problems.map(|problem| problem.to_string()).collect(),
+            etcd: match (&self.etcd_away, self.etcd_full) {
+                (Some(_), _) => EtcdState::Unavailable,
+                (None, true) => EtcdState::Full,
+                (None, false) => EtcdState::Available,
+            },
+            heard: self.heard.clone(),
+            reports: self.words.clone(),
         }
     }
 

@@ -28,7 +28,7 @@ use super::error::{CtlError, CtlResult, chain};
 use super::session::{QUESTION_LIMIT, Session};
 use super::sheet::{Column, Sheet};
 use super::terminal::{Screen, Tone};
-use super::{remarks, say, sayn};
+use super::{say, sayn};
 use crate::preflight::Problem;
 use certificates::Certificate;
 use proto::core::reason::Cause;
@@ -146,7 +146,7 @@ impl Patient<'_> {
         let Agent::Answers(documents) = self.agents.get(name)? else {
             return None;
         };
-        let (reason, advice) = remarks::decision(&self.cluster.scope, name, &documents.garden)?;
+        let (reason, advice) = proto::overview::problems::decision(&self.cluster.scope, name, &documents.garden)?;
         advice.map(|advice| with_advice(reason, Some(&advice)))
     }
 }

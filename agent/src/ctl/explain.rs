@@ -1,16 +1,17 @@
 //! `explain`: why each member leads or does not, in its own words if it is ours, and what happens if the leader is lost.
 
 use super::args::Explain;
+use super::ask::no_report;
 use super::cluster::Cluster;
 use super::error::{CtlResult, says};
 use super::say;
 use super::session::{QUESTION_LIMIT, Session};
 use super::terminal::{Screen, wrapped};
-use super::{outlook, remarks};
 use hyper::Method;
 use proto::core::reason::with_advice;
 use proto::dcs::MemberRecord;
 use proto::ids::MemberName;
+use proto::overview::{Overview, problems, tree};
 use proto::rest::live::SILENT;
 use serde_json::Value;
 
@@ -34,12 +35,13 @@ pub async fn explain(session: &Session, args: Explain) -> CtlResult<()> {
             }
         },
     };
+    let facts = cluster.facts();
     for (name, record) in members {
-        print(&format!("{name}: {}", place(&cluster, name, record)), 0);
-        let seen = remarks::from_outside(&cluster, name, record);
+        print(&format!("{name}: {}", tree::place(&facts, name, record)), 0);
+        let seen = problems::from_outside(&facts, name, record);
         let silent = record.state.as_deref() == Some(SILENT);
-        if let Some(line) = seen {
-            print(&line, INDENT);
+        if let Some(problem) = seen {
+            print(&problem.text, INDENT);
         }
         if !silent {
             for line in own_words(session, &cluster, name, record).await {
@@ -47,10 +49,10 @@ pub async fn explain(session: &Session, args: Explain) -> CtlResult<()> {
             }
         }
     }
-    if let Some(why) = outlook::hanging(&cluster) {
+    if let Some(why) = problems::commits_blocked(&facts) {
         print(&format!("Writes: {why}."), 0);
     }
-    print(&format!("Failover: {}.", outlook::failover(&cluster)), 0);
+    print(&format!("Failover: {}", Overview::of(&facts).verdict()), 0);
     Ok(())
 }
 
@@ -71,32 +73,6 @@ fn print(text: &str, indent: usize) {
     }
 }
 
-/// By the records: the member leads, could take over, or could not, and why.
-fn place(cluster: &Cluster, name: &MemberName, record: &MemberRecord) -> String {
-    if cluster.leader() == Some(name) {
-        return String::from(match record.is_running() {
-            true => "leads",
-            false => "is the leader, and does not work",
-        });
-    }
-    let role = match cluster.leader() {
-        Some(leader) if !record.is_running() => format!("should follow {leader}"),
-        Some(leader) if record.replication_state.is_some() => format!("follows {leader}"),
-        Some(leader) => format!("does not stream from {leader}"),
-        None => String::from("has no leader to follow"),
-    };
-    if cluster.etcd_away.is_some() || cluster.etcd_full {
-        return role;
-    }
-    match outlook::obstacle(cluster, name, record) {
-        None => format!(
-            "{role}, and could take over{}",
-            outlook::what_it_lacks(cluster, &[name])
-        ),
-        Some(why) => format!("{role}, and could not take over: {why}"),
-    }
-}
-
 /// What the member says about its last decision. One that has not told yet is asked again, and patiently.
 async fn own_words(
     session: &Session,
@@ -114,7 +90,7 @@ async fn own_words(
         .request(record, Method::GET, Some("garden"), None, QUESTION_LIMIT)
         .await;
     match answer {
-        Err(err) => vec![remarks::unheard(scope, name, &err)],
+        Err(err) => vec![problems::no_report(scope, name, &no_report(&err)).text],
         Ok(answer) => match answer.json() {
             Ok(document) if answer.status.is_success() && document.get("rule").is_some() => {
                 words(scope, name, &document)
@@ -131,7 +107,7 @@ fn words(scope: &str, name: &MemberName, document: &Value) -> Vec<String> {
     let number = |key: &str| document.get(key).and_then(Value::as_u64);
     let mut lines = Vec::new();
     let rule = text("rule").unwrap_or_default();
-    let decision = remarks::decision(scope, name, document);
+    let decision = problems::decision(scope, name, document);
     let reason = decision.as_ref().map_or("", |(reason, _)| reason);
     lines.push(match &decision {
         None => String::from("it has just been started and has not decided anything yet"),
@@ -153,9 +129,12 @@ fn words(scope: &str, name: &MemberName, document: &Value) -> Vec<String> {
     if let Some(why) = text("failure").filter(|why| !reason.contains(why)) {
         lines.push(format!("last: {why}"));
     }
-    lines.extend(remarks::replay_paused(document));
-    lines.extend(remarks::archive(document));
-    lines.extend(remarks::not_reloaded(scope, name, document));
+    let found = [
+        problems::replay_paused(document),
+        problems::archive(document),
+        problems::not_reloaded(scope, name, document),
+    ];
+    lines.extend(found.into_iter().flatten().map(|problem| problem.text));
     if let Some(job) = text("job") {
         lines.push(format!("in progress: {job}"));
     }

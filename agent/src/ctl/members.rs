@@ -10,9 +10,10 @@ use super::error::CtlResult;
 use super::session::Session;
 use super::sheet::{Column, Empty, Sheet};
 use super::terminal::{Screen, Tone};
-use super::{remarks, say, sayn};
+use super::{say, sayn};
 use garden_config::yaml;
 use proto::cluster_table::{self, MemberRow, WalCell};
+use proto::overview::problems;
 use proto::rest::live::SILENT;
 use serde_json::Value;
 use std::time::Duration;
@@ -86,7 +87,8 @@ async fn read(
         let cluster = session.look(name, group).await?;
         text.push_str(&members(&cluster, layout, extended, Screen::of_output()));
         if is_table(layout) {
-            trouble.extend(remarks::all(&cluster));
+            let notes = problems::notes(&cluster.facts());
+            trouble.extend(notes.iter().map(ToString::to_string));
             trouble.extend(cluster.words.iter().filter_map(|(name, document)| {
                 let progress = proto::overview::progress::Progress::of(document.as_ref().ok()?)?;
                 Some(format!("{name}: {progress}"))

@@ -14,6 +14,7 @@ use super::lost;
 use super::mark;
 use super::pgdata::{self, DurableState};
 use super::place;
+use super::progress;
 use super::shared::{JobCx, JobError, chain};
 use super::start;
 use super::stop::{self, Stop};
@@ -22,6 +23,7 @@ use super::wipe::{self, By};
 use garden_config::{CustomMethod, PostgresConfig, ReplicaMethod};
 use proto::core::seen::{DataDir, Failure, JobEnd, Upstream};
 use proto::ids::MemberName;
+use proto::overview::progress::Kind;
 use std::ffi::OsString;
 use std::io;
 use std::path::Path;
@@ -150,6 +152,7 @@ async fn fill(
         match counted(job, &config.postgresql.data_dir, copy).await {
             Ok(()) => {
                 settle(job, promise).await?;
+                job.ctx().progress.complete();
                 return start::standby(job, follow, config.postgresql.pg_ctl_timeout).await;
             }
             Err(JobError::Cancelled) => return Err(JobError::Cancelled),
@@ -173,6 +176,7 @@ async fn counted<T>(job: &JobCx, data_dir: &Path, copy: impl Future<Output = T>)
             if let Ok(bytes) = tokio::task::spawn_blocking(move || pgdata::bytes_below(&dir)).await
             {
                 copied.note(bytes);
+                job.ctx().progress.counted(bytes);
             }
             // The slower a directory is to read, the less often it is read.
             tokio::time::sleep(from.elapsed()).await;
@@ -265,10 +269,12 @@ async fn basebackup(job: &JobCx, config: &PostgresConfig, conninfo: &str) -> Res
         tries += 1;
         place::see_to(job, place::prepare).await?;
         place::see_to(job, |dir| place::fillable(dir, false, BASEBACKUP)).await?;
+        job.ctx().progress.begin(Kind::Clone);
         job.phase("basebackup").await;
         let args = basebackup_args(config, conninfo);
         let tool = Tool::new(job.ctx().bin(BASEBACKUP), args)
             .envs(connect::environment(config, Role::Replication))
+            .measured(&job.ctx().progress)
             .told();
         let what = format!("{MARK} by pg_basebackup");
         let done =
@@ -304,6 +310,7 @@ fn basebackup_args(config: &PostgresConfig, conninfo: &str) -> Vec<OsString> {
     if !config.basebackup_options.iter().any(chosen) {
         args.push("--checkpoint=fast".into());
     }
+    args.extend(progress::basebackup_option(&config.basebackup_options).map(OsString::from));
     args.extend(config.basebackup_options.iter().map(OsString::from));
     args
 }
@@ -327,6 +334,7 @@ async fn by_command(
     } else {
         place::see_to(job, place::prepare_for_script).await?;
     }
+    job.ctx().progress.begin(Kind::Clone);
     job.phase(&method.name).await;
     let scope = job.ctx().config().scope.clone();
     let words = method_words(method, &scope, &config.data_dir.to_string_lossy(), conninfo);

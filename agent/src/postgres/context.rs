@@ -6,6 +6,7 @@ use super::controldata::Known;
 use super::kept::Kept;
 use super::lost::Lost;
 use super::patience::Patience;
+use super::progress::Meter;
 use super::reload_retry::Reloads;
 use garden_config::AgentConfig;
 use proto::config::ClusterConfig;
@@ -83,6 +84,8 @@ pub struct PgContext {
     pub cluster: watch::Receiver<Arc<ClusterConfig>>,
     /// How far a copy is.
     pub copied: Copied,
+    /// The progress of a clone or rewind, with its total and the time left.
+    pub progress: Meter,
     /// What went wrong last.
     pub failure: LastFailure,
     /// The WAL that this member has discarded.
@@ -166,6 +169,7 @@ impl PgContext {
             config,
             cluster,
             copied: Copied::default(),
+            progress: Meter::default(),
             failure: LastFailure::default(),
             lost: Lost::default(),
             reloads: Reloads::default(),

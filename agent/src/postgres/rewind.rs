@@ -159,6 +159,7 @@ async fn rewind(job: &JobCx, source: &Upstream) -> Result<(), JobError> {
     .envs(connect::environment(pg, Role::Rewind))
     .env("PGOPTIONS", "-c statement_timeout=0")
     .env("LC_ALL", "C")
+    .measured(&job.ctx().progress)
     .hiding(archive.as_deref().unwrap_or_default())
     .dies_with_us();
     let dir = pg.data_dir.clone();

@@ -4,7 +4,9 @@ use super::shared::{Caller, Shared};
 use axum::body::Body;
 use axum::extract::{Extension, Request, State};
 use axum::http::StatusCode;
-use axum::http::header::{CONNECTION, CONTENT_TYPE, HeaderName, HeaderValue, SERVER};
+use axum::http::header::{
+    CONNECTION, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HeaderName, HeaderValue, SERVER,
+};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use garden_config::RestApiConfig;
@@ -223,6 +225,7 @@ pub(super) async fn finish(
         headers.insert(SERVER, server);
     }
     if extras {
+        let has_policy = headers.contains_key(CONTENT_SECURITY_POLICY);
         let secure_ones = config.https_extra_headers.iter();
         let secure_ones = secure_ones.filter(|_| caller.secure);
         for (name, value) in config.http_extra_headers.iter().chain(secure_ones) {
@@ -231,7 +234,12 @@ pub(super) async fn finish(
                 HeaderName::try_from(name.as_str()),
                 HeaderValue::from_str(value),
             ) {
-                headers.insert(name, value);
+                // Browsers enforce every policy, so the status page keeps its own.
+                if name == CONTENT_SECURITY_POLICY && has_policy {
+                    headers.append(name, value);
+                } else {
+                    headers.insert(name, value);
+                }
             }
         }
     }

@@ -27,6 +27,7 @@ mod jobs;
 mod listen;
 mod logins;
 mod lost;
+mod lost_commits;
 mod maintenance;
 mod openapi;
 mod read;
@@ -34,6 +35,7 @@ mod routes;
 mod shared;
 mod sockets;
 mod store;
+mod ui;
 
 pub use listen::{RestError, RestHandle, serve};
 pub use store::{Store, StoreFuture};

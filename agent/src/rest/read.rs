@@ -1,4 +1,5 @@
-//! Everything that only reads: health checks, documents, metrics. Only [`until_promoted`] and [`until_sampled`] wait.
+//! Everything that only reads: health checks, documents, metrics. Only [`until_promoted`] and [`until_sampled`] wait,
+//! and [`metrics`] after commits were discarded.
 
 use super::RestRequest;
 use super::answer::Answer;
@@ -170,12 +171,18 @@ pub(super) async fn metrics(State(shared): State<Arc<Shared>>, Now(published): N
     let listed = shared
         .failsafe()
         .is_some_and(|record| record.members.contains_key(me));
-    Answer::plain(metrics_of::page(&published, listed, clock::now()))
+    let lost = super::lost_commits::count(&shared, published.last_view.as_deref()).await;
+    Answer::plain(metrics_of::page(&published, listed, lost, clock::now()))
 }
 
 /// `GET /garden`: what `gardenctl list` and `explain` show, with the status document, so that they ask once.
 pub(super) async fn garden(State(shared): State<Arc<Shared>>, Now(published): Now) -> Answer {
-    let newer_postgres = super::maintenance::newer_postgres(&shared, &published).await;
+    Answer::json(200, to_text(&garden_document(&shared, &published).await))
+}
+
+/// The document of `GET /garden`.
+pub(super) async fn garden_document(shared: &Shared, published: &Published) -> Value {
+    let newer_postgres = super::maintenance::newer_postgres(shared, published).await;
     let now = clock::now();
     let left = published.leader_until.map(|until| millis(now.until(until)));
     let (settings, reason) = (&published.settings, &published.reason);
@@ -214,19 +221,21 @@ pub(super) async fn garden(State(shared): State<Arc<Shared>>, Now(published): No
         "overridden": Some(&config.overrides.differing).filter(|keys| !keys.is_empty()),
         "unread_rules": Some(&config.unread_rules).filter(|keys| !keys.is_empty()),
         "newer_postgres": newer_postgres,
-        "slots": slots(&published),
-        "target_timeline": sample(&published).and_then(|sample| sample.target_timeline),
+        "slots": slots(published),
+        "target_timeline": sample(published).and_then(|sample| sample.target_timeline),
         "copied_bytes": shared.state.postgres.copied.bytes(),
+        // Also when empty: its absence marks an older agent, which keeps no records.
         "lost": shared.state.postgres.lost.public(),
+        "progress": shared.state.postgres.progress.progress(),
         "trouble": published.trouble,
         "commits_without_standby": published.commits_alone().then_some(true),
         "longest_stall_ms": Some(millis(published.longest_stall)).filter(|ms| *ms > 0),
         "cycle_us": published.cycle_micros,
         "published_age_ms": millis(now.since(published.at)),
         "view_revision": published.view.as_ref().map(|view| view.revision),
-        "status": status_document(&published),
+        "status": status_document(published),
     });
-    Answer::json(200, to_text(&without_nulls(doc)))
+    without_nulls(doc)
 }
 
 /// `GET /garden/records`: what `gardenctl` shows when etcd does not answer.

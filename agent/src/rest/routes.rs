@@ -5,11 +5,11 @@ use super::access::{self, Gate};
 use super::answer::{self, Answer};
 use super::extract::{BODY_BYTES_MAX, Parameters};
 use super::shared::Shared;
-use super::{config, handover, heartbeats, jobs, logins, lost, maintenance, openapi, read};
+use super::{config, handover, heartbeats, jobs, logins, lost, maintenance, openapi, read, ui};
 use axum::Router;
 use axum::extract::{DefaultBodyLimit, Extension, State};
 use axum::handler::Handler;
-use axum::http::{Method, Uri};
+use axum::http::{HeaderMap, Method, Uri};
 use axum::middleware::from_fn_with_state;
 use axum::routing::{MethodFilter, MethodRouter, any};
 use std::collections::BTreeMap;
@@ -84,6 +84,7 @@ pub(super) fn router(shared: Arc<Shared>) -> Router {
         .on(operation("GET", "metrics", Open, NoBody, &[200], "Metrics for Prometheus."), read::metrics)
         .on(operation("GET", "failsafe", Open, NoBody, &[200, 502], "The members that must all agree before a primary goes on without etcd."), read::failsafe)
         .on(operation("GET", "garden", Open, NoBody, &[200], "The last decision of this member, and its reason."), read::garden)
+        .on(operation("GET", "garden/ui", Open, NoBody, &[200], "The status page of the cluster, for a browser."), ui::show)
         .on(operation("GET", "garden/records", Open, NoBody, &[200, 503], "The records of the cluster as this member last read them from etcd."), read::records)
         .on(operation("GET", "garden/journal", Open, NoBody, &[200, 400], "The latest decisions as JSON lines, at most `limit` of them."), read::journal)
         .on(operation("GET", "garden/logins", Checked, NoBody, &[200, 401, 403, 503], "Tries whether this member can log in to PostgreSQL on all members, as a failover needs it."), logins::logins)
@@ -178,6 +179,7 @@ impl Table {
 async fn anything_else(
     method: Method,
     uri: Uri,
+    headers: HeaderMap,
     State(shared): State<Arc<Shared>>,
     Parameters(query): Parameters,
 ) -> Answer {
@@ -186,7 +188,8 @@ async fn anything_else(
         read::until_promoted(&shared, uri.path(), &query).await;
     }
     if [Method::GET, Method::HEAD, Method::OPTIONS].contains(&method) {
-        return read::health(&shared.published(), &method, uri.path(), &query);
+        let check = read::health(&shared.published(), &method, uri.path(), &query);
+        return ui::point(check, &method, &uri, &headers);
     }
     Answer::page_saying(501, &format!("Unsupported method ('{method}')"))
 }

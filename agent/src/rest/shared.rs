@@ -1,6 +1,7 @@
 //! What all requests share: the state of the agent as the server sees it, and the caller.
 
 use super::access::Allowlist;
+use super::lost_commits::Covers;
 use super::maintenance::Maintenance;
 use super::{RestRequest, RestState, heartbeats};
 use crate::clock;
@@ -35,6 +36,10 @@ pub(super) struct Shared {
     pub(super) heartbeats: Arc<Semaphore>,
     /// For the requests of `gardenctl roll`.
     pub(super) maintenance: Maintenance,
+    /// For the status page.
+    pub(super) ui: super::ui::Cache,
+    /// For `garden_lost_commits`.
+    pub(super) covers: Covers,
 }
 
 /// Where this member could log in.
@@ -54,6 +59,8 @@ impl Shared {
             logins: tokio::sync::Mutex::new(None),
             heartbeats: Arc::new(Semaphore::new(heartbeats::CONNECTIONS_MAX)),
             maintenance: Maintenance::default(),
+            ui: super::ui::Cache::default(),
+            covers: Covers::default(),
         }
     }
 

@@ -1,5 +1,6 @@
 //! Injects one fault or several at a time, and waits until the cluster has recovered.
 
+use super::forecast::{DECIDED_AFTER, Forecast};
 use super::load::Load;
 use super::record::Run;
 use super::rows::{Expect, Hold, Row};
@@ -15,6 +16,8 @@ use std::time::{Duration, Instant};
 
 /// The cluster must have been unchanged for this long before the next fault.
 const REST: Duration = Duration::from_secs(2);
+/// The time in which the cluster adapts to [`Row::before`].
+const ADAPTING: Duration = Duration::from_secs(12);
 /// A restarted agent must answer within this time.
 const BACK_LIMIT: Duration = Duration::from_secs(20);
 
@@ -59,6 +62,7 @@ impl Episode {
         stage.load.writes_again().await?;
         let mut run = self.blank(stage);
         run.inconclusive = self.settle_load(stage, &before).await;
+        run.forecast = self.prepare(stage, held, &before).await?;
 
         let primary = cluster.member(before.leader)?;
         let old_postmaster = primary.postmaster();
@@ -87,6 +91,7 @@ impl Episode {
         }
         let died = death.died();
         drop(death);
+        check_forecast(stage, before.leader, from, &mut run).await;
         trouble::heal(cluster, stage.network, held).await?;
         run.healed = stage.begun.elapsed().as_secs_f64();
         let after = cluster.settle(SETTLE_LIMIT).await?;
@@ -131,6 +136,33 @@ impl Episode {
             found = stage.load.too_little(before);
         }
         found
+    }
+
+    /// Injects [`Row::before`], and reads the forecast if the only fault removes the leader. Among several faults the
+    /// cluster changes between a forecast and the loss of the leader, so that neither outcome would prove it wrong.
+    async fn prepare(
+        &self,
+        stage: &Stage<'_>,
+        held: &mut Held,
+        now: &Settled,
+    ) -> Result<Option<Forecast>> {
+        let [(_, row)] = self.rows.as_slice() else {
+            return Ok(None);
+        };
+        if let Some(trouble) = row.before {
+            let mut scene = Scene {
+                cluster: stage.cluster,
+                network: stage.network,
+                now,
+                held,
+            };
+            trouble.inject(&mut scene).await?;
+            tokio::time::sleep(ADAPTING).await;
+        }
+        if !row.removes_leader() || stage.cluster.binaries().is_patroni() {
+            return Ok(None);
+        }
+        Forecast::read(stage.cluster, now.leader).await.map(Some)
     }
 
     /// Injects the faults. The first one may cause a failover, and then the next one hits the new leader, or nothing at
@@ -199,6 +231,19 @@ impl Episode {
                 .push(format!("{} promotions for one fault", run.promotions));
         }
     }
+}
+
+/// Compares the forecast with the outcome. The fault began at `from`, and must still last.
+async fn check_forecast(stage: &Stage<'_>, old: usize, from: Instant, run: &mut Run) {
+    let Some(forecast) = &mut run.forecast else {
+        return;
+    };
+    let mut moved = stage.load.last_primary().is_some_and(|last| last != old);
+    for (index, member) in stage.cluster.members().iter().enumerate() {
+        moved = moved || (index != old && member.check("/leader").await == Some(200));
+    }
+    forecast.took_over = (moved || from.elapsed() >= DECIDED_AFTER).then_some(moved);
+    run.wrong.extend(forecast.wrong());
 }
 
 /// The roles while a fault lasts. The cluster is seldom healthy then, so the leader is the member that has acknowledged

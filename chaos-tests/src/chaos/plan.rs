@@ -26,7 +26,7 @@ impl Plan {
     pub(super) fn new(seed: u64, rows: &[Row], outlast: Option<Duration>) -> Self {
         Self {
             dice: fastrand::Rng::with_seed(seed),
-            rows: rows.iter().filter(|row| !row.by_hand).copied().collect(),
+            rows: rows.iter().filter(|row| row.combines()).copied().collect(),
             outlast,
             partitions: Vec::new(),
             episodes: 0,
@@ -142,7 +142,7 @@ mod tests {
             let episode = plan.next().expect("an episode");
             seen.extend(episode.rows.iter().map(|(_, row)| row.name));
         }
-        let expected = rows.iter().filter(|row| !row.by_hand);
+        let expected = rows.iter().filter(|row| row.combines());
         assert_eq!(seen, expected.map(|row| row.name).collect());
     }
 }

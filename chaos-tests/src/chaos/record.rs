@@ -1,5 +1,6 @@
 //! The results of a session, which are stored as JSON so that several sessions can be put into one table.
 
+use super::forecast::Forecast;
 use serde::{Deserialize, Serialize};
 
 /// One fault, or several at a time, and the results.
@@ -39,6 +40,8 @@ pub struct Run {
     pub promotions: u64,
     /// The median of the write gap should not be longer than this, in ms.
     pub limit_ms: Option<u32>,
+    /// The forecast of a failover, if the only fault has removed the leader.
+    pub forecast: Option<Forecast>,
     /// Violated guarantees; empty if there are none.
     pub wrong: Vec<String>,
     /// Why this run proves nothing, if that is so.

@@ -145,6 +145,7 @@ pub fn table(sessions: &[Session]) -> String {
         text.push('\n');
     }
     text.push_str(&totals(sessions));
+    text.push_str(&super::forecast::table(sessions));
     text.push_str(&troubles(sessions));
     text
 }
@@ -243,6 +244,10 @@ pub(super) fn describe(run: &Run) -> String {
     }
     if let Some(back) = run.back_ms {
         let _ = write!(text, ", REST back after {back:.0} ms");
+    }
+    if let Some(forecast) = run.forecast {
+        let (explain, metric) = (forecast.explain, forecast.metric);
+        let _ = write!(text, ", forecast {explain:?} (metric {metric:?})");
     }
     for wrong in &run.wrong {
         let _ = write!(text, "; WRONG: {wrong}");

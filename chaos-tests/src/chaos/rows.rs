@@ -1,6 +1,7 @@
 //! All faults: what is done, for how long, and what must happen then.
 
 mod etcd;
+mod forecasts;
 mod network;
 mod servers;
 
@@ -71,6 +72,8 @@ pub struct Row {
     pub what: &'static str,
     /// The fault itself.
     pub trouble: Trouble,
+    /// A fault that comes first, and to which the cluster has time to adapt. Such rows are not in random schedules.
+    pub before: Option<Trouble>,
     /// How long it lasts.
     pub hold: Hold,
     /// Whether the leader must change.
@@ -92,6 +95,7 @@ impl Row {
             name,
             what,
             trouble,
+            before: None,
             hold,
             expect: Expect::Either,
             fenced: false,
@@ -147,6 +151,16 @@ impl Row {
         }
     }
 
+    /// Whether the leader cannot continue while the fault lasts.
+    pub(super) fn removes_leader(self) -> bool {
+        self.fenced || self.trouble == Trouble::Process(ProcessFault::NodeLost(Who::Primary))
+    }
+
+    /// Whether it can be combined with any other row.
+    pub(super) fn combines(self) -> bool {
+        !self.by_hand && self.before.is_none()
+    }
+
     fn is_hiccup(self) -> bool {
         matches!((self.hold, HICCUP), (Hold::For(length), Hold::For(hiccup)) if length == hiccup)
     }
@@ -177,6 +191,7 @@ pub fn all(lease: Duration) -> Vec<Row> {
     let mut all = agents(lease);
     all.extend(nodes(lease));
     all.extend(standbys());
+    all.extend(forecasts::impaired());
     all.extend(network::cuts(lease));
     all.extend(network::minorities(lease));
     all.extend(network::packets(lease));

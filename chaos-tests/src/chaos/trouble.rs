@@ -67,6 +67,8 @@ pub struct Held {
     frozen: Vec<PathBuf>,
     entries: Vec<etcd_api::Entry>,
     paused: bool,
+    /// Members that were given the tag `nofailover`.
+    tagged: Vec<usize>,
     mode_changed: bool,
     record_garbled: bool,
     etcd_wiped: bool,

@@ -217,7 +217,7 @@ fn a_full_etcd_costs_the_primary_nothing() {
         ensure!(postmasters(&cluster)? == pids, "nothing was restarted");
         for (command, sentence) in [
             ("doctor", "nobody can take over"),
-            ("explain", "impossible, because etcd is full"),
+            ("explain", "No member can take over, because etcd is full"),
             ("list", "etcd is full, so there is no failover"),
         ] {
             let (_, told) = cluster.ctl(&[command]).await?;

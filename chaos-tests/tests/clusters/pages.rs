@@ -2,8 +2,10 @@
 //! If a block cannot run here, a comment above it must say why.
 
 mod blocks;
+mod browser;
 mod host;
 mod maintenance;
+mod status_page;
 
 use anyhow::{Context, Result, ensure};
 use blocks::Block;

@@ -70,7 +70,7 @@ impl fmt::Display for Progress {
 }
 
 /// As `pg_size_pretty` does, a unit is used from ten of it on.
-fn size(bytes: u64) -> String {
+pub fn size(bytes: u64) -> String {
     match bytes {
         ..0xA0_0000 => format!("{} kB", bytes >> 10),
         0xA0_0000..0x2_8000_0000 => format!("{} MB", bytes >> 20),

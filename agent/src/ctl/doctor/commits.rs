@@ -6,13 +6,13 @@
 
 use super::super::cluster::Cluster;
 use super::super::error::chain;
-use super::super::outlook;
 use super::super::session::Session;
 use super::super::show::address;
 use crate::postgres::connect;
 use garden_config::Credentials;
 use proto::config::{SyncMode, Tags};
 use proto::ids::MemberName;
+use proto::overview::forecast;
 use std::time::Duration;
 use tokio::time::Instant;
 use tokio_postgres::{Client, Row};
@@ -48,12 +48,13 @@ const STANDBYS: &str = "SELECT application_name, flush_lsn >= $1::text::pg_catal
 
 /// What synchronous commits would cost and bring, in a sentence; else why that is not known.
 pub async fn advice(session: &Session, cluster: &Cluster) -> String {
+    let facts = cluster.facts();
     match cost(session, cluster).await {
         Ok(cost) => sentence(
             mode(cluster),
             cost,
-            outlook::patience(cluster),
-            outlook::patience_if_synchronous(cluster),
+            forecast::patience(&facts),
+            forecast::patience_if_synchronous(&facts),
         ),
         Err(why) => format!("What a synchronous commit would cost was not measured: {why}."),
     }

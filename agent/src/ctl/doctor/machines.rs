@@ -1,21 +1,20 @@
 //! The members' machines: disks and postmasters that do not work, and stalls that come close to `garden.patience`.
 
-use super::super::remarks;
 use super::checks::Notes;
 use super::{Agent, Patient};
+use proto::overview::{Severity, problems};
 
 /// Whether every member can write, and accepts sessions.
 pub fn health(patient: &Patient<'_>, notes: &mut Notes) {
     const CHECK: &str = "machines";
-    let cluster = patient.cluster;
-    for (name, record) in cluster.members() {
-        let Some((trouble, text)) = record.trouble.zip(remarks::machine(cluster, name, record))
-        else {
+    let facts = patient.cluster.facts();
+    for (name, record) in facts.members() {
+        let Some(problem) = problems::machine(&facts, name, record) else {
             continue;
         };
-        match trouble.is_outage() {
-            true => notes.fail(CHECK, format!("{name}: {text}")),
-            false => notes.warn(CHECK, format!("{name}: {text}")),
+        match problem.severity {
+            Severity::Critical => notes.fail(CHECK, format!("{name}: {problem}")),
+            Severity::Warning | Severity::Ok => notes.warn(CHECK, format!("{name}: {problem}")),
         }
     }
     notes.else_ok(

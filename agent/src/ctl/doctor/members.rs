@@ -1,13 +1,13 @@
 //! The members: who leads, whether their agents and servers work, and who needs a restart.
 
 use super::super::order::{self, First};
-use super::super::{outlook, remarks};
 use super::checks::Notes;
 use super::{Agent, Level, Patient};
 use proto::config::Tags;
 use proto::core::reason::Cause;
 use proto::dcs::{MemberRecord, RecordEntry, RecordState};
 use proto::ids::{Epoch, MemberName};
+use proto::overview::{Forecast, Overview, forecast, problems, verdict};
 use proto::rest::cluster::is_promoting;
 use proto::rest::live::SILENT;
 use serde_json::Value;
@@ -21,6 +21,7 @@ const CLOCK_SECONDS_MAX: i64 = 2;
 pub fn leader(patient: &Patient<'_>, notes: &mut Notes) {
     const CHECK: &str = "leader";
     let cluster = patient.cluster;
+    let facts = cluster.facts();
     let recovers = |record| cluster.config.standby_cluster.is_none() && is_promoting(record);
     match (cluster.leader(), cluster.leader_member()) {
         (Some(_), Some((name, record))) if recovers(record) => notes.fail(
@@ -34,16 +35,12 @@ pub fn leader(patient: &Patient<'_>, notes: &mut Notes) {
             notes.add(CHECK, Level::Ok, format!("{name} leads and its PostgreSQL runs"));
         }
         (Some(_), Some((name, record))) => {
-            let state = record.state.as_deref().unwrap_or("unknown");
-            let what = match state {
-                SILENT => String::from("its agent does not answer"),
-                state => format!("its PostgreSQL {}", outlook::is(state)),
-            };
+            let what = forecast::not_running(record);
             notes.fail(
                 CHECK,
                 match patient.trouble(name) {
                     Some(why) => format!("{name} is the leader, but {what}: {why}"),
-                    None => format!("{name} is the leader, but {what}. {}", outlook::successor(cluster)),
+                    None => format!("{name} is the leader, but {what}. {}", verdict::successor(&facts)),
                 },
             );
         }
@@ -51,15 +48,10 @@ pub fn leader(patient: &Patient<'_>, notes: &mut Notes) {
             CHECK,
             format!("{name} is the leader, but has no record of its own in etcd: see the log of its agent"),
         ),
-        (None, _) => notes.fail(CHECK, outlook::without_leader(cluster)),
+        (None, _) => notes.fail(CHECK, Overview::of(&facts).verdict()),
     }
-    let writes =
-        |record: &MemberRecord| record.is_running() && record.role.as_deref() == Some("primary");
-    for (name, _) in cluster.standbys().filter(|(_, record)| writes(record)) {
-        notes.fail(
-            CHECK,
-            format!("{name} runs as a primary and is not the leader: stop its PostgreSQL, or end the pause"),
-        );
+    for problem in problems::second_primaries(&facts) {
+        notes.fail(CHECK, problem.text);
     }
     if cluster.config.pause {
         notes.warn(
@@ -184,7 +176,7 @@ pub fn agents(patient: &Patient<'_>, notes: &mut Notes) {
             );
         }
         let scope = &patient.cluster.scope;
-        if let Some(trouble) = remarks::not_reloaded(scope, name, &documents.garden) {
+        if let Some(trouble) = problems::not_reloaded(scope, name, &documents.garden) {
             notes.warn(CHECK, format!("{name}: {trouble}"));
         }
         let version = version(&documents.garden, &documents.status);
@@ -238,7 +230,7 @@ pub fn servers(patient: &Patient<'_>, notes: &mut Notes) {
             let why = why.unwrap_or_else(|| format!("`gardenctl explain {name}` says why"));
             notes.warn(
                 CHECK,
-                format!("PostgreSQL of {name} {}: {why}", outlook::is(state)),
+                format!("PostgreSQL of {name} {}: {why}", forecast::is(state)),
             );
         } else if let (Some(theirs), Some(leaders)) = (record.timeline, leader)
             && theirs != leaders
@@ -252,16 +244,8 @@ pub fn servers(patient: &Patient<'_>, notes: &mut Notes) {
             );
         }
     }
-    for slot in &cluster.view.status.retain_slots {
-        if cluster.members().all(|(name, _)| name.slot_name() != *slot) {
-            notes.warn(
-                CHECK,
-                format!(
-                    "the member with the replication slot {slot} is gone: start its agent. If it was removed for good, \
-                     `gardenctl forget` drops the slot before member_slots_ttl has passed"
-                ),
-            );
-        }
+    for problem in problems::missing_members(&cluster.facts()) {
+        notes.warn(CHECK, problem.text);
     }
     notes.else_ok(CHECK, "all run, on the timeline of the leader");
 }
@@ -270,16 +254,21 @@ pub fn servers(patient: &Patient<'_>, notes: &mut Notes) {
 pub fn candidates(patient: &Patient<'_>, notes: &mut Notes) {
     const CHECK: &str = "failover";
     let cluster = patient.cluster;
-    let able: Vec<&str> = outlook::candidates(cluster)
-        .iter()
-        .map(|name| name.as_str())
-        .collect();
+    let facts = cluster.facts();
+    let able = forecast::candidates(&facts);
+    let able: Vec<&str> = able.iter().map(|name| name.as_str()).collect();
+    let forecast = Forecast::of(&facts);
     if !able.is_empty() {
-        return notes.add(
-            CHECK,
-            Level::Ok,
-            format!("{} could take over", able.join(", ")),
-        );
+        // The checks of etcd and of the leader rate a blocker.
+        let but = match forecast {
+            Forecast::Ready { .. } => String::new(),
+            Forecast::None(blocker) => format!(", but {blocker}"),
+            Forecast::Unknown => {
+                String::from(", but it is not known whether the election succeeds")
+            }
+        };
+        let text = format!("{} could take over{but}", able.join(", "));
+        return notes.add(CHECK, Level::Ok, text);
     }
     if cluster.standbys().next().is_none() {
         return notes.add(
@@ -290,11 +279,17 @@ pub fn candidates(patient: &Patient<'_>, notes: &mut Notes) {
     }
     let forbidden = |record: &MemberRecord| Tags(record.tags.clone()).nofailover();
     for (name, record) in cluster.standbys().filter(|(_, record)| !forbidden(record)) {
-        let why = outlook::obstacle(cluster, name, record).unwrap_or_default();
+        let why = forecast::obstacle(&facts, name, record).unwrap_or_default();
         notes.warn(CHECK, format!("{name} could not take over: {why}"));
     }
     if cluster.leader().is_some() {
-        notes.fail(CHECK, "if the leader is lost now, no member can take over");
+        let text = match forecast {
+            Forecast::Unknown => {
+                "if the leader is lost now, it is not known whether a standby can take over"
+            }
+            _ => "if the leader is lost now, no member can take over",
+        };
+        notes.fail(CHECK, text);
     }
 }
 

@@ -4,12 +4,12 @@ mod slots;
 
 pub use slots::slots;
 
-use super::super::{outlook, remarks};
 use super::checks::Notes;
 use super::{Agent, Level, Patient};
 use proto::cluster_table::megabytes;
 use proto::config::SyncMode;
 use proto::ids::MemberName;
+use proto::overview::problems;
 
 /// Whether the standbys receive WAL, and how far they are behind.
 pub fn streams(patient: &Patient<'_>, notes: &mut Notes) {
@@ -17,7 +17,7 @@ pub fn streams(patient: &Patient<'_>, notes: &mut Notes) {
     let cluster = patient.cluster;
     for (name, agent) in &patient.agents {
         if let Agent::Answers(documents) = agent
-            && let Some(trouble) = remarks::replay_paused(&documents.garden)
+            && let Some(trouble) = problems::replay_paused(&documents.garden)
         {
             notes.warn(CHECK, format!("{name}: {trouble}"));
         }
@@ -78,8 +78,8 @@ pub fn synchronous(patient: &Patient<'_>, notes: &mut Notes) {
         );
     }
     let sync = &view.sync;
-    if let Some(why) = outlook::hanging(patient.cluster) {
-        notes.fail(CHECK, why);
+    if let Some(problem) = problems::commits_blocked(&patient.cluster.facts()) {
+        notes.fail(CHECK, problem.text);
     } else if sync.standbys.is_empty() && patient.cluster.leader().is_some() {
         notes.warn(
             CHECK,
@@ -137,7 +137,7 @@ pub fn archive(patient: &Patient<'_>, notes: &mut Notes) {
     const CHECK: &str = "archive";
     for (name, agent) in &patient.agents {
         if let Agent::Answers(documents) = agent
-            && let Some(trouble) = remarks::archive(&documents.garden)
+            && let Some(trouble) = problems::archive(&documents.garden)
         {
             notes.warn(CHECK, format!("{name}: {trouble}"));
         }

@@ -7,6 +7,7 @@ mod jobs;
 mod lost;
 mod owner;
 mod position;
+mod progress;
 mod promotion;
 mod reloads;
 mod requests;

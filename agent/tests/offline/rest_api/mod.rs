@@ -3,5 +3,6 @@
 mod answers;
 mod limits;
 mod requests;
+mod status_page;
 mod tls;
 mod wire;

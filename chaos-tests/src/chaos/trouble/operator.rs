@@ -48,6 +48,10 @@ pub enum OperatorFault {
     ForcedFailover,
     /// The same, while the primary's postmaster is stopped.
     FailoverFromStopped,
+    /// Pause, until the cluster is repaired.
+    Pause,
+    /// All standbys get the tag `nofailover`, until the cluster is repaired.
+    NoFailover,
     /// Pause, the primary's postmaster is killed, resume.
     PauseKillResume,
     /// Pause, the primary's node is lost, resume.
@@ -95,6 +99,8 @@ impl OperatorFault {
                 cluster.ctl_ok(&args).await.map(|_| ())
             }
             Self::FailoverFromStopped => from_stopped(scene).await,
+            Self::Pause => pause(scene).await,
+            Self::NoFailover => forbid_failover(scene).await,
             Self::PauseKillResume => {
                 pause(scene).await?;
                 let pid = scene.member(Who::Primary)?.postmaster();
@@ -185,6 +191,19 @@ async fn pause(scene: &mut Scene<'_>) -> Result<()> {
     Ok(())
 }
 
+async fn forbid_failover(scene: &mut Scene<'_>) -> Result<()> {
+    for index in &scene.now.replicas {
+        scene.held.tagged.push(*index);
+        set_nofailover(scene.cluster, *index, true).await?;
+    }
+    Ok(())
+}
+
+async fn set_nofailover(cluster: &Cluster, member: usize, value: bool) -> Result<()> {
+    let change = serde_json::json!({"tags": {"nofailover": value}});
+    cluster.member(member)?.reconfigure(&change).await
+}
+
 async fn resume(cluster: &Cluster, held: &mut Held) -> Result<()> {
     let (_, output) = cluster.ctl(&["resume", SCOPE]).await?;
     // The tool exits with 0 even if the member that it asked could not reach etcd. And if etcd did not answer, the
@@ -206,6 +225,9 @@ async fn set_mode(cluster: &Cluster, mode: &str) -> Result<()> {
 
 /// Undoes what the operator had changed.
 pub(super) async fn heal(cluster: &Cluster, held: &mut Held) -> Result<()> {
+    for index in std::mem::take(&mut held.tagged) {
+        set_nofailover(cluster, index, false).await?;
+    }
     let end = Instant::now() + SETTLE_LIMIT;
     while held.paused {
         match resume(cluster, held).await {

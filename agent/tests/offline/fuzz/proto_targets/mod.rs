@@ -37,7 +37,7 @@ const fn all(name: &'static str, read: fn(&[u8]) -> Seen, weight: u64) -> Target
 }
 
 #[rustfmt::skip]
-pub const TARGETS: [Target; 26] = [
+pub const TARGETS: [Target; 27] = [
     both("dcs_member", dcs::member, dcs::MEMBER_WORDS, 30),
     both("dcs_initialize", dcs::initialize, &[], 20),
     both("dcs_config", dcs::config, dcs::CONFIG_WORDS, 60),
@@ -54,6 +54,7 @@ pub const TARGETS: [Target; 26] = [
     both("decision", decision::decision, decision::WORDS, 4),
     both("wal_history", texts::history, &[], 40),
     both("waldump", texts::waldump, &["; subxacts: ", "; rels: ", "COMMIT_PREPARED ", "4294967295"], 4),
+    both("progress_line", texts::progress_line, &["18446744073709551615", "(100%)"], 20),
     both("wal_lsn", texts::lsn, &[], 30),
     both("sync_names", texts::names, &["ANY", "FIRST", "first 2 (", "*", "\"\""], 60),
     both("moment", texts::moment, &["UTC", "GMT", "Sat, 13 Jul 2024 15:09:59 -0400"], 40),

@@ -30,6 +30,15 @@ pub fn waldump(input: &[u8]) -> Seen {
     }
 }
 
+pub fn progress_line(input: &[u8]) -> Seen {
+    let line = text(input);
+    let Some((done, total)) = proto::overview::progress::parse_line(&line) else {
+        return Seen::Refused;
+    };
+    assert!(line.contains(&format!("{}/", done >> 10)) && total % 1024 == 0);
+    Seen::Accepted
+}
+
 pub fn history(input: &[u8]) -> Seen {
     let history = match TimelineHistory::parse(TIMELINE, &text(input)) {
         Ok(history) => history,

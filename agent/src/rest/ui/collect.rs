@@ -1,0 +1,199 @@
+//! Collects the facts for the page from this member's last view of etcd and the open routes of the other members.
+//!
+//! Nothing is sent to etcd: anybody may open the page, and the lease depends on the same connections.
+
+use crate::http::{HttpClient, HttpError, sibling_url, tls_failure};
+use crate::peers::chain;
+use crate::rest::read;
+use crate::rest::shared::Shared;
+use hyper::Method;
+use proto::config::ClusterConfig;
+use proto::dcs::{ClusterView, MemberRecord};
+use proto::ids::MemberName;
+use proto::lease::peer::{Cluster, Identity};
+use proto::overview::change::{self, Entry};
+use proto::overview::receipt::{self, LastChange, Sources};
+use proto::overview::{EtcdState, Facts, NoReport, Reports};
+use proto::rest::live::{self, Answer};
+use proto::rest::{Published, records};
+use proto::wal::Timeline;
+use serde_json::{Map, Value, json};
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tokio::task::JoinSet;
+
+/// Limit of each request. `gardenctl` has the same, so both call the same members silent.
+const ASK_LIMIT: Duration = Duration::from_secs(1);
+
+/// Asks all members at once, for [`ASK_LIMIT`] at most.
+pub(super) async fn facts(shared: &Shared, published: &Published) -> Facts {
+    let settings = &published.settings;
+    let mut view = match published.last_view.as_deref() {
+        Some(view) => view.clone(),
+        None => alone(&settings.me, &settings.api_url),
+    };
+    let cluster = Cluster::of(&settings.scope, Some(&view));
+    let mut requests = JoinSet::new();
+    for (name, entry) in (view.members.iter()).filter(|(name, _)| **name != settings.me) {
+        let (client, name) = (shared.state.peers.client(), name.clone());
+        let record = entry.record.clone();
+        requests.spawn(async move { (name, ask(&client, &record).await) });
+    }
+    let own = read::garden_document(shared, published).await;
+    let mut answers = BTreeMap::from([(settings.me.clone(), status(&own))]);
+    let mut reports = Reports::from([(settings.me.clone(), Ok(own))]);
+    for (name, response) in requests.join_all().await {
+        let (answer, report) = understand(&cluster, &name, response);
+        if (view.member(&name)).is_some_and(|record| record.capabilities.is_some()) {
+            reports.insert(name.clone(), report);
+        }
+        answers.insert(name, answer);
+    }
+    let heard = live::refresh(&mut view, &answers);
+    let etcd = match published.view {
+        Some(_) => EtcdState::Available,
+        None => {
+            live::name_leader(&mut view);
+            EtcdState::Unavailable
+        }
+    };
+    let document = view.config.document();
+    let problems = document.map(garden_config::dynamic::problems);
+    Facts {
+        scope: settings.scope.clone(),
+        config: document.map_or_else(|| settings.cluster.clone(), ClusterConfig::parse),
+        config_problems: (problems.iter().flatten().map(ToString::to_string)).collect(),
+        view,
+        etcd,
+        heard,
+        reports,
+    }
+}
+
+/// The view of an agent that has not reached etcd since it was started.
+fn alone(me: &MemberName, api_url: &str) -> ClusterView {
+    let record = json!({ "api_url": api_url }).to_string();
+    let texts = Map::from_iter([(format!("members/{me}"), Value::from(record))]);
+    ClusterView::read(&records::snapshot(&texts))
+}
+
+/// The member's `GET /garden`, with its status document in `status`; `null` for a response that is not JSON.
+async fn ask(client: &HttpClient, record: &MemberRecord) -> Result<Value, HttpError> {
+    let api_url = record.api_url.as_deref().unwrap_or_default();
+    let mut document = Map::new();
+    if record.capabilities.is_some() {
+        let url = sibling_url(api_url, "garden")?;
+        match client.poll(&url, ASK_LIMIT).await?.json() {
+            Ok(Value::Object(fields)) => document = fields,
+            _ => return Ok(Value::Null),
+        }
+    }
+    // Patroni and version 0.1.0 report their status only here. Not `poll`: elections use its connection to this URL.
+    if !document.get("status").is_some_and(Value::is_object) {
+        let response = client
+            .request(Method::GET, api_url, None, ASK_LIMIT)
+            .await?;
+        document.insert("status".into(), response.json().unwrap_or_default());
+    }
+    Ok(Value::Object(document))
+}
+
+fn status(document: &Value) -> Answer {
+    match document.get("status") {
+        Some(Value::Object(status)) if status.contains_key("state") => {
+            Answer::Status(status.clone())
+        }
+        _ => Answer::Other,
+    }
+}
+
+/// What a response means for the member's record, and its report.
+fn understand(
+    cluster: &Cluster,
+    name: &MemberName,
+    response: Result<Value, HttpError>,
+) -> (Answer, Result<Value, NoReport>) {
+    let failed = |error: String, tls| Err(NoReport { error, tls });
+    let document = match response {
+        Ok(document) => document,
+        Err(err) => {
+            let tls = tls_failure(&err).is_some();
+            let answer = match err {
+                HttpError::Timeout(_) | HttpError::Stalled(_) => Answer::Silent,
+                HttpError::Connect { .. } if !tls => Answer::Silent,
+                _ => Answer::Other,
+            };
+            return (answer, failed(chain(&err), tls));
+        }
+    };
+    let answer = status(&document);
+    let why = match &answer {
+        Answer::Status(status) if cluster.is_stranger(name, &Identity::of_status(status)) => {
+            "its address belongs to another member or cluster"
+        }
+        Answer::Status(_) => return (answer, Ok(document)),
+        Answer::Other | Answer::Silent => "its response is not a status document",
+    };
+    (Answer::Other, failed(why.to_owned(), false))
+}
+
+/// The journals as they were last read. That of a member which has stopped responding is kept.
+#[derive(Default)]
+pub(super) struct Journals(BTreeMap<MemberName, (Stage, Vec<Entry>)>);
+
+/// How far a member has got with a change of leader. Its journal is read again when this changes.
+#[derive(PartialEq)]
+struct Stage {
+    leader: Option<MemberName>,
+    timeline: Option<Timeline>,
+    /// The last entries of a change are written after the leader and the timeline have changed.
+    settled: bool,
+}
+
+impl Journals {
+    /// Reads the journals that are out of date, for [`ASK_LIMIT`] at most, and finds the last change of leader.
+    pub(super) async fn last_change(
+        &mut self,
+        shared: &Shared,
+        facts: &Facts,
+    ) -> Option<LastChange> {
+        self.0.retain(|name, _| facts.view.member(name).is_some());
+        let me = shared.published().settings.me.clone();
+        let mut documents = BTreeMap::new();
+        let mut requests = JoinSet::new();
+        for (name, record) in facts.members() {
+            let Some(report) = facts.report(name) else {
+                continue;
+            };
+            documents.insert(name.clone(), report.clone());
+            let rule = report.get("rule").and_then(Value::as_str);
+            let stage = Stage {
+                leader: facts.leader().cloned(),
+                timeline: record.timeline,
+                settled: rule.is_some_and(|r| r.ends_with("leading") || r.ends_with("following")),
+            };
+            if self.0.get(name).is_some_and(|(read, _)| *read == stage) {
+                continue;
+            }
+            let own = (*name == me).then(|| shared.state.journal.lines(usize::MAX));
+            let (peers, name) = (shared.state.peers.clone(), name.clone());
+            let url = record.api_url.clone().unwrap_or_default();
+            requests.spawn(async move {
+                let lines = match own {
+                    Some(lines) => lines,
+                    None => peers.journal(&url, ASK_LIMIT).await?,
+                };
+                let entries = change::parse(&lines, name.as_str());
+                Some((name, (stage, entries)))
+            });
+        }
+        self.0
+            .extend(requests.join_all().await.into_iter().flatten());
+        let entries = self.0.values().flat_map(|(_, entries)| entries);
+        receipt::last(&Sources {
+            view: &facts.view,
+            entries: &entries.cloned().collect::<Vec<_>>(),
+            documents: &documents,
+        })
+    }
+}

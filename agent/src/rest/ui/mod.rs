@@ -1,0 +1,85 @@
+//! The status page, `GET /garden/ui`. It judges nothing: `proto::overview` does.
+//!
+//! Only a request for the page causes requests to the other members, and all watchers share their responses.
+
+mod change;
+mod collect;
+mod page;
+
+use super::answer::Answer;
+use super::shared::Shared;
+use crate::clock;
+use axum::extract::State;
+use axum::http::{HeaderMap, Method, Uri, header};
+use collect::Journals;
+use page::Page;
+use proto::time::MonoTime;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::Mutex;
+
+/// How long a collection is used. It counts from the end, so that watchers who have waited for a slow one share it.
+const REUSE_FOR: Duration = Duration::from_secs(1);
+
+/// What the watchers share. The request that collects holds the lock.
+#[derive(Default)]
+pub(super) struct Cache(Arc<Mutex<Kept>>);
+
+#[derive(Default)]
+struct Kept {
+    last: Option<Collection>,
+    journals: Journals,
+}
+
+#[derive(Clone)]
+struct Collection {
+    page: Arc<Page>,
+    began: MonoTime,
+    ended: MonoTime,
+}
+
+/// `GET /garden/ui`.
+pub(super) async fn show(State(shared): State<Arc<Shared>>) -> Answer {
+    let Some(collection) = current(shared).await else {
+        return Answer::page(500);
+    };
+    match collection.page.html(clock::now().since(collection.began)) {
+        Ok(html) => Answer::text(200, html)
+            .with("content-security-policy", &*page::POLICY)
+            .with("x-content-type-options", "nosniff")
+            .with("referrer-policy", "no-referrer")
+            .with("cache-control", "no-store"),
+        Err(err) => Answer::page_because(500, err.to_string()),
+    }
+}
+
+async fn current(shared: Arc<Shared>) -> Option<Collection> {
+    let mut kept = Arc::clone(&shared.ui.0).lock_owned().await;
+    let is_fresh = |last: &&Collection| clock::now().since(last.ended) < REUSE_FOR;
+    if let Some(last) = kept.last.as_ref().filter(is_fresh) {
+        return Some(last.clone());
+    }
+    // In a task of its own: a watcher that disconnects would otherwise cancel it, and the next one would start another.
+    let collecting = tokio::spawn(async move {
+        let began = clock::now();
+        let published = shared.published();
+        let facts = collect::facts(&shared, &published).await;
+        let change = kept.journals.last_change(&shared, &facts).await;
+        let page = Arc::new(Page::new(&published, &facts, change, clock::wall()));
+        let ended = clock::now();
+        kept.last.insert(Collection { page, began, ended }).clone()
+    });
+    collecting.await.ok()
+}
+
+/// Sends a browser that has opened `/` on to the page. `/` is the health check for the primary, and some load balancers
+/// also accept `text/html`, so the status code and the body must stay. Only browsers act on `Refresh`.
+pub(super) fn point(check: Answer, method: &Method, uri: &Uri, headers: &HeaderMap) -> Answer {
+    let accept = headers.get(header::ACCEPT).and_then(|v| v.to_str().ok());
+    let wants_html = accept.is_some_and(|types| types.contains("text/html"));
+    if wants_html && method == Method::GET && uri.path() == "/" && uri.query().is_none() {
+        // Relative, so that it also works below the prefix of a reverse proxy.
+        return check.with("refresh", "0; url=garden/ui");
+    }
+    check
+}

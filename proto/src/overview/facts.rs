@@ -1,0 +1,89 @@
+//! The input of an overview: the records in etcd, and what the members report.
+
+use crate::config::ClusterConfig;
+use crate::dcs::{ClusterView, MemberRecord};
+use crate::ids::MemberName;
+use crate::rest::live::Heard;
+use serde_json::Value;
+use std::collections::BTreeMap;
+
+/// The response of each garden-agent to `GET /garden`, or why there is none. A Patroni member has no entry.
+pub type Reports = BTreeMap<MemberName, Result<Value, NoReport>>;
+
+/// Why a request to an agent has failed.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct NoReport {
+    /// The error with its causes.
+    pub error: String,
+    /// The agent runs, and the TLS handshake has failed.
+    pub tls: bool,
+}
+
+/// The state of etcd, as seen by the program that collects the facts.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum EtcdState {
+    /// The view is current.
+    #[default]
+    Available,
+    /// etcd has reached its quota, so no member can take the lock.
+    Full,
+    /// etcd does not respond. The view is the last known one, and its leader is from
+    /// [`name_leader`](crate::rest::live::name_leader).
+    Unavailable,
+}
+
+/// What is known about a cluster at one moment.
+#[derive(Clone, Debug, Default)]
+pub struct Facts {
+    /// The name of the cluster.
+    pub scope: String,
+    /// The records, after [`refresh`](crate::rest::live::refresh).
+    pub view: ClusterView,
+    /// The dynamic configuration.
+    pub config: ClusterConfig,
+    /// Invalid values in the dynamic configuration, one sentence each.
+    pub config_problems: Vec<String>,
+    /// The state of etcd.
+    pub etcd: EtcdState,
+    /// The result of [`refresh`](crate::rest::live::refresh).
+    pub heard: Heard,
+    /// What the agents report about themselves. It may be empty.
+    pub reports: Reports,
+}
+
+impl Facts {
+    /// The member that holds the lock.
+    pub fn leader(&self) -> Option<&MemberName> {
+        self.view.leader_name()
+    }
+
+    /// The record of the leader, if it has one.
+    pub fn leader_record(&self) -> Option<&MemberRecord> {
+        self.view.member(self.leader()?)
+    }
+
+    /// All members, ordered by name.
+    pub fn members(&self) -> impl Iterator<Item = (&MemberName, &MemberRecord)> {
+        let members = self.view.members.iter();
+        members.map(|(name, entry)| (name, &entry.record))
+    }
+
+    /// All members but the leader.
+    pub fn standbys(&self) -> impl Iterator<Item = (&MemberName, &MemberRecord)> {
+        let leader = self.leader();
+        self.members()
+            .filter(move |(name, _)| Some(*name) != leader)
+    }
+
+    /// The response of a member to `GET /garden`, if there is one.
+    pub fn report(&self, name: &MemberName) -> Option<&Value> {
+        self.reports.get(name)?.as_ref().ok()
+    }
+
+    /// Whether etcd has no record of a cluster whose members have data: etcd was wiped, or restored from an older backup.
+    pub fn is_forgotten(&self) -> bool {
+        self.etcd != EtcdState::Unavailable
+            && self.view.initialize.is_none()
+            && self.members().any(|(_, record)| record.timeline.is_some())
+    }
+}

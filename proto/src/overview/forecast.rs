@@ -1,0 +1,307 @@
+//! Whether a member would take over if the leader were lost now.
+//!
+//! The election itself is [`election`]; this file applies it to the records. The members check more when the leader is
+//! lost, but an operator needs a forecast even while they do not respond.
+
+use super::{EtcdState, Facts};
+use crate::cluster_table::megabytes;
+use crate::config::Tags;
+use crate::core::judge::election::{self, Verdict};
+use crate::core::judge::{outlook, promises};
+use crate::dcs::{MemberRecord, RecordState};
+use crate::ids::MemberName;
+use crate::rest::live::SILENT;
+use crate::wal::Timeline;
+use serde_json::Value;
+use std::collections::BTreeMap;
+use std::fmt;
+use std::time::Duration;
+
+/// What happens if the leader is lost now or, in a cluster without a leader, what is about to happen.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Forecast {
+    /// A member takes over.
+    Ready {
+        /// The members that may take over, by name; never empty. The one with the most WAL at that moment wins.
+        successors: Vec<MemberName>,
+        /// About how long the members wait before they replace a leader whose machine is lost.
+        seconds: u64,
+        /// What the failover would lose.
+        loss: Loss,
+    },
+    /// No member takes over.
+    None(Blocker),
+    /// The facts do not decide it, for example because the only possible successor is starting.
+    Unknown,
+}
+
+/// What a failover would lose.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Loss {
+    /// Commits are synchronous.
+    Nothing,
+    /// Commits are asynchronous, so those that have not reached the successor are lost.
+    LastCommits,
+    /// No successor has reached this timeline of the leader.
+    Timeline(Timeline),
+    /// A standby cluster has no commits of its own.
+    NoCommits,
+}
+
+/// Why no member takes over. `Display` gives a clause, such as "etcd is full".
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Blocker {
+    /// etcd does not respond.
+    EtcdUnavailable,
+    /// etcd accepts no writes.
+    EtcdFull,
+    /// `/record` is damaged.
+    RecordUnreadable,
+    /// Maintenance mode.
+    Paused,
+    /// There is no leader, and [etcd has lost its data](Facts::is_forgotten).
+    Forgotten,
+    /// There is no member but the leader.
+    NoStandby,
+    /// Every standby has an [`obstacle`].
+    NoCandidate,
+}
+
+impl fmt::Display for Blocker {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::EtcdUnavailable => "etcd is unavailable",
+            Self::EtcdFull => "etcd is full",
+            Self::RecordUnreadable => "/record in etcd cannot be read",
+            Self::Paused => "the cluster is paused",
+            Self::Forgotten => "etcd has lost the data of this cluster",
+            Self::NoStandby => "there is no standby",
+            Self::NoCandidate => "no standby is eligible",
+        })
+    }
+}
+
+impl Forecast {
+    /// Judges the facts.
+    pub fn of(facts: &Facts) -> Self {
+        if let Some(blocker) = blocker(facts) {
+            return Self::None(blocker);
+        }
+        let (able, verdicts) = (candidates(facts), verdicts(facts));
+        // Candidates may all yield to a member that has more WAL and cannot lead.
+        let wins = |name: &&MemberName| verdicts.get(*name) == Some(&Verdict::Best);
+        if able.iter().any(wins) {
+            return Self::Ready {
+                seconds: after_loss(facts),
+                loss: loss(facts, &able),
+                successors: able.into_iter().cloned().collect(),
+            };
+        }
+        // A voter that may not lead has no vote in an election, but its cut-off counts.
+        let lacks_votes = |verdict: &Verdict| matches!(verdict, Verdict::NotEnoughVotes { .. });
+        let by_cut_off = can_cut_off(facts) && verdicts.values().any(lacks_votes);
+        let mut standbys = facts.standbys();
+        let soon = standbys.any(|(name, record)| may_become_eligible(facts, name, record));
+        match !able.is_empty() || by_cut_off || soon {
+            true => Self::Unknown,
+            false => Self::None(Blocker::NoCandidate),
+        }
+    }
+
+    /// Whether a member takes over; `None` if that is unknown.
+    pub fn is_ready(&self) -> Option<bool> {
+        match self {
+            Self::Ready { .. } => Some(true),
+            Self::None(_) => Some(false),
+            Self::Unknown => None,
+        }
+    }
+}
+
+/// What prevents a failover, whatever the state of the standbys.
+pub fn blocker(facts: &Facts) -> Option<Blocker> {
+    let forgotten = facts.leader().is_none() && facts.is_forgotten();
+    let etcd = facts.etcd;
+    let blockers = [
+        (etcd == EtcdState::Unavailable, Blocker::EtcdUnavailable),
+        (etcd == EtcdState::Full, Blocker::EtcdFull),
+        (facts.view.record_garbled, Blocker::RecordUnreadable),
+        (facts.config.pause, Blocker::Paused),
+        (forgotten, Blocker::Forgotten),
+        (facts.standbys().next().is_none(), Blocker::NoStandby),
+    ];
+    let mut blockers = blockers.into_iter();
+    blockers.find_map(|(applies, blocker)| applies.then_some(blocker))
+}
+
+/// The standbys without an [`obstacle`], by name.
+pub fn candidates(facts: &Facts) -> Vec<&MemberName> {
+    facts
+        .standbys()
+        .filter(|(name, record)| obstacle(facts, name, record).is_none())
+        .map(|(name, _)| name)
+        .collect()
+}
+
+const NOFAILOVER: &str = "it has the tag nofailover, or failover_priority 0";
+
+/// Why a standby could not take over, as a clause; `None` if it could.
+pub fn obstacle(facts: &Facts, name: &MemberName, record: &MemberRecord) -> Option<String> {
+    if Tags(record.tags.clone()).nofailover() {
+        return Some(NOFAILOVER.to_owned());
+    }
+    if !record.is_running() {
+        return Some(not_running(record));
+    }
+    if let Some(trouble) = record.trouble.filter(|trouble| trouble.is_outage()) {
+        return Some(trouble.to_string());
+    }
+    if facts.heard.without_watchdog.contains(name) {
+        return Some(String::from("it requires a watchdog and has none"));
+    }
+    if record.position().is_none() {
+        return Some(String::from("it does not report its WAL position"));
+    }
+    let verdict = verdicts(facts).remove(name)?;
+    if matches!(verdict, Verdict::PeerAhead { .. }) && !is_counted_on(facts, name) {
+        // If the peer that is ahead were lost too, no voter could confirm that this standby has every commit.
+        return barred(&Verdict::NotSynchronous);
+    }
+    barred(&verdict)
+}
+
+/// Why a member is not running, as a clause: "its PostgreSQL is stopped".
+pub fn not_running(record: &MemberRecord) -> String {
+    match record.state.as_deref() {
+        Some(SILENT) => String::from("its agent does not answer"),
+        state => format!("its PostgreSQL {}", is(state.unwrap_or("unknown"))),
+    }
+}
+
+/// A state of PostgreSQL as a predicate: "is stopped", "has crashed".
+pub fn is(state: &str) -> String {
+    match state {
+        "crashed" => String::from("has crashed"),
+        state if state.ends_with("failed") => format!("has the state \"{state}\""),
+        state => format!("is {state}"),
+    }
+}
+
+/// Whether synchronous mode, if it is in force, knows this member.
+fn is_counted_on(facts: &Facts, name: &MemberName) -> bool {
+    !election::sync_active(&facts.view, &facts.config) || facts.view.sync.involves(name)
+}
+
+/// Whether a standby lacks only a state or a position that it will have shortly, without an operator.
+fn may_become_eligible(facts: &Facts, name: &MemberName, record: &MemberRecord) -> bool {
+    let transient = match record.state.as_deref() {
+        None | Some("starting" | "restarting" | "crashed" | "unknown") => true,
+        Some(_) => record.is_running() && record.position().is_none(),
+    };
+    transient && is_counted_on(facts, name) && !Tags(record.tags.clone()).nofailover()
+}
+
+fn verdicts(facts: &Facts) -> BTreeMap<MemberName, Verdict> {
+    outlook::without_leader(&facts.view, &facts.config, &facts.heard.without_watchdog)
+}
+
+/// A verdict as a clause. A member that would only yield to a better one could take over, too.
+fn barred(verdict: &Verdict) -> Option<String> {
+    Some(match verdict {
+        Verdict::NotSynchronous => {
+            String::from("it is not a synchronous standby, so it may lack acknowledged commits")
+        }
+        Verdict::NotInFailsafe => String::from("the leader has not added it to /failsafe yet"),
+        Verdict::NotEnoughVotes { .. } => String::from(
+            "too few synchronous standbys are running to confirm that it has every acknowledged commit",
+        ),
+        Verdict::Lagging { behind, limit } => format!(
+            "it is {} MB behind the leader, and maximum_lag_on_failover allows {} MB",
+            megabytes(*behind).max(1),
+            megabytes(*limit)
+        ),
+        Verdict::OldTimeline { cluster, .. } => {
+            format!("it has not reached timeline {cluster} of the cluster (check_timeline)")
+        }
+        Verdict::PeerOnNewerTimeline { peer, its, mine }
+        | Verdict::PeerOnClaimedTimeline { peer, its, mine } => {
+            format!("it is on timeline {mine}, and {peer} on timeline {its}")
+        }
+        Verdict::PeerIsPrimary { peer } => format!("{peer} runs as a primary"),
+        Verdict::NoFailover => NOFAILOVER.to_owned(),
+        Verdict::Best
+        | Verdict::Requested
+        | Verdict::Paused
+        | Verdict::PeerAhead { .. }
+        | Verdict::HigherPriority { .. }
+        | Verdict::PeerInLeadersSite { .. }
+        | Verdict::PeerReplays { .. }
+        | Verdict::LeaveTo { .. }
+        | Verdict::SteppingDown { .. } => return None,
+    })
+}
+
+/// What a failover to the best of these members would lose.
+pub(super) fn loss(facts: &Facts, able: &[&MemberName]) -> Loss {
+    if facts.config.standby_cluster.is_some() {
+        return Loss::NoCommits;
+    }
+    let timeline = |name: &MemberName| facts.view.member(name)?.timeline;
+    let newest = facts.leader().and_then(timeline);
+    match newest.filter(|_| able.iter().all(|name| timeline(name) < newest)) {
+        Some(newest) => Loss::Timeline(newest),
+        None if commits_wait(facts) => Loss::Nothing,
+        None => Loss::LastCommits,
+    }
+}
+
+/// Whether commits wait for a standby, unless a session has chosen otherwise.
+fn commits_wait(facts: &Facts) -> bool {
+    let view = &facts.view;
+    let report = facts.leader().and_then(|leader| facts.report(leader));
+    let alone = report.is_some_and(|report| report.get("commits_without_standby").is_some());
+    let section = view.config.document().and_then(|doc| doc.get("postgresql"));
+    let local = match section.and_then(|s| s.pointer("/parameters/synchronous_commit")) {
+        Some(Value::String(text)) => {
+            ["off", "local", "false", "no", "0"].contains(&text.to_ascii_lowercase().as_str())
+        }
+        Some(value) => *value == false || *value == 0,
+        None => false,
+    };
+    election::sync_active(view, &facts.config) && !view.sync.standbys.is_empty() && !alone && !local
+}
+
+/// Whether enough synchronous standbys are running to replace the leader before its lease ends.
+fn can_cut_off(facts: &Facts) -> bool {
+    let (view, config) = (&facts.view, &facts.config);
+    let standbys = facts.standbys();
+    let voters = standbys.filter(|(name, record)| record.is_running() && view.sync.lists(name));
+    election::sync_active(view, config)
+        && promises::impossible(view, config).is_none()
+        && voters.count() >= promises::needed(view)
+}
+
+/// Seconds until a leader is replaced whose machine is lost.
+pub fn after_loss(facts: &Facts) -> u64 {
+    let quick = patience_if_synchronous(facts).filter(|_| can_cut_off(facts));
+    quick.map_or(patience(facts), |quick| quick.min(patience(facts)))
+}
+
+/// Seconds until the standbys replace a silent leader if commits are synchronous; `None` if they must wait for the end
+/// of its lease anyway.
+pub fn patience_if_synchronous(facts: &Facts) -> Option<u64> {
+    let possible = promises::impossible(&facts.view, &facts.config).is_none();
+    let record = facts.view.record.as_ref();
+    let limit = promises::silence_limit(record.map_or(0, |entry| entry.record.l_ms), &facts.config);
+    possible.then(|| (limit + Duration::from_millis(999)).as_secs())
+}
+
+/// Seconds until a silent leader has lost the lock, counted from when a standby suspects it.
+pub fn patience(facts: &Facts) -> u64 {
+    match &facts.view.record {
+        Some(entry) if entry.record.state == RecordState::Held => {
+            entry.record.wait_ms().div_ceil(1000)
+        }
+        _ => facts.config.timing.ttl().as_secs(),
+    }
+}

@@ -1,0 +1,89 @@
+//! One judgement of a cluster, which the status page, `gardenctl list`, `explain`, `doctor` and the metrics share.
+//!
+//! All texts are plain text, and may contain names and messages from outside. Commands in a sentence are in backticks.
+
+pub mod change;
+pub mod evidence;
+mod facts;
+pub mod forecast;
+pub mod local;
+pub mod problems;
+pub mod progress;
+pub mod receipt;
+pub mod tree;
+pub mod verdict;
+pub mod work;
+
+pub use facts::{EtcdState, Facts, NoReport, Reports};
+pub use forecast::{Blocker, Forecast, Loss};
+pub use problems::Problem;
+pub use tree::{Node, Role};
+pub use work::{Work, WorkKind};
+
+/// How urgently an operator is needed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Severity {
+    /// Nothing needs attention.
+    Ok,
+    /// The cluster serves clients and could fail over, but something needs attention. Also a pause.
+    Warning,
+    /// The cluster does not serve clients, or could not replace its leader.
+    Critical,
+}
+
+impl Severity {
+    /// `ok`, `warning` or `critical`.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Ok => "ok",
+            Self::Warning => "warning",
+            Self::Critical => "critical",
+        }
+    }
+}
+
+/// The state of a cluster, and what would happen if its leader were lost.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Overview {
+    /// The present state, as one short sentence: "node1 leads."
+    pub headline: String,
+    /// What follows from it: "If it is lost, node3 takes over in about 5 s and nothing is lost."
+    pub outlook: String,
+    /// The worst of the state, the forecast and the problems.
+    pub severity: Severity,
+    /// Whether a member would take over.
+    pub forecast: Forecast,
+    /// The most severe first. A healthy cluster has none.
+    pub problems: Vec<Problem>,
+    /// Every member, depth first: the leader, and each standby after the member from which it replicates.
+    pub tree: Vec<Node>,
+    /// What is running or scheduled.
+    pub work: Vec<Work>,
+}
+
+impl Overview {
+    /// Judges the facts.
+    pub fn of(facts: &Facts) -> Self {
+        let forecast = Forecast::of(facts);
+        let mut problems = problems::all(facts);
+        problems.sort_by_key(|problem| std::cmp::Reverse(problem.severity));
+        let severities = problems.iter().map(|problem| problem.severity);
+        Self {
+            headline: verdict::headline(facts),
+            outlook: verdict::outlook(facts, &forecast),
+            severity: severities.fold(verdict::severity(facts, &forecast), Severity::max),
+            tree: tree::of(facts, &problems),
+            work: work::all(facts),
+            forecast,
+            problems,
+        }
+    }
+
+    /// The headline and the outlook.
+    pub fn verdict(&self) -> String {
+        format!("{} {}", self.headline, self.outlook)
+    }
+}
+
+#[cfg(test)]
+mod tests;

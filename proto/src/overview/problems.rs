@@ -1,0 +1,303 @@
+//! What needs an operator: the fact, the action, and a command to copy.
+
+use super::{EtcdState, Facts, NoReport, Severity, forecast, verdict};
+use crate::core::reason::{Cause, advice, with_advice};
+use crate::dcs::MemberRecord;
+use crate::ids::MemberName;
+use crate::rest::live::SILENT;
+use serde_json::Value;
+use std::fmt;
+
+/// Every member of a paused cluster reports one of these rules. The pause is one problem of the cluster.
+const PAUSED: [&str; 2] = ["paused-leading", "paused-following"];
+
+/// Something that needs an operator. `Display` gives the member and the text.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Problem {
+    /// Never [`Severity::Ok`].
+    pub severity: Severity,
+    /// `None` if it concerns the whole cluster.
+    pub member: Option<MemberName>,
+    /// The fact, then the action; without the name of the member and without a final full stop.
+    pub text: String,
+    /// The command that the action names, if a shell would read it literally.
+    pub command: Option<String>,
+}
+
+impl Problem {
+    /// The fact may quote messages from outside, so the command comes from the action alone.
+    fn new(fact: &str, action: Option<&str>) -> Self {
+        Self {
+            severity: Severity::Warning,
+            member: None,
+            text: with_advice(fact, action),
+            command: action.and_then(command),
+        }
+    }
+
+    fn critical_if(self, critical: bool) -> Self {
+        let severity = match critical {
+            true => Severity::Critical,
+            false => self.severity,
+        };
+        Self { severity, ..self }
+    }
+
+    fn of(self, name: &MemberName) -> Self {
+        let member = Some(name.clone());
+        Self { member, ..self }
+    }
+}
+
+impl fmt::Display for Problem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.member {
+            Some(name) => write!(f, "{name}: {}", self.text),
+            None => f.write_str(&self.text),
+        }
+    }
+}
+
+/// The first `gardenctl` command in backticks. A name with characters that a shell interprets must not be pasted into one.
+fn command(action: &str) -> Option<String> {
+    let mut quoted = action.split('`').skip(1).step_by(2);
+    let command = quoted.find(|text| text.starts_with("gardenctl "))?;
+    let literal = |c: char| c.is_alphanumeric() || " _-.=:/".contains(c);
+    command.chars().all(literal).then(|| command.to_owned())
+}
+
+/// The [`notes`], and the problems that `gardenctl list` shows in its table.
+pub(super) fn all(facts: &Facts) -> Vec<Problem> {
+    let mut all = notes(facts);
+    if facts.etcd == EtcdState::Unavailable {
+        let fact = "etcd is unavailable, so there is no failover";
+        all.push(Problem::new(fact, Some("Run `gardenctl doctor`")).critical_if(true));
+    }
+    all.extend(second_primaries(facts));
+    all.extend(missing_members(facts));
+    for (name, record) in facts.members() {
+        let reported = all.iter().any(|one| one.member.as_ref() == Some(name));
+        let leads = facts.leader() == Some(name);
+        let fact = match facts.leader() {
+            _ if reported => continue,
+            _ if !record.is_running() => forecast::not_running(record),
+            Some(_) if !leads && record.replication_state.is_none() => {
+                String::from("it receives no WAL")
+            }
+            _ => continue,
+        };
+        let action = format!("`gardenctl explain {name}` shows why");
+        let problem = Problem::new(&fact, Some(&action));
+        all.push(problem.critical_if(leads).of(name));
+    }
+    all
+}
+
+/// The problems that the table of members does not show, those of the cluster first. A healthy cluster has none.
+pub fn notes(facts: &Facts) -> Vec<Problem> {
+    let mut notes = of_cluster(facts);
+    for (name, record) in facts.members() {
+        let silent = record.state.as_deref() == Some(SILENT);
+        if let Some(Err(why)) = facts.reports.get(name).filter(|_| !silent) {
+            notes.push(no_report(&facts.scope, name, why).of(name));
+        }
+        let report = facts.report(name);
+        let first = from_outside(facts, name, record)
+            .or_else(|| last_decision(facts, name, report?))
+            .or_else(|| replay_paused(report?));
+        let found = [
+            first,
+            report.and_then(archive),
+            report.and_then(|report| not_reloaded(&facts.scope, name, report)),
+            machine(facts, name, record),
+            report.and_then(commits_alone),
+        ];
+        notes.extend(found.into_iter().flatten().map(|problem| problem.of(name)));
+    }
+    notes
+}
+
+fn of_cluster(facts: &Facts) -> Vec<Problem> {
+    let (scope, mut found) = (&facts.scope, Vec::new());
+    let mut reports = facts.reports.values().flatten();
+    let moving = reports.any(|report| report.get("rule").is_some_and(|rule| rule == "lives-in-v2"));
+    if facts.config.pause && moving {
+        found.push(Problem::new(
+            "the cluster is paused while it moves out of etcd's v2 store",
+            Some("Do not resume it: `migrate-node` does that after the last node"),
+        ));
+    } else if facts.config.pause {
+        found.push(Problem::new(
+            "the cluster is paused, so there is no automatic failover",
+            Some(&format!("`gardenctl resume {scope}` ends the pause")),
+        ));
+    }
+    if facts.etcd == EtcdState::Full {
+        let action = "`gardenctl doctor` shows how to free space";
+        let full = Problem::new("etcd is full, so there is no failover", Some(action));
+        found.push(full.critical_if(true));
+    }
+    found.extend(commits_blocked(facts));
+    found.extend(facts.config_problems.iter().map(|problem| {
+        Problem::new(
+            &format!(
+                "{problem}. The members keep the previous value, so what is shown here may be wrong"
+            ),
+            Some(&format!("Correct it with `gardenctl edit-config {scope}`")),
+        )
+    }));
+    let unknown = facts.members().next().is_none() && facts.view.initialize.is_none();
+    if unknown && facts.etcd != EtcdState::Unavailable {
+        let action = "Check the name, and namespace in the configuration. If Patroni runs with a section `etcd`, the \
+            cluster is in the v2 store, which only patronictl reads";
+        let unknown = Problem::new(&format!("etcd knows no cluster {scope}"), Some(action));
+        found.push(unknown.critical_if(true));
+    }
+    found
+}
+
+/// No commit returns: too few synchronous standbys are streaming, and `synchronous_mode_strict` requires them.
+pub fn commits_blocked(facts: &Facts) -> Option<Problem> {
+    let (sync, config) = (&facts.view.sync, &facts.config);
+    let strict = config.synchronous_mode_strict && config.is_synchronous();
+    let leader_runs = facts.leader_record().is_some_and(MemberRecord::is_running);
+    if !strict || !leader_runs || facts.etcd == EtcdState::Unavailable {
+        return None;
+    }
+    let streams = |standby: &&String| {
+        facts
+            .standbys()
+            .any(|(name, record)| name.same_standby(standby) && super::tree::is_streaming(record))
+    };
+    let spare = usize::try_from(sync.quorum).unwrap_or(usize::MAX);
+    let needed = sync.standbys.len().saturating_sub(spare).max(1);
+    (sync.standbys.iter().filter(streams).count() < needed).then(|| {
+        let fact = "commits wait, because synchronous_mode_strict is on and too few synchronous standbys are streaming";
+        let action = format!(
+            "Repair a standby, or allow commits without one: `gardenctl edit-config {} --set synchronous_mode_strict=false`",
+            facts.scope
+        );
+        Problem::new(fact, Some(&action)).critical_if(true)
+    })
+}
+
+/// Members that run as a primary without the lock.
+pub fn second_primaries(facts: &Facts) -> Vec<Problem> {
+    let writes =
+        |record: &MemberRecord| record.is_running() && record.role.as_deref() == Some("primary");
+    let found = facts.standbys().filter(|(_, record)| writes(record));
+    let problem = |(name, _): (&MemberName, _)| {
+        let text = format!(
+            "{name} runs as a primary and is not the leader: stop its PostgreSQL, or end the pause"
+        );
+        Problem::new(&text, None).critical_if(true)
+    };
+    found.map(problem).collect()
+}
+
+/// Members whose keys have expired, and whose replication slots are still kept.
+pub fn missing_members(facts: &Facts) -> Vec<Problem> {
+    let slots = facts.view.status.retain_slots.iter();
+    let gone = slots.filter(|slot| facts.members().all(|(name, _)| name.slot_name() != **slot));
+    let problem = |slot| {
+        let text = format!(
+            "the member with the replication slot {slot} is gone: start its agent. If it was removed for good, \
+             `gardenctl forget` drops the slot before member_slots_ttl has passed"
+        );
+        Problem::new(&text, None)
+    };
+    gone.map(problem).collect()
+}
+
+/// What is known without a report of the member: its agent is silent, or it lacks its watchdog.
+pub fn from_outside(facts: &Facts, name: &MemberName, record: &MemberRecord) -> Option<Problem> {
+    if record.state.as_deref() == Some(SILENT) {
+        let fact = match facts.heard.without_agent.contains(name) {
+            true => "its agent does not answer, although its PostgreSQL seems to run",
+            false => "its agent does not answer",
+        };
+        let action = "Start the agent on that machine, or see its log";
+        return Some(Problem::new(fact, Some(action)).critical_if(facts.leader() == Some(name)));
+    }
+    facts.heard.without_watchdog.contains(name).then(|| {
+        let action = advice("release-watchdog", None, &facts.scope, name.as_str());
+        let fact = "it requires a watchdog and has none, so it cannot lead";
+        Problem::new(fact, action.as_deref())
+    })
+}
+
+/// A problem with the disk or the postmaster of a member.
+pub fn machine(facts: &Facts, name: &MemberName, record: &MemberRecord) -> Option<Problem> {
+    let trouble = record.trouble?;
+    let action = match trouble.is_outage() && facts.leader() == Some(name) {
+        true => format!("{}. {}", trouble.advice(), verdict::successor(facts)),
+        false => trouble.advice().to_owned(),
+    };
+    Some(Problem::new(&trouble.to_string(), Some(&action)).critical_if(trouble.is_outage()))
+}
+
+fn commits_alone(report: &Value) -> Option<Problem> {
+    report.get("commits_without_standby")?;
+    let fact =
+        "commits are acknowledged without a synchronous standby, so a failover could lose them";
+    Some(Problem::new(fact, None))
+}
+
+/// A request to the agent of a member has failed.
+pub fn no_report(scope: &str, name: &MemberName, why: &NoReport) -> Problem {
+    let cause = why.tls.then_some(Cause::Certificate);
+    let action = advice("", cause, scope, name.as_str());
+    let fact = format!("its agent does not answer: {}", why.error);
+    Problem::new(&fact, action.as_deref().or(Some("See its log")))
+}
+
+/// The last decision of a member, if it needs an operator.
+fn last_decision(facts: &Facts, name: &MemberName, report: &Value) -> Option<Problem> {
+    let rule = report.get("rule").and_then(Value::as_str)?;
+    let (reason, action) = decision(&facts.scope, name, report)?;
+    let of_pause = PAUSED.contains(&rule) && report.get("cause").is_none();
+    if let Some(action) = action.filter(|_| !of_pause) {
+        return Some(Problem::new(reason, Some(&action)));
+    }
+    // Failed attempts may follow each other almost without a pause.
+    report.get("job")?;
+    let failure = report.get("failure")?.as_str()?;
+    let fact = format!("{reason}; before that, {failure}");
+    Some(Problem::new(&fact, None))
+}
+
+/// Replay is paused on a standby. The standby still streams, so nothing else shows that its data is stale.
+pub fn replay_paused(report: &Value) -> Option<Problem> {
+    let paused = report.pointer("/status/xlog/paused")?.as_bool()?;
+    let action =
+        "The agent resumes it unless the cluster is paused; PostgreSQL's log gives the cause";
+    paused.then(|| Problem::new("WAL replay is paused", Some(action)))
+}
+
+/// A member cannot archive its WAL.
+pub fn archive(report: &Value) -> Option<Problem> {
+    let fact = report.get("archiving")?.as_str()?;
+    Some(Problem::new(fact, Some(Cause::ArchiveBacklog.advice())))
+}
+
+/// A member could not reload its configuration files. Nothing else shows this until its agent fails to restart.
+pub fn not_reloaded(scope: &str, name: &MemberName, report: &Value) -> Option<Problem> {
+    let why = report.get("not_reloaded")?.as_str()?;
+    let fact = format!(
+        "its configuration was not reloaded, and its agent could not be started with it: {why}"
+    );
+    let action = format!("Correct it, then run `gardenctl reload {scope} {name}`");
+    Some(Problem::new(&fact, Some(&action)))
+}
+
+/// The reason for the last decision of a member, and the advice for it. An older agent reports only the reason.
+pub fn decision<'r>(
+    scope: &str,
+    name: &MemberName,
+    report: &'r Value,
+) -> Option<(&'r str, Option<String>)> {
+    let text = |key: &str| report.get(key).and_then(Value::as_str);
+    let reason = text("reason").filter(|reason| !reason.is_empty())?;
+    let known = || advice(text("rule")?, None, scope, name.as_str());
+    Some((reason, text("advice").map(str::to_owned).or_else(known)))
+}

@@ -1,0 +1,209 @@
+//! The verdict: the state of the cluster and its forecast, in words.
+
+use super::forecast::{self, Blocker, Forecast, Loss};
+use super::{Facts, Severity};
+use crate::dcs::{MemberRecord, Trouble};
+use crate::ids::MemberName;
+use crate::rest::cluster::is_promoting;
+use crate::rest::live::SILENT;
+
+/// Whether the leader has a record that shows a failure.
+fn leader_fails(facts: &Facts) -> bool {
+    let fails = |record: &MemberRecord| {
+        !record.is_running() || record.trouble.is_some_and(Trouble::is_outage)
+    };
+    facts.leader_record().is_some_and(fails)
+}
+
+fn leader_is_promoting(facts: &Facts) -> bool {
+    facts.config.standby_cluster.is_none() && facts.leader_record().is_some_and(is_promoting)
+}
+
+/// The present state, as one sentence.
+pub(super) fn headline(facts: &Facts) -> String {
+    match facts.leader() {
+        None => String::from("The cluster has no leader."),
+        Some(name) if leader_fails(facts) => format!("{name} is the leader, but is not working."),
+        Some(name) if leader_is_promoting(facts) => format!("{name} is being promoted."),
+        Some(name) if facts.config.standby_cluster.is_some() => {
+            format!("{name} leads this standby cluster.")
+        }
+        Some(name) => format!("{name} leads."),
+    }
+}
+
+/// The severity of the state and of the forecast. A cluster of one member is as its owner has built it.
+pub(super) fn severity(facts: &Facts, forecast: &Forecast) -> Severity {
+    if facts.leader().is_none() || leader_fails(facts) {
+        return Severity::Critical;
+    }
+    match forecast {
+        Forecast::None(Blocker::Paused) | Forecast::Unknown => Severity::Warning,
+        Forecast::Ready { .. } | Forecast::None(Blocker::NoStandby) => {
+            match leader_is_promoting(facts) {
+                true => Severity::Warning,
+                false => Severity::Ok,
+            }
+        }
+        Forecast::None(_) => Severity::Critical,
+    }
+}
+
+/// The sentences that follow the headline.
+pub(super) fn outlook(facts: &Facts, forecast: &Forecast) -> String {
+    let text = match facts.leader() {
+        None => without_leader(facts, forecast),
+        Some(_) if leader_fails(facts) => successor(facts),
+        Some(_) => if_lost(facts, forecast),
+    };
+    format!("{text}.")
+}
+
+const UNKNOWN: &str = "it is not known whether a standby can take over";
+
+fn if_lost(facts: &Facts, forecast: &Forecast) -> String {
+    match forecast {
+        Forecast::Ready {
+            successors,
+            seconds,
+            loss,
+        } => format!(
+            "If it is lost, {} takes over in about {seconds} s{}",
+            either(successors),
+            cost(*loss)
+        ),
+        Forecast::None(Blocker::NoStandby) => {
+            String::from("If it is lost, no member can take over, because there is no standby")
+        }
+        Forecast::None(Blocker::NoCandidate) => {
+            String::from("If it is lost, no member can take over. Repair a standby")
+        }
+        Forecast::None(blocker) => blocked(facts, *blocker),
+        Forecast::Unknown => format!("If it is lost, {UNKNOWN}"),
+    }
+}
+
+/// The end of a sentence about a takeover.
+pub(super) fn cost(loss: Loss) -> String {
+    match loss {
+        Loss::Nothing => String::from(" and nothing is lost"),
+        Loss::LastCommits => {
+            String::from("; commits are asynchronous, so the last ones may be lost")
+        }
+        Loss::Timeline(timeline) => format!(", but without the commits of timeline {timeline}"),
+        Loss::NoCommits => String::new(),
+    }
+}
+
+/// Why no member can take over, and what to do.
+fn blocked(facts: &Facts, blocker: Blocker) -> String {
+    let action = match blocker {
+        Blocker::EtcdUnavailable => String::from("Restore etcd; PostgreSQL needs no action"),
+        Blocker::EtcdFull => String::from("`gardenctl doctor` shows how to free space"),
+        Blocker::RecordUnreadable => String::from("Correct or delete the key"),
+        Blocker::Paused if facts.leader().is_none() => format!(
+            "Make sure that PostgreSQL of the last leader is down, then run `gardenctl resume {}`",
+            facts.scope
+        ),
+        Blocker::Paused => format!("`gardenctl resume {}` ends the pause", facts.scope),
+        Blocker::Forgotten => {
+            let best = most_advanced(facts, forecast::candidates(facts));
+            let by_hand = best.map(|best| format!(". If it is lost, run {}", by_hand(facts, best)));
+            format!(
+                "Only the last leader resumes by itself{}",
+                by_hand.unwrap_or_default()
+            )
+        }
+        Blocker::NoStandby | Blocker::NoCandidate => {
+            let running = facts.standbys().filter(|(_, record)| record.is_running());
+            let best = most_advanced(facts, running.map(|(name, _)| name).collect());
+            let by_hand = best.map(|best| {
+                let command = by_hand(facts, best);
+                format!(". If that is impossible, run {command}; the last commits may be lost")
+            });
+            return format!(
+                "No member can take over. Start {} again{}",
+                with_all_commits(facts),
+                by_hand.unwrap_or_default()
+            );
+        }
+    };
+    format!("No member can take over, because {blocker}. {action}")
+}
+
+/// Which member replaces a leader that is not working and still holds the lock; without a final full stop.
+pub fn successor(facts: &Facts) -> String {
+    let leader = facts.leader().map_or("the leader", MemberName::as_str);
+    let names = match Forecast::of(facts) {
+        Forecast::Ready { successors, .. } => successors,
+        Forecast::None(Blocker::NoStandby | Blocker::NoCandidate) => Vec::new(),
+        Forecast::None(blocker) => return blocked(facts, blocker),
+        Forecast::Unknown => return format!("Repair {leader}: {UNKNOWN}"),
+    };
+    let (Some(first), who) = (names.first(), either(&names)) else {
+        return format!("No member can take over, so repair {leader}");
+    };
+    let record = facts.leader_record();
+    let Some(record) = record.filter(|record| record.state.as_deref() != Some(SILENT)) else {
+        let seconds = forecast::patience(facts);
+        return format!("{who} takes over in about {seconds} s, unless {leader} recovers first");
+    };
+    // An agent that responds extends its lease, whatever its PostgreSQL does.
+    let command = by_hand(facts, first);
+    let limit = facts.config.native.primary_stall_timeout;
+    match record.trouble.is_some_and(Trouble::is_outage) && limit.0 > 0 {
+        true => format!(
+            "It requests a failover when that has lasted for {limit}, if a standby is healthy; {command} does so now"
+        ),
+        false => {
+            format!("It keeps the lock while its agent runs. {who} could take over: {command}")
+        }
+    }
+}
+
+fn without_leader(facts: &Facts, forecast: &Forecast) -> String {
+    match forecast {
+        // The records may be older than what the members know, so no manual failover is suggested: it could lose commits.
+        Forecast::Ready { successors, .. } => format!(
+            "{} can take over; if no member does within {} s, `gardenctl explain` shows why",
+            either(successors),
+            facts.config.timing.ttl().as_secs(),
+        ),
+        Forecast::None(blocker) => blocked(facts, *blocker),
+        Forecast::Unknown => format!("At the moment {UNKNOWN}"),
+    }
+}
+
+fn by_hand(facts: &Facts, name: &MemberName) -> String {
+    format!("`gardenctl failover {} --candidate {name}`", facts.scope)
+}
+
+/// The member that would lose the fewest commits. A newer timeline counts more than any position.
+fn most_advanced<'f>(facts: &Facts, names: Vec<&'f MemberName>) -> Option<&'f MemberName> {
+    names.into_iter().max_by_key(|name| {
+        let record = facts.view.member(name);
+        record.map(|record| (record.timeline, record.position()))
+    })
+}
+
+/// The last leader, and the standbys for which commits waited.
+fn with_all_commits(facts: &Facts) -> String {
+    let sync = &facts.view.sync;
+    let owner = facts.view.record.as_ref().map(|entry| &entry.record.owner);
+    let leader = sync.leader.as_ref().or(owner);
+    let mut names: Vec<&str> = leader.into_iter().map(MemberName::as_str).collect();
+    names.extend(sync.standbys.iter().map(String::as_str));
+    match names.as_slice() {
+        [] => String::from("the last leader"),
+        names => names.join(" or "),
+    }
+}
+
+/// "a or b", and a count where a list would hide the rest of the sentence.
+fn either(names: &[MemberName]) -> String {
+    let names: Vec<&str> = names.iter().map(MemberName::as_str).collect();
+    match names.len() {
+        0..=3 => names.join(" or "),
+        count => format!("one of {count} standbys"),
+    }
+}
