@@ -25,7 +25,7 @@
 #   --ssh-config FILE      as in ssh -F
 #   --yes                  asks nothing
 #
-# docs/how-to/deploy-gardenos.md says what each step does and what to do when one fails.
+# docs/gardenos/deploy.md says what each step does and what to do when one fails.
 # shellcheck disable=SC2034 # options() sends the variables with large names to the host
 set -euo pipefail
 project=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)

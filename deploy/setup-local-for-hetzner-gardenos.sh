@@ -198,7 +198,7 @@ TEXT
     else
         cat <<TEXT
     $url does not answer: $(head -n 1 "$work/curl")
-    docs/how-to/gardenos-public-address.md has what it needs. Until then, a tunnel:
+    docs/gardenos/public-address.md has what it needs. Until then, a tunnel:
     ssh -L 8000:127.0.0.1:$(value GATEWAY_PORT) $host, and this again with --supabase-url http://localhost:8000
 TEXT
     fi

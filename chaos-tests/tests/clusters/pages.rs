@@ -27,11 +27,11 @@ const DEMO: [&str; 2] = ["README.md", "docs/tutorial/first-cluster.md"];
 const RESTORE: &str = "docs/how-to/restore-from-backup.md";
 /// The production stack runs in containers. `deploy/gardenos-prod/test` tests it.
 const CONTAINERS: [&str; 5] = [
-    "docs/how-to/deploy-gardenos.md",
-    "docs/how-to/gardenos-mail.md",
-    "docs/how-to/gardenos-parts.md",
-    "docs/how-to/gardenos-public-address.md",
-    "docs/how-to/operate-gardenos.md",
+    "docs/gardenos/deploy.md",
+    "docs/gardenos/mail.md",
+    "docs/gardenos/parts.md",
+    "docs/gardenos/public-address.md",
+    "docs/gardenos/operate.md",
 ];
 /// The page on installation.
 const INSTALL: &str = "docs/how-to/install.md";

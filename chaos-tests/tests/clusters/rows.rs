@@ -1,4 +1,4 @@
-//! Tests for `docs/compatibility/ha-behaviour.md` that need a real cluster. Each test checks many rows of that page,
+//! Tests for `docs/internals/ha-behaviour.md` that need a real cluster. Each test checks many rows of that page,
 //! because a cluster takes ten seconds to start.
 
 mod divergence_rows;

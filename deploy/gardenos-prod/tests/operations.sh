@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Steps of deploy/gardenos-prod/test: what docs/how-to/operate-gardenos.md tells operators to do, as it has it. Sourced.
+# Steps of deploy/gardenos-prod/test: what docs/gardenos/operate.md tells operators to do, as it has it. Sourced.
 # shellcheck disable=SC2154 # project, work and stack are set by the test
 
 etcd_member_lost() {

@@ -23,7 +23,7 @@ others = ["deploy-gardenos-prod-to-hetzner.sh", "setup-local-for-hetzner-gardeno
 
 
 def table():
-    text = (project / "docs/how-to/deploy-gardenos.md").read_text()
+    text = (project / "docs/gardenos/deploy.md").read_text()
     rows = [re.split(r"(?<!\\)\|", line)[1:3] for line in text.split("| the guide says |")[1].split("\n\n")[0].splitlines()[2:]]
     left = " ".join(row[0] for row in rows)
     right = " ".join(row[1] for row in rows)
@@ -37,7 +37,7 @@ def table():
 
 
 def settings():
-    text = (project / "docs/reference/gardenos-services.md").read_text()
+    text = (project / "docs/gardenos/services.md").read_text()
     listed = set(re.findall(r"`([A-Z][A-Z0-9_]{3,})`", "\n".join(line.split("|")[1] for line in text.splitlines() if line.startswith("| `"))))
     # Only when files are in a bucket.
     found = {"STORAGE_S3_ENDPOINT", "STORAGE_S3_BUCKET", "STORAGE_S3_FORCE_PATH_STYLE", "AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"}

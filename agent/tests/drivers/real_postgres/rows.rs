@@ -1,4 +1,4 @@
-//! Behaviour that we have in common with Patroni (`docs/compatibility/ha-behaviour.md`), as far as one driver and a
+//! Behaviour that we have in common with Patroni (`docs/internals/ha-behaviour.md`), as far as one driver and a
 //! real PostgreSQL 15 can show it: copies, custom bootstraps, the archive before a rewind, and stops with a time limit.
 
 use crate::postgres::{

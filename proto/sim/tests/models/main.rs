@@ -1,6 +1,6 @@
 //! The protocol, checked exhaustively at small sizes: every order of events that
 //! the bounds of a model allow is visited. Each model also runs with one rule taken out after the other,
-//! and must find what that breaks. `docs/explanation/model.md` has sizes, counts and what is left out.
+//! and must find what that breaks. `docs/internals/model.md` has sizes, counts and what is left out.
 //!
 //! `GARDEN_LONG=1` runs larger sizes besides.
 

@@ -1,5 +1,5 @@
 //! Facts about PostgreSQL and etcd, as scripts that run against real servers and against the simulated ones
-//! (`docs/explanation/simulator.md`). Prints a table: the script, the versions that did it, and whether the simulator
+//! (`docs/internals/simulator.md`). Prints a table: the script, the versions that did it, and whether the simulator
 //! can.
 //!
 //! `GARDEN_POSTGRES` and `GARDEN_ETCD_BIN` say where other programs are; `GARDEN_WORLDS` lists several of both, with

@@ -1,5 +1,5 @@
 //! A small fuzz engine for the stable toolchain: a corpus of real examples, mutations of them, and a promise for
-//! each reader that is more than "does not panic". `docs/explanation/fuzzing.md` says how to use it.
+//! each reader that is more than "does not panic". `docs/internals/fuzzing.md` says how to use it.
 //!
 //! ```text
 //!  corpus/<target>/* ──▶ as they are ──▶ reader ──▶ accepted: becomes a parent of further mutations
