@@ -179,7 +179,7 @@ fn shown_by(all: &[Function], rule: &Rule) -> String {
     });
     let named: Vec<String> = named.collect();
     match named.is_empty() {
-        true => "[simulator](../explanation/simulator.md#coverage)".to_owned(),
+        true => "[simulator](../internals/simulator.md#coverage)".to_owned(),
         false => named.join(", "),
     }
 }
