@@ -7,7 +7,7 @@
 //! leader's timeline instead, by its number.
 //!
 //! A server that was started for a number does not follow the next promotion, and only a restart changes the setting:
-//! the rules order it when the leader has a newer timeline (`core/rules/follow.rs`).
+//! the rules order it when the leader has a newer timeline (`core/rules/follow/mod.rs`).
 
 use super::archive;
 use super::controldata;

@@ -55,7 +55,7 @@ WHERE a.backend_type = 'client backend' AND a.pid <> pg_catalog.pg_backend_pid()
 const TELL_MAX: Duration = Duration::from_secs(300);
 
 /// [`proto::core::seen::Job::Promote`]. It has no limit of its own: how long the cluster waits for this
-/// member is decided where others can be asked (`core/rules/lead/promotion.rs`), and ends the job.
+/// member is decided where others can be asked (`core/rules/lead/promotion/mod.rs`), and ends the job.
 pub(super) async fn run(job: &JobCx, above: Timeline) -> Result<JobEnd, JobError> {
     pre_promote(job).await?;
     job.check()?;

@@ -10,7 +10,7 @@ use std::path::Path;
 /// How many tests the page names for one rule at most.
 const TESTS_MAX: usize = 2;
 
-/// One rule, as `reason.rs` defines it.
+/// One rule, as `reason/mod.rs` defines it.
 struct Rule {
     id: String,
     variant: String,
@@ -18,7 +18,7 @@ struct Rule {
     meaning: String,
 }
 
-/// The rules in groups, in the order of `reason.rs`, which has a plain comment above each group.
+/// The rules in groups, in the order of `reason/mod.rs`, which has a plain comment above each group.
 fn groups(text: &str) -> Vec<(String, Vec<Rule>)> {
     let (_, list) = text
         .split_once("\nreasons! {")
@@ -97,7 +97,7 @@ fn builds(text: &str, variant: &str) -> bool {
 fn functions_below(dir: &Path) -> Vec<Function> {
     let mut paths = files(dir, "rs");
     paths.sort();
-    paths.retain(|path| !path.ends_with("reason.rs") && !path.ends_with("reason/advice.rs"));
+    paths.retain(|path| !path.ends_with("reason/mod.rs") && !path.ends_with("reason/advice.rs"));
     paths.iter().flat_map(|path| functions(path, dir)).collect()
 }
 
@@ -108,7 +108,7 @@ pub fn rules(sentences: &BTreeMap<&str, &str>) -> String {
     all.extend(functions_below(&root().join("proto/tests")));
     all.extend(functions_below(&root().join("proto/sim/tests")));
     let sources = files(&core, "rs");
-    let reason = sources.iter().find(|path| path.ends_with("reason.rs"));
+    let reason = sources.iter().find(|path| path.ends_with("reason/mod.rs"));
     let mut text = String::new();
     for (title, rules) in groups(&read(reason.expect("the rules' own file"))) {
         write!(text, "\n## {title}\n\n| rule | sentence | meaning | what to do | decided in | test |\n|---|---|---|---|---|---|\n")

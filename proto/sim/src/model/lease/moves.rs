@@ -81,7 +81,7 @@ fn agent(model: &Lease, state: &State, n: u8, actions: &mut Vec<Act>) {
     }
 }
 
-/// `lead.rs`: the lock is ours, and the guardian has confirmed a deadline of this tenure.
+/// `lead/mod.rs`: the lock is ours, and the guardian has confirmed a deadline of this tenure.
 fn may_promote(model: &Lease, state: &State, n: u8) -> bool {
     let node = &state.nodes[usize::from(n)];
     let Some(hold) = node.hold else { return false };

@@ -146,7 +146,8 @@ impl Patient<'_> {
         let Agent::Answers(documents) = self.agents.get(name)? else {
             return None;
         };
-        let (reason, advice) = proto::overview::problems::decision(&self.cluster.scope, name, &documents.garden)?;
+        let (reason, advice) =
+            proto::overview::problems::decision(&self.cluster.scope, name, &documents.garden)?;
         advice.map(|advice| with_advice(reason, Some(&advice)))
     }
 }

@@ -9,7 +9,7 @@
 //! ```
 //!
 //! Real: `tenure::{lock, ends_before}`, `transactions::{claim, go_native, go_compatible, inherit, release}`, the renewal
-//! of `proto/src/lease/record.rs`, `FenceClock`. One clock: the lease model has those that run apart.
+//! of `proto/src/lease/record/mod.rs`, `FenceClock`. One clock: the lease model has those that run apart.
 //! etcd ends a lease as late as it likes once it is due, and at any time while the record is in force. Earlier
 //! than that a compatible lease protects nobody, which is why there is another.
 

@@ -8,7 +8,7 @@
 //!  others:   see a revision ─▶ it stands still for W, or says released ─▶ claim ─▶ guardian ─▶ promote
 //! ```
 //!
-//! Real: `tenure::lock`, `transactions::{claim, release}`, the renewal of `proto/src/lease/record.rs`, `FenceClock`.
+//! Real: `tenure::lock`, `transactions::{claim, release}`, the renewal of `proto/src/lease/record/mod.rs`, `FenceClock`.
 //! An agent may do nothing at any time, so its crash, freeze and isolation need no states of their own.
 
 mod effects;
