@@ -409,8 +409,8 @@ mod tests {
         let settings = serde_json::from_value(entry["settings"].clone()).expect("settings");
         let (mut decision, _) = proto::core::decide(&observation, &memory, &settings);
         decision.actions.push(Action::Answer {
-            wish: proto::core::decision::Wish::ScheduledRestart,
-            outcome: proto::core::decision::WishOutcome::Started,
+            wish: proto::core::decision::OperatorRequest::ScheduledRestart,
+            outcome: proto::core::decision::RequestOutcome::Started,
         });
         entry["decision"] = serde_json::to_value(&decision).expect("JSON");
         entry["shown"] = serde_json::json!({

@@ -29,15 +29,15 @@ pub mod cli;
 pub mod ctl;
 pub mod describe;
 pub mod exit;
-pub mod foreign;
+pub mod fuzz_entry;
 pub mod hangup;
 pub mod http;
 pub mod journal;
+pub mod log;
 pub mod manual;
 pub mod program;
 pub mod run;
 pub mod systemd;
-pub mod telemetry;
 pub mod tls;
 pub mod watchdog;
 

@@ -5,8 +5,8 @@ use crate::cli::{self, Invocation};
 use crate::describe;
 use crate::exit::Exit;
 use crate::journal::{self, Replayed};
+use crate::log::GuardianLines;
 use crate::manual;
-use crate::telemetry::GuardianLines;
 use garden_config::{Loader, LogConfig, env, generate, schema, validate};
 use garden_guardian::supervise;
 use nix::unistd::{Uid, User, geteuid};
@@ -134,7 +134,7 @@ fn agent(path: Option<&Path>) -> ExitCode {
         eprintln!("{}", not_as_root(&config.postgresql.data_dir));
         return Exit::Failure.into();
     }
-    let telemetry = match crate::telemetry::init(&config.log) {
+    let telemetry = match crate::log::init(&config.log) {
         Ok(telemetry) => Arc::new(telemetry),
         Err(err) => return failure(&err),
     };
@@ -178,9 +178,9 @@ fn not_as_root(data_dir: &Path) -> String {
 }
 
 /// Writes what is left of the log.
-fn finish(telemetry: Arc<crate::telemetry::TelemetryGuard>, code: u8) -> ExitCode {
+fn finish(telemetry: Arc<crate::log::TelemetryGuard>, code: u8) -> ExitCode {
     // Background tasks that were cut off may still hold a share; then dropping it writes the rest.
-    match Arc::try_unwrap(telemetry).map(crate::telemetry::TelemetryGuard::shutdown) {
+    match Arc::try_unwrap(telemetry).map(crate::log::TelemetryGuard::shutdown) {
         Ok(Err(_)) if code == 0 => Exit::LogLost.into(),
         _ => ExitCode::from(code),
     }

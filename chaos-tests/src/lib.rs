@@ -29,7 +29,6 @@
 //! ([`etcd`], [`haproxy`]) and the cleaning up ([`process`], [`janitor`]).
 
 pub mod bench;
-pub mod beside;
 pub mod binaries;
 pub mod builder;
 pub mod chaos;
@@ -37,6 +36,7 @@ pub mod checker;
 pub mod clients;
 pub mod cluster;
 pub mod demo;
+pub mod demo_state;
 pub mod disks;
 pub mod etcd;
 pub mod etcd_api;
@@ -46,11 +46,11 @@ pub mod haproxy;
 pub mod history;
 pub mod http;
 pub mod janitor;
-pub mod kept;
 pub mod member;
 pub mod mixed;
 pub mod netns;
 pub mod operate;
+pub mod patroni_parity;
 pub mod pgbench;
 pub mod pgbouncer;
 pub mod ports;
@@ -80,7 +80,7 @@ use std::future::Future;
 ///
 /// # Panics
 /// When the test fails.
-pub fn story<F: Future<Output = anyhow::Result<()>>>(name: &str, body: F) {
+pub fn cluster_test<F: Future<Output = anyhow::Result<()>>>(name: &str, body: F) {
     let _earlier = cluster::last_words();
     let outcome = runtime().and_then(|runtime| runtime.block_on(body));
     if let Err(error) = outcome {

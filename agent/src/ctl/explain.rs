@@ -1,9 +1,9 @@
 //! `explain`: why each member leads or does not, in its own words if it is ours, and what happens if the leader is lost.
 
 use super::args::Explain;
-use super::ask::no_report;
 use super::cluster::Cluster;
 use super::error::{CtlResult, says};
+use super::requests::no_report;
 use super::say;
 use super::session::{QUESTION_LIMIT, Session};
 use super::terminal::{Screen, wrapped};

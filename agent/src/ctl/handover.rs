@@ -43,7 +43,7 @@ impl Kind {
 }
 
 /// What is asked for.
-struct Wish {
+struct OperatorRequest {
     kind: Kind,
     leader: Option<String>,
     candidate: Option<String>,
@@ -79,7 +79,7 @@ pub async fn switchover(session: &Session, args: Switchover) -> CtlResult<()> {
             "leave out --scheduled, or use `gardenctl resume` first",
         );
     }
-    let wish = Wish {
+    let wish = OperatorRequest {
         kind: Kind::Switchover,
         leader: Some(leader),
         candidate,
@@ -108,7 +108,7 @@ pub async fn failover(session: &Session, args: Failover) -> CtlResult<()> {
             "the last commits may be on another standby than {name}; an election without a request loses none"
         );
     }
-    let wish = Wish {
+    let wish = OperatorRequest {
         kind: Kind::Failover,
         leader: None,
         candidate,
@@ -123,7 +123,7 @@ pub async fn failover(session: &Session, args: Failover) -> CtlResult<()> {
 }
 
 /// For a request that no leader will carry out. The candidate refuses it, too, unless it is Patroni or an old version.
-fn refuse_second_primary(cluster: &Cluster, wish: &Wish) -> CtlResult<()> {
+fn refuse_second_primary(cluster: &Cluster, wish: &OperatorRequest) -> CtlResult<()> {
     let checked = wish.kind == Kind::Failover && !wish.old_primary_is_down;
     let candidate = wish.candidate.as_deref().filter(|_| checked);
     let risk = |name: &str| failsafe::second_primary(&cluster.view, &cluster.config, &name.into());
@@ -245,7 +245,12 @@ fn candidate(
     }
 }
 
-async fn go(session: &Session, cluster: &Cluster, wish: Wish, force: bool) -> CtlResult<()> {
+async fn go(
+    session: &Session,
+    cluster: &Cluster,
+    wish: OperatorRequest,
+    force: bool,
+) -> CtlResult<()> {
     if !force {
         confirm_wish(cluster, &wish)?;
     }
@@ -320,7 +325,7 @@ fn coming_back<'c>(before: &'c Cluster, now: &Cluster) -> Option<&'c MemberName>
 }
 
 /// What to do after a refusal. The refusal itself stays as scripts know it.
-fn advice(cluster: &Cluster, wish: &Wish, refusal: &str) -> String {
+fn advice(cluster: &Cluster, wish: &OperatorRequest, refusal: &str) -> String {
     let scope = &cluster.scope;
     let candidate = wish.candidate.as_deref().unwrap_or_default();
     if refusal.contains("does not match with sync_standby") {
@@ -344,7 +349,7 @@ fn advice(cluster: &Cluster, wish: &Wish, refusal: &str) -> String {
     String::from("`gardenctl explain` says of each member whether it could take over, and why not")
 }
 
-fn confirm_wish(cluster: &Cluster, wish: &Wish) -> CtlResult<()> {
+fn confirm_wish(cluster: &Cluster, wish: &OperatorRequest) -> CtlResult<()> {
     let (name, scope) = (wish.kind.name(), &cluster.scope);
     let what = match &wish.scheduled {
         Some(at) => format!("schedule {name} of cluster {scope} at {}", at.render('T')),
@@ -363,7 +368,11 @@ fn confirm_wish(cluster: &Cluster, wish: &Wish) -> CtlResult<()> {
 }
 
 /// Sends the request to the leader's agent, without a leader to the candidate's.
-async fn ask(session: &Session, cluster: &Cluster, wish: &Wish) -> Result<HttpResponse, HttpError> {
+async fn ask(
+    session: &Session,
+    cluster: &Cluster,
+    wish: &OperatorRequest,
+) -> Result<HttpResponse, HttpError> {
     let candidate = wish
         .candidate
         .as_deref()
@@ -407,7 +416,7 @@ async fn ask(session: &Session, cluster: &Cluster, wish: &Wish) -> Result<HttpRe
 }
 
 /// Writes the request to etcd, as an agent would.
-async fn write_key(cluster: &Cluster, wish: &Wish) -> CtlResult<()> {
+async fn write_key(cluster: &Cluster, wish: &OperatorRequest) -> CtlResult<()> {
     let name = |name: &Option<String>| {
         name.as_deref()
             .filter(|name| !name.is_empty())

@@ -1,12 +1,12 @@
 //! `lost`: what each change of leader has cost, and the approval for a member that would discard commits.
 
 use super::args::{Format, Lost};
-use super::ask::ASK_LIMIT;
 use super::cluster::Cluster;
 use super::error::{CtlResult, chain, says};
 use super::records::Records;
+use super::requests::ASK_LIMIT;
 use super::session::Session;
-use super::sheet::{Column, Empty, Sheet};
+use super::table::{Column, Empty, Sheet};
 use super::terminal::Screen;
 use super::{console, say, sayn};
 use hyper::Method;

@@ -8,7 +8,7 @@ use super::cluster::Cluster;
 use super::console;
 use super::error::CtlResult;
 use super::session::Session;
-use super::sheet::{Column, Empty, Sheet};
+use super::table::{Column, Empty, Sheet};
 use super::terminal::{Screen, Tone};
 use super::{say, sayn};
 use garden_config::yaml;
@@ -131,7 +131,7 @@ pub fn table(cluster: &Cluster) -> String {
 /// The cluster, read for a command about it, which prints the table first.
 pub async fn read_and_show(session: &Session, scope: &str, group: Group) -> CtlResult<Cluster> {
     let cluster = session.cluster(scope, group).await?;
-    let cluster = super::lapsed::wait_for_keys(session, cluster).await?;
+    let cluster = super::expired_keys::wait_for_keys(session, cluster).await?;
     say!("Current cluster topology");
     sayn!("{}", table(&cluster));
     Ok(cluster)

@@ -16,7 +16,6 @@
 
 mod adopt_upgrade;
 mod args;
-mod ask;
 mod cluster;
 pub(crate) mod console;
 mod contacts;
@@ -25,11 +24,11 @@ mod diff;
 mod doctor;
 mod edit;
 mod error;
+mod expired_keys;
 mod explain;
 mod forget;
 mod handover;
 mod held;
-mod lapsed;
 mod lost;
 mod member_actions;
 mod members;
@@ -41,18 +40,19 @@ mod query;
 mod records;
 mod reinit_wait;
 mod remove;
+mod requests;
 mod restarts;
 mod roll;
 mod select;
 mod session;
-mod sheet;
 mod show;
+mod table;
 mod terminal;
 pub(crate) mod timeline;
 
 use crate::cli::{PATRONI_VERSION, VERSION};
+use crate::log;
 use crate::manual;
-use crate::telemetry;
 use args::{Cli, Command};
 use clap::{CommandFactory, Parser};
 use error::{CtlError, CtlResult, chain};
@@ -87,7 +87,7 @@ pub fn main() -> ExitCode {
         // Prints the help, or the usage error; exit code 0 or 2.
         Err(err) => err.exit(),
     };
-    let log = telemetry::init(&log_config());
+    let log = log::init(&log_config());
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(WORKERS)
         .enable_all()

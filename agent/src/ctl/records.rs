@@ -1,8 +1,8 @@
 //! The journals and the records of discarded WAL of all members, for `timeline` and `lost`.
 
-use super::ask::ASK_LIMIT;
 use super::cluster::Cluster;
 use super::error::chain;
+use super::requests::ASK_LIMIT;
 use super::session::Session;
 use proto::ids::MemberName;
 use proto::overview::change::{self, Entry};

@@ -4,7 +4,7 @@ use super::args::{Global, Group};
 use super::cluster::{Cluster, ETCD_LIMIT};
 use super::contacts;
 use super::error::{CtlError, CtlResult, says};
-use super::lapsed;
+use super::expired_keys;
 use crate::etcd::old_store::OldStore;
 use crate::etcd::{Etcd, EtcdError};
 use crate::http::{HttpClient, HttpError, HttpOptions, HttpResponse, sibling_url};
@@ -151,7 +151,7 @@ impl Session {
         match etcd.read(LOOK_LIMIT).await {
             Ok(snapshot) => {
                 let mut cluster = Cluster::new(scope, group.group, snapshot, etcd.clone());
-                lapsed::complete(self, &cluster.scope, &mut cluster.view).await;
+                expired_keys::complete(self, &cluster.scope, &mut cluster.view).await;
                 let ((), full) = tokio::join!(self.refresh(&mut cluster), etcd.is_full());
                 cluster.etcd_full = full;
                 self.keep_contacts(&cluster);

@@ -4,7 +4,7 @@ use super::args::{Dsn, History, OneCluster, Role, Version};
 use super::cluster::Cluster;
 use super::error::{CtlResult, chain, says};
 use super::session::{QUESTION_LIMIT, Session};
-use super::sheet::{Column, Empty, Sheet};
+use super::table::{Column, Empty, Sheet};
 use super::{say, sayn};
 use crate::http::HttpError;
 use garden_config::yaml;

@@ -5,7 +5,7 @@ use super::cluster::Cluster;
 use super::error::CtlResult;
 use super::records::Records;
 use super::session::Session;
-use super::sheet::{Column, Sheet};
+use super::table::{Column, Sheet};
 use super::terminal::Screen;
 use super::{say, sayn};
 use jiff::tz::TimeZone;

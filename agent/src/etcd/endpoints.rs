@@ -13,7 +13,7 @@ use super::failures::{Failures, no_answer};
 use crate::clock;
 use etcd_client::{Client, Error, GetResponse, ResponseHeader};
 use proto::lease::ATTEMPT_LIMIT;
-use proto::lease::patience::Patience;
+use proto::lease::timeouts::Patience;
 use proto::time::MonoTime;
 use std::future::Future;
 use std::pin::Pin;

@@ -21,7 +21,7 @@ use etcd_client::{Client, GetOptions, ResponseHeader, WatchOptions, WatchRespons
 use proto::dcs::{Keyspace, Snapshot};
 use proto::ids::Revision;
 use proto::lease::ATTEMPT_LIMIT;
-use proto::lease::patience::spread;
+use proto::lease::timeouts::spread;
 use proto::lease::watch::{Listing, Verdict};
 use std::convert::Infallible;
 use std::sync::Arc;

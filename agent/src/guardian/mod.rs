@@ -39,7 +39,7 @@ pub struct AttachOptions {
     pub program: PathBuf,
     /// Its own messages go there; `None`: to the agent's streams.
     pub log: Option<PathBuf>,
-    /// How its own lines look ([`crate::telemetry::for_guardian`]).
+    /// How its own lines look ([`crate::log::for_guardian`]).
     pub log_form: Vec<u8>,
     /// F, the fencing bound that its self-test is held against.
     pub fence_bound: Duration,

@@ -1,14 +1,14 @@
 //! The connections for [heartbeats](proto::lease::heartbeat): one from the leader to each other member of its record.
 //! This file is the leader's end, and `line` has the member's.
 
-mod line;
+mod connection;
 
-pub(crate) use line::{Receiver, listen};
+pub(crate) use connection::{Receiver, listen};
 
 use crate::alarm::Alarm;
 use crate::clock;
 use crate::http::Stream;
-use line::Line;
+use connection::Line;
 use proto::core::judge::vouching::{Answer, Heard, Heartbeat, Sight, verdict};
 use proto::ids::MemberName;
 use proto::lease::heartbeat::Plan;

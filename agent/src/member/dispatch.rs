@@ -6,7 +6,7 @@ use crate::clock;
 use crate::guardian::GuardianError;
 use crate::peers::{FailsafeMessage, Position};
 use proto::core::Decision;
-use proto::core::decision::{Action, LeaseGoal, Wish, WishOutcome};
+use proto::core::decision::{Action, LeaseGoal, OperatorRequest, RequestOutcome};
 use proto::core::judge::transactions;
 use proto::core::reason::Reason;
 use proto::core::seen::{Failure, Job, Process, RunningJob, Task, TaskResult};
@@ -282,22 +282,24 @@ impl Member {
         });
     }
 
-    fn answer(&mut self, wish: Wish, outcome: WishOutcome) {
+    fn answer(&mut self, wish: OperatorRequest, outcome: RequestOutcome) {
         let (code, text) = match outcome {
             // `Started` is the outcome of a scheduled restart, and nobody waits for the answer to that.
-            WishOutcome::Done | WishOutcome::Started => (200, "restarted successfully".into()),
-            WishOutcome::Refused(why) | WishOutcome::Failed(why) => (503, why),
+            RequestOutcome::Done | RequestOutcome::Started => {
+                (200, "restarted successfully".into())
+            }
+            RequestOutcome::Refused(why) | RequestOutcome::Failed(why) => (503, why),
         };
         match wish {
-            Wish::Restart(id) => {
+            OperatorRequest::Restart(id) => {
                 self.observation.wishes.restart = None;
                 self.reply(id, (code, text));
             }
-            Wish::Reinitialize(id) => {
+            OperatorRequest::Reinitialize(id) => {
                 self.observation.wishes.reinitialize = None;
                 self.reply(id, (code, text));
             }
-            Wish::ScheduledRestart => self.observation.wishes.scheduled_restart = None,
+            OperatorRequest::ScheduledRestart => self.observation.wishes.scheduled_restart = None,
         }
     }
 

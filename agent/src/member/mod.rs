@@ -16,12 +16,12 @@ mod dispatch;
 mod observe;
 mod old_store;
 mod publish;
+mod requests;
 mod settings;
 mod standby_slots;
 mod start;
 mod state_log;
 mod tenure;
-mod wishes;
 
 pub use start::run;
 
@@ -30,11 +30,11 @@ use crate::clock;
 use crate::etcd::{Etcd, EtcdEvent, LeaseEvent};
 use crate::guardian::{GuardianClient, GuardianEvent};
 use crate::journal::Journal;
+use crate::log::{Pauses, TelemetryGuard};
 use crate::peers::Peers;
 use crate::postgres::waits::Waiting;
 use crate::postgres::{PgContext, PgEvent, Postgres, source};
 use crate::rest::{ReplyTo, RestHandle, RestRequest};
-use crate::telemetry::{Pauses, TelemetryGuard};
 use garden_config::{AgentConfig, Loader, LocalConfig};
 use proto::config::{ClusterConfig, Settings};
 use proto::core::decision::LogLevel;

@@ -2,7 +2,7 @@
 //! be there that must be moved first. `proto` decides what follows from that.
 
 use crate::etcd::old_store::{Found, OldStore as Store, OldStoreError};
-use crate::telemetry::Pauses;
+use crate::log::Pauses;
 use garden_config::{EtcdConfig, EtcdSection};
 use proto::core::seen::OldStore;
 use proto::dcs::{Key, Keyspace};

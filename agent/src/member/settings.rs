@@ -186,9 +186,7 @@ impl Member {
                 );
             }
             // A guardian that cannot be told is replaced, and the next one hears of it.
-            let _ = self
-                .guardian
-                .log_as(crate::telemetry::for_guardian(&config.log));
+            let _ = self.guardian.log_as(crate::log::for_guardian(&config.log));
             self.etcd.use_login(&config.etcd);
             if let Err(err) = self.peers.reload(&config.ctl) {
                 tracing::error!(

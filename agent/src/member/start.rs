@@ -12,10 +12,10 @@ use crate::etcd::{Etcd, EtcdError, EtcdEvent};
 use crate::guardian::GuardianError;
 use crate::guardian::{AttachOptions, GuardianClient, GuardianEvent, Hello};
 use crate::journal::Journal;
+use crate::log::TelemetryGuard;
 use crate::peers::Peers;
 use crate::postgres::{PgContext, PgEvent, Postgres, pgdata};
 use crate::rest::{RestError, RestRequest};
-use crate::telemetry::TelemetryGuard;
 use crate::tls::TlsError;
 use garden_config::{AgentConfig, Loader, LocalConfig};
 use proto::core::decision::LeaseGoal;
@@ -189,7 +189,7 @@ async fn attach(
 ) -> Result<(GuardianClient, mpsc::Receiver<GuardianEvent>, Hello), StartError> {
     let options = AttachOptions {
         fence_bound,
-        log_form: crate::telemetry::for_guardian(&config.log),
+        log_form: crate::log::for_guardian(&config.log),
         namespace: config.garden.pid_namespace,
         ..AttachOptions::default()
     };
@@ -293,7 +293,7 @@ fn assemble(parts: Parts) -> (Member, Channels) {
         state_log: StateLog::default(),
         context: asking,
         waiting: None,
-        problems: crate::telemetry::Pauses::default(),
+        problems: crate::log::Pauses::default(),
         exit: None,
     };
     let channels = Channels {

@@ -2,7 +2,7 @@
 //! sign of life. Nothing else is logged from here, because `log.deduplicate_heartbeat_logs` looks for these lines next
 //! to each other.
 
-use crate::telemetry::Pauses;
+use crate::log::Pauses;
 use proto::core::reason::{Diagnosis, advice, with_advice};
 use proto::core::seen::{Sql, Upstream};
 use proto::core::{Observation, Reason};

@@ -6,7 +6,7 @@ use super::probe::SQL_LIMIT;
 use super::shared::Shared;
 use crate::alarm::Alarm;
 use crate::clock;
-use crate::telemetry::Pauses;
+use crate::log::Pauses;
 use proto::core::reason::{Cause, with_advice};
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};

@@ -2,10 +2,10 @@
 
 use super::archiver::Archiving;
 use super::backlog::DiskProof;
+use super::backoff::Backoff;
 use super::controldata::Known;
-use super::kept::Kept;
 use super::lost::Lost;
-use super::patience::Patience;
+use super::monitor_connection::MonitorConnection;
 use super::progress::Meter;
 use super::reload_retry::Reloads;
 use garden_config::AgentConfig;
@@ -95,9 +95,9 @@ pub struct PgContext {
     /// Whether WAL is archived.
     pub archiving: Archiving,
     /// Pauses between attempts at logical slots in a database that does not let us in, or lacks something.
-    pub(super) patience: Patience,
+    pub(super) patience: Backoff,
     /// The session that looks at the local server.
-    pub(super) kept: Kept,
+    pub(super) kept: MonitorConnection,
     /// The control file as it was read last.
     pub(super) control: Known,
     /// Whether `pg_wal` ends where the replay of a restarted standby has stalled.
@@ -174,8 +174,8 @@ impl PgContext {
             lost: Lost::default(),
             reloads: Reloads::default(),
             archiving: Archiving::default(),
-            patience: Patience::default(),
-            kept: Kept::default(),
+            patience: Backoff::default(),
+            kept: MonitorConnection::default(),
             control: Known::default(),
             disk_proof: DiskProof::default(),
             cache: Arc::default(),

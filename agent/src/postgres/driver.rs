@@ -1,11 +1,11 @@
 //! The driver task: takes orders, runs jobs and short tasks, reports.
 
+use super::backoff::Backoff;
 use super::handle::{Order, PgEvent};
-use super::patience::Patience;
 use super::sampler::Pace;
 use super::shared::{JobCx, JobError, Shared, chain};
 use super::stop::{self, Stop};
-use super::{bootstrap, clone, follow, promise, promote, rewind, slots, start, tasks, wipe};
+use super::{bootstrap, clone, cut_off, follow, promote, rewind, slots, start, tasks, wipe};
 use crate::clock;
 use proto::core::judge::slots::SlotPlan;
 use proto::core::seen::{Failure, Finished, Job, JobEnd, Task, TaskResult, Upstream};
@@ -53,7 +53,7 @@ pub(super) struct Driver {
     shared: Arc<Shared>,
     pace: Arc<Pace>,
     running: Option<Running>,
-    patience: Patience,
+    patience: Backoff,
 }
 
 impl Driver {
@@ -63,7 +63,7 @@ impl Driver {
             shared,
             pace,
             running: None,
-            patience: Patience::default(),
+            patience: Backoff::default(),
         }
     }
 
@@ -178,14 +178,14 @@ impl Driver {
             }
             Order::ClearMark => self.task(Task::ClearMark, tasks::clear_mark),
             Order::NoteWalEpoch(epoch) => self.aside("note the WAL epoch", move |shared| {
-                promise::note_wal_epoch(shared, epoch)
+                cut_off::note_wal_epoch(shared, epoch)
             }),
             Order::NoteLed(led) => self.aside("note what it leads", move |shared| {
-                promise::note_led(shared, led)
+                cut_off::note_led(shared, led)
             }),
             Order::ForgetTimePromised(before) => self
                 .aside("forget promised time", move |shared| {
-                    promise::forget_time_promised(shared, before)
+                    cut_off::forget_time_promised(shared, before)
                 }),
             Order::ResumeReplay => self.aside("resume replay", tasks::resume_replay),
             Order::EndReceiver(limit) => self.aside("end a WAL receiver", move |shared| {

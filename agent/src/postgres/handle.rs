@@ -3,10 +3,10 @@
 use super::archiver;
 use super::callbacks::Callbacks;
 use super::context::PgContext;
+use super::cut_off;
 use super::driver::Driver;
 use super::health;
 use super::lost;
-use super::promise;
 use super::sampler::{Pace, sampler};
 use super::shared::{ProcessSet, Shared};
 use super::waits::Waiting;
@@ -202,7 +202,7 @@ impl Postgres {
     /// # Errors
     /// Why it is not on disk.
     pub async fn promise_time(&self, at: MonoTime) -> Result<(), String> {
-        promise::promise_time(&self.shared, at).await
+        cut_off::promise_time(&self.shared, at).await
     }
 
     /// Keeps on disk that none is promised, unless it was after this moment. It shows in the samples.

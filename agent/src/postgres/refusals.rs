@@ -3,7 +3,7 @@
 use super::connect::{ConnectError, Role, user_of};
 use super::monitor::MonitorError;
 use super::target::credentials;
-use crate::telemetry::Pauses;
+use crate::log::Pauses;
 use garden_config::PostgresConfig;
 use proto::core::reason::Cause;
 use proto::core::seen::Sql;

@@ -8,7 +8,7 @@
 use super::conf::{self, ConfState};
 use super::connect::{self, ConnectError};
 use super::gaps;
-use super::kept::Loaded;
+use super::monitor_connection::Loaded;
 use super::pgdata;
 use super::shared::{POLL, Shared, chain};
 use super::stop;

@@ -3,13 +3,13 @@
 
 use super::conf::{self, ConfState};
 use super::connect::{self, ConnectError, Role};
-use super::course;
 use super::gaps;
 use super::history;
-use super::last_words;
 use super::pgdata;
-use super::place;
 use super::shared::{JobCx, JobError, POLL, ProcessSet, chain};
+use super::start_errors;
+use super::target_dir;
+use super::target_timeline;
 use garden_config::env;
 use proto::core::seen::{DataDir, Failure, JobEnd, STARTING, Upstream};
 use std::ffi::OsString;
@@ -40,7 +40,7 @@ pub(super) async fn standby(
     let dir = job.ctx().data_dir();
     job.blocking(move || history::vacate(&dir)).await?;
     let state = ConfState {
-        timeline: course::for_start(job).await?,
+        timeline: target_timeline::for_start(job).await?,
         ..job.shared.conf_state(true, follow)
     };
     launch(job, &state, timeout).await
@@ -131,7 +131,7 @@ async fn save_config_copies(job: &JobCx) {
 async fn ready_to_start(job: &JobCx) -> Result<(), JobError> {
     nothing_runs(job).await?;
     match pgdata::inspect(job.ctx()).await {
-        DataDir::Initialised => place::see_to(job, place::startable).await,
+        DataDir::Initialised => target_dir::see_to(job, target_dir::startable).await,
         DataDir::Unfinished(what) => Err(JobError::Failed(Failure::HalfDone(what))),
         other => Err(JobError::other(format!(
             "PostgreSQL cannot start in this data directory: {other:?}"
@@ -202,7 +202,7 @@ async fn wait_accepting(
     let mut processes = job.shared.processes.subscribe();
     loop {
         if !matches!(*processes.borrow_and_update(), ProcessSet::Alive(alive) if alive == pid) {
-            let why = last_words::of_start(job.ctx(), command, started).await;
+            let why = start_errors::of_start(job.ctx(), command, started).await;
             return Err(why
                 .after(format!("postmaster {pid} ended while it was starting"))
                 .into());

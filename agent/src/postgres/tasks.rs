@@ -4,7 +4,7 @@ use super::connect::ConnectError;
 use super::pgdata;
 use super::promote::FIRST_COMMITS;
 use super::shared::{ProcessSet, Shared, chain};
-use super::{bootstrap, connect, lineage, promise, receiver, reload, slots, stop};
+use super::{bootstrap, connect, cut_off, lineage, receiver, reload, slots, stop};
 use crate::clock;
 use proto::core::decision::WantedConf;
 use proto::core::judge::slots::SlotPlan;
@@ -110,14 +110,14 @@ pub(super) async fn lineage(shared: Arc<Shared>, leader: MemberName, from: Upstr
 
 /// Promises not to follow the leader of an epoch any more.
 pub(super) async fn promise(shared: Arc<Shared>, epoch: Epoch) -> TaskResult {
-    promise::give(&shared, epoch)
+    cut_off::give(&shared, epoch)
         .await
         .map_or_else(TaskResult::Failed, TaskResult::Promised)
 }
 
 /// Forgets that promise.
 pub(super) async fn withdraw(shared: Arc<Shared>, epoch: Epoch) -> TaskResult {
-    done(promise::withdraw(&shared, epoch).await)
+    done(cut_off::withdraw(&shared, epoch).await)
 }
 
 /// Takes the mark of a bootstrap away.

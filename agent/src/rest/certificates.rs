@@ -1,7 +1,7 @@
 //! The certificate and key of the REST API. A renewed certificate is used without a reload.
 
 use crate::clock;
-use crate::telemetry::Pauses;
+use crate::log::Pauses;
 use crate::tls::{TlsError, server_config, validity};
 use garden_config::{AgentConfig, RestApiConfig, ServerTls};
 use rustls::ServerConfig;

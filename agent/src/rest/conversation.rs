@@ -1,8 +1,8 @@
 //! One connection after the other: accepted, secured, served, with limits for slow clients.
 
 use super::answer::Unanswered;
-use super::careless::Careful;
 use super::connections::{Connections, Place, Slot};
+use super::lenient_http::Careful;
 use super::shared::{Caller, Shared};
 use crate::clock;
 use axum::Router;

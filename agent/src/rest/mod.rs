@@ -15,7 +15,6 @@
 
 pub(crate) mod access;
 mod answer;
-mod careless;
 mod certificates;
 mod config;
 mod connections;
@@ -24,6 +23,7 @@ mod extract;
 mod handover;
 mod heartbeats;
 mod jobs;
+mod lenient_http;
 mod listen;
 mod logins;
 mod lost;

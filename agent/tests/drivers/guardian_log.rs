@@ -2,7 +2,7 @@
 
 use garden_agent::clock;
 use garden_agent::guardian::{AttachOptions, GuardianClient};
-use garden_agent::telemetry::for_guardian;
+use garden_agent::log::for_guardian;
 use garden_config::LogConfig;
 use garden_guardian::proc;
 use proto::ids::Epoch;

@@ -41,7 +41,7 @@ fn run(body: impl Future<Output = ()>) {
             level: String::from("DEBUG"),
             ..Default::default()
         };
-        garden_agent::telemetry::init(&config)
+        garden_agent::log::init(&config)
     });
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)

@@ -4,7 +4,7 @@
 use anyhow::{Context, Result};
 use chaos_tests::cluster::{last_words, stop_kept};
 use chaos_tests::demo::{self, PREFIX};
-use chaos_tests::kept::{self, Kept};
+use chaos_tests::demo_state::{self, DemoState};
 use chaos_tests::ports::Ports;
 use chaos_tests::{Binaries, Builder};
 use clap::{Args, Parser};
@@ -76,7 +76,7 @@ fn run(cli: &Cli) -> Result<bool> {
         println!("FAILED: acknowledged rows are missing.");
     }
     if cli.keep {
-        println!("\n{}", kept::leave(outcome.cluster)?);
+        println!("\n{}", demo_state::leave(outcome.cluster)?);
     }
     Ok(outcome.clean)
 }
@@ -84,11 +84,11 @@ fn run(cli: &Cli) -> Result<bool> {
 /// Carries out a command on the cluster that was left running, and returns what it did.
 async fn later(left: &Left) -> Result<Option<String>> {
     Ok(Some(if let Some(node) = &left.crash {
-        Kept::find(PREFIX)?.crash(node).await?
+        DemoState::find(PREFIX)?.crash(node).await?
     } else if let Some(node) = &left.kill_agent {
-        Kept::find(PREFIX)?.kill_agent(node).await?
+        DemoState::find(PREFIX)?.kill_agent(node).await?
     } else if left.start {
-        match Kept::find(PREFIX)?.start().await?.as_slice() {
+        match DemoState::find(PREFIX)?.start().await?.as_slice() {
             [] => "all agents run already".to_owned(),
             names => format!("back again: {}", names.join(", ")),
         }

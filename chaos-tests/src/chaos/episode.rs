@@ -1,10 +1,10 @@
 //! Injects one fault or several at a time, and waits until the cluster has recovered.
 
+use super::faults::{Expect, Hold, Row};
 use super::forecast::{DECIDED_AFTER, Forecast};
+use super::inject::{self, Fixture, Held, ProcessFault, Trouble, Who};
 use super::load::Load;
 use super::record::Run;
-use super::rows::{Expect, Hold, Row};
-use super::trouble::{self, Held, ProcessFault, Scene, Trouble, Who};
 use super::watch::{DeathWatch, LeaseWatch};
 use crate::cluster::{Cluster, Settled};
 use crate::exclusivity::boot_time;
@@ -92,7 +92,7 @@ impl Episode {
         let died = death.died();
         drop(death);
         check_forecast(stage, before.leader, from, &mut run).await;
-        trouble::heal(cluster, stage.network, held).await?;
+        inject::heal(cluster, stage.network, held).await?;
         run.healed = stage.begun.elapsed().as_secs_f64();
         let after = cluster.settle(SETTLE_LIMIT).await?;
         let last = load.writes_again().await?;
@@ -150,7 +150,7 @@ impl Episode {
             return Ok(None);
         };
         if let Some(trouble) = row.before {
-            let mut scene = Scene {
+            let mut scene = Fixture {
                 cluster: stage.cluster,
                 network: stage.network,
                 now,
@@ -175,7 +175,7 @@ impl Episode {
             } else {
                 roles(stage, before).await
             };
-            let mut scene = Scene {
+            let mut scene = Fixture {
                 cluster: stage.cluster,
                 network: stage.network,
                 now: &now,

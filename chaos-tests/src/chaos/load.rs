@@ -1,6 +1,6 @@
 //! All clients that run during a chapter.
 
-use super::rows::Hold;
+use super::faults::Hold;
 use crate::checker;
 use crate::clients::append::{self, Appenders};
 use crate::clients::cancel::Canceller;

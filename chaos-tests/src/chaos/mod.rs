@@ -8,28 +8,28 @@
 //! ```
 //!
 //! A run proves something only if there was load and the fault had an effect. Otherwise it is inconclusive, which does
-//! not count as a success. Read [`rows`](all), [`trouble`](Trouble), `episode`, `load` and `chapter` first, then
+//! not count as a success. Read [`faults`](all), [`inject`](Trouble), `episode`, `load` and `chapter` first, then
 //! [`report`].
 
 mod chapter;
 mod episode;
+mod faults;
 mod forecast;
+mod inject;
 mod load;
 mod options;
 mod plan;
 mod plot;
 mod record;
 pub mod report;
-mod rows;
-mod trouble;
 mod watch;
 
+pub use faults::{Expect, Hold, Mode, Row, all};
 pub use forecast::{Forecast, Said};
+pub use inject::Trouble;
 pub use options::{ETCDS, Options};
 pub use plot::html;
 pub use record::{Chapter, Run, Session};
-pub use rows::{Expect, Hold, Mode, Row, all};
-pub use trouble::Trouble;
 
 use crate::cluster::Cluster;
 use crate::exclusivity::Delivery;
@@ -40,12 +40,12 @@ use crate::{Builder, clients, post_mortem, workload};
 use anyhow::{Context, Result};
 use chapter::Closing;
 use episode::{Episode, Stage};
+use inject::Held;
 use load::Load;
 use plan::Plan;
 use serde_json::json;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
-use trouble::Held;
 use watch::LeaseWatch;
 
 /// The beginning of the directories' names.
@@ -257,7 +257,7 @@ impl Chaos {
         self.save()?;
         if beyond_use {
             // The cluster is removed, so it does not matter if something cannot be repaired.
-            let _ = trouble::heal(&self.cluster, self.network.as_ref(), &mut held).await;
+            let _ = inject::heal(&self.cluster, self.network.as_ref(), &mut held).await;
             crate::process::sweep(self.cluster.dir());
             self.cluster = build(&self.options, self.network.as_ref()).await?;
             self.untouched = true;
@@ -368,7 +368,7 @@ async fn build(options: &Options, network: Option<&Network>) -> Result<Cluster> 
             // The agents demand `loop_wait + 2 * retry_timeout <= ttl`.
             settings.retry_timeout = (settings.ttl - settings.loop_wait) / 2;
             // Callbacks hang while a certain file exists beside the member's directory.
-            let hang = trouble::HANG;
+            let hang = inject::HANG;
             let script = format!("sh -c 'while [ -e ../{hang} ]; do sleep 1; done' callback");
             let callbacks = json!({ "on_role_change": script });
             settings.local = json!({

@@ -1,6 +1,6 @@
 //! The options of a session, and the faults that are possible with them.
 
-use super::rows::{Mode, Row, all};
+use super::faults::{Mode, Row, all};
 use crate::Binaries;
 use std::path::PathBuf;
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! A random schedule of faults. The same seed gives the same schedule.
 
 use super::episode::Episode;
-use super::rows::{Hold, Row};
+use super::faults::{Hold, Row};
 use std::time::Duration;
 
 /// The longest random fault.
@@ -103,11 +103,11 @@ impl Plan {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::chaos::rows;
+    use crate::chaos::faults;
 
     #[test]
     fn same_seed_makes_the_same_schedule_and_another_one_another() {
-        let rows = rows::all(Duration::from_secs(8));
+        let rows = faults::all(Duration::from_secs(8));
         let schedule = |seed| {
             let mut plan = Plan::new(seed, &rows, None);
             let names = std::iter::repeat_with(|| plan.next().map(|e| e.name()));
@@ -119,7 +119,7 @@ mod tests {
 
     #[test]
     fn long_faults_outlast_ttl_and_soon_include_every_partition_of_the_leader() {
-        let (rows, ttl) = (rows::all(Duration::from_secs(5)), Duration::from_secs(20));
+        let (rows, ttl) = (faults::all(Duration::from_secs(5)), Duration::from_secs(20));
         let mut missing = rows.clone();
         missing.retain(|row| row.trouble.partitions_leader());
         assert_eq!(missing.len(), 14);
@@ -135,7 +135,7 @@ mod tests {
 
     #[test]
     fn every_row_is_reached_and_none_that_a_person_breaks() {
-        let rows = rows::all(Duration::from_secs(8));
+        let rows = faults::all(Duration::from_secs(8));
         let mut plan = Plan::new(7, &rows, None);
         let mut seen = std::collections::BTreeSet::new();
         for _ in 0..2000 {

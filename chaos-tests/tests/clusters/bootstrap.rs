@@ -2,7 +2,7 @@
 
 use anyhow::{Result, ensure};
 use chaos_tests::steps::BOOTSTRAP_LIMIT;
-use chaos_tests::{Builder, Cluster, story};
+use chaos_tests::{Builder, Cluster, cluster_test};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -39,7 +39,7 @@ fn system_identifiers(cluster: &Cluster) -> Result<BTreeSet<String>> {
 
 #[test]
 fn bootstrap_of_three_ends_with_one_leader_and_two_copies_of_it() {
-    story("bootstrap_of_three", async {
+    cluster_test("bootstrap_of_three", async {
         let cluster = Builder::from_environment()?.start().await?;
         let settled = cluster.settle(BOOTSTRAP_LIMIT).await?;
         ensure!(settled.timeline == 1, "nobody was promoted: {settled:?}");
@@ -79,7 +79,7 @@ fn bootstrap_of_three_ends_with_one_leader_and_two_copies_of_it() {
 
 #[test]
 fn agents_that_wait_for_etcd_bootstrap_once_it_is_there() {
-    story("agents_before_etcd", async {
+    cluster_test("agents_before_etcd", async {
         let cluster = Builder::from_environment()?.quick().prepare()?;
         for member in cluster.members() {
             member.start()?;
@@ -102,7 +102,7 @@ fn agents_that_wait_for_etcd_bootstrap_once_it_is_there() {
 fn restart_of_every_agent_and_server_keeps_the_cluster() {
     // After SIGTERM of all agents, all servers are shut down in an orderly way. Then the old leader, or a member that
     // has all of its WAL, leads again.
-    story("restart_of_everything", async {
+    cluster_test("restart_of_everything", async {
         let cluster = Builder::from_environment()?.quick().start().await?;
         let before = cluster.settle(BOOTSTRAP_LIMIT).await?;
         let writer = chaos_tests::Writer::through_haproxy(&cluster).await?;

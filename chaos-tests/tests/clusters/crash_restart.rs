@@ -3,7 +3,7 @@
 
 use anyhow::{Context, Result, ensure};
 use chaos_tests::steps::{BOOTSTRAP_LIMIT, SETTLE_LIMIT};
-use chaos_tests::{Builder, Cluster, Fault, Writer, checker, session, story, wait};
+use chaos_tests::{Builder, Cluster, Fault, Writer, checker, cluster_test, session, wait};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
@@ -25,7 +25,7 @@ const ALONE: usize = 20;
 fn after_a_power_cut_the_standby_with_more_wal_leads_however_long_it_replays() {
     let rounds = std::env::var_os("GARDEN_LONG").map_or(1, |_| LONG);
     for round in 1..=rounds {
-        story("power_cut_with_a_long_replay", async {
+        cluster_test("power_cut_with_a_long_replay", async {
             let told = power_cut().await?;
             println!("round {round}: {told}");
             Ok(())
@@ -37,7 +37,7 @@ fn after_a_power_cut_the_standby_with_more_wal_leads_however_long_it_replays() {
 /// no primary has asked for that, so nobody may wait.
 #[test]
 fn after_a_power_cut_nobody_waits_for_promises_that_were_never_given() {
-    story("power_cut_in_failsafe_mode", async {
+    cluster_test("power_cut_in_failsafe_mode", async {
         let builder = Builder::from_environment()?.quick().configure(|settings| {
             settings.dynamic = json!({ "failsafe_mode": true });
         });

@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result};
 use chaos_tests::steps::{BOOTSTRAP_LIMIT, SETTLE_LIMIT};
-use chaos_tests::{Builder, Cluster, story, wait};
+use chaos_tests::{Builder, Cluster, cluster_test, wait};
 use serde_json::json;
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
@@ -28,7 +28,7 @@ const IN_ORDER: (&str, &str) = ("OK", "are in order on node1, node2");
 
 #[test]
 fn the_rewind_user_is_checked_and_the_printed_sql_repairs_it() {
-    story("doctor_rewind_user", async {
+    cluster_test("doctor_rewind_user", async {
         let builder = Builder::from_environment()?.quick().members(2).etcds(1);
         let cluster = builder.start().await?;
         let leader = cluster.member(cluster.settle(BOOTSTRAP_LIMIT).await?.leader)?;
@@ -57,7 +57,7 @@ fn the_rewind_user_is_checked_and_the_printed_sql_repairs_it() {
 
 #[test]
 fn files_programs_and_settings_are_checked_on_each_member() {
-    story("doctor_members", async {
+    cluster_test("doctor_members", async {
         let builder = Builder::from_environment()?.quick().members(2).etcds(1);
         let sockets = json!({"postgresql": {"parameters": {"unix_socket_directories": "."}}});
         let cluster = builder.node(1, sockets).prepare()?;

@@ -3,7 +3,9 @@
 use anyhow::{Context, Result, ensure};
 use chaos_tests::etcd::QUOTA;
 use chaos_tests::steps::{BOOTSTRAP_LIMIT, REST, SETTLE_LIMIT};
-use chaos_tests::{Builder, Cluster, Fault, Settled, Writer, checker, etcd_api, store, story};
+use chaos_tests::{
+    Builder, Cluster, Fault, Settled, Writer, checker, cluster_test, etcd_api, store,
+};
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
@@ -18,7 +20,7 @@ fn postmasters(cluster: &Cluster) -> Result<Vec<i32>> {
 
 #[test]
 fn an_election_in_etcd_changes_nothing() {
-    story("etcd_outage_short", async {
+    cluster_test("etcd_outage_short", async {
         let cluster = Builder::from_environment()?.start().await?;
         let before = cluster.settle(BOOTSTRAP_LIMIT).await?;
         let pids = postmasters(&cluster)?;
@@ -53,7 +55,7 @@ fn an_election_in_etcd_changes_nothing() {
 
 #[test]
 fn without_failsafe_mode_a_long_outage_stops_writes_and_ends_with_a_leader() {
-    story("etcd_outage_long", async {
+    cluster_test("etcd_outage_long", async {
         let cluster = Builder::from_environment()?
             .quick()
             .configure(|settings| settings.dynamic = json!({ "failsafe_mode": false }))
@@ -95,7 +97,7 @@ async fn primaries(cluster: &Cluster) -> usize {
 
 #[test]
 fn one_etcd_of_three_lost_changes_nothing() {
-    story("one_etcd_lost", async {
+    cluster_test("one_etcd_lost", async {
         let cluster = Builder::from_environment()?.quick().start().await?;
         let before = cluster.settle(BOOTSTRAP_LIMIT).await?;
         let pids = postmasters(&cluster)?;
@@ -145,7 +147,7 @@ const IN_FAILSAFE: Duration = Duration::from_secs(12);
 
 #[test]
 fn in_failsafe_mode_the_primary_goes_on_while_every_member_answers() {
-    story("failsafe", async {
+    cluster_test("failsafe", async {
         let cluster = Builder::from_environment()?.quick().start().await?;
         let before = cluster.settle(BOOTSTRAP_LIMIT).await?;
         let all = |found: &Value| found.as_object().is_some_and(|all| all.len() == 3);
@@ -187,7 +189,7 @@ fn in_failsafe_mode_the_primary_goes_on_while_every_member_answers() {
 /// Somebody else has filled etcd. Each server refuses writes then, and answers everything else.
 #[test]
 fn a_full_etcd_costs_the_primary_nothing() {
-    story("etcd_full", async {
+    cluster_test("etcd_full", async {
         let cluster = Builder::from_environment()?.quick().start().await?;
         let before = cluster.steady(REST, BOOTSTRAP_LIMIT).await?;
         let pids = postmasters(&cluster)?;
@@ -322,7 +324,7 @@ async fn one_member_lost(cluster: &Cluster, writer: &Writer, before: &Settled) -
 
 #[test]
 fn etcd_wiped_under_a_running_cluster_is_written_anew() {
-    story("etcd_wiped", async {
+    cluster_test("etcd_wiped", async {
         let cluster = Builder::from_environment()?.quick().start().await?;
         let before = cluster.settle(BOOTSTRAP_LIMIT).await?;
         let known = json!({ "maximum_lag_on_failover": 7_654_321 });
@@ -374,7 +376,7 @@ fn etcd_wiped_under_a_running_cluster_is_written_anew() {
 /// Somebody has lost the disks of etcd, and starts it anew.
 #[test]
 fn an_empty_etcd_in_the_place_of_the_old_one_costs_a_running_primary_little() {
-    story("etcd_replaced", async {
+    cluster_test("etcd_replaced", async {
         let cluster = Builder::from_environment()?
             .quick()
             .configure(|settings| settings.synchronous_mode = json!("quorum"))

@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use chaos_tests::steps::{self, BOOTSTRAP_LIMIT, Rejoin, SETTLE_LIMIT};
-use chaos_tests::{Builder, Cluster, Fault, Ledger, Writer, checker, story, wait};
+use chaos_tests::{Builder, Cluster, Fault, Ledger, Writer, checker, cluster_test, wait};
 use std::time::{Duration, Instant};
 
 /// A killed agent is started again after this time, as by systemd.
@@ -18,7 +18,7 @@ async fn no_row_lost(cluster: &Cluster, ledgers: &[Ledger]) -> Result<()> {
 
 #[test]
 fn postmaster_killed_costs_no_acknowledged_row() {
-    story("postmaster_killed", async {
+    cluster_test("postmaster_killed", async {
         let cluster = Builder::from_environment()?.start().await?;
         let settled = cluster.settle(BOOTSTRAP_LIMIT).await?;
         let writer = Writer::through_haproxy(&cluster).await?;
@@ -37,7 +37,7 @@ fn postmaster_killed_costs_no_acknowledged_row() {
 fn node_lost_and_returns_by_rewind() {
     // Before the loss, the standbys are cut off for a moment, so that the lost primary has WAL that nobody else has.
     // When it comes back, it must be rewound.
-    story("node_lost_and_returns", async {
+    cluster_test("node_lost_and_returns", async {
         let cluster = Builder::from_environment()?.quick().start().await?;
         let settled = cluster.settle(BOOTSTRAP_LIMIT).await?;
         let writer = Writer::through_haproxy(&cluster).await?;
@@ -59,7 +59,7 @@ fn node_lost_and_returns_by_rewind() {
 
 #[test]
 fn agent_killed_alone_is_not_a_failover() {
-    story("agent_killed_alone", async {
+    cluster_test("agent_killed_alone", async {
         let cluster = Builder::from_environment()?.start().await?;
         let before = cluster.settle(BOOTSTRAP_LIMIT).await?;
         let writer = Writer::through_haproxy(&cluster).await?;
@@ -94,7 +94,7 @@ fn agent_killed_alone_is_not_a_failover() {
 
 #[test]
 fn standby_lost_is_not_a_failover() {
-    story("standby_lost", async {
+    cluster_test("standby_lost", async {
         let cluster = Builder::from_environment()?.quick().start().await?;
         let before = cluster.settle(BOOTSTRAP_LIMIT).await?;
         let writer = Writer::through_haproxy(&cluster).await?;
@@ -116,7 +116,7 @@ fn standby_lost_is_not_a_failover() {
 /// the old primary. If both got acknowledgements at the same time, there would be two primaries.
 #[test]
 fn agent_stopped_beyond_the_lease_leaves_no_two_writable_primaries() {
-    story("agent_stopped", async {
+    cluster_test("agent_stopped", async {
         let cluster = Builder::from_environment()?.quick().start().await?;
         let before = cluster.settle(BOOTSTRAP_LIMIT).await?;
         let old = cluster.member(before.leader)?;

@@ -2,12 +2,12 @@
 
 use anyhow::Context;
 use chaos_tests::steps::{BOOTSTRAP_LIMIT, REST};
-use chaos_tests::{Builder, Fault, story, wait};
+use chaos_tests::{Builder, Fault, cluster_test, wait};
 use serde_json::json;
 
 #[test]
 fn strict_mode_warns_when_the_last_standby_is_gone() {
-    story("strict_warning", async {
+    cluster_test("strict_warning", async {
         let dynamic = json!({ "synchronous_mode_strict": true });
         let builder = Builder::from_environment()?.quick().members(2).etcds(1);
         let builder = builder.configure(|settings| settings.dynamic = dynamic);
@@ -39,7 +39,7 @@ fn strict_mode_warns_when_the_last_standby_is_gone() {
 
 #[test]
 fn agents_log_the_sentences_that_scripts_search_for() {
-    story("log_phrases", async {
+    cluster_test("log_phrases", async {
         let dynamic = json!({ "synchronous_mode_strict": true, "failsafe_mode": false });
         let builder = Builder::from_environment()?.quick().members(2).etcds(1);
         let builder = builder.configure(|settings| settings.dynamic = dynamic);

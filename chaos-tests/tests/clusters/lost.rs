@@ -5,7 +5,7 @@
 
 use anyhow::{Context, Result, ensure};
 use chaos_tests::steps::{BOOTSTRAP_LIMIT, SETTLE_LIMIT};
-use chaos_tests::{Builder, Cluster, Fault, Member, session, story, wait};
+use chaos_tests::{Builder, Cluster, Fault, Member, cluster_test, session, wait};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
@@ -266,17 +266,17 @@ async fn failovers(synchronous: bool) -> Result<()> {
 
 #[test]
 fn the_receipt_of_an_asynchronous_failover_counts_exactly_the_missing_rows() {
-    story("lost_asynchronous", failovers(false));
+    cluster_test("lost_asynchronous", failovers(false));
 }
 
 #[test]
 fn the_receipt_of_a_synchronous_failover_reports_no_commit_as_lost() {
-    story("lost_synchronous", failovers(true));
+    cluster_test("lost_synchronous", failovers(true));
 }
 
 #[test]
 fn a_member_keeps_its_commits_until_the_rewind_is_approved() {
-    story("lost_approval", async {
+    cluster_test("lost_approval", async {
         let cluster = start(false, true).await?;
         let before = cluster.settle(SETTLE_LIMIT).await?;
         let old = cluster.member(before.leader)?;

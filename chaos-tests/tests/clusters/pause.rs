@@ -2,13 +2,13 @@
 
 use anyhow::ensure;
 use chaos_tests::steps::{self, BOOTSTRAP_LIMIT, SETTLE_LIMIT};
-use chaos_tests::{Builder, Fault, Writer, checker, story, wait};
+use chaos_tests::{Builder, Fault, Writer, checker, cluster_test, wait};
 use serde_json::Value;
 use std::time::{Duration, Instant};
 
 #[test]
 fn pause_forbids_failover_and_resume_allows_it_again() {
-    story("pause_and_resume", async {
+    cluster_test("pause_and_resume", async {
         let cluster = Builder::from_environment()?.quick().start().await?;
         let before = cluster.settle(BOOTSTRAP_LIMIT).await?;
         let writer = Writer::through_haproxy(&cluster).await?;
@@ -47,7 +47,7 @@ fn pause_forbids_failover_and_resume_allows_it_again() {
 /// In pause an agent leaves its PostgreSQL running, and nothing ends a primary without an agent when the pause does.
 #[test]
 fn nobody_takes_over_from_a_primary_whose_agent_was_stopped_in_pause() {
-    story("pause_unattended", async {
+    cluster_test("pause_unattended", async {
         let cluster = Builder::from_environment()?.quick().start().await?;
         let before = cluster.settle(BOOTSTRAP_LIMIT).await?;
         let writer = Writer::through_haproxy(&cluster).await?;

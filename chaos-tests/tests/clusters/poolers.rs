@@ -4,7 +4,7 @@ use anyhow::{Context, Result, ensure};
 use chaos_tests::pgbench::Pgbench;
 use chaos_tests::pgbouncer::{self, PgBouncer};
 use chaos_tests::steps::{BOOTSTRAP_LIMIT, SETTLE_LIMIT};
-use chaos_tests::{Builder, Cluster, session, story};
+use chaos_tests::{Builder, Cluster, cluster_test, session};
 use nix::sys::signal::Signal;
 use serde_json::json;
 
@@ -38,7 +38,7 @@ async fn restart_leader(cluster: &Cluster, more: &[&str]) -> Result<String> {
 
 #[test]
 fn clients_see_no_error_in_switchovers_a_restart_and_a_stop_of_the_leader() {
-    story("held_clients", async {
+    cluster_test("held_clients", async {
         let cluster = cluster(json!(null)).await?;
         let one = PgBouncer::start(&cluster, 0).await?;
         let two = PgBouncer::start(&cluster, 1).await?;
@@ -84,7 +84,7 @@ async fn wait_for_another(cluster: &Cluster, old: &str) -> Result<usize> {
 
 #[test]
 fn an_open_transaction_is_named_and_only_now_goes_ahead() {
-    story("open_transaction", async {
+    cluster_test("open_transaction", async {
         let cluster = cluster(json!(null)).await?;
         let bouncer = PgBouncer::start(&cluster, 0).await?;
         pgbouncer::register(&cluster, &[&bouncer]).await?;
@@ -116,7 +116,7 @@ fn an_open_transaction_is_named_and_only_now_goes_ahead() {
 
 #[test]
 fn clients_continue_when_the_pausing_agent_is_killed() {
-    story("pauser_killed", async {
+    cluster_test("pauser_killed", async {
         // This script runs between the PAUSE and the stop of PostgreSQL.
         let cluster = cluster(json!({"postgresql": {"before_stop": "sleep 5"}})).await?;
         let bouncer = PgBouncer::start(&cluster, 0).await?;
@@ -141,7 +141,7 @@ fn clients_continue_when_the_pausing_agent_is_killed() {
 
 #[test]
 fn doctor_names_settings_that_stall_clients_and_such_poolers_are_left_out() {
-    story("pooler_advice", async {
+    cluster_test("pooler_advice", async {
         let cluster = cluster(json!(null)).await?;
         let settings = "pool_mode = session\nquery_wait_timeout = 5";
         let careless = PgBouncer::start_with(&cluster, 0, settings).await?;

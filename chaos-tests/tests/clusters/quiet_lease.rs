@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use chaos_tests::steps::{BOOTSTRAP_LIMIT, SETTLE_LIMIT};
-use chaos_tests::{Builder, Cluster, Fault, Writer, checker, store, story, wait};
+use chaos_tests::{Builder, Cluster, Fault, Writer, checker, cluster_test, store, wait};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
@@ -35,7 +35,7 @@ async fn record(cluster: &Cluster) -> Result<Value> {
 
 #[test]
 fn an_idle_cluster_writes_next_to_nothing_and_a_doubted_leader_goes_on() {
-    story("quiet_lease", async {
+    cluster_test("quiet_lease", async {
         let cluster = Builder::from_environment()?
             .configure(|settings| settings.synchronous_mode = json!(false))
             .start()
@@ -100,7 +100,7 @@ async fn wait_for_challenger(cluster: &Cluster) -> Result<()> {
 /// are open.
 #[test]
 fn a_member_that_refuses_the_leader_is_named_before_it_matters() {
-    story("refused_leader", async {
+    cluster_test("refused_leader", async {
         let cluster = Builder::from_environment()?.quick().start().await?;
         let before = cluster.settle(BOOTSTRAP_LIMIT).await?;
         let leader = cluster.member(before.leader)?;

@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use chaos_tests::cluster::Settled;
 use chaos_tests::steps::{self, BOOTSTRAP_LIMIT, REST, SETTLE_LIMIT};
-use chaos_tests::{Builder, Cluster, Fault, Writer, checker, story};
+use chaos_tests::{Builder, Cluster, Fault, Writer, checker, cluster_test};
 use std::time::{Duration, Instant};
 
 /// The number of rounds, in an ordinary run and with `GARDEN_LONG`.
@@ -20,7 +20,7 @@ fn rounds_of_random_faults_lose_no_acknowledged_row() {
     let seed = seed.unwrap_or_else(|| if long { fastrand::u64(..) } else { 1 });
     let rounds = if long { ROUNDS.1 } else { ROUNDS.0 };
     println!("{rounds} rounds of random faults, {SEED_VARIABLE}={seed}");
-    story("random_faults", async {
+    cluster_test("random_faults", async {
         let mut dice = fastrand::Rng::with_seed(seed);
         let cluster = Builder::from_environment()?.quick().start().await?;
         cluster.settle(BOOTSTRAP_LIMIT).await?;

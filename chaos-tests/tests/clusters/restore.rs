@@ -4,7 +4,7 @@
 use anyhow::{Result, ensure};
 use chaos_tests::steps::{self, BOOTSTRAP_LIMIT, SETTLE_LIMIT};
 use chaos_tests::workload::Ledger;
-use chaos_tests::{Builder, Cluster, Fault, Settled, Writer, checker, session, story, wait};
+use chaos_tests::{Builder, Cluster, Fault, Settled, Writer, checker, cluster_test, session, wait};
 use serde_json::json;
 use std::ffi::OsString;
 use std::os::unix::fs::PermissionsExt;
@@ -19,7 +19,7 @@ const SPARE: u16 = 7;
 
 #[test]
 fn an_archive_is_restored_through_a_refused_promotion_and_three_failovers() {
-    story("restore_after_failovers", async {
+    cluster_test("restore_after_failovers", async {
         let builder = Builder::from_environment()?.quick().etcds(1);
         let cluster = builder
             .configure(|settings| settings.synchronous_mode = json!("quorum"))

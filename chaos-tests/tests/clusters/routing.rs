@@ -2,11 +2,11 @@
 
 use anyhow::{Context, ensure};
 use chaos_tests::steps::{self, BOOTSTRAP_LIMIT, SETTLE_LIMIT};
-use chaos_tests::{Builder, Fault, Writer, story};
+use chaos_tests::{Builder, Fault, Writer, cluster_test};
 
 #[test]
 fn haproxy_view_is_the_leader_for_writes_and_the_healthy_standbys_for_reads() {
-    story("haproxy_view", async {
+    cluster_test("haproxy_view", async {
         let cluster = Builder::from_environment()?.quick().start().await?;
         let first = cluster.settle(BOOTSTRAP_LIMIT).await?;
         println!("at rest: HAProxy {}", cluster.routed(&first).await?);
@@ -50,7 +50,7 @@ fn haproxy_view_is_the_leader_for_writes_and_the_healthy_standbys_for_reads() {
 
 #[test]
 fn health_checks_answer_every_method_and_both_versions_of_http() {
-    story("health_checks", async {
+    cluster_test("health_checks", async {
         let cluster = Builder::from_environment()?.quick().start().await?;
         let settled = cluster.settle(BOOTSTRAP_LIMIT).await?;
         let leader = cluster.member(settled.leader)?;

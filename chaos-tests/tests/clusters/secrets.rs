@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use chaos_tests::process;
 use chaos_tests::steps::{BOOTSTRAP_LIMIT, SETTLE_LIMIT};
 use chaos_tests::template::{SCOPE, SUPERUSER_PASSWORD};
-use chaos_tests::{Builder, Cluster, Member, http, story, wait};
+use chaos_tests::{Builder, Cluster, Member, cluster_test, http, wait};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -38,7 +38,7 @@ const ANSWERS: &[&str] = &[
 
 #[test]
 fn planted_secrets_are_in_no_log_answer_journal_or_argument() {
-    story("secrets", async {
+    cluster_test("secrets", async {
         let builder = Builder::from_environment()?.quick().members(2).etcds(1);
         let cluster = builder
             .configure(|settings| {

@@ -4,7 +4,7 @@
 use anyhow::{Context, Result, ensure};
 use chaos_tests::report::{median, table};
 use chaos_tests::steps::BOOTSTRAP_LIMIT;
-use chaos_tests::{Builder, Cluster, http, ports, process, story};
+use chaos_tests::{Builder, Cluster, cluster_test, http, ports, process};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use serde_json::{Value, json};
 use std::io::{Read as _, Write as _};
@@ -32,7 +32,7 @@ struct Seen {
 
 #[test]
 fn thousands_of_slow_clients_stop_neither_health_checks_nor_renewals() {
-    story("slow clients", async {
+    cluster_test("slow clients", async {
         let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE)?;
         setrlimit(Resource::RLIMIT_NOFILE, FILES.max(soft).min(hard), hard)?;
         let builder = Builder::from_environment()?.quick().members(1).etcds(1);

@@ -1,14 +1,14 @@
 //! Planned changes of leadership.
 
 use anyhow::{Result, ensure};
-use chaos_tests::beside::stage::said;
+use chaos_tests::patroni_parity::stage::said;
 use chaos_tests::steps::{self, BOOTSTRAP_LIMIT};
-use chaos_tests::{Builder, Writer, checker, story, wait};
+use chaos_tests::{Builder, Writer, checker, cluster_test, wait};
 use serde_json::json;
 
 #[test]
 fn planned_switchover_with_and_without_candidate() {
-    story("planned_switchover", async {
+    cluster_test("planned_switchover", async {
         let cluster = Builder::from_environment()?.start().await?;
         let mut settled = cluster.settle(BOOTSTRAP_LIMIT).await?;
         let writer = Writer::through_haproxy(&cluster).await?;
@@ -48,7 +48,7 @@ fn rewound(log: &str) -> bool {
 
 #[test]
 fn switchover_to_a_member_that_is_not_there_is_refused_and_changes_nothing() {
-    story("switchover_refused", async {
+    cluster_test("switchover_refused", async {
         let cluster = Builder::from_environment()?.quick().start().await?;
         let before = cluster.settle(BOOTSTRAP_LIMIT).await?;
         let args = ["switchover", "garden", "--candidate", "nobody", "--force"];
@@ -99,7 +99,7 @@ const ALONE: &str = "there is no synchronous standby";
 /// People have alerts on warnings. This is a long test only because an overloaded machine is a reason to warn.
 #[test]
 fn planned_work_leaves_no_warning_in_the_log() {
-    story("no_warnings", async {
+    cluster_test("no_warnings", async {
         let cluster = Builder::from_environment()?
             .quick()
             .etcds(1)

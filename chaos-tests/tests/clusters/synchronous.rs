@@ -2,13 +2,15 @@
 
 use anyhow::{Context, Result, ensure};
 use chaos_tests::steps::{BOOTSTRAP_LIMIT, SETTLE_LIMIT};
-use chaos_tests::{Builder, Fault, Member, Writer, checker, report, session, store, story, wait};
+use chaos_tests::{
+    Builder, Fault, Member, Writer, checker, cluster_test, report, session, store, wait,
+};
 use serde_json::json;
 use std::time::{Duration, Instant};
 
 #[test]
 fn synchronous_standby_lost_is_replaced_and_the_last_one_is_waived() {
-    story("sync_mode_standby_lost", async {
+    cluster_test("sync_mode_standby_lost", async {
         let cluster = Builder::from_environment()?.quick().start().await?;
         let before = cluster.settle(BOOTSTRAP_LIMIT).await?;
         let writer = Writer::through_haproxy(&cluster).await?;
@@ -54,7 +56,7 @@ fn synchronous_standby_lost_is_replaced_and_the_last_one_is_waived() {
 /// What the doctor says of an asynchronous cluster, next to what commits take before and after the change.
 #[test]
 fn the_doctor_measures_what_synchronous_commits_would_cost() {
-    story("cost_of_commits", async {
+    cluster_test("cost_of_commits", async {
         let builder = Builder::from_environment()?.quick();
         let builder = builder.configure(|settings| settings.synchronous_mode = json!(false));
         let cluster = builder.start().await?;
@@ -122,7 +124,7 @@ async fn commit_time(leader: &Member) -> Result<f64> {
 
 #[test]
 fn strict_mode_stops_writes_rather_than_acknowledge_alone() {
-    story("strict_mode", async {
+    cluster_test("strict_mode", async {
         let builder = Builder::from_environment()?.quick().configure(|settings| {
             settings.dynamic = json!({ "synchronous_mode_strict": true });
         });

@@ -23,7 +23,7 @@ fn imports() -> Vec<Import> {
             continue;
         };
         let from = module(inside);
-        if from.is_empty() || from.iter().any(|part| part == "tests" || part == "scene") {
+        if from.is_empty() || from.iter().any(|part| part == "tests" || part == "fixture") {
             continue;
         }
         let text = read(&path);

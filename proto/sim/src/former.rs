@@ -4,7 +4,7 @@ use super::mistakes::one_vote_less;
 use super::mutation::Mutation;
 use proto::config::Settings;
 use proto::core::decision::Action;
-use proto::core::judge::{promises, tenure};
+use proto::core::judge::{cut_offs, tenure};
 use proto::core::{Decision, Memory, Observation, decide};
 
 pub fn decide_with(
@@ -54,7 +54,7 @@ fn leads_by_record(o: &Observation, s: &Settings) -> bool {
 fn has_enough_promises(o: &Observation, s: &Settings) -> bool {
     o.dcs.view.as_ref().is_some_and(|view| {
         let epoch = view.record.as_ref().map(|entry| entry.record.epoch);
-        epoch.is_some_and(|epoch| promises::takeover_set(view, &s.cluster, epoch, 0).is_ok())
+        epoch.is_some_and(|epoch| cut_offs::takeover_set(view, &s.cluster, epoch, 0).is_ok())
     })
 }
 

@@ -3,8 +3,8 @@
 
 use super::clock::{MS, T};
 use super::mutation::Mutation;
-use super::story::Tag;
 use super::world::{Ev, ToAgent, World};
+use crate::trace::Tag;
 use proto::core::seen::Armed;
 use proto::fence::{Basis, FenceClock, Moment, Verdict};
 use proto::ids::Epoch;

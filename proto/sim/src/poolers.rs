@@ -2,8 +2,8 @@
 
 use super::clock::{MS, SEC, T, nanos};
 use super::network::{CLIENT, MAX, Plane};
-use super::story::Tag;
 use super::world::{ToAgent, World};
+use crate::trace::Tag;
 use proto::config::Pooler;
 use proto::core::seen::{DRAIN_LIMIT, Job, PoolerOrder, PoolerReport, Task, TaskResult};
 use serde_json::{Value, json};

@@ -3,8 +3,8 @@
 use super::clock::{MS, SEC, T, nanos};
 use super::etcd::EXPIRY_SCAN;
 use super::network::{ETCD, Plane};
-use super::story::Tag;
 use super::world::{Ev, ToAgent, World};
+use crate::trace::Tag;
 use proto::core::seen::{Task, TaskResult};
 use proto::dcs::txn::{Op, Txn, TxnOutcome};
 use proto::dcs::{Entry, Key, Snapshot};
@@ -240,7 +240,7 @@ impl World {
         let before = renews.then(|| self.store.get("record").cloned()).flatten();
         let outcome = self.store.commit(txn, session);
         if let TxnOutcome::Committed(revision) = outcome {
-            self.story.mix(u64::try_from(revision.0).unwrap_or(0));
+            self.trace.mix(u64::try_from(revision.0).unwrap_or(0));
             self.committed(by, txn, before.as_ref());
             self.tell_watches();
         }

@@ -148,9 +148,9 @@ pub enum Action {
     /// Tell whoever made a wish how it ended.
     Answer {
         /// Which wish.
-        wish: Wish,
+        wish: OperatorRequest,
         /// How it ended.
-        outcome: WishOutcome,
+        outcome: RequestOutcome,
     },
     /// A line for the log that is not the decision itself.
     Log {
@@ -218,7 +218,7 @@ pub enum LogLevel {
 
 /// A wish of an operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Wish {
+pub enum OperatorRequest {
     /// `POST /restart`.
     Restart(u64),
     /// A scheduled restart.
@@ -229,7 +229,7 @@ pub enum Wish {
 
 /// How a wish ended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum WishOutcome {
+pub enum RequestOutcome {
     /// As wished.
     Done,
     /// Under way.

@@ -10,18 +10,18 @@
 //! | [`session`] | the etcd lease, and the leadership by `/leader` that rests on it |
 //! | [`heartbeat`] | what the leader reports to the members, and whose heartbeats count |
 //! | [`watch`], [`reading`], [`trust`] | what confirms a view of etcd, for how long, and whether etcd was restored |
-//! | [`patience`] | how long to wait for a slow etcd |
+//! | [`timeouts`] | how long to wait for a slow etcd |
 //! | [`peer`] | whose response it is, and what a leader without etcd is granted |
 
 pub mod heartbeat;
 pub mod holder;
 mod outage;
-pub mod patience;
 pub mod peer;
 pub mod reading;
 pub mod record;
 pub mod renewer;
 pub mod session;
+pub mod timeouts;
 pub mod trust;
 pub mod watch;
 
@@ -60,7 +60,7 @@ pub struct Facts<'a> {
 pub enum Pause {
     /// For this long.
     For(Duration),
-    /// For [`patience::Patience::pause`], but at most for this long.
+    /// For [`timeouts::Patience::pause`], but at most for this long.
     Backoff(Duration),
 }
 
@@ -68,7 +68,7 @@ impl Pause {
     /// The next step follows at once.
     pub const NONE: Self = Self::For(Duration::ZERO);
 
-    /// The length, where [`patience::Patience::pause`] is `backoff`.
+    /// The length, where [`timeouts::Patience::pause`] is `backoff`.
     pub fn length(self, backoff: Duration) -> Duration {
         match self {
             Self::For(length) => length,

@@ -7,8 +7,8 @@
 
 use super::ATTEMPT_LIMIT;
 use super::outage::Outage;
-use super::patience::{LONGEST, spread};
 use super::reading::{Milestone, Reading};
+use super::timeouts::{LONGEST, spread};
 use crate::core::judge::vouching::Sight;
 use crate::dcs::{Entry, Key, RecordEntry, RecordState, Snapshot, Watched};
 use crate::ids::Revision;
@@ -264,7 +264,7 @@ impl Watch {
         self.has_readings(now).then_some(Waiting::Readings)
     }
 
-    /// The check has `read` this. `backoff` is [`Patience::check_pause`](super::patience::Patience::check_pause).
+    /// The check has `read` this. `backoff` is [`Patience::check_pause`](super::timeouts::Patience::check_pause).
     ///
     /// A slow response counts for as long as a member would wait for one. A takeover compares the record in its
     /// transaction, so an older view can delay it, but cannot make it wrong.

@@ -7,7 +7,7 @@ use super::{EtcdState, Facts};
 use crate::cluster_table::megabytes;
 use crate::config::Tags;
 use crate::core::judge::election::{self, Verdict};
-use crate::core::judge::{outlook, promises};
+use crate::core::judge::{cut_offs, forecast};
 use crate::dcs::{MemberRecord, RecordState};
 use crate::ids::MemberName;
 use crate::rest::live::SILENT;
@@ -202,7 +202,7 @@ fn may_become_eligible(facts: &Facts, name: &MemberName, record: &MemberRecord) 
 }
 
 fn verdicts(facts: &Facts) -> BTreeMap<MemberName, Verdict> {
-    outlook::without_leader(&facts.view, &facts.config, &facts.heard.without_watchdog)
+    forecast::without_leader(&facts.view, &facts.config, &facts.heard.without_watchdog)
 }
 
 /// A verdict as a clause. A member that would only yield to a better one could take over, too.
@@ -277,8 +277,8 @@ fn can_cut_off(facts: &Facts) -> bool {
     let standbys = facts.standbys();
     let voters = standbys.filter(|(name, record)| record.is_running() && view.sync.lists(name));
     election::sync_active(view, config)
-        && promises::impossible(view, config).is_none()
-        && voters.count() >= promises::needed(view)
+        && cut_offs::impossible(view, config).is_none()
+        && voters.count() >= cut_offs::needed(view)
 }
 
 /// Seconds until a leader is replaced whose machine is lost.
@@ -290,9 +290,9 @@ pub fn after_loss(facts: &Facts) -> u64 {
 /// Seconds until the standbys replace a silent leader if commits are synchronous; `None` if they must wait for the end
 /// of its lease anyway.
 pub fn patience_if_synchronous(facts: &Facts) -> Option<u64> {
-    let possible = promises::impossible(&facts.view, &facts.config).is_none();
+    let possible = cut_offs::impossible(&facts.view, &facts.config).is_none();
     let record = facts.view.record.as_ref();
-    let limit = promises::silence_limit(record.map_or(0, |entry| entry.record.l_ms), &facts.config);
+    let limit = cut_offs::silence_limit(record.map_or(0, |entry| entry.record.l_ms), &facts.config);
     possible.then(|| (limit + Duration::from_millis(999)).as_secs())
 }
 

@@ -31,7 +31,7 @@ use crate::config::Settings;
 use crate::core::decision::LeaseGoal;
 use crate::core::judge::sync;
 use crate::core::reason::Cause;
-use crate::core::seen::{LocalPostgres, Refusal, Sql, Wishes};
+use crate::core::seen::{LocalPostgres, OperatorRequests, Refusal, Sql};
 use crate::dcs::view::ClusterView;
 use crate::dcs::{PgRole, PgState, Trouble};
 use crate::ids::{Epoch, SystemId};
@@ -80,7 +80,7 @@ pub struct Published {
     /// The highest epoch that is known here.
     pub epoch: Epoch,
     /// What operators have asked for.
-    pub wishes: Wishes,
+    pub wishes: OperatorRequests,
     /// The job under way, as REST names it.
     pub job: Option<String>,
     /// The last request for another leader that this member has refused, and why.
@@ -140,7 +140,7 @@ impl Published {
             failsafe_active: false,
             watchdog_failed: false,
             epoch: Epoch::default(),
-            wishes: Wishes::default(),
+            wishes: OperatorRequests::default(),
             job: None,
             refused: None,
             system_id: None,

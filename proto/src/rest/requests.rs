@@ -132,7 +132,7 @@ impl RestartBody {
                 }
                 // Only its presence counts, as with Patroni.
                 "restart_pending" => read.restart_pending = true,
-                // See `RestartWish::now`. It stays in `raw`.
+                // See `RequestedRestart::now`. It stays in `raw`.
                 "now" if value.is_boolean() => {}
                 other => {
                     let text = format!("Unknown filter for the scheduled restart: {other}");

@@ -1,6 +1,6 @@
 //! What the operator's scripts are told of the role, by which many of them move an address.
 
-use super::scene::*;
+use crate::fixture::*;
 
 /// The agent had only read from the data directory that the server was a primary, and told of a change.
 #[test]

@@ -1,6 +1,6 @@
 //! Without etcd: promised time, and slots.
 
-use super::scene::*;
+use crate::fixture::*;
 use proto::core::judge::grant;
 
 #[test]
@@ -129,7 +129,7 @@ fn a_primary_without_etcd_moves_the_slot_of_a_cascading_member() {
 }
 
 /// node1 leads by a record, and etcd has not answered for `silent` seconds.
-fn alone(mode: Value, challenge: Option<u64>, silent: u64) -> Scene {
+fn alone(mode: Value, challenge: Option<u64>, silent: u64) -> Fixture {
     let mut record = json!({"v": 1, "owner": "node1", "epoch": 4, "state": "held", "seq": 3,
         "session": "life", "members": ["node1", "node2"], "w_ms": 700_000, "l_ms": 8_000});
     record["challenge_ms"] = json!(challenge);
@@ -150,7 +150,7 @@ fn alone(mode: Value, challenge: Option<u64>, silent: u64) -> Scene {
 }
 
 /// For how long it asks the others to wait, if it asks.
-fn asks(scene: &Scene) -> Option<Option<Duration>> {
+fn asks(scene: &Fixture) -> Option<Option<Duration>> {
     let (decision, _) = scene.decide();
     decision.actions.iter().find_map(|action| match action {
         Action::AskFailsafe { hold, .. } => Some(*hold),
@@ -235,7 +235,7 @@ fn nobody_promises_time_beside_a_member_that_would_not() {
 /// Others read the position of a primary in `/status`.
 #[test]
 fn a_primary_that_leads_by_record_seldom_writes_its_position_into_its_own_key() {
-    let own_key = |scene: &Scene| {
+    let own_key = |scene: &Fixture| {
         let (decision, _) = scene.decide();
         decision.actions.iter().find_map(|action| match action {
             Action::Write {
@@ -248,7 +248,7 @@ fn a_primary_that_leads_by_record_seldom_writes_its_position_into_its_own_key() 
             _ => None,
         })
     };
-    let writes_after = |leader: Scene, seconds: u64| {
+    let writes_after = |leader: Fixture, seconds: u64| {
         let leader = leader.with(|scene| scene.o.dcs.confirmed = true);
         let written = own_key(&leader).expect("the first key");
         let moved = leader.key("members/node1", Some(&written)).with(|scene| {

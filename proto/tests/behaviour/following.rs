@@ -1,6 +1,6 @@
 //! Whom a standby follows; standby clusters.
 
-use super::scene::*;
+use crate::fixture::*;
 
 #[test]
 fn nostream_lets_the_source_go_and_an_unknown_address_does_not() {
@@ -239,20 +239,20 @@ fn the_epoch_on_disk_does_not_go_back() {
 }
 
 /// node2 follows node3, and node1 leads on timeline 2 or is about to.
-fn new_leader() -> Scene {
+fn new_leader() -> Fixture {
     scene("node2", json!({"synchronous_mode": "quorum"}), json!({}))
         .with(|scene| scene.o.postgres.conf.upstream = follows("node3"))
         .key("members/node1", Some(&member("node1", "replica").1))
 }
 
-fn cut(scene: &mut Scene) {
+fn cut(scene: &mut Fixture) {
     scene.o.postgres.conf.upstream = Upstream::None;
     if let Sql::Sample(sample) = &mut scene.o.postgres.sql {
         sample.receiver = None;
     }
 }
 
-fn told(timeline: u32, position: u64) -> impl Fn(&mut Scene) {
+fn told(timeline: u32, position: u64) -> impl Fn(&mut Fixture) {
     move |scene| {
         let status = PeerStatus {
             timeline: Some(Timeline(timeline)),
@@ -276,7 +276,7 @@ fn a_leader_is_connected_to_only_when_it_is_known_to_have_as_much() {
     let alone = Job::Follow {
         follow: Upstream::None,
     };
-    let checks = |scene: Scene| {
+    let checks = |scene: Fixture| {
         let (rule, job) = scene.job();
         assert_eq!(rule, "check-lineage");
         job
@@ -361,7 +361,7 @@ fn a_crashed_primary_comes_back_alone_until_it_was_compared() {
 /// without etcd.
 #[test]
 fn a_wal_receiver_does_not_connect_for_ever() {
-    let ends = |scene: Scene, secs: u64| {
+    let ends = |scene: Fixture, secs: u64| {
         let hanging = scene.with(|scene| {
             if let Sql::Sample(sample) = &mut scene.o.postgres.sql {
                 sample.receiver = None;
@@ -396,7 +396,7 @@ fn a_wal_receiver_does_not_connect_for_ever() {
 /// Somebody led while it was down, and positions from before that counted when the lock was free again.
 #[test]
 fn a_race_begins_when_the_lock_is_free_this_time() {
-    let since = |scene: Scene| {
+    let since = |scene: Fixture| {
         let known = scene.with(|scene| {
             scene.m.race.free_since = Some(NOW - Duration::from_secs(1));
             scene.m.race.free_of = Some(Revision(4));

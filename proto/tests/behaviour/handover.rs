@@ -1,12 +1,12 @@
 //! Requests for another leader: to a member that lags, and while a promotion stands still.
 
 use super::requests::{FAILOVER, SWITCHOVER, asked, running};
-use super::scene::*;
+use crate::fixture::*;
 
 const MB: u64 = 1 << 20;
 
 /// node1 has written so much more than it has published last, and node2 has received so much of that.
-fn wrote(request: &str, written: u64, received: u64) -> Scene {
+fn wrote(request: &str, written: u64, received: u64) -> Fixture {
     asked(request, json!({})).with(|scene| {
         if let Sql::Sample(sample) = &mut scene.o.postgres.sql {
             sample.flush_lsn = Lsn(100 + written);
@@ -19,7 +19,7 @@ fn wrote(request: &str, written: u64, received: u64) -> Scene {
     })
 }
 
-fn later(scene: Scene, memory: Memory, after: Duration) -> Scene {
+fn later(scene: Fixture, memory: Memory, after: Duration) -> Fixture {
     scene.with(|scene| {
         scene.m = memory;
         scene.o.now = NOW + after;
@@ -108,7 +108,7 @@ fn another_standby_lets_go_of_the_leader_when_its_stream_has_ended() {
 }
 
 /// node1 was told to become the primary, and its `restore_command` has hung since then.
-fn promotion_hangs(request: Option<&str>, seconds: u64) -> Scene {
+fn promotion_hangs(request: Option<&str>, seconds: u64) -> Fixture {
     asked(request.unwrap_or("{}"), json!({})).with(|scene| {
         let since = NOW - Duration::from_secs(seconds);
         if let Sql::Sample(sample) = &mut scene.o.postgres.sql {

@@ -1,11 +1,11 @@
 //! A primary whose disk hangs, and what the log says about a primary without a standby.
 
-use super::scene::*;
+use crate::fixture::*;
 use proto::core::decision::{LeaseGoal, LogLevel};
 use proto::dcs::Key;
 
 /// The decision after the scene has lasted for so many seconds.
-fn after(scene: &Scene, seconds: u64) -> Decision {
+fn after(scene: &Fixture, seconds: u64) -> Decision {
     let (_, memory) = scene.decide();
     let later = scene.clone().with(|scene| {
         scene.m = memory;
@@ -142,7 +142,7 @@ fn a_failover_from_a_stalled_primary_is_not_called_manual() {
 
 #[test]
 fn a_standby_that_has_left_synchronous_duty_and_stopped_shows_its_own_tags() {
-    let publishes_nosync = |standby: Scene| {
+    let publishes_nosync = |standby: Fixture| {
         let standby = standby.with(|scene| {
             scene.o.wishes.shutdown = true;
             scene.m.leaving_sync = Some(NOW);

@@ -1,7 +1,7 @@
 //! Which changes hold clients, and who ends a hold. The simulator tests whole holds.
 
 use super::requests::{FAILOVER, SWITCHOVER, asked};
-use super::scene::*;
+use crate::fixture::*;
 use proto::core::seen::{OpenHold, PoolerOrder};
 use proto::dcs::HoldRecord;
 
@@ -12,7 +12,7 @@ fn poolers() -> Value {
     json!({"garden": {"poolers": [{"console": "pool:6432", "databases": ["app"]}]}})
 }
 
-fn resumes(scene: &Scene) -> bool {
+fn resumes(scene: &Fixture) -> bool {
     let resume = |action: &Action| matches!(action, Action::Poolers(PoolerOrder::Resume { .. }));
     scene.decide().0.actions.iter().any(resume)
 }
@@ -64,7 +64,7 @@ fn a_member_whose_pause_came_late_resumes_although_the_hold_is_over() {
 }
 
 /// The leader has ordered the checkpoint of a hold, which still runs 3 s later.
-fn in_checkpoint(scene: Scene) -> Scene {
+fn in_checkpoint(scene: Fixture) -> Fixture {
     let memory = scene.decide().1;
     assert!(memory.hold.attempt.is_some(), "{memory:?}");
     scene.with(|scene| {
@@ -75,7 +75,7 @@ fn in_checkpoint(scene: Scene) -> Scene {
     })
 }
 
-fn orders(scene: &Scene, wanted: fn(&Action) -> bool) -> bool {
+fn orders(scene: &Fixture, wanted: fn(&Action) -> bool) -> bool {
     scene.decide().0.actions.iter().any(wanted)
 }
 

@@ -1,6 +1,6 @@
 //! A member's memory as journals have it: all fields side by side, whatever they belong to.
 
-use super::scene::*;
+use crate::fixture::*;
 
 /// Every field, each with something in it.
 const WRITTEN: &str = r#"{

@@ -1,6 +1,6 @@
 //! Who may lead, by a lease and by a quorum, and what keeps a member from it.
 
-use super::scene::*;
+use crate::fixture::*;
 use proto::dcs::{FencePromise, RECORD_VERSION};
 
 const EPOCH: Epoch = Epoch(3);
@@ -20,7 +20,7 @@ fn ours(name: &str, tags: &Value) -> (String, String) {
 }
 
 /// node1 is silent, and both standbys have promised to follow it no more: where their WAL ends, and their tags.
-fn cut_off(me: &str, more: Value, ends: [u64; 2], tags: [Value; 2]) -> Scene {
+fn cut_off(me: &str, more: Value, ends: [u64; 2], tags: [Value; 2]) -> Fixture {
     let mut dynamic = json!({"synchronous_mode": "quorum"});
     for (key, value) in object(more) {
         dynamic[key] = value;
@@ -117,7 +117,7 @@ fn a_quorum_makes_nobody_lead_whom_an_election_would_not() {
 
 #[test]
 fn a_quorum_waits_for_a_member_that_cannot_lead_now() {
-    let held_back = |change: fn(&mut Scene)| {
+    let held_back = |change: fn(&mut Fixture)| {
         let tags = [json!({}), json!({})];
         cut_off("node2", json!({"failsafe_mode": true}), [100, 100], tags)
             .with(|scene| scene.o.postgres.time_promised = TimePromised::Nothing)
@@ -135,9 +135,9 @@ fn a_quorum_waits_for_a_member_that_cannot_lead_now() {
         "race-not-allowed"
     );
     let lately =
-        |scene: &mut Scene| scene.m.candidacy.not_before = Some(NOW + Duration::from_secs(9));
+        |scene: &mut Fixture| scene.m.candidacy.not_before = Some(NOW + Duration::from_secs(9));
     assert_eq!(held_back(lately), "race-not-allowed");
-    let promised = |scene: &mut Scene| scene.o.postgres.time_promised = TimePromised::At(NOW);
+    let promised = |scene: &mut Fixture| scene.o.postgres.time_promised = TimePromised::At(NOW);
     assert_eq!(held_back(promised), "race-not-allowed");
 }
 
@@ -173,7 +173,7 @@ fn a_promise_is_withdrawn_when_the_leader_says_that_it_leads() {
 }
 
 /// Nobody has led for a minute. node3 looks at a request that names node2, which answers.
-fn asked_for_node2(request: &str) -> Scene {
+fn asked_for_node2(request: &str) -> Fixture {
     scene("node3", json!({}), json!({}))
         .key("leader", None)
         .key("failover", Some(request))
@@ -200,7 +200,7 @@ fn asked_for_node2(request: &str) -> Scene {
 
 #[test]
 fn a_named_candidate_has_its_time_from_the_request_on() {
-    let clears = |scene: &Scene| {
+    let clears = |scene: &Fixture| {
         let (decision, memory) = scene.decide();
         assert_eq!(decision.reason.rule(), "race-leave");
         let cleared = |action: &Action| {

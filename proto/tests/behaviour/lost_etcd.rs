@@ -1,11 +1,11 @@
 //! etcd was emptied, and knows nothing of the cluster (S23).
 
-use super::scene::*;
+use crate::fixture::*;
 use proto::core::seen::LastLocked;
 use std::collections::BTreeMap;
 
 /// node1 runs as the primary of three, and finds etcd emptied a moment ago. Fenced failover was possible before.
-fn emptied(dynamic: Value) -> Scene {
+fn emptied(dynamic: Value) -> Fixture {
     let mut scene = scene("node1", dynamic, json!({}));
     scene.keys.clear();
     scene.m.epoch_seen = Epoch(1);
@@ -32,7 +32,7 @@ fn quorum() -> Value {
 }
 
 /// What these members answer now: the highest epoch that they know of, or nothing at all.
-fn told(answers: &[(&str, Option<u64>)]) -> impl Fn(&mut Scene) + use<> {
+fn told(answers: &[(&str, Option<u64>)]) -> impl Fn(&mut Fixture) + use<> {
     let answer = |epoch: Option<u64>| PeerAnswer {
         asked_at: NOW,
         status: epoch.map(|epoch| PeerStatus {
@@ -49,7 +49,7 @@ fn told(answers: &[(&str, Option<u64>)]) -> impl Fn(&mut Scene) + use<> {
     move |scene| scene.o.peers = answers.clone()
 }
 
-fn claims(scene: &Scene) -> bool {
+fn claims(scene: &Fixture) -> bool {
     let lock =
         |action: &Action| matches!(action, Action::Write { task, .. } if *task == Task::Lock);
     scene.decide().0.actions.iter().any(lock)
@@ -186,7 +186,7 @@ fn the_next_record_begins_above_what_peers_know_of() {
 }
 
 /// A restarted standby that was the primary of its data last, or looks like it, and has waited long enough.
-fn restarted(led: Option<u64>, followed: u64) -> Scene {
+fn restarted(led: Option<u64>, followed: u64) -> Fixture {
     let answers = told(&[("node2", Some(1)), ("node3", Some(1))]);
     emptied(quorum()).with(answers).with(|scene| {
         scene.m.race.free_since = Some(NOW - Duration::from_secs(40));
@@ -237,7 +237,7 @@ fn who_led_last_does_not_yield_to_a_timeline_that_was_made_by_hand() {
             status.position = Lsn(500);
         })
     };
-    let ordered = |scene: Scene| {
+    let ordered = |scene: Fixture| {
         scene.with(|scene| {
             for (name, role) in [("node1", "replica"), ("node2", "replica")] {
                 let (key, value) = member(name, role);

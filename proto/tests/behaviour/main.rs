@@ -3,10 +3,11 @@
 
 extern crate garden_proto as proto;
 
-mod birth;
+mod bootstrap;
 mod callbacks;
-mod copying;
+mod cloning;
 mod failsafe;
+mod fixture;
 mod following;
 mod handover;
 mod hanging;
@@ -23,7 +24,6 @@ mod pause;
 mod promised_time;
 mod requests;
 mod rewound;
-mod scene;
 mod slots;
 mod standby_cluster;
 mod timelines;

@@ -1,6 +1,6 @@
 //! `/failsafe` as the list of members: who is in it, whose grant a leader needs, and who may take over (S20).
 
-use super::scene::*;
+use crate::fixture::*;
 use proto::core::judge::failsafe;
 use proto::core::judge::grant;
 use proto::dcs::{Compare, FailoverRecord, Key};
@@ -35,7 +35,7 @@ fn agent(name: &str, address: &str) -> String {
 }
 
 /// node2 has seen the record of node1 unchanged for a minute. Only node2 has a key.
-fn abandoned(dynamic: Value, listed: &[&str]) -> Scene {
+fn abandoned(dynamic: Value, listed: &[&str]) -> Fixture {
     scene("node2", dynamic, json!({}))
         .key("leader", None)
         .key("members/node1", None)
@@ -62,22 +62,22 @@ fn abandoned(dynamic: Value, listed: &[&str]) -> Scene {
         })
 }
 
-fn sample(scene: &mut Scene) -> &mut SqlSample {
+fn sample(scene: &mut Fixture) -> &mut SqlSample {
     match &mut scene.o.postgres.sql {
         Sql::Sample(sample) => sample,
         other => panic!("{other:?}"),
     }
 }
 
-fn view(scene: &Scene) -> ClusterView {
+fn view(scene: &Fixture) -> ClusterView {
     scene.seen().dcs.view.expect("a view")
 }
 
-fn rule(scene: &Scene) -> String {
+fn rule(scene: &Fixture) -> String {
     scene.job().0
 }
 
-fn granted(scene: &mut Scene) {
+fn granted(scene: &mut Fixture) {
     scene.o.failsafe_caller = Some(FailsafeCaller {
         name: "node1".into(),
         at: NOW,
@@ -88,7 +88,7 @@ fn granted(scene: &mut Scene) {
     });
 }
 
-fn grants(scene: &Scene) -> bool {
+fn grants(scene: &Fixture) -> bool {
     grant::answer(&scene.seen(), &scene.m, &scene.s, &"node1".into()).is_ok()
 }
 
@@ -242,7 +242,7 @@ fn an_absent_member_is_forgotten_with_its_slot() {
         .key("members/node3", None)
         .key("status", Some(&status(r#""node2","node3""#)))
         .key("failsafe", Some(&list(&["node1", "node2", "node3"])));
-    let forget = |scene: &Scene, name: &str| failsafe::forget(&view(scene), &name.into());
+    let forget = |scene: &Fixture, name: &str| failsafe::forget(&view(scene), &name.into());
     let missing = failsafe::missing(&view(&leader), &leader.s.cluster);
     assert_eq!(missing, ["node3".into()]);
     let rest = [
@@ -256,7 +256,7 @@ fn an_absent_member_is_forgotten_with_its_slot() {
     assert!(forget(&leaderless, "node3").is_err_and(|why| why.contains("no leader")));
 
     let (mut memory, config) = (SlotMemory::default(), &leader.s.cluster);
-    let mut retained = |scene: &Scene| memory.retain(&view(scene), &scene.s.me, config, NOW);
+    let mut retained = |scene: &Fixture| memory.retain(&view(scene), &scene.s.me, config, NOW);
     assert_eq!(retained(&leader), ["node1", "node2", "node3"]);
     let forgotten = leader.clone().key("status", Some(&status(r#""node2""#)));
     assert_eq!(retained(&forgotten), ["node1", "node2"]);
@@ -301,7 +301,7 @@ fn after_a_restore_of_etcd_only_the_last_leader_leads_by_itself() {
 }
 
 /// node2 has restarted, and finds its own record of epoch 4. node3 has a key, and is not in `/sync`.
-fn restored_owner() -> Scene {
+fn restored_owner() -> Fixture {
     let own = record(json!({"owner": "node2", "api_url": url("node2")}));
     let sync = r#"{"leader": "node2", "sync_standby": "node1"}"#;
     abandoned(

@@ -1,6 +1,6 @@
 //! One member alone: starts, restarts, promotions that fail.
 
-use super::scene::*;
+use crate::fixture::*;
 
 /// Only the leader of a one-member cluster was affected: nobody else could make it in its place.
 #[test]
@@ -148,7 +148,7 @@ fn a_leader_whose_promotions_fail_after_each_start_steps_aside() {
     let mut id = 0;
     let mut now = NOW;
     let mut memory = leader.m.clone();
-    let mut after = |scene: &Scene, job: Job, end: JobEnd| {
+    let mut after = |scene: &Fixture, job: Job, end: JobEnd| {
         id += 1;
         // Longer than any pause before the next attempt.
         now = now + Duration::from_secs(20);

@@ -1,12 +1,12 @@
 //! The configuration is Patroni's section `etcd`, whose v2 store may hold the cluster.
 
-use super::scene::*;
+use crate::fixture::*;
 
-fn rule(scene: &Scene) -> String {
+fn rule(scene: &Fixture) -> String {
     scene.decide().0.reason.rule().to_owned()
 }
 
-fn led_by(leader: Option<&str>) -> impl Fn(&mut Scene) + use<> {
+fn led_by(leader: Option<&str>) -> impl Fn(&mut Fixture) + use<> {
     let leader = leader.map(Into::into);
     move |scene| {
         scene.o.dcs.old_store = OldStore::Cluster {
@@ -16,7 +16,7 @@ fn led_by(leader: Option<&str>) -> impl Fn(&mut Scene) + use<> {
 }
 
 /// A member without data, in front of a v3 store that knows nothing.
-fn newcomer() -> Scene {
+fn newcomer() -> Fixture {
     let mut scene = scene("node2", json!({}), json!({})).down();
     scene.keys.clear();
     scene.o.postgres.data_dir = DataDir::Empty;

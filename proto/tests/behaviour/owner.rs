@@ -1,16 +1,16 @@
 //! What the owner of a data directory allows is done with it, and nothing else.
 
-use super::scene::*;
+use crate::fixture::*;
 
 /// A standby that is down, in whose data directory this was found; node1 leads.
-fn found(what: &str) -> Scene {
+fn found(what: &str) -> Fixture {
     let dir = DataDir::Unfinished(what.into());
     let scene = scene("node2", json!({}), json!({})).down();
     scene.with(|scene| scene.o.postgres.data_dir = dir)
 }
 
-fn asked(scene: &mut Scene) {
-    scene.o.wishes.reinitialize = Some(ReinitWish {
+fn asked(scene: &mut Fixture) {
+    scene.o.wishes.reinitialize = Some(RequestedReinit {
         id: 3,
         from_leader: false,
     });
@@ -23,7 +23,7 @@ fn a_half_rewound_directory_is_copied_anew_only_where_its_owner_allows_it() {
     assert_eq!(half.job(), ("left-alone".into(), None));
     let nobody = half.clone().key("leader", None);
     assert_eq!(nobody.job(), ("left-alone".into(), None));
-    let allow: [fn(&mut Scene); 2] = [
+    let allow: [fn(&mut Fixture); 2] = [
         |scene| scene.s.wipe_on_rewind_failure = true,
         |scene| scene.s.wipe_on_divergence = true,
     ];

@@ -1,6 +1,6 @@
 //! Pause, and servers that are down.
 
-use super::scene::*;
+use crate::fixture::*;
 
 #[test]
 fn a_standby_that_is_down_in_pause_is_started_only_when_asked() {
@@ -14,7 +14,7 @@ fn a_standby_that_is_down_in_pause_is_started_only_when_asked() {
     );
     let (rule, job) = down
         .with(|scene| {
-            scene.o.wishes.reinitialize = Some(ReinitWish {
+            scene.o.wishes.reinitialize = Some(RequestedReinit {
                 id: 3,
                 from_leader: true,
             });
@@ -71,8 +71,8 @@ fn a_former_primary_is_not_started_as_a_second_one_in_pause() {
         matches!(
             action,
             Action::Answer {
-                wish: Wish::Restart(9),
-                outcome: WishOutcome::Refused(_)
+                wish: OperatorRequest::Restart(9),
+                outcome: RequestOutcome::Refused(_)
             }
         )
     };
@@ -134,7 +134,7 @@ fn the_named_candidate_is_promoted_in_pause_step_by_step() {
 
 /// The lock was given up before the candidate was known to have everything.
 /// node1 has stopped for a switchover, its WAL ends at 150, and node2 has answered that it is here.
-fn stopped_to_hand_over(dynamic: Value, position: u64) -> Scene {
+fn stopped_to_hand_over(dynamic: Value, position: u64) -> Fixture {
     scene("node1", dynamic, json!({}))
         .down()
         .key("failover", Some(r#"{"leader":"node1","member":"node2"}"#))
@@ -297,7 +297,7 @@ fn what_stood_still_in_pause_counts_from_the_end_of_the_pause() {
 }
 
 /// Another identifier stands in etcd.
-fn stranger(dynamic: Value) -> Scene {
+fn stranger(dynamic: Value) -> Fixture {
     let held = json!({
         "v": 1, "epoch": 1, "owner": "node1", "session": "life", "seq": 7, "state": "held",
         "l_ms": 2500, "w_ms": 2900, "members": ["node1", "node2", "node3"],

@@ -1,6 +1,6 @@
 //! Time that is promised to a primary without etcd, from one agent to the next (S20).
 
-use super::scene::*;
+use crate::fixture::*;
 use std::collections::BTreeMap;
 
 #[test]

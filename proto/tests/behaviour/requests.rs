@@ -1,18 +1,18 @@
 //! What operators ask for is carried out now, refused with the reason, or dropped with a line in the log.
 
-use super::scene::*;
+use crate::fixture::*;
 use proto::core::seen::StopMode;
 
 /// PostgreSQL lives and takes no connections: `the database system is starting up`.
-fn hanging(me: &str) -> Scene {
+fn hanging(me: &str) -> Fixture {
     scene(me, json!({}), json!({})).with(|scene| {
         scene.o.postgres.sql = Sql::Rejecting;
         scene.m.server.starting_since = Some(NOW - Duration::from_secs(40));
     })
 }
 
-fn copy_wish(scene: &mut Scene) {
-    scene.o.wishes.reinitialize = Some(ReinitWish {
+fn copy_wish(scene: &mut Fixture) {
+    scene.o.wishes.reinitialize = Some(RequestedReinit {
         id: 9,
         from_leader: false,
     });
@@ -63,7 +63,7 @@ fn a_start_that_hangs_gives_way_to_a_restart() {
             NOW - Duration::from_secs(40),
         ));
     });
-    let cancels = |scene: &Scene| {
+    let cancels = |scene: &Fixture| {
         let (decision, _) = scene.decide();
         let cancels = |action: &Action| matches!(action, Action::Cancel(_));
         decision.actions.iter().any(cancels)
@@ -72,7 +72,7 @@ fn a_start_that_hangs_gives_way_to_a_restart() {
     assert!(cancels(&waits.with(restart_wish)));
 }
 
-fn answers(decision: &Decision) -> Vec<WishOutcome> {
+fn answers(decision: &Decision) -> Vec<RequestOutcome> {
     let answer = |action: &Action| match action {
         Action::Answer { outcome, .. } => Some(outcome.clone()),
         _ => None,
@@ -98,7 +98,10 @@ fn a_restart_that_would_not_come_back_is_refused_with_its_reason() {
             });
         });
     let (decision, memory) = refused.decide();
-    assert_eq!(answers(&decision), [WishOutcome::Refused("line 3".into())]);
+    assert_eq!(
+        answers(&decision),
+        [RequestOutcome::Refused("line 3".into())]
+    );
     assert!(!memory.starts.last_failed);
 }
 
@@ -118,7 +121,7 @@ fn a_copy_that_cannot_be_made_now_is_not_made_later() {
     });
     let (decision, memory) = later.decide();
     assert!(
-        matches!(&answers(&decision)[..], [WishOutcome::Refused(_)]),
+        matches!(&answers(&decision)[..], [RequestOutcome::Refused(_)]),
         "{decision:?}"
     );
     let led = scene("node2", json!({}), json!({})).with(copy_wish);
@@ -135,7 +138,7 @@ fn a_copy_that_cannot_be_made_now_is_not_made_later() {
 // --- switchover and failover --------------------------------------------------------------------------
 
 /// node1 leads, and node2 has answered.
-pub fn asked(request: &str, dynamic: Value) -> Scene {
+pub fn asked(request: &str, dynamic: Value) -> Fixture {
     scene("node1", dynamic, json!({}))
         .key("failover", Some(request))
         .with(|scene| {
@@ -256,7 +259,7 @@ fn a_leader_in_a_long_crash_recovery_is_replaced_by_hand() {
 // --- a stop with an archiver that is behind -----------------------------------------------------------
 
 /// node1 has been told to end, its shutdown checkpoint is written, and its archiver works on.
-fn archiving(why: StopReason, position: u64) -> Scene {
+fn archiving(why: StopReason, position: u64) -> Fixture {
     asked(SWITCHOVER, json!({})).with(|scene| {
         scene.o.postgres.sql = Sql::Rejecting;
         let stop = Job::Stop {
@@ -317,7 +320,7 @@ fn the_lock_goes_when_the_candidate_has_the_end_of_wal_and_not_when_all_is_archi
 /// The guardian would end the archiver at the deadline, and what it had not archived would be missing for ever.
 #[test]
 fn an_archiver_that_goes_on_after_the_lock_has_no_deadline() {
-    let disarms = |scene: &Scene| {
+    let disarms = |scene: &Fixture| {
         let (decision, _) = scene.decide();
         decision.actions.contains(&Action::Disarm)
     };
@@ -435,7 +438,7 @@ fn a_switchover_that_cannot_be_begun_is_refused_with_the_reason() {
 /// A bad parameter in `postgresql.auto.conf` keeps it down, and another takes over beside the old address.
 #[test]
 fn a_leader_that_does_not_come_up_again_is_told_to_scripts_as_demoted() {
-    let down = |change: fn(&mut Scene)| scene("node1", json!({}), json!({})).down().with(change);
+    let down = |change: fn(&mut Fixture)| scene("node1", json!({}), json!({})).down().with(change);
     let demoted = [("on_role_change", "demoted")];
     let gives_up = down(|scene| scene.m.starts.failed = 3);
     let (decision, memory) = gives_up.decide();

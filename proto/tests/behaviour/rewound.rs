@@ -1,9 +1,9 @@
 //! A standby that was rewound, and lacks the last WAL of its source.
 
-use super::scene::*;
+use crate::fixture::*;
 
 /// node2 must replay up to a position that the leader has, too. The leader is on a later timeline.
-fn rewound(wal_ends_at_minimum: bool) -> Scene {
+fn rewound(wal_ends_at_minimum: bool) -> Fixture {
     let standby = scene("node2", json!({}), json!({})).diverged_from("node1");
     standby.with(|scene| {
         let control = scene.o.postgres.control.as_mut().expect("a control file");

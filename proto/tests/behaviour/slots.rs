@@ -1,9 +1,9 @@
 //! Logical slots on standbys.
 
-use super::scene::*;
+use crate::fixture::*;
 
 /// Logical slots: what node2 lacks and the leader publishes.
-fn lacking(me: &str) -> Scene {
+fn lacking(me: &str) -> Fixture {
     let slots =
         json!({"slots": {"cdc": {"type": "logical", "database": "db", "plugin": "pgoutput"}}});
     let streaming = |name: &str| {
@@ -18,7 +18,7 @@ fn lacking(me: &str) -> Scene {
         .key("members/node3", Some(&streaming("node3")))
 }
 
-fn later(scene: Scene, seconds: u64) -> Scene {
+fn later(scene: Fixture, seconds: u64) -> Fixture {
     scene.with(|scene| {
         scene.m.logical_slots.missing_since = Some(NOW);
         let now = NOW + Duration::from_secs(seconds);
@@ -45,7 +45,7 @@ fn standbys_copy_logical_slots_one_after_the_other() {
     assert_eq!(follow, follows("node1"));
     // Both notice at the same moment; the second waits until the first must have begun, and is back.
     assert_eq!(lacking("node3").job(), ("following".into(), None));
-    let restarting = |scene: Scene| {
+    let restarting = |scene: Fixture| {
         let (key, record) = member("node2", "replica");
         scene.key(&key, Some(&record.replace("running", "restarting")))
     };
@@ -103,7 +103,7 @@ fn copying(end: JobEnd) -> Finished {
 
 #[test]
 fn a_copy_of_slots_gives_way_to_a_race_and_is_not_repeated_at_once() {
-    let running = |scene: &mut Scene| {
+    let running = |scene: &mut Fixture| {
         scene.o.job = Some(RunningJob {
             id: JobId(5),
             job: copying(JobEnd::Done).job,

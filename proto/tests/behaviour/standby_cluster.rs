@@ -1,8 +1,8 @@
 //! The beginning of a standby cluster, and its leader.
 
-use super::scene::*;
+use crate::fixture::*;
 
-fn sample(scene: &mut Scene) -> &mut SqlSample {
+fn sample(scene: &mut Fixture) -> &mut SqlSample {
     match &mut scene.o.postgres.sql {
         Sql::Sample(sample) => sample,
         other => panic!("{other:?}"),
@@ -10,7 +10,7 @@ fn sample(scene: &mut Scene) -> &mut SqlSample {
 }
 
 /// A restored backup runs as a standby with `bootstrap.dcs.standby_cluster`. etcd has been empty for four seconds.
-fn seeded() -> Scene {
+fn seeded() -> Fixture {
     let mut scene = scene("node2", far(), json!({}));
     scene.keys.clear();
     scene.o.no_stored_config = true;
@@ -46,7 +46,7 @@ fn a_standby_cluster_section_from_the_past_does_not_let_a_standby_lead() {
 
 #[test]
 fn no_slot_is_dropped_in_pause_or_before_the_cluster_is_known() {
-    let drops = |scene: Scene| {
+    let drops = |scene: Fixture| {
         let mut scene = scene;
         sample(&mut scene).slots = vec![SlotRow {
             name: "old".into(),
@@ -73,7 +73,7 @@ fn no_slot_is_dropped_in_pause_or_before_the_cluster_is_known() {
 #[test]
 fn a_standby_leader_resumes_a_paused_replay() {
     let mut leader = scene("node1", far(), json!({}));
-    let resumes = |scene: &Scene| scene.decide().0.actions.contains(&Action::ResumeReplay);
+    let resumes = |scene: &Fixture| scene.decide().0.actions.contains(&Action::ResumeReplay);
     assert!(!resumes(&leader));
     sample(&mut leader).replay_paused = true;
     assert!(resumes(&leader));

@@ -1,9 +1,9 @@
 //! A timeline that no leader had, because somebody has promoted a server by hand.
 
-use super::scene::*;
+use crate::fixture::*;
 
 /// A standby of node1, started for timeline 1, while node1 is on this one.
-fn bound(dynamic: Value, leader: u32) -> Scene {
+fn bound(dynamic: Value, leader: u32) -> Fixture {
     let record = json!({
         "conn_url": conn_url("node1"), "api_url": "http://node1:8008/patroni",
         "state": "running", "role": "primary", "timeline": leader,

@@ -1,6 +1,6 @@
 //! A primary that runs on without its agent.
 
-use super::scene::*;
+use crate::fixture::*;
 use std::sync::Arc;
 
 /// Its agent was stopped in pause, so nothing ends it when the pause does.
@@ -143,7 +143,7 @@ fn a_server_that_does_not_answer_a_new_agent_gets_a_deadline_after_the_pause() {
 
 #[test]
 fn a_primary_gets_a_deadline_after_the_pause_during_a_restart_or_with_a_silent_disk() {
-    let restarts = |scene: &mut Scene| {
+    let restarts = |scene: &mut Fixture| {
         let job = Job::Restart {
             timeout: Duration::from_secs(300),
             wish: Some(9),
@@ -161,18 +161,18 @@ fn a_primary_gets_a_deadline_after_the_pause_during_a_restart_or_with_a_silent_d
     }
 }
 
-fn disk_is_silent(scene: &mut Scene) {
+fn disk_is_silent(scene: &mut Fixture) {
     scene.o.postgres.data_dir = DataDir::Unreadable(DISK_SILENT.into());
 }
 
 #[test]
 fn a_primary_that_does_not_answer_is_stopped_when_another_member_leads() {
-    let is_stopped = |me: &str, change: fn(&mut Scene)| {
+    let is_stopped = |me: &str, change: fn(&mut Fixture)| {
         let silent = scene(me, json!({}), json!({})).key("leader", Some("node3"));
         let silent = silent.with(|scene| scene.o.postgres.sql = Sql::Silent);
         matches!(silent.with(change).job().1, Some(Job::Stop { .. }))
     };
-    let changes: [fn(&mut Scene); 3] = [|_| {}, |scene| scene.m.role = None, disk_is_silent];
+    let changes: [fn(&mut Fixture); 3] = [|_| {}, |scene| scene.m.role = None, disk_is_silent];
     assert_eq!(changes.map(|change| is_stopped("node1", change)), [true; 3]);
     assert_eq!(
         changes.map(|change| is_stopped("node2", change)),

@@ -1,6 +1,6 @@
 //! The first start after `pg_upgrade` and `gardenctl adopt-upgrade`.
 
-use super::scene::*;
+use crate::fixture::*;
 
 fn record(owner: &str, state: &str) -> String {
     let record = json!({"v": 1, "epoch": 3, "owner": owner, "session": "old", "seq": 1, "state": state,
@@ -9,7 +9,7 @@ fn record(owner: &str, state: &str) -> String {
 }
 
 /// A new agent of node1 finds a directory that was shut down cleanly, and the record that node1 has released.
-fn upgraded() -> Scene {
+fn upgraded() -> Fixture {
     let mut scene = scene("node1", json!({}), json!({})).down();
     scene.keys.retain(|(key, _)| key == "initialize");
     scene.m.role = None;
@@ -18,7 +18,7 @@ fn upgraded() -> Scene {
 }
 
 /// The rule that decides if `/initialize` was written at this revision. The record has revision 5.
-fn rule(scene: &Scene, initialized: i64) -> String {
+fn rule(scene: &Fixture, initialized: i64) -> String {
     let mut seen = scene.seen();
     let view = seen.dcs.view.as_mut().expect("a view");
     view.initialize_modified = view.initialize.as_ref().map(|_| Revision(initialized));
@@ -50,7 +50,7 @@ fn in_any_doubt_an_upgraded_member_starts_in_recovery() {
 }
 
 /// node1 has claimed the lock, and its guardian has confirmed the deadline.
-fn about_to_start(dynamic: Value) -> Scene {
+fn about_to_start(dynamic: Value) -> Fixture {
     let mut scene = scene("node1", dynamic, json!({})).down();
     scene.o.postgres.control.as_mut().expect("control").state = ControlState::ShutDown;
     for action in scene.decide().0.actions {
@@ -79,7 +79,7 @@ fn an_upgraded_primary_in_strict_mode_starts_with_the_placeholder() {
 
 #[test]
 fn a_failed_watchdog_prevents_the_start_of_a_primary_but_stops_none() {
-    let fails = |scene: &mut Scene| scene.o.watchdog_failed = true;
+    let fails = |scene: &mut Fixture| scene.o.watchdog_failed = true;
     let (_, job) = about_to_start(json!({})).job();
     assert!(matches!(job, Some(Job::StartPrimary { .. })), "{job:?}");
     let stopped = about_to_start(json!({})).with(fails);

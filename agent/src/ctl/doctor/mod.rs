@@ -22,11 +22,11 @@ mod store;
 mod versions;
 
 use super::args::Doctor;
-use super::ask::Answers;
 use super::cluster::Cluster;
 use super::error::{CtlError, CtlResult, chain};
+use super::requests::Answers;
 use super::session::{QUESTION_LIMIT, Session};
-use super::sheet::{Column, Sheet};
+use super::table::{Column, Sheet};
 use super::terminal::{Screen, Tone};
 use super::{say, sayn};
 use crate::preflight::Problem;

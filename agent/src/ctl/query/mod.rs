@@ -1,6 +1,6 @@
 //! `query`: SQL on a member.
 
-mod moments;
+mod datetimes;
 mod statement;
 mod target;
 mod values;
@@ -11,8 +11,8 @@ use super::error::{CtlResult, says};
 use super::members::again;
 use super::sayn;
 use super::session::Session;
-use super::sheet::{Column, Empty, Sheet};
 use super::show::{address, one_member};
+use super::table::{Column, Empty, Sheet};
 use super::terminal::{Screen, harmless};
 use clap::CommandFactory;
 use proto::dcs::MemberRecord;

@@ -1,7 +1,7 @@
 //! The values of a result as `patronictl query` prints them: Python has types for what PostgreSQL sends as text. Where
 //! Python has none, or none that can be read (`<memory at 0x7f38…>`), it is PostgreSQL's text.
 
-use super::moments;
+use super::datetimes;
 use garden_config::value::{python_repr, python_text};
 use serde_json::{Number, Value};
 use tokio_postgres::types::{Kind, Type};
@@ -119,10 +119,10 @@ fn typed(text: &str, kind: &Type) -> Option<Cell> {
         }
         Type::NUMERIC => Cell::Typed(decimal(text)),
         Type::JSON | Type::JSONB => Cell::Json(json(text)?),
-        Type::DATE => Cell::Typed(moments::date(text)?),
-        Type::TIMESTAMP | Type::TIMESTAMPTZ => Cell::Typed(moments::timestamp(text)?),
-        Type::TIME | Type::TIMETZ => Cell::Typed(moments::time(text)?),
-        Type::INTERVAL => Cell::Typed(moments::interval(text)?),
+        Type::DATE => Cell::Typed(datetimes::date(text)?),
+        Type::TIMESTAMP | Type::TIMESTAMPTZ => Cell::Typed(datetimes::timestamp(text)?),
+        Type::TIME | Type::TIMETZ => Cell::Typed(datetimes::time(text)?),
+        Type::INTERVAL => Cell::Typed(datetimes::interval(text)?),
         _ => return None,
     })
 }

@@ -8,13 +8,13 @@ use super::context::PgContext;
 use super::controldata;
 use super::mark::{during_program, during_script};
 use super::pgdata;
-use super::place;
 use super::promote;
 use super::reload;
 use super::settings;
 use super::shared::{JobCx, JobError, ProcessSet};
 use super::start;
 use super::stop::{self, Stop};
+use super::target_dir;
 use super::tool::Tool;
 use super::wipe::By;
 use aside::set_aside;
@@ -43,7 +43,7 @@ pub(super) async fn run(job: &JobCx) -> Result<JobEnd, JobError> {
         DataDir::Unfinished(_) => {
             super::wipe::data_dir(job, &Upstream::None, By::Agent).await?;
             if bootstrap.method.is_some() {
-                place::vacate(job).await?;
+                target_dir::vacate(job).await?;
             }
         }
         other => {
@@ -119,10 +119,10 @@ async fn create(
 ) -> Result<(), JobError> {
     let dir = config.postgresql.data_dir.clone();
     if bootstrap.method.is_some() {
-        place::see_to(job, place::prepare_for_script).await?;
+        target_dir::see_to(job, target_dir::prepare_for_script).await?;
     } else {
-        place::see_to(job, place::prepare).await?;
-        place::see_to(job, |dir| place::fillable(dir, false, "initdb")).await?;
+        target_dir::see_to(job, target_dir::prepare).await?;
+        target_dir::see_to(job, |dir| target_dir::fillable(dir, false, "initdb")).await?;
     }
     let what = mark(config);
     match &bootstrap.method {
@@ -274,7 +274,7 @@ async fn custom(job: &JobCx, config: &AgentConfig, method: &CustomMethod) -> Res
         )));
     };
     job.tool(tool.told().dies_with_us()).await?;
-    place::see_to(job, place::settle_mode).await
+    target_dir::see_to(job, target_dir::settle_mode).await
 }
 
 /// Starts, and waits until recovery has ended: a recovery to a point in time takes as long as it takes

@@ -13,11 +13,11 @@ use super::lineage;
 use super::lost;
 use super::mark;
 use super::pgdata::{self, DurableState};
-use super::place;
 use super::progress;
 use super::shared::{JobCx, JobError, chain};
 use super::start;
 use super::stop::{self, Stop};
+use super::target_dir;
 use super::tool::Tool;
 use super::wipe::{self, By};
 use garden_config::{CustomMethod, PostgresConfig, ReplicaMethod};
@@ -82,7 +82,7 @@ pub(super) async fn again(
     let config = job.ctx().config();
     let first = methods(job, &config.postgresql, Some(source), basebackup_only);
     if first.first() == Some(&ReplicaMethod::Basebackup) {
-        place::see_to(job, |dir| place::fillable(dir, true, BASEBACKUP)).await?;
+        target_dir::see_to(job, |dir| target_dir::fillable(dir, true, BASEBACKUP)).await?;
         let options = config.postgresql.basebackup_options.clone();
         let in_the_way = move || Ok(plan.and_then(|plan| plan.in_the_way(&options)));
         if let Some(beside) = job.blocking(in_the_way).await? {
@@ -135,7 +135,7 @@ async fn fill(
             let had_data = pgdata::inspect(job.ctx()).await != DataDir::Empty;
             wipe::data_dir(job, witness, by).await?;
             if had_data && makes_directory(&method) {
-                place::vacate(job).await?;
+                target_dir::vacate(job).await?;
             }
         }
         let kind = match method {
@@ -159,7 +159,7 @@ async fn fill(
             Err(failed) => last = failed,
         }
         if for_scripts && !keeps_data(&method) {
-            place::vacate(job).await?;
+            target_dir::vacate(job).await?;
         }
     }
     Err(last)
@@ -267,8 +267,8 @@ async fn basebackup(job: &JobCx, config: &PostgresConfig, conninfo: &str) -> Res
     let mut tries = 0;
     loop {
         tries += 1;
-        place::see_to(job, place::prepare).await?;
-        place::see_to(job, |dir| place::fillable(dir, false, BASEBACKUP)).await?;
+        target_dir::see_to(job, target_dir::prepare).await?;
+        target_dir::see_to(job, |dir| target_dir::fillable(dir, false, BASEBACKUP)).await?;
         job.ctx().progress.begin(Kind::Clone);
         job.phase("basebackup").await;
         let args = basebackup_args(config, conninfo);
@@ -332,7 +332,7 @@ async fn by_command(
         })
         .await?;
     } else {
-        place::see_to(job, place::prepare_for_script).await?;
+        target_dir::see_to(job, target_dir::prepare_for_script).await?;
     }
     job.ctx().progress.begin(Kind::Clone);
     job.phase(&method.name).await;
@@ -384,7 +384,7 @@ async fn settle(job: &JobCx, promise: Option<proto::ids::Epoch>) -> Result<(), J
         pg.config_base_name.clone(),
     );
     job.blocking(move || {
-        place::settle_mode(&dir)?;
+        target_dir::settle_mode(&dir)?;
         own_state(&dir, promise)?;
         if let Err(err) = files::restore_config_copies(&dir, &conf_dir, &base) {
             tracing::warn!(error = chain(&err), "cannot restore configuration files");

@@ -96,7 +96,7 @@ pub async fn superuser(ctx: &PgContext) -> Result<Arc<Client>, ConnectError> {
 /// The same with another `application_name`.
 ///
 /// Somebody may have changed the password in the database alone. PostgreSQL then refuses every new login, and the
-/// session that looks at it all the time is used for everything (`super::kept`).
+/// session that looks at it all the time is used for everything (`super::monitor_connection`).
 pub async fn superuser_as(
     ctx: &PgContext,
     application_name: &str,

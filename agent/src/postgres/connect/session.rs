@@ -2,7 +2,7 @@
 
 use super::passfile;
 use super::{CONNECT_LIMIT, ConnectError, user_of};
-use crate::postgres::startup::{Inside, Startup};
+use crate::postgres::replication_mode::{Inside, Startup};
 use crate::postgres::target::Address;
 use crate::postgres::{causes, pgdata};
 use crate::tls::{self, ClientTls, RevocationFiles, Trust};

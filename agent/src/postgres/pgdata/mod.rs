@@ -20,7 +20,7 @@ pub(crate) use postmaster::{ProcessStat, parse_postmaster_pid};
 pub use state::{DurableState, FoundState, KeptTime, STATE_FILE, read_state, save_state};
 
 use super::context::PgContext;
-use super::place;
+use super::target_dir;
 use proto::core::seen::{DataDir, NO_CONTROL_FILE, REWIND_MARK};
 use serde_json::{Map, Value};
 use std::fs::{self, File};
@@ -59,7 +59,7 @@ pub async fn inspect(ctx: &PgContext) -> DataDir {
 /// Looks at a directory; blocks.
 pub fn look(dir: &Path) -> DataDir {
     let unreadable =
-        |what: &str, err: io::Error| DataDir::Unreadable(place::refused(dir, what, &err));
+        |what: &str, err: io::Error| DataDir::Unreadable(target_dir::refused(dir, what, &err));
     if fs::symlink_metadata(dir.join(REWINDING_FIFO)).is_ok() {
         return DataDir::Unfinished(REWIND_MARK.into());
     }
@@ -86,7 +86,7 @@ pub fn look(dir: &Path) -> DataDir {
 /// What the files in a directory say, apart from the marks.
 fn look_at_files(dir: &Path) -> DataDir {
     let unreadable =
-        |what: &str, err: io::Error| DataDir::Unreadable(place::refused(dir, what, &err));
+        |what: &str, err: io::Error| DataDir::Unreadable(target_dir::refused(dir, what, &err));
     // Opened, not only looked at: a directory that others may list can still hide its files.
     match File::open(dir.join("global/pg_control")) {
         Ok(_) => return DataDir::Initialised,

@@ -4,11 +4,12 @@
 //! started; its output is captured up to a limit; and its environment holds nothing that was meant for
 //! the agent alone ([`env::child_env`]).
 
-mod told;
+mod output;
 
 use super::progress::Meter;
 use garden_config::env;
 use garden_config::secret::Secret;
+use output::{Teller, masked, secrets_in};
 use std::ffi::OsString;
 use std::io;
 use std::path::PathBuf;
@@ -18,7 +19,6 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::process::{Child, Command};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use told::{Teller, masked, secrets_in};
 
 /// Bytes of each output stream that are kept. The end is kept, since that is where a program says why
 /// it failed; `pg_controldata` and `postgres --describe-config` fit whole.

@@ -2,7 +2,7 @@
 
 use super::Refused;
 use crate::postgres::pgdata;
-use crate::postgres::place::OF_FILE_SYSTEMS;
+use crate::postgres::target_dir::OF_FILE_SYSTEMS;
 use std::fs;
 use std::io;
 use std::os::unix::ffi::OsStrExt;

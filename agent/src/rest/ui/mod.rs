@@ -23,10 +23,10 @@ const REUSE_FOR: Duration = Duration::from_secs(1);
 
 /// What the watchers share. The request that collects holds the lock.
 #[derive(Default)]
-pub(super) struct Cache(Arc<Mutex<Kept>>);
+pub(super) struct Cache(Arc<Mutex<Cached>>);
 
 #[derive(Default)]
-struct Kept {
+struct Cached {
     last: Option<Collection>,
     journals: Journals,
 }

@@ -10,7 +10,7 @@ use anyhow::{Context, Result, ensure};
 use chaos_tests::operate::NOTICED;
 use chaos_tests::steps::{BOOTSTRAP_LIMIT, REST};
 use chaos_tests::{Builder, Cluster, Member, Settled, Writer};
-use chaos_tests::{checker, process, session, story, wait};
+use chaos_tests::{checker, cluster_test, process, session, wait};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
@@ -23,7 +23,7 @@ use tokio_postgres::Client;
 const NO_STANDBY: &str = "there is no synchronous standby";
 
 /// A healthy cluster of three members.
-struct Scene {
+struct Fixture {
     cluster: Cluster,
     before: Settled,
     /// The size of the leader's log when the test began. A new cluster has no standby at first, and logs that.
@@ -31,8 +31,8 @@ struct Scene {
 }
 
 /// Runs a test with this `synchronous_mode` and these changes to the default dynamic configuration.
-fn scene(mode: Value, dynamic: Value, body: impl AsyncFnOnce(&Scene) -> Result<()>) {
-    story("calm", async {
+fn scene(mode: Value, dynamic: Value, body: impl AsyncFnOnce(&Fixture) -> Result<()>) {
+    cluster_test("calm", async {
         let builder = Builder::from_environment()?.etcds(1).configure(|settings| {
             settings.synchronous_mode = mode;
             settings.dynamic = dynamic;
@@ -44,7 +44,7 @@ fn scene(mode: Value, dynamic: Value, body: impl AsyncFnOnce(&Scene) -> Result<(
         cluster.key_until("record", "a quiet record", quiet).await?;
         let before = cluster.steady(REST, BOOTSTRAP_LIMIT).await?;
         let logged = cluster.member(before.leader)?.log_bytes();
-        let scene = Scene {
+        let scene = Fixture {
             cluster,
             before,
             logged,
@@ -53,7 +53,7 @@ fn scene(mode: Value, dynamic: Value, body: impl AsyncFnOnce(&Scene) -> Result<(
     });
 }
 
-impl Scene {
+impl Fixture {
     /// The member that led when the test began.
     fn leader(&self) -> Result<&Member> {
         self.cluster.member(self.before.leader)
@@ -133,7 +133,7 @@ struct StandbyNames {
 }
 
 impl StandbyNames {
-    async fn watch(scene: &Scene) -> Result<Self> {
+    async fn watch(scene: &Fixture) -> Result<Self> {
         let client = session::client(scene.leader()?.postgres_port).await?;
         let (end, mut ended) = oneshot::channel();
         let seen = tokio::spawn(async move {
@@ -150,7 +150,7 @@ impl StandbyNames {
     }
 
     /// The logs of the agent and of PostgreSQL also show a change that was undone between two queries.
-    async fn were_never_empty(self, scene: &Scene) -> Result<()> {
+    async fn were_never_empty(self, scene: &Fixture) -> Result<()> {
         drop(self.end);
         let seen = tokio::time::timeout(NOTICED, self.seen).await???;
         ensure!(!seen.contains(""), "commits had no standby: {seen:?}");

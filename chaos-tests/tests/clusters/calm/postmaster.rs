@@ -1,6 +1,6 @@
 //! The leader's postmaster is stopped. Open sessions, the agent's among them, go on working, but nobody can connect.
 
-use super::{Scene, metric_until, scene, stop};
+use super::{Fixture, metric_until, scene, stop};
 use anyhow::{Context, Result, ensure};
 use chaos_tests::steps::{self, SETTLE_LIMIT};
 use chaos_tests::template::SCOPE;
@@ -61,7 +61,7 @@ fn a_stopped_postmaster_refuses_a_switchover_and_allows_a_failover() {
 }
 
 /// Returns the pid of the postmaster. `outlook` is what the tools must say about a takeover.
-async fn stop_and_see_reports(scene: &Scene, outlook: &str) -> Result<i32> {
+async fn stop_and_see_reports(scene: &Fixture, outlook: &str) -> Result<i32> {
     let (cluster, leader) = (&scene.cluster, scene.leader()?);
     metric_until(leader, METRIC, 0.0).await?;
     let postmaster = leader.postmaster().context("a postmaster")?;
@@ -86,7 +86,7 @@ async fn stop_and_see_reports(scene: &Scene, outlook: &str) -> Result<i32> {
 }
 
 /// The test never continues the postmaster, so the agent must get rid of it.
-async fn rejoins(scene: &Scene, writer: Writer, postmaster: i32) -> Result<()> {
+async fn rejoins(scene: &Fixture, writer: Writer, postmaster: i32) -> Result<()> {
     let (old, new) = (scene.before.leader, scene.synchronous()?);
     let after = steps::measure(&scene.cluster, &writer, Instant::now(), |now| {
         now.leader == new && now.replicas.contains(&old)

@@ -1,6 +1,6 @@
 //! The leader's machine is frozen for less than `garden.patience`, as during a snapshot of a virtual machine.
 
-use super::{Scene, StandbyNames, resume, scene, stop};
+use super::{Fixture, StandbyNames, resume, scene, stop};
 use anyhow::{Context, Result, ensure};
 use chaos_tests::operate::NOTICED;
 use chaos_tests::steps::SETTLE_LIMIT;
@@ -29,7 +29,7 @@ fn a_short_stall_of_the_leader_has_no_effect_with_asynchronous_commits() {
     scene(json!(false), Value::Null, outlasts_a_stall);
 }
 
-async fn outlasts_a_stall(scene: &Scene) -> Result<()> {
+async fn outlasts_a_stall(scene: &Fixture) -> Result<()> {
     let (cluster, leader) = (&scene.cluster, scene.leader()?);
     let writer = Writer::through_haproxy(cluster).await?;
     let postmaster = leader.postmaster().context("a postmaster")?;

@@ -1,6 +1,6 @@
 //! Commits wait for a slow standby or for its replacement. They go on without one only when all standbys are down.
 
-use super::{NO_STANDBY, Scene, StandbyNames, in_background, metric_until, resume, scene, stop};
+use super::{Fixture, NO_STANDBY, StandbyNames, in_background, metric_until, resume, scene, stop};
 use anyhow::{Context, Result, ensure};
 use chaos_tests::operate::NOTICED;
 use chaos_tests::steps::{REST, SETTLE_LIMIT};
@@ -29,7 +29,7 @@ fn commits_go_on_alone_only_when_the_standbys_are_down_in_quorum_mode() {
     );
 }
 
-async fn stall_and_then_stop_the_standbys(scene: &Scene) -> Result<()> {
+async fn stall_and_then_stop_the_standbys(scene: &Fixture) -> Result<()> {
     let (cluster, leader) = (&scene.cluster, scene.leader()?);
     let standbys = scene.before.replicas.iter().map(|i| cluster.member(*i));
     let standbys = standbys.collect::<Result<Vec<_>>>()?;
@@ -56,7 +56,7 @@ async fn stall_and_then_stop_the_standbys(scene: &Scene) -> Result<()> {
 }
 
 /// Stops the WAL receivers for the time [`STALL`].
-async fn commits_wait_for(scene: &Scene, standbys: &[&Member], writer: &Writer) -> Result<()> {
+async fn commits_wait_for(scene: &Fixture, standbys: &[&Member], writer: &Writer) -> Result<()> {
     let names = StandbyNames::watch(scene).await?;
     let client = session::client(scene.leader()?.postgres_port).await?;
     let mut receivers = Vec::new();

@@ -1,6 +1,6 @@
 //! Clients that would hold up a switchover for ever: on the old leader its stop, and on the candidate its promotion.
 
-use super::{Scene, in_background, scene, stop};
+use super::{Fixture, in_background, scene, stop};
 use anyhow::{Context, Result, ensure};
 use chaos_tests::operate::NOTICED;
 use chaos_tests::process::{Launch, Process};
@@ -59,7 +59,7 @@ async fn wal_timeouts_are_the_defaults(cluster: &Cluster) -> Result<()> {
 }
 
 /// Starts `pg_recvlogical` in the cluster's directory, so that it ends with the cluster.
-fn receive_changes(scene: &Scene) -> Result<Process> {
+fn receive_changes(scene: &Fixture) -> Result<Process> {
     let (cluster, port) = (&scene.cluster, scene.leader()?.postgres_port);
     let server = format!(
         "--dbname=host={} port={port} dbname=postgres user={SUPERUSER} application_name={CLIENT}",

@@ -4,7 +4,7 @@ mod roll;
 
 use anyhow::{Context, ensure};
 use chaos_tests::steps::BOOTSTRAP_LIMIT;
-use chaos_tests::{Builder, story, wait};
+use chaos_tests::{Builder, cluster_test, wait};
 use serde_json::json;
 use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use std::time::Duration;
 /// Otherwise somebody notices it when the machine was restarted and the agent does not come back.
 #[test]
 fn a_file_that_cannot_be_read_is_told_until_it_is_corrected() {
-    story("broken_file", async {
+    cluster_test("broken_file", async {
         let builder = Builder::from_environment()?.quick().etcds(1).members(1);
         let cluster = builder.start().await?;
         cluster.settle(BOOTSTRAP_LIMIT).await?;
@@ -44,7 +44,7 @@ fn a_file_that_cannot_be_read_is_told_until_it_is_corrected() {
 /// the agent asks PostgreSQL for its version, which is one of the first things that it does.
 #[test]
 fn a_start_with_an_empty_path_and_an_early_reload_runs_scripts_and_logs_their_output() {
-    story("careless_start", async {
+    cluster_test("careless_start", async {
         let script = json!({"bootstrap": {"post_bootstrap": "/bin/sh -c 'expr 4700 + 11'"}});
         let builder = Builder::from_environment()?.quick().etcds(1).members(1);
         let cluster = builder.node(0, script).prepare()?;

@@ -3,7 +3,7 @@
 use anyhow::{Context, Result, ensure};
 use chaos_tests::steps::{BOOTSTRAP_LIMIT, SETTLE_LIMIT};
 use chaos_tests::workload::Writer;
-use chaos_tests::{Builder, Cluster, Member, checker, story, wait};
+use chaos_tests::{Builder, Cluster, Member, checker, cluster_test, wait};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use std::process::{Child, Command, Stdio};
@@ -71,7 +71,7 @@ fn piped(cluster: &Cluster, args: &[&str]) -> Result<tokio::process::Child> {
 
 #[test]
 fn a_standby_that_is_promoted_during_its_drain_is_not_restarted() {
-    story("roll_promoted", async {
+    cluster_test("roll_promoted", async {
         let builder = Builder::from_environment()?.quick().etcds(1).members(2);
         let cluster = builder.start().await?;
         let settled = cluster.settle(BOOTSTRAP_LIMIT).await?;
@@ -90,7 +90,7 @@ fn a_standby_that_is_promoted_during_its_drain_is_not_restarted() {
 
 #[test]
 fn a_restart_command_replaces_the_named_members_as_standbys() {
-    story("roll_command", async {
+    cluster_test("roll_command", async {
         let builder = Builder::from_environment()?.quick().etcds(1);
         let cluster = builder.start().await?;
         let settled = cluster.settle(BOOTSTRAP_LIMIT).await?;
@@ -145,7 +145,7 @@ fn a_restart_command_replaces_the_named_members_as_standbys() {
 
 #[test]
 fn a_roll_that_is_killed_continues_when_it_is_run_again() {
-    story("roll_killed", async {
+    cluster_test("roll_killed", async {
         let builder = Builder::from_environment()?.quick().etcds(1);
         let builder = builder.configure(|settings| settings.synchronous_mode = json!("quorum"));
         let cluster = builder.start().await?;
@@ -189,7 +189,7 @@ fn a_roll_that_is_killed_continues_when_it_is_run_again() {
 
 #[test]
 fn a_roll_lowers_one_parameter_and_raises_another_in_strict_mode() {
-    story("roll_lowered", async {
+    cluster_test("roll_lowered", async {
         let builder = Builder::from_environment()?.quick().etcds(1).members(2);
         let strict = json!({"synchronous_mode_strict": true});
         let cluster = builder
@@ -219,7 +219,7 @@ fn a_roll_lowers_one_parameter_and_raises_another_in_strict_mode() {
 
 #[test]
 fn a_typing_error_is_not_rolled_out_as_the_default() {
-    story("roll_invalid", async {
+    cluster_test("roll_invalid", async {
         let builder = Builder::from_environment()?.quick().etcds(1).members(1);
         let cluster = builder.start().await?;
         cluster.settle(BOOTSTRAP_LIMIT).await?;
@@ -242,7 +242,7 @@ fn a_typing_error_is_not_rolled_out_as_the_default() {
 
 #[test]
 fn settings_that_cannot_start_never_reach_the_primary() {
-    story("roll_refused", async {
+    cluster_test("roll_refused", async {
         let cluster = Builder::from_environment()?
             .quick()
             .etcds(1)
@@ -300,7 +300,7 @@ fn settings_that_cannot_start_never_reach_the_primary() {
 
 #[test]
 fn a_single_member_is_restarted_in_place_but_not_in_a_pause() {
-    story("roll_single", async {
+    cluster_test("roll_single", async {
         let builder = Builder::from_environment()?.quick().etcds(1).members(1);
         let cluster = builder.start().await?;
         cluster.settle(BOOTSTRAP_LIMIT).await?;
@@ -321,7 +321,7 @@ fn a_single_member_is_restarted_in_place_but_not_in_a_pause() {
 
 #[test]
 fn the_dsn_with_all_hosts_reaches_the_role_that_was_asked_for() {
-    story("dsn_all_hosts", async {
+    cluster_test("dsn_all_hosts", async {
         let builder = Builder::from_environment()?.quick().etcds(1).members(2);
         let cluster = builder.start().await?;
         cluster.settle(BOOTSTRAP_LIMIT).await?;

@@ -8,7 +8,7 @@ mod page;
 
 use anyhow::{Context, Result, ensure};
 use chaos_tests::steps::BOOTSTRAP_LIMIT;
-use chaos_tests::{Builder, Cluster, disks, story, wait};
+use chaos_tests::{Builder, Cluster, cluster_test, disks, wait};
 use page::{Section, said};
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -54,7 +54,7 @@ fn the_tools_say_what_the_page_quotes_in_each_emergency() {
     let mut failed = Vec::new();
     for one in courses::ALL.iter().filter(chosen) {
         let section = sections.get(one.name).expect("a section");
-        story(one.name, async {
+        cluster_test(one.name, async {
             if let Err(error) = happen(one, section).await {
                 failed.push(format!("{}: {error:#}", one.name));
             }

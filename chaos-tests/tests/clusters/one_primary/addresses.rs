@@ -1,11 +1,11 @@
 //! Containers and DHCP reuse addresses. A response counts only if it comes from the member that was asked.
 
-use super::{BEYOND_TTL, PORTS, Scene, pg_hba, scene};
+use super::{BEYOND_TTL, Fixture, PORTS, pg_hba, scene};
 use anyhow::{Context, Result, ensure};
 use chaos_tests::netns::Cut;
 use chaos_tests::ports::Ports;
 use chaos_tests::steps::{BOOTSTRAP_LIMIT, REST, SETTLE_LIMIT};
-use chaos_tests::{Builder, Cluster, Fault, Writer, checker, ports, story};
+use chaos_tests::{Builder, Cluster, Fault, Writer, checker, cluster_test, ports};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
@@ -21,7 +21,7 @@ fn at(port: u16) -> Value {
 
 #[test]
 fn a_member_at_another_members_address_does_not_vote_twice() {
-    story("own_vote", async {
+    cluster_test("own_vote", async {
         let builder = Builder::from_environment()?.quick().etcds(1);
         let builder = builder.configure(|settings| settings.synchronous_mode = json!("quorum"));
         let cluster = builder.start().await?;
@@ -63,7 +63,7 @@ fn a_member_at_another_members_address_does_not_vote_twice() {
 
 #[test]
 fn another_clusters_primary_at_the_old_leaders_address_prevents_no_election() {
-    story("foreign_primary", async {
+    cluster_test("foreign_primary", async {
         let builder = Builder::from_environment()?.quick().members(2).etcds(1);
         let builder = builder.configure(|settings| settings.synchronous_mode = json!(false));
         let cluster = builder.start().await?;
@@ -118,7 +118,7 @@ fn another_clusters_standby_at_a_members_old_address_gives_no_failsafe_grant() {
 
 /// A second cluster on the same hosts, with its own etcd. Its leader is named node1, too, so its standby has no reason to
 /// refuse a caller of that name.
-async fn other_cluster(scene: &Scene) -> Result<Cluster> {
+async fn other_cluster(scene: &Fixture) -> Result<Cluster> {
     let (ours, theirs) = (scene.cluster.ports(), Ports::block(PORTS + 100));
     for port in [theirs.etcd, theirs.etcd_peer] {
         ports::place(port, ports::host(ours.etcd));

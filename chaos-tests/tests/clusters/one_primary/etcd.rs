@@ -6,7 +6,7 @@ use chaos_tests::etcd::QUOTA;
 use chaos_tests::netns::Cut;
 use chaos_tests::ports::{self, Ports};
 use chaos_tests::steps::{BOOTSTRAP_LIMIT, REST, SETTLE_LIMIT};
-use chaos_tests::{Builder, Fault, etcd_api, process, story};
+use chaos_tests::{Builder, Fault, cluster_test, etcd_api, process};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -78,7 +78,7 @@ fn a_full_etcd_and_a_standby_that_stops_leave_the_primary_running() {
 
 #[test]
 fn a_lost_leader_is_replaced_while_etcd_responds_slowly() {
-    story("slow_etcd", async {
+    cluster_test("slow_etcd", async {
         let (ports, delay_ms) = (Ports::free_block()?, Arc::new(AtomicU64::new(0)));
         let listener = TcpListener::bind(ports::loopback(0)).await?;
         // Without `use_proxies` the agents would discover the address of the server, and bypass the relay.

@@ -1,6 +1,6 @@
 //! A leader that is cut off from etcd may continue only while no other member can become the leader.
 
-use super::{BEYOND_TTL, Scene, scene, scene_with};
+use super::{BEYOND_TTL, Fixture, scene, scene_with};
 use anyhow::{Result, ensure};
 use chaos_tests::mixed::Released;
 use chaos_tests::netns::Cut;
@@ -9,13 +9,13 @@ use serde_json::json;
 use tokio::time::sleep;
 
 /// node2 is down for longer than `ttl`, as in a reboot. Then node1 is cut off.
-async fn leader_alone_and_cut_off(scene: &Scene) -> Result<()> {
+async fn leader_alone_and_cut_off(scene: &Fixture) -> Result<()> {
     scene.member(1)?.stop_agent()?;
     sleep(BEYOND_TTL).await;
     scene.cut_off(0)
 }
 
-async fn second_member_returns_and_leads(scene: Scene) -> Result<()> {
+async fn second_member_returns_and_leads(scene: Fixture) -> Result<()> {
     scene.member(1)?.start()?;
     scene.writes_on(&[1]).await?;
     scene.finish().await

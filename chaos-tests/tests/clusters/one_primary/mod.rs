@@ -14,7 +14,7 @@ use chaos_tests::netns::{Cut, Network, SUBNET};
 use chaos_tests::operate::NOTICED;
 use chaos_tests::ports::Ports;
 use chaos_tests::steps::{BOOTSTRAP_LIMIT, REST, SETTLE_LIMIT};
-use chaos_tests::{Builder, Cluster, Member, Settled, checker, story, wait, workload};
+use chaos_tests::{Builder, Cluster, Member, Settled, checker, cluster_test, wait, workload};
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ const BEYOND_TTL: Duration = Duration::from_secs(26);
 const PORTS: u16 = 27_000;
 
 /// A healthy cluster whose members each have a network namespace. node1 leads, and clients write to every member.
-struct Scene {
+struct Fixture {
     cluster: Cluster,
     network: Network,
     probes: Probes,
@@ -33,7 +33,7 @@ struct Scene {
 }
 
 /// Runs a test. `dynamic` changes the dynamic configuration, in which commits are asynchronous.
-fn scene(members: u16, dynamic: Value, body: impl AsyncFnOnce(Scene) -> Result<()>) {
+fn scene(members: u16, dynamic: Value, body: impl AsyncFnOnce(Fixture) -> Result<()>) {
     scene_with(members, dynamic, Ok, body);
 }
 
@@ -41,10 +41,10 @@ fn scene_with(
     members: u16,
     dynamic: Value,
     adjust: impl FnOnce(Builder) -> Result<Builder>,
-    body: impl AsyncFnOnce(Scene) -> Result<()>,
+    body: impl AsyncFnOnce(Fixture) -> Result<()>,
 ) {
     Network::enter().expect("a network namespace");
-    story("one primary", async {
+    cluster_test("one primary", async {
         let ports = Ports::block(PORTS);
         let network = Network::build(&ports, members, 1)?;
         let builder = adjust(Builder::from_environment()?.quick())?;
@@ -69,7 +69,7 @@ fn scene_with(
         let before = cluster.steady(REST, BOOTSTRAP_LIMIT).await?;
         workload::create_table(cluster.member(0)?.postgres_port).await?;
         let probes = Probes::start(&cluster, 1);
-        let scene = Scene {
+        let scene = Fixture {
             cluster,
             network,
             probes,
@@ -89,7 +89,7 @@ fn pg_hba() -> Value {
     ])
 }
 
-impl Scene {
+impl Fixture {
     fn member(&self, index: usize) -> Result<&Member> {
         self.cluster.member(index)
     }

@@ -5,7 +5,7 @@ use super::host::Host;
 use anyhow::{Context, Result, ensure};
 use chaos_tests::steps::{BOOTSTRAP_LIMIT, SETTLE_LIMIT};
 use chaos_tests::workload::Writer;
-use chaos_tests::{Binaries, Builder, Cluster, session, story, wait};
+use chaos_tests::{Binaries, Builder, Cluster, cluster_test, session, wait};
 use serde_json::json;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
@@ -60,7 +60,7 @@ async fn run(host: &mut Host<'_>, page: &str, new: &Path) -> Result<()> {
 
 #[test]
 fn a_roll_installs_a_minor_release_and_changes_a_parameter() {
-    story("minor_upgrade", async {
+    cluster_test("minor_upgrade", async {
         let (old, new) = (
             programs("GARDEN_POSTGRES_17_OLDER")?,
             programs("GARDEN_POSTGRES_17")?,
@@ -105,7 +105,7 @@ fn a_roll_installs_a_minor_release_and_changes_a_parameter() {
 
 #[test]
 fn passwords_change_without_a_client_error_or_a_broken_stream() {
-    story("rotate_passwords", async {
+    cluster_test("rotate_passwords", async {
         let cluster = three_members().await?;
         let mut host = host(&cluster).await?;
         let leader = cluster.member(0)?;
@@ -183,7 +183,7 @@ async fn refused_before_adoption(cluster: &Cluster, new: &Path) -> Result<()> {
 
 #[test]
 fn a_major_upgrade_keeps_unlogged_rows_and_does_not_wait_for_a_lease() {
-    story("major_upgrade", async {
+    cluster_test("major_upgrade", async {
         let new = programs("GARDEN_POSTGRES_17")?;
         let cluster = three_members().await?;
         let mut host = host(&cluster).await?;

@@ -10,10 +10,10 @@ mod status_page;
 use anyhow::{Context, Result, ensure};
 use blocks::Block;
 use chaos_tests::demo::PREFIX;
-use chaos_tests::kept::{self, Kept};
+use chaos_tests::demo_state::{self, DemoState};
 use chaos_tests::process::{self, Launch};
 use chaos_tests::steps::{BOOTSTRAP_LIMIT, SETTLE_LIMIT};
-use chaos_tests::{Builder, Cluster, story};
+use chaos_tests::{Builder, Cluster, cluster_test};
 use host::Host;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -59,9 +59,9 @@ fn commands(name: &str) -> Result<Vec<Block>> {
 
 /// Runs all blocks of a page in one shell, in the cluster of the demo.
 fn in_the_demo(name: &str) {
-    story(name, async {
+    cluster_test(name, async {
         ensure!(
-            Kept::find(PREFIX).is_err(),
+            DemoState::find(PREFIX).is_err(),
             "a demo runs already: ./deploy/demo --stop"
         );
         let cluster = Builder::from_environment()?.prefix(PREFIX).start().await?;
@@ -76,7 +76,7 @@ fn in_the_demo(name: &str) {
             let (there, here) = (18001 + index, ports.rest + index);
             script = script.replace(&there.to_string(), &here.to_string());
         }
-        kept::leave(cluster)?;
+        demo_state::leave(cluster)?;
         // This directory is not in the cluster's directory, because the demo ends all processes there.
         let work = dir.with_extension("work");
         let ended = shell(&work, &script).await;
@@ -131,7 +131,7 @@ fn the_commands_of_the_tutorial_work() {
 /// The how-to pages, all on one cluster. Before each block, the cluster is healthy and node1 leads.
 #[test]
 fn the_commands_of_the_how_to_pages_work() {
-    story("how_to_pages", async {
+    cluster_test("how_to_pages", async {
         let mut pages = Vec::new();
         for entry in std::fs::read_dir(root().join("docs/how-to"))? {
             pages.push(format!("docs/how-to/{}", entry?.file_name().display()));
@@ -162,7 +162,7 @@ fn the_commands_of_the_how_to_pages_work() {
 /// A cluster starts with the example configuration. `deploy/packaging/test-pages` tries it with TLS.
 #[test]
 fn the_configuration_of_the_install_page_starts_a_cluster() {
-    story("install_page", async {
+    cluster_test("install_page", async {
         let cluster = Builder::from_environment()?.prepare()?;
         let example = std::fs::read_to_string(root().join(EXAMPLE)).context(EXAMPLE)?;
         cluster.start_etcd().await?;
@@ -199,7 +199,7 @@ fn the_configuration_of_the_install_page_starts_a_cluster() {
 /// Makes backups, and restores the whole cluster to a point in time, and a single table.
 #[test]
 fn the_commands_of_the_restore_page_bring_back_what_was_lost() {
-    story("restore_page", async {
+    cluster_test("restore_page", async {
         let cluster = Builder::from_environment()?.quick().start().await?;
         cluster.settle(BOOTSTRAP_LIMIT).await?;
         restore(&cluster).await

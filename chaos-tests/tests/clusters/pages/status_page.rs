@@ -4,7 +4,7 @@ use super::browser::Browser;
 use anyhow::{Context, Result, ensure};
 use chaos_tests::steps::{BOOTSTRAP_LIMIT, SETTLE_LIMIT};
 use chaos_tests::template::SCOPE;
-use chaos_tests::{Builder, Cluster, Fault, etcd_api, store, story};
+use chaos_tests::{Builder, Cluster, Fault, cluster_test, etcd_api, store};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
@@ -15,7 +15,7 @@ const PHONE: u32 = 360;
 /// `deploy/lib/screenshot` takes the picture of the README from this test.
 #[test]
 fn the_page_follows_a_failover() {
-    story("status_page_failover", async {
+    cluster_test("status_page_failover", async {
         let cluster = Builder::from_environment()?.quick().start().await?;
         let before = cluster.settle(BOOTSTRAP_LIMIT).await?;
         let leader = cluster.member(before.leader)?;
@@ -62,7 +62,7 @@ fn the_page_follows_a_failover() {
 
 #[test]
 fn the_page_works_without_etcd_and_without_script() {
-    story("status_page_no_etcd", async {
+    cluster_test("status_page_no_etcd", async {
         let cluster = Builder::from_environment()?.quick().start().await?;
         let settled = cluster.settle(BOOTSTRAP_LIMIT).await?;
         let browser = Browser::start(&cluster).await?;
@@ -123,7 +123,7 @@ async fn imitate(cluster: &Cluster, model: usize, name: &str, tags: Value) -> Re
 
 #[test]
 fn the_page_shows_nine_members_of_which_one_is_named_script() {
-    story("status_page_nine", async {
+    cluster_test("status_page_nine", async {
         let cluster = Builder::from_environment()?.quick().start().await?;
         let settled = cluster.settle(BOOTSTRAP_LIMIT).await?;
         for (name, tags) in [

@@ -6,7 +6,7 @@ use chaos_tests::mixed::{Lives, Released, Tool, held};
 use chaos_tests::steps::{BOOTSTRAP_LIMIT, SETTLE_LIMIT};
 use chaos_tests::store::Way;
 use chaos_tests::systemd::Systemd;
-use chaos_tests::{Cluster, Settled, Writer, checker, story};
+use chaos_tests::{Cluster, Settled, Writer, checker, cluster_test};
 use serde_json::json;
 use std::time::{Duration, Instant};
 
@@ -66,7 +66,7 @@ async fn roll(
 #[test]
 fn a_patroni_cluster_is_replaced_node_by_node_and_rolled_back() {
     let released = Released::find().expect("the released Patroni");
-    story("migration", async {
+    cluster_test("migration", async {
         let builder = released.beside_ours(&[0, 1, 2])?;
         let cluster = builder
             .configure(|settings| settings.synchronous_mode = json!(true))
@@ -150,7 +150,7 @@ async fn restarted_by_patroni(released: &Released, cluster: &Cluster, node: usiz
 #[test]
 fn a_cluster_in_etcds_v2_store_is_moved_within_one_pause_and_back() {
     let released = Released::find().expect("the released Patroni");
-    story("migration_v2", async {
+    cluster_test("migration_v2", async {
         let builder = released.beside_ours(&[0, 1, 2])?;
         let cluster = builder
             .configure(|settings| {

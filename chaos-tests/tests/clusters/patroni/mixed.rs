@@ -7,7 +7,7 @@ use chaos_tests::session::{self, STATEMENT_LIMIT};
 use chaos_tests::steps::{self, BOOTSTRAP_LIMIT, REST, SETTLE_LIMIT};
 use chaos_tests::store::{self, Way};
 use chaos_tests::template::SCOPE;
-use chaos_tests::{Cluster, Settled, Software, Writer, checker, story, wait};
+use chaos_tests::{Cluster, Settled, Software, Writer, checker, cluster_test, wait};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -168,7 +168,7 @@ fn permanent_slots() -> Value {
 #[test]
 fn one_patroni_member_beside_two_of_ours() {
     let released = Released::find().expect("the released Patroni");
-    story("mixed_one_patroni", async {
+    cluster_test("mixed_one_patroni", async {
         const PATRONI: usize = 2;
         let builder = released.beside_ours(&[2])?;
         let cluster = builder
@@ -245,7 +245,7 @@ async fn native_and_back(cluster: &Cluster, writer: &Writer, patroni: usize) -> 
 #[test]
 fn two_patroni_members_beside_one_of_ours_with_quorum_commit() {
     let released = Released::find().expect("the released Patroni");
-    story("mixed_two_patroni", async {
+    cluster_test("mixed_two_patroni", async {
         const OURS: usize = 0;
         let builder = released.beside_ours(&[1, 2])?;
         let cluster = builder
@@ -283,7 +283,7 @@ fn two_patroni_members_beside_one_of_ours_with_quorum_commit() {
 #[test]
 fn planned_changes_between_the_two_lose_nothing_without_synchronous_mode() {
     let released = Released::find().expect("the released Patroni");
-    story("mixed_asynchronous", async {
+    cluster_test("mixed_asynchronous", async {
         let builder = released.beside_ours(&[2])?;
         let cluster = builder
             .configure(|settings| settings.synchronous_mode = json!(false))

@@ -3,15 +3,15 @@
 //! all differences, and fails if one has no explanation.
 
 use anyhow::{Context, Result, ensure};
-use chaos_tests::beside::probe::{Probe, looks};
-use chaos_tests::beside::requests::{
+use chaos_tests::patroni_parity::probe::{Probe, looks};
+use chaos_tests::patroni_parity::requests::{
     LATER, handovers, refused_by_leader, refused_by_replica, refused_in_pause,
 };
-use chaos_tests::beside::table::Table;
-use chaos_tests::beside::{Pair, STATE_LIMIT, hang_file};
+use chaos_tests::patroni_parity::table::Table;
+use chaos_tests::patroni_parity::{Pair, STATE_LIMIT, hang_file};
 use chaos_tests::process;
 use chaos_tests::session::{self, STATEMENT_LIMIT};
-use chaos_tests::{Cluster, Fault, binaries, story, wait};
+use chaos_tests::{Cluster, Fault, binaries, cluster_test, wait};
 use serde_json::{Value, json};
 
 const LEADER: usize = 0;
@@ -51,7 +51,7 @@ const ALL_FORMATS: &[&str] = &[
 #[test]
 fn every_answer_is_patronis_or_the_difference_is_explained() {
     let patroni = binaries::patroni().expect("the released Patroni");
-    story("side by side", async {
+    cluster_test("side by side", async {
         let pair = Pair::start(&patroni).await?;
         let mut table = Table::default();
         let outcome = states(&pair, &mut table).await;

@@ -3,13 +3,13 @@
 use super::name;
 use anyhow::{Result, ensure};
 use chaos_tests::steps::{self, BOOTSTRAP_LIMIT, Rejoin};
-use chaos_tests::{Builder, Cluster, Settled, Writer, checker, story};
+use chaos_tests::{Builder, Cluster, Settled, Writer, checker, cluster_test};
 use serde_json::json;
 use std::os::unix::fs::PermissionsExt;
 
 #[test]
 fn a_diverged_member_is_copied_anew_where_that_is_allowed() {
-    story("divergence_rows", async {
+    cluster_test("divergence_rows", async {
         let builder = Builder::from_environment()?.quick().etcds(1);
         let cluster = builder.start().await?;
         let settled = cluster.settle(BOOTSTRAP_LIMIT).await?;

@@ -4,7 +4,7 @@ use super::{in_seconds, name, post, two_standbys};
 use anyhow::{Context, Result, ensure};
 use chaos_tests::operate::NOTICED;
 use chaos_tests::steps::{BOOTSTRAP_LIMIT, SETTLE_LIMIT};
-use chaos_tests::{Builder, Cluster, Member, Settled, story, wait};
+use chaos_tests::{Builder, Cluster, Member, Settled, cluster_test, wait};
 use serde_json::{Value, json};
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
@@ -80,7 +80,7 @@ fn callbacks(notes: &Notes, member: &str) -> Result<Value> {
 
 #[test]
 fn operations_are_carried_out_as_they_were_asked_for() {
-    story("operation_rows", async {
+    cluster_test("operation_rows", async {
         let notes = Notes::new()?;
         let mut builder = Builder::from_environment()?.quick().etcds(1);
         for index in 0..3 {
@@ -382,7 +382,7 @@ async fn timelines_are_forgotten(cluster: &Cluster, settled: Settled) -> Result<
 
 #[test]
 fn a_leader_that_crashes_or_lags_is_replaced_as_configured() {
-    story("crash_rows", async {
+    cluster_test("crash_rows", async {
         let builder = Builder::from_environment()?.quick().etcds(1);
         let builder = builder.configure(|settings| {
             settings.synchronous_mode = json!(false);

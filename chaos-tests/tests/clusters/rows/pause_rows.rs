@@ -4,7 +4,7 @@ use super::{name, post, refused, stays, two_standbys};
 use anyhow::{Context, Result, ensure};
 use chaos_tests::operate::NOTICED;
 use chaos_tests::steps::{BOOTSTRAP_LIMIT, SETTLE_LIMIT};
-use chaos_tests::{Builder, Cluster, Member, story, wait};
+use chaos_tests::{Builder, Cluster, Member, cluster_test, wait};
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ const LEFT_ALONE: Duration = Duration::from_secs(10);
 
 #[test]
 fn a_paused_cluster_is_left_to_its_operator() {
-    story("pause_rows", async {
+    cluster_test("pause_rows", async {
         let builder = Builder::from_environment()?.quick().etcds(1);
         let archive = std::env::temp_dir().join(format!("garden-archive-{}", std::process::id()));
         let at = archive.display();

@@ -3,14 +3,14 @@
 use super::{name, text};
 use anyhow::{Result, ensure};
 use chaos_tests::steps::{BOOTSTRAP_LIMIT, SETTLE_LIMIT};
-use chaos_tests::{Builder, Cluster, Fault, Member, story, wait};
+use chaos_tests::{Builder, Cluster, Fault, Member, cluster_test, wait};
 use serde_json::{Value, json};
 
 const SLOT: &str = "standby_site";
 
 #[test]
 fn a_standby_cluster_follows_is_promoted_and_follows_again() {
-    story("standby_cluster_rows", async {
+    cluster_test("standby_cluster_rows", async {
         let small = |members| {
             let builder = Builder::from_environment()?.quick().etcds(1);
             let builder = builder.members(members).configure(|settings| {

@@ -2,12 +2,12 @@
 
 use anyhow::{Result, ensure};
 use chaos_tests::steps::BOOTSTRAP_LIMIT;
-use chaos_tests::{Builder, Cluster, Member, story};
+use chaos_tests::{Builder, Cluster, Member, cluster_test};
 use serde_json::json;
 
 #[test]
 fn a_standby_cluster_begins_with_a_backup_and_survives_raised_settings() {
-    story("standby_cluster_seed", async {
+    cluster_test("standby_cluster_seed", async {
         let single = || {
             let builder = Builder::from_environment()?.quick().etcds(1).members(1);
             anyhow::Ok(builder.configure(|settings| settings.synchronous_mode = json!(false)))

@@ -3,7 +3,7 @@
 use super::{name, refused, two_standbys};
 use anyhow::{Result, ensure};
 use chaos_tests::steps::{self, BOOTSTRAP_LIMIT, SETTLE_LIMIT};
-use chaos_tests::{Builder, Cluster, Fault, Settled, Writer, checker, story};
+use chaos_tests::{Builder, Cluster, Fault, Settled, Writer, checker, cluster_test};
 use serde_json::{Value, json};
 
 const NAMES: &str = "SHOW synchronous_standby_names";
@@ -40,7 +40,7 @@ async fn waits_for(
 
 #[test]
 fn synchronous_mode_follows_tags_counts_and_lag() {
-    story("synchronous_mode_rows", async {
+    cluster_test("synchronous_mode_rows", async {
         let builder = Builder::from_environment()?.quick().etcds(1);
         let cluster = builder.start().await?;
         let settled = cluster.settle(BOOTSTRAP_LIMIT).await?;

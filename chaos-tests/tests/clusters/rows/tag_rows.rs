@@ -4,12 +4,12 @@ use super::{name, refused, text};
 use anyhow::{Result, ensure};
 use chaos_tests::operate::NOTICED;
 use chaos_tests::steps::{BOOTSTRAP_LIMIT, SETTLE_LIMIT};
-use chaos_tests::{Builder, Cluster, story, wait};
+use chaos_tests::{Builder, Cluster, cluster_test, wait};
 use serde_json::{Value, json};
 
 #[test]
 fn tags_choose_sources_cascades_and_leaders() {
-    story("tag_rows", async {
+    cluster_test("tag_rows", async {
         let builder = Builder::from_environment()?.quick().etcds(1).members(4);
         let builder = builder
             .configure(|settings| settings.synchronous_mode = json!(false))

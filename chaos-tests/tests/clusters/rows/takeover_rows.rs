@@ -5,7 +5,7 @@ use anyhow::{Context, Result, ensure};
 use chaos_tests::operate::NOTICED;
 use chaos_tests::steps::BOOTSTRAP_LIMIT;
 use chaos_tests::template::{SUPERUSER, SUPERUSER_PASSWORD};
-use chaos_tests::{Builder, Cluster, Member, story, wait};
+use chaos_tests::{Builder, Cluster, Member, cluster_test, wait};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -16,7 +16,7 @@ use std::os::unix::net::UnixDatagram;
 
 #[test]
 fn servers_and_data_directories_of_before_are_taken_over() {
-    story("takeover_rows", async {
+    cluster_test("takeover_rows", async {
         let builder = Builder::from_environment()?.quick().etcds(1);
         let builder = builder.configure(|settings| settings.synchronous_mode = json!(false));
         let cluster = builder.prepare()?;

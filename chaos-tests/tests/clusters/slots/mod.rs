@@ -5,7 +5,7 @@ mod subscription;
 use anyhow::{Context, Result, ensure};
 use chaos_tests::clients::decoder::Decoder;
 use chaos_tests::steps::{self, BOOTSTRAP_LIMIT, Rejoin, SETTLE_LIMIT};
-use chaos_tests::{Builder, Cluster, Member, Settled, Writer, checker, story, wait};
+use chaos_tests::{Builder, Cluster, Member, Settled, Writer, checker, cluster_test, wait};
 use serde_json::json;
 use std::time::Duration;
 
@@ -100,7 +100,7 @@ async fn consumer_goes_on(decoder: &Decoder, writer: &Writer, event: &str) -> Re
 
 #[test]
 fn a_logical_consumer_goes_on_after_switchover_and_failover() {
-    story("slots", async {
+    cluster_test("slots", async {
         let cluster = Builder::from_environment()?
             .quick()
             .configure(|settings| {
@@ -213,7 +213,7 @@ async fn is_synchronised(cluster: &Cluster, settled: &Settled) -> Result<()> {
 
 #[test]
 fn failover_slots_are_left_to_postgresql() {
-    story("failover_slots", async {
+    cluster_test("failover_slots", async {
         let cluster = Builder::from_environment()?
             .quick()
             .configure(|settings| {

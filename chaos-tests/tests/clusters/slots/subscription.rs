@@ -4,7 +4,7 @@ use super::{COPIED, are_proved, is_everywhere};
 use anyhow::{Context, Result, ensure};
 use chaos_tests::steps::{self, BOOTSTRAP_LIMIT, SETTLE_LIMIT};
 use chaos_tests::template::{SUPERUSER, SUPERUSER_PASSWORD};
-use chaos_tests::{Builder, Cluster, Member, Settled, Writer, ports, story, wait};
+use chaos_tests::{Builder, Cluster, Member, Settled, Writer, cluster_test, ports, wait};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
@@ -153,7 +153,7 @@ impl Sites {
 /// Runs the section of the page for the version of PostgreSQL under test.
 #[test]
 fn a_subscription_loses_no_change_in_a_switchover_and_a_failover() {
-    story("subscription", async {
+    cluster_test("subscription", async {
         let mut sites = Sites::start(3).await?;
         let writer = Writer::through_haproxy(&sites.cluster).await?;
         let version: u32 = sites
@@ -218,7 +218,7 @@ async fn with_a_failover_slot(sites: &mut Sites, writer: &Writer) -> Result<()> 
 /// The slot is neither declared nor ignored, and the slot of the table's first copy is unused while the copy runs.
 #[test]
 fn an_undeclared_subscription_finishes_its_copy_and_survives_a_disconnect() {
-    story("undeclared_subscription", async {
+    cluster_test("undeclared_subscription", async {
         let sites = Sites::start(1).await?;
         let slow = "CREATE FUNCTION slow() RETURNS trigger LANGUAGE plpgsql AS \
             'BEGIN PERFORM pg_catalog.pg_sleep(4); RETURN NEW; END'; \
@@ -250,7 +250,7 @@ fn an_undeclared_subscription_finishes_its_copy_and_survives_a_disconnect() {
 /// After a power cut the worker waits for an answer that never comes. A stopped backend does the same to it.
 #[test]
 fn a_hanging_slot_synchronization_worker_is_ended_when_the_source_changes() {
-    story("slot_sync_worker", async {
+    cluster_test("slot_sync_worker", async {
         let builder = Builder::from_environment()?.quick().etcds(1);
         let builder = builder.configure(|all| all.synchronous_mode = json!(false));
         let logical = settings("wal_level")?;

@@ -3,7 +3,7 @@
 use super::{cluster_with, released};
 use anyhow::Result;
 use chaos_tests::steps::{BOOTSTRAP_LIMIT, REST};
-use chaos_tests::{Cluster, story};
+use chaos_tests::{Cluster, cluster_test};
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ const ALONE: Duration = Duration::from_secs(10);
 #[test]
 fn a_released_standby_that_was_down_for_ttl_replaces_a_lost_leader() {
     let released = released();
-    story("released_standby_returns", async {
+    cluster_test("released_standby_returns", async {
         let builder = cluster_with(&released, &[1])?.members(2).etcds(1);
         let builder = builder.configure(|settings| {
             settings.synchronous_mode = json!(false);

@@ -6,7 +6,7 @@
 use anyhow::{Context, Result, ensure};
 use chaos_tests::process::{self, Launch};
 use chaos_tests::template::SCOPE;
-use chaos_tests::{Binaries, Builder, Cluster, Member, steps, story, wait};
+use chaos_tests::{Binaries, Builder, Cluster, Member, cluster_test, steps, wait};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -35,7 +35,7 @@ const RUNS: [&str; 16] = [
 
 #[test]
 fn nothing_that_a_released_version_offers_has_vanished_or_changed_its_type() {
-    story("interfaces", async {
+    cluster_test("interfaces", async {
         let recorded = std::env::var_os("GARDEN_RECORD").map(PathBuf::from);
         let mut binaries = Binaries::find()?;
         if let Some(dir) = &recorded {

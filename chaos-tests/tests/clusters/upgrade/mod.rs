@@ -13,7 +13,9 @@ use chaos_tests::exclusivity::{Delivery, Probes, overlap, shared_timelines};
 use chaos_tests::mixed::{Lives, end_agent};
 use chaos_tests::steps::{self, BOOTSTRAP_LIMIT, SETTLE_LIMIT};
 use chaos_tests::template::SCOPE;
-use chaos_tests::{Binaries, Builder, Cluster, Settled, Software, Writer, checker, story, wait};
+use chaos_tests::{
+    Binaries, Builder, Cluster, Settled, Software, Writer, checker, cluster_test, wait,
+};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
@@ -47,7 +49,7 @@ fn cluster_with(released: &Path, members: &[u16]) -> Result<Builder> {
 #[test]
 fn each_node_is_upgraded_under_load_and_goes_back() {
     let released = released();
-    story("upgrade", async {
+    cluster_test("upgrade", async {
         let begin = Instant::now();
         let cluster = cluster_with(&released, &[0, 1, 2])?.start().await?;
         let first = cluster.settle(BOOTSTRAP_LIMIT).await?;
@@ -71,7 +73,7 @@ fn each_node_is_upgraded_under_load_and_goes_back() {
 #[test]
 fn both_versions_lead_and_follow_in_one_cluster() {
     let released = released();
-    story("versions_side_by_side", async {
+    cluster_test("versions_side_by_side", async {
         const NEW: usize = 2;
         let cluster = cluster_with(&released, &[0, 1])?.start().await?;
         let mut now = cluster.settle(BOOTSTRAP_LIMIT).await?;

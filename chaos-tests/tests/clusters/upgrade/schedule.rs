@@ -3,13 +3,13 @@
 use super::END_LIMIT;
 use anyhow::{Result, ensure};
 use chaos_tests::steps::{BOOTSTRAP_LIMIT, SETTLE_LIMIT};
-use chaos_tests::{Builder, Cluster, story};
+use chaos_tests::{Builder, Cluster, cluster_test};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
 #[test]
 fn a_new_agent_keeps_a_scheduled_restart_but_not_one_that_was_cancelled() {
-    story("scheduled_restart_is_inherited", async {
+    cluster_test("scheduled_restart_is_inherited", async {
         let builder = Builder::from_environment()?.quick().members(2).etcds(1);
         let cluster = builder.start().await?;
         let index = cluster.settle(BOOTSTRAP_LIMIT).await?.replicas[0];

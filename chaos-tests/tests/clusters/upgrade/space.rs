@@ -6,7 +6,7 @@ use super::released;
 use anyhow::{Result, ensure};
 use chaos_tests::etcd::QUOTA;
 use chaos_tests::steps::{BOOTSTRAP_LIMIT, REST};
-use chaos_tests::{Binaries, Builder, Cluster, Writer, etcd_api, store, story};
+use chaos_tests::{Binaries, Builder, Cluster, Writer, cluster_test, etcd_api, store};
 use serde_json::json;
 use std::time::{Duration, Instant};
 
@@ -20,7 +20,7 @@ const WRITTEN: Duration = Duration::from_millis(150);
 #[test]
 fn an_etcd_that_the_released_version_fills_is_not_filled() {
     let released = released();
-    story("etcd_space", async {
+    cluster_test("etcd_space", async {
         let binaries = Binaries::find()?.with_patroni(released.join("garden-agent"));
         let builder = Builder::new(binaries);
         let old = builder.clone().patroni(&[0, 1, 2]);

@@ -2,8 +2,8 @@
 
 use super::super::mutation::Mutation;
 use super::super::postgres::Run;
-use super::super::story::Tag;
 use super::super::world::{Node, World};
+use crate::trace::Tag;
 use proto::core::seen::ControlState;
 use proto::dcs::txn::{Compare, Op, Txn};
 use proto::dcs::{Entry, Key, LeaseRecord, RecordState};
@@ -96,7 +96,7 @@ impl World {
                         .any(|k| k.starts_with("fence/")));
             if fenced {
                 self.checks.fenced.insert(now.epoch.0);
-                self.story.reach("fenced-claim-won");
+                self.trace.reach("fenced-claim-won");
             }
             let (epoch, owner) = (now.epoch, now.owner.clone());
             self.note(Tag::Etcd, || {

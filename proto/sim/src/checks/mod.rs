@@ -171,15 +171,15 @@ impl World {
         if self.excused(n) {
             return;
         }
-        self.story.reach("writable");
+        self.trace.reach("writable");
         if self.is_stranger(n) {
-            self.story.reach("stranger-starts");
+            self.trace.reach("stranger-starts");
             return;
         }
         if self.is_cut_off(n) {
             // PostgreSQL comes up again within the lease of a primary that its standbys have cut off: it
             // may serve stale reads until its deadline, and acknowledges nothing.
-            self.story.reach("old-primary-restarts");
+            self.trace.reach("old-primary-restarts");
             return;
         }
         let others: Vec<usize> = (0..self.nodes.len())
@@ -189,7 +189,7 @@ impl World {
         let same_system = |m: &usize| self.nodes[*m].disk.system == self.nodes[n].disk.system;
         if let Some(other) = others.iter().find(|m| same_system(m)).copied() {
             if self.is_cut_off(other) {
-                self.story.reach("old-primary-cut-off");
+                self.trace.reach("old-primary-cut-off");
             } else if !self.is_paused_by_patronis_rules(other) && !self.checks.lease_broken {
                 let names = (&self.names[n], &self.names[other]);
                 self.fail(format!(
@@ -389,14 +389,14 @@ impl World {
             self.commits[i].strict = true;
         }
         self.nodes[n].pg.recovered = None;
-        self.story.reach("read-after-crash");
+        self.trace.reach("read-after-crash");
     }
 
     // --- data -------------------------------------------------------------------------------------
 
     /// S7: never the last good copy.
     pub fn about_to_wipe(&mut self, n: usize, source: usize) {
-        self.story.reach("wipe");
+        self.trace.reach("wipe");
         let lost = self.commits.iter().position(|c| {
             let place = (c.branch, c.lsn);
             c.strict

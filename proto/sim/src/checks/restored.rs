@@ -23,7 +23,7 @@ impl World {
         if !informed || !native(snapshot) || !native(&self.store) {
             self.past_is_forgotten();
         } else {
-            self.story.reach("restore-noticed");
+            self.trace.reach("restore-noticed");
         }
         self.checks.restored = true;
         self.checks.restored_after = self.checks.highest_epoch;

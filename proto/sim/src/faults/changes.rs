@@ -56,7 +56,7 @@ impl World {
     fn rename(&mut self, n: usize) {
         let node = &self.nodes[n];
         if node.agent.is_none() && !node.pg.lives() {
-            self.story.reach("member-renamed");
+            self.trace.reach("member-renamed");
             let was_renamed = self.names[n].as_str().starts_with('r');
             let letter = if was_renamed { 's' } else { 'r' };
             self.names[n] = MemberName::new(format!("{letter}{n}"));
@@ -73,7 +73,7 @@ impl World {
         {
             return;
         }
-        self.story.reach("patroni-joins-or-leaves");
+        self.trace.reach("patroni-joins-or-leaves");
         let powered = node.powered;
         self.power(n, true);
         self.nodes[n].patroni = begins && !first_version;

@@ -275,7 +275,7 @@ impl World {
     pub fn has_written(&mut self, n: usize) {
         if self.nodes[n].cut_after_write > 0 {
             self.nodes[n].cut_after_write -= 1;
-            self.story.reach("response-to-a-write-lost");
+            self.trace.reach("response-to-a-write-lost");
             self.checks.writes_due_from = self.now;
             self.isolate(n, 1, true);
             self.relink();

@@ -5,8 +5,8 @@ mod effects;
 mod gray;
 
 use super::clock::{MS, SEC, T};
-use super::story::Tag;
 use super::world::{Ev, World};
+use crate::trace::Tag;
 use serde_json::json;
 
 macro_rules! kinds {
@@ -216,7 +216,7 @@ impl World {
                 _ => fault.node,
             };
             self.hits.insert(index, node);
-            self.story.reach(fault.kind.text());
+            self.trace.reach(fault.kind.text());
             node
         } else {
             match self.hits.remove(&index) {

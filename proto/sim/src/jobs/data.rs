@@ -87,7 +87,7 @@ impl World {
     ) {
         match stage {
             Stage::Begin => {
-                self.story.reach("bootstrap-set-aside");
+                self.trace.reach("bootstrap-set-aside");
                 let disk = &self.nodes[n].disk;
                 let known = system.map_or(disk.dir.never_presented(), |id| id == disk.system);
                 if !known {

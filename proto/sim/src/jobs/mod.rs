@@ -6,8 +6,8 @@ mod data;
 use super::clock::{MS, SEC, T, nanos};
 use super::mutation::Mutation;
 use super::postgres::Run;
-use super::story::Tag;
 use super::world::{ToAgent, World};
+use crate::trace::Tag;
 use proto::core::seen::{
     ControlState, DataDir, Failure, Finished, Job, JobEnd, RunningJob, STOPPING, StopMode, Upstream,
 };
@@ -224,7 +224,7 @@ impl World {
         let job = self.agent(n).o.job.as_mut();
         if let Some(job) = job.filter(|job| job.ended.is_none()) {
             job.ended = Some(end);
-            self.story.reach("wal-ended");
+            self.trace.reach("wal-ended");
             self.decide(n);
         }
     }

@@ -30,7 +30,7 @@ pub fn long() -> bool {
     std::env::var_os("GARDEN_LONG").is_some()
 }
 
-fn story<S, A: Debug>(path: Path<S, A>) -> String {
+fn trace<S, A: Debug>(path: Path<S, A>) -> String {
     path.into_actions()
         .iter()
         .map(|action| format!("  {action:?}\n"))
@@ -83,7 +83,7 @@ where
     for property in checker.model().properties() {
         let found = checker.discovery(property.name);
         match (property.expectation.discovery_is_failure(), found) {
-            (true, Some(path)) => panic!("{name}: not {}\n{}", property.name, story(path)),
+            (true, Some(path)) => panic!("{name}: not {}\n{}", property.name, trace(path)),
             (false, None) => panic!("{name}: {} was never seen", property.name),
             (true, None) => println!("  always {}", property.name),
             (false, Some(path)) => {
@@ -109,7 +109,7 @@ pub struct Row {
     states: usize,
     /// The property, and the length of the trace that breaks it.
     broken: Option<(&'static str, usize)>,
-    story: String,
+    trace: String,
 }
 
 /// Searches for the shortest trace that breaks a property.
@@ -142,7 +142,7 @@ where
         .filter_map(|property| Some((property.name, checker.discovery(property.name)?)))
         .map(|(name, path)| (name, path.into_actions()))
         .min_by_key(|(_, actions)| actions.len());
-    let story = shortest
+    let trace = shortest
         .iter()
         .flat_map(|(_, actions)| actions.iter().map(|action| format!(" {action:?}")))
         .collect();
@@ -150,7 +150,7 @@ where
         mutation,
         states: checker.unique_state_count(),
         broken: shortest.map(|(name, actions)| (name, actions.len())),
-        story,
+        trace,
     }
 }
 
@@ -175,7 +175,7 @@ pub fn table(title: &str, rows: impl Iterator<Item = Row>) {
             row.mutation, row.states
         ));
         if std::env::var_os("MODEL_TRACES").is_some() {
-            lines.push(format!("  {}", row.story));
+            lines.push(format!("  {}", row.trace));
         }
     }
     println!("{}", lines.join("\n"));

@@ -1,15 +1,15 @@
 //! PostgreSQL: WAL as a tree of branches, processes, promotion, crashes, orphans.
 
 mod archive;
-mod look;
 mod recovery;
 mod reload;
+mod sample;
 mod streaming;
 mod wal;
 
 use super::clock::{MS, SEC, T};
-use super::story::Tag;
 use super::world::{Ev, World};
+use crate::trace::Tag;
 use proto::core::judge::standby_names::{ParsedNames, parse_names};
 use proto::core::seen::{ControlState, DataDir, Led, TimePromised, Upstream};
 use proto::ids::Epoch;

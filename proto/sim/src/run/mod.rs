@@ -8,15 +8,15 @@ pub use plan::{Plan, Shape};
 use super::clock::{SEC, T, nanos};
 use super::faults::{Fault, Kind};
 use super::poolers::Bouncer;
-use super::story::Story;
 use super::world::World;
+use crate::trace::Trace;
 use std::collections::BTreeMap;
 
 /// A run as it ended.
 #[derive(Clone, Debug, Default)]
 pub struct Outcome {
     pub failed: Option<String>,
-    pub story: Story,
+    pub trace: Trace,
     pub promotions: u32,
     pub events: u64,
     pub acks: u64,
@@ -31,7 +31,7 @@ pub struct Outcome {
 impl Outcome {
     /// How often a rule decided, or a marked moment occurred.
     pub fn count(&self, what: &str) -> u64 {
-        let same = self.story.reached.iter().filter(|(id, _)| *id == what);
+        let same = self.trace.reached.iter().filter(|(id, _)| *id == what);
         same.map(|(_, count)| count).sum()
     }
 
@@ -88,7 +88,7 @@ impl Nursery {
 /// A cluster from nothing to health.
 pub fn grow(shape: &Shape, seed: u64, told: bool) -> Result<World, Box<World>> {
     let mut world = World::new(seed, shape.nodes, shape.document());
-    world.story.told = told;
+    world.trace.told = told;
     world.may_repair(shape.rewind, shape.wipe);
     let end = 90 * SEC;
     while world.failed.is_none() {
@@ -130,9 +130,9 @@ fn run_plan(plan: &Plan, nursery: &mut Nursery, told: bool) -> Outcome {
     world.rng = fastrand::Rng::with_seed(plan.seed);
     world.mutation = plan.mutation;
     world.archives = plan.archive;
-    world.story = Story {
+    world.trace = Trace {
         told,
-        ..Story::default()
+        ..Trace::default()
     };
     world.promotions = 0;
     world.plan_faults(&plan.faults);
@@ -184,7 +184,7 @@ fn outcome(world: World, failed: Option<String>) -> Outcome {
         acks: world.checks.acks,
         strict_acks: world.checks.strict_acks,
         time: world.now,
-        story: world.story,
+        trace: world.trace,
     }
 }
 

@@ -1,9 +1,9 @@
 //! The agent around the real `decide`: what `agent/src/member/` does with events, orders and answers.
 
+mod cut_offs;
 mod heartbeats;
 mod orders;
 mod peers;
-mod promises;
 mod view;
 
 pub use heartbeats::Question;
@@ -13,9 +13,9 @@ use super::jobs::JobRun;
 use super::keeper::Keeper;
 use super::mistakes::pretend_as_much;
 use super::mutation::Mutation;
-use super::story::Tag;
 use super::wire::Sent;
 use super::world::{Ev, ToAgent, World};
+use crate::trace::Tag;
 use proto::config::{ClusterConfig, Settings, Tags};
 use proto::core::decision::{Standing, WantedConf};
 use proto::core::seen::{AppliedConf, Led, PeerAnswer, Sql, Task, TaskResult, Upstream};
@@ -25,8 +25,8 @@ use proto::fence::Moment;
 use proto::ids::{Epoch, MemberName, Revision};
 use proto::lease::heartbeat::Listener;
 use proto::lease::holder::Holder;
-use proto::lease::patience::Patience;
 use proto::lease::peer::Grant;
+use proto::lease::timeouts::Patience;
 use proto::lease::trust::Trust;
 use proto::lease::watch::Watch;
 use proto::time::MonoTime;
@@ -268,10 +268,10 @@ impl World {
         agent.wake_tok += 1;
         let tok = agent.wake_tok;
         let rule = decision.reason.rule();
-        self.story.reach(rule);
-        self.story
+        self.trace.reach(rule);
+        self.trace
             .mix(rule.len() as u64 ^ u64::from(rule.as_bytes()[0]) << 8 ^ self.now);
-        if self.story.told {
+        if self.trace.told {
             let sentence = decision.reason.to_string();
             if self.agent(n).rule != sentence {
                 self.tell(n, Tag::Rule, || format!("[{rule}] {sentence}"));

@@ -3,11 +3,11 @@
 use super::super::clock::{MS, T, nanos};
 use super::super::mutation::Mutation;
 use super::super::postgres::{Disk, Step};
-use super::super::story::Tag;
 use super::super::wire::{For, Req};
 use super::super::world::{Ev, ToAgent, World};
 use super::COMMIT_LIMIT;
-use proto::core::decision::{Action, Wish};
+use crate::trace::Tag;
+use proto::core::decision::{Action, OperatorRequest};
 use proto::core::judge::transactions;
 use proto::core::seen::{DataDir, Outcome, Task, TaskResult, TimePromised};
 use proto::dcs::txn::{Txn, TxnOutcome};
@@ -26,7 +26,7 @@ impl World {
     }
 
     fn tell_order(&mut self, n: usize, action: &Action) {
-        if self.story.told
+        if self.trace.told
             && !matches!(
                 action,
                 Action::Hold(_)
@@ -128,12 +128,12 @@ impl World {
         self.probe_now(n);
     }
 
-    fn wish_answered(&mut self, n: usize, wish: &Wish) {
+    fn wish_answered(&mut self, n: usize, wish: &OperatorRequest) {
         let wishes = &mut self.agent(n).o.wishes;
         match wish {
-            Wish::Restart(_) => wishes.restart = None,
-            Wish::ScheduledRestart => wishes.scheduled_restart = None,
-            Wish::Reinitialize(_) => wishes.reinitialize = None,
+            OperatorRequest::Restart(_) => wishes.restart = None,
+            OperatorRequest::ScheduledRestart => wishes.scheduled_restart = None,
+            OperatorRequest::Reinitialize(_) => wishes.reinitialize = None,
         }
     }
 

@@ -4,10 +4,10 @@
 use super::super::clock::{MS, T, nanos};
 use super::super::mutation::Mutation;
 use super::super::reader::Reader;
-use super::super::story::Tag;
 use super::super::wire::{For, Req};
 use super::super::world::{ToAgent, World};
 use super::Agent;
+use crate::trace::Tag;
 use proto::config::ClusterConfig;
 use proto::dcs::txn::Txn;
 use proto::dcs::{ClusterView, Key, Snapshot};

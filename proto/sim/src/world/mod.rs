@@ -12,7 +12,7 @@ use super::mutation::Mutation;
 use super::network::{MAX, Net, Responder};
 use super::postgres::{Branch, Commit, Conn, Disk, Pg};
 use super::shell::Agent;
-use super::story::{Story, Tag};
+use crate::trace::{Tag, Trace};
 pub use event::{Ev, ToAgent};
 use proto::config::{ClusterConfig, Tags};
 use proto::dcs::Snapshot;
@@ -158,7 +158,7 @@ pub struct World {
     pub doc: Map<String, Value>,
     pub config: ClusterConfig,
     pub mutation: Option<Mutation>,
-    pub story: Story,
+    pub trace: Trace,
     pub checks: Checks,
     /// What went wrong first.
     pub failed: Option<String>,
@@ -168,7 +168,7 @@ pub struct World {
     /// Whom a fault that has begun has hit, so that its end undoes just that.
     pub hits: BTreeMap<usize, usize>,
     /// What operators asked for, and when.
-    pub people: super::people::Requests,
+    pub people: crate::operators::Requests,
     pub poolers: Vec<super::poolers::Bouncer>,
     /// Clients leave off.
     pub quiet: bool,
@@ -207,14 +207,14 @@ impl World {
             doc,
             config,
             mutation: None,
-            story: Story::default(),
+            trace: Trace::default(),
             checks: Checks::default(),
             failed: None,
             promotions: 0,
             events: 0,
             faults: Rc::default(),
             hits: BTreeMap::new(),
-            people: super::people::Requests::default(),
+            people: crate::operators::Requests::default(),
             poolers: Vec::new(),
             quiet: false,
             bare: false,
@@ -269,17 +269,17 @@ impl World {
 
     pub fn tell(&mut self, n: usize, tag: Tag, what: impl FnOnce() -> String) {
         let Self {
-            story, now, names, ..
+            trace, now, names, ..
         } = self;
-        story.tell(*now, names[n].as_str(), tag, what);
+        trace.tell(*now, names[n].as_str(), tag, what);
     }
 
     pub fn note(&mut self, tag: Tag, what: impl FnOnce() -> String) {
-        self.story.tell(self.now, "-", tag, what);
+        self.trace.tell(self.now, "-", tag, what);
     }
 
     pub fn cover(&mut self, what: &'static str) {
-        self.story.reach(what);
+        self.trace.reach(what);
     }
 
     pub fn fail(&mut self, what: impl Into<String>) {

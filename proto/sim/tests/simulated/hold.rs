@@ -27,8 +27,8 @@ fn quorum() -> Shape {
 fn passes(plan: &Plan, nursery: &mut Nursery) -> Outcome {
     let outcome = run(plan, nursery, false);
     if let Some(why) = &outcome.failed {
-        let story = run(plan, nursery, true).story.lines.join("\n");
-        panic!("{story}\n{why}\nseed {}: {:?}", plan.seed, plan.faults);
+        let trace = run(plan, nursery, true).trace.lines.join("\n");
+        panic!("{trace}\n{why}\nseed {}: {:?}", plan.seed, plan.faults);
     }
     outcome
 }
@@ -56,7 +56,7 @@ fn clients_wait_from_before_the_stop_until_there_is_a_primary() {
     for kind in [PLANNED.as_slice(), &[Kind::Scheduled]].concat() {
         for seed in 0..8 {
             let outcome = after(&[request(kind)], seed, &mut nursery);
-            let reached = &outcome.story.reached;
+            let reached = &outcome.trace.reached;
             assert!(
                 outcome.reached("stopped-with-clients-held")
                     && !outcome.reached("stopped-with-clients-working")

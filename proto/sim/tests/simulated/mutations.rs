@@ -4,7 +4,7 @@
 //!
 //! Most need a rare meeting of faults, so they have schedules that are aimed at them ([`sim::aimed`]); the
 //! others are found by chance, among faults that concern them. `MUTATION=Name` hunts one alone,
-//! `MUTATION_RUNS=k` sets how long; with `MUTATION_SEED=n` it tells the story of one schedule, and with
+//! `MUTATION_RUNS=k` sets how long; with `MUTATION_SEED=n` it tells the trace of one schedule, and with
 //! `MUTATION_WITHOUT=1` that of the same one without the mistake.
 
 use sim::aimed;
@@ -33,7 +33,7 @@ fn hunt(mutation: Mutation, most: u64, nursery: &mut Nursery) -> Option<(u64, St
     })
 }
 
-/// The story of one schedule, with the mistake in it or without.
+/// The trace of one schedule, with the mistake in it or without.
 fn tell(mutation: Mutation, seed: u64) {
     let mut nursery = Nursery::default();
     let mut plan = mutation.plan(seed, &mut nursery);
@@ -42,7 +42,7 @@ fn tell(mutation: Mutation, seed: u64) {
     }
     println!("{plan:#?}");
     let outcome = run(&plan, &mut nursery, true);
-    let lines = outcome.story.lines.join("\n");
+    let lines = outcome.trace.lines.join("\n");
     println!("{lines}\n{:?}", outcome.failed);
 }
 

@@ -57,7 +57,7 @@ impl Total {
         let outcome = run(&plan, nursery, false);
         if seed.is_multiple_of(100) {
             let again = run(&plan, nursery, false);
-            let (first, second) = (outcome.story.trace, again.story.trace);
+            let (first, second) = (outcome.trace.trace, again.trace.trace);
             assert_eq!(first, second, "seed {seed} is not repeatable");
             self.repeated += 1;
         }
@@ -68,7 +68,7 @@ impl Total {
         self.acks += outcome.acks;
         self.strict += outcome.strict_acks;
         self.time += outcome.time;
-        outcome.story.add_to(&mut self.reached);
+        outcome.trace.add_to(&mut self.reached);
         if let Some(why) = outcome.failed {
             self.failures.insert(seed, why);
         }
@@ -95,7 +95,7 @@ fn tell(seed: u64) {
     }
     println!("{plan:#?}");
     let outcome = run(&plan, &mut nursery, true);
-    for line in &outcome.story.lines {
+    for line in &outcome.trace.lines {
         println!("{line}");
     }
     println!("{:?}", outcome.failed);
@@ -142,7 +142,7 @@ fn report(total: &Total, took: Duration) {
 #[test]
 fn plans_that_failed_once_pass() {
     let mut nursery = Nursery::default();
-    for (what, plan) in sim::kept::plans() {
+    for (what, plan) in sim::regressions::plans() {
         let outcome = run(&plan, &mut nursery, false);
         assert_eq!(outcome.failed, None, "{what}");
     }

@@ -77,7 +77,7 @@ fn with_every_seed(mut plan: Plan, expected: impl Fn(&Outcome) -> bool) {
         plan.seed = seed;
         let outcome = run(&plan, &mut nursery, told);
         if told {
-            println!("{}", outcome.story.lines.join("\n"));
+            println!("{}", outcome.trace.lines.join("\n"));
         }
         let Outcome {
             promotions, leader, ..
@@ -87,7 +87,7 @@ fn with_every_seed(mut plan: Plan, expected: impl Fn(&Outcome) -> bool) {
         assert!(
             expected(&outcome),
             "seed {seed}, {shape:?}: {promotions} promotions, leader {leader:?}, reached {:?}",
-            outcome.story.reached
+            outcome.trace.reached
         );
     }
 }

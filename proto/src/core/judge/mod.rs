@@ -1,16 +1,16 @@
 //! What follows from it: pure functions over plain values, which order nothing.
 
 pub mod cascade;
+pub mod cut_offs;
 pub mod election;
 pub mod failsafe;
+pub mod forecast;
 pub mod grant;
 pub mod health;
 pub mod history;
 pub mod lag;
 pub mod names;
 pub mod old_store;
-pub mod outlook;
-pub mod promises;
 pub mod protocol;
 pub mod quorum;
 pub mod remedy;

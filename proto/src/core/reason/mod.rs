@@ -238,7 +238,7 @@ reasons! {
     /// etcd is away, and the leader may go on until its lease ends.
     LeadingBlind { left: Duration } = "leading-blind", "DCS is not accessible: the lease holds for another {left}";
     /// Somebody asked for a restart of PostgreSQL, or one was scheduled.
-    RestartWish = "restart", "restart requested";
+    RequestedRestart = "restart", "restart requested";
 
     // Nobody leads.
     /// Nobody leads. The members ask each other how much WAL they have.

@@ -3,7 +3,7 @@
 use super::context::Context;
 use super::follow::logical_slots;
 use super::requests;
-use crate::core::decision::{Action, LogLevel, Wish, WishOutcome};
+use crate::core::decision::{Action, LogLevel, OperatorRequest, RequestOutcome};
 use crate::core::judge::remedy;
 use crate::core::judge::tenure::Lock;
 use crate::core::seen::{
@@ -220,24 +220,24 @@ fn restarted(cx: &mut Context, finished: &Finished, wish: Option<u64>) {
             let role = cx.memory.role.unwrap_or(PgRole::Replica);
             cx.memory.is_up(role);
             cx.callback("on_restart", role);
-            WishOutcome::Done
+            RequestOutcome::Done
         }
-        JobEnd::Cancelled => WishOutcome::Failed(String::from("postgres is still starting")),
+        JobEnd::Cancelled => RequestOutcome::Failed(String::from("postgres is still starting")),
         // It may come up yet, but not within the time that was asked for.
-        JobEnd::StillStarting => WishOutcome::Failed(String::from("restart failed")),
+        JobEnd::StillStarting => RequestOutcome::Failed(String::from("restart failed")),
         // It would not have come back, and was not stopped for that.
-        JobEnd::Failed(failure) if !stopped => WishOutcome::Refused(failure.to_string()),
+        JobEnd::Failed(failure) if !stopped => RequestOutcome::Refused(failure.to_string()),
         JobEnd::Failed(_) | JobEnd::Stopped { .. } => {
             cx.memory.starts.last_failed = true;
             cx.memory.server.was_running = false;
             back_off(cx);
-            WishOutcome::Failed(String::from("restart failed"))
+            RequestOutcome::Failed(String::from("restart failed"))
         }
     };
     if let Some(id) = wish {
         cx.memory.requests.restart_done = Some(id);
         cx.push(Action::Answer {
-            wish: Wish::Restart(id),
+            wish: OperatorRequest::Restart(id),
             outcome,
         });
     }

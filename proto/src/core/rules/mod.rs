@@ -34,4 +34,4 @@ mod housekeeping;
 pub(super) mod decide;
 
 #[cfg(test)]
-mod scene;
+mod fixture;

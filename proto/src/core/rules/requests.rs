@@ -5,7 +5,7 @@
 use super::context::Context;
 use super::hold::{self, Gate};
 use super::steps::{standing, upstream};
-use crate::core::decision::{Action, LogLevel, Wish, WishOutcome};
+use crate::core::decision::{Action, LogLevel, OperatorRequest, RequestOutcome};
 use crate::core::judge::tenure::Lock;
 use crate::core::reason::Reason;
 use crate::core::seen::{Asked, Job, RunningJob, Upstream};
@@ -79,11 +79,11 @@ pub fn answer_start(cx: &mut Context, id: JobId, up: bool) {
         .restart
         .filter(|asked| asked.start == Some(id));
     let outcome = match up {
-        true => WishOutcome::Done,
-        false => WishOutcome::Failed("restart failed".into()),
+        true => RequestOutcome::Done,
+        false => RequestOutcome::Failed("restart failed".into()),
     };
     if let Some(asked) = asked {
-        done(cx, Wish::Restart(asked.id), outcome);
+        done(cx, OperatorRequest::Restart(asked.id), outcome);
     }
 }
 
@@ -108,8 +108,8 @@ pub fn refuse_what_waits(cx: &mut Context, reason: &Reason) {
         .filter(|a| a.start.is_none() && !restarts);
     let copy = cx.memory.requests.copy.filter(|_| !copies);
     let waiting = [
-        restart.map(|asked| (Wish::Restart(asked.id), asked)),
-        copy.map(|asked| (Wish::Reinitialize(asked.id), asked)),
+        restart.map(|asked| (OperatorRequest::Restart(asked.id), asked)),
+        copy.map(|asked| (OperatorRequest::Reinitialize(asked.id), asked)),
     ];
     for (wish, asked) in waiting.into_iter().flatten().filter(|_| !begun) {
         if cx.seen.now.since(asked.since) < PATIENCE {
@@ -117,26 +117,26 @@ pub fn refuse_what_waits(cx: &mut Context, reason: &Reason) {
             continue;
         }
         let what = match wish {
-            Wish::Reinitialize(_) => "reinitialize",
-            Wish::Restart(_) | Wish::ScheduledRestart => "restart",
+            OperatorRequest::Reinitialize(_) => "reinitialize",
+            OperatorRequest::Restart(_) | OperatorRequest::ScheduledRestart => "restart",
         };
         let why = format!("{what} is not possible now: {reason}");
         cx.log(LogLevel::Warning, why.clone());
-        done(cx, wish, WishOutcome::Refused(why));
+        done(cx, wish, RequestOutcome::Refused(why));
     }
 }
 
-fn done(cx: &mut Context, wish: Wish, outcome: WishOutcome) {
+fn done(cx: &mut Context, wish: OperatorRequest, outcome: RequestOutcome) {
     match wish {
-        Wish::Restart(id) => {
+        OperatorRequest::Restart(id) => {
             cx.memory.requests.restart_done = Some(id);
             cx.memory.requests.restart = None;
         }
-        Wish::Reinitialize(id) => {
+        OperatorRequest::Reinitialize(id) => {
             cx.memory.requests.copy_done = Some(id);
             cx.memory.requests.copy = None;
         }
-        Wish::ScheduledRestart => {}
+        OperatorRequest::ScheduledRestart => {}
     }
     cx.push(Action::Answer { wish, outcome });
 }
@@ -170,7 +170,11 @@ pub fn restart_now(cx: &mut Context, follow: Upstream) -> Option<Reason> {
         Some(_) if is_late(cx, cx.memory.requests.restart) && !is_holding(cx) => return None,
         Some(wish) => {
             if let Err(why) = clients_held(cx, wish.now)? {
-                done(cx, Wish::Restart(wish.id), WishOutcome::Refused(why));
+                done(
+                    cx,
+                    OperatorRequest::Restart(wish.id),
+                    RequestOutcome::Refused(why),
+                );
                 return None;
             }
             (wish.timeout, Some(wish.id))
@@ -187,7 +191,7 @@ pub fn restart_now(cx: &mut Context, follow: Upstream) -> Option<Reason> {
         wish: id,
         follow,
     });
-    Some(Reason::RestartWish)
+    Some(Reason::RequestedRestart)
 }
 
 /// Carried out at its time if its conditions hold then, dropped when it is too
@@ -223,14 +227,14 @@ fn scheduled_restart(cx: &mut Context) -> Option<Option<u64>> {
             .is_none_or(|version| sample.server_version < version)
         && (!restart.restart_pending || !sample.pending_restart.is_empty());
     let outcome = match (late || restarted, meets) {
-        (true, _) => WishOutcome::Refused("its time has passed".into()),
-        (false, false) => WishOutcome::Refused("restart conditions are not satisfied".into()),
+        (true, _) => RequestOutcome::Refused("its time has passed".into()),
+        (false, false) => RequestOutcome::Refused("restart conditions are not satisfied".into()),
         (false, true) => clients_held(cx, restart.raw.get("now") == Some(&true.into()))?
-            .map_or_else(WishOutcome::Refused, |()| WishOutcome::Started),
+            .map_or_else(RequestOutcome::Refused, |()| RequestOutcome::Started),
     };
-    let now = outcome == WishOutcome::Started;
+    let now = outcome == RequestOutcome::Started;
     cx.push(Action::Answer {
-        wish: Wish::ScheduledRestart,
+        wish: OperatorRequest::ScheduledRestart,
         outcome,
     });
     now.then_some(restart.timeout)

@@ -5,11 +5,11 @@ mod memory;
 mod observation;
 mod poolers;
 mod postgres;
-mod wishes;
+mod requests;
 
 pub use jobs::*;
 pub use memory::*;
 pub use observation::*;
 pub use poolers::*;
 pub use postgres::*;
-pub use wishes::*;
+pub use requests::*;

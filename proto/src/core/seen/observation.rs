@@ -3,7 +3,7 @@
 //! Every fact says how old it is where that matters, and "unknown" is a value of its own, never the
 //! same as "none" (S11).
 
-use super::{Finished, Health, Job, LocalPostgres, Wishes};
+use super::{Finished, Health, Job, LocalPostgres, OperatorRequests};
 use crate::dcs::txn::TxnOutcome;
 use crate::dcs::{ClusterView, FencePromise};
 use crate::ids::{Epoch, JobId, LeaseId, MemberName, Revision, SystemId};
@@ -48,7 +48,7 @@ pub struct Observation {
     /// The leader's lineage as it was last read from the leader itself.
     pub lineage: Option<Lineage>,
     /// What operators asked this member for.
-    pub wishes: Wishes,
+    pub wishes: OperatorRequests,
     /// Who called `POST /failsafe` here.
     pub failsafe_caller: Option<FailsafeCaller>,
     /// A watchdog is required and cannot be used.

@@ -61,7 +61,7 @@ pub enum Limit {
     Lenient(Duration),
     /// For this long.
     Fixed(Duration),
-    /// For this long, or [longer](super::patience::Patience::stretch) while all servers are slow.
+    /// For this long, or [longer](super::timeouts::Patience::stretch) while all servers are slow.
     Patient(Duration),
 }
 

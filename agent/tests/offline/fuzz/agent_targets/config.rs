@@ -2,7 +2,7 @@
 
 use super::text;
 use crate::fuzz::engine::Seen;
-use garden_agent::foreign;
+use garden_agent::fuzz_entry;
 use garden_config::env::Captured;
 use garden_config::value::{self, HostPort};
 use garden_config::{
@@ -210,8 +210,8 @@ fn assert_usable(config: &AgentConfig) {
         pg.pg_ctl_timeout
     );
     // libpq must read what we write for it.
-    if let Some(conninfo) = foreign::conninfo(config, "postgres://10.0.0.2:5433/postgres") {
-        let words = foreign::keywords(&conninfo).unwrap_or_else(|| panic!("{conninfo}"));
+    if let Some(conninfo) = fuzz_entry::conninfo(config, "postgres://10.0.0.2:5433/postgres") {
+        let words = fuzz_entry::keywords(&conninfo).unwrap_or_else(|| panic!("{conninfo}"));
         assert_eq!(
             words.get("application_name"),
             Some(&config.name),
@@ -337,7 +337,7 @@ fn assert_address(address: &HostPort) {
 
 /// `%` and two hexadecimal digits become one byte, and nothing else changes.
 fn assert_decoded(text: &str) {
-    let decoded = foreign::percent_decode(text);
+    let decoded = fuzz_entry::percent_decode(text);
     let escape = |piece: &str| {
         piece.len() >= 2 && piece.bytes().take(2).all(|byte| byte.is_ascii_hexdigit())
     };
@@ -374,7 +374,7 @@ pub fn patch(input: &[u8]) -> Seen {
 
 pub fn dsn(input: &[u8]) -> Seen {
     let text = text(input);
-    match foreign::dsn(&text) {
+    match fuzz_entry::dsn(&text) {
         Ok(_) => Seen::Accepted,
         Err(told) => {
             assert!(!told.contains(SECRET) && told.len() < 200, "{told}");
@@ -393,14 +393,14 @@ pub fn log_format(input: &[u8]) -> Seen {
         ..LogConfig::default()
     };
     config.dateformat = Some(dateformat.to_owned()).filter(|text| !text.is_empty());
-    let (line, notes) = foreign::log_line(&config, "the message");
+    let (line, notes) = fuzz_entry::log_line(&config, "the message");
     assert!(notes.iter().all(|note| note.len() < 600), "{notes:?}");
     let fields = 1 + format.matches('%').count() + dateformat.matches('%').count();
     assert!(
         line.len() <= format.len() + fields * (2000 + dateformat.len()),
         "{line}"
     );
-    let (line, _) = foreign::log_line(
+    let (line, _) = fuzz_entry::log_line(
         &LogConfig {
             json: true,
             ..config

@@ -2,7 +2,7 @@
 
 use super::text;
 use crate::fuzz::engine::Seen;
-use garden_agent::foreign;
+use garden_agent::fuzz_entry;
 use garden_agent::http::{HttpResponse, sibling_url};
 use proto::core::seen::PeerStatus;
 use proto::wal::Lsn;
@@ -53,7 +53,7 @@ pub fn status(input: &[u8]) -> Seen {
             response.headers.insert(name, value);
         }
     }
-    let status = foreign::peer_status(&response);
+    let status = fuzz_entry::peer_status(&response);
     assert!(status.timeline.is_none_or(|timeline| timeline.0 > 0));
     if status.agent_only {
         let nothing = PeerStatus {
@@ -77,7 +77,7 @@ pub fn status(input: &[u8]) -> Seen {
 
 /// JSON lines of several members.
 pub fn journal(input: &[u8]) -> Seen {
-    let Some((steps, told)) = foreign::last_change(&text(input)) else {
+    let Some((steps, told)) = fuzz_entry::last_change(&text(input)) else {
         return Seen::Refused;
     };
     assert!((1..=5).contains(&steps));
@@ -86,7 +86,7 @@ pub fn journal(input: &[u8]) -> Seen {
 }
 
 pub fn certificate(input: &[u8]) -> Seen {
-    let Some((begin, end)) = foreign::validity(input) else {
+    let Some((begin, end)) = fuzz_entry::validity(input) else {
         return Seen::Refused;
     };
     // RFC 5280 allows years of four digits; the time zone may move the date by a day.
@@ -104,10 +104,10 @@ pub fn allowlist(input: &[u8]) -> Seen {
     let text = text(input);
     let (address, mask) = text.split_once('/').unwrap_or((&text, ""));
     let Ok(own) = address.trim().parse::<IpAddr>() else {
-        assert_eq!(foreign::admits(&text, [127, 0, 0, 1].into()), None);
+        assert_eq!(fuzz_entry::admits(&text, [127, 0, 0, 1].into()), None);
         return Seen::Refused;
     };
-    let Some(admitted) = foreign::admits(&text, own) else {
+    let Some(admitted) = fuzz_entry::admits(&text, own) else {
         return Seen::Refused;
     };
     assert!(admitted, "{text} without itself");
@@ -118,7 +118,7 @@ pub fn allowlist(input: &[u8]) -> Seen {
     let mask = mask.trim();
     let wide = mask.parse() == Ok(0u32) || mask.parse() == Ok(Ipv4Addr::UNSPECIFIED);
     assert!(
-        wide || foreign::admits(&text, stranger) == Some(false),
+        wide || fuzz_entry::admits(&text, stranger) == Some(false),
         "{text} has {stranger}"
     );
     Seen::Accepted

@@ -2,7 +2,7 @@
 
 use super::text;
 use crate::fuzz::engine::Seen;
-use garden_agent::foreign;
+use garden_agent::fuzz_entry;
 use garden_agent::postgres::guc::{self, Setting};
 use garden_agent::postgres::{controldata as control, pgdata};
 use garden_config::RECOVERY;
@@ -17,7 +17,7 @@ pub fn controldata(input: &[u8]) -> Seen {
             let id = read.data.system_id.to_string();
             assert!(text.contains(&id), "{id}");
             for length in [0, 114, 1 << 20, u64::MAX] {
-                let end = foreign::end_of_record(
+                let end = fuzz_entry::end_of_record(
                     read.data.checkpoint,
                     length,
                     read.wal_page,
@@ -36,13 +36,13 @@ pub fn controldata(input: &[u8]) -> Seen {
 
 pub fn waldump(input: &[u8]) -> Seen {
     let text = text(input);
-    let Some(length) = foreign::record_length(&text) else {
+    let Some(length) = fuzz_entry::record_length(&text) else {
         return Seen::Refused;
     };
     assert!(text.contains(&length.to_string()), "{length}");
     let (page, segment) = (8192, 16 << 20);
     for start in [40, page - 8, segment - 8, u64::MAX - 7] {
-        if let Some(end) = foreign::end_of_record(Lsn(start), length, page, segment) {
+        if let Some(end) = fuzz_entry::end_of_record(Lsn(start), length, page, segment) {
             assert!(
                 end.0 % 8 == 0 && end.0 - start >= length,
                 "{length} bytes from {start} to {}",
@@ -59,7 +59,7 @@ pub fn postmaster_pid(input: &[u8]) -> Seen {
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("fuzz/postmaster_pid");
     std::fs::write(dir.join("postmaster.pid"), input).expect("written");
     let read = pgdata::read_postmaster_pid(&dir).expect("a short file");
-    assert_eq!(read, foreign::postmaster_pid(&text(input)));
+    assert_eq!(read, fuzz_entry::postmaster_pid(&text(input)));
     let running = pgdata::running_postmaster(&dir);
     let Some(read) = read else {
         assert_eq!(running, None);
@@ -73,8 +73,10 @@ pub fn postmaster_pid(input: &[u8]) -> Seen {
 /// There are two readers for this file, because one of them must not allocate memory. For any text that the kernel
 /// could have written, both find the same parent.
 pub fn proc_stat(input: &[u8]) -> Seen {
-    let guardian = foreign::process(input);
-    let driver = std::str::from_utf8(input).ok().and_then(foreign::parent_of);
+    let guardian = fuzz_entry::process(input);
+    let driver = std::str::from_utf8(input)
+        .ok()
+        .and_then(fuzz_entry::parent_of);
     let fields = input
         .rsplit(|byte| *byte == b')')
         .next()
@@ -92,7 +94,7 @@ pub fn proc_stat(input: &[u8]) -> Seen {
 
 pub fn complaint(input: &[u8]) -> Seen {
     let text = text(input);
-    let found = text.lines().find_map(foreign::complaint);
+    let found = text.lines().find_map(fuzz_entry::complaint);
     assert!(
         found
             .as_ref()
@@ -104,8 +106,8 @@ pub fn complaint(input: &[u8]) -> Seen {
 /// Removes all lines with recovery settings, and nothing else.
 pub fn auto_conf(input: &[u8]) -> Seen {
     let text = text(input);
-    let cleaned = foreign::without_recovery_settings(&text);
-    assert_eq!(foreign::without_recovery_settings(&cleaned), cleaned);
+    let cleaned = fuzz_entry::without_recovery_settings(&text);
+    assert_eq!(fuzz_entry::without_recovery_settings(&cleaned), cleaned);
     let mut kept = cleaned.split_inclusive('\n').peekable();
     for line in text.split_inclusive('\n') {
         if kept.next_if_eq(&line).is_none() {
@@ -132,7 +134,7 @@ pub fn auto_conf(input: &[u8]) -> Seen {
 /// the file cannot contain.
 pub fn conf_value(input: &[u8]) -> Seen {
     let text = text(input);
-    let escaped = foreign::escaped(&text);
+    let escaped = fuzz_entry::escaped(&text);
     assert!(!escaped.contains(['\n', '\r', '\0']));
     let mut read = String::new();
     let mut chars = escaped.chars();
@@ -163,18 +165,18 @@ pub fn conn_url(input: &[u8]) -> Seen {
     let text = text(input);
     let (url, ports) = text.split_once('\n').unwrap_or((&text, ""));
     for list in [
-        foreign::addresses(url),
-        foreign::addresses_of_list(url, ports),
+        fuzz_entry::addresses(url),
+        fuzz_entry::addresses_of_list(url, ports),
     ]
     .into_iter()
     .flatten()
     {
         assert!(!list.is_empty() && list.len() <= 1 + url.len());
     }
-    if let Some(list) = foreign::addresses_of_list(url, ports) {
+    if let Some(list) = fuzz_entry::addresses_of_list(url, ports) {
         assert!(list.iter().all(|(host, _)| !host.contains(',')));
     }
-    Seen::from(foreign::addresses(url).is_some())
+    Seen::from(fuzz_entry::addresses(url).is_some())
 }
 
 /// A value, and its unit on the second line. The text that users see has the same meaning.
@@ -200,12 +202,12 @@ pub fn setting(input: &[u8]) -> Seen {
     }
     let _ = guc::parse_real(value, row.unit.as_deref());
     let _ = guc::parse_bool(value);
-    let _ = foreign::major_version(&text);
+    let _ = fuzz_entry::major_version(&text);
     Seen::from(number.is_some())
 }
 
 pub fn startup_packet(input: &[u8]) -> Seen {
-    let Some(changed) = foreign::startup_packet(input) else {
+    let Some(changed) = fuzz_entry::startup_packet(input) else {
         return Seen::Refused;
     };
     let length = u32::from_be_bytes(changed[..4].try_into().expect("four bytes"));
@@ -222,7 +224,7 @@ pub fn startup_packet(input: &[u8]) -> Seen {
 
 /// In `/proc`, a space is a backslash and three octal digits (proc(5)). Nothing else changes.
 pub fn mount_point(input: &[u8]) -> Seen {
-    let plain = foreign::mount_point(input);
+    let plain = fuzz_entry::mount_point(input);
     let escape = |at: usize| {
         let digits = input.get(at + 1..at + 4).unwrap_or_default();
         input[at] == b'\\'

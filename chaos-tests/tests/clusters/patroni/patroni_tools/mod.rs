@@ -7,7 +7,7 @@ use chaos_tests::session::{self, STATEMENT_LIMIT};
 use chaos_tests::steps::{BOOTSTRAP_LIMIT, SETTLE_LIMIT};
 use chaos_tests::template::SCOPE;
 use chaos_tests::{
-    Builder, Cluster, Member, Settled, Writer, binaries, checker, http, story, wait,
+    Builder, Cluster, Member, Settled, Writer, binaries, checker, cluster_test, http, wait,
 };
 use serde_json::Value;
 use std::path::PathBuf;
@@ -122,7 +122,7 @@ async fn shown(
 #[test]
 fn released_patronictl_works_on_our_cluster() {
     let program = binaries::patronictl().expect("the released Patroni");
-    story("patronictl", async {
+    cluster_test("patronictl", async {
         let cluster = Builder::from_environment()?.quick().start().await?;
         let settled = cluster.settle(BOOTSTRAP_LIMIT).await?;
         let tool = Tool {

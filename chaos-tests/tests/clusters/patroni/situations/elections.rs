@@ -2,9 +2,9 @@
 
 use super::{LEADERLESS, name, standbys};
 use anyhow::{Context, Result};
-use chaos_tests::beside::situation::{Seen, Situation};
-use chaos_tests::beside::stage::{Stage, Taken, remove, said, seconds};
 use chaos_tests::operate::NOTICED;
+use chaos_tests::patroni_parity::situation::{Seen, Situation};
+use chaos_tests::patroni_parity::stage::{Stage, Taken, remove, said, seconds};
 use chaos_tests::{Fault, Member, Settled, steps, wait};
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};

@@ -1,8 +1,8 @@
 //! Machines that stand still for a while, as during a snapshot or a move to another host.
 
 use anyhow::Result;
-use chaos_tests::beside::situation::{Seen, Situation};
-use chaos_tests::beside::stage::Stage;
+use chaos_tests::patroni_parity::situation::{Seen, Situation};
+use chaos_tests::patroni_parity::stage::Stage;
 use chaos_tests::{Fault, Settled, process, session, steps};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;

@@ -2,8 +2,8 @@
 
 use super::standbys;
 use anyhow::Result;
-use chaos_tests::beside::situation::{Seen, Situation};
-use chaos_tests::beside::stage::{Stage, said};
+use chaos_tests::patroni_parity::situation::{Seen, Situation};
+use chaos_tests::patroni_parity::stage::{Stage, said};
 use chaos_tests::{Fault, Settled};
 use std::time::Duration;
 

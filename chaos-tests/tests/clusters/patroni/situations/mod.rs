@@ -13,8 +13,8 @@ mod servers;
 mod states;
 
 use anyhow::{Context, Result, ensure};
-use chaos_tests::beside::situation::{self, Situation};
-use chaos_tests::{Binaries, Settled, cluster, story};
+use chaos_tests::patroni_parity::situation::{self, Situation};
+use chaos_tests::{Binaries, Settled, cluster, cluster_test};
 use std::time::Duration;
 
 /// Limit for a cluster to get a new leader. Leases are 20 s here.
@@ -35,7 +35,7 @@ fn an_operator_sees_what_patroni_shows_or_a_reason() {
         .flatten()
         .filter(|one| wanted(one))
         .collect();
-    story("situations", async {
+    cluster_test("situations", async {
         let theirs = situation::play(&Binaries::find()?.all_patroni()?, &chosen).await?;
         // Drop the logs of Patroni's clusters, so that only our logs are shown after a failure.
         let _theirs = cluster::last_words();

@@ -3,8 +3,8 @@
 use super::requests::replaced;
 use super::{LEADERLESS, standbys};
 use anyhow::{Context, Result, ensure};
-use chaos_tests::beside::situation::{Seen, Situation};
-use chaos_tests::beside::stage::{Stage, said, seconds};
+use chaos_tests::patroni_parity::situation::{Seen, Situation};
+use chaos_tests::patroni_parity::stage::{Stage, said, seconds};
 use chaos_tests::{Settled, session};
 use serde_json::json;
 use std::ffi::OsString;

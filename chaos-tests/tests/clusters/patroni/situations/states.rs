@@ -3,9 +3,9 @@
 
 use super::{LEADERLESS, standbys};
 use anyhow::{Context, Result, ensure};
-use chaos_tests::beside::situation::{Seen, Situation};
-use chaos_tests::beside::stage::{Stage, seconds};
 use chaos_tests::operate::NOTICED;
+use chaos_tests::patroni_parity::situation::{Seen, Situation};
+use chaos_tests::patroni_parity::stage::{Stage, seconds};
 use chaos_tests::{Fault, Member, Settled, wait};
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};

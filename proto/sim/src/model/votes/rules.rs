@@ -6,8 +6,8 @@ use super::super::etcd::{
 use super::super::kit::{Memo, memo};
 use super::{Mutation, Names, Node, State, Votes, Wal};
 use proto::config::{ClusterConfig, Settings};
+use proto::core::judge::cut_offs;
 use proto::core::judge::election::{self, Race};
-use proto::core::judge::promises;
 use proto::core::judge::quorum::{self, Change, QuorumState};
 use proto::core::judge::standby_names::{Form, parse_names, render_names};
 use proto::core::judge::sync::{self, SyncInput, SyncStep};
@@ -77,7 +77,7 @@ pub fn may_vote(model: &Votes, state: &State, n: u8) -> bool {
     };
     let votes = |n: u8| {
         memo(&VOTERS, (n, state.store, wal_epoch), || {
-            promises::may_vote(&view(&state.store), &name(n), Epoch(wal_epoch.into()))
+            cut_offs::may_vote(&view(&state.store), &name(n), Epoch(wal_epoch.into()))
         })
     };
     votes(n) || (model.is(Mutation::VoteOfNonMember) && wal_epoch == state.record().epoch)
@@ -96,7 +96,7 @@ pub fn takeover_set(model: &Votes, state: &State, skip: u8) -> Vec<u8> {
     let epoch = state.record().epoch;
     memo(&SETS, (state.store, skip), || {
         let config = ClusterConfig::default();
-        promises::takeover_set(
+        cut_offs::takeover_set(
             &view(&state.store),
             &config,
             Epoch(epoch.into()),

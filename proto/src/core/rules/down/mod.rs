@@ -5,7 +5,7 @@ mod upgraded;
 use super::context::Context;
 use super::steps::{ask, guard, release, upstream};
 use super::{handover, inherit, rejoin, requests};
-use crate::core::decision::{Action, Wish, WishOutcome};
+use crate::core::decision::{Action, OperatorRequest, RequestOutcome};
 use crate::core::judge::standby_names::placeholder;
 use crate::core::judge::tenure::{Lock, Tenure};
 use crate::core::reason::Reason;
@@ -103,8 +103,8 @@ fn restart_wish(cx: &mut Context) -> Option<Reason> {
     let id = wish.id;
     cx.memory.requests.restart_done = Some(id);
     cx.push(Action::Answer {
-        wish: Wish::Restart(id),
-        outcome: WishOutcome::Refused(
+        wish: OperatorRequest::Restart(id),
+        outcome: RequestOutcome::Refused(
             "it would start as a primary while another member may lead; resume first".into(),
         ),
     });

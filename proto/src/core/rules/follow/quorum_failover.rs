@@ -16,7 +16,7 @@
 
 use super::suspicion;
 use crate::core::decision::Action;
-use crate::core::judge::promises::{may_vote, needed, not_applicable, of_a_leader, takeover_set};
+use crate::core::judge::cut_offs::{may_vote, needed, not_applicable, of_a_leader, takeover_set};
 use crate::core::judge::{election, transactions};
 use crate::core::reason::Reason;
 use crate::core::rules::context::Context;

@@ -10,7 +10,7 @@
 //! Only the agent's port is tried, so an overloaded PostgreSQL loses no connection and no WAL sender to these checks.
 
 use crate::core::decision::Action;
-use crate::core::judge::promises;
+use crate::core::judge::cut_offs;
 use crate::core::reason::Reason;
 use crate::core::rules::context::Context;
 use crate::core::rules::steps::ask;
@@ -43,7 +43,7 @@ pub fn suspect(
     let since = *cx.memory.suspicion.since.get_or_insert(now);
     cx.probe(Duration::from_millis(100));
     let streams = (sample.receiver.as_ref()).is_some_and(|r| r.status == "streaming");
-    let due = alive + promises::silence_limit(entry.record.l_ms, &cx.settings.cluster);
+    let due = alive + cut_offs::silence_limit(entry.record.l_ms, &cx.settings.cluster);
     let answer = cx.seen.peers.get(leader).filter(|a| a.asked_at >= since);
     let Some(answer) = answer else {
         return ask_at(cx, leader, now);

@@ -4,7 +4,7 @@ use super::promotion::highest_timeline;
 use crate::core::decision::{Action, WantedConf};
 use crate::core::rules::context::Context;
 use crate::core::rules::decide::decide;
-use crate::core::rules::scene::{NOW, Scene, candidate, leader, sender, settings};
+use crate::core::rules::fixture::{Fixture, NOW, candidate, leader, sender, settings};
 use crate::core::rules::steps::epochs;
 use crate::core::seen::*;
 use crate::dcs::SyncRecord;
@@ -98,7 +98,7 @@ fn in_mode_on_a_key_of_our_own_shrinks_before_the_promotion() {
 }
 
 /// What is configured before a promotion; `None`: it is in force already.
-fn configured(scene: &Scene) -> Option<WantedConf> {
+fn configured(scene: &Fixture) -> Option<WantedConf> {
     let (decision, _) = scene.decide();
     decision
         .actions
@@ -131,7 +131,7 @@ fn without_synchronous_mode_the_operators_own_names_are_in_force_at_the_promotio
 // --- S9: what recovery makes visible ----------------------------------------------------------------
 
 /// Nobody has what was recovered yet, then `b` has.
-fn behind() -> Scene {
+fn behind() -> Fixture {
     let mut scene = leader(quorum())
         .synchronous("a", "b,c", 1, "ANY 1 (b,c)")
         .wrote_sync(committed());
@@ -232,7 +232,7 @@ fn a_primary_that_restarts_itself_holds_clients_back() {
 
 #[test]
 fn a_server_takes_writes_while_it_is_out_of_recovery_and_not_told_to_stop() {
-    let writable = |scene: &Scene| scene.decide().0.standing.writable;
+    let writable = |scene: &Fixture| scene.decide().0.standing.writable;
     assert!(writable(&leader(json!({}))));
     assert!(!writable(&candidate(json!({}))));
     for (sql, expected) in [
@@ -274,7 +274,7 @@ fn a_server_takes_writes_while_it_is_out_of_recovery_and_not_told_to_stop() {
 /// Every number that is known anywhere is taken: our own, a history file, a member key, an answer.
 #[test]
 fn the_next_timeline_is_above_every_number_that_is_known() {
-    type Change = fn(&mut Scene);
+    type Change = fn(&mut Fixture);
     let cases: [(Change, u32); 4] = [
         (|_| {}, 1),
         (

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::core::decision::{Action, Decision};
-use crate::core::rules::scene::{NOW, Scene, candidate};
+use crate::core::rules::fixture::{Fixture, NOW, candidate};
 use crate::core::seen::{PeerAnswer, PeerStatus};
 use crate::ids::JobId;
 use crate::wal::Lsn;
@@ -12,7 +12,7 @@ use serde_json::json;
 const POSTMASTER: i32 = 7;
 
 /// Has held the lock for a minute, and replay has stood still since.
-fn stuck() -> Scene {
+fn stuck() -> Fixture {
     let mut scene = candidate(json!({"ttl": 30}));
     let minute_ago = NOW - Duration::from_secs(60);
     scene.memory.promotion = Some(Promotion {
@@ -36,7 +36,7 @@ fn stuck() -> Scene {
     scene
 }
 
-fn promoting(mut scene: Scene) -> Scene {
+fn promoting(mut scene: Fixture) -> Fixture {
     scene.seen.job = Some(RunningJob {
         id: JobId(3),
         job: Job::Promote {

@@ -1,6 +1,6 @@
 //! Members that have no data yet: what they copy from whom, when, and what others are told meanwhile.
 
-use super::scene::*;
+use crate::fixture::*;
 
 #[test]
 fn a_copy_comes_from_the_same_site_if_a_member_there_offers_itself() {
@@ -20,7 +20,7 @@ fn a_copy_comes_from_the_same_site_if_a_member_there_offers_itself() {
             scene.s.site = site.map(str::to_owned);
         });
         let asked = copied.clone().with(|scene| {
-            scene.o.wishes.reinitialize = Some(ReinitWish {
+            scene.o.wishes.reinitialize = Some(RequestedReinit {
                 id: 9,
                 from_leader: false,
             });
@@ -70,7 +70,7 @@ fn a_copy_that_is_asked_for_begins_at_once_however_often_others_have_failed() {
         assert_eq!(fails(dir.clone()).job().1, None);
         let (_, job) = fails(dir)
             .with(|scene| {
-                scene.o.wishes.reinitialize = Some(ReinitWish {
+                scene.o.wishes.reinitialize = Some(RequestedReinit {
                     id: 9,
                     from_leader: false,
                 });

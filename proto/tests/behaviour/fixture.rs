@@ -1,7 +1,7 @@
 //! What one member sees, and what it is asked: the beginning of every row.
 
 pub use proto::config::{ClusterConfig, Settings, Tags};
-pub use proto::core::decision::{Wish, WishOutcome};
+pub use proto::core::decision::{OperatorRequest, RequestOutcome};
 pub use proto::core::judge::slots::SlotPlan;
 pub use proto::core::seen::*;
 pub use proto::core::{Action, Decision, Memory, decide};
@@ -18,7 +18,7 @@ pub const SYSTEM: u64 = 7_268_616_322_854_375_442;
 
 /// One member of three at one moment; node1 leads.
 #[derive(Clone, Debug)]
-pub struct Scene {
+pub struct Fixture {
     pub o: Observation,
     pub m: Memory,
     pub s: Settings,
@@ -85,7 +85,7 @@ pub fn member(name: &str, role: &str) -> (String, String) {
 }
 
 /// A running standby that streams from node1, or node1 itself.
-pub fn scene(me: &str, dynamic: Value, tags: Value) -> Scene {
+pub fn scene(me: &str, dynamic: Value, tags: Value) -> Fixture {
     let s = settings(me, dynamic, tags);
     let standby_cluster = s.cluster.standby_cluster.is_some();
     let leads = me == "node1";
@@ -138,7 +138,7 @@ pub fn scene(me: &str, dynamic: Value, tags: Value) -> Scene {
         began: Some(MonoTime(0)),
         ..Memory::default()
     };
-    Scene { o, m, s, keys }
+    Fixture { o, m, s, keys }
 }
 
 /// PostgreSQL as the last probe found it.
@@ -183,7 +183,7 @@ fn running(standby: bool, upstream: Upstream) -> LocalPostgres {
     }
 }
 
-impl Scene {
+impl Fixture {
     pub fn key(mut self, name: &str, value: Option<&str>) -> Self {
         self.keys.retain(|(key, _)| key != name);
         self.keys
@@ -273,8 +273,8 @@ pub fn paused() -> Value {
     json!({"pause": true})
 }
 
-pub fn restart_wish(scene: &mut Scene) {
-    scene.o.wishes.restart = Some(RestartWish {
+pub fn restart_wish(scene: &mut Fixture) {
+    scene.o.wishes.restart = Some(RequestedRestart {
         id: 9,
         timeout: None,
         now: false,

@@ -68,7 +68,7 @@ pub fn leave(cluster: Cluster) -> Result<String> {
 
 /// A cluster that was left running.
 #[derive(Debug)]
-pub struct Kept {
+pub struct DemoState {
     dir: PathBuf,
 }
 
@@ -81,7 +81,7 @@ struct Node {
     postgres: PathBuf,
 }
 
-impl Kept {
+impl DemoState {
     /// Finds the cluster whose directory begins with `prefix`.
     ///
     /// # Errors

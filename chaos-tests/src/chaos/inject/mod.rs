@@ -48,7 +48,7 @@ pub enum Trouble {
 }
 
 /// Where a fault is injected.
-pub struct Scene<'a> {
+pub struct Fixture<'a> {
     /// The cluster.
     pub cluster: &'a Cluster,
     /// The network, if the cluster has one of its own.
@@ -151,7 +151,7 @@ impl Trouble {
     ///
     /// # Errors
     /// When it has none.
-    pub async fn inject(self, scene: &mut Scene<'_>) -> Result<()> {
+    pub async fn inject(self, scene: &mut Fixture<'_>) -> Result<()> {
         match self {
             Self::Process(fault) => fault.inject(scene).await,
             Self::Packets(fault) => fault.inject(scene).await,
@@ -162,7 +162,7 @@ impl Trouble {
     }
 }
 
-impl Scene<'_> {
+impl Fixture<'_> {
     pub(super) fn member(&self, who: Who) -> Result<&Member> {
         self.cluster.member(self.index(who)?)
     }

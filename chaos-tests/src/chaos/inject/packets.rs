@@ -1,6 +1,6 @@
 //! Faults of the network.
 
-use super::{Scene, Who};
+use super::{Fixture, Who};
 use crate::etcd_api;
 use crate::netns::Cut;
 use crate::template::SCOPE;
@@ -31,7 +31,7 @@ pub enum PacketFault {
 }
 
 impl PacketFault {
-    pub(super) async fn inject(self, scene: &Scene<'_>) -> Result<()> {
+    pub(super) async fn inject(self, scene: &Fixture<'_>) -> Result<()> {
         let network = scene.network;
         let network = network.context("the nodes have no network of their own")?;
         match self {

@@ -17,7 +17,7 @@ pub enum Tag {
 }
 
 #[derive(Clone, Debug, Default)]
-pub struct Story {
+pub struct Trace {
     /// Whether lines are kept at all; counting never stops.
     pub told: bool,
     pub lines: Vec<String>,
@@ -27,7 +27,7 @@ pub struct Story {
     pub trace: u64,
 }
 
-impl Story {
+impl Trace {
     pub fn tell(&mut self, now: T, who: &str, tag: Tag, what: impl FnOnce() -> String) {
         if self.told {
             let (s, ms) = (now / SEC, now % SEC / MS);

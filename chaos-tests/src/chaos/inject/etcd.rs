@@ -1,6 +1,6 @@
 //! Faults of etcd's servers and of the keys in it.
 
-use super::{Held, Scene, etcd_ports};
+use super::{Fixture, Held, etcd_ports};
 use crate::cluster::Cluster;
 use crate::etcd_api;
 use crate::fault::Fault;
@@ -48,7 +48,7 @@ pub enum EtcdFault {
 }
 
 impl EtcdFault {
-    pub(super) async fn inject(self, scene: &mut Scene<'_>) -> Result<()> {
+    pub(super) async fn inject(self, scene: &mut Fixture<'_>) -> Result<()> {
         let ports = scene.etcd_ports();
         let key = |name: &str| format!("/service/{SCOPE}/{name}");
         match self {
@@ -131,13 +131,13 @@ pub(super) async fn heal(cluster: &Cluster, held: &mut Held) -> Result<()> {
     .await
 }
 
-async fn signal_leader(scene: &Scene<'_>, signal: Signal) -> Result<()> {
+async fn signal_leader(scene: &Fixture<'_>, signal: Signal) -> Result<()> {
     let leader = etcd_api::leader(&scene.etcd_ports()).await?;
     let etcd = scene.cluster.etcds().get(leader);
     etcd.context("an etcd vanished")?.signal(signal)
 }
 
-async fn replace(scene: &Scene<'_>, ports: &[u16]) -> Result<()> {
+async fn replace(scene: &Fixture<'_>, ports: &[u16]) -> Result<()> {
     let [first, others @ ..] = scene.cluster.etcds() else {
         anyhow::bail!("there is no etcd");
     };

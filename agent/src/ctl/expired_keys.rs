@@ -4,11 +4,11 @@
 //! so the leader goes on, and writes its keys again within seconds. Meanwhile the keys alone would show a primary that is
 //! not the leader, and the advice for that is to stop it.
 
-use super::ask::ASK_LIMIT;
 use super::cluster::Cluster;
 use super::console;
 use super::contacts::Contacts;
 use super::error::{CtlResult, says};
+use super::requests::ASK_LIMIT;
 use super::session::Session;
 use proto::core::judge::protocol;
 use proto::dcs::{ClusterView, LeaderRecord, MemberEntry, MemberRecord, RecordState};

@@ -1,7 +1,7 @@
 //! Faults of the network.
 
-use super::super::trouble::{PacketFault, Trouble, Who};
 use super::{Expect, HICCUP, Hold, Row, SILENT, seconds};
+use crate::chaos::inject::{PacketFault, Trouble, Who};
 use crate::netns::Cut;
 use std::time::Duration;
 

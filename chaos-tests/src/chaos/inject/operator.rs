@@ -1,6 +1,6 @@
 //! What operators do, with the control tool and by hand.
 
-use super::{Held, Scene, Who};
+use super::{Fixture, Held, Who};
 use crate::cluster::Cluster;
 use crate::etcd_api;
 use crate::process::{self, Launch};
@@ -73,7 +73,7 @@ pub enum OperatorFault {
 }
 
 impl OperatorFault {
-    pub(super) async fn inject(self, scene: &mut Scene<'_>) -> Result<()> {
+    pub(super) async fn inject(self, scene: &mut Fixture<'_>) -> Result<()> {
         let cluster = scene.cluster;
         let leader = scene.member(Who::Primary)?.name.clone();
         let standby = scene.member(Who::Standby)?.name.clone();
@@ -143,7 +143,7 @@ impl OperatorFault {
 }
 
 /// Orders a failover from a primary that cannot work, once an operator could have noticed that.
-pub(super) async fn order_failover(scene: &Scene<'_>) -> Result<()> {
+pub(super) async fn order_failover(scene: &Fixture<'_>) -> Result<()> {
     tokio::time::sleep(NOTICING).await;
     let standby = &scene.member(Who::Standby)?.name;
     let args = ["failover", SCOPE, "--candidate", standby, "--force"];
@@ -153,13 +153,13 @@ pub(super) async fn order_failover(scene: &Scene<'_>) -> Result<()> {
 /// While this file exists, the callbacks of all members do not end.
 pub(in crate::chaos) const HANG: &str = "callbacks-hang";
 
-async fn from_stopped(scene: &Scene<'_>) -> Result<()> {
+async fn from_stopped(scene: &Fixture<'_>) -> Result<()> {
     let postmaster = scene.member(Who::Primary)?.postmaster();
     super::stop(&[postmaster.context("no postmaster runs")?])?;
     order_failover(scene).await
 }
 
-async fn to_dead(scene: &mut Scene<'_>, switchover: &[&str], standby: &str) -> Result<()> {
+async fn to_dead(scene: &mut Fixture<'_>, switchover: &[&str], standby: &str) -> Result<()> {
     scene.member(Who::Standby)?.lose()?;
     tokio::time::sleep(Duration::from_secs(1)).await;
     let to = [switchover, &["--candidate", standby]].concat();
@@ -169,7 +169,7 @@ async fn to_dead(scene: &mut Scene<'_>, switchover: &[&str], standby: &str) -> R
     Ok(())
 }
 
-async fn twice(scene: &Scene<'_>, switchover: &[&str]) -> Result<()> {
+async fn twice(scene: &Fixture<'_>, switchover: &[&str]) -> Result<()> {
     let mut asked = Vec::new();
     for index in &scene.now.replicas {
         asked.push(scene.cluster.member(*index)?.name.clone());
@@ -185,13 +185,13 @@ async fn twice(scene: &Scene<'_>, switchover: &[&str]) -> Result<()> {
     Ok(())
 }
 
-async fn pause(scene: &mut Scene<'_>) -> Result<()> {
+async fn pause(scene: &mut Fixture<'_>) -> Result<()> {
     scene.held.paused = true;
     scene.cluster.ctl_ok(&["pause", SCOPE, "--wait"]).await?;
     Ok(())
 }
 
-async fn forbid_failover(scene: &mut Scene<'_>) -> Result<()> {
+async fn forbid_failover(scene: &mut Fixture<'_>) -> Result<()> {
     for index in &scene.now.replicas {
         scene.held.tagged.push(*index);
         set_nofailover(scene.cluster, *index, true).await?;
@@ -301,7 +301,7 @@ async fn run_sql(port: u16, statements: &[&str]) -> Result<()> {
     Ok(())
 }
 
-async fn take_connections(scene: &mut Scene<'_>) -> Result<()> {
+async fn take_connections(scene: &mut Fixture<'_>) -> Result<()> {
     let port = scene.member(Who::Primary)?.postgres_port;
     for _ in 0..SESSIONS_MAX {
         match session::client(port).await {
@@ -312,7 +312,7 @@ async fn take_connections(scene: &mut Scene<'_>) -> Result<()> {
     anyhow::bail!("{SESSIONS_MAX} sessions were not enough")
 }
 
-async fn hand_stop(scene: &Scene<'_>) -> Result<()> {
+async fn hand_stop(scene: &Fixture<'_>) -> Result<()> {
     let primary = scene.member(Who::Primary)?;
     let program = scene.cluster.binaries().postgres.join("pg_ctl");
     let (data, dir) = (primary.data_dir(), primary.dir.clone());

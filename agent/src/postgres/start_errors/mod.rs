@@ -4,7 +4,7 @@
 mod dry_run;
 
 use super::context::PgContext;
-use super::{causes, pgdata, place, waits};
+use super::{causes, pgdata, target_dir, waits};
 use garden_config::value::shell_words;
 use proto::core::reason::{Cause, Diagnosis};
 use std::ffi::OsString;
@@ -23,7 +23,7 @@ pub(super) async fn of_start(
 ) -> Diagnosis {
     let dir = ctx.data_dir();
     let logged = pgdata::on_disk(move || {
-        let full = place::full(&dir).map(|text| Diagnosis::new(Cause::DiskFull, text));
+        let full = target_dir::full(&dir).map(|text| Diagnosis::new(Cause::DiskFull, text));
         full.or_else(|| fatal(&dir, began))
     });
     let restore = waits::restore_command(&ctx.config(), &ctx.cluster());

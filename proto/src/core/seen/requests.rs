@@ -6,20 +6,20 @@ use serde_json::{Map, Value};
 
 /// What operators asked of this member, through REST or a signal.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Wishes {
+pub struct OperatorRequests {
     /// Stop PostgreSQL cleanly, hand over, end.
     pub shutdown: bool,
     /// Restart PostgreSQL now.
-    pub restart: Option<RestartWish>,
+    pub restart: Option<RequestedRestart>,
     /// Restart PostgreSQL at a time.
     pub scheduled_restart: Option<ScheduledRestart>,
     /// Throw the data directory away and clone.
-    pub reinitialize: Option<ReinitWish>,
+    pub reinitialize: Option<RequestedReinit>,
 }
 
 /// An accepted `POST /restart`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct RestartWish {
+pub struct RequestedRestart {
     /// Grows with each wish, so that its end can be told to whoever asked.
     pub id: u64,
     /// Limit in seconds; none means `primary_start_timeout`.
@@ -52,7 +52,7 @@ pub struct ScheduledRestart {
 
 /// An accepted `POST /reinitialize`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct ReinitWish {
+pub struct RequestedReinit {
     /// Grows with each wish.
     pub id: u64,
     /// Copy from the leader, not from a `clonefrom` member.

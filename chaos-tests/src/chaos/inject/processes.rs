@@ -1,6 +1,6 @@
 //! Faults of processes, by signals.
 
-use super::{Scene, Who, is_stopped, send, stop};
+use super::{Fixture, Who, is_stopped, send, stop};
 use crate::fault::Fault;
 use crate::member::Member;
 use crate::process;
@@ -70,7 +70,7 @@ pub enum ProcessFault {
 }
 
 impl ProcessFault {
-    pub(super) async fn inject(self, scene: &Scene<'_>) -> Result<()> {
+    pub(super) async fn inject(self, scene: &Fixture<'_>) -> Result<()> {
         let primary = scene.member(Who::Primary)?;
         match self {
             Self::AgentRestarted(who) => {
@@ -142,7 +142,7 @@ async fn pids(member: &Member, query: &str) -> Result<Vec<i32>> {
     Ok(rows.iter().map(|row| row.get(0)).collect())
 }
 
-async fn walsenders(scene: &Scene<'_>) -> Result<Vec<i32>> {
+async fn walsenders(scene: &Fixture<'_>) -> Result<Vec<i32>> {
     // The tests choose the members' names, so nothing must be escaped.
     let standby = &scene.member(Who::Standby)?.name;
     let query = format!("SELECT pid FROM pg_stat_replication WHERE application_name = '{standby}'");

@@ -18,7 +18,7 @@ const SYSTEM: u64 = 7_268_616_322_854_375_442;
 
 /// One member at one moment; `a` leads by `/leader`, `b` and `c` follow.
 #[derive(Clone)]
-pub(crate) struct Scene {
+pub(crate) struct Fixture {
     pub(crate) seen: Observation,
     pub(crate) memory: Memory,
     pub(crate) settings: Settings,
@@ -62,7 +62,7 @@ pub(crate) fn sender(name: &str, flush_lsn: u64) -> WalSender {
 }
 
 /// The leader `a`, whose PostgreSQL runs as a primary.
-pub(crate) fn leader(dynamic: serde_json::Value) -> Scene {
+pub(crate) fn leader(dynamic: serde_json::Value) -> Fixture {
     let sample = SqlSample {
         timeline: Some(Timeline(1)),
         flush_lsn: Lsn(100),
@@ -102,7 +102,7 @@ pub(crate) fn leader(dynamic: serde_json::Value) -> Scene {
         began: Some(MonoTime(0)),
         ..Memory::default()
     };
-    Scene {
+    Fixture {
         seen,
         memory,
         settings: settings("a", dynamic),
@@ -150,7 +150,7 @@ fn keys() -> BTreeMap<String, String> {
     keys
 }
 
-impl Scene {
+impl Fixture {
     pub(crate) fn key(mut self, name: &str, value: &str) -> Self {
         self.keys.insert(name.to_owned(), value.to_owned());
         self
@@ -237,7 +237,7 @@ impl Scene {
 }
 
 /// About to be promoted: the lock is ours, PostgreSQL is in recovery.
-pub(crate) fn candidate(dynamic: serde_json::Value) -> Scene {
+pub(crate) fn candidate(dynamic: serde_json::Value) -> Fixture {
     let mut scene = leader(dynamic).key(
         "timeline",
         r#"{"timeline":2,"member":"a","lsn":100,"time":"2026-01-01T00:00:00+00:00"}"#,

@@ -8,7 +8,7 @@
 //! and a session takes note of that signal before its next statement.
 
 use crate::clock;
-use crate::telemetry::Pauses;
+use crate::log::Pauses;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 use tokio_postgres::Client;
@@ -18,7 +18,7 @@ const TELL: Duration = Duration::from_secs(60);
 
 /// A clone shares it. The lock is held for a copy only.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Kept(Arc<Mutex<State>>);
+pub(super) struct MonitorConnection(Arc<Mutex<State>>);
 
 #[derive(Debug, Default)]
 struct State {
@@ -38,7 +38,7 @@ pub(super) struct Loaded {
     pub names: String,
 }
 
-impl Kept {
+impl MonitorConnection {
     /// Keeps a session that was opened.
     pub fn note(&self, client: &Arc<Client>) {
         let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);

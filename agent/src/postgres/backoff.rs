@@ -13,7 +13,7 @@ const LONGEST: Duration = Duration::from_secs(60);
 
 /// When each kind of work may be tried again. A clone shares it. The lock is held for a copy only.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Patience(Arc<Mutex<BTreeMap<String, Pause>>>);
+pub(super) struct Backoff(Arc<Mutex<BTreeMap<String, Pause>>>);
 
 #[derive(Clone, Copy, Debug)]
 struct Pause {
@@ -21,7 +21,7 @@ struct Pause {
     length: Duration,
 }
 
-impl Patience {
+impl Backoff {
     /// Whether this kind of work may be begun.
     pub(super) fn allows(&self, what: &str, now: Instant) -> bool {
         let pauses = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -46,7 +46,7 @@ mod tests {
 
     #[test]
     fn what_fails_again_and_again_is_tried_ever_more_rarely() {
-        let patience = Patience::default();
+        let patience = Backoff::default();
         let began = Instant::now();
         let at = |ms| began + Duration::from_millis(ms);
         let tried = |ms: &u64| {

@@ -7,7 +7,7 @@ use crate::ctl::console;
 use crate::http::HttpResponse;
 use crate::postgres::connect::ConninfoKind;
 use crate::postgres::pgdata::{self, PostmasterPid};
-use crate::postgres::{conf, context, controldata, guc, startup, target, wipe};
+use crate::postgres::{conf, context, controldata, guc, replication_mode, target, wipe};
 use crate::rest::access::Network;
 use garden_config::generate::dsn;
 use garden_config::{AgentConfig, LogConfig};
@@ -95,7 +95,7 @@ pub fn dsn(text: &str) -> Result<String, String> {
 }
 
 pub fn startup_packet(bytes: &[u8]) -> Option<Vec<u8>> {
-    startup::with_replication(bytes)
+    replication_mode::with_replication(bytes)
 }
 
 pub fn mount_point(field: &[u8]) -> Vec<u8> {
@@ -122,7 +122,7 @@ pub fn validity(certificate: &[u8]) -> Option<(i64, i64)> {
 
 /// A line of the log as configured, and sentences about the configuration.
 pub fn log_line(config: &LogConfig, message: &str) -> (String, Vec<String>) {
-    crate::telemetry::line(config, message)
+    crate::log::line(config, message)
 }
 
 /// Steps of the last change of leadership in the journals of two members, and how long it took.

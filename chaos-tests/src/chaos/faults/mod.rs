@@ -5,7 +5,7 @@ mod forecasts;
 mod network;
 mod servers;
 
-use super::trouble::{ProcessFault, Trouble, Who};
+use super::inject::{ProcessFault, Trouble, Who};
 use etcd::{etcd_contents, etcds};
 use serde_json::Value;
 use std::time::Duration;

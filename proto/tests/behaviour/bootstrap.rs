@@ -1,16 +1,16 @@
 //! A new cluster, from its first key to the moment it is presented.
 
-use super::scene::*;
+use crate::fixture::*;
 
 /// A member that has just made the cluster, of which etcd holds its claim.
-fn made(dynamic: Value) -> Scene {
+fn made(dynamic: Value) -> Fixture {
     let mut made = scene("node1", dynamic, json!({}));
     made.keys = vec![("initialize".into(), String::new())];
     made.m.bootstrap.made = true;
     made
 }
 
-fn orders(scene: &Scene) -> (Option<Armed>, bool) {
+fn orders(scene: &Fixture) -> (Option<Armed>, bool) {
     let (decision, _) = scene.decide();
     let armed = decision.actions.iter().find_map(|action| match action {
         Action::Arm { epoch, deadline } => Some(Armed {

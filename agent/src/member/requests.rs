@@ -4,7 +4,7 @@
 use super::{Member, moment};
 use crate::rest::{ReplyTo, RestRequest};
 use proto::core::seen::{
-    FailsafeCaller, Job, Process, ReinitWish, RestartWish, ScheduledRestart, Sql,
+    FailsafeCaller, Job, Process, RequestedReinit, RequestedRestart, ScheduledRestart, Sql,
 };
 use proto::dcs::ClusterView;
 use proto::rest::RestartBody;
@@ -86,7 +86,7 @@ impl Member {
         }
         self.next_wish += 1;
         let id = self.next_wish;
-        self.observation.wishes.restart = Some(RestartWish {
+        self.observation.wishes.restart = Some(RequestedRestart {
             id,
             timeout: body.timeout,
             now: body.raw.get("now") == Some(&true.into()),
@@ -108,7 +108,7 @@ impl Member {
             "restarting PostgreSQL, which is still starting, with the new restore_command"
         );
         self.next_wish += 1;
-        self.observation.wishes.restart = Some(RestartWish {
+        self.observation.wishes.restart = Some(RequestedRestart {
             id: self.next_wish,
             timeout: None,
             now: false,
@@ -132,7 +132,7 @@ impl Member {
             self.postgres.cancel(job.id);
         }
         self.next_wish += 1;
-        self.observation.wishes.reinitialize = Some(ReinitWish {
+        self.observation.wishes.reinitialize = Some(RequestedReinit {
             id: self.next_wish,
             from_leader,
         });

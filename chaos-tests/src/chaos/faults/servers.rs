@@ -1,7 +1,7 @@
 //! Faults of PostgreSQL and of disks, and mistakes of operators.
 
-use super::super::trouble::{DiskFault, OperatorFault, ProcessFault, Trouble, Who};
 use super::{Expect, Hold, MOVED, Row, seconds};
+use crate::chaos::inject::{DiskFault, OperatorFault, ProcessFault, Trouble, Who};
 use std::time::Duration;
 
 /// Faults of PostgreSQL.

@@ -1,7 +1,7 @@
 //! Faults of etcd's servers and of their contents.
 
-use super::super::trouble::{EtcdFault, Trouble};
 use super::{Expect, Hold, Row, seconds};
+use crate::chaos::inject::{EtcdFault, Trouble};
 use std::time::Duration;
 
 /// Faults of etcd's servers.

@@ -1,7 +1,7 @@
 //! Faults of disks. Each member has a small file system for its data directory ([`crate::disks`]), so that a full or
 //! hanging one disturbs nobody else.
 
-use super::{Held, Scene, Who, operator};
+use super::{Fixture, Held, Who, operator};
 use crate::disks;
 use anyhow::{Context, Result};
 use std::io::Write;
@@ -26,7 +26,7 @@ const FILLER: &str = "filler";
 const PIECE: usize = 1 << 20;
 
 impl DiskFault {
-    pub(super) async fn inject(self, scene: &mut Scene<'_>) -> Result<()> {
+    pub(super) async fn inject(self, scene: &mut Fixture<'_>) -> Result<()> {
         match self {
             Self::Full => {
                 let disk = scene

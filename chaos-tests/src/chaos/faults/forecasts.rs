@@ -1,8 +1,8 @@
 //! Losses of the leader in a cluster that is already impaired, so that "none" is the true forecast in most of them.
 
 use super::super::forecast::DECIDED_AFTER;
-use super::super::trouble::{EtcdFault, OperatorFault, ProcessFault, Trouble, Who};
 use super::{Hold, MOVED, Row, process};
+use crate::chaos::inject::{EtcdFault, OperatorFault, ProcessFault, Trouble, Who};
 
 pub(super) fn impaired() -> Vec<Row> {
     let row = |name, what, before, hold| Row {

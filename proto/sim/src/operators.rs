@@ -9,7 +9,7 @@ use super::faults::{Fault, Kind};
 use super::postgres::Disk;
 use super::world::World;
 use proto::core::judge::failsafe;
-use proto::core::seen::{DataDir, Job, ReinitWish, RestartWish, StopReason};
+use proto::core::seen::{DataDir, Job, RequestedReinit, RequestedRestart, StopReason};
 use proto::dcs::txn::{Op, Txn};
 use proto::dcs::{ClusterView, FailoverRecord, Key};
 use proto::ids::LeaseId;
@@ -30,7 +30,7 @@ const TIMELY_IN_ETCD: T = 25 * SEC;
 /// What somebody has asked for, and when.
 #[derive(Clone, Debug, Default)]
 pub struct Requests {
-    /// Wishes to one member, by their numbers.
+    /// OperatorRequests to one member, by their numbers.
     wishes: BTreeMap<u64, T>,
     /// The request for another leader.
     handover: T,
@@ -98,7 +98,7 @@ impl World {
         let job = agent.o.job.as_ref().map(|running| &running.job);
         if matches!(job, None | Some(Job::StartStandby { .. })) && agent.o.wishes.restart.is_none()
         {
-            agent.o.wishes.restart = Some(RestartWish {
+            agent.o.wishes.restart = Some(RequestedRestart {
                 id,
                 timeout: None,
                 now: false,
@@ -153,7 +153,7 @@ impl World {
         let agent = self.agent(n);
         // With `force`: whatever runs is cancelled.
         let running = agent.o.job.as_ref().map(|running| running.id);
-        agent.o.wishes.reinitialize = Some(ReinitWish { id, from_leader });
+        agent.o.wishes.reinitialize = Some(RequestedReinit { id, from_leader });
         if let Some(running) = running {
             self.cancel_job(n, running);
         }
@@ -183,7 +183,7 @@ impl World {
                     stuck && asked.is_none_or(|wish| a.m.requests.copy_done == Some(wish.id))
                 });
             if asks {
-                self.story.reach("operator-copies-anew");
+                self.trace.reach("operator-copies-anew");
                 self.ask_reinitialize(n, true);
             }
         }
@@ -208,7 +208,7 @@ impl World {
         let left = self.primary().is_some() && !node.pg.writable();
         let idle = !node.pg.lives() || left;
         if node.disk.dir == DataDir::Initialised && !ours && never_ours && idle {
-            self.story.reach("operator-empties-directory");
+            self.trace.reach("operator-empties-directory");
             self.kill_postgres(n, 0);
             self.nodes[n].disk = Disk::empty();
         }
@@ -269,7 +269,7 @@ impl World {
         };
         if self.rng.u32(0..6) == 0 {
             // Of somebody who does not lead, or to whom leads already; then again, and right.
-            self.story.reach("operator-asks-for-nonsense");
+            self.trace.reach("operator-asks-for-nonsense");
             let wrong = &self.names[(to + 1) % self.names.len()];
             self.write_request(FailoverRecord::value(Some(wrong), Some(&candidate), None));
         }
@@ -301,7 +301,7 @@ impl World {
             return;
         };
         if let Ok(txn) = failsafe::forget(&view, name) {
-            self.story.reach("member-forgotten");
+            self.trace.reach("member-forgotten");
             self.checks.list_shrank = true;
             self.commit_to_etcd(None, &txn, LeaseId(0));
         }
@@ -318,7 +318,7 @@ impl World {
         let stored = self.store.get("config");
         let stored = stored.and_then(|entry| serde_json::from_str(&entry.value).ok());
         if stored.is_some_and(|stored: serde_json::Map<String, Value>| stored != self.doc) {
-            self.story.reach("operator-changes-again");
+            self.trace.reach("operator-changes-again");
             let doc = Value::Object(self.doc.clone()).to_string();
             self.write_by_hand(Op::put(Key::Config, doc));
         }
@@ -328,7 +328,7 @@ impl World {
             .iter()
             .any(|n| n.agent.as_ref().is_some_and(paused));
         if seen && !self.config.pause {
-            self.story.reach("operator-resumes-again");
+            self.trace.reach("operator-resumes-again");
             self.set_config("pause", serde_json::json!(false));
         }
     }
@@ -351,7 +351,7 @@ impl World {
         let Some(best) = whole.max_by_key(place) else {
             return;
         };
-        self.story.reach("operator-names-candidate");
+        self.trace.reach("operator-names-candidate");
         self.write_request(FailoverRecord::overriding(&self.names[best]));
     }
 }
