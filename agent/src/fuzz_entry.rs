@@ -3,14 +3,19 @@
 #![doc(hidden)]
 #![allow(missing_docs, reason = "the functions behind these are documented")]
 
-use crate::ctl::console;
-use crate::http::HttpResponse;
+use crate::postgres::conf::{self, guc};
 use crate::postgres::connect::ConninfoKind;
+use crate::postgres::connect::target;
+use crate::postgres::context;
+use crate::postgres::jobs::wipe;
+use crate::postgres::pgdata::controldata;
 use crate::postgres::pgdata::{self, PostmasterPid};
-use crate::postgres::{conf, context, controldata, guc, replication_mode, target, wipe};
 use crate::rest::access::Network;
+use garden_client::http::HttpResponse;
+use garden_client::postgres::replication_mode;
 use garden_config::generate::dsn;
 use garden_config::{AgentConfig, LogConfig};
+use garden_ctl::console;
 use garden_guardian::proc::Process;
 use proto::core::seen::{PeerStatus, Upstream};
 use proto::rest::stamp::Stamp;
@@ -112,11 +117,11 @@ pub fn admits(entry: &str, address: IpAddr) -> Option<bool> {
 }
 
 pub fn peer_status(response: &HttpResponse) -> PeerStatus {
-    crate::peers::parse_status(response)
+    crate::lease::peers::parse_status(response)
 }
 
 pub fn validity(certificate: &[u8]) -> Option<(i64, i64)> {
-    let (begin, end) = crate::tls::validity(certificate)?;
+    let (begin, end) = garden_client::tls::validity(certificate)?;
     Some((i64::try_from(begin).ok()?, i64::try_from(end).ok()?))
 }
 
@@ -129,7 +134,7 @@ pub fn log_line(config: &LogConfig, message: &str) -> (String, Vec<String>) {
 pub fn last_change(text: &str) -> Option<(usize, String)> {
     use proto::overview::change::{last_change, parse};
     let change = last_change(parse(text, "asked"))?;
-    Some((change.steps.len(), crate::ctl::timeline::told(&change)))
+    Some((change.steps.len(), garden_ctl::timeline::told(&change)))
 }
 
 pub fn moment_at_the_console(text: &str) -> Option<Stamp> {

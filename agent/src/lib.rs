@@ -9,36 +9,25 @@
 //! ```
 //!
 //! Everything that can hang, fail or lie is here; everything that is judged is in `proto`. Modules in
-//! reading order: [`member`] (the loop), then the drivers [`etcd`], [`guardian`], [`postgres`],
+//! reading order: [`member`] (the loop), then the drivers [`lease`], [`guardian`], [`postgres`],
 //! [`peers`], [`heartbeats`] and [`rest`], then what they stand on.
 
 pub mod member;
 
-pub mod etcd;
 pub mod guardian;
-pub mod heartbeats;
-pub mod peers;
+pub mod lease;
 pub mod pooler;
 pub mod postgres;
 pub mod preflight;
 pub mod rest;
 
 mod alarm;
-pub mod check;
 pub mod cli;
-pub mod ctl;
-pub mod describe;
-pub mod exit;
 pub mod fuzz_entry;
 pub mod hangup;
-pub mod http;
 pub mod journal;
 pub mod log;
-pub mod manual;
-pub mod program;
-pub mod run;
 pub mod systemd;
-pub mod tls;
 pub mod watchdog;
 
 /// The clocks, which the agent and the guardian must read alike.

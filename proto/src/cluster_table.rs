@@ -6,6 +6,7 @@ use crate::ids::MemberName;
 use crate::rest::cluster::{host_and_port, member_role, member_state};
 use crate::rest::stamp::Stamp;
 use crate::wal::Lsn;
+use crate::wal::megabytes;
 use serde_json::{Map, Value};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -133,17 +134,6 @@ pub fn footer(view: &ClusterView, config: &ClusterConfig) -> Vec<String> {
         }
     }
     lines
-}
-
-/// Bytes as whole megabytes. Exactly half of one is rounded to the even number.
-pub fn megabytes(bytes: u64) -> u64 {
-    const MB: u64 = 1 << 20;
-    let (whole, rest) = (bytes / MB, bytes % MB);
-    match rest.cmp(&(MB / 2)) {
-        std::cmp::Ordering::Less => whole,
-        std::cmp::Ordering::Equal => whole + whole % 2,
-        std::cmp::Ordering::Greater => whole + 1,
-    }
 }
 
 /// Ports are shown when one is not PostgreSQL's usual port, or when two members have the same host.

@@ -165,6 +165,17 @@ impl TimelineHistory {
     }
 }
 
+/// Bytes as whole megabytes. Exactly half of one is rounded to the even number.
+pub fn megabytes(bytes: u64) -> u64 {
+    const MB: u64 = 1 << 20;
+    let (whole, rest) = (bytes / MB, bytes % MB);
+    match rest.cmp(&(MB / 2)) {
+        std::cmp::Ordering::Less => whole,
+        std::cmp::Ordering::Equal => whole + whole % 2,
+        std::cmp::Ordering::Greater => whole + 1,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -1,7 +1,7 @@
 //! Where etcd and the members run, and how busy they are.
 
 use crate::share::Share;
-use garden_agent::http::{HttpClient, HttpOptions};
+use garden_client::http::{HttpClient, HttpOptions};
 use nix::sched::{CpuSet, sched_getaffinity, sched_setaffinity};
 use nix::time::{ClockId, clock_getcpuclockid};
 use nix::unistd::Pid;

@@ -1,6 +1,6 @@
 //! After a restart, etcd has forgotten its tokens, and all agents log in at the same time.
 
-use garden_agent::etcd::EtcdEvent;
+use garden_agent::lease::EtcdEvent;
 use garden_config::EtcdConfig;
 use garden_config::secret::Secret;
 use std::time::{Duration, Instant};

@@ -3,7 +3,7 @@
 //! have a question: the others concern no etcd.
 
 use garden_agent::clock;
-use garden_agent::etcd::{Etcd, EtcdEvent, LeaseEvent};
+use garden_agent::lease::{Etcd, EtcdEvent, LeaseEvent};
 use proto::config::{NativeConfig, Timing};
 use proto::core::decision::LeaseGoal;
 use proto::core::seen::HeldRecord;

@@ -1,5 +1,5 @@
-//! See [`garden_agent::program`]: this and `gardenctl` are the same program.
+//! See [`garden_agent::cli`]: this and `gardenctl` are the same program.
 
 fn main() -> std::process::ExitCode {
-    garden_agent::program::main()
+    garden_agent::cli::main()
 }

@@ -161,7 +161,7 @@ impl TelemetryGuard {
     }
 
     /// Writes what is queued and ends logging. An error when records were lost on the way: the process
-    /// should then exit with [`crate::exit::Exit::LogLost`].
+    /// should then exit with [`crate::cli::exit::Exit::LogLost`].
     pub fn shutdown(mut self) -> Result<(), TelemetryError> {
         self.stop()
     }

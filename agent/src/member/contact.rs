@@ -2,8 +2,9 @@
 //! whether it may go on without etcd.
 
 use super::start::StartError;
-use crate::etcd::{Etcd, EtcdError, EtcdEvent};
-use crate::peers::Peers;
+use crate::lease::peers::Peers;
+use crate::lease::{Etcd, EtcdEvent};
+use garden_client::etcd::EtcdError;
 use proto::config::Settings;
 use proto::dcs::{ClusterView, Snapshot};
 use proto::ids::MemberName;
@@ -126,7 +127,9 @@ impl Contact {
                 Ok(Some(Arc::clone(snapshot)))
             }
             EtcdEvent::Unreachable(why) => {
-                if let Err(refused @ EtcdError::Credentials(_)) = self.etcd.read(ASK_LIMIT).await {
+                if let Err(refused @ EtcdError::Credentials(_)) =
+                    self.etcd.client().read(ASK_LIMIT).await
+                {
                     return Err(refused.into());
                 }
                 tracing::warn!("waiting on etcd: {why}");

@@ -4,7 +4,7 @@
 use super::{Done, Member, job_id, label};
 use crate::clock;
 use crate::guardian::GuardianError;
-use crate::peers::{FailsafeMessage, Position};
+use crate::lease::peers::{FailsafeMessage, Position};
 use proto::core::Decision;
 use proto::core::decision::{Action, LeaseGoal, OperatorRequest, RequestOutcome};
 use proto::core::judge::transactions;
@@ -162,7 +162,7 @@ impl Member {
         self.hold_as_ordered(orders);
         let label = label(task);
         tokio::spawn(async move {
-            let outcome = etcd.commit(&txn, etcd.patient(COMMIT_LIMIT)).await;
+            let outcome = etcd.commit(&txn, etcd.client().patient(COMMIT_LIMIT)).await;
             match &outcome {
                 TxnOutcome::Committed(_) => tracing::debug!("{label}: committed"),
                 TxnOutcome::Refused => tracing::info!(
@@ -174,7 +174,7 @@ impl Member {
                 }
             }
             if !matches!(outcome, TxnOutcome::Committed(_))
-                && let Err(err) = etcd.read(READ_LIMIT).await
+                && let Err(err) = etcd.client().read(READ_LIMIT).await
             {
                 tracing::debug!("{label}: etcd cannot be read after that: {err}");
             }
@@ -271,7 +271,7 @@ impl Member {
         self.begin(Task::Promise);
         let (etcd, done, postgres) = (self.etcd.clone(), self.done.clone(), self.postgres.clone());
         tokio::spawn(async move {
-            match etcd.commit(&txn, etcd.patient(COMMIT_LIMIT)).await {
+            match etcd.commit(&txn, etcd.client().patient(COMMIT_LIMIT)).await {
                 // The driver reports the end of the task.
                 TxnOutcome::Committed(_) => postgres.withdraw(epoch),
                 other => {

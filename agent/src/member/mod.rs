@@ -27,13 +27,14 @@ pub use start::run;
 
 use crate::alarm::Alarm;
 use crate::clock;
-use crate::etcd::{Etcd, EtcdEvent, LeaseEvent};
 use crate::guardian::{GuardianClient, GuardianEvent};
 use crate::journal::Journal;
+use crate::lease::peers::Peers;
+use crate::lease::{Etcd, EtcdEvent, LeaseEvent};
 use crate::log::{Pauses, TelemetryGuard};
-use crate::peers::Peers;
-use crate::postgres::waits::Waiting;
-use crate::postgres::{PgContext, PgEvent, Postgres, source};
+use crate::postgres::connect::source;
+use crate::postgres::observe::waits::Waiting;
+use crate::postgres::{PgContext, PgEvent, Postgres};
 use crate::rest::{ReplyTo, RestHandle, RestRequest};
 use garden_config::{AgentConfig, Loader, LocalConfig};
 use proto::config::{ClusterConfig, Settings};

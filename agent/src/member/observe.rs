@@ -2,8 +2,8 @@
 
 use super::{Done, Member, label, moment};
 use crate::clock;
-use crate::etcd::{EtcdEvent, LeaseEvent};
 use crate::guardian::GuardianEvent;
+use crate::lease::{EtcdEvent, LeaseEvent};
 use crate::postgres::PgEvent;
 use proto::core::judge::{names, transactions};
 use proto::core::seen::{Armed, JobEnd, Outcome, Sql, Task, TaskResult};

@@ -1,8 +1,8 @@
 //! Looks into etcd's v2 store every few seconds, if the configuration has Patroni's section `etcd`: a cluster may still
 //! be there that must be moved first. `proto` decides what follows from that.
 
-use crate::etcd::old_store::{Found, OldStore as Store, OldStoreError};
 use crate::log::Pauses;
+use garden_client::etcd::old_store::{Found, OldStore as Store, OldStoreError};
 use garden_config::{EtcdConfig, EtcdSection};
 use proto::core::seen::OldStore;
 use proto::dcs::{Key, Keyspace};

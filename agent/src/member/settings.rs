@@ -1,12 +1,12 @@
 //! Combines the local configuration with the dynamic one in etcd, and does so again when either has changed.
 
 use super::Member;
-use crate::cli::PATRONI_VERSION;
-use crate::postgres::waits;
+use crate::postgres::observe::waits;
 use garden_config::{AgentConfig, ConfigError, LocalConfig, WatchdogMode, dynamic};
 use proto::config::{ClusterConfig, Settings};
 use proto::core::seen::{Finished, Job, JobEnd};
 use proto::ids::MemberName;
+use proto::version::PATRONI_VERSION;
 use serde_json::{Map, Value};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -187,7 +187,7 @@ impl Member {
             }
             // A guardian that cannot be told is replaced, and the next one hears of it.
             let _ = self.guardian.log_as(crate::log::for_guardian(&config.log));
-            self.etcd.use_login(&config.etcd);
+            self.etcd.client().use_login(&config.etcd);
             if let Err(err) = self.peers.reload(&config.ctl) {
                 tracing::error!(
                     "the new ctl settings cannot be used, the old ones stay in force: {err}"

@@ -7,16 +7,18 @@ use super::tenure::Deadlines;
 use super::{DONE_MAX, Done, Inputs, Member, signals};
 use crate::alarm::Alarm;
 use crate::clock;
-use crate::etcd::old_store::OldStoreError;
-use crate::etcd::{Etcd, EtcdError, EtcdEvent};
 use crate::guardian::GuardianError;
 use crate::guardian::{AttachOptions, GuardianClient, GuardianEvent, Hello};
 use crate::journal::Journal;
+use crate::lease::peers::Peers;
+use crate::lease::{Etcd, EtcdEvent};
 use crate::log::TelemetryGuard;
-use crate::peers::Peers;
 use crate::postgres::{PgContext, PgEvent, Postgres, pgdata};
 use crate::rest::{RestError, RestRequest};
-use crate::tls::TlsError;
+use garden_client::disk;
+use garden_client::etcd::EtcdError;
+use garden_client::etcd::old_store::OldStoreError;
+use garden_client::tls::TlsError;
 use garden_config::{AgentConfig, Loader, LocalConfig};
 use proto::core::decision::LeaseGoal;
 use proto::core::seen::OldStore;
@@ -134,7 +136,10 @@ pub async fn run(
     if changed {
         member.reload();
     }
-    tracing::info!("garden-agent {} is running as {me}", crate::cli::VERSION);
+    tracing::info!(
+        "garden-agent {} is running as {me}",
+        proto::version::VERSION
+    );
     tokio::select! {
         code = member.run(inputs) => Ok(code),
         why = refused => Err(why),
@@ -207,7 +212,7 @@ async fn adopt_postmaster(
         return Ok(());
     }
     let dir = config.postgresql.data_dir.clone();
-    let running = pgdata::on_disk(move || pgdata::running_postmaster(&dir))
+    let running = disk::on_disk(move || pgdata::running_postmaster(&dir))
         .await
         .flatten();
     if let Some(pid) = running {

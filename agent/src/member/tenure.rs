@@ -1,9 +1,9 @@
 //! Connects the [`Holder`] and the keeper with the guardian.
 
 use super::Member;
-use crate::etcd::Etcd;
-use crate::etcd::keeper::Guardian;
 use crate::guardian::{Armed, GuardianClient, Hello};
+use crate::lease::Etcd;
+use crate::lease::keeper::Guardian;
 use proto::config::ClusterConfig;
 use proto::ids::Epoch;
 use proto::lease::holder::{self, Holder, Order};

@@ -1,7 +1,8 @@
 //! A session with PgBouncer's admin console, which takes only simple queries.
 
 use crate::postgres::PgContext;
-use crate::postgres::connect::{self, ConnectError};
+use garden_client::postgres;
+use garden_client::postgres::ConnectError;
 use garden_guardian::note::chain;
 use proto::config::{Pooler, host_and_port};
 use std::collections::BTreeMap;
@@ -52,7 +53,7 @@ impl Console {
         let address = host_and_port(&pooler.console)
             .ok_or_else(|| ConsoleError::Unreachable("expected HOST:PORT".into()))?;
         let config = ctx.config();
-        let login = connect::plain(address, "pgbouncer", &config.pooler_authentication);
+        let login = postgres::plain(address, "pgbouncer", &config.pooler_authentication);
         match timeout(LIMIT, login).await.map_err(|_| silent())? {
             Ok(client) => Ok(Self(client)),
             Err(ConnectError::Denied(_, why) | ConnectError::Other(why)) => Err(

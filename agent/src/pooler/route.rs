@@ -1,7 +1,8 @@
 //! Waits until a pooler's route, such as HAProxy, leads to the new primary.
 
 use crate::postgres::PgContext;
-use crate::postgres::connect::{self, ConnectError};
+use garden_client::postgres;
+use garden_client::postgres::ConnectError;
 use garden_guardian::note::chain;
 use proto::config::{Pooler, host_and_port};
 use std::time::Duration;
@@ -46,7 +47,7 @@ pub(super) async fn probe(ctx: &PgContext, address: &str) -> Result<bool, Connec
     let config = ctx.config();
     let postgres = &config.postgresql;
     let query = async {
-        let client = connect::plain(address, &postgres.database, &postgres.superuser).await?;
+        let client = postgres::plain(address, &postgres.database, &postgres.superuser).await?;
         let row = client.query_one("SELECT NOT pg_catalog.pg_is_in_recovery()", &[]);
         let primary = row.await.and_then(|row| row.try_get::<_, bool>(0));
         primary.map_err(|err| ConnectError::Other(chain(&err)))

@@ -1,11 +1,15 @@
 //! The driver task: takes orders, runs jobs and short tasks, reports.
 
-use super::backoff::Backoff;
-use super::handle::{Order, PgEvent};
-use super::sampler::Pace;
-use super::shared::{JobCx, JobError, Shared, chain};
-use super::stop::{self, Stop};
-use super::{bootstrap, clone, cut_off, follow, promote, rewind, slots, start, tasks, wipe};
+use super::context::backoff::Backoff;
+use super::context::chain;
+use super::handle::Order;
+use super::jobs;
+use super::jobs::stop::{self, Stop};
+use super::jobs::{bootstrap, clone, cut_off, follow, promote, rewind, start, wipe};
+use super::observe::sampler::Pace;
+use super::shared::event::PgEvent;
+use super::shared::{JobCx, JobError, Shared};
+use super::{slots, tasks};
 use crate::clock;
 use proto::core::judge::slots::SlotPlan;
 use proto::core::seen::{Failure, Finished, Job, JobEnd, Task, TaskResult, Upstream};
@@ -315,7 +319,7 @@ async fn carry_out_job(cx: &JobCx, job: &Job) -> Result<JobEnd, JobError> {
             leader,
             follow,
             timeout,
-        } => slots::copy(cx, slots, leader, follow, *timeout).await,
+        } => jobs::copy_slots::run(cx, slots, leader, follow, *timeout).await,
         Job::Rewind { source } => rewind::run(cx, source).await,
         Job::CrashRecovery => rewind::crash_recovery(cx).await.map(|()| JobEnd::Done),
         Job::RemoveData => wipe::data_dir(cx, &Upstream::None, wipe::By::Operator)

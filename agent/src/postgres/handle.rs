@@ -1,25 +1,22 @@
 //! The member loop's side of the driver: what can be ordered, and what is reported.
 
-use super::archiver;
-use super::callbacks::Callbacks;
 use super::context::PgContext;
-use super::cut_off;
 use super::driver::Driver;
-use super::health;
-use super::lost;
-use super::sampler::{Pace, sampler};
+use super::jobs::cut_off;
+use super::jobs::lost;
+use super::observe::archiver;
+use super::observe::health;
+use super::observe::sampler::{Pace, sampler};
+use super::shared::callbacks::Callbacks;
+use super::shared::event::PgEvent;
 use super::shared::{ProcessSet, Shared};
-use super::waits::Waiting;
 use crate::guardian::{GuardianClient, GuardianEvent};
 use proto::core::decision::WantedConf;
 use proto::core::judge::slots::SlotPlan;
-use proto::core::seen::{
-    AppliedConf, Finished, Health, Job, Led, Lineage, LocalPostgres, Task, TaskResult, Upstream,
-    WalSender,
-};
+use proto::core::seen::{AppliedConf, Job, Led, Upstream, WalSender};
 use proto::ids::{Epoch, JobId, MemberName};
 use proto::time::MonoTime;
-use proto::wal::{Lsn, Timeline};
+use proto::wal::Timeline;
 use serde_json::{Map, Value};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -32,37 +29,6 @@ const ORDERS_MAX: usize = 1024;
 
 /// Events that may wait for the member loop; senders wait beyond it.
 const EVENTS_MAX: usize = 256;
-
-/// What the driver reports.
-#[derive(Clone, Debug)]
-pub enum PgEvent {
-    /// A look at the local PostgreSQL. Every look is reported: that nothing has changed is news, too.
-    Sample(Arc<LocalPostgres>),
-    /// The checks of the disks and of the postmaster have another result.
-    Health(Health),
-    /// How far a job is, in its own words.
-    JobPhase {
-        /// Which job.
-        id: JobId,
-        /// For REST and people.
-        phase: String,
-    },
-    /// A stop has come so far that nothing is left that could write, and this is where the WAL ends.
-    WalEnded {
-        /// Which job.
-        id: JobId,
-        /// Timeline, and the end of the shutdown checkpoint.
-        end: (Timeline, Lsn),
-    },
-    /// A job ended.
-    JobEnded(Finished),
-    /// A short task ended.
-    TaskEnded(Task, TaskResult),
-    /// A leader told its lineage; `TaskEnded(Task::Lineage, …)` follows.
-    Lineage(Lineage),
-    /// A server that starts waits for a command of its own; told again as long as it does, and `None` at the end.
-    Waiting(Option<Waiting>),
-}
 
 pub(super) enum Order {
     Run { id: JobId, job: Job, bounded: bool },

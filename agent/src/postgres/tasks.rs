@@ -1,11 +1,16 @@
 //! Short work that the member loop orders beside a job, and whose end it is told.
 
-use super::connect::ConnectError;
+use super::connect::{self, lineage};
+use super::context::chain;
+use super::jobs::{bootstrap, cut_off, reload, stop};
+use super::observe::receiver;
 use super::pgdata;
-use super::promote::FIRST_COMMITS;
-use super::shared::{ProcessSet, Shared, chain};
-use super::{bootstrap, connect, cut_off, lineage, receiver, reload, slots, stop};
+use super::shared::FIRST_COMMITS;
+use super::shared::{ProcessSet, Shared};
+use super::slots;
 use crate::clock;
+use garden_client::disk;
+use garden_client::postgres::ConnectError;
 use proto::core::decision::WantedConf;
 use proto::core::judge::slots::SlotPlan;
 use proto::core::reason::{Cause, Diagnosis};
@@ -142,7 +147,7 @@ pub(super) async fn end_receiver(shared: Arc<Shared>, limit: Duration) -> Result
 /// Stores the dynamic configuration in the data directory.
 pub(super) async fn save_dynamic(shared: Arc<Shared>, dynamic: Map<String, Value>) {
     let dir = shared.ctx.data_dir();
-    let saved = pgdata::on_disk(move || pgdata::save_dynamic(&dir, &dynamic)).await;
+    let saved = disk::on_disk(move || pgdata::save_dynamic(&dir, &dynamic)).await;
     // A copy brings the file of its source.
     let missing = |error: &std::io::Error| error.kind() == std::io::ErrorKind::NotFound;
     if let Some(Err(error)) = saved.filter(|saved| !saved.as_ref().is_err_and(missing)) {

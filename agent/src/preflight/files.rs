@@ -1,10 +1,10 @@
 //! The directories that the agent must write, and the programs that it must run.
 
-use super::{Problem, Topic};
 use crate::postgres::context::PgContext;
 use garden_config::{PostgresConfig, ReplicaMethod};
 use nix::errno::Errno;
 use nix::unistd::{AccessFlags, access};
+use proto::rest::preflight::{Problem, Topic};
 use std::path::Path;
 
 /// Blocks while the disk does not answer.

@@ -6,65 +6,26 @@
 mod files;
 mod rewind;
 
-pub(crate) use rewind::REWIND_FUNCTIONS;
+pub(crate) use crate::postgres::jobs::rewind::REWIND_FUNCTIONS;
 
-use crate::postgres::would_start::libraries;
-use crate::postgres::{PgContext, pgdata};
+use crate::postgres::PgContext;
+use crate::postgres::jobs::would_start::libraries;
+use garden_client::disk;
 use garden_config::AgentConfig;
 use garden_config::secret::Secret;
-use serde::{Deserialize, Serialize};
+use proto::rest::preflight::Problem;
+use proto::rest::preflight::Topic;
 use std::time::Duration;
 
 /// For each check that queries the server, with its login.
 const LIMIT: Duration = Duration::from_secs(5);
-
-/// What a [`Problem`] is about.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Topic {
-    /// A directory that the agent must write.
-    Directory,
-    /// The journal, without which the member works.
-    Journal,
-    /// A program of PostgreSQL.
-    Program,
-    /// A library that PostgreSQL loads at its start.
-    Library,
-    /// The user of `pg_rewind` does not exist.
-    RewindUser,
-    /// Something else that `pg_rewind` needs.
-    Rewind,
-    /// A socket in the data directory, which only some versions of `pg_rewind` cannot handle.
-    Socket,
-    /// A password from an example.
-    Password,
-    /// A topic of a later version.
-    #[serde(other)]
-    Other,
-}
-
-/// Something that is missing. `GET /garden/logins` has these in `problems`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Problem {
-    /// What it is about.
-    pub topic: Topic,
-    /// The fact and what to do, without any secret.
-    pub text: String,
-}
-
-impl Problem {
-    fn new(topic: Topic, text: impl Into<String>) -> Self {
-        let text = text.into();
-        Self { topic, text }
-    }
-}
 
 /// Runs all checks. What cannot be checked, because the server or the disk does not answer, is left out: other checks of
 /// `doctor` report that.
 pub async fn problems(ctx: &PgContext) -> Vec<Problem> {
     let on_disk = ctx.clone();
     let (files, rewind, libraries) = tokio::join!(
-        pgdata::on_disk(move || files::problems(&on_disk)),
+        disk::on_disk(move || files::problems(&on_disk)),
         rewind::problems(ctx),
         tokio::time::timeout(LIMIT, missing_libraries(ctx))
     );

@@ -1,20 +1,14 @@
 //! Whether `pg_rewind` could use this member's server, as its source or as its target. Roles and their rights are
 //! replicated, so a standby knows them, too.
 
-use super::{LIMIT, Problem, Topic};
+use super::LIMIT;
 use crate::postgres::connect::{self, user_of};
 use crate::postgres::context::PgContext;
+use crate::postgres::jobs::rewind::REWIND_FUNCTIONS;
 use garden_config::{Credentials, PostgresConfig};
+use proto::rest::preflight::{Problem, Topic};
 use std::path::Path;
 use tokio_postgres::{Client, Error};
-
-/// Functions that `pg_rewind` calls on its source (PostgreSQL documentation, "pg_rewind", "Notes").
-pub(crate) const REWIND_FUNCTIONS: [&str; 4] = [
-    "pg_catalog.pg_ls_dir(text, boolean, boolean)",
-    "pg_catalog.pg_stat_file(text, boolean)",
-    "pg_catalog.pg_read_binary_file(text)",
-    "pg_catalog.pg_read_binary_file(text, bigint, bigint, boolean)",
-];
 
 /// Nothing without `use_pg_rewind`, or if the server does not answer.
 pub(super) async fn problems(ctx: &PgContext) -> Vec<Problem> {

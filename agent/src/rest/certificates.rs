@@ -2,7 +2,7 @@
 
 use crate::clock;
 use crate::log::Pauses;
-use crate::tls::{TlsError, server_config, validity};
+use garden_client::tls::{TlsError, server_config, validity};
 use garden_config::{AgentConfig, RestApiConfig, ServerTls};
 use rustls::ServerConfig;
 use rustls_pki_types::CertificateDer;

@@ -3,7 +3,7 @@
 
 use super::answer::Answer;
 use super::shared::Shared;
-use crate::peers::HEARTBEATS;
+use crate::lease::peers::HEARTBEATS;
 use axum::extract::{Request, State};
 use axum::http::header::UPGRADE;
 use hyper_util::rt::TokioIo;

@@ -6,7 +6,7 @@ use super::extract::{Body, InFailsafeMode, MaybeBody, Now};
 use super::shared::Shared;
 use super::{ReplyTo, RestRequest};
 use crate::clock;
-use crate::peers::ADDRESSEE;
+use crate::lease::peers::ADDRESSEE;
 use axum::extract::State;
 use proto::lease::peer::{Cluster, Identity};
 use proto::rest::RestartBody;

@@ -8,7 +8,7 @@ use super::conversation::{Door, open};
 use super::routes::router;
 use super::shared::Shared;
 use super::sockets::{bind, rebind};
-use crate::tls::TlsError;
+use garden_client::tls::TlsError;
 use garden_config::{AgentConfig, RestApiConfig};
 use rustls::ServerConfig;
 use std::io;

@@ -4,7 +4,8 @@
 use super::answer::Answer;
 use super::shared::{Shared, Tried};
 use crate::clock;
-use crate::postgres::{Refusal, logins as try_all};
+use crate::postgres::Refusal;
+use crate::postgres::logins as try_all;
 use crate::preflight;
 use axum::extract::State;
 use proto::dcs::{ClusterView, MemberEntry};

@@ -40,7 +40,7 @@ mod ui;
 pub use listen::{RestError, RestHandle, serve};
 pub use store::{Store, StoreFuture};
 
-use crate::peers::Peers;
+use crate::lease::peers::Peers;
 use crate::postgres::PgContext;
 use garden_config::AgentConfig;
 use proto::core::seen::FailsafeCaller;

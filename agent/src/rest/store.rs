@@ -1,7 +1,7 @@
 //! What the server needs from etcd, as a trait, so that its tests need no etcd.
 
-use crate::etcd::Etcd;
-use crate::http::Stream;
+use crate::lease::Etcd;
+use garden_client::http::Stream;
 use proto::dcs::txn::TxnOutcome;
 use proto::dcs::{Snapshot, Txn};
 use proto::ids::MemberName;
@@ -42,7 +42,7 @@ impl Store for Etcd {
     }
 
     fn read(&self, limit: Duration) -> StoreFuture<'_, Option<Snapshot>> {
-        Box::pin(async move { Self::read(self, limit).await.ok() })
+        Box::pin(async move { self.client().read(limit).await.ok() })
     }
 
     fn reading(&self) -> Option<String> {

@@ -1,6 +1,6 @@
 //! `--generate-config` with a real PostgreSQL: an agent can start with the file that it writes.
 
-use garden_agent::describe::{self, DescribeError};
+use garden_agent::cli::describe::{self, DescribeError};
 use garden_config::Loader;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;

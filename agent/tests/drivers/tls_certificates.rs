@@ -2,7 +2,7 @@
 //! our servers and clients work together with those of OpenSSL.
 
 use crate::pki::{Pki, text};
-use garden_agent::tls::{ClientTls, Trust, client_config, server_config};
+use garden_client::tls::{ClientTls, Trust, client_config, server_config};
 use garden_config::secret::Secret;
 use garden_config::{ServerTls, VerifyClient};
 use rustls::{ClientConfig, ServerConfig};

@@ -2,7 +2,7 @@
 //! when libpq's do.
 
 use crate::pki::{Pki, text};
-use garden_agent::postgres::connect;
+use garden_client::postgres;
 use garden_config::Credentials;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -90,7 +90,7 @@ async fn ours(host: &str, options: &BTreeMap<String, String>) -> bool {
         password: None,
         options: options.clone(),
     };
-    connect::direct(&[host.to_owned()], PORT, "postgres", &credentials)
+    postgres::direct(&[host.to_owned()], PORT, "postgres", &credentials)
         .await
         .is_ok()
 }

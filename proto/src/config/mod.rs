@@ -19,7 +19,6 @@ pub use standby::StandbyCluster;
 pub use tags::Tags;
 pub use timing::{SECONDS_MAX, Timing};
 
-use crate::dcs::records::parse_bool;
 use crate::ids::MemberName;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
@@ -240,4 +239,19 @@ pub struct Settings {
     pub watchdog_required: bool,
     /// Grows whenever something that the PostgreSQL configuration is made of has changed.
     pub conf_generation: u64,
+}
+
+/// Reads a boolean as Patroni does; `None` for what is none.
+pub fn parse_bool(value: &Value) -> Option<bool> {
+    let shown = match value {
+        Value::Bool(b) => return Some(*b),
+        Value::Number(n) => n.to_string(),
+        Value::String(s) => s.to_lowercase(),
+        _ => return None,
+    };
+    match shown.as_str() {
+        "on" | "true" | "yes" | "1" => Some(true),
+        "off" | "false" | "no" | "0" => Some(false),
+        _ => None,
+    }
 }

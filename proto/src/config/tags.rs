@@ -1,7 +1,7 @@
 //! Tags of a member, ours or another's.
 
+use super::parse_bool;
 use super::timing::integer;
-use crate::dcs::records::parse_bool;
 use crate::ids::MemberName;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};

@@ -4,7 +4,6 @@
 //! lost, but an operator needs a forecast even while they do not respond.
 
 use super::{EtcdState, Facts};
-use crate::cluster_table::megabytes;
 use crate::config::Tags;
 use crate::core::judge::election::{self, Verdict};
 use crate::core::judge::{cut_offs, forecast};
@@ -12,6 +11,7 @@ use crate::dcs::{MemberRecord, RecordState};
 use crate::ids::MemberName;
 use crate::rest::live::SILENT;
 use crate::wal::Timeline;
+use crate::wal::megabytes;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fmt;

@@ -144,7 +144,7 @@ fn the_metric_trusts_a_record_only_as_far_as_replication_confirms_it() {
             sample.wal_senders.iter_mut().for_each(|s| s.flush_lsn = crate::wal::Lsn(flushed));
         });
         assert_eq!(local::failover_ready(&published, NOW), expected, "{keys}");
-        let page = crate::rest::metrics::page(&published, true, 0, NOW);
+        let page = crate::metrics::page(&published, true, 0, NOW);
         let line = page.lines().find(|line| line.starts_with("garden_failover_ready{"));
         assert_eq!(line.map(|line| line.ends_with(" 1")), expected);
         published.failsafe_active = true;

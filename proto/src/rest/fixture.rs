@@ -131,7 +131,7 @@ fn standby_sample() -> SqlSample {
 }
 
 /// Streams from `gd-b`, with these settings, tags and `/sync`.
-pub(super) fn standby(dynamic: Value, tags: Value, sync: &str) -> Published {
+pub(crate) fn standby(dynamic: Value, tags: Value, sync: &str) -> Published {
     let mut published = member(dynamic, tags);
     published.role = PgRole::Replica;
     published.view = Some(Arc::new(view(&[

@@ -13,7 +13,7 @@ pub mod handover;
 pub mod health;
 pub mod json;
 pub mod live;
-pub mod metrics;
+pub mod preflight;
 mod query;
 pub mod records;
 pub mod requests;

@@ -1,7 +1,7 @@
 //! How single values are read. Values come from people, so they are
 //! read the way Python would read or print them: scripts, comparisons and log lines depend on it.
 
-pub use proto::dcs::records::parse_bool;
+pub use proto::config::parse_bool;
 
 use serde_json::{Number, Value};
 use std::path::{Path, PathBuf};

@@ -1,21 +1,26 @@
 //! `postgresql.conf` and the files beside it.
 
+pub(crate) mod changes;
+pub mod guc;
+pub mod hba;
+pub mod settings;
 mod text;
+pub(crate) mod units;
 
 pub(crate) use text::escape;
 pub(super) use text::{replace_include, restore_include};
 
-pub use super::changes::{Changes, changed_settings, running_settings};
 use super::connect::{self, ConninfoKind};
 use super::context::PgContext;
-use super::guc;
-use super::pgdata::{file_mode, read_small, remove_durably, write_durably};
-use super::settings::{self, Settings};
-use super::{controldata, hba};
+use super::pgdata::controldata;
+use super::pgdata::{file_mode, remove_durably, write_durably};
+pub use changes::{Changes, changed_settings, running_settings};
+use garden_client::disk::read_small;
 use garden_config::{AgentConfig, PostgresConfig};
 use proto::core::seen::Upstream;
 use proto::wal::Timeline;
 use serde_json::{Map, Value};
+use settings::Settings;
 use std::ffi::OsString;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -96,10 +101,10 @@ pub enum ConfError {
     Program(#[from] super::context::ProgramError),
     /// The connection string.
     #[error(transparent)]
-    Connect(#[from] super::connect::ConnectError),
+    Connect(#[from] garden_client::postgres::ConnectError),
     /// The control file.
     #[error(transparent)]
-    Control(#[from] super::controldata::ControlError),
+    Control(#[from] super::pgdata::controldata::ControlError),
 }
 
 fn at(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> ConfError {

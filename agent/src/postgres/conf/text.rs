@@ -1,8 +1,9 @@
 //! The text of `postgresql.conf`: an include of the operator's file, and our settings below it.
 
+use super::settings::Settings;
 use super::{base_name, main_file, mode_for};
-use crate::postgres::pgdata::{read_small, remove_durably, write_durably};
-use crate::postgres::settings::Settings;
+use crate::postgres::pgdata::{remove_durably, write_durably};
+use garden_client::disk::read_small;
 use garden_config::PostgresConfig;
 use std::io;
 

@@ -3,26 +3,28 @@
 //! libpq is not used: what it does with several hosts is done here, and the rest in `session`. Connection strings for
 //! programs that do use it come from [`conninfo`], and their environment from [`environment`].
 
+pub mod lineage;
+pub(crate) mod logins;
 mod passfile;
-mod session;
+pub mod source;
+pub(crate) mod target;
+pub mod walsender;
 
-pub use super::target::user_of;
+pub(super) use garden_client::postgres::session::{KEEPALIVE, TCP_USER_TIMEOUT_MS, classify};
+pub use garden_client::postgres::user_of;
 pub use passfile::{conninfo, environment, has_password, local_conninfo};
-pub(super) use session::{KEEPALIVE, TCP_USER_TIMEOUT_MS, classify};
 
 use super::context::PgContext;
-use super::target::{self, Address};
-use garden_config::Credentials;
+use garden_client::postgres::Address;
+use garden_client::postgres::CONNECT_LIMIT;
+use garden_client::postgres::ConnectError;
+use garden_client::postgres::first_of;
+use garden_client::postgres::session::{Session, SessionKind, connect};
 use proto::core::reason::Cause;
 use proto::core::seen::Upstream;
-use session::{Session, SessionKind, connect};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio_postgres::Client;
-
-/// How long connecting to one host may take.
-pub const CONNECT_LIMIT: Duration = Duration::from_secs(3);
 
 /// Which of the configured users connects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,46 +50,6 @@ pub enum ConninfoKind {
     Rewind,
 }
 
-/// Why there is no connection. The first three are the verdicts of [`super::probe`].
-#[derive(Debug, thiserror::Error)]
-pub enum ConnectError {
-    /// Nobody listens.
-    #[error("connection refused: {0}")]
-    Refused(String),
-    /// The server is starting up, shutting down or in recovery without hot standby (57P03).
-    #[error("the server rejects connections: {0}")]
-    Rejecting(String),
-    /// It has no connection left (53300).
-    #[error("the server does not answer: {0}")]
-    Full(String),
-    /// It has cancelled the statement, mostly at our `statement_timeout` (57014).
-    #[error("the server does not answer: {0}")]
-    Cancelled(String),
-    /// It accepted but did not answer in time.
-    #[error("the server does not answer: {0}")]
-    Silent(String),
-    /// The login fails until somebody corrects a password, a rule, a certificate or the name of the database.
-    #[error("connect: {1}")]
-    Denied(Cause, String),
-    /// Anything else.
-    #[error("connect: {0}")]
-    Other(String),
-    /// There is nowhere to connect to.
-    #[error("no address to connect to: {0}")]
-    NoAddress(String),
-}
-
-impl ConnectError {
-    /// The cause, where an operator has to correct something.
-    pub fn cause(&self) -> Option<Cause> {
-        match self {
-            Self::Denied(cause, _) => Some(*cause),
-            Self::Full(_) => Some(Cause::TooManyConnections),
-            _ => None,
-        }
-    }
-}
-
 /// A session of the superuser with the local server, `application_name` "Patroni heartbeat".
 pub async fn superuser(ctx: &PgContext) -> Result<Arc<Client>, ConnectError> {
     superuser_as(ctx, "Patroni heartbeat").await
@@ -96,7 +58,7 @@ pub async fn superuser(ctx: &PgContext) -> Result<Arc<Client>, ConnectError> {
 /// The same with another `application_name`.
 ///
 /// Somebody may have changed the password in the database alone. PostgreSQL then refuses every new login, and the
-/// session that looks at it all the time is used for everything (`super::monitor_connection`).
+/// session that looks at it all the time is used for everything (`super::context::monitor_connection`).
 pub async fn superuser_as(
     ctx: &PgContext,
     application_name: &str,
@@ -129,54 +91,6 @@ pub async fn superuser_to(
         kept_password: None,
     };
     first_of(&addresses, &session).await
-}
-
-/// A session with a server that no configuration describes yet, for `--generate-config`. Each host is a
-/// name, an address or the directory of a socket; none means the usual directories.
-pub async fn direct(
-    hosts: &[String],
-    port: u16,
-    database: &str,
-    credentials: &Credentials,
-) -> Result<Client, ConnectError> {
-    let addresses: Vec<Address> = match hosts {
-        [] => target::default_socket_dirs(None)
-            .into_iter()
-            .map(|dir| Address::Socket(dir, port))
-            .collect(),
-        hosts => hosts
-            .iter()
-            .map(|host| match host.strip_prefix('/') {
-                Some(_) => Address::Socket(PathBuf::from(host), port),
-                None => Address::Tcp(host.clone(), port),
-            })
-            .collect(),
-    };
-    let application_name = "garden-agent";
-    let session = Session {
-        database,
-        application_name,
-        credentials,
-        kind: SessionKind::Plain,
-        kept_password: None,
-    };
-    first_of(&addresses, &session).await
-}
-
-/// A session through a proxy or with a pooler's console. A name that does not resolve gives [`ConnectError::NoAddress`].
-pub async fn plain(
-    (host, port): (&str, u16),
-    database: &str,
-    credentials: &Credentials,
-) -> Result<Client, ConnectError> {
-    let session = Session {
-        database,
-        application_name: "garden-agent",
-        credentials,
-        kind: SessionKind::Proxied,
-        kept_password: None,
-    };
-    connect(&Address::Tcp(host.to_owned(), port), &session).await
 }
 
 /// A session with another server, in the configured database.
@@ -255,18 +169,6 @@ async fn to_upstream(
         return primary_of(&addresses, &session).await;
     }
     first_of(&addresses, &session).await
-}
-
-/// The first address that answers; else the error of the last one.
-async fn first_of(addresses: &[Address], session: &Session<'_>) -> Result<Client, ConnectError> {
-    let mut failure = ConnectError::NoAddress(String::from("none configured"));
-    for address in addresses {
-        match connect(address, session).await {
-            Ok(client) => return Ok(client),
-            Err(err) => failure = err,
-        }
-    }
-    Err(failure)
 }
 
 /// The first address with a primary behind it, else the first that answers: the remote side of a

@@ -1,18 +1,20 @@
 //! Connection strings for programs that use libpq, and the files that keep passwords out of them: whoever is on the
 //! machine can read the arguments of a process.
 
-use super::session::Session;
-use super::{ConnectError, ConninfoKind, Role, user_of};
+use super::target;
+use super::{ConninfoKind, Role};
 use crate::postgres::context::PgContext;
 use crate::postgres::pgdata;
-use crate::postgres::target::{self, Address};
+use garden_client::disk;
+use garden_client::postgres::Address;
+use garden_client::postgres::ConnectError;
 use garden_config::PostgresConfig;
 use proto::core::seen::Upstream;
 use std::ffi::OsString;
 use std::fs::DirBuilder;
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 /// A libpq keyword/value string for a program or for `primary_conninfo`. Passwords go to the passfile
 /// (`postgresql.pgpass`), which is written here, and `passfile=` into the text.
@@ -90,8 +92,7 @@ async fn write(path: PathBuf, text: String) -> Result<(), ConnectError> {
     let failed = move |why: String| ConnectError::Other(format!("write {name}: {why}"));
     let work = move || {
         let mode = std::fs::metadata(&path).map(|meta| meta.mode() & 0o777);
-        let same =
-            pgdata::read_small(&path).is_ok_and(|old| old.as_deref() == Some(text.as_bytes()));
+        let same = disk::read_small(&path).is_ok_and(|old| old.as_deref() == Some(text.as_bytes()));
         if same && mode.is_ok_and(|mode| mode == MODE) {
             return Ok(());
         }
@@ -101,88 +102,16 @@ async fn write(path: PathBuf, text: String) -> Result<(), ConnectError> {
         }
         pgdata::write_durably(&path, text.as_bytes(), MODE)
     };
-    match pgdata::on_disk(work).await {
+    match disk::on_disk(work).await {
         Some(result) => result.map_err(|err: io::Error| failed(err.to_string())),
         None => Err(failed(String::from("no answer from the disk"))),
     }
 }
 
-/// The password that the user of this process keeps for libpq, in `PGPASSWORD`, `PGPASSFILE` or `~/.pgpass`.
-pub(super) async fn kept_for_libpq(address: &Address, session: &Session<'_>) -> Option<String> {
-    if let Ok(password) = std::env::var("PGPASSWORD") {
-        return Some(password);
-    }
-    let file = std::env::var_os("PGPASSFILE").map(PathBuf::from);
-    let file = file.or_else(|| Some(PathBuf::from(std::env::var_os("HOME")?).join(".pgpass")))?;
-    let (host, port) = match address {
-        Address::Socket(dir, port) => (dir.to_string_lossy().into_owned(), *port),
-        Address::Tcp(host, port) => (host.clone(), *port),
-    };
-    let wanted = [
-        host,
-        port.to_string(),
-        session.database.to_owned(),
-        user_of(session.credentials),
-    ];
-    pgdata::on_disk(move || find(&file, &wanted)).await?
-}
-
-fn find(file: &Path, wanted: &[String; 4]) -> Option<String> {
-    let meta = std::fs::metadata(file).ok()?;
-    if !meta.is_file() || meta.mode() & 0o077 != 0 {
-        // As libpq does.
-        return None;
-    }
-    let text = pgdata::read_small(file).ok()??;
-    let text = String::from_utf8_lossy(&text);
-    text.lines().find_map(|line| password_in(line, wanted))
-}
-
-/// The password of a line whose other fields fit (PostgreSQL documentation, "The Password File").
-fn password_in(line: &str, wanted: &[String; 4]) -> Option<String> {
-    if line.starts_with('#') {
-        return None;
-    }
-    let mut fields = vec![String::new()];
-    let mut chars = line.chars();
-    while let Some(c) = chars.next() {
-        match c {
-            ':' if fields.len() <= wanted.len() => fields.push(String::new()),
-            '\\' => fields.last_mut()?.extend(chars.next()),
-            other => fields.last_mut()?.push(other),
-        }
-    }
-    let password = fields.pop()?;
-    let socket = wanted[0].starts_with('/');
-    let fits = |(index, (field, wanted)): (usize, (&String, &String))| {
-        field == "*" || field == wanted || (index == 0 && socket && field == "localhost")
-    };
-    let all = fields.len() == wanted.len() && fields.iter().zip(wanted).enumerate().all(fits);
-    all.then_some(password)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_users_own_passfile_is_read_as_libpq_reads_it() {
-        let found = |line: &str, host: &str| {
-            let wanted = [host, "5432", "postgres", "a:b"].map(str::to_owned);
-            password_in(line, &wanted)
-        };
-        for (line, host, password) in [
-            ("db:5432:*:a\\:b:p\\:w\\\\", "db", Some("p:w\\")),
-            ("db:5432:*:a\\:b:p:w", "db", Some("p:w")),
-            ("other:5432:*:*:x", "db", None),
-            ("localhost:*:*:*:x", "/run/postgresql", Some("x")),
-            ("#*:*:*:*:x", "db", None),
-            ("db:5432", "db", None),
-            ("", "db", None),
-        ] {
-            assert_eq!(found(line, host).as_deref(), password, "{line}");
-        }
-    }
+    use std::os::unix::fs::MetadataExt;
 
     #[test]
     fn a_passfile_that_others_may_read_is_put_right() {

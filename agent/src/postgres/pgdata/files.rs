@@ -1,12 +1,9 @@
 //! Small files that must be whole after a crash, or gone.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, Read, Write};
+use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
-
-/// No small file of ours, and none of PostgreSQL's that we read whole, is longer.
-const SMALL_FILE_BYTES_MAX: u64 = 4 << 20;
 
 /// Mode of new files in PGDATA: as `initdb --allow-group-access` or its absence left the directory.
 pub fn file_mode(dir: &Path) -> u32 {
@@ -53,23 +50,4 @@ pub(in crate::postgres) fn sync_parent(path: &Path) -> io::Result<()> {
         Some(dir) => File::open(dir)?.sync_all(),
         None => Ok(()),
     }
-}
-
-/// The content of a small file; `None` when there is none.
-pub fn read_small(path: &Path) -> io::Result<Option<Vec<u8>>> {
-    let file = match File::open(path) {
-        Ok(file) => file,
-        Err(err) if err.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(err) => return Err(err),
-    };
-    let mut content = Vec::new();
-    file.take(SMALL_FILE_BYTES_MAX + 1)
-        .read_to_end(&mut content)?;
-    if content.len() as u64 > SMALL_FILE_BYTES_MAX {
-        return Err(io::Error::new(
-            io::ErrorKind::InvalidData,
-            "unreasonably long",
-        ));
-    }
-    Ok(Some(content))
 }

@@ -3,15 +3,20 @@
 //! Everything with `std::fs` in it blocks, and a hung disk blocks it for ever. The driver therefore
 //! calls it through [`on_disk`], which waits in another thread and gives up at a limit.
 
+pub mod controldata;
 mod files;
+pub mod history;
 pub(super) mod outside;
 mod postmaster;
 #[cfg(test)]
 pub(super) mod scratch;
 mod state;
+pub(crate) mod unreplayed;
+pub(crate) mod wal_end;
 
 pub(in crate::postgres) use files::sync_parent;
-pub use files::{file_mode, read_small, remove_durably, write_durably};
+pub use files::{file_mode, remove_durably, write_durably};
+use garden_client::disk::read_small;
 pub(in crate::postgres) use postmaster::child_of_program;
 pub use postmaster::{
     PostmasterPid, is_alive, is_starting, read_postmaster_pid, running_postmaster,
@@ -20,16 +25,17 @@ pub(crate) use postmaster::{ProcessStat, parse_postmaster_pid};
 pub use state::{DurableState, FoundState, KeptTime, STATE_FILE, read_state, save_state};
 
 use super::context::PgContext;
-use super::target_dir;
+use garden_client::disk::DISK_LIMIT;
+use garden_client::disk::on_disk;
+use nix::unistd::Uid;
+use nix::unistd::User;
+use nix::unistd::geteuid;
 use proto::core::seen::{DataDir, NO_CONTROL_FILE, REWIND_MARK};
 use serde_json::{Map, Value};
 use std::fs::{self, File};
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-use std::time::Duration;
-
-/// How long a look at the data directory may take before the disk counts as hung.
-pub const DISK_LIMIT: Duration = Duration::from_secs(2);
 
 /// Says that work on the directory has not ended, and what that was (S18).
 pub const UNFINISHED_FILE: &str = "garden.unfinished";
@@ -41,13 +47,6 @@ pub const REWINDING_FIFO: &str = "garden.rewinding";
 /// The cached dynamic configuration, by the name that Patroni gave it.
 pub const DYNAMIC_FILE: &str = "patroni.dynamic.json";
 
-/// Runs blocking work on the disk in another thread; `None` when it did not end within the limit (the
-/// thread then stays behind until the disk answers).
-pub async fn on_disk<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
-    let job = tokio::task::spawn_blocking(work);
-    tokio::time::timeout(DISK_LIMIT, job).await.ok()?.ok()
-}
-
 /// Looks at the data directory, in a worker thread and with a limit: a hung disk gives `Unreadable`.
 pub async fn inspect(ctx: &PgContext) -> DataDir {
     let dir = ctx.data_dir();
@@ -58,8 +57,7 @@ pub async fn inspect(ctx: &PgContext) -> DataDir {
 
 /// Looks at a directory; blocks.
 pub fn look(dir: &Path) -> DataDir {
-    let unreadable =
-        |what: &str, err: io::Error| DataDir::Unreadable(target_dir::refused(dir, what, &err));
+    let unreadable = |what: &str, err: io::Error| DataDir::Unreadable(refused(dir, what, &err));
     if fs::symlink_metadata(dir.join(REWINDING_FIFO)).is_ok() {
         return DataDir::Unfinished(REWIND_MARK.into());
     }
@@ -85,8 +83,7 @@ pub fn look(dir: &Path) -> DataDir {
 
 /// What the files in a directory say, apart from the marks.
 fn look_at_files(dir: &Path) -> DataDir {
-    let unreadable =
-        |what: &str, err: io::Error| DataDir::Unreadable(target_dir::refused(dir, what, &err));
+    let unreadable = |what: &str, err: io::Error| DataDir::Unreadable(refused(dir, what, &err));
     // Opened, not only looked at: a directory that others may list can still hide its files.
     match File::open(dir.join("global/pg_control")) {
         Ok(_) => return DataDir::Initialised,
@@ -194,6 +191,37 @@ pub fn bytes_below(dir: &Path) -> u64 {
         }
     }
     total
+}
+
+/// Why something in the directory, or the directory itself, cannot be used.
+pub(crate) fn refused(dir: &Path, what: &str, err: &io::Error) -> String {
+    let path = match what {
+        "" => dir.to_owned(),
+        what => dir.join(what),
+    };
+    let text = format!("{}: {err}", path.display());
+    // The nearest directory that can be read is the one that refuses access.
+    let nearest = |path: &Path| Some((path.to_owned(), fs::metadata(path).ok()?));
+    let Some((at, meta)) = path.ancestors().find_map(nearest) else {
+        return text;
+    };
+    if err.kind() != io::ErrorKind::PermissionDenied {
+        return text;
+    }
+    let (at, me) = (at.display(), user(geteuid()));
+    if meta.uid() == geteuid().as_raw() {
+        let mode = meta.mode() & 0o777;
+        return format!("{at} has the mode {mode:04o}: chmod u+rwX {at}");
+    }
+    let owner = user(Uid::from_raw(meta.uid()));
+    format!(
+        "{at} belongs to {owner}, and this agent runs as {me}: chown -R {me} {at}, or use another directory"
+    )
+}
+
+pub(super) fn user(id: Uid) -> String {
+    let known = User::from_uid(id).ok().flatten();
+    known.map_or_else(|| id.to_string(), |user| user.name)
 }
 
 #[cfg(test)]

@@ -5,7 +5,8 @@
 //! after a crash. It therefore records which control file the script has made, and vouches for no other.
 
 use super::UNFINISHED_FILE;
-use super::files::{read_small, remove_durably, sync_parent, write_durably};
+use super::files::{remove_durably, sync_parent, write_durably};
+use garden_client::disk::read_small;
 use proto::core::seen::CHANGED_MARK;
 use std::fs::{self, DirBuilder};
 use std::io;

@@ -1,6 +1,6 @@
 //! Who runs on a data directory: `postmaster.pid`, and the processes that `/proc` shows.
 
-use super::files::read_small;
+use garden_client::disk::read_small;
 use std::ffi::OsStr;
 use std::fs;
 use std::io;

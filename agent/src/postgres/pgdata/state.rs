@@ -1,7 +1,8 @@
 //! What must survive a restart of the agent, in a file in the data directory.
 
-use super::files::{file_mode, read_small, write_durably};
+use super::files::{file_mode, write_durably};
 use crate::clock;
+use garden_client::disk::read_small;
 use proto::core::seen::{Led, TimePromised};
 use proto::ids::Epoch;
 use proto::time::MonoTime;

@@ -1,9 +1,10 @@
 //! Moving a standby's copies of logical slots along with the leader's.
 
-use super::super::connect::{self, ConnectError};
+use super::super::connect;
 use super::super::context::PgContext;
-use super::super::shared::chain;
 use super::{ADVANCE, APPLICATION, STATEMENT_LIMIT};
+use crate::postgres::context::chain;
+use garden_client::postgres::ConnectError;
 use proto::wal::Lsn;
 use tokio_postgres::Client;
 use tokio_postgres::error::SqlState;

@@ -2,16 +2,15 @@
 //! ones from the leader.
 
 mod advance;
-mod copy;
-mod proof;
+pub(super) mod proof;
 pub(super) mod sync_worker;
 
 pub use advance::advance_copies;
-pub(super) use copy::run as copy;
-pub use copy::{SlotFile, fetch, install};
 
-use super::connect::{self, ConnectError};
+use super::connect;
 use super::context::PgContext;
+use garden_client::postgres;
+use garden_client::postgres::ConnectError;
 use proto::core::judge::slots::SlotPlan;
 use proto::wal::Lsn;
 use std::collections::BTreeMap;
@@ -20,7 +19,7 @@ use std::time::{Duration, Instant};
 use tokio_postgres::Client;
 
 /// Everything else: creating a logical slot waits for transactions that run.
-const STATEMENT_LIMIT: Duration = Duration::from_secs(10);
+pub(super) const STATEMENT_LIMIT: Duration = Duration::from_secs(10);
 
 /// The name under which these sessions appear.
 const APPLICATION: &str = "Patroni slots";
@@ -187,7 +186,7 @@ impl Step {
             .map_err(failed)
         };
         // A little more than the server's own limit, for a server that is stuck altogether.
-        let limit = STATEMENT_LIMIT + connect::CONNECT_LIMIT;
+        let limit = STATEMENT_LIMIT + postgres::CONNECT_LIMIT;
         match tokio::time::timeout(limit, work).await {
             Ok(result) => result.map(|_| ()),
             Err(_) => Err(ConnectError::Silent(format!("no answer within {limit:?}"))),

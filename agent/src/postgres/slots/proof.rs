@@ -4,9 +4,11 @@
 //! that the copy still needs. It needs them no more once it has moved as far as the primary's slot was at a
 //! moment when the standby's need was known there.
 
-use super::super::connect::{self, ConnectError, Role};
-use super::super::promote;
-use super::super::shared::{Shared, chain};
+use super::super::connect::{self, Role};
+use super::super::shared::Shared;
+use crate::postgres::connect::lineage;
+use crate::postgres::context::chain;
+use garden_client::postgres::ConnectError;
 use proto::core::seen::Upstream;
 use proto::ids::MemberName;
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,7 +22,7 @@ const PAUSE: Duration = Duration::from_secs(2);
 const LOOKS: u32 = 1800;
 
 /// Looks until every copy among `names` is proved, or gone. `follow` is whom this standby streams from.
-pub(super) async fn prove(shared: &Shared, leader: &Upstream, follow: &Upstream, names: &[String]) {
+pub(crate) async fn prove(shared: &Shared, leader: &Upstream, follow: &Upstream, names: &[String]) {
     let copies: BTreeSet<String> = names.iter().cloned().collect();
     shared.unproved.send_modify(|all| all.extend(copies));
     for _ in 0..LOOKS {
@@ -44,7 +46,7 @@ async fn look(
     let failed = |err: tokio_postgres::Error| connect::classify(&err);
     // Ours first: it only grows, so it is at least this when the primary answers.
     let local = connect::superuser(&shared.ctx).await?;
-    if !promote::in_recovery(&local).await.map_err(failed)? {
+    if !lineage::in_recovery(&local).await.map_err(failed)? {
         return Ok(true);
     }
     let ours = needs(&local, names).await.map_err(failed)?;

@@ -2,8 +2,8 @@
 
 use super::super::connect;
 use super::super::context::PgContext;
-use super::super::promote::FIRST_COMMITS;
-use super::super::shared::chain;
+use crate::postgres::context::chain;
+use crate::postgres::shared::FIRST_COMMITS;
 
 /// A worker that was started after the reload has the new source already.
 const END: &str = "SELECT pg_catalog.pg_terminate_backend(pid) FROM pg_catalog.pg_stat_activity \

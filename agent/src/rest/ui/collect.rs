@@ -2,10 +2,10 @@
 //!
 //! Nothing is sent to etcd: anybody may open the page, and the lease depends on the same connections.
 
-use crate::http::{HttpClient, HttpError, sibling_url, tls_failure};
-use crate::peers::chain;
+use crate::lease::peers::chain;
 use crate::rest::read;
 use crate::rest::shared::Shared;
+use garden_client::http::{HttpClient, HttpError, sibling_url, tls_failure};
 use hyper::Method;
 use proto::config::ClusterConfig;
 use proto::dcs::{ClusterView, MemberRecord};

@@ -1,9 +1,9 @@
 //! What the template `agent/templates/status.html` shows. askama escapes every text but the style sheet and the script.
 
 use super::change::{ShownChange, utc};
-use crate::http::sibling_url;
 use askama::Template;
 use base64::Engine;
+use garden_client::http::sibling_url;
 use proto::ids::MemberName;
 use proto::overview::progress::size;
 use proto::overview::receipt::LastChange;

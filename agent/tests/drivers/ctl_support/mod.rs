@@ -4,7 +4,7 @@ pub mod clusters;
 
 pub use support::etcd;
 
-use garden_agent::etcd::Etcd;
+use garden_client::etcd::EtcdClient;
 use proto::dcs::txn::TxnOutcome;
 use proto::dcs::{Key, Op, Snapshot, Txn};
 use std::collections::BTreeMap;
@@ -183,8 +183,8 @@ impl Stage {
         self.directory.join(name)
     }
 
-    fn connection(&self) -> Etcd {
-        Etcd::open(&self.etcd.config(), etcd::keyspace()).expect("the configuration is fine")
+    fn connection(&self) -> EtcdClient {
+        EtcdClient::open(&self.etcd.config(), etcd::keyspace()).expect("the configuration is fine")
     }
 
     /// Replaces all keys of the cluster.

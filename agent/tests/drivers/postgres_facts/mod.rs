@@ -6,8 +6,9 @@ mod slots;
 
 use garden_agent::postgres::conf::{self, ConfState};
 use garden_agent::postgres::connect::{self, ConninfoKind, Role};
-use garden_agent::postgres::controldata;
-use garden_agent::postgres::probe::ProbeState;
+use garden_agent::postgres::observe::probe::ProbeState;
+use garden_agent::postgres::pgdata::controldata;
+use garden_client::postgres;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use node::{Node, PRIMARY, answer, bin_dir, initdb, started_primary};
@@ -309,7 +310,7 @@ async fn a_server_that_hangs_or_refuses_logins_is_recognised_in_time() {
     assert_eq!((seen.process, seen.sql), (Process::Gone, Sql::None));
     assert!(matches!(
         connect::superuser(&node.ctx).await,
-        Err(connect::ConnectError::Refused(_))
+        Err(postgres::ConnectError::Refused(_))
     ));
 }
 

@@ -1,7 +1,7 @@
 //! A server that a test starts itself, without a driver or a guardian.
 
 use garden_agent::postgres::conf::{self, ConfState};
-use garden_agent::postgres::probe::{self, ProbeState};
+use garden_agent::postgres::observe::probe::{self, ProbeState};
 use garden_agent::postgres::{PgContext, connect, pgdata};
 use garden_config::{AgentConfig, Loader, PostgresConfig};
 use nix::sys::signal::{Signal, kill};

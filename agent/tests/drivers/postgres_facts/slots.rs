@@ -2,7 +2,7 @@
 
 use super::node::{Node, answer};
 use garden_agent::postgres::conf::ConfState;
-use garden_agent::postgres::probe::ProbeState;
+use garden_agent::postgres::observe::probe::ProbeState;
 use garden_agent::postgres::{connect, slots};
 use nix::sys::signal::Signal;
 use proto::core::judge::slots::SlotPlan;
@@ -114,12 +114,13 @@ pub async fn check_slot_copy(
         Vec::<String>::new()
     );
     let names = ["copied".to_owned(), "gone".to_owned()];
-    let files = slots::fetch(&standby.ctx, &follow.upstream, &names)
-        .await
-        .expect("fetch");
+    let files =
+        garden_agent::postgres::jobs::copy_slots::fetch(&standby.ctx, &follow.upstream, &names)
+            .await
+            .expect("fetch");
     assert_eq!(files.len(), 1);
     standby.stop(Signal::SIGINT);
-    slots::install(&standby.data(), &files).expect("install");
+    garden_agent::postgres::jobs::copy_slots::install(&standby.data(), &files).expect("install");
     standby.start(follow).await;
     let copied = standby
         .until(state, |seen| {

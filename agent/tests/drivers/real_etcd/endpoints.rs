@@ -1,8 +1,10 @@
 //! Choosing servers, authentication and TLS, against real etcd servers.
 
 use etcd_client::{Permission, PermissionType};
-use garden_agent::etcd::{Etcd, EtcdError, EtcdEvent, LeaseEvent};
-use garden_agent::http::{HttpClient, HttpOptions};
+use garden_agent::lease::{Etcd, EtcdEvent, LeaseEvent};
+use garden_client::etcd::EtcdClient;
+use garden_client::etcd::EtcdError;
+use garden_client::http::{HttpClient, HttpOptions};
 use garden_config::EtcdConfig;
 use garden_config::secret::Secret;
 use hyper::Method;
@@ -22,7 +24,7 @@ fn put(value: &str) -> Txn {
     Txn::always(vec![Op::put(Key::Status, value)])
 }
 
-async fn commit(etcd: &Etcd, value: &str) {
+async fn commit(etcd: &EtcdClient, value: &str) {
     let outcome = etcd.commit(&put(value), LIMIT).await;
     assert!(matches!(outcome, TxnOutcome::Committed(_)), "{outcome:?}");
 }
@@ -31,7 +33,8 @@ async fn commit(etcd: &Etcd, value: &str) {
 async fn a_dead_endpoint_makes_no_transaction_fail() {
     let cluster = Cluster::start(1).await;
     let dead = format!("http://127.0.0.1:{}", free_port());
-    let etcd = Etcd::open(&config([dead, cluster.servers[0].url()]), keyspace()).expect("fine");
+    let etcd =
+        EtcdClient::open(&config([dead, cluster.servers[0].url()]), keyspace()).expect("fine");
     for count in 0..20 {
         commit(&etcd, &count.to_string()).await;
     }
@@ -41,7 +44,7 @@ async fn a_dead_endpoint_makes_no_transaction_fail() {
 #[tokio::test]
 async fn a_server_that_hangs_is_replaced_by_another() {
     let cluster = Cluster::start(3).await;
-    let etcd = Etcd::open(&cluster.config(), keyspace()).expect("fine");
+    let etcd = EtcdClient::open(&cluster.config(), keyspace()).expect("fine");
     commit(&etcd, "1").await;
     for server in &cluster.servers {
         server.freeze();
@@ -64,7 +67,7 @@ async fn the_watch_moves_to_another_server_when_its_own_hangs() {
         Etcd::connect(&cluster.config(), keyspace(), Timing::default()).expect("fine");
     let alive = |event: &EtcdEvent| matches!(event, EtcdEvent::Alive).then_some(());
     wait_for(&mut events, "sign of life", alive).await;
-    let url = etcd.endpoint();
+    let url = etcd.client().endpoint();
     let server = cluster
         .servers
         .iter()
@@ -75,7 +78,7 @@ async fn the_watch_moves_to_another_server_when_its_own_hangs() {
     wait_for(&mut events, "gap", gap).await;
     wait_for(&mut events, "sign of life", alive).await;
     server.thaw();
-    commit(&etcd, "1").await;
+    commit(etcd.client(), "1").await;
     assert!(
         etcd.watched()
             .is_some_and(|world| world.entries.contains_key("status"))
@@ -92,15 +95,15 @@ async fn members_are_discovered_and_configured_endpoints_stay_as_a_fallback() {
     for _ in 0..3 {
         wait_for(&mut events, "sign of life", alive).await;
     }
-    assert_eq!(etcd.endpoint(), only, "a working endpoint is kept");
+    assert_eq!(etcd.client().endpoint(), only, "a working endpoint is kept");
     cluster.servers[0].kill();
     wait_for(&mut events, "gap", |event| {
         matches!(event, EtcdEvent::Gap).then_some(())
     })
     .await;
     wait_for(&mut events, "sign of life", alive).await;
-    assert_ne!(etcd.endpoint(), only);
-    commit(&etcd, "1").await;
+    assert_ne!(etcd.client().endpoint(), only);
+    commit(etcd.client(), "1").await;
 }
 
 /// The relay stands for a name in DNS. The addresses that the old servers have advertised never answer again.
@@ -124,7 +127,7 @@ async fn an_etcd_on_new_hosts_is_accepted_when_its_name_has_moved() {
         assert!(moved.elapsed() < 6 * PATIENCE, "the new etcd is refused");
     }
     assert!(moved.elapsed() > PATIENCE, "one address is no majority");
-    commit(&etcd, "1").await;
+    commit(etcd.client(), "1").await;
 }
 
 /// With one address in the message, an operator looks for the fault on that host alone.
@@ -143,7 +146,7 @@ async fn an_outage_of_all_servers_is_not_told_as_that_of_one() {
         _ => None,
     };
     wait_for(&mut events, "word of all servers", told).await;
-    let read = etcd.read(Duration::from_secs(5)).await;
+    let read = etcd.client().read(Duration::from_secs(5)).await;
     let error = read.expect_err("they stand still").to_string();
     assert!(error.contains("3 addresses were tried"), "{error}");
 }
@@ -151,7 +154,7 @@ async fn an_outage_of_all_servers_is_not_told_as_that_of_one() {
 #[tokio::test]
 async fn without_an_endpoint_that_answers_the_error_names_the_address() {
     let dead = format!("http://127.0.0.1:{}", free_port());
-    let etcd = Etcd::open(&config([dead.clone()]), keyspace()).expect("fine");
+    let etcd = EtcdClient::open(&config([dead.clone()]), keyspace()).expect("fine");
     let error = etcd
         .read(Duration::from_secs(2))
         .await
@@ -199,13 +202,13 @@ async fn a_token_that_etcd_has_forgotten_is_renewed() {
         password: Some(Secret::new(password)),
         ..cluster.config()
     };
-    let wrong = Etcd::open(&login("wrong"), keyspace()).expect("fine");
+    let wrong = EtcdClient::open(&login("wrong"), keyspace()).expect("fine");
     let error = wrong
         .read(Duration::from_secs(1))
         .await
         .expect_err("a wrong password");
     assert!(matches!(error, EtcdError::Credentials(_)), "{error}");
-    let nobody = Etcd::open(&cluster.config(), keyspace()).expect("fine");
+    let nobody = EtcdClient::open(&cluster.config(), keyspace()).expect("fine");
     nobody
         .read(Duration::from_secs(1))
         .await
@@ -217,7 +220,7 @@ async fn a_token_that_etcd_has_forgotten_is_renewed() {
         _ => None,
     };
     let first = wait_for(&mut events, "session", session).await;
-    commit(&etcd, "1").await;
+    commit(etcd.client(), "1").await;
     // A server has its tokens only in memory, so it forgets them in a restart.
     cluster.servers[0].restart();
     let begin = Instant::now();
@@ -260,7 +263,7 @@ async fn credentials_do_no_harm_if_authentication_is_disabled() {
         password: Some(Secret::new("hush")),
         ..cluster.config()
     };
-    commit(&Etcd::open(&login, keyspace()).expect("fine"), "1").await;
+    commit(&EtcdClient::open(&login, keyspace()).expect("fine"), "1").await;
 }
 
 /// A CA, and a certificate for 127.0.0.1 that it has signed, for servers and clients.
@@ -302,14 +305,14 @@ async fn tls_verifies_both_sides() {
         Etcd::connect(&with(&files, Some(&files)), keyspace(), Timing::default()).expect("fine");
     let alive = |event: &EtcdEvent| matches!(event, EtcdEvent::Alive).then_some(());
     wait_for(&mut events, "sign of life", alive).await;
-    commit(&etcd, "1").await;
+    commit(etcd.client(), "1").await;
     let refused = [
         with(&strangers, Some(&files)),
         with(&files, Some(&strangers)),
         with(&files, None),
     ];
     for config in refused {
-        let etcd = Etcd::open(&config, keyspace()).expect("the files are there");
+        let etcd = EtcdClient::open(&config, keyspace()).expect("the files are there");
         etcd.read(Duration::from_millis(700))
             .await
             .expect_err("the handshake must fail");
@@ -322,7 +325,7 @@ async fn tls_verifies_both_sides() {
         std::fs::copy(&*path, &copy).expect("copy");
         *path = copy;
     }
-    let etcd = Etcd::open(&renewed, keyspace()).expect("the files are there");
+    let etcd = EtcdClient::open(&renewed, keyspace()).expect("the files are there");
     etcd.read(Duration::from_millis(700))
         .await
         .expect_err("a strange certificate");
@@ -334,7 +337,7 @@ async fn tls_verifies_both_sides() {
         .expect("the new certificate counts");
     let mut missing = with(&files, None);
     missing.cacert = Some(dir.join("nothing.pem"));
-    let error = Etcd::open(&missing, keyspace()).err();
+    let error = EtcdClient::open(&missing, keyspace()).err();
     assert!(matches!(error, Some(EtcdError::Tls(_))), "{error:?}");
     std::fs::remove_dir_all(&dir).expect("clean up");
 }

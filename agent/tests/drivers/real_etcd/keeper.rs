@@ -2,8 +2,8 @@
 //! servers die or hang, or when somebody else writes these keys.
 
 use garden_agent::clock;
-use garden_agent::etcd::keeper::Guardian;
-use garden_agent::etcd::{EtcdEvent, LeaseEvent};
+use garden_agent::lease::keeper::Guardian;
+use garden_agent::lease::{EtcdEvent, LeaseEvent};
 use proto::core::decision::LeaseGoal;
 use proto::core::judge::tenure::COMPATIBLE_MARGIN;
 use proto::core::seen::HeldRecord;

@@ -1,7 +1,8 @@
 //! Proxies between an agent and etcd, and endpoints that are not etcd at all.
 
 use garden_agent::clock;
-use garden_agent::etcd::{Etcd, EtcdEvent, LeaseEvent};
+use garden_agent::lease::{Etcd, EtcdEvent, LeaseEvent};
+use garden_client::etcd::EtcdClient;
 use garden_config::EtcdConfig;
 use proto::config::Timing;
 use proto::core::decision::LeaseGoal;
@@ -163,7 +164,7 @@ async fn an_endpoint_without_grpc_is_reported_with_advice() {
     ];
     for (answer, expected) in cases {
         let url = answering(answer).await;
-        let etcd = Etcd::open(&config([url.clone()]), keyspace()).expect("fine");
+        let etcd = EtcdClient::open(&config([url.clone()]), keyspace()).expect("fine");
         let error = etcd
             .read(Duration::from_secs(1))
             .await

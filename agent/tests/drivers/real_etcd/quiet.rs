@@ -2,7 +2,7 @@
 
 use etcd_client::{AlarmAction, AlarmOptions, AlarmType};
 use garden_agent::clock;
-use garden_agent::etcd::EtcdEvent;
+use garden_agent::lease::EtcdEvent;
 use proto::core::decision::LeaseGoal;
 use proto::dcs::{Compare, Key, Op, RecordEntry, Txn};
 use proto::ids::Revision;
@@ -50,7 +50,13 @@ async fn a_quiet_record_is_checked_and_a_challenge_is_answered() {
         assert_eq!(next.modified, written.modified);
         last = next;
     }
-    let before = agent.etcd.read(LENGTH).await.expect("read").revision;
+    let before = agent
+        .etcd
+        .client()
+        .read(LENGTH)
+        .await
+        .expect("read")
+        .revision;
     assert_eq!(stands(&agent).await, written, "nothing was written");
 
     // Another member doubts this one.

@@ -1,6 +1,7 @@
 //! An etcd that answers everything, but later than a member waits at first.
 
-use garden_agent::etcd::{Etcd, EtcdEvent, LeaseEvent};
+use garden_agent::lease::{Etcd, EtcdEvent, LeaseEvent};
+use garden_client::etcd::EtcdClient;
 use garden_config::EtcdConfig;
 use proto::config::Timing;
 use std::time::Duration;
@@ -102,7 +103,7 @@ async fn only_a_connection_to_a_proxy_is_replaced_after_a_timeout() {
         ];
         let mut config = config(relays.iter().map(Relay::url));
         config.use_proxies = use_proxies;
-        let etcd = Etcd::open(&config, keyspace()).expect("fine");
+        let etcd = EtcdClient::open(&config, keyspace()).expect("fine");
         etcd.read(PATIENCE).await.expect("it runs");
         for _ in 0..3 {
             server.freeze();

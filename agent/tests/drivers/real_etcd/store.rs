@@ -1,6 +1,7 @@
 //! Reads, transactions and the watch against a real etcd.
 
-use garden_agent::etcd::{Etcd, EtcdEvent, LeaseEvent};
+use garden_agent::lease::{Etcd, EtcdEvent, LeaseEvent};
+use garden_client::etcd::EtcdClient;
 use proto::config::Timing;
 use proto::dcs::txn::TxnOutcome;
 use proto::dcs::{Compare, Key, LeaseRef, Op, Snapshot, Txn};
@@ -34,7 +35,7 @@ fn value_of<'s>(snapshot: &'s Snapshot, suffix: &str) -> Option<&'s str> {
 #[tokio::test]
 async fn every_condition_has_the_same_meaning_in_etcd_and_in_the_snapshot() {
     let cluster = Cluster::start(1).await;
-    let etcd = Etcd::open(&cluster.config(), keyspace()).expect("fine");
+    let etcd = EtcdClient::open(&cluster.config(), keyspace()).expect("fine");
     let put = Txn::always(vec![Op::put(Key::Sync, "one"), Op::put(Key::Config, "")]);
     let TxnOutcome::Committed(at) = etcd.commit(&put, LIMIT).await else {
         panic!()
@@ -106,7 +107,7 @@ async fn the_snapshot_has_every_change_before_the_commit_returns() {
         panic!()
     };
     let folded = etcd.watched().expect("the watch stands");
-    let read = etcd.read(LIMIT).await.expect("read");
+    let read = etcd.client().read(LIMIT).await.expect("read");
     assert_eq!(folded.entries, read.entries);
     assert_eq!(read.revision, at);
     let leases: Vec<(&str, i64)> = read
@@ -127,14 +128,21 @@ async fn the_snapshot_has_every_change_before_the_commit_returns() {
         TxnOutcome::Committed(_)
     ));
     assert_eq!(etcd.watched().expect("stands").entries.len(), 1);
-    etcd.delete_all().await.expect("delete");
-    assert!(etcd.read(LIMIT).await.expect("read").entries.is_empty());
+    etcd.client().delete_all().await.expect("delete");
+    assert!(
+        etcd.client()
+            .read(LIMIT)
+            .await
+            .expect("read")
+            .entries
+            .is_empty()
+    );
 }
 
 #[tokio::test]
 async fn a_put_on_a_session_that_does_not_exist_writes_nothing() {
     let cluster = Cluster::start(1).await;
-    let etcd = Etcd::open(&cluster.config(), keyspace()).expect("fine");
+    let etcd = EtcdClient::open(&cluster.config(), keyspace()).expect("fine");
     let leased = Txn::always(vec![
         Op::put(Key::Sync, "x"),
         Op::put_leased(Key::Leader, "a"),
@@ -154,7 +162,7 @@ async fn a_put_on_a_session_that_does_not_exist_writes_nothing() {
 #[tokio::test]
 async fn a_server_that_hangs_makes_the_outcome_unknown_in_time() {
     let cluster = Cluster::start(1).await;
-    let etcd = Etcd::open(&cluster.config(), keyspace()).expect("fine");
+    let etcd = EtcdClient::open(&cluster.config(), keyspace()).expect("fine");
     let put = |value: &str| Txn::always(vec![Op::put(Key::Status, value)]);
     assert!(matches!(
         etcd.commit(&put("1"), LIMIT).await,

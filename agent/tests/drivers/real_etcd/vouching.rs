@@ -1,7 +1,7 @@
 //! Members that vouch for their leader, with a real etcd. It is frozen, so only they can extend the lease.
 
 use garden_agent::clock;
-use garden_agent::etcd::{EtcdEvent, LeaseEvent};
+use garden_agent::lease::{EtcdEvent, LeaseEvent};
 use proto::core::decision::LeaseGoal;
 use proto::dcs::txn::TxnOutcome;
 use proto::dcs::{Key, Op, Txn};

@@ -1,7 +1,8 @@
 //! The causes of real failures, and what the agent says about them.
 
 use crate::postgres::{Node, TIMEOUT, as_postgres, clone_of, primary};
-use garden_agent::postgres::{controldata, pgdata, source};
+use garden_agent::postgres::connect::source;
+use garden_agent::postgres::pgdata::{self, controldata};
 use proto::core::reason::{Cause, Diagnosis};
 use proto::core::seen::{DataDir, Job, JobEnd, StopMode, StopReason};
 use proto::ids::Epoch;

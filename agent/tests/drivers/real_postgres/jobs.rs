@@ -1,8 +1,8 @@
 //! The jobs of the PostgreSQL driver against PostgreSQL 15, with a guardian of its own for each member.
 
 use crate::postgres::{Node, TIMEOUT, as_postgres, clone_of, primary, sql_of};
+use garden_agent::postgres::connect::{self, lineage};
 use garden_agent::postgres::pgdata::{self, DurableState, FoundState};
-use garden_agent::postgres::{connect, lineage};
 use proto::core::decision::WantedConf;
 use proto::core::judge::remedy::divergence::{self, Divergence};
 use proto::core::seen::{

@@ -2,7 +2,8 @@
 //! hangs.
 
 use crate::postgres::{Node, TIMEOUT, as_postgres, clone_of, primary};
-use garden_agent::postgres::{PgEvent, lineage, logins, pgdata};
+use garden_agent::postgres::{PgEvent, pgdata};
+use garden_agent::postgres::{connect::lineage, logins};
 use proto::core::seen::{Job, JobEnd, Sql, StopMode, StopReason, Upstream};
 use std::path::PathBuf;
 use std::time::Duration;

@@ -2,7 +2,8 @@
 //! `GARDEN_POSTGRES` names the programs of another version.
 
 use crate::postgres::{Node, as_postgres, primary};
-use garden_agent::postgres::{connect, guc, slots};
+use garden_agent::postgres::conf::guc;
+use garden_agent::postgres::{connect, slots};
 use proto::core::judge::names::for_server;
 use proto::core::judge::slots::SlotPlan;
 use proto::core::judge::standby_names::{Form, render_names};

@@ -3,9 +3,9 @@
 
 mod rules_page;
 
+use garden_agent::cli::exit::Exit;
 use garden_agent::clock;
-use garden_agent::exit::Exit;
-use garden_agent::manual;
+use garden_ctl::manual;
 use proto::config::{GardenConfig, NativeConfig};
 use proto::core::reason::Reason;
 use std::collections::{BTreeMap, BTreeSet};
@@ -58,7 +58,7 @@ fn metrics_are_those_of_the_code() {
     let mut published = leader(&FakeEtcd::default());
     published.rule = String::from("leading");
     published.cause = Some(proto::core::reason::Cause::DiskFull);
-    let page = proto::rest::metrics::page(&published, true, 0, clock::now());
+    let page = proto::metrics::page(&published, true, 0, clock::now());
     let mut helps = BTreeMap::new();
     let mut table = String::from("| series | type | |\n|---|---|---|\n");
     for line in page.lines() {
@@ -143,12 +143,12 @@ fn options_are_those_of_the_code() {
     generated(
         "gardenctl.md",
         "gardenctl",
-        &manual::markdown(garden_agent::ctl::command()),
+        &manual::markdown(garden_ctl::command()),
     );
     generated(
         "gardenctl.md",
         "garden-agent",
-        &manual::markdown(garden_agent::cli::command()),
+        &manual::markdown(garden_agent::cli::args::command()),
     );
 }
 
@@ -239,7 +239,7 @@ fn dashboards_and_alerts_use_series_that_exist() {
     let mut published = leader(&FakeEtcd::default());
     published.rule = String::from("leading");
     published.cause = Some(proto::core::reason::Cause::DiskFull);
-    let page = proto::rest::metrics::page(&published, true, 0, clock::now());
+    let page = proto::metrics::page(&published, true, 0, clock::now());
     let known: BTreeSet<&str> = page
         .lines()
         .filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next())

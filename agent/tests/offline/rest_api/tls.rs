@@ -1,9 +1,9 @@
 //! TLS of the REST server and client, with certificates that the tests make.
 
-use garden_agent::heartbeats::NoLine;
-use garden_agent::http::{HttpClient, HttpError, HttpOptions};
-use garden_agent::peers::Peers;
-use garden_agent::tls::{ClientTls, Trust};
+use garden_agent::lease::heartbeats::NoLine;
+use garden_agent::lease::peers::Peers;
+use garden_client::http::{HttpClient, HttpError, HttpOptions};
+use garden_client::tls::{ClientTls, Trust};
 use garden_config::{AgentConfig, ServerTls, VerifyClient};
 use hyper::Method;
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, date_time_ymd};
@@ -458,8 +458,8 @@ async fn an_encrypted_key_is_read_with_its_password() {
         ciphers: None,
         verify_client: VerifyClient::None,
     };
-    assert!(garden_agent::tls::server_config(&tls("secret")).is_ok());
-    let wrong = garden_agent::tls::server_config(&tls("wrong")).expect_err("wrong password");
+    assert!(garden_client::tls::server_config(&tls("secret")).is_ok());
+    let wrong = garden_client::tls::server_config(&tls("wrong")).expect_err("wrong password");
     assert!(
         wrong.to_string().starts_with("decrypt private key"),
         "{wrong}"

@@ -1,7 +1,8 @@
 //! Real etcd servers on 127.0.0.1, which a test can stop, kill and restart. They end with the test. `GARDEN_ETCD_BIN` names
 //! another program than the one in `PATH`.
 
-use garden_agent::etcd::{Etcd, EtcdEvent};
+use garden_agent::lease::EtcdEvent;
+use garden_client::etcd::EtcdClient;
 use garden_config::EtcdConfig;
 use nix::sys::signal::{Signal, kill};
 use nix::sys::wait::{Id, WaitPidFlag, waitid};
@@ -217,7 +218,7 @@ impl Cluster {
 
     /// Waits until a linearizable read works.
     pub async fn ready(&self, config: &EtcdConfig) {
-        let etcd = Etcd::open(config, keyspace()).expect("the configuration is fine");
+        let etcd = EtcdClient::open(config, keyspace()).expect("the configuration is fine");
         let deadline = Instant::now() + PATIENCE;
         loop {
             match etcd.read(Duration::from_secs(1)).await {

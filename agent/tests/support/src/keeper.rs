@@ -2,9 +2,9 @@
 
 use super::etcd::{PATIENCE, keyspace, wait_for};
 use garden_agent::clock;
-use garden_agent::etcd::{Etcd, EtcdEvent, LeaseEvent};
-use garden_agent::heartbeats::{Dial, NoLine};
-use garden_agent::http::Stream;
+use garden_agent::lease::heartbeats::{Dial, NoLine};
+use garden_agent::lease::{Etcd, EtcdEvent, LeaseEvent};
+use garden_client::http::Stream;
 use garden_config::EtcdConfig;
 use proto::config::Timing;
 use proto::core::decision::LeaseGoal;
@@ -125,6 +125,7 @@ impl Agent {
 
     pub async fn entry(&self, suffix: &str) -> Option<proto::dcs::Entry> {
         self.etcd
+            .client()
             .read(LIMIT)
             .await
             .expect("read")

@@ -3,7 +3,7 @@
 
 use garden_agent::clock;
 use garden_agent::journal::JournalReader;
-use garden_agent::peers::Peers;
+use garden_agent::lease::peers::Peers;
 use garden_agent::postgres::PgContext;
 use garden_agent::rest::{RestHandle, RestRequest, RestState, Store, StoreFuture, serve};
 use garden_config::{AgentConfig, Loader};

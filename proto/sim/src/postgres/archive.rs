@@ -59,7 +59,7 @@ impl World {
         cluster.map(|b| self.branches[*b].tli).max().unwrap_or(0)
     }
 
-    /// The timeline that the agent starts a standby for by its number (`agent/src/postgres/target_timeline.rs`).
+    /// The timeline that the agent starts a standby for by its number (`agent/src/postgres/jobs/target_timeline.rs`).
     pub fn course(&self, n: usize) -> Option<u32> {
         if self.has(Mutation::LatestTimeline) {
             return None;

@@ -2,7 +2,7 @@
 //! once, here: the structure, its default, how it is read, the schema for editors, the list of known keys and the
 //! table of the reference page follow from the declaration.
 
-use crate::dcs::records::parse_bool;
+use super::parse_bool;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use std::time::Duration;

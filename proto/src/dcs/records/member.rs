@@ -1,6 +1,7 @@
 //! `/members/*`: what each member says of itself.
 
-use super::{PgState, lsn, number, object, parse_bool, text};
+use super::{PgState, lsn, number, object, text};
+use crate::config::parse_bool;
 use crate::ids::{LeaseId, Revision};
 use crate::wal::{Lsn, Timeline};
 use serde::{Deserialize, Serialize};

@@ -58,21 +58,6 @@ fn lsn(map: &Map<String, Value>, key: &str) -> Option<Lsn> {
     number(map, key).map(Lsn).and_then(Lsn::some)
 }
 
-/// Reads a boolean as Patroni does; `None` for what is none.
-pub fn parse_bool(value: &Value) -> Option<bool> {
-    let shown = match value {
-        Value::Bool(b) => return Some(*b),
-        Value::Number(n) => n.to_string(),
-        Value::String(s) => s.to_lowercase(),
-        _ => return None,
-    };
-    match shown.as_str() {
-        "on" | "true" | "yes" | "1" => Some(true),
-        "off" | "false" | "no" | "0" => Some(false),
-        _ => None,
-    }
-}
-
 macro_rules! wire_words {
     ($(#[$doc:meta])* $name:ident { $($(#[$vdoc:meta])* $variant:ident = $text:literal,)+ }) => {
         $(#[$doc])*

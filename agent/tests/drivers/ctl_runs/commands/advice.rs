@@ -1,7 +1,7 @@
 //! What gardenctl adds to Patroni's sentences when somebody makes a mistake, and what it refuses to do.
 
 use super::usual;
-use garden_agent::etcd::Etcd;
+use garden_client::etcd::EtcdClient;
 use proto::dcs::txn::TxnOutcome;
 use proto::dcs::{Key, Keyspace, Op, Txn};
 use std::fs::File;
@@ -51,7 +51,7 @@ async fn an_error_gives_no_commands_to_the_terminal() {
 async fn remove_leaves_other_clusters_below_the_same_name_alone() {
     let stage = usual().await;
     let keyspace = Keyspace::new("service/demo", "shop");
-    let other = Etcd::open(&stage.etcd.config(), keyspace).expect("a connection");
+    let other = EtcdClient::open(&stage.etcd.config(), keyspace).expect("a connection");
     let put = Txn::always(vec![Op::put(
         Key::Initialize,
         String::from("7268616322854375443"),

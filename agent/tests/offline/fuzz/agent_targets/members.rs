@@ -3,7 +3,7 @@
 use super::text;
 use crate::fuzz::engine::Seen;
 use garden_agent::fuzz_entry;
-use garden_agent::http::{HttpResponse, sibling_url};
+use garden_client::http::{HttpResponse, sibling_url};
 use proto::core::seen::PeerStatus;
 use proto::wal::Lsn;
 use std::net::{IpAddr, Ipv4Addr};

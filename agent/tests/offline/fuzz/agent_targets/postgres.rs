@@ -3,8 +3,8 @@
 use super::text;
 use crate::fuzz::engine::Seen;
 use garden_agent::fuzz_entry;
-use garden_agent::postgres::guc::{self, Setting};
-use garden_agent::postgres::{controldata as control, pgdata};
+use garden_agent::postgres::conf::guc::{self, Setting};
+use garden_agent::postgres::pgdata::{self, controldata as control};
 use garden_config::RECOVERY;
 use proto::wal::Lsn;
 use std::path::Path;

@@ -1,8 +1,8 @@
 //! Requests between members.
 
 use super::{GOOD, RECORDS, as_loop, peer};
-use garden_agent::peers::Position;
-use garden_agent::peers::{FailsafeMessage, Peers};
+use garden_agent::lease::peers::Position;
+use garden_agent::lease::peers::{FailsafeMessage, Peers};
 use garden_agent::rest::RestRequest;
 use proto::ids::{Epoch, MemberName};
 use proto::lease::peer::Cluster;
@@ -257,7 +257,7 @@ async fn the_grant_of_an_older_member_counts_only_if_its_status_has_the_right_na
 /// Envoy answers 403 to an `Upgrade` that it is not configured for, and passes other requests on.
 #[tokio::test]
 async fn only_a_403_of_the_member_itself_counts_as_refused_credentials() {
-    use garden_agent::heartbeats::NoLine;
+    use garden_agent::lease::heartbeats::NoLine;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     for (without_upgrade, refused) in [(426, false), (403, true)] {
         let listener = TcpListener::bind(("127.0.0.1", 0)).await.expect("bind");

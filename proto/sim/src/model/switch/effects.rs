@@ -267,7 +267,7 @@ fn give_up(node: &mut Node) {
     }
 }
 
-/// A keepalive, `agent/src/etcd/session.rs`.
+/// A keepalive, `agent/src/lease/session.rs`.
 fn beat(model: &Switch, state: &mut State, n: u8) {
     let node = &state.nodes[usize::from(n)];
     let Some(mut session) = node.session else {

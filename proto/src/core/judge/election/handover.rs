@@ -1,11 +1,11 @@
 //! Whether a leader may step down, and in whose favour.
 
 use super::{is_near, lag, needs_votes, preference, site_of, sync_active};
-use crate::cluster_table::megabytes;
 use crate::config::{ClusterConfig, Tags};
 use crate::core::seen::PeerAnswer;
 use crate::dcs::{ClusterView, Trouble};
 use crate::ids::MemberName;
+use crate::wal::megabytes;
 use crate::wal::{Lsn, Timeline};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;

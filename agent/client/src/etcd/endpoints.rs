@@ -1,0 +1,480 @@
+//! Chooses the etcd server for each request.
+//!
+//! The client library can distribute requests over several endpoints, but then a part of all requests fails if one of
+//! them is dead (etcdv3/etcd-client issues 12 and 39). So each endpoint has a client of its own. We stay with one that
+//! works, and go to the next one after an error or if there is no answer. Requests that may be repeated are repeated
+//! there, within a limit. A transaction is sent once, and only to an endpoint that has answered a moment ago: otherwise
+//! a dead endpoint would leave us with an unknown outcome.
+
+use super::connect::{self, Finding};
+use super::directory::Directory;
+use super::error::{EtcdError, Fault, classify};
+use super::failures::{Failures, no_answer};
+use etcd_client::{Client, Error, GetResponse, ResponseHeader};
+use garden_guardian::clock;
+use proto::lease::ATTEMPT_LIMIT;
+use proto::lease::timeouts::Patience;
+use proto::time::MonoTime;
+use std::future::Future;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// A transaction is sent only to an endpoint that has answered within this time, or more while etcd is slow.
+const PROVEN_FOR: Duration = Duration::from_secs(2);
+
+/// A connection that was opened in search of an answer takes memory of etcd. It is closed when another endpoint answers,
+/// and it has not been used for this long.
+const SPARE_FOR: Duration = Duration::from_secs(60);
+
+/// An answer of etcd. Its header says which cluster has answered.
+pub trait Answer {
+    /// The header, when there is one.
+    fn head(&self) -> Option<&ResponseHeader>;
+}
+
+macro_rules! answers {
+    ($($response:ident),+) => {$(
+        impl Answer for etcd_client::$response {
+            fn head(&self) -> Option<&ResponseHeader> { self.header() }
+        }
+    )+};
+}
+answers!(
+    CompactionResponse,
+    GetResponse,
+    TxnResponse,
+    DeleteResponse,
+    LeaseGrantResponse,
+    LeaseTimeToLiveResponse,
+    MemberListResponse,
+    StatusResponse
+);
+
+/// A stream has no header before its first message.
+impl Answer for etcd_client::WatchStream {
+    fn head(&self) -> Option<&ResponseHeader> {
+        None
+    }
+}
+impl Answer for (etcd_client::LeaseKeeper, etcd_client::LeaseKeepAliveStream) {
+    fn head(&self) -> Option<&ResponseHeader> {
+        None
+    }
+}
+
+struct Slot {
+    url: Arc<str>,
+    client: Option<Client>,
+    finding: Finding,
+    proven_at: Option<MonoTime>,
+    used_at: MonoTime,
+}
+
+#[derive(Default)]
+struct Slots {
+    list: Vec<Slot>,
+    current: usize,
+    generation: u64,
+    patience: Patience,
+}
+
+/// The connections of one thread. A client belongs to the runtime that made it, so the keeper and the rest of the agent
+/// have separate ones.
+pub struct Endpoints {
+    /// Shared with the other connections of this process.
+    pub directory: Arc<Directory>,
+    slots: Mutex<Slots>,
+}
+
+impl Endpoints {
+    /// No connection is made before the first request.
+    pub fn new(directory: Arc<Directory>) -> Self {
+        Self {
+            directory,
+            slots: Mutex::default(),
+        }
+    }
+
+    /// Brings the list up to date with the directory. An endpoint that works stays the current one, even if etcd does
+    /// not advertise it.
+    fn slots(&self) -> MutexGuard<'_, Slots> {
+        let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
+        let (generation, urls) = self.directory.urls(slots.generation);
+        let Some(urls) = urls else { return slots };
+        let current = slots.list.get(slots.current).map(|slot| slot.url.clone());
+        let mut old = std::mem::take(&mut slots.list);
+        slots.list = urls
+            .into_iter()
+            .map(|url| match old.iter().position(|slot| slot.url == url) {
+                Some(at) => old.swap_remove(at),
+                None => Slot {
+                    url,
+                    client: None,
+                    finding: Finding::default(),
+                    proven_at: None,
+                    used_at: MonoTime::default(),
+                },
+            })
+            .collect();
+        slots.current = current
+            .and_then(|url| slots.list.iter().position(|s| s.url == url))
+            .unwrap_or(0);
+        slots.generation = generation;
+        slots
+    }
+
+    /// The endpoint that is in use.
+    pub fn current(&self) -> Arc<str> {
+        let slots = self.slots();
+        slots
+            .list
+            .get(slots.current)
+            .map_or_else(|| Arc::from(""), |slot| slot.url.clone())
+    }
+
+    /// All endpoints, the current one first.
+    pub fn urls(&self) -> Vec<Arc<str>> {
+        let slots = self.slots();
+        let (before, after) = slots.list.split_at(slots.current.min(slots.list.len()));
+        after
+            .iter()
+            .chain(before)
+            .map(|slot| slot.url.clone())
+            .collect()
+    }
+
+    fn with_slot<T>(&self, url: &str, f: impl FnOnce(&mut Slot) -> T) -> Option<T> {
+        self.slots()
+            .list
+            .iter_mut()
+            .find(|slot| &*slot.url == url)
+            .map(f)
+    }
+
+    /// Goes on to the next endpoint. The connection to this one is kept: a new one costs a busy etcd more than a request,
+    /// and [`connect`] ends those that are dead. With a proxy it is dropped, because a new one may reach a better server.
+    /// The only address that we know may be a proxy, too.
+    pub fn leave(&self, url: &str) {
+        let mut slots = self.slots();
+        let count = slots.list.len();
+        if let Some(at) = slots.list.iter().position(|slot| &*slot.url == url) {
+            if let Some(slot) = slots.list.get_mut(at) {
+                // One that has never answered may be in its first TLS handshake, which goes on with the next request.
+                if slot.proven_at.take().is_some() && (self.directory.use_proxies || count == 1) {
+                    slot.client = None;
+                }
+            }
+            if slots.current == at && count > 0 {
+                slots.current = (at + 1) % count;
+            }
+        }
+    }
+
+    /// The connection to this endpoint; a new one if there is none.
+    pub async fn client(&self, url: &Arc<str>) -> Result<Client, Fault> {
+        let known = self.with_slot(url, |slot| {
+            slot.used_at = clock::now();
+            (slot.client.clone(), slot.finding.clone())
+        });
+        let (client, finding) = known.unwrap_or_default();
+        if let Some(client) = client {
+            return Ok(client);
+        }
+        let Directory { tls, login, .. } = &*self.directory;
+        let by_proxy = self.directory.may_be_proxy();
+        let client = connect::client(url, by_proxy, tls.as_ref(), login, &finding).await?;
+        self.with_slot(url, |slot| slot.client = Some(client.clone()));
+        Ok(client)
+    }
+
+    /// Sends a request to one endpoint. If etcd does not accept our token any more, this logs in and repeats the
+    /// request. That is safe for every request, because etcd checks the token first.
+    pub async fn attempt<T, F, Fut>(
+        &self,
+        url: &Arc<str>,
+        limit: Duration,
+        request: &F,
+    ) -> Result<T, Fault>
+    where
+        T: Answer,
+        F: Fn(Client) -> Fut,
+        Fut: Future<Output = Result<T, Error>>,
+    {
+        let give_up = async {
+            tokio::time::sleep(limit).await;
+            limit
+        };
+        self.attempt_until(url, give_up, request).await
+    }
+
+    /// The same, until `give_up` returns how long it has waited.
+    pub async fn attempt_until<T, F, Fut>(
+        &self,
+        url: &Arc<str>,
+        give_up: impl Future<Output = Duration>,
+        request: &F,
+    ) -> Result<T, Fault>
+    where
+        T: Answer,
+        F: Fn(Client) -> Fut,
+        Fut: Future<Output = Result<T, Error>>,
+    {
+        let (login, began) = (&self.directory.login, clock::now());
+        let one = async || {
+            let client = self.client(url).await?;
+            let token = login.ready(url, &client).await?;
+            let answer = request(client).await.map_err(|err| classify(&err));
+            if matches!(answer, Err(Fault::Login(_))) {
+                login.expired(token);
+            }
+            answer
+        };
+        let both = async {
+            match one().await {
+                Err(Fault::Login(_)) => one().await,
+                result => result,
+            }
+        };
+        let answer = tokio::select! {
+            biased;
+            answer = both => answer,
+            waited = give_up => Err(match login.is_pending(url) {
+                true => Fault::Busy(format!("{url} has not answered our login yet")),
+                false => Fault::Away(no_answer(url, waited)),
+            }),
+        };
+        let answer = answer.and_then(|answer| {
+            self.directory.check(answer.head())?;
+            Ok(answer)
+        });
+        self.judge(url, &answer, clock::now().since(began));
+        answer.map_err(|fault| self.with_reason(url, fault))
+    }
+
+    /// Leaves a server that does not answer. One that is still busy with our login gets more time.
+    fn judge<T>(&self, url: &Arc<str>, answer: &Result<T, Fault>, took: Duration) {
+        let answered = answer.as_ref().err().is_none_or(Fault::is_answer);
+        if matches!(answer, Err(Fault::Other { .. })) {
+            self.with_slot(url, |slot| slot.client = None);
+        }
+        let now = clock::now();
+        if answered {
+            self.with_slot(url, |slot| slot.proven_at = Some(now));
+            let mut slots = self.slots();
+            slots.patience.answered(took, now);
+            let spare = |slot: &&mut Slot| slot.url != *url && now.since(slot.used_at) > SPARE_FOR;
+            let spare = slots.list.iter_mut().filter(spare);
+            spare.for_each(|slot| slot.client = None);
+        } else if !matches!(answer, Err(Fault::Busy(_))) || self.directory.login.is_slow(url) {
+            self.leave(url);
+            let mut slots = self.slots();
+            let servers = slots.list.len();
+            slots.patience.failed(took, servers, now);
+        }
+    }
+
+    /// This limit for one attempt, or more while all servers are slow ([`Patience`]). For requests that every member
+    /// sends again and again until they are answered.
+    pub fn patient(&self, limit: Duration) -> Duration {
+        self.slots().patience.stretch(limit, clock::now())
+    }
+
+    /// The pause before such a request is sent again, when no server has answered it.
+    pub fn pause(&self) -> Duration {
+        self.slots().patience.pause(clock::now(), fastrand::u64(..))
+    }
+
+    /// See [`Patience::check_pause`].
+    pub fn check_pause(&self) -> Duration {
+        self.slots()
+            .patience
+            .check_pause(clock::now(), fastrand::u64(..))
+    }
+
+    /// Adds the address to the fault, and what is known about the connection.
+    fn with_reason(&self, url: &Arc<str>, fault: Fault) -> Fault {
+        let Fault::Away(text) = fault else {
+            return fault;
+        };
+        let found = self.with_slot(url, |slot| slot.finding.take()).flatten();
+        let text = found.unwrap_or(text);
+        if text.contains(url.as_ref()) {
+            Fault::Away(text)
+        } else {
+            Fault::Away(format!("{url}: {text}"))
+        }
+    }
+
+    /// Sends a request that may be repeated, to one endpoint after the other until one answers or `limit` has passed.
+    /// Each gets `attempt_limit`, or [more](Self::patient) as far as that leaves time for the others.
+    /// Returns the answer and the endpoint.
+    pub async fn repeat<T, F, Fut>(
+        &self,
+        limit: Duration,
+        attempt_limit: Duration,
+        request: F,
+    ) -> Result<(T, Arc<str>), Fault>
+    where
+        T: Answer,
+        F: Fn(Client) -> Fut,
+        Fut: Future<Output = Result<T, Error>>,
+    {
+        let deadline = clock::now() + limit;
+        let mut failures = Failures::default();
+        failures.note_dns(self.find_servers(limit, false).await);
+        loop {
+            if clock::now() >= deadline {
+                return Err(failures.fault());
+            }
+            let urls = self.urls();
+            let share = limit / u32::try_from(urls.len().max(1)).unwrap_or(u32::MAX);
+            for url in urls {
+                let left = clock::now().until(deadline);
+                if left.is_zero() {
+                    return Err(failures.fault());
+                }
+                let one = left.min(self.patient(attempt_limit).min(share).max(attempt_limit));
+                match self.attempt(&url, one, &request).await {
+                    Ok(answer) => return Ok((answer, url)),
+                    // Another server would say the same.
+                    Err(fault @ (Fault::LeaseGone | Fault::Denied(_) | Fault::Compacted)) => {
+                        return Err(fault);
+                    }
+                    Err(fault) => failures.note(url, fault),
+                }
+            }
+            tokio::time::sleep(self.pause().min(clock::now().until(deadline))).await;
+            let left = clock::now().until(deadline);
+            failures.note_dns(self.find_servers(left, true).await);
+        }
+    }
+
+    /// Asks DNS for the servers, where it knows them. A slow answer is not lost: it counts for whoever asks next.
+    async fn find_servers(&self, limit: Duration, silent: bool) -> Option<Fault> {
+        if !self.directory.needs_dns(silent) {
+            return None;
+        }
+        let directory = self.directory.clone();
+        let look = tokio::spawn(async move { directory.look_up().await });
+        match timeout(limit, look).await {
+            Ok(found) => found.ok().flatten().map(Fault::Away),
+            Err(_) => Some(Fault::Away(String::from(
+                "DNS has not answered yet where etcd is (srv)",
+            ))),
+        }
+    }
+
+    /// Sends a request that must not be repeated blindly. First it looks for an endpoint that answers, with a harmless
+    /// question. Then it sends the request once, which may take the rest of `limit`. `Err((true, _))` means that it was
+    /// sent, so it may have been carried out.
+    pub async fn once<T, F, Fut>(&self, limit: Duration, request: F) -> Result<T, (bool, Fault)>
+    where
+        T: Answer,
+        F: Fn(Client) -> Fut,
+        Fut: Future<Output = Result<T, Error>>,
+    {
+        let deadline = clock::now() + limit;
+        let mut url = self.current();
+        if !self.is_proven(&url) {
+            let probe = probe(&self.directory.probe_key);
+            url = self
+                .repeat(limit, self.patient(ATTEMPT_LIMIT), probe)
+                .await
+                .map_err(|fault| (false, fault))?
+                .1;
+        }
+        let left = clock::now().until(deadline);
+        self.attempt(&url, left, &request)
+            .await
+            .map_err(|fault| (true, fault))
+    }
+
+    /// Makes sure that an endpoint has answered recently and belongs to our etcd cluster.
+    pub async fn prove(&self, url: &Arc<str>, limit: Duration) -> Result<(), Fault> {
+        if self.is_proven(url) {
+            return Ok(());
+        }
+        self.attempt(url, limit, &probe(&self.directory.probe_key))
+            .await
+            .map(|_| ())
+    }
+
+    fn is_proven(&self, url: &str) -> bool {
+        let proven = self.with_slot(url, |slot| slot.proven_at).flatten();
+        proven.is_some_and(|at| clock::now().since(at) <= self.patient(PROVEN_FOR))
+    }
+
+    /// Which etcd cluster each endpoint belongs to; `None` if it does not answer within [`ATTEMPT_LIMIT`]. This shows
+    /// whether another cluster has replaced ours.
+    pub async fn survey(&self) -> Vec<(Arc<str>, Option<u64>)> {
+        let mut found = Vec::new();
+        let probe = probe(&self.directory.probe_key);
+        for url in self.urls() {
+            let id = match self.attempt(&url, ATTEMPT_LIMIT, &probe).await {
+                Ok(_) => Some(self.directory.cluster_id()),
+                Err(Fault::Other { is }) => Some(is),
+                Err(_) => None,
+            };
+            found.push((url, id));
+        }
+        found
+    }
+
+    /// The error for callers outside this driver, after [`Self::repeat`] has failed.
+    pub fn error(&self, limit: Duration, fault: Fault) -> EtcdError {
+        match fault {
+            Fault::Credentials(text) => EtcdError::Credentials(text),
+            Fault::Denied(text) => EtcdError::Denied(text),
+            Fault::Other { is } => EtcdError::OtherCluster {
+                was: self.directory.cluster_id(),
+                is,
+            },
+            fault => EtcdError::Unreachable {
+                limit,
+                last: fault.text(),
+            },
+        }
+    }
+}
+
+/// A linearizable read of one key. A server that answers it is alive and can reach etcd's leader, and its answer names
+/// the cluster.
+fn probe(key: &str) -> impl Fn(Client) -> BoxedGet + use<> {
+    let key = key.to_owned();
+    move |mut client: Client| {
+        let key = key.clone();
+        Box::pin(async move { client.get(key, None).await })
+    }
+}
+
+type BoxedGet = Pin<Box<dyn Future<Output = Result<GetResponse, Error>> + Send>>;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use garden_config::EtcdConfig;
+
+    #[test]
+    fn discovery_keeps_the_current_and_the_configured_endpoints() {
+        let endpoints = vec![String::from("http://a:1"), String::from("http://b:1")];
+        let config = EtcdConfig {
+            endpoints,
+            ..EtcdConfig::default()
+        };
+        let directory = Directory::new(&config, String::from("/k")).expect("fine");
+        let pool = Endpoints::new(Arc::new(directory));
+        pool.leave("http://a:1");
+        assert_eq!(&*pool.current(), "http://b:1");
+        pool.directory
+            .discovered(vec!["http://c:1/".into(), "https://d:1".into()]);
+        assert_eq!(&*pool.current(), "http://b:1");
+        let mut all = pool.urls();
+        all.sort();
+        assert_eq!(
+            all,
+            ["http://a:1", "http://b:1", "http://c:1"].map(Arc::from)
+        );
+    }
+}

@@ -1,0 +1,275 @@
+//! Translates our reads and transactions into those of etcd, and the answers back.
+
+use super::endpoints::Endpoints;
+use super::error::Fault;
+use etcd_client::{
+    Client, Compare as EtcdCompare, CompareOp, DeleteOptions, Error, GetOptions, GetResponse,
+    KeyValue, PutOptions, ResponseHeader, SortOrder, SortTarget, TxnOp, TxnOpResponse, TxnResponse,
+};
+use proto::dcs::txn::TxnOutcome;
+use proto::dcs::{Compare, Entry, Key, Keyspace, LeaseRef, Op, Snapshot, Txn};
+use proto::ids::{LeaseId, Revision};
+use proto::lease::ATTEMPT_LIMIT;
+use proto::lease::reading::{Milestone, Reading};
+use proto::lease::renewer::Request;
+use proto::time::MonoTime;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// A key below the prefix that never exists. A server of etcd answers a transaction without writes from its own memory,
+/// which may be out of date. Deleting this key changes nothing and wakes no watch, but the transaction then has to be
+/// committed by a majority.
+const NEVER_WRITTEN: &str = ".never";
+
+/// Translates a transaction. `session` is what [`LeaseRef::Session`] stands for.
+///
+/// Each compare has the meaning that [`Snapshot::holds`] gives it. For etcd a missing key has revision 0 and lease 0,
+/// so a condition on one of these also demands that the key exists.
+pub fn to_etcd(txn: &Txn, keyspace: &Keyspace, session: LeaseId) -> etcd_client::Txn {
+    let when: Vec<EtcdCompare> = txn
+        .when
+        .iter()
+        .flat_map(|compare| conditions(compare, keyspace))
+        .collect();
+    let mut then: Vec<TxnOp> = txn
+        .then
+        .iter()
+        .map(|op| operation(op, keyspace, session))
+        .collect();
+    if then.is_empty() {
+        then.push(commit_only(keyspace));
+    }
+    etcd_client::Txn::new().when(when).and_then(then)
+}
+
+fn conditions(compare: &Compare, keyspace: &Keyspace) -> Vec<EtcdCompare> {
+    let present =
+        |key: &Key| EtcdCompare::create_revision(keyspace.path(key), CompareOp::Greater, 0);
+    match compare {
+        Compare::Absent(key) => {
+            vec![EtcdCompare::create_revision(
+                keyspace.path(key),
+                CompareOp::Equal,
+                0,
+            )]
+        }
+        Compare::Present(key) => vec![present(key)],
+        Compare::Value(key, value) => {
+            vec![EtcdCompare::value(
+                keyspace.path(key),
+                CompareOp::Equal,
+                value.as_str(),
+            )]
+        }
+        Compare::Unchanged(key, revision) => {
+            let same = EtcdCompare::mod_revision(keyspace.path(key), CompareOp::Equal, revision.0);
+            vec![present(key), same]
+        }
+        Compare::OnLease(key, lease) => {
+            let same = EtcdCompare::lease(keyspace.path(key), CompareOp::Equal, lease.0);
+            vec![present(key), same]
+        }
+    }
+}
+
+fn operation(op: &Op, keyspace: &Keyspace, session: LeaseId) -> TxnOp {
+    match op {
+        Op::Put { key, value, lease } => {
+            let lease = match lease {
+                LeaseRef::None => LeaseId(0),
+                LeaseRef::Session => session,
+                LeaseRef::Other(id) => *id,
+            };
+            let options = PutOptions::new().with_lease(lease.0);
+            TxnOp::put(keyspace.path(key), value.as_str(), Some(options))
+        }
+        Op::Delete(key) => TxnOp::delete(keyspace.path(key), None),
+    }
+}
+
+/// The write that changes nothing; see [`NEVER_WRITTEN`].
+fn commit_only(keyspace: &Keyspace) -> TxnOp {
+    TxnOp::delete(format!("{}{NEVER_WRITTEN}", keyspace.prefix()), None)
+}
+
+/// Moves `/leader` from one lease of ours to another, when a new session replaces one that still exists.
+pub fn move_leader(keyspace: &Keyspace, from: LeaseId, to: LeaseId) -> etcd_client::Txn {
+    let leader = keyspace.path(&Key::Leader);
+    let options = PutOptions::new().with_lease(to.0).with_ignore_value();
+    etcd_client::Txn::new()
+        .when([EtcdCompare::lease(
+            leader.as_str(),
+            CompareOp::Equal,
+            from.0,
+        )])
+        .and_then([TxnOp::put(leader.as_str(), "", Some(options))])
+}
+
+/// Whether a transaction attaches a key to the session.
+pub fn needs_session(txn: &Txn) -> bool {
+    txn.then.iter().any(|op| {
+        matches!(
+            op,
+            Op::Put {
+                lease: LeaseRef::Session,
+                ..
+            }
+        )
+    })
+}
+
+/// The outcome of a transaction that etcd has answered.
+pub fn outcome(response: &TxnResponse) -> TxnOutcome {
+    if !response.succeeded() {
+        return TxnOutcome::Refused;
+    }
+    match response.header().map(ResponseHeader::revision) {
+        Some(revision) => TxnOutcome::Committed(Revision(revision)),
+        None => TxnOutcome::Unknown(String::from("the answer has no header")),
+    }
+}
+
+/// Sends a transaction once. `session` is zero when there is none.
+pub async fn commit(
+    endpoints: &Endpoints,
+    keyspace: &Keyspace,
+    txn: &Txn,
+    session: LeaseId,
+    limit: Duration,
+) -> TxnOutcome {
+    if needs_session(txn) && session.0 == 0 {
+        return TxnOutcome::LeaseGone;
+    }
+    let request = to_etcd(txn, keyspace, session);
+    let send = |mut client: Client| {
+        let request = request.clone();
+        async move { client.txn(request).await }
+    };
+    match endpoints.once(limit, send).await {
+        Ok(response) => outcome(&response),
+        Err((true, Fault::LeaseGone)) => TxnOutcome::LeaseGone,
+        Err((true, fault)) => TxnOutcome::Unknown(fault.text()),
+        Err((false, fault)) => TxnOutcome::Unknown(format!("not sent: {}", fault.text())),
+    }
+}
+
+/// A linearizable read of everything below the prefix.
+pub async fn range(client: Client, keyspace: Keyspace) -> Result<GetResponse, Error> {
+    let mut client = client;
+    client
+        .get(keyspace.prefix(), Some(GetOptions::new().with_prefix()))
+        .await
+}
+
+/// The keys in the answer to [`range`].
+pub fn snapshot(response: &GetResponse, keyspace: &Keyspace) -> Snapshot {
+    let header = response.header();
+    let entries: BTreeMap<String, Entry> = response
+        .kvs()
+        .iter()
+        .filter_map(|kv| entry(kv, keyspace))
+        .collect();
+    Snapshot {
+        cluster_id: header.map_or(0, ResponseHeader::cluster_id),
+        revision: Revision(header.map_or(0, ResponseHeader::revision)),
+        entries,
+    }
+}
+
+/// A key's path below the prefix, and its entry.
+pub fn entry(kv: &KeyValue, keyspace: &Keyspace) -> Option<(String, Entry)> {
+    let path = String::from_utf8_lossy(kv.key());
+    let suffix = keyspace.suffix(&path)?.to_owned();
+    let entry = Entry {
+        value: String::from_utf8_lossy(kv.value()).into_owned(),
+        lease: LeaseId(kv.lease()),
+        created: Revision(kv.create_revision()),
+        modified: Revision(kv.mod_revision()),
+    };
+    Some((suffix, entry))
+}
+
+/// Asks for the [`Milestone`].
+pub async fn milestone(client: Client, keyspace: Keyspace) -> Result<GetResponse, Error> {
+    let mut client = client;
+    client.get(keyspace.prefix(), Some(newest_key())).await
+}
+
+fn newest_key() -> GetOptions {
+    GetOptions::new()
+        .with_prefix()
+        .with_keys_only()
+        .with_limit(1)
+        .with_sort(SortTarget::Mod, SortOrder::Descend)
+}
+
+/// A check or a renewal. A check is committed, writes nothing, and reads the [`Milestone`]. If a condition fails, either
+/// reads the record, which saves a second request when etcd is slow.
+pub fn extension(request: &Request, keyspace: &Keyspace) -> etcd_client::Txn {
+    let txn = match request.written {
+        Some(_) => to_etcd(&request.txn, keyspace, request.session),
+        None => {
+            let when = request.txn.when.iter();
+            let when: Vec<_> = when.flat_map(|one| conditions(one, keyspace)).collect();
+            let milestone = TxnOp::get(keyspace.prefix(), Some(newest_key()));
+            let then = [commit_only(keyspace), milestone];
+            etcd_client::Txn::new().when(when).and_then(then)
+        }
+    };
+    txn.or_else([TxnOp::get(keyspace.path(&Key::Record), None)])
+}
+
+fn last_read(response: &TxnResponse) -> Option<GetResponse> {
+    match response.op_responses().pop()? {
+        TxnOpResponse::Get(found) => Some(found),
+        _ => None,
+    }
+}
+
+/// The record according to an [`extension`] that was refused; `None` if the response does not say.
+pub fn record_found(response: &TxnResponse, keyspace: &Keyspace) -> Option<Option<Entry>> {
+    let found = last_read(response)?;
+    let found = found.kvs().first().and_then(|kv| entry(kv, keyspace));
+    Some(found.map(|(_, entry)| entry))
+}
+
+/// What a check that was sent at `sent_at` has read; `None` if it was refused.
+pub fn reading(response: &TxnResponse, sent_at: MonoTime) -> Option<Reading> {
+    let found = last_read(response).filter(|_| response.succeeded())?;
+    read_milestone(response.header(), &found, sent_at)
+}
+
+/// Reads the response to a request for the [`milestone`].
+pub fn read_milestone(
+    header: Option<&ResponseHeader>,
+    found: &GetResponse,
+    sent_at: MonoTime,
+) -> Option<Reading> {
+    let newest = found.kvs().first().map_or(0, KeyValue::mod_revision);
+    Some(Reading {
+        cluster_id: header?.cluster_id(),
+        revision: Revision(header?.revision()),
+        milestone: Milestone {
+            newest: Revision(newest),
+            keys: found.count(),
+        },
+        sent_at,
+    })
+}
+
+/// Removes everything below the prefix. Repeating it does no harm.
+pub async fn delete_all(
+    endpoints: &Endpoints,
+    keyspace: &Keyspace,
+    limit: Duration,
+) -> Result<(), Fault> {
+    let send = |mut client: Client| {
+        let prefix = keyspace.prefix().to_owned();
+        let options = DeleteOptions::new().with_prefix();
+        async move { client.delete(prefix, Some(options)).await }
+    };
+    endpoints
+        .repeat(limit, ATTEMPT_LIMIT.min(limit), send)
+        .await
+        .map(|_| ())
+}

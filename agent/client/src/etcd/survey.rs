@@ -1,0 +1,168 @@
+//! The state of etcd itself, for operators: its servers, the size of their databases, and whether anybody compacts them.
+
+use super::endpoints::Endpoints;
+use super::error::Fault;
+use super::{EtcdClient, EtcdError};
+use etcd_client::{Client, GetOptions, ResponseHeader};
+use proto::lease::ATTEMPT_LIMIT;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// More old revisions than anybody needs.
+pub const REVISIONS_MAX: i64 = 100_000;
+
+/// The default of etcd's `--quota-backend-bytes`.
+const DEFAULT_QUOTA: u64 = 2 << 30;
+
+/// Why the state of a server is unknown.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum NoStatus {
+    /// The server runs, but shows its state only to root, as some releases of etcd do.
+    Denied,
+    /// The server does not answer, with the reason.
+    Silent(String),
+}
+
+/// A server of etcd.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct EtcdMember {
+    /// Its name; empty when only root may see the list of servers.
+    pub name: String,
+    /// Where it serves clients.
+    pub urls: Vec<String>,
+    /// Its state, or why that is unknown.
+    pub status: Result<EtcdStatus, NoStatus>,
+}
+
+/// The state of a server.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct EtcdStatus {
+    /// Its release.
+    pub version: String,
+    /// Size of its database file.
+    pub size_bytes: u64,
+    /// The part of it that contains data. Defragmenting gives the rest back.
+    pub used_bytes: u64,
+    /// The size at which it takes no more writes. etcd reports it from release 3.6 on.
+    pub quota_bytes: Option<u64>,
+    /// Whether it is etcd's leader.
+    pub leads: bool,
+    /// How far it has applied etcd's raft log.
+    pub applied: u64,
+    /// Its alarms, such as `NOSPACE`.
+    pub alarms: Vec<String>,
+}
+
+impl EtcdStatus {
+    /// The quota in bytes; etcd's default if the server does not report it.
+    pub fn quota(&self) -> u64 {
+        self.quota_bytes.unwrap_or(DEFAULT_QUOTA)
+    }
+
+    /// Whether etcd takes no writes for lack of space. Each server knows the alarms of all.
+    pub fn is_full(&self) -> bool {
+        self.alarms.iter().any(|alarm| alarm.contains("NOSPACE"))
+    }
+}
+
+impl EtcdClient {
+    /// Whether the server that has answered last says that etcd is full; `false` if it does not tell.
+    pub async fn is_full(&self) -> bool {
+        let endpoints = &self.endpoints;
+        let status = status(endpoints, &[endpoints.current().to_string()]).await;
+        status.is_ok_and(|status| status.is_full())
+    }
+
+    /// Asks each server of etcd for its state. If only root may see the list of servers, the configured ones are asked.
+    ///
+    /// # Errors
+    /// No server answered within `limit`.
+    pub async fn survey(&self, limit: Duration) -> Result<Vec<EtcdMember>, EtcdError> {
+        let endpoints = &self.endpoints;
+        let ask = |mut client: Client| async move { client.member_list().await };
+        let members: Vec<(String, Vec<String>)> =
+            match endpoints.repeat(limit, ATTEMPT_LIMIT, ask).await {
+                Ok((response, _)) => response
+                    .members()
+                    .iter()
+                    .map(|member| (member.name().to_owned(), member.client_urls().to_vec()))
+                    .collect(),
+                Err(Fault::Denied(_)) => {
+                    let configured = endpoints.directory.configured().into_iter();
+                    configured
+                        .map(|url| (String::new(), vec![url.to_string()]))
+                        .collect()
+                }
+                Err(fault) => return Err(endpoints.error(limit, fault)),
+            };
+        let mut found = Vec::new();
+        for (name, urls) in members {
+            let status = status(endpoints, &urls).await;
+            found.push(EtcdMember { name, urls, status });
+        }
+        Ok(found)
+    }
+
+    /// Whether etcd still has the state of `back` revisions ago. If nobody compacts etcd, it has, and its database
+    /// grows for ever.
+    ///
+    /// # Errors
+    /// No server answered within `limit`.
+    pub async fn keeps_revision(&self, back: i64, limit: Duration) -> Result<bool, EtcdError> {
+        let endpoints = &self.endpoints;
+        let kept = async {
+            let then = revision(endpoints, limit).await? - back;
+            Ok(then < 1 || is_kept(endpoints, then, limit).await?)
+        };
+        kept.await.map_err(|fault| endpoints.error(limit, fault))
+    }
+}
+
+/// Asks a server for its state, at the first of its addresses that answers.
+pub async fn status(endpoints: &Endpoints, urls: &[String]) -> Result<EtcdStatus, NoStatus> {
+    let ask = |mut client: Client| async move { client.status().await };
+    let mut why = String::from("it has no address for clients");
+    for url in urls {
+        let url: Arc<str> = Arc::from(url.trim_end_matches('/'));
+        match endpoints.attempt(&url, ATTEMPT_LIMIT, &ask).await {
+            Ok(status) => {
+                let me = status.header().map_or(0, ResponseHeader::member_id);
+                let bytes = |size: i64| u64::try_from(size).unwrap_or(0);
+                return Ok(EtcdStatus {
+                    version: status.version().to_owned(),
+                    size_bytes: bytes(status.db_size()),
+                    used_bytes: bytes(status.raft_used_db_size()),
+                    quota_bytes: Some(bytes(status.db_size_quota())).filter(|quota| *quota > 0),
+                    leads: status.leader() == me,
+                    applied: status.raft_applied_index(),
+                    alarms: status.errors().to_vec(),
+                });
+            }
+            Err(Fault::Denied(_)) => return Err(NoStatus::Denied),
+            Err(fault) => why = fault.text(),
+        }
+    }
+    Err(NoStatus::Silent(why))
+}
+
+/// etcd's current revision.
+pub async fn revision(endpoints: &Endpoints, limit: Duration) -> Result<i64, Fault> {
+    let key = endpoints.directory.probe_key.as_str();
+    let ask = |mut client: Client| async move { client.get(key, None).await };
+    let (answer, _) = endpoints.repeat(limit, ATTEMPT_LIMIT, ask).await?;
+    Ok(answer.header().map_or(0, ResponseHeader::revision))
+}
+
+/// Whether etcd still has the state at this revision.
+pub async fn is_kept(endpoints: &Endpoints, revision: i64, limit: Duration) -> Result<bool, Fault> {
+    let key = endpoints.directory.probe_key.as_str();
+    let ask = |mut client: Client| async move {
+        let options = GetOptions::new().with_revision(revision);
+        client.get(key, Some(options)).await
+    };
+    match endpoints.repeat(limit, ATTEMPT_LIMIT, ask).await {
+        Ok(_) => Ok(true),
+        Err(Fault::Compacted) => Ok(false),
+        Err(fault) => Err(fault),
+    }
+}

@@ -1,0 +1,443 @@
+//! A small HTTP/1.1 client for the REST API of members. Each request has a connection of its own, except for a question
+//! that is asked several times a second.
+
+use crate::tls::{ClientFiles, ClientTls, TlsError, explain, validity};
+use base64::Engine as _;
+use garden_config::CtlConfig;
+use garden_config::secret::Secret;
+use garden_guardian::clock;
+use http_body_util::{BodyExt, Full, Limited};
+use hyper::body::Bytes;
+use hyper::client::conn::http1::{self, SendRequest};
+use hyper::header::{AUTHORIZATION, CONNECTION, HOST, HeaderMap, HeaderValue, UPGRADE, USER_AGENT};
+use hyper::{Method, Request, StatusCode, Uri};
+use hyper_util::rt::TokioIo;
+use proto::time::MonoTime;
+use rustls_pki_types::ServerName;
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::io::ErrorKind::InvalidData;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+
+/// A connection, with or without TLS.
+pub trait Stream: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin + Send {}
+impl<S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin + Send> Stream for S {}
+
+/// Largest answer. No document of this interface comes near.
+const ANSWER_BYTES_MAX: usize = 16 << 20;
+
+/// A connection that was unused for longer is not used again: a firewall may have forgotten it.
+const KEEP_FOR: Duration = Duration::from_secs(2);
+
+/// How requests are sent.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct HttpOptions {
+    /// Basic authentication.
+    pub authentication: Option<(String, Secret)>,
+    /// TLS for `https` URLs.
+    pub tls: ClientTls,
+}
+
+impl HttpOptions {
+    /// For calls between agents.
+    pub fn between_agents(ctl: &CtlConfig) -> Self {
+        let tls = ClientTls::between_agents(ctl);
+        Self {
+            authentication: ctl.authentication.clone(),
+            tls,
+        }
+    }
+
+    /// For an operator's tool.
+    pub fn for_operator(ctl: &CtlConfig) -> Self {
+        let tls = ClientTls::for_operator(ctl);
+        Self {
+            authentication: ctl.authentication.clone(),
+            tls,
+        }
+    }
+}
+
+/// Why there was no answer.
+#[derive(Debug, thiserror::Error)]
+pub enum HttpError {
+    /// The URL is not `http(s)://host[:port]/path`.
+    #[error("not a URL of a member: {0:?}")]
+    Url(String),
+    /// No connection came about, so nothing was asked. Safe to repeat.
+    #[error("connect to {address}")]
+    Connect {
+        /// Host and port.
+        address: String,
+        /// Why.
+        source: std::io::Error,
+    },
+    /// The connection broke before the answer was complete; the request may have been carried out.
+    #[error("no complete answer")]
+    Broken(#[source] Box<dyn std::error::Error + Send + Sync>),
+    /// The other side does not change to the protocol that was asked for.
+    #[error("it answers {0}")]
+    NotUpgraded(StatusCode),
+    /// Nothing complete within the limit.
+    #[error("no answer within {0:?}")]
+    Timeout(Duration),
+    /// The same, although the other machine has accepted a new connection. Only [`HttpClient::poll`] tells that apart.
+    #[error("no answer within {0:?}")]
+    Stalled(Duration),
+}
+
+/// An answer, whatever its status.
+#[derive(Clone, Debug)]
+pub struct HttpResponse {
+    /// Status.
+    pub status: StatusCode,
+    /// Headers.
+    pub headers: HeaderMap,
+    /// Body.
+    pub body: Bytes,
+    /// When the certificate of the server runs out, in seconds since 1970; `None` without TLS.
+    pub certificate_until: Option<u64>,
+}
+
+impl HttpResponse {
+    /// The body as text; bytes that are not UTF-8 are replaced.
+    pub fn text(&self) -> String {
+        String::from_utf8_lossy(&self.body).into_owned()
+    }
+
+    /// The body as JSON.
+    pub fn json(&self) -> Result<serde_json::Value, serde_json::Error> {
+        serde_json::from_slice(&self.body)
+    }
+}
+
+/// The client. Cheap to clone.
+#[derive(Clone)]
+pub struct HttpClient {
+    tls: ClientFiles,
+    authorization: Option<HeaderValue>,
+    /// The connections of [`Self::poll`] by their URL, and when each has answered last.
+    kept: Arc<Mutex<BTreeMap<String, (Connection, MonoTime)>>>,
+}
+
+impl HttpClient {
+    /// Reads the certificates that the options name.
+    pub fn new(options: &HttpOptions) -> Result<Self, TlsError> {
+        let authorization = options
+            .authentication
+            .as_ref()
+            .and_then(|(user, password)| {
+                let pair = format!("{user}:{}", password.reveal());
+                let text = format!(
+                    "Basic {}",
+                    base64::engine::general_purpose::STANDARD.encode(pair)
+                );
+                let mut value = HeaderValue::from_str(&text).ok()?;
+                value.set_sensitive(true);
+                Some(value)
+            });
+        Ok(Self {
+            tls: ClientFiles::new("ctl", options.tls.clone(), Vec::new())?,
+            authorization,
+            kept: Arc::default(),
+        })
+    }
+
+    /// Sends one request and reads the answer; everything within `limit`.
+    pub async fn request(
+        &self,
+        method: Method,
+        url: &str,
+        body: Option<String>,
+        limit: Duration,
+    ) -> Result<HttpResponse, HttpError> {
+        match tokio::time::timeout(limit, self.exchange(method, url, body)).await {
+            Ok(result) => result,
+            Err(_) => Err(HttpError::Timeout(limit)),
+        }
+    }
+
+    /// `GET` of a URL that is asked again and again; everything within `limit`. The connection is kept, which spares
+    /// both sides a TLS handshake each time. If the other side has closed it, a new one is tried.
+    pub async fn poll(&self, url: &str, limit: Duration) -> Result<HttpResponse, HttpError> {
+        self.poll_with(url, None, limit).await
+    }
+
+    /// As [`Self::poll`], with one more header: its name in lower case, and its value.
+    pub async fn poll_with(
+        &self,
+        url: &str,
+        header: Option<(&'static str, &'static str)>,
+        limit: Duration,
+    ) -> Result<HttpResponse, HttpError> {
+        let mut accepted = false;
+        let asked = tokio::time::timeout(limit, self.ask_again(url, header, &mut accepted)).await;
+        let (response, connection) = asked.map_err(|_| match accepted {
+            true => HttpError::Stalled(limit),
+            false => HttpError::Timeout(limit),
+        })??;
+        self.kept()
+            .insert(url.to_owned(), (connection, clock::now()));
+        Ok(response)
+    }
+
+    /// Opens a connection and changes it to another protocol; everything within `limit`.
+    pub async fn upgrade(
+        &self,
+        url: &str,
+        protocol: &'static str,
+        limit: Duration,
+    ) -> Result<Box<dyn Stream>, HttpError> {
+        let target = Target::parse(url)?;
+        let mut request = self.build(Method::GET, &target, None)?;
+        let headers = request.headers_mut();
+        headers.insert(CONNECTION, HeaderValue::from_static("upgrade"));
+        headers.insert(UPGRADE, HeaderValue::from_static(protocol));
+        let opened = async { self.connect(url, &target).await?.upgrade(request).await };
+        let opened = tokio::time::timeout(limit, opened).await;
+        opened.map_err(|_| HttpError::Timeout(limit))?
+    }
+
+    async fn ask_again(
+        &self,
+        url: &str,
+        header: Option<(&'static str, &'static str)>,
+        accepted: &mut bool,
+    ) -> Result<(HttpResponse, Connection), HttpError> {
+        let target = Target::parse(url)?;
+        let mut request = self.build(Method::GET, &target, None)?;
+        let keep = HeaderValue::from_static("keep-alive");
+        request.headers_mut().insert(CONNECTION, keep);
+        if let Some((name, value)) = header {
+            request
+                .headers_mut()
+                .insert(name, HeaderValue::from_static(value));
+        }
+        let kept = self.kept().remove(url);
+        if let Some((mut connection, _)) = kept
+            && let Ok(response) = connection.send(request.clone()).await
+        {
+            return Ok((response, connection));
+        }
+        let stream = target.connect().await?;
+        *accepted = true;
+        let mut connection = self.begin(url, &target, stream).await?;
+        Ok((connection.send(request).await?, connection))
+    }
+
+    fn kept(&self) -> MutexGuard<'_, BTreeMap<String, (Connection, MonoTime)>> {
+        let mut kept = self.kept.lock().unwrap_or_else(PoisonError::into_inner);
+        kept.retain(|_, (_, used)| clock::now().since(*used) < KEEP_FOR);
+        kept
+    }
+
+    async fn exchange(
+        &self,
+        method: Method,
+        url: &str,
+        body: Option<String>,
+    ) -> Result<HttpResponse, HttpError> {
+        let target = Target::parse(url)?;
+        let request = self.build(method, &target, body)?;
+        self.connect(url, &target).await?.send(request).await
+    }
+
+    async fn connect(&self, url: &str, target: &Target) -> Result<Connection, HttpError> {
+        self.begin(url, target, target.connect().await?).await
+    }
+
+    async fn begin(
+        &self,
+        url: &str,
+        target: &Target,
+        stream: TcpStream,
+    ) -> Result<Connection, HttpError> {
+        if !target.secure {
+            return Connection::over(stream, None).await;
+        }
+        let name = ServerName::try_from(target.host.clone())
+            .map_err(|_| HttpError::Url(url.to_owned()))?;
+        let stream = TlsConnector::from(self.tls.current().await)
+            .connect(name, stream)
+            .await
+            .map_err(|err| target.failed(std::io::Error::new(err.kind(), explain(&err))))?;
+        let certificates = stream.get_ref().1.peer_certificates();
+        let validity = certificates.and_then(|all| validity(all.first()?));
+        Connection::over(stream, validity.map(|(_, until)| until)).await
+    }
+
+    fn build(
+        &self,
+        method: Method,
+        target: &Target,
+        body: Option<String>,
+    ) -> Result<Request<Full<Bytes>>, HttpError> {
+        let mut request = Request::builder()
+            .method(method)
+            .uri(&target.path)
+            .header(HOST, &target.authority)
+            .header(
+                USER_AGENT,
+                concat!("garden-agent/", env!("CARGO_PKG_VERSION")),
+            )
+            .header(CONNECTION, "close");
+        if let Some(value) = &self.authorization {
+            request = request.header(AUTHORIZATION, value);
+        }
+        request
+            .body(Full::new(Bytes::from(body.unwrap_or_default())))
+            .map_err(|_| HttpError::Url(target.path.clone()))
+    }
+}
+
+/// A URL taken apart.
+struct Target {
+    secure: bool,
+    host: String,
+    port: u16,
+    authority: String,
+    path: String,
+}
+
+impl Target {
+    fn parse(url: &str) -> Result<Self, HttpError> {
+        let bad = || HttpError::Url(url.chars().take(200).collect());
+        let uri: Uri = url.parse().map_err(|_| bad())?;
+        let secure = match uri.scheme_str() {
+            Some("http") => false,
+            Some("https") => true,
+            _ => return Err(bad()),
+        };
+        let authority = uri.authority().ok_or_else(bad)?;
+        let host = authority
+            .host()
+            .trim_start_matches('[')
+            .trim_end_matches(']')
+            .to_owned();
+        Ok(Self {
+            secure,
+            host,
+            port: authority
+                .port_u16()
+                .unwrap_or(if secure { 443 } else { 80 }),
+            authority: authority.to_string(),
+            path: uri
+                .path_and_query()
+                .map_or_else(|| "/".into(), ToString::to_string),
+        })
+    }
+
+    async fn connect(&self) -> Result<TcpStream, HttpError> {
+        let stream = TcpStream::connect((self.host.as_str(), self.port)).await;
+        let stream = stream.map_err(|err| self.failed(err))?;
+        // Without this a small request may wait for the acknowledgement of the one before.
+        let _ = stream.set_nodelay(true);
+        Ok(stream)
+    }
+
+    fn failed(&self, source: std::io::Error) -> HttpError {
+        let address = self.address();
+        HttpError::Connect { address, source }
+    }
+
+    fn address(&self) -> String {
+        format!("{}:{}", self.host, self.port)
+    }
+}
+
+/// An open connection. It is closed when it is dropped.
+struct Connection {
+    sender: SendRequest<Full<Bytes>>,
+    certificate_until: Option<u64>,
+    /// Moves the bytes while a request is under way, so that no task outlives a request. It never ends.
+    driver: Pin<Box<dyn Future<Output = Infallible> + Send>>,
+}
+
+/// With TLS 1.3 a client learns only after its handshake that its certificate is refused.
+fn broken(err: hyper::Error) -> HttpError {
+    match tls_failure(&err) {
+        Some(why) => HttpError::Broken(std::io::Error::new(InvalidData, why).into()),
+        None => HttpError::Broken(err.into()),
+    }
+}
+
+/// Why TLS has failed, if that is the cause of this error.
+pub fn tls_failure(err: &dyn std::error::Error) -> Option<String> {
+    let mut causes = std::iter::successors(err.source(), |cause| (*cause).source());
+    let cause = causes.find_map(|cause| cause.downcast_ref::<std::io::Error>())?;
+    (cause.kind() == InvalidData).then(|| explain(cause))
+}
+
+impl Connection {
+    async fn over<S>(stream: S, certificate_until: Option<u64>) -> Result<Self, HttpError>
+    where
+        S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    {
+        let (sender, connection) = http1::handshake(TokioIo::new(stream))
+            .await
+            .map_err(broken)?;
+        let driver = Box::pin(async {
+            if let Err(err) = connection.with_upgrades().await {
+                tracing::debug!("connection to a member ended: {err}");
+            }
+            std::future::pending().await
+        });
+        Ok(Self {
+            sender,
+            certificate_until,
+            driver,
+        })
+    }
+
+    async fn upgrade(
+        mut self,
+        request: Request<Full<Bytes>>,
+    ) -> Result<Box<dyn Stream>, HttpError> {
+        let exchange = async {
+            let response = self.sender.send_request(request).await.map_err(broken)?;
+            if response.status() != StatusCode::SWITCHING_PROTOCOLS {
+                return Err(HttpError::NotUpgraded(response.status()));
+            }
+            hyper::upgrade::on(response).await.map_err(broken)
+        };
+        tokio::select! {
+            biased;
+            upgraded = exchange => Ok(Box::new(TokioIo::new(upgraded?))),
+            never = &mut self.driver => match never {},
+        }
+    }
+
+    async fn send(&mut self, request: Request<Full<Bytes>>) -> Result<HttpResponse, HttpError> {
+        let exchange = async {
+            let (head, body) = self.sender.send_request(request).await?.into_parts();
+            Ok((head, Limited::new(body, ANSWER_BYTES_MAX).collect().await))
+        };
+        let (head, body) = tokio::select! {
+            biased;
+            answer = exchange => answer.map_err(broken)?,
+            never = &mut self.driver => match never {},
+        };
+        Ok(HttpResponse {
+            status: head.status,
+            headers: head.headers,
+            body: body.map_err(HttpError::Broken)?.to_bytes(),
+            certificate_until: self.certificate_until,
+        })
+    }
+}
+
+/// The URL of another endpoint of the member with this `api_url`.
+pub fn sibling_url(api_url: &str, path: &str) -> Result<String, HttpError> {
+    let target = Target::parse(api_url)?;
+    let scheme = if target.secure { "https" } else { "http" };
+    Ok(format!(
+        "{scheme}://{}/{}",
+        target.authority,
+        path.trim_start_matches('/')
+    ))
+}

@@ -1,0 +1,157 @@
+//! Connections to PostgreSQL and to poolers, with the behavior of libpq for TLS, passwords and several hosts.
+
+pub mod causes;
+pub mod pgpass;
+pub mod replication_mode;
+pub mod session;
+
+use garden_config::Credentials;
+use proto::core::reason::Cause;
+use session::Session;
+use session::SessionKind;
+use session::connect;
+use std::path::PathBuf;
+use std::time::Duration;
+use tokio_postgres::Client;
+
+/// How long connecting to one host may take.
+pub const CONNECT_LIMIT: Duration = Duration::from_secs(3);
+
+/// Why there is no connection.
+#[derive(Debug, thiserror::Error)]
+pub enum ConnectError {
+    /// Nobody listens.
+    #[error("connection refused: {0}")]
+    Refused(String),
+    /// The server is starting up, shutting down or in recovery without hot standby (57P03).
+    #[error("the server rejects connections: {0}")]
+    Rejecting(String),
+    /// It has no connection left (53300).
+    #[error("the server does not answer: {0}")]
+    Full(String),
+    /// It has cancelled the statement, mostly at our `statement_timeout` (57014).
+    #[error("the server does not answer: {0}")]
+    Cancelled(String),
+    /// It accepted but did not answer in time.
+    #[error("the server does not answer: {0}")]
+    Silent(String),
+    /// The login fails until somebody corrects a password, a rule, a certificate or the name of the database.
+    #[error("connect: {1}")]
+    Denied(Cause, String),
+    /// Anything else.
+    #[error("connect: {0}")]
+    Other(String),
+    /// There is nowhere to connect to.
+    #[error("no address to connect to: {0}")]
+    NoAddress(String),
+}
+
+impl ConnectError {
+    /// The cause, where an operator has to correct something.
+    pub fn cause(&self) -> Option<Cause> {
+        match self {
+            Self::Denied(cause, _) => Some(*cause),
+            Self::Full(_) => Some(Cause::TooManyConnections),
+            _ => None,
+        }
+    }
+}
+
+/// A session with a server that no configuration describes yet, for `--generate-config`. Each host is a
+/// name, an address or the directory of a socket; none means the usual directories.
+pub async fn direct(
+    hosts: &[String],
+    port: u16,
+    database: &str,
+    credentials: &Credentials,
+) -> Result<Client, ConnectError> {
+    let addresses: Vec<Address> = match hosts {
+        [] => default_socket_dirs(None)
+            .into_iter()
+            .map(|dir| Address::Socket(dir, port))
+            .collect(),
+        hosts => hosts
+            .iter()
+            .map(|host| match host.strip_prefix('/') {
+                Some(_) => Address::Socket(PathBuf::from(host), port),
+                None => Address::Tcp(host.clone(), port),
+            })
+            .collect(),
+    };
+    let application_name = "garden-agent";
+    let session = Session {
+        database,
+        application_name,
+        credentials,
+        kind: SessionKind::Plain,
+        kept_password: None,
+    };
+    first_of(&addresses, &session).await
+}
+
+/// A session through a proxy or with a pooler's console. A name that does not resolve gives [`ConnectError::NoAddress`].
+pub async fn plain(
+    (host, port): (&str, u16),
+    database: &str,
+    credentials: &Credentials,
+) -> Result<Client, ConnectError> {
+    let session = Session {
+        database,
+        application_name: "garden-agent",
+        credentials,
+        kind: SessionKind::Proxied,
+        kept_password: None,
+    };
+    connect(&Address::Tcp(host.to_owned(), port), &session).await
+}
+
+/// The first address that answers; else the error of the last one.
+pub async fn first_of(
+    addresses: &[Address],
+    session: &Session<'_>,
+) -> Result<Client, ConnectError> {
+    let mut failure = ConnectError::NoAddress(String::from("none configured"));
+    for address in addresses {
+        match connect(address, session).await {
+            Ok(client) => return Ok(client),
+            Err(err) => failure = err,
+        }
+    }
+    Err(failure)
+}
+
+/// Directories that builds of PostgreSQL have for their socket when none is configured: Debian's and
+/// Red Hat's, then upstream's.
+const DEFAULT_SOCKET_DIRS: [&str; 2] = ["/var/run/postgresql", "/tmp"];
+
+/// One place to connect to.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Address {
+    /// A directory with a socket in it.
+    Socket(PathBuf, u16),
+    /// A host name or address.
+    Tcp(String, u16),
+}
+
+/// The user that an entry names, else the one that this process runs as, as libpq has it.
+pub fn user_of(credentials: &Credentials) -> String {
+    let os_user = || {
+        nix::unistd::User::from_uid(nix::unistd::geteuid())
+            .ok()
+            .flatten()
+            .map_or_else(|| String::from("postgres"), |user| user.name)
+    };
+    credentials.username.clone().unwrap_or_else(os_user)
+}
+
+pub fn default_socket_dirs(running: Option<String>) -> Vec<PathBuf> {
+    let running = running.map(PathBuf::from).filter(|dir| dir.is_absolute());
+    let mut dirs: Vec<PathBuf> = running.into_iter().collect();
+    dirs.extend(
+        DEFAULT_SOCKET_DIRS
+            .iter()
+            .map(PathBuf::from)
+            .filter(|dir| dir.is_dir()),
+    );
+    dirs
+}

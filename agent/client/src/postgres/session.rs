@@ -1,0 +1,401 @@
+//! One session with one server: what libpq does with `sslmode` and timeouts is done here.
+
+use super::Address;
+use super::pgpass;
+use super::user_of;
+use super::{CONNECT_LIMIT, ConnectError};
+use crate::disk;
+use crate::postgres::causes;
+use crate::postgres::replication_mode::{Inside, Startup};
+use crate::tls::{self, ClientTls, RevocationFiles, Trust};
+use garden_config::Credentials;
+use garden_config::secret::Secret;
+use nix::sys::socket::{setsockopt, sockopt};
+use proto::core::reason::Cause;
+use std::io;
+use std::path::PathBuf;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpStream, UnixStream};
+use tokio_postgres::config::{ChannelBinding, Config, SslMode, SslNegotiation};
+use tokio_postgres::error::SqlState;
+use tokio_postgres::tls::MakeTlsConnect;
+use tokio_postgres::{Client, NoTls};
+use tokio_postgres_rustls::MakeRustlsConnect;
+
+/// `statement_timeout` of our sessions in milliseconds; also guards against waiting for a lock.
+const STATEMENT_TIMEOUT_MS: u32 = 2000;
+
+/// Dead peers are noticed after `idle + interval * count` seconds.
+pub const KEEPALIVE: (u32, u32, u32) = (2, 2, 3);
+
+/// The same for data that is not acknowledged, in milliseconds.
+pub const TCP_USER_TIMEOUT_MS: u32 = 8000;
+
+/// What distinguishes our sessions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SessionKind {
+    /// May set what only a superuser may.
+    Superuser,
+    /// A normal session.
+    Plain,
+    /// A walsender.
+    Replication,
+    /// With a pooler or through a proxy. It sends no `options`, which PgBouncer refuses.
+    Proxied,
+}
+
+/// Who connects, for what.
+#[derive(Clone, Copy, Debug)]
+pub struct Session<'a> {
+    pub database: &'a str,
+    pub application_name: &'a str,
+    pub credentials: &'a Credentials,
+    pub kind: SessionKind,
+    /// One that the user of this process keeps for libpq, where none is configured.
+    pub kept_password: Option<&'a str>,
+}
+
+/// One host, with the fallbacks of `sslmode=prefer`.
+pub async fn connect(address: &Address, session: &Session<'_>) -> Result<Client, ConnectError> {
+    let mode = match address {
+        Address::Socket(..) => TlsMode::Disable,
+        Address::Tcp(..) => TlsMode::of(session.credentials),
+    };
+    let kept = match session.credentials.password {
+        Some(_) => None,
+        None => pgpass::kept_for_libpq(address, session).await,
+    };
+    let session = &Session {
+        kept_password: kept.as_deref(),
+        ..*session
+    };
+    let first = limited(address, session, mode).await;
+    match first {
+        // As libpq does: without TLS after a failed handshake, or when `pg_hba.conf` wants it so.
+        Err(ConnectError::Other(_) | ConnectError::Denied(..)) if mode == TlsMode::Prefer => {
+            limited(address, session, TlsMode::Disable).await
+        }
+        other => other,
+    }
+}
+
+async fn limited(
+    address: &Address,
+    session: &Session<'_>,
+    mode: TlsMode,
+) -> Result<Client, ConnectError> {
+    tokio::time::timeout(CONNECT_LIMIT, open(address, session, mode))
+        .await
+        .unwrap_or_else(|_| {
+            Err(ConnectError::Silent(format!(
+                "no session within {CONNECT_LIMIT:?}"
+            )))
+        })
+}
+
+async fn open(
+    address: &Address,
+    session: &Session<'_>,
+    mode: TlsMode,
+) -> Result<Client, ConnectError> {
+    let config = session.startup(mode)?;
+    let replication = session.kind == SessionKind::Replication;
+    match address {
+        Address::Socket(dir, port) => {
+            let path = dir.join(format!(".s.PGSQL.{port}"));
+            let socket = UnixStream::connect(&path)
+                .await
+                .map_err(|err| unreachable(&err))?;
+            hand_over(
+                config
+                    .connect_raw(Startup::new(socket, replication), NoTls)
+                    .await,
+            )
+        }
+        Address::Tcp(host, port) => {
+            let socket = reach(host, *port)
+                .await
+                .map_err(|err| match unreachable(&err) {
+                    // The name of a stopped container does not resolve. For PostgreSQL that proves nothing about the server.
+                    ConnectError::Other(why) if session.kind == SessionKind::Proxied => {
+                        ConnectError::NoAddress(format!("{host}: {why}"))
+                    }
+                    other => other,
+                })?;
+            tune(&socket);
+            let stream = Startup::new(socket, replication);
+            if mode == TlsMode::Disable {
+                return hand_over(config.connect_raw(stream, NoTls).await);
+            }
+            let tls = session.tls(mode).await?;
+            let mut maker = MakeRustlsConnect::new(tls);
+            let connector =
+                <MakeRustlsConnect as MakeTlsConnect<Startup<TcpStream>>>::make_tls_connect(
+                    &mut maker, host,
+                )
+                .map_err(|err| ConnectError::Other(err.to_string()))?;
+            hand_over(
+                config
+                    .connect_raw(
+                        stream,
+                        Inside {
+                            connector,
+                            replication,
+                        },
+                    )
+                    .await,
+            )
+        }
+    }
+}
+
+/// Tries each address of a host. One that this machine has no way to, such as `::1` for `localhost` where IPv6 is switched
+/// off, tells nothing of the server, so the answer of another one counts more.
+async fn reach(host: &str, port: u16) -> io::Result<TcpStream> {
+    let (mut answer, mut no_way) = (None, None);
+    for address in tokio::net::lookup_host((host, port)).await? {
+        match TcpStream::connect(address).await {
+            Ok(socket) => return Ok(socket),
+            Err(err) => match err.kind() {
+                io::ErrorKind::AddrNotAvailable | io::ErrorKind::NetworkUnreachable => {
+                    no_way = Some(err);
+                }
+                _ => answer = Some(err),
+            },
+        }
+    }
+    let none = || io::Error::other(format!("{host} has no address"));
+    Err(answer.or(no_way).unwrap_or_else(none))
+}
+
+/// The connection's task lives as long as the client that is handed out, and ends by itself after it.
+fn hand_over<S, T>(
+    opened: Result<(Client, tokio_postgres::Connection<S, T>), tokio_postgres::Error>,
+) -> Result<Client, ConnectError>
+where
+    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    T: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+{
+    let (client, connection) = opened.map_err(|err| classify(&err))?;
+    tokio::spawn(async move {
+        if let Err(err) = connection.await {
+            tracing::debug!(error = %err, "a session with PostgreSQL ended");
+        }
+    });
+    Ok(client)
+}
+
+fn unreachable(err: &io::Error) -> ConnectError {
+    match err.kind() {
+        // A socket that is not there is how a server that does not run looks from its own machine.
+        io::ErrorKind::ConnectionRefused | io::ErrorKind::NotFound => {
+            ConnectError::Refused(err.to_string())
+        }
+        // A Unix socket with a full backlog.
+        io::ErrorKind::WouldBlock
+        | io::ErrorKind::TimedOut
+        // The whole machine may be gone.
+        | io::ErrorKind::HostUnreachable
+        | io::ErrorKind::NetworkUnreachable
+        | io::ErrorKind::AddrNotAvailable => ConnectError::Silent(err.to_string()),
+        _ => ConnectError::Other(err.to_string()),
+    }
+}
+
+/// The verdict behind an error of a session (PostgreSQL documentation, "PostgreSQL Error Codes").
+pub fn classify(err: &tokio_postgres::Error) -> ConnectError {
+    let Some(db) = err.as_db_error() else {
+        let source = std::error::Error::source(err).map(ToString::to_string);
+        let text = source.map_or_else(|| err.to_string(), |source| format!("{err}: {source}"));
+        // The server hung up: it crashed, or it is out of memory. It is there all the same.
+        let io_error = std::error::Error::source(err).and_then(|e| e.downcast_ref::<io::Error>());
+        // The library tells a failed handshake from other errors of I/O only by its message.
+        let hung_up = err.is_closed() || (io_error.is_some() && !text.contains("TLS"));
+        return if io_error.is_some_and(causes::is_bad_certificate) {
+            ConnectError::Denied(Cause::Certificate, text)
+        } else if hung_up {
+            ConnectError::Silent(text)
+        } else {
+            ConnectError::Other(text)
+        };
+    };
+    let text = format!("{} ({})", db.message(), db.code().code());
+    let code = db.code();
+    if *code == SqlState::CANNOT_CONNECT_NOW {
+        ConnectError::Rejecting(text)
+    } else if *code == SqlState::TOO_MANY_CONNECTIONS {
+        ConnectError::Full(text)
+    } else if *code == SqlState::QUERY_CANCELED {
+        ConnectError::Cancelled(text)
+    } else if *code == SqlState::ADMIN_SHUTDOWN || *code == SqlState::CRASH_SHUTDOWN {
+        ConnectError::Silent(text)
+    } else if let Some(cause) = causes::of_refusal(code) {
+        ConnectError::Denied(cause, text)
+    } else {
+        ConnectError::Other(text)
+    }
+}
+
+/// Notices a dead peer within seconds. A socket without these options still works.
+fn tune(socket: &TcpStream) {
+    let (idle, interval, count) = KEEPALIVE;
+    let set = || {
+        socket.set_nodelay(true).ok()?;
+        setsockopt(socket, sockopt::KeepAlive, &true).ok()?;
+        setsockopt(socket, sockopt::TcpKeepIdle, &idle).ok()?;
+        setsockopt(socket, sockopt::TcpKeepInterval, &interval).ok()?;
+        setsockopt(socket, sockopt::TcpKeepCount, &count).ok()?;
+        setsockopt(socket, sockopt::TcpUserTimeout, &TCP_USER_TIMEOUT_MS).ok()
+    };
+    if set().is_none() {
+        tracing::debug!("TCP keepalive could not be set");
+    }
+}
+
+/// `sslmode`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum TlsMode {
+    Disable,
+    Prefer,
+    Require,
+    VerifyCa,
+    VerifyFull,
+}
+
+impl TlsMode {
+    /// libpq's default is `prefer`; `allow` differs from it only in which of two ways is tried first.
+    fn of(credentials: &Credentials) -> Self {
+        match credentials.options.get("sslmode").map(String::as_str) {
+            Some("disable") => Self::Disable,
+            Some("require") => Self::Require,
+            Some("verify-ca") => Self::VerifyCa,
+            Some("verify-full") => Self::VerifyFull,
+            Some(_) | None => Self::Prefer,
+        }
+    }
+}
+
+impl Session<'_> {
+    fn option(&self, key: &str) -> Option<&str> {
+        self.credentials
+            .options
+            .get(key)
+            .map(String::as_str)
+            .filter(|value| !value.is_empty())
+    }
+
+    /// The startup packet and what comes before it.
+    fn startup(&self, mode: TlsMode) -> Result<Config, ConnectError> {
+        let mut config = Config::new();
+        config.user(user_of(self.credentials)).dbname(self.database);
+        config.application_name(self.application_name);
+        let configured = self.credentials.password.as_ref().map(Secret::reveal);
+        if let Some(password) = configured.or(self.kept_password) {
+            config.password(password);
+        }
+        match self.kind {
+            // A name that no loaded library defines is kept as a placeholder, so this one is no error
+            // where pg_stat_statements is absent; only superusers may set it where it is present.
+            SessionKind::Superuser => config.options(format!(
+                "-c statement_timeout={STATEMENT_TIMEOUT_MS} -c pg_stat_statements.track=none"
+            )),
+            SessionKind::Plain => {
+                config.options(format!("-c statement_timeout={STATEMENT_TIMEOUT_MS}"))
+            }
+            SessionKind::Replication | SessionKind::Proxied => &mut config,
+        };
+        config.ssl_mode(match mode {
+            TlsMode::Disable => SslMode::Disable,
+            TlsMode::Prefer => SslMode::Prefer,
+            TlsMode::Require | TlsMode::VerifyCa | TlsMode::VerifyFull => SslMode::Require,
+        });
+        if self.option("sslnegotiation") == Some("direct") && mode != TlsMode::Prefer {
+            config.ssl_negotiation(SslNegotiation::Direct);
+        }
+        config.channel_binding(match self.option("channel_binding") {
+            Some("require") if mode == TlsMode::Disable => {
+                return Err(ConnectError::Other(String::from(
+                    "channel binding needs TLS",
+                )));
+            }
+            Some("require") => ChannelBinding::Require,
+            Some("disable") => ChannelBinding::Disable,
+            Some(_) | None => ChannelBinding::Prefer,
+        });
+        Ok(config)
+    }
+
+    /// A root certificate, once given, is used whatever the mode, as libpq does.
+    async fn tls(&self, mode: TlsMode) -> Result<rustls::ClientConfig, ConnectError> {
+        let verified = matches!(mode, TlsMode::VerifyCa | TlsMode::VerifyFull);
+        let home = || std::env::var_os("HOME").map(PathBuf::from);
+        let default_root = || home().map(|home| home.join(".postgresql/root.crt"));
+        let mut revocation = RevocationFiles {
+            file: self.option("sslcrl").map(PathBuf::from),
+            directory: self.option("sslcrldir").map(PathBuf::from),
+        };
+        let has_lists = revocation != RevocationFiles::default();
+        if !has_lists {
+            revocation.file = home().map(|home| home.join(".postgresql/root.crl"));
+        }
+        let trust = match self.option("sslrootcert") {
+            Some("system") => Trust::System,
+            Some(path) => Trust::Ca(PathBuf::from(path)),
+            None if verified => default_root().map_or(Trust::System, Trust::Ca),
+            None => default_root()
+                .filter(|root| has_lists && root.exists())
+                .map_or(Trust::Anybody, Trust::Ca),
+        };
+        let certificate = self.option("sslcert").map(|cert| {
+            (
+                PathBuf::from(cert),
+                self.option("sslkey").map(PathBuf::from),
+            )
+        });
+        let tls = ClientTls {
+            trust,
+            any_host_name: mode != TlsMode::VerifyFull,
+            certificate,
+            key_password: self.option("sslpassword").map(Secret::new),
+        };
+        let built = disk::on_disk(move || tls::client_config_checking(&tls, &revocation)).await;
+        match built {
+            Some(Ok(config)) => {
+                let mut config = (*config).clone();
+                if self.option("sslnegotiation") == Some("direct") {
+                    // The server refuses a session that begins with TLS and does not name its protocol
+                    // (PostgreSQL documentation, "SSL Session Encryption").
+                    config.alpn_protocols = vec![b"postgresql".to_vec()];
+                }
+                Ok(config)
+            }
+            Some(Err(err)) => Err(ConnectError::Other(err.to_string())),
+            None => Err(ConnectError::Other(String::from(
+                "reading certificates takes too long",
+            ))),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_name_that_does_not_resolve_is_unreachable_only_for_a_pooler() {
+        // The lookup of this name fails without a request to a name server.
+        let address = Address::Tcp("no\0host".into(), 6432);
+        let credentials = Credentials::default();
+        let session = |kind| Session {
+            database: "pgbouncer",
+            application_name: "test",
+            credentials: &credentials,
+            kind,
+            kept_password: None,
+        };
+        let pooler = open(&address, &session(SessionKind::Proxied), TlsMode::Disable).await;
+        assert!(matches!(pooler, Err(ConnectError::NoAddress(_))));
+        let server = open(&address, &session(SessionKind::Plain), TlsMode::Disable).await;
+        assert!(matches!(server, Err(ConnectError::Other(_))));
+    }
+}

@@ -1,0 +1,201 @@
+//! TLS for everything that this program serves and talks to: the REST API, other members, etcd and PostgreSQL.
+//!
+//! People move here with the certificates that they have. What OpenSSL and libpq accept in a mode is accepted in the
+//! same mode, also where `rustls` alone would not: X.509 version 1, one self-signed certificate for everything, the host
+//! in the common name only, keys on P-521, encrypted keys.
+//!
+//! `keys` reads files, `provider` has the cryptography, `verify` judges the other side with the help of `chain`,
+//! `names`, `revocation` and `certificate`, `explain` says why it was refused, and `files` notices that files have changed.
+
+mod certificate;
+mod chain;
+mod explain;
+mod files;
+mod keys;
+mod names;
+mod provider;
+mod revocation;
+mod verify;
+
+pub use certificate::validity;
+pub(crate) use explain::explain;
+pub use files::ClientFiles;
+pub use revocation::RevocationFiles;
+
+use garden_config::secret::Secret;
+use garden_config::{CtlConfig, ServerTls, VerifyClient};
+use provider::provider;
+use rustls::sign::SingleCertAndKey;
+use rustls::{ClientConfig, ServerConfig};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+/// Why TLS cannot be set up. Messages name the file.
+#[derive(Debug, thiserror::Error)]
+pub enum TlsError {
+    /// A PEM file could not be read or holds nothing of the kind.
+    #[error("read {what} from {path}: {problem}")]
+    Pem {
+        /// `certificates` or `private key`.
+        what: &'static str,
+        /// Which file.
+        path: PathBuf,
+        /// What was wrong.
+        problem: String,
+    },
+    /// An encrypted key that cannot be decrypted.
+    #[error("decrypt private key {path}: {problem}")]
+    EncryptedKey {
+        /// Which file.
+        path: PathBuf,
+        /// What was wrong.
+        problem: String,
+    },
+    /// Certificate and key do not belong together.
+    #[error("use certificate {certificate}: {key} is the key of another certificate")]
+    OtherKey {
+        /// Where the certificate is.
+        certificate: PathBuf,
+        /// Where the key is.
+        key: PathBuf,
+    },
+    /// rustls refused the parts.
+    #[error("set up TLS")]
+    Rustls(#[from] rustls::Error),
+}
+
+/// Whom a client trusts.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum Trust {
+    /// Everybody: encryption without authentication.
+    Anybody,
+    /// The system's CAs.
+    #[default]
+    System,
+    /// The CAs of a PEM file, or of all files of a directory.
+    Ca(PathBuf),
+}
+
+/// TLS of a client.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct ClientTls {
+    /// Whose certificates are accepted.
+    pub trust: Trust,
+    /// Accept a trusted certificate for any host name (`sslmode=verify-ca`; calls between agents).
+    pub any_host_name: bool,
+    /// Client certificate file and key file; without the latter the key is in the former.
+    pub certificate: Option<(PathBuf, Option<PathBuf>)>,
+    /// Password of the key.
+    pub key_password: Option<Secret>,
+}
+
+impl ClientTls {
+    /// What one agent uses for another: nothing is verified, unless a client
+    /// certificate is configured: then the chain is, but not the host name.
+    pub fn between_agents(ctl: &CtlConfig) -> Self {
+        let verified = ctl.certfile.is_some() && !ctl.insecure;
+        Self {
+            any_host_name: true,
+            ..Self::of(ctl, verified)
+        }
+    }
+
+    /// What an operator's tool uses.
+    pub fn for_operator(ctl: &CtlConfig) -> Self {
+        Self::of(ctl, !ctl.insecure)
+    }
+
+    fn of(ctl: &CtlConfig, verified: bool) -> Self {
+        let trust = match &ctl.cacert {
+            _ if !verified => Trust::Anybody,
+            Some(path) => Trust::Ca(path.clone()),
+            None => Trust::System,
+        };
+        Self {
+            trust,
+            any_host_name: false,
+            certificate: client_certificate(ctl),
+            key_password: ctl.keyfile_password.clone(),
+        }
+    }
+}
+
+/// Only members with `restapi.verify_client` ask for a certificate, so one without its key must not stop a program
+/// that may never need it.
+fn client_certificate(ctl: &CtlConfig) -> Option<(PathBuf, Option<PathBuf>)> {
+    let certificate = ctl.certfile.clone()?;
+    if ctl.keyfile.is_none() && certificate.exists() && !keys::holds_key(&certificate) {
+        tracing::warn!(
+            "ctl.certfile {} holds no private key and ctl.keyfile is not set: other members are called without a \
+             client certificate",
+            certificate.display()
+        );
+        return None;
+    }
+    Some((certificate, ctl.keyfile.clone()))
+}
+
+/// The rustls configuration of a client. Reads the files; blocks for as long as that takes.
+pub fn client_config(tls: &ClientTls) -> Result<Arc<ClientConfig>, TlsError> {
+    client_config_checking(tls, &RevocationFiles::default())
+}
+
+/// [`client_config`] that also refuses revoked certificates, if it trusts the CAs of a file.
+pub fn client_config_checking(
+    tls: &ClientTls,
+    revocation: &RevocationFiles,
+) -> Result<Arc<ClientConfig>, TlsError> {
+    let provider = provider();
+    let verifier = match &tls.trust {
+        Trust::Anybody => verify::Server::anybody(&provider),
+        Trust::System => {
+            let anchors = rustls_native_certs::load_native_certs().certs;
+            verify::Server::trusting(&provider, anchors, tls.any_host_name)?
+        }
+        Trust::Ca(path) => {
+            let anchors = keys::anchors(path)?;
+            let mut verifier = verify::Server::trusting(&provider, anchors, tls.any_host_name)?;
+            verifier.revocation_lists = revocation.read();
+            verifier
+        }
+    };
+    let builder = ClientConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()?
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(verifier));
+    let config = match &tls.certificate {
+        Some((certificate, key)) => {
+            let own = keys::certified_key(certificate, key.as_deref(), tls.key_password.as_ref())?;
+            builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(own)))
+        }
+        None => builder.with_no_client_auth(),
+    };
+    Ok(Arc::new(config))
+}
+
+/// The rustls configuration of the REST server. Reads the files; blocks for as long as that takes.
+pub fn server_config(tls: &ServerTls) -> Result<Arc<ServerConfig>, TlsError> {
+    let provider = provider();
+    let builder = ServerConfig::builder_with_provider(provider.clone())
+        .with_safe_default_protocol_versions()?;
+    let builder = match tls.verify_client {
+        VerifyClient::None => builder.with_no_client_auth(),
+        VerifyClient::Optional | VerifyClient::Required => {
+            let anchors = match &tls.cafile {
+                Some(path) => keys::anchors(path)?,
+                None => rustls_native_certs::load_native_certs().certs,
+            };
+            let mandatory = tls.verify_client == VerifyClient::Required;
+            let verifier = verify::Client::trusting(&provider, anchors, mandatory)?;
+            builder.with_client_cert_verifier(Arc::new(verifier))
+        }
+    };
+    let own = keys::certified_key(
+        &tls.certfile,
+        tls.keyfile.as_deref(),
+        tls.keyfile_password.as_ref(),
+    )?;
+    let mut config = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(own)));
+    config.alpn_protocols = vec![b"http/1.1".to_vec()];
+    Ok(Arc::new(config))
+}

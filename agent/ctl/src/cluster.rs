@@ -1,0 +1,182 @@
+//! One cluster, as etcd or its members describe it.
+
+use super::args::Role;
+use super::contacts::Contacts;
+use super::error::{CtlError, CtlResult};
+use garden_client::etcd::EtcdClient;
+use garden_config::dynamic;
+use proto::config::ClusterConfig;
+use proto::dcs::txn::TxnOutcome;
+use proto::dcs::{ClusterView, MemberRecord, Snapshot, Txn};
+use proto::ids::MemberName;
+use proto::overview::{EtcdState, Facts, Reports};
+use proto::rest::live::Heard;
+use std::time::Duration;
+
+/// Budget of one read or write in etcd.
+pub const ETCD_LIMIT: Duration = Duration::from_secs(10);
+
+/// See the module.
+pub struct Cluster {
+    /// Its name.
+    pub scope: String,
+    /// Citus group, when one was asked for.
+    pub group: Option<i64>,
+    /// The raw records.
+    pub snapshot: Snapshot,
+    /// Their meaning.
+    pub view: ClusterView,
+    /// The meaning of the dynamic configuration.
+    pub config: ClusterConfig,
+    /// Why etcd does not answer; then all this comes from the members.
+    pub etcd_away: Option<String>,
+    /// etcd has said that it is full, so that nobody can take the lock.
+    pub etcd_full: bool,
+    /// What the agents have told beyond the records.
+    pub heard: Heard,
+    /// What the agents say of themselves, from the same question. Nothing while etcd is away.
+    pub words: Reports,
+    etcd: EtcdClient,
+}
+
+impl Cluster {
+    /// From these records.
+    pub fn new(scope: &str, group: Option<i64>, snapshot: Snapshot, etcd: EtcdClient) -> Self {
+        let view = ClusterView::read(&snapshot);
+        let config = view
+            .config
+            .document()
+            .map(ClusterConfig::parse)
+            .unwrap_or_default();
+        Self {
+            scope: scope.to_owned(),
+            group,
+            snapshot,
+            view,
+            config,
+            etcd_away: None,
+            etcd_full: false,
+            heard: Heard::default(),
+            words: Reports::new(),
+            etcd,
+        }
+    }
+
+    /// The input of [`proto::overview`].
+    pub fn facts(&self) -> Facts {
+        let problems = self.view.config.document().map(dynamic::problems);
+        let problems = problems.into_iter().flatten();
+        Facts {
+            scope: self.scope.clone(),
+            view: self.view.clone(),
+            config: self.config.clone(),
+            config_problems: problems.map(|problem| problem.to_string()).collect(),
+            etcd: match (&self.etcd_away, self.etcd_full) {
+                (Some(_), _) => EtcdState::Unavailable,
+                (None, true) => EtcdState::Full,
+                (None, false) => EtcdState::Available,
+            },
+            heard: self.heard.clone(),
+            reports: self.words.clone(),
+        }
+    }
+
+    /// The connection to etcd.
+    pub fn etcd(&self) -> &EtcdClient {
+        &self.etcd
+    }
+
+    /// Reads the records again.
+    pub async fn read_again(&self) -> CtlResult<Self> {
+        let snapshot = self.etcd.read(ETCD_LIMIT).await?;
+        let etcd = self.etcd.clone();
+        Ok(Self::new(&self.scope, self.group, snapshot, etcd))
+    }
+
+    /// Writes to etcd; `false` when somebody else was faster.
+    pub async fn commit(&self, txn: &Txn) -> CtlResult<bool> {
+        match self.etcd.commit(txn, ETCD_LIMIT).await {
+            TxnOutcome::Committed(_) => Ok(true),
+            TxnOutcome::Refused | TxnOutcome::LeaseGone => Ok(false),
+            TxnOutcome::Unknown(why) => Err(CtlError::Ambiguous(why)),
+        }
+    }
+
+    /// Deletes all records of the cluster.
+    pub async fn delete_all(&self) -> CtlResult<()> {
+        Ok(self.etcd.delete_all().await?)
+    }
+
+    /// The leader.
+    pub fn leader(&self) -> Option<&MemberName> {
+        self.view.leader_name()
+    }
+
+    /// The leader and its record, when it has one.
+    pub fn leader_member(&self) -> Option<(&MemberName, &MemberRecord)> {
+        self.member(self.leader()?.as_str())
+    }
+
+    /// A member by name.
+    pub fn member(&self, name: &str) -> Option<(&MemberName, &MemberRecord)> {
+        let (name, entry) = self.view.members.get_key_value(&MemberName::from(name))?;
+        Some((name, &entry.record))
+    }
+
+    /// All members by name.
+    pub fn members(&self) -> impl Iterator<Item = (&MemberName, &MemberRecord)> {
+        self.view
+            .members
+            .iter()
+            .map(|(name, entry)| (name, &entry.record))
+    }
+
+    /// All members but the leader.
+    pub fn standbys(&self) -> impl Iterator<Item = (&MemberName, &MemberRecord)> {
+        let leader = self.leader();
+        self.members()
+            .filter(move |(name, _)| Some(*name) != leader)
+    }
+
+    /// The leader, then the others by name.
+    pub fn leader_first(&self) -> Vec<(&MemberName, &MemberRecord)> {
+        self.leader_member()
+            .into_iter()
+            .chain(self.standbys())
+            .collect()
+    }
+
+    /// Where the agents of the members are.
+    pub fn contacts(&self) -> Contacts {
+        let url = |(name, record): (&MemberName, &MemberRecord)| {
+            Some((name.clone(), record.api_url.clone()?))
+        };
+        self.members().filter_map(url).collect()
+    }
+
+    /// The names of all members, for people.
+    pub fn names(&self) -> String {
+        let names: Vec<&str> = self.members().map(|(name, _)| name.as_str()).collect();
+        match names.as_slice() {
+            [] => String::from("none"),
+            names => names.join(", "),
+        }
+    }
+
+    /// The members with a role.
+    pub fn with_role(&self, role: Role) -> Vec<(&MemberName, &MemberRecord)> {
+        let leader_unless = |roles: &[&str]| {
+            let published = |record: &MemberRecord| record.role.clone().unwrap_or_default();
+            let mut found: Vec<_> = self.leader_member().into_iter().collect();
+            found.retain(|(_, record)| !roles.contains(&published(record).as_str()));
+            found
+        };
+        match role {
+            Role::Leader => leader_unless(&[]),
+            Role::Primary => leader_unless(&["standby_leader"]),
+            Role::StandbyLeader => leader_unless(&["primary", "master"]),
+            Role::Replica | Role::Standby => self.standbys().collect(),
+            Role::Any => self.members().collect(),
+        }
+    }
+}

@@ -1,0 +1,213 @@
+//! Talking to the operator: output, questions, and times.
+
+use super::error::{CtlError, CtlResult, says};
+use super::terminal;
+use jiff::Zoned;
+use jiff::tz::TimeZone;
+use proto::rest::stamp::Stamp;
+use std::io::{self, BufRead, IsTerminal, Write};
+use std::os::fd::AsFd;
+
+/// Asks until there is an answer. An empty one means the default, if there is one.
+pub fn prompt(question: &str, default: Option<&str>) -> CtlResult<String> {
+    loop {
+        match default {
+            Some(default) => write(&format!("{question} [{default}]: ")),
+            None => write(&format!("{question}: ")),
+        };
+        let answer = read_line()?;
+        match (answer.is_empty(), default) {
+            (false, _) => return Ok(answer),
+            (true, Some(default)) => return Ok(default.to_owned()),
+            (true, None) => {}
+        }
+    }
+}
+
+/// A question whose default is no.
+pub fn confirm(question: &str) -> CtlResult<bool> {
+    loop {
+        write(&format!("{question} [y/N]: "));
+        match read_line()?.trim().to_lowercase().as_str() {
+            "y" | "yes" => return Ok(true),
+            "" | "n" | "no" => return Ok(false),
+            _ => write("Error: invalid input\n"),
+        }
+    }
+}
+
+/// Asks, on standard error, without showing what is typed where there is a terminal.
+pub fn secret(question: &str) -> CtlResult<String> {
+    eprint!("{question}: ");
+    let quiet = Quiet::new();
+    let answer = read_line();
+    if quiet.is_some() {
+        eprintln!();
+    }
+    answer
+}
+
+/// Writes to standard output. A terminal gets no commands that stand in names or results.
+pub fn write(text: &str) {
+    if io::stdout().is_terminal() {
+        write_bytes(terminal::harmless(text).as_bytes());
+    } else {
+        write_bytes(text.as_bytes());
+    }
+}
+
+/// Clears the terminal, if standard output is one.
+pub fn clear() {
+    if io::stdout().is_terminal() {
+        write_bytes(b"\x1b[2J\x1b[H");
+    }
+}
+
+/// Ends the program when nobody reads its output any more.
+fn write_bytes(bytes: &[u8]) {
+    let mut out = io::stdout();
+    if out.write_all(bytes).and_then(|()| out.flush()).is_err() {
+        std::process::exit(1);
+    }
+}
+
+/// A remark beside the output, on standard error.
+pub fn note(text: &str) {
+    eprintln!("Note: {}", terminal::harmless(text));
+}
+
+/// What to do next, on standard error. `text` is a sentence without its full stop.
+pub fn hint(text: &str) {
+    eprintln!("Hint: {}.", terminal::harmless(text));
+}
+
+/// A line without its end. The end of input aborts the command.
+fn read_line() -> CtlResult<String> {
+    let mut line = String::new();
+    match io::stdin().lock().read_line(&mut line) {
+        Ok(0) | Err(_) => Err(CtlError::Aborted),
+        Ok(_) => Ok(line.trim_end_matches(['\n', '\r']).to_owned()),
+    }
+}
+
+/// Keeps a terminal from showing what is typed, for as long as it lives.
+struct Quiet(nix::libc::termios);
+
+impl Quiet {
+    fn new() -> Option<Self> {
+        use std::os::fd::AsRawFd;
+        let stdin = io::stdin();
+        if !stdin.is_terminal() {
+            return None;
+        }
+        let fd = stdin.as_fd().as_raw_fd();
+        let mut before = std::mem::MaybeUninit::uninit();
+        // SAFETY: the descriptor is open, and the call fills the structure when it returns zero.
+        let before = unsafe {
+            if nix::libc::tcgetattr(fd, before.as_mut_ptr()) != 0 {
+                return None;
+            }
+            before.assume_init()
+        };
+        let mut quiet = before;
+        quiet.c_lflag &= !nix::libc::ECHO;
+        // SAFETY: the descriptor is open and the structure is a complete one.
+        let set = unsafe { nix::libc::tcsetattr(fd, nix::libc::TCSAFLUSH, &raw const quiet) };
+        (set == 0).then_some(Self(before))
+    }
+}
+
+impl Drop for Quiet {
+    fn drop(&mut self) {
+        use std::os::fd::AsRawFd;
+        let fd = io::stdin().as_fd().as_raw_fd();
+        // SAFETY: the descriptor is open and the structure is the one that was read.
+        unsafe { nix::libc::tcsetattr(fd, nix::libc::TCSAFLUSH, &raw const self.0) };
+    }
+}
+
+/// `YYYY-MM-DD hh:mm:ss.fffff`, local time, with five digits as in `patronictl`.
+pub fn timestamp() -> String {
+    let now = Zoned::now();
+    format!(
+        "{}.{:05}",
+        now.strftime("%Y-%m-%d %H:%M:%S"),
+        now.subsec_nanosecond() / 10_000
+    )
+}
+
+/// `YYYY-MM-DD hh:mm:ss`, local time.
+pub fn timestamp_seconds() -> String {
+    Zoned::now().strftime("%Y-%m-%d %H:%M:%S").to_string()
+}
+
+/// A time as an example in a question: an hour from now.
+pub fn example_time() -> String {
+    let now = Zoned::now();
+    let later = now.checked_add(jiff::Span::new().hours(1)).unwrap_or(now);
+    later.strftime("%Y-%m-%dT%H:%M").to_string()
+}
+
+/// Reads `--scheduled`. `None` means now. A time without a zone is local time.
+pub fn scheduled(text: &str) -> CtlResult<Option<Stamp>> {
+    if text.is_empty() || text == "now" {
+        return Ok(None);
+    }
+    match parse_moment(text, &TimeZone::system()) {
+        Some(stamp) => Ok(Some(stamp)),
+        None => says(
+            format!(
+                "Unable to parse scheduled timestamp ({text}). It should be in an unambiguous format \
+                 (e.g. ISO 8601)"
+            ),
+            format!("write it like {}, or like 'sunday 03:00'", example_time()),
+        ),
+    }
+}
+
+pub fn parse_moment(text: &str, zone: &TimeZone) -> Option<Stamp> {
+    let today = Zoned::now().with_time_zone(zone.clone()).date();
+    let stamp = Stamp::parse_loosely(text, today)?;
+    if stamp.micros().is_some() {
+        return Some(stamp);
+    }
+    let local: jiff::civil::DateTime = stamp.render('T').parse().ok()?;
+    let zoned = local.to_zoned(zone.clone()).ok()?;
+    Stamp::parse(&zoned.strftime("%Y-%m-%dT%H:%M:%S%.f%:z").to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn moments_without_a_zone_are_local() {
+        let zone = TimeZone::fixed(jiff::tz::offset(2));
+        let read = |text: &str| parse_moment(text, &zone).map(|stamp| stamp.render('T'));
+        assert_eq!(
+            read("2031-01-01 00:00:00.123456").as_deref(),
+            Some("2031-01-01T00:00:00.123456+02:00")
+        );
+        assert_eq!(
+            read("2031-01-01T00:00Z").as_deref(),
+            Some("2031-01-01T00:00:00+00:00")
+        );
+        assert!(read("10:30").is_some_and(|text| text.ends_with("T10:30:00+02:00")));
+        assert!(read("9pm").is_some_and(|text| text.ends_with("T21:00:00+02:00")));
+        assert_eq!(read("soon"), None);
+    }
+
+    /// People have `TZ=Asia/Tokyo` in their session. It needs the time zones of the system.
+    #[test]
+    fn a_zone_has_its_offset_by_name() {
+        let tokyo = TimeZone::get("Asia/Tokyo").expect("the package tzdata is installed");
+        let read = parse_moment("2031-01-05 9:00", &tokyo).map(|stamp| stamp.render('T'));
+        assert_eq!(read.as_deref(), Some("2031-01-05T09:00:00+09:00"));
+    }
+
+    #[test]
+    fn messages_have_five_digits() {
+        let shown = timestamp();
+        assert_eq!(shown.len(), "2026-01-01 00:00:00.12345".len(), "{shown}");
+    }
+}

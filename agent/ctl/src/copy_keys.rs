@@ -1,0 +1,183 @@
+//! `copy-keys`: what etcd holds about a cluster goes from one of its two stores into the other, while the cluster is
+//! paused and its agents are exchanged.
+
+use super::args::{CopyKeys, StoreVersion};
+use super::cluster::Cluster;
+use super::error::{CtlError, CtlResult, says};
+use super::say;
+use super::session::Session;
+use garden_client::etcd::old_store::{Found, OldStore, OldStoreError};
+use proto::dcs::txn::Compare;
+use proto::dcs::{Key, Op, Txn};
+use serde_json::{Map, Value};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// How long each etcd server has to answer.
+const LIMIT: Duration = Duration::from_secs(5);
+
+/// What a cluster is: which data belongs to it, how it is configured, how it came to its timeline, and who may be
+/// promoted without losing a commit. Who leads and who is a member is written by those who do and are.
+const COPIED: [Key; 4] = [Key::Initialize, Key::Config, Key::History, Key::Sync];
+
+type Keys = BTreeMap<Key, String>;
+
+impl From<OldStoreError> for CtlError {
+    fn from(error: OldStoreError) -> Self {
+        Self::Says {
+            text: format!("etcd's v2 store: {}", super::error::chain(&error)),
+            advice: String::from("check that etcd runs, and section etcd3 of the configuration"),
+        }
+    }
+}
+
+/// Copies the keys, unless somebody leads there already.
+pub async fn copy_keys(session: &Session, args: CopyKeys) -> CtlResult<()> {
+    let cluster = session
+        .cluster_or(args.cluster_name.as_deref(), args.group)
+        .await?;
+    let old = session.old_store(&cluster)?;
+    let there = match old.read(LIMIT).await? {
+        Found::Keys(keys) => keys,
+        Found::NotServed => {
+            return says(
+                "this etcd serves no v2 store",
+                "start etcd 3.4 or 3.5 with --enable-v2; later releases have no v2 store",
+            );
+        }
+    };
+    let here = copied_from(&cluster);
+    let (from, to) = match args.to {
+        StoreVersion::V3 => (&there, &here),
+        StoreVersion::V2 => (&here, &there),
+    };
+    let leads = match args.to {
+        StoreVersion::V3 => cluster.leader().map(ToString::to_string),
+        StoreVersion::V2 => there.get(&Key::Leader).cloned(),
+    };
+    if let Some(leader) = leads {
+        say!(
+            "{leader} leads {} in the other store already: nothing was copied",
+            cluster.scope
+        );
+        return Ok(());
+    }
+    let copy = plan(&cluster.scope, from, to)?;
+    match args.to {
+        StoreVersion::V3 => commit(&cluster, &copy).await?,
+        StoreVersion::V2 => write(&old, &copy).await?,
+    }
+    let names: Vec<String> = copy.keys().map(ToString::to_string).collect();
+    say!("Copied {} of {}", names.join(", "), cluster.scope);
+    Ok(())
+}
+
+fn copied_from(cluster: &Cluster) -> Keys {
+    let value = |key: Key| {
+        let entry = cluster.snapshot.entries.get(&key.to_string())?;
+        Some((key, entry.value.clone()))
+    };
+    COPIED.into_iter().filter_map(value).collect()
+}
+
+/// What is written, or why nothing may be.
+fn plan(scope: &str, from: &Keys, to: &Keys) -> CtlResult<Keys> {
+    let system = from
+        .get(&Key::Initialize)
+        .filter(|system| !system.is_empty());
+    let Some(system) = system else {
+        return says(
+            format!("the store to copy from has no cluster {scope}"),
+            "check the name of the cluster, and the namespace of the configuration",
+        );
+    };
+    if let Some(other) = to.get(&Key::Initialize).filter(|other| *other != system) {
+        return says(
+            format!(
+                "the other store has another cluster {scope}: its data has the system identifier {other}, not {system}"
+            ),
+            "find out which of them is the right one, and remove the other one first",
+        );
+    }
+    let config = from.get(&Key::Config).map(String::as_str).unwrap_or("{}");
+    let document: Map<String, Value> = serde_json::from_str(config).unwrap_or_default();
+    if !proto::config::ClusterConfig::parse(&document).pause {
+        return says(
+            format!("{scope} is not paused, so there could be two leaders after the copy"),
+            "pause it first, with the control tool of its agents",
+        );
+    }
+    Ok(COPIED
+        .into_iter()
+        .filter_map(|key| Some((key.clone(), from.get(&key)?.clone())))
+        .collect())
+}
+
+/// One transaction, that comes to nothing when somebody begins to lead meanwhile.
+async fn commit(cluster: &Cluster, copy: &Keys) -> CtlResult<()> {
+    let unchanged = |key: &Key| match cluster.snapshot.entries.get(&key.to_string()) {
+        Some(entry) => Compare::Unchanged(key.clone(), entry.modified),
+        None => Compare::Absent(key.clone()),
+    };
+    let when = copy.keys().chain([&Key::Leader]).map(unchanged).collect();
+    let then = copy
+        .iter()
+        .map(|(key, value)| Op::put(key.clone(), value))
+        .collect();
+    match cluster.commit(&Txn::when(when, then)).await? {
+        true => Ok(()),
+        false => says(
+            "somebody else changed the keys meanwhile: nothing was copied",
+            "look at the cluster with `gardenctl list`, then repeat the command",
+        ),
+    }
+}
+
+/// The v2 store has no transactions. The configuration comes first, since it says that the cluster is paused.
+async fn write(old: &OldStore, copy: &Keys) -> CtlResult<()> {
+    let first = copy.get_key_value(&Key::Config);
+    let others = copy.iter().filter(|(key, _)| **key != Key::Config);
+    for (key, value) in first.into_iter().chain(others) {
+        old.write(key, value, LIMIT).await?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    fn keys(system: &str, pause: bool) -> Keys {
+        [
+            (Key::Initialize, system.to_owned()),
+            (Key::Config, json!({"ttl": 30, "pause": pause}).to_string()),
+            (Key::Leader, String::from("a")),
+            (Key::Status, String::from("{}")),
+        ]
+        .into()
+    }
+
+    #[test]
+    fn only_what_a_cluster_is_goes_over_and_only_in_pause() {
+        let none = Keys::new();
+        let copied = plan("demo", &keys("7", true), &none).expect("paused");
+        assert_eq!(
+            copied.keys().collect::<Vec<_>>(),
+            [&Key::Initialize, &Key::Config]
+        );
+        assert_eq!(
+            plan("demo", &keys("7", true), &keys("7", false)).expect("the same cluster"),
+            copied
+        );
+
+        let refused = |from: &Keys, to: &Keys| {
+            let refusal = plan("demo", from, to).expect_err("refused");
+            refusal.to_string()
+        };
+        assert!(refused(&keys("7", false), &none).contains("not paused"));
+        assert!(refused(&keys("7", true), &keys("8", true)).contains("another cluster"));
+        assert!(refused(&none, &none).contains("no cluster demo"));
+        assert!(refused(&keys("", true), &none).contains("no cluster demo"));
+    }
+}

@@ -1,0 +1,144 @@
+//! Certificates that run out: those with which the members and etcd answer, and those of the configuration.
+
+use super::Patient;
+use super::checks::Notes;
+use garden_client::tls::{ClientTls, Trust, client_config, validity};
+use garden_config::ControlConfig;
+use rustls_pki_types::pem::PemObject;
+use rustls_pki_types::{CertificateDer, ServerName};
+use std::path::PathBuf;
+use std::time::Duration;
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+
+/// Reported from so many days before the end on.
+const DAYS_BEFORE: u64 = 30;
+
+/// How long one endpoint of etcd may take to show its certificate.
+const HANDSHAKE_LIMIT: Duration = Duration::from_secs(2);
+
+/// A certificate in use.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Certificate {
+    /// Whose it is.
+    pub of: String,
+    /// When it runs out, in seconds since 1970.
+    pub until: u64,
+}
+
+/// Certificates that are missing here are reported where they are needed, not by this check.
+pub fn check(patient: &Patient<'_>, notes: &mut Notes) {
+    let now = u64::try_from(jiff::Timestamp::now().as_second()).unwrap_or(0);
+    report(&patient.certificates, now, notes);
+}
+
+fn report(certificates: &[Certificate], now: u64, notes: &mut Notes) {
+    const CHECK: &str = "certificates";
+    for Certificate { of, until } in certificates {
+        let days = until.saturating_sub(now) / (24 * 3600);
+        if *until < now {
+            notes.fail(
+                CHECK,
+                format!("the certificate of {of} has run out: renew it"),
+            );
+        } else if days < DAYS_BEFORE {
+            let when = match days {
+                0 | 1 => String::from("within two days"),
+                _ => format!("in {days} days"),
+            };
+            notes.warn(
+                CHECK,
+                format!("the certificate of {of} runs out {when}: renew it"),
+            );
+        }
+    }
+    notes.else_ok(
+        CHECK,
+        match certificates.len() {
+            0 => String::from("none is in use"),
+            count => format!("all {count} are valid for another {DAYS_BEFORE} days"),
+        },
+    );
+}
+
+/// The certificates that this configuration uses.
+pub fn of_files(config: &ControlConfig) -> Vec<Certificate> {
+    let files = [
+        ("ctl.cacert", &config.ctl.cacert),
+        ("ctl.certfile", &config.ctl.certfile),
+        ("etcd3.cacert", &config.etcd.cacert),
+        ("etcd3.cert", &config.etcd.cert),
+    ];
+    let read = |(key, path): (&str, &Option<PathBuf>)| {
+        let path = path.as_ref()?;
+        let certificates = CertificateDer::pem_file_iter(path).ok()?;
+        // Of a list of authorities the first one to run out counts.
+        let ends = certificates.flatten().filter_map(|cert| validity(&cert));
+        Some(Certificate {
+            of: format!("{key} ({})", path.display()),
+            until: ends.map(|(_, until)| until).min()?,
+        })
+    };
+    files.into_iter().filter_map(read).collect()
+}
+
+/// The certificates with which the configured endpoints of etcd answer.
+pub async fn of_etcd(config: &ControlConfig) -> Vec<Certificate> {
+    let mut found = Vec::new();
+    for endpoint in &config.etcd.endpoints {
+        let Some(address) = endpoint.strip_prefix("https://") else {
+            continue;
+        };
+        let shown = tokio::time::timeout(HANDSHAKE_LIMIT, end_of(address, config)).await;
+        found.extend(shown.ok().flatten().map(|until| Certificate {
+            of: format!("etcd at {address}"),
+            until,
+        }));
+    }
+    found
+}
+
+/// When the certificate of this endpoint runs out. Whether it can be trusted is judged by the connection to etcd.
+async fn end_of(address: &str, config: &ControlConfig) -> Option<u64> {
+    let own = config.etcd.cert.clone();
+    let tls = client_config(&ClientTls {
+        trust: Trust::Anybody,
+        any_host_name: true,
+        certificate: own.map(|cert| (cert, config.etcd.key.clone())),
+        key_password: None,
+    });
+    let (host, _) = address.rsplit_once(':')?;
+    let host = host.trim_start_matches('[').trim_end_matches(']');
+    let name = ServerName::try_from(host.to_owned()).ok()?;
+    let stream = TcpStream::connect(address).await.ok()?;
+    let stream = TlsConnector::from(tls.ok()?)
+        .connect(name, stream)
+        .await
+        .ok()?;
+    let certificate = stream.get_ref().1.peer_certificates()?.first()?.clone();
+    validity(&certificate).map(|(_, until)| until)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::Level;
+    use super::super::checks::Notes;
+    use super::*;
+
+    #[test]
+    fn a_certificate_is_reported_before_it_runs_out() {
+        let day = 24 * 3600;
+        let levels = |until: u64| {
+            let certificate = Certificate {
+                of: String::from("x"),
+                until,
+            };
+            let mut notes = Notes::default();
+            report(&[certificate], 100 * day, &mut notes);
+            notes.levels()
+        };
+        assert_eq!(levels(99 * day), [Level::Fail]);
+        assert_eq!(levels(129 * day), [Level::Warn]);
+        assert_eq!(levels(131 * day), [Level::Ok]);
+    }
+}

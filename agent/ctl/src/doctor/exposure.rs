@@ -1,0 +1,160 @@
+//! Settings that let others in: an open etcd, access rules that are not in force, and passwords that everybody can read.
+
+use super::checks::Notes;
+use super::{Agent, Level, Patient};
+use crate::cluster::Cluster;
+use garden_client::etcd::{EtcdClient, EtcdMember};
+use garden_config::{ControlConfig, EtcdConfig};
+use hyper::Uri;
+use proto::dcs::Keyspace;
+use serde_json::Value;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+use tokio::task::JoinSet;
+
+/// For finding an address, and again for the read.
+const LIMIT: Duration = Duration::from_secs(1);
+
+/// The addresses of this cluster's etcd, other than loopback, at which its keys can be read without a password and without
+/// a certificate. That is tried, because credentials in our file do not mean that etcd requires them.
+pub async fn open_addresses(
+    config: &ControlConfig,
+    cluster: &Cluster,
+    servers: &[EtcdMember],
+) -> Vec<String> {
+    if cluster.etcd_away.is_some() {
+        return Vec::new();
+    }
+    let advertised = servers.iter().flat_map(|server| &server.urls);
+    let urls: BTreeSet<&String> = advertised.chain(&config.etcd.endpoints).collect();
+    let mut attempts = JoinSet::new();
+    for url in urls {
+        let anonymous = EtcdConfig {
+            endpoints: vec![url.clone()],
+            use_proxies: true,
+            cacert: config.etcd.cacert.clone(),
+            ..EtcdConfig::default()
+        };
+        let (url, keyspace) = (
+            url.clone(),
+            Keyspace::new(&config.namespace, &cluster.scope),
+        );
+        attempts.spawn(async move {
+            reachable_by_others(&url).await.filter(|others| *others)?;
+            let etcd = EtcdClient::open(&anonymous, keyspace).ok()?;
+            etcd.read(LIMIT).await.ok().map(|_| url)
+        });
+    }
+    let mut open: Vec<String> = attempts.join_all().await.into_iter().flatten().collect();
+    open.sort();
+    open
+}
+
+/// `None` if the host has no address.
+async fn reachable_by_others(url: &str) -> Option<bool> {
+    let url: Uri = url.parse().ok()?;
+    let host = url.host()?.trim_start_matches('[').trim_end_matches(']');
+    let found = tokio::time::timeout(LIMIT, tokio::net::lookup_host((host, 0))).await;
+    let mut addresses = found.ok()?.ok()?;
+    Some(addresses.any(|address| !address.ip().to_canonical().is_loopback()))
+}
+
+/// Whoever can write `/config` can run commands on the members, for example with `archive_command`.
+pub fn etcd(patient: &Patient<'_>, notes: &mut Notes) {
+    const CHECK: &str = "access to etcd";
+    if !patient.open_etcd.is_empty() {
+        let text = format!(
+            "etcd at {} needs neither a password nor a client certificate, so whoever reaches it can run commands on the \
+             members. Start etcd with TLS and --client-cert-auth, or enable its authentication, and complete section etcd3",
+            patient.open_etcd.join(", ")
+        );
+        notes.add(CHECK, patient.exposure(), text);
+    } else if patient.cluster.etcd_away.is_none() {
+        let text = "no address other than loopback could be read without credentials";
+        notes.add(CHECK, Level::Ok, text);
+    }
+}
+
+/// Shared settings that are not in force on a member. A parameter may differ on purpose; an access rule must not be ignored.
+pub fn overrides(patient: &Patient<'_>, notes: &mut Notes) {
+    const CHECK: &str = "overridden settings";
+    let mut found: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for (name, agent) in &patient.agents {
+        let Agent::Answers(documents) = agent else {
+            continue;
+        };
+        let keys = documents.garden.get("overridden").and_then(Value::as_array);
+        for key in keys.into_iter().flatten().filter_map(Value::as_str) {
+            found.entry(key).or_default().push(name.as_str());
+        }
+    }
+    for (key, members) in found {
+        let (level, advice) = match controls_access(key) {
+            true => (patient.exposure(), "Remove"),
+            false => (Level::Warn, "Unless that is intended, remove"),
+        };
+        let text = format!(
+            "{key} of the dynamic configuration is not in force on {}, whose own file has another value. {advice} the key \
+             from the file and run `gardenctl reload {}`, or remove it from the dynamic configuration",
+            members.join(", "),
+            patient.cluster.scope
+        );
+        notes.add(CHECK, level, text);
+    }
+    notes.else_ok(
+        CHECK,
+        "no member reports that its file overrides a shared setting",
+    );
+}
+
+/// Access rules that a member runs without, because it cannot read them.
+pub fn unread_rules(patient: &Patient<'_>, notes: &mut Notes) {
+    for (name, agent) in &patient.agents {
+        let Agent::Answers(documents) = agent else {
+            continue;
+        };
+        let keys = documents
+            .garden
+            .get("unread_rules")
+            .and_then(Value::as_array);
+        for key in keys.into_iter().flatten().filter_map(Value::as_str) {
+            let text = format!(
+                "{key} is not in force on {name}, because it is not a list with one entry in each item. Check that the \
+                 entries are complete, write them as a list, and run `gardenctl reload {}`",
+                patient.cluster.scope
+            );
+            notes.add("access rules", patient.exposure(), text);
+        }
+    }
+}
+
+fn controls_access(key: &str) -> bool {
+    let key = key.strip_prefix("postgresql.").unwrap_or(key);
+    key.starts_with("pg_hba") || key.starts_with("pg_ident") || key == "parameters.ssl"
+}
+
+/// Credentials that were written into the dynamic configuration, where they have no effect.
+pub fn shared_credentials(patient: &Patient<'_>, notes: &mut Notes) {
+    let Some(document) = patient.cluster.view.config.document() else {
+        return;
+    };
+    for (section, key) in [
+        ("postgresql", "authentication"),
+        ("restapi", "authentication"),
+        ("ctl", "authentication"),
+        ("etcd3", "password"),
+        ("etcd", "password"),
+    ] {
+        let value = document.get(section).and_then(|section| section.get(key));
+        if value.is_some_and(|value| !value.is_null()) {
+            notes.warn(
+                "passwords",
+                format!(
+                    "{section}.{key} in the dynamic configuration has no effect, because credentials are read from each \
+                     member's file only, and GET /config shows it to everybody. Remove it with `gardenctl edit-config`, \
+                     and change any password that it contains"
+                ),
+            );
+        }
+    }
+}

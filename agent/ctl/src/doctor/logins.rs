@@ -1,0 +1,199 @@
+//! Whether the members can log in to each other, as they have to after a failover.
+
+use super::checks::Notes;
+use super::{Agent, Level, Patient};
+use proto::core::reason::Cause;
+use proto::rest::preflight::Topic;
+use serde_json::Value;
+use std::collections::{BTreeMap, BTreeSet};
+
+const CHECK: &str = "logins";
+
+/// Who is refused: the user, what for, what PostgreSQL says, and the id of the [`Cause`].
+type Problem<'p> = (&'p str, &'p str, &'p str, Option<&'p str>);
+
+/// Members that are refused, each with one that refuses it.
+type Pairs<'p> = BTreeSet<(&'p str, &'p str)>;
+
+/// What the members have tried.
+pub fn check(patient: &Patient<'_>, notes: &mut Notes) {
+    let tried = patient
+        .agents
+        .iter()
+        .filter_map(|(from, agent)| match agent {
+            Agent::Answers(documents) => Some((from.as_str(), documents.logins.as_object()?)),
+            Agent::Silent(..) => None,
+        });
+    let mut found: BTreeMap<Problem<'_>, Pairs<'_>> = BTreeMap::new();
+    let mut nobody = true;
+    for (from, refused) in tried {
+        nobody = false;
+        // A server that is down lets nobody in, and other checks report it.
+        let runs = |name: &str| {
+            patient
+                .cluster
+                .member(name)
+                .is_some_and(|(_, record)| record.is_running())
+        };
+        for (to, refusals) in refused {
+            let problems = refusals
+                .as_array()
+                .into_iter()
+                .flatten()
+                .filter_map(problem);
+            // An agent that is locked out cannot tell that its server runs.
+            let locked_out = |cause: Option<&str>| from == to.as_str() && cause.is_some();
+            for problem in problems.filter(|(.., cause)| runs(to) || locked_out(*cause)) {
+                found
+                    .entry(problem)
+                    .or_default()
+                    .insert((from, to.as_str()));
+            }
+        }
+    }
+    // PostgreSQL answers a missing user like a wrong password, which would lead to the wrong advice.
+    found.retain(|(_, purpose, ..), _| *purpose != "pg_rewind" || !lacks_rewind_user(patient));
+    for (problem, pairs) in found {
+        // An agent without a login can neither check nor promote its server.
+        let level = match pairs.iter().any(|(from, to)| from == to) {
+            true => Level::Fail,
+            false => Level::Warn,
+        };
+        notes.add(
+            CHECK,
+            level,
+            sentence(&patient.cluster.scope, problem, &pairs),
+        );
+    }
+    refused_leader(patient, notes);
+    notes.else_ok(
+        CHECK,
+        match nobody {
+            true => {
+                "not tried: the agents do it only for those who may change something (section ctl)"
+            }
+            false => "the members can log in to each other",
+        },
+    );
+}
+
+fn lacks_rewind_user(patient: &Patient<'_>) -> bool {
+    patient.agents.values().any(|agent| match agent {
+        Agent::Answers(documents) => {
+            let mut problems = documents.problems.iter().flatten();
+            problems.any(|problem| problem.topic == Topic::RewindUser)
+        }
+        Agent::Silent(..) => false,
+    })
+}
+
+/// Members whose REST API does not let the leader in.
+fn refused_leader(patient: &Patient<'_>, notes: &mut Notes) {
+    for (leader, agent) in &patient.agents {
+        let Agent::Answers(documents) = agent else {
+            continue;
+        };
+        let refusing = documents.garden.get("refusing_members");
+        for (member, why) in refusing.and_then(Value::as_object).into_iter().flatten() {
+            let why = why.as_str().unwrap_or_default();
+            notes.warn(
+                CHECK,
+                format!(
+                    "the REST API of {member} refuses the leader {leader}: {why}. So failsafe_mode cannot keep the \
+                     primary running while etcd is away. Check restapi.authentication, restapi.allowlist and the \
+                     certificates of {member} and the section ctl of {leader}, then run `systemctl reload garden-agent` there"
+                ),
+            );
+        }
+    }
+}
+
+fn problem(refusal: &Value) -> Option<Problem<'_>> {
+    let text = |key: &str| refusal.get(key)?.as_str();
+    let reason = text("reason")?;
+    let cause = text("cause").or_else(|| cause_by_sqlstate(reason));
+    Some((text("user")?, text("for")?, reason, cause))
+}
+
+/// Earlier versions send no cause, only the SQLSTATE at the end of the text.
+fn cause_by_sqlstate(reason: &str) -> Option<&'static str> {
+    let known = [
+        ("(28P01)", Cause::WrongPassword),
+        ("(28000)", Cause::LoginRejected),
+        ("(53300)", Cause::TooManyConnections),
+        ("(3D000)", Cause::NoDatabase),
+    ];
+    let (_, cause) = known.into_iter().find(|(code, _)| reason.contains(code))?;
+    Some(cause.id())
+}
+
+fn sentence(scope: &str, (user, purpose, reason, cause): Problem<'_>, pairs: &Pairs<'_>) -> String {
+    let join = |names: BTreeSet<&str>| names.into_iter().collect::<Vec<_>>().join(", ");
+    let (from, to) = pairs
+        .iter()
+        .copied()
+        .unzip::<_, _, BTreeSet<_>, BTreeSet<_>>();
+    let alone = pairs.iter().any(|(from, to)| from == to);
+    let everybody = !alone && from == to && pairs.len() == from.len() * (from.len() - 1);
+    let (from, to) = (join(from), join(to));
+    let whom = match (alone, everybody) {
+        (true, _) => "its own PostgreSQL",
+        (_, true) => "each other",
+        _ => to.as_str(),
+    };
+    let reload = format!("then run `gardenctl reload {scope}`");
+    let advice = match Cause::ALL.iter().find(|known| Some(known.id()) == cause) {
+        Some(Cause::WrongPassword) => format!(
+            "Write the password that the database has into postgresql.authentication of {from}, {reload}"
+        ),
+        Some(Cause::LoginRejected) => format!(
+            "Add a line for this login to postgresql.pg_hba of {to}, {reload}. The user has to exist, too"
+        ),
+        Some(Cause::TooManyConnections) => {
+            format!("Raise max_connections and max_wal_senders of {to}")
+        }
+        Some(Cause::NoDatabase) => {
+            format!("postgresql.database of {from} has to name a database that exists")
+        }
+        Some(Cause::Certificate) => String::from(Cause::Certificate.advice()),
+        _ => format!("See the log of PostgreSQL on {to}"),
+    };
+    format!("{from} cannot log in to {whom} as {user} (for {purpose}): {reason}. {advice}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refusal_names_who_it_is_and_what_helps() {
+        let told = |reason, pairs: &[(&'static str, &'static str)]| {
+            let pairs = pairs.iter().copied().collect();
+            let problem = ("rep", "replication", reason, cause_by_sqlstate(reason));
+            sentence("demo", problem, &pairs)
+        };
+        let password = "password authentication failed (28P01)";
+        assert_eq!(
+            told(password, &[("b", "a")]),
+            "b cannot log in to a as rep (for replication): password authentication failed (28P01). Write the password that \
+             the database has into postgresql.authentication of b, then run `gardenctl reload demo`"
+        );
+        let all = [
+            ("a", "b"),
+            ("a", "c"),
+            ("b", "a"),
+            ("b", "c"),
+            ("c", "a"),
+            ("c", "b"),
+        ];
+        assert!(told(password, &all).starts_with("a, b, c cannot log in to each other as rep"));
+        assert!(told(password, &all[..5]).starts_with("a, b, c cannot log in to a, b, c as rep"));
+        assert!(told(password, &[("a", "a")]).starts_with("a cannot log in to its own PostgreSQL"));
+        let rule = told("no pg_hba.conf entry (28000)", &[("b", "a"), ("c", "a")]);
+        assert!(
+            rule.contains("b, c cannot log in to a as rep") && rule.contains("pg_hba of a"),
+            "{rule}"
+        );
+        assert!(told("certificate", &[("b", "a")]).ends_with("See the log of PostgreSQL on a"));
+    }
+}

@@ -1,0 +1,369 @@
+//! `doctor`: finds what is wrong with a cluster, and what soon will be. On a terminal it shows passed checks only
+//! on request. Its exit code is 1 only for what somebody must look at now.
+//!
+//! ```text
+//! configuration, records in etcd, answers of the agents ─▶ checks ─▶ findings ─▶ a table
+//! ```
+
+mod certificates;
+mod checks;
+mod commits;
+mod exposure;
+mod former_names;
+mod logins;
+mod machines;
+mod members;
+mod moving;
+mod poolers;
+mod preflight;
+mod records;
+mod replication;
+mod store;
+mod versions;
+
+use super::args::Doctor;
+use super::cluster::Cluster;
+use super::error::{CtlError, CtlResult, chain};
+use super::requests::Answers;
+use super::session::{QUESTION_LIMIT, Session};
+use super::table::{Column, Sheet};
+use super::terminal::{Screen, Tone};
+use super::{say, sayn};
+use certificates::Certificate;
+use proto::core::reason::Cause;
+use proto::core::reason::with_advice;
+use proto::dcs::RecordState;
+use proto::ids::MemberName;
+use proto::rest::preflight::Problem;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::io::IsTerminal;
+use std::time::Duration;
+use store::Store;
+
+/// A lease record is renewed more often than this.
+const RENEWAL_LIMIT: Duration = Duration::from_secs(3);
+
+/// Each agent tries its logins for five seconds at most.
+const LOGINS_LIMIT: Duration = Duration::from_secs(7);
+
+/// How serious a finding is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Level {
+    /// As it should be.
+    Ok,
+    /// Worth knowing.
+    Warn,
+    /// Somebody must look at it now.
+    Fail,
+}
+
+impl Level {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Ok => "OK",
+            Self::Warn => "WARN",
+            Self::Fail => "FAIL",
+        }
+    }
+}
+
+/// One line of the table.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Finding {
+    /// What was looked at.
+    pub check: &'static str,
+    /// How serious it is.
+    pub level: Level,
+    /// A sentence, with what to do about it.
+    pub text: String,
+}
+
+/// What came back from the agent of a member.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Agent {
+    /// Its documents.
+    Answers(Box<Documents>),
+    /// Nothing usable, and why: in words, and as a cause if that is known.
+    Silent(String, Option<Cause>),
+}
+
+/// What an agent says.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Documents {
+    /// The status document.
+    pub status: Value,
+    /// `GET /garden`; null for a member of Patroni.
+    pub garden: Value,
+    /// The members that do not let this one in; null when it has not told.
+    pub logins: Value,
+    /// The problems that it has found in the poolers; null when it has not checked them.
+    pub poolers: Value,
+    /// What its first failover would lack; `None` if it has not checked that.
+    pub problems: Option<Vec<Problem>>,
+    /// How many seconds its clock is ahead of the one here; negative when it is behind.
+    pub clock_ahead: Option<i64>,
+}
+
+/// Everything that the checks look at.
+pub struct Patient<'c> {
+    /// The cluster.
+    pub cluster: &'c Cluster,
+    /// etcd itself.
+    pub store: Store,
+    /// The addresses of etcd that admit everybody.
+    pub open_etcd: Vec<String>,
+    /// The agents of its members.
+    pub agents: BTreeMap<MemberName, Agent>,
+    /// Whether the lease record was renewed while we watched; `None` when nobody holds one.
+    pub record_renewed: Option<bool>,
+    /// Sentences about the local configuration.
+    pub notes: Vec<String>,
+    /// Certificates that are in use, and when they run out.
+    pub certificates: Vec<Certificate>,
+}
+
+impl Patient<'_> {
+    /// The level of a setting that lets others in. It must not stop a migration from Patroni, which makes it no worse.
+    fn exposure(&self) -> Level {
+        let mut members = self.cluster.members();
+        match members.any(|(_, record)| record.capabilities.is_none()) {
+            true => Level::Warn,
+            false => Level::Fail,
+        }
+    }
+
+    /// A text that the agent of a member says about itself; nothing for a member of Patroni.
+    fn says(&self, name: &str, key: &str) -> Option<&str> {
+        let Agent::Answers(documents) = self.agents.get(&name.into())? else {
+            return None;
+        };
+        documents.garden.get(key)?.as_str()
+    }
+
+    /// What a member says of its trouble, with what to do next.
+    fn trouble(&self, name: &MemberName) -> Option<String> {
+        let Agent::Answers(documents) = self.agents.get(name)? else {
+            return None;
+        };
+        let (reason, advice) =
+            proto::overview::problems::decision(&self.cluster.scope, name, &documents.garden)?;
+        advice.map(|advice| with_advice(reason, Some(&advice)))
+    }
+}
+
+/// `doctor`.
+pub async fn doctor(session: &Session, args: Doctor) -> CtlResult<()> {
+    let look = || session.look_or(args.cluster_name.as_deref(), args.group);
+    let mut cluster = look().await?;
+    let mut findings = examine(session, &cluster).await?;
+    // A silent member makes that take as long as a failover.
+    if has_another_leader(&cluster).await {
+        cluster = look().await?;
+        findings = examine(session, &cluster).await?;
+    }
+    findings.extend(versions::next_start(session, &cluster).await);
+    let healthy = findings.iter().all(|finding| finding.level == Level::Ok);
+    if healthy && !args.all {
+        let (scope, names, checked) = (&cluster.scope, cluster.names(), findings.len());
+        say!(
+            "No problems found in cluster {scope} ({names}); --all shows what was checked ({checked})."
+        );
+    }
+    if !std::io::stdout().is_terminal() {
+        // Scripts that were written for version 0.1.0 search for passed checks, too.
+        findings.extend(former_names::of(&findings));
+    } else if !args.all {
+        findings.retain(|finding| finding.level > Level::Ok);
+    }
+    // The worst comes first.
+    findings.sort_by_key(|finding| std::cmp::Reverse(finding.level));
+    if !findings.is_empty() {
+        let caption = format!("Cluster: {}", cluster.scope);
+        sayn!(
+            "{}",
+            table(&findings).draw(Some(&caption), Screen::of_output())
+        );
+    }
+    if args.commits {
+        say!("{}", commits::advice(session, &cluster).await);
+    }
+    match findings.iter().any(|finding| finding.level == Level::Fail) {
+        true => Err(CtlError::Failed),
+        false => Ok(()),
+    }
+}
+
+/// Collects the facts, all at the same time, and runs the checks.
+async fn examine(session: &Session, cluster: &Cluster) -> CtlResult<Vec<Finding>> {
+    let config = session.config();
+    let etcd = async {
+        let store = Store::ask(cluster).await;
+        let open = exposure::open_addresses(config, cluster, &store.servers).await;
+        (store, open)
+    };
+    let ((agents, served), of_etcd, (store, open_etcd), record_renewed) = tokio::join!(
+        ask_agents(session, cluster),
+        certificates::of_etcd(config),
+        etcd,
+        watch_record(cluster)
+    );
+    let mut certificates = certificates::of_files(config);
+    certificates.extend(of_etcd);
+    certificates.extend(served);
+    Ok(checks::all(&Patient {
+        cluster,
+        store,
+        open_etcd,
+        agents,
+        record_renewed: record_renewed?,
+        notes: session.notes().to_vec(),
+        certificates,
+    }))
+}
+
+/// Whether etcd names a leader now, and another one than when `cluster` was read.
+async fn has_another_leader(cluster: &Cluster) -> bool {
+    if cluster.etcd_away.is_some() {
+        return false;
+    }
+    let now = cluster.read_again().await;
+    now.is_ok_and(|now| now.leader().is_some() && now.leader() != cluster.leader())
+}
+
+fn table(findings: &[Finding]) -> Sheet {
+    let row = |finding: &Finding| {
+        let (level, check) = (finding.level.name(), finding.check);
+        vec![json!(level), json!(check), json!(finding.text)]
+    };
+    Sheet {
+        columns: vec![
+            Column::left("Result"),
+            Column::left("Check"),
+            Column::text("Finding"),
+        ],
+        rows: findings.iter().map(row).collect(),
+        tone: Some(|_, text| match text {
+            "OK" => Some(Tone::Good),
+            "WARN" => Some(Tone::Notice),
+            "FAIL" => Some(Tone::Bad),
+            _ => None,
+        }),
+    }
+}
+
+/// Asks all members for their documents, and notes the certificates with which they answer.
+async fn ask_agents(
+    session: &Session,
+    cluster: &Cluster,
+) -> (BTreeMap<MemberName, Agent>, Vec<Certificate>) {
+    let urls = cluster.contacts();
+    let asked = jiff::Timestamp::now();
+    let statuses = async {
+        let answers = session
+            .ask_all(&cluster.scope, &urls, None, QUESTION_LIMIT)
+            .await;
+        (answers, jiff::Timestamp::now())
+    };
+    let ((statuses, answered), gardens, logins) = tokio::join!(
+        statuses,
+        session.ask_all(&cluster.scope, &urls, Some("garden"), QUESTION_LIMIT),
+        session.ask_all(&cluster.scope, &urls, Some("garden/logins"), LOGINS_LIMIT)
+    );
+    let document = |answers: &Answers, name: &MemberName| {
+        let answer = answers.get(name)?.as_ref().ok()?;
+        answer.json().ok().filter(|_| answer.status.is_success())
+    };
+    let (mut agents, mut served) = (BTreeMap::new(), Vec::new());
+    for (name, _) in cluster.members() {
+        let agent = match statuses.get(name) {
+            None => Agent::Silent(
+                String::from("its record in etcd has no address of its agent"),
+                None,
+            ),
+            Some(Err(err)) => Agent::Silent(
+                chain(err),
+                garden_client::http::tls_failure(err).map(|_| Cause::Certificate),
+            ),
+            Some(Ok(answer)) => {
+                served.extend(answer.certificate_until.map(|until| Certificate {
+                    of: format!("the REST API of {name}"),
+                    until,
+                }));
+                let date = answer
+                    .headers
+                    .get("date")
+                    .and_then(|date| date.to_str().ok());
+                match answer.json() {
+                    Ok(status) => Agent::Answers(Box::new(Documents {
+                        status,
+                        garden: document(&gardens, name).unwrap_or_default(),
+                        logins: document(&logins, name)
+                            .and_then(|document| document.get("refused").cloned())
+                            .unwrap_or_default(),
+                        problems: document(&logins, name).and_then(|document| {
+                            serde_json::from_value(document.get("problems")?.clone()).ok()
+                        }),
+                        poolers: document(&logins, name)
+                            .and_then(|document| document.get("poolers").cloned())
+                            .unwrap_or_default(),
+                        clock_ahead: date.and_then(|date| ahead(date, asked, answered)),
+                    })),
+                    Err(_) => Agent::Silent(
+                        format!("status {} and no status document", answer.status.as_u16()),
+                        None,
+                    ),
+                }
+            }
+        };
+        agents.insert(name.clone(), agent);
+    }
+    (agents, served)
+}
+
+/// How many seconds the moment of an HTTP date is ahead of the clock here, at least. The answer was written between `asked`
+/// and `answered`, which a silent member keeps far apart.
+fn ahead(date: &str, asked: jiff::Timestamp, answered: jiff::Timestamp) -> Option<i64> {
+    let theirs = jiff::fmt::rfc2822::parse(date)
+        .ok()?
+        .timestamp()
+        .as_second();
+    Some(theirs - theirs.max(asked.as_second()).min(answered.as_second()))
+}
+
+/// Watches the lease record until it is renewed. A quiet one stands still while all is well.
+async fn watch_record(cluster: &Cluster) -> CtlResult<Option<bool>> {
+    let record = cluster.view.record.as_ref();
+    let Some(before) = record.filter(|r| r.record.state == RecordState::Held) else {
+        return Ok(None);
+    };
+    if before.record.challenge_ms.is_some() {
+        return Ok(Some(false));
+    }
+    let until = tokio::time::Instant::now() + RENEWAL_LIMIT;
+    while tokio::time::Instant::now() < until {
+        tokio::time::sleep(RENEWAL_LIMIT / 10).await;
+        let now = cluster.read_again().await?;
+        let record = now.view.record.as_ref();
+        if record.is_none_or(|record| record.modified != before.modified) {
+            return Ok(Some(true));
+        }
+    }
+    Ok(Some(false))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::ahead;
+
+    #[test]
+    fn a_slow_response_is_not_taken_for_a_wrong_clock() {
+        let at = |second| jiff::Timestamp::from_second(second).expect("a time");
+        let date = "Thu, 01 Jan 1970 00:01:40 GMT";
+        assert_eq!(ahead(date, at(100), at(107)), Some(0));
+        assert_eq!(ahead(date, at(93), at(100)), Some(0));
+        assert_eq!(ahead(date, at(110), at(117)), Some(-10));
+        assert_eq!(ahead(date, at(80), at(87)), Some(13));
+        assert_eq!(ahead("soon", at(80), at(87)), None);
+    }
+}

@@ -1,0 +1,146 @@
+//! Replication: streams, synchronous standbys, slots and the archive.
+
+mod slots;
+
+pub use slots::slots;
+
+use super::checks::Notes;
+use super::{Agent, Level, Patient};
+use proto::config::SyncMode;
+use proto::ids::MemberName;
+use proto::overview::problems;
+use proto::wal::megabytes;
+
+/// Whether the standbys receive WAL, and how far they are behind.
+pub fn streams(patient: &Patient<'_>, notes: &mut Notes) {
+    const CHECK: &str = "replication";
+    let cluster = patient.cluster;
+    for (name, agent) in &patient.agents {
+        if let Agent::Answers(documents) = agent
+            && let Some(trouble) = problems::replay_paused(&documents.garden)
+        {
+            notes.warn(CHECK, format!("{name}: {trouble}"));
+        }
+    }
+    if cluster.leader().is_none() {
+        return notes.add(CHECK, Level::Ok, "there is no leader to stream from");
+    }
+    let written = cluster.view.status.optime.unwrap_or_default();
+    for (name, record) in cluster.standbys().filter(|(_, record)| record.is_running()) {
+        match record.replication_state.as_deref() {
+            Some("streaming") => {}
+            Some(state) => notes.warn(
+                CHECK,
+                format!("{name} does not stream from the leader ({state}): `gardenctl explain {name}` says why"),
+            ),
+            None => notes.warn(
+                CHECK,
+                match not_streaming(patient, name) {
+                    Some(why) => format!("{name} receives no WAL: {why}"),
+                    None => format!("{name} receives no WAL: `gardenctl explain {name}` says why"),
+                },
+            ),
+        }
+        let lag = record
+            .position()
+            .map_or(0, |position| written.bytes_ahead_of(position));
+        // Why another member is behind has been said above.
+        let streams = record.replication_state.as_deref() == Some("streaming");
+        if streams && lag > cluster.config.maximum_lag_on_failover {
+            notes.warn(
+                CHECK,
+                format!("{name} is {} MB behind the leader. If this lasts, look at its disk and its network", megabytes(lag).max(1)),
+            );
+        }
+    }
+    notes.else_ok(
+        CHECK,
+        "all running standbys stream and are close to the leader",
+    );
+}
+
+/// What the server says from which the member wants to stream, with what to do next.
+fn not_streaming(patient: &Patient<'_>, name: &MemberName) -> Option<String> {
+    let trouble = patient.trouble(name)?;
+    let why = trouble.split_once("not streaming: ");
+    Some(why.map_or(trouble.as_str(), |(_, why)| why).to_owned())
+}
+
+/// Whether commits wait for the standbys that they should wait for.
+pub fn synchronous(patient: &Patient<'_>, notes: &mut Notes) {
+    const CHECK: &str = "synchronous commits";
+    let (view, config) = (&patient.cluster.view, &patient.cluster.config);
+    if config.synchronous_mode == SyncMode::Off {
+        return notes.add(
+            CHECK,
+            Level::Ok,
+            "off: a failover may lose the last commits. `gardenctl doctor --commits` measures what synchronous ones would cost",
+        );
+    }
+    let sync = &view.sync;
+    if let Some(problem) = problems::commits_blocked(&patient.cluster.facts()) {
+        notes.fail(CHECK, problem.text);
+    } else if sync.standbys.is_empty() && patient.cluster.leader().is_some() {
+        notes.warn(
+            CHECK,
+            "there is no synchronous standby, so a failover may lose commits: bring a standby back",
+        );
+    }
+    if let (Some(keeper), Some(leader)) = (&sync.leader, patient.cluster.leader())
+        && keeper != leader
+    {
+        notes.warn(
+            CHECK,
+            format!("/sync in etcd is from {keeper}, but {leader} leads. If this lasts, see the log of {leader}"),
+        );
+    }
+    let waited_for = sync.standbys.iter();
+    for standby in waited_for.filter(|_| patient.cluster.leader().is_some()) {
+        let mut members = patient.cluster.members();
+        if !members.any(|(name, _)| name.same_standby(standby)) {
+            notes.warn(
+                CHECK,
+                format!("commits wait for {standby}, which is no member any more. The leader corrects that within seconds"),
+            );
+        }
+    }
+    notes.else_ok(
+        CHECK,
+        format!("commits wait for {}", sync.standbys.join(", ")),
+    );
+}
+
+/// A timeline in the archive that no leader had. Standbys are started past it, and then say so.
+pub fn timeline_in_archive(patient: &Patient<'_>, notes: &mut Notes) {
+    const CHECK: &str = "WAL archive";
+    let bound = patient.agents.iter().find_map(|(member, agent)| {
+        let Agent::Answers(documents) = agent else {
+            return None;
+        };
+        Some((member, documents.garden.get("target_timeline")?.as_u64()?))
+    });
+    match bound {
+        Some((member, timeline)) => notes.warn(
+            CHECK,
+            format!(
+                "{member} follows timeline {timeline} by its number, since the archive has a newer one that no leader had: \
+                 somebody has promoted a server by hand. A restore to the latest timeline ends there, until \
+                 `gardenctl switchover` begins the next one"
+            ),
+        ),
+        None => notes.add(CHECK, Level::Ok, "no standby had to be kept from a timeline that no leader had"),
+    }
+}
+
+/// WAL that cannot be archived stays until the disk is full.
+pub fn archive(patient: &Patient<'_>, notes: &mut Notes) {
+    const CHECK: &str = "archive";
+    for (name, agent) in &patient.agents {
+        if let Agent::Answers(documents) = agent
+            && let Some(trouble) = problems::archive(&documents.garden)
+        {
+            notes.warn(CHECK, format!("{name}: {trouble}"));
+        }
+    }
+    notes.else_ok(CHECK, "WAL is archived, or need not be");
+}

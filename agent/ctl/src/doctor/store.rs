@@ -1,0 +1,259 @@
+//! etcd itself: its servers, its space, and its history.
+
+use super::Patient;
+use super::checks::Notes;
+use crate::cluster::Cluster;
+use garden_client::etcd::{EtcdMember, EtcdStatus, NoStatus, REVISIONS_MAX};
+use proto::ids::Revision;
+use proto::wal::megabytes;
+use std::time::Duration;
+
+/// How long etcd has to answer all questions.
+const LIMIT: Duration = Duration::from_secs(3);
+
+/// What etcd says about itself.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Store {
+    /// Its servers; none when it does not tell.
+    pub servers: Vec<EtcdMember>,
+    /// Whether it still has the state of [`REVISIONS_MAX`] revisions ago.
+    pub keeps_history: bool,
+}
+
+impl Store {
+    /// Asks it. What it does not tell is left out: whether it answers at all is known already.
+    pub async fn ask(cluster: &Cluster) -> Self {
+        if cluster.etcd_away.is_some() {
+            return Self::default();
+        }
+        let etcd = cluster.etcd();
+        // A young etcd has never had so many revisions.
+        let old = cluster.view.revision.0 > REVISIONS_MAX;
+        Self {
+            servers: etcd.survey(LIMIT).await.unwrap_or_default(),
+            keeps_history: old
+                && etcd
+                    .keeps_revision(REVISIONS_MAX, LIMIT)
+                    .await
+                    .unwrap_or(false),
+        }
+    }
+}
+
+/// Whether etcd answers, and goes on doing so.
+pub fn etcd(patient: &Patient<'_>, notes: &mut Notes) {
+    const CHECK: &str = "etcd";
+    if let Some(why) = &patient.cluster.etcd_away {
+        return notes.fail(
+            CHECK,
+            format!(
+                "it does not answer ({why}). There is no failover until it is back: start it, or correct section etcd3. \
+                 Until then, restart neither a node nor the leader's agent"
+            ),
+        );
+    }
+    let Store {
+        servers,
+        keeps_history,
+    } = &patient.store;
+    report(
+        servers,
+        *keeps_history,
+        patient.cluster.view.revision,
+        notes,
+    );
+}
+
+fn report(servers: &[EtcdMember], keeps_history: bool, revision: Revision, notes: &mut Notes) {
+    const CHECK: &str = "etcd";
+    let answering = servers
+        .iter()
+        .filter(|server| !matches!(server.status, Err(NoStatus::Silent(_))))
+        .count();
+    for server in servers {
+        match &server.status {
+            Err(NoStatus::Silent(why)) => {
+                notes.warn(CHECK, silent(server, why, answering, servers.len()));
+            }
+            Err(NoStatus::Denied) => {}
+            Ok(status) => space(server, status, revision, notes),
+        }
+    }
+    history(servers, keeps_history, notes);
+    if servers.iter().any(is_denied) {
+        notes.else_ok(
+            CHECK,
+            "all its servers answer. This user may not see their status, so check their space as root with `etcdctl \
+             endpoint status`",
+        );
+    }
+    notes.else_ok(CHECK, "all its servers answer and have space");
+}
+
+/// Old revisions fill an etcd that nobody compacts.
+fn history(servers: &[EtcdMember], keeps_history: bool, notes: &mut Notes) {
+    let statuses = servers
+        .iter()
+        .filter_map(|server| server.status.as_ref().ok());
+    let large = statuses.filter(|status| status.used_bytes > status.quota() / 4);
+    let what = match large.map(|status| status.used_bytes).max() {
+        Some(used) => format!("it holds {} MB with many old revisions", megabytes(used)),
+        None if servers.iter().any(is_denied) => format!(
+            "it keeps more than {REVISIONS_MAX} old revisions, this user may not see its size"
+        ),
+        None => return,
+    };
+    if keeps_history {
+        notes.warn(
+            "etcd",
+            format!("{what}, and it may fill up: start it with --auto-compaction-retention=1h"),
+        );
+    }
+}
+
+fn is_denied(server: &EtcdMember) -> bool {
+    server.status == Err(NoStatus::Denied)
+}
+
+fn name(server: &EtcdMember) -> String {
+    match server.name.as_str() {
+        "" => server.urls.join(", "),
+        name => format!("{name} ({})", server.urls.join(", ")),
+    }
+}
+
+fn silent(server: &EtcdMember, why: &str, answering: usize, all: usize) -> String {
+    let name = name(server);
+    // Half of the servers and one more must answer.
+    let spare = answering.saturating_sub(all / 2 + 1);
+    let danger = match spare {
+        0 => "If one more is lost, etcd stops, and there is no failover",
+        _ => "The others are enough",
+    };
+    format!("server {name} does not answer ({why}): start it, or remove it from etcd. {danger}")
+}
+
+fn space(server: &EtcdMember, status: &EtcdStatus, revision: Revision, notes: &mut Notes) {
+    const CHECK: &str = "etcd";
+    let (name, size) = (name(server), megabytes(status.size_bytes));
+    if status.is_full() {
+        return notes.fail(
+            CHECK,
+            format!(
+                "server {name} is full ({size} MB) and takes no writes. The cluster goes on, but nobody can take over: \
+                 run `etcdctl compact {revision}`, `etcdctl defrag --cluster` and `etcdctl alarm disarm`"
+            ),
+        );
+    }
+    for alarm in &status.alarms {
+        notes.fail(
+            CHECK,
+            format!("server {name} has an alarm: {alarm}. See `etcdctl alarm list`"),
+        );
+    }
+    // From three quarters on.
+    if status.size_bytes > status.quota() / 4 * 3 {
+        let what = if status.used_bytes < status.size_bytes / 2 {
+            "`etcdctl defrag` gives most of it back"
+        } else {
+            "`etcdctl compact` and `defrag` make room"
+        };
+        let quota = megabytes(status.quota());
+        let takes = match status.quota_bytes {
+            Some(_) => "takes",
+            None => "by default takes",
+        };
+        notes.warn(
+            CHECK,
+            format!("server {name} needs {size} MB, and {takes} no more than {quota} MB: {what}"),
+        );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::Level;
+    use super::*;
+
+    fn server(status: Result<EtcdStatus, NoStatus>) -> EtcdMember {
+        EtcdMember {
+            name: String::from("e1"),
+            urls: vec![String::from("http://h:2379")],
+            status,
+        }
+    }
+
+    fn status(size_mb: u64, alarm: &str) -> EtcdStatus {
+        EtcdStatus {
+            version: String::from("3.5.1"),
+            size_bytes: size_mb << 20,
+            used_bytes: size_mb << 20,
+            quota_bytes: None,
+            leads: true,
+            applied: 1,
+            alarms: Some(alarm.to_owned())
+                .into_iter()
+                .filter(|a| !a.is_empty())
+                .collect(),
+        }
+    }
+
+    #[test]
+    fn space_is_reported_before_it_is_gone() {
+        for (size, alarm, expected) in [
+            (100, "", vec![]),
+            (1600, "", vec![Level::Warn]),
+            (2100, "memberID:1 alarm:NOSPACE", vec![Level::Fail]),
+            (100, "CORRUPT", vec![Level::Fail]),
+        ] {
+            let status = status(size, alarm);
+            let mut notes = Notes::default();
+            space(
+                &server(Ok(status.clone())),
+                &status,
+                Revision(7),
+                &mut notes,
+            );
+            assert_eq!(notes.levels(), expected, "{size} MB, {alarm:?}");
+        }
+    }
+
+    #[test]
+    fn much_history_that_nobody_compacts_is_reported() {
+        for (size, kept, told) in [(600, true, 1), (600, false, 0), (100, true, 0)] {
+            let mut notes = Notes::default();
+            history(&[server(Ok(status(size, "")))], kept, &mut notes);
+            assert_eq!(notes.levels().len(), told, "{size} MB, {kept}");
+        }
+    }
+
+    #[test]
+    fn a_server_that_refuses_its_status_is_not_called_silent() {
+        let servers = [server(Err(NoStatus::Denied))];
+        for (keeps_history, level) in [(false, Level::Ok), (true, Level::Warn)] {
+            let mut notes = Notes::default();
+            report(&servers, keeps_history, Revision(7), &mut notes);
+            assert_eq!(notes.levels(), [level]);
+        }
+    }
+
+    #[test]
+    fn the_quota_that_a_server_reports_replaces_the_default() {
+        for (size, quota_mb, level) in [(1600, 8192, Level::Ok), (90, 100, Level::Warn)] {
+            let status = EtcdStatus {
+                quota_bytes: Some(quota_mb << 20),
+                ..status(size, "")
+            };
+            let mut notes = Notes::default();
+            report(&[server(Ok(status))], false, Revision(7), &mut notes);
+            assert_eq!(notes.levels(), [level], "{size} of {quota_mb} MB");
+        }
+    }
+
+    #[test]
+    fn a_lost_server_says_how_many_more_may_be_lost() {
+        let lost = server(Err(NoStatus::Silent(String::from("connection refused"))));
+        assert!(silent(&lost, "x", 2, 3).contains("If one more is lost"));
+        assert!(silent(&lost, "x", 4, 5).contains("The others are enough"));
+    }
+}

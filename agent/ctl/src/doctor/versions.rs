@@ -1,0 +1,48 @@
+//! Installed programs that are newer than the running server, and settings with which a server would not start.
+
+use super::checks::Notes;
+use super::{Agent, Finding, Level, Patient};
+use crate::cluster::Cluster;
+use crate::roll::survey::Report;
+use crate::session::Session;
+use crate::show::newer_postgres;
+use std::time::Duration;
+
+/// An agent waits up to 3 s for PostgreSQL, and then runs a few programs.
+const TRIAL_LIMIT: Duration = Duration::from_secs(7);
+
+/// Reports the members that have not been restarted since a newer PostgreSQL was installed.
+pub fn installed(patient: &Patient<'_>, notes: &mut Notes) {
+    const CHECK: &str = "PostgreSQL version";
+    for (name, agent) in &patient.agents {
+        if let Agent::Answers(documents) = agent
+            && let Some(text) = newer_postgres(&documents.garden)
+        {
+            notes.warn(CHECK, format!("{name}: {text}"));
+        }
+    }
+    notes.else_ok(CHECK, "no member reports newer programs than it runs");
+}
+
+/// Reports the members with a pending restart whose PostgreSQL would not start again, also after a crash or a reboot.
+pub async fn next_start(session: &Session, cluster: &Cluster) -> Vec<Finding> {
+    let mut urls = cluster.contacts();
+    urls.retain(|name, _| {
+        let record = cluster.view.member(name);
+        record.is_some_and(|record| record.pending_restart && record.capabilities.is_some())
+    });
+    let endpoint = Some("garden/restart");
+    let responses = session.ask_all(&cluster.scope, &urls, endpoint, TRIAL_LIMIT);
+    let findings = responses.await.into_iter().filter_map(|(name, response)| {
+        let obstacle = Report::parse(&response.ok()?.json().ok()?)?.obstacle?;
+        Some(Finding {
+            check: "next start",
+            level: Level::Fail,
+            text: format!(
+                "PostgreSQL on {name} would not start again: {obstacle}. Correct the setting with `gardenctl edit-config`, \
+                 or install what is missing"
+            ),
+        })
+    });
+    findings.collect()
+}

@@ -1,0 +1,163 @@
+//! Why a command could not be carried out. Each error ends with one line, `Error: …`, a line with what to do next, and
+//! exit code 1.
+
+use garden_client::etcd::EtcdError;
+use garden_client::http::HttpError;
+use garden_client::tls::TlsError;
+use garden_config::ConfigError;
+use std::io;
+
+/// See the module.
+#[derive(Debug, thiserror::Error)]
+pub enum CtlError {
+    /// A sentence that scripts may know, and what to do next.
+    #[error("{text}")]
+    Says {
+        /// The sentence.
+        text: String,
+        /// A sentence without its full stop.
+        advice: String,
+    },
+    /// The operator has answered no.
+    #[error("{0}")]
+    Declined(String),
+    /// The operator has ended the dialogue: end of input, or Ctrl-C.
+    #[error("Aborted!")]
+    Aborted,
+    /// `doctor` has found something, and has said so.
+    #[error("the cluster has problems that need attention")]
+    Failed,
+    /// The command line is not understood; clap's text and exit code 2.
+    #[error(transparent)]
+    Usage(#[from] clap::Error),
+    /// The configuration.
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    /// etcd.
+    #[error("failed to")]
+    Etcd(#[from] EtcdError),
+    /// A write whose outcome is unknown.
+    #[error("the write to etcd may or may not have happened: {0}")]
+    Ambiguous(String),
+    /// TLS files of the REST client.
+    #[error("failed to")]
+    Tls(#[from] TlsError),
+    /// The agent of a member does not answer.
+    #[error("member {member} is not accessible")]
+    Member {
+        /// Its name.
+        member: String,
+        /// Why.
+        source: HttpError,
+    },
+    /// The terminal or a file.
+    #[error("{what}")]
+    Io {
+        /// What was tried.
+        what: String,
+        /// Why it did not work.
+        source: io::Error,
+    },
+}
+
+impl CtlError {
+    /// What to do next. `None` where the operator has decided, or the text of the error says it.
+    pub fn advice(&self) -> Option<&str> {
+        Some(match self {
+            Self::Says { advice, .. } => advice,
+            Self::Declined(_) | Self::Aborted | Self::Failed | Self::Usage(_) => return None,
+            Self::Config(ConfigError::ProvidedFile(_)) => {
+                "name an existing file with -c FILE or PATRONICTL_CONFIG_FILE"
+            }
+            Self::Config(ConfigError::NoStore(_)) => {
+                "name the configuration of an agent: use -c FILE or set PATRONICTL_CONFIG_FILE"
+            }
+            Self::Config(_) => {
+                "correct the configuration; `garden-agent --validate-config FILE` checks all of it"
+            }
+            Self::Etcd(EtcdError::Credentials(_)) => {
+                "set etcd3.username and etcd3.password, or PATRONI_ETCD3_USERNAME and _PASSWORD"
+            }
+            Self::Etcd(_) => {
+                "check that etcd runs and that section etcd3 of the configuration (-c FILE) names it, or name it \
+                 with -d etcd3://HOST:2379/NAMESPACE"
+            }
+            Self::Ambiguous(_) => {
+                "look with `gardenctl show-config` or `gardenctl list` whether it has happened before you repeat it"
+            }
+            Self::Tls(_) => "check the files that section ctl of the configuration names",
+            Self::Member { source, .. } => match source {
+                HttpError::Url(_) => {
+                    "its agent has published no usable address: set restapi.connect_address in its configuration"
+                }
+                HttpError::Connect { .. } => {
+                    "check that its agent runs and that its port can be reached from here; `gardenctl doctor` asks \
+                     all members. The members after it were not asked"
+                }
+                HttpError::Broken(_)
+                | HttpError::NotUpgraded(_)
+                | HttpError::Timeout(_)
+                | HttpError::Stalled(_) => {
+                    "the request may have been carried out: look with `gardenctl list` before you repeat it"
+                }
+            },
+            Self::Io { .. } => "check that the path exists and that you may use it",
+        })
+    }
+}
+
+/// What commands return.
+pub type CtlResult<T> = Result<T, CtlError>;
+
+/// An error with a sentence that scripts may know, and with what to do next.
+pub fn says<T>(text: impl Into<String>, advice: impl Into<String>) -> CtlResult<T> {
+    Err(CtlError::Says {
+        text: text.into(),
+        advice: advice.into(),
+    })
+}
+
+/// The end of a command to which the operator has answered no.
+pub fn declined<T>(text: impl Into<String>) -> CtlResult<T> {
+    Err(CtlError::Declined(text.into()))
+}
+
+/// An error and its causes in one line.
+pub fn chain(err: &dyn std::error::Error) -> String {
+    let mut text = err.to_string();
+    let mut source = err.source();
+    while let Some(cause) = source {
+        // "failed to" is followed by what failed.
+        text.push_str(if text.ends_with("failed to") {
+            " "
+        } else {
+            ": "
+        });
+        text.push_str(&cause.to_string());
+        source = cause.source();
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::time::Duration;
+
+    #[test]
+    fn a_request_that_may_have_been_carried_out_is_not_simply_repeated() {
+        let lost = |source| CtlError::Member {
+            member: String::from("a"),
+            source,
+        };
+        let timeout = lost(HttpError::Timeout(Duration::ZERO));
+        let advice = timeout.advice().unwrap_or_default();
+        assert!(advice.contains("before you repeat it"), "{advice}");
+        let refused = lost(HttpError::Connect {
+            address: String::from("a:1"),
+            source: io::ErrorKind::ConnectionRefused.into(),
+        });
+        let advice = refused.advice().unwrap_or_default();
+        assert!(advice.contains("doctor"), "{advice}");
+    }
+}

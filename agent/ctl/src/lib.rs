@@ -1,0 +1,209 @@
+//! `gardenctl`: the commands of `patronictl` with its output, and a few of our own.
+//!
+//! ```text
+//! args ─▶ session: configuration, etcd, agents ─▶ cluster: its records, as the members say that they are now (ask)
+//!            ├─▶ members, show, sheet       list, topology, history, dsn, version: tables and other formats
+//!            ├─▶ select, member_actions     restart, reload, reinit, flush: requests to each member
+//!            ├─▶ roll                       restarts and a switchover, one after the other
+//!            ├─▶ handover, pause            switchover, failover, pause, resume: requests to one agent
+//!            ├─▶ edit, forget, remove, …    changes in etcd
+//!            ├─▶ query                      SQL
+//!            └─▶ timeline, lost, explain, … our own; `proto::overview` holds their conclusions
+//! ```
+//!
+//! Commands that only look work without agents, and without etcd. When an agent refuses a request, the command prints
+//! `Failed: …` and exits with 0, as `patronictl` does, because scripts read the text. Only a `restart` of several members stops there, with 1.
+
+mod adopt_upgrade;
+mod args;
+mod cluster;
+pub mod console;
+mod contacts;
+mod copy_keys;
+mod diff;
+mod doctor;
+mod edit;
+mod error;
+mod expired_keys;
+mod explain;
+mod forget;
+mod handover;
+mod held;
+mod lost;
+pub mod manual;
+mod member_actions;
+mod members;
+mod order;
+mod overridden;
+mod pause;
+mod progress;
+mod query;
+mod records;
+mod reinit_wait;
+mod remove;
+mod requests;
+mod restarts;
+mod roll;
+mod select;
+mod session;
+mod show;
+mod table;
+mod terminal;
+pub mod timeline;
+
+use args::{Cli, Command};
+use clap::{CommandFactory, Parser};
+use error::{CtlError, CtlResult, chain};
+use garden_config::LogConfig;
+use proto::version::{PATRONI_VERSION, VERSION};
+use serde_json::Value;
+use session::Session;
+use std::path::Path;
+use std::process::ExitCode;
+
+/// Prints a line on standard output.
+macro_rules! say {
+    ($($arg:tt)*) => { $crate::console::write(&format!("{}\n", format_args!($($arg)*))) };
+}
+/// Prints without a newline.
+macro_rules! sayn {
+    ($($arg:tt)*) => { $crate::console::write(&format!($($arg)*)) };
+}
+use {say, sayn};
+
+/// Worker threads beside the one that runs the command.
+const WORKERS: usize = 1;
+
+/// The definition of the command line.
+pub fn command() -> clap::Command {
+    Cli::command()
+}
+
+/// Runs the command line and prints its error.
+///
+/// `start_log` sets up the log. Its result is dropped before the error is printed, which flushes the log.
+pub fn main<Log>(start_log: impl FnOnce(&LogConfig) -> Log) -> ExitCode {
+    let cli = match Cli::try_parse() {
+        Ok(cli) => cli,
+        // Prints the help, or the usage error; exit code 0 or 2.
+        Err(err) => err.exit(),
+    };
+    let log = start_log(&log_config());
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(WORKERS)
+        .enable_all()
+        .build();
+    let outcome = match runtime {
+        Ok(runtime) => {
+            let outcome = runtime.block_on(async {
+                // Questions block the thread that asks them, so another one waits for Ctrl-C.
+                tokio::spawn(abort_on_interrupt());
+                run(cli).await
+            });
+            runtime.shutdown_background();
+            outcome
+        }
+        Err(source) => Err(CtlError::Io {
+            what: String::from("failed to start the runtime"),
+            source,
+        }),
+    };
+    drop(log);
+    match outcome {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(CtlError::Usage(err)) => err.exit(),
+        // The findings have been printed.
+        Err(CtlError::Failed) => ExitCode::FAILURE,
+        Err(CtlError::Aborted) => {
+            eprintln!("Aborted!");
+            ExitCode::FAILURE
+        }
+        Err(err) => {
+            eprintln!("Error: {}", terminal::harmless(&chain(&err)));
+            if let Some(advice) = err.advice() {
+                console::hint(advice);
+            }
+            ExitCode::FAILURE
+        }
+    }
+}
+
+async fn abort_on_interrupt() {
+    if tokio::signal::ctrl_c().await.is_ok() {
+        eprintln!("Aborted!");
+        std::process::exit(1);
+    }
+}
+
+/// Warnings go to standard error. The last of three variables that is set names the level.
+fn log_config() -> LogConfig {
+    let variables = ["PATRONI_LOG_LEVEL", "PATRONI_LOGLEVEL", "LOGLEVEL"];
+    let level = variables.iter().find_map(|name| std::env::var(name).ok());
+    LogConfig {
+        level: level.unwrap_or_else(|| String::from("WARNING")),
+        format: Value::from("%(asctime)s - %(levelname)s - %(message)s"),
+        ..LogConfig::default()
+    }
+}
+
+/// The version. Scripts that call this program `patronictl` read the version of Patroni.
+fn own_version() -> String {
+    let name = std::env::args_os().next();
+    let name = name.as_deref().map(Path::new).and_then(Path::file_stem);
+    match name.and_then(|name| name.to_str()) {
+        Some("patronictl") => format!("patronictl version {PATRONI_VERSION}"),
+        _ => format!("gardenctl version {VERSION} (compatible with patronictl {PATRONI_VERSION})"),
+    }
+}
+
+async fn run(cli: Cli) -> CtlResult<()> {
+    if let Command::Version(args) = &cli.command
+        && args.cluster_name.is_none()
+    {
+        return show::version(None, args.clone(), &own_version()).await;
+    }
+    let written = match &cli.command {
+        Command::Completion(args) => Some(manual::complete(command(), args.shell)),
+        Command::Man(args) => Some(manual::pages(command(), &args.directory)),
+        _ => None,
+    };
+    if let Some(written) = written {
+        return written.map_err(|source| CtlError::Io {
+            what: String::from("failed to write"),
+            source,
+        });
+    }
+    let session = Session::open(&cli.global)?;
+    let session = &session;
+    match cli.command {
+        Command::List(args) => members::list(session, args).await,
+        Command::Topology(args) => members::topology(session, args).await,
+        Command::Dsn(args) => show::dsn(session, args).await,
+        Command::Query(args) => query::query(session, args).await,
+        Command::Restart(args) => member_actions::restart(session, args).await,
+        Command::Roll(args) => roll::roll(session, args).await,
+        Command::AdoptUpgrade(args) => adopt_upgrade::adopt_upgrade(session, args).await,
+        Command::Reload(args) => member_actions::reload(session, args).await,
+        Command::Reinit(args) => member_actions::reinit(session, args).await,
+        Command::Switchover(args) => handover::switchover(session, args).await,
+        Command::Failover(args) => handover::failover(session, args).await,
+        Command::Flush(args) => member_actions::flush(session, args).await,
+        Command::Pause(args) => pause::pause(session, args, true).await,
+        Command::Resume(args) => pause::pause(session, args, false).await,
+        Command::ShowConfig(args) => show::show_config(session, args).await,
+        Command::EditConfig(args) => edit::edit(session, args).await,
+        Command::History(args) => show::history(session, args).await,
+        Command::Version(args) => show::version(Some(session), args, &own_version()).await,
+        Command::Forget(args) => forget::forget(session, args).await,
+        Command::Remove(args) => remove::remove(session, args).await,
+        Command::CopyKeys(args) => copy_keys::copy_keys(session, args).await,
+        Command::DemoteCluster(args) => pause::demote(session, args).await,
+        Command::PromoteCluster(args) => pause::promote(session, args).await,
+        Command::Timeline(args) => timeline::timeline(session, args).await,
+        Command::Lost(args) => lost::lost(session, args).await,
+        Command::Explain(args) => explain::explain(session, args).await,
+        Command::Doctor(args) => doctor::doctor(session, args).await,
+        // Done above, because they need no configuration.
+        Command::Completion(_) | Command::Man(_) => Ok(()),
+    }
+}

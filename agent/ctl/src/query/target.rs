@@ -1,0 +1,169 @@
+//! Where to connect, and as whom: user, database, password and TLS have the defaults of libpq.
+
+use crate::args::Query;
+use crate::error::chain;
+use garden_client::tls::{ClientTls, Trust, client_config};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio_postgres::{Client, Config};
+use tokio_postgres_rustls::MakeRustlsConnect;
+
+/// How long connecting may take.
+const CONNECT_LIMIT: Duration = Duration::from_secs(5);
+
+/// The name under which PostgreSQL lists the session, as with `patronictl`.
+const APPLICATION_NAME: &str = "Patroni ctl";
+
+/// The forms of moments that are read here, and their settings. The order of day and month stays as it is set.
+const FORMS: [(&str, &str); 2] = [("DateStyle", "ISO"), ("IntervalStyle", "postgres")];
+
+/// What the server says, else what the network says.
+pub fn problem(err: &tokio_postgres::Error) -> String {
+    match err.as_db_error() {
+        Some(db) => format!("{}:  {}", db.severity(), db.message()),
+        None => chain(err),
+    }
+}
+
+/// Where to connect, and as whom.
+pub struct Target {
+    config: Config,
+    mode: String,
+}
+
+impl Target {
+    pub fn new(host: &str, port: u16, args: &Query, password: Option<&str>) -> Self {
+        let variable = |name: &str| std::env::var(name).ok().filter(|text| !text.is_empty());
+        let system = || {
+            nix::unistd::User::from_uid(nix::unistd::Uid::effective())
+                .ok()
+                .flatten()
+        };
+        let user = args.username.clone().or_else(|| variable("PGUSER"));
+        let user = user
+            .or_else(|| system().map(|user| user.name))
+            .unwrap_or_default();
+        let database = args.dbname.clone().or_else(|| variable("PGDATABASE"));
+        let database = database.unwrap_or_else(|| user.clone());
+        let password = password
+            .map(str::to_owned)
+            .or_else(|| variable("PGPASSWORD"));
+        let password = password.or_else(|| passfile(host, port, &database, &user));
+        let mut config = Config::new();
+        config
+            .host(host)
+            .port(port)
+            .user(user)
+            .dbname(database)
+            .application_name(
+                variable("PGAPPNAME").unwrap_or_else(|| String::from(APPLICATION_NAME)),
+            )
+            .connect_timeout(CONNECT_LIMIT);
+        if let Some(password) = password {
+            config.password(password);
+        }
+        let mode = variable("PGSSLMODE").unwrap_or_else(|| String::from("prefer"));
+        Self { config, mode }
+    }
+
+    /// Logs in. Dates and intervals come in the forms that can be read here.
+    pub async fn connect(&self) -> Result<Client, String> {
+        use tokio_postgres::config::SslMode;
+        let mut config = self.config.clone();
+        config.ssl_mode(match self.mode.as_str() {
+            "disable" | "allow" => SslMode::Disable,
+            "prefer" => SslMode::Prefer,
+            _ => SslMode::Require,
+        });
+        let tls = client_config(&self.tls()).map_err(|err| chain(&err))?;
+        let tls = MakeRustlsConnect::new(Arc::unwrap_or_clone(tls));
+        let connected = tokio::time::timeout(CONNECT_LIMIT, config.connect(tls)).await;
+        let (client, connection) = connected
+            .map_err(|_| String::from("connecting took too long"))?
+            .map_err(|err| problem(&err))?;
+        let forms = FORMS.map(|(name, form)| {
+            let set = connection.parameter(name)?.split(',').next()?;
+            (!set.eq_ignore_ascii_case(form)).then(|| format!("SET {name} TO '{form}';"))
+        });
+        tokio::spawn(async move {
+            if let Err(err) = connection.await {
+                tracing::debug!("connection ended: {err}");
+            }
+        });
+        let forms: String = forms.into_iter().flatten().collect();
+        if !forms.is_empty() {
+            let set = client.batch_execute(&forms).await;
+            set.map_err(|err| problem(&err))?;
+        }
+        Ok(client)
+    }
+
+    /// libpq verifies certificates only when it is told to.
+    fn tls(&self) -> ClientTls {
+        let file = |name: &str| std::env::var_os(name).map(PathBuf::from);
+        let verified = matches!(self.mode.as_str(), "verify-ca" | "verify-full");
+        let trust = match file("PGSSLROOTCERT") {
+            _ if !verified => Trust::Anybody,
+            Some(path) if path.as_os_str() != "system" => Trust::Ca(path),
+            Some(_) | None => Trust::System,
+        };
+        ClientTls {
+            trust,
+            any_host_name: self.mode != "verify-full",
+            certificate: file("PGSSLCERT").map(|cert| (cert, file("PGSSLKEY"))),
+            key_password: None,
+        }
+    }
+}
+
+/// The password that `.pgpass` has for this connection.
+fn passfile(host: &str, port: u16, database: &str, user: &str) -> Option<String> {
+    let path = std::env::var_os("PGPASSFILE").map(PathBuf::from);
+    let path = path.or_else(|| Some(std::env::home_dir()?.join(".pgpass")))?;
+    let text = std::fs::read_to_string(path).ok()?;
+    let wanted = [host, &port.to_string(), database, user];
+    text.lines()
+        .filter(|line| !line.starts_with('#'))
+        .find_map(|line| {
+            let fields = passfile_fields(line);
+            let matches = |(field, wanted): (&String, &&str)| field == "*" || field == wanted;
+            let fits = fields.len() == 5 && fields.iter().zip(&wanted).all(matches);
+            fits.then(|| fields.last().cloned()).flatten()
+        })
+}
+
+/// Fields between colons; a backslash takes the next character as it is.
+fn passfile_fields(line: &str) -> Vec<String> {
+    let mut fields = vec![String::new()];
+    let mut chars = line.chars();
+    while let Some(c) = chars.next() {
+        match c {
+            ':' if fields.len() < 5 => fields.push(String::new()),
+            c => {
+                let c = if c == '\\' {
+                    chars.next().unwrap_or('\\')
+                } else {
+                    c
+                };
+                if let Some(field) = fields.last_mut() {
+                    field.push(c);
+                }
+            }
+        }
+    }
+    fields
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn passfile_fields_may_hold_escaped_colons() {
+        assert_eq!(
+            passfile_fields(r"h:5432:*:u\:x:p\\w:d"),
+            ["h", "5432", "*", "u:x", r"p\w:d"]
+        );
+    }
+}

@@ -1,0 +1,122 @@
+//! What keeps `restart` of several members from stopping the whole cluster.
+
+use super::cluster::Cluster;
+use super::error::{CtlResult, says};
+use super::roll::survey;
+use super::say;
+use super::select::Chosen;
+use super::session::{QUESTION_LIMIT, Session};
+use garden_client::http::HttpResponse;
+use hyper::Method;
+use proto::dcs::MemberRecord;
+use proto::ids::MemberName;
+use serde_json::Value;
+use std::time::{Duration, Instant};
+
+/// How long the standbys may take to stream again.
+const STREAM_LIMIT: Duration = Duration::from_secs(300);
+
+/// Pause between two checks.
+const POLL: Duration = Duration::from_millis(200);
+
+/// Waits until the agents have loaded the last change of the configuration, and updates their pending restarts.
+pub async fn update_pending(session: &Session, cluster: &mut Cluster) {
+    let mut asked = false;
+    for member in cluster.members().filter(|(_, record)| record.is_running()) {
+        // The restart itself reports an agent that does not respond.
+        let report = survey::of_member(session, cluster, member).await;
+        asked |= matches!(report, Ok(Some(_)));
+    }
+    if asked {
+        session.refresh(cluster).await;
+    }
+}
+
+/// Prints the result of one request, in the words of `patronictl`.
+pub fn report(name: &MemberName, answer: &HttpResponse) {
+    say!(
+        "{}",
+        match answer.status.as_u16() {
+            200 => format!("Success: restart on member {name}"),
+            202 => format!("Success: restart scheduled on member {name}"),
+            409 => format!("Failed: another restart is already scheduled on member {name}"),
+            code => format!(
+                "Failed: restart for member {name}, status code={code}, ({})",
+                answer.text()
+            ),
+        }
+    );
+}
+
+/// The error after a failed restart, with PostgreSQL's reason if the agent has it.
+pub async fn stop(
+    session: &Session,
+    (name, record): Chosen<'_>,
+    left: &[Chosen<'_>],
+    response: &HttpResponse,
+) -> CtlResult<()> {
+    let document = match response.text() == "restart failed" {
+        true => last_decision(session, record).await,
+        false => None,
+    };
+    let failure = document
+        .as_ref()
+        .and_then(|document| document.get("failure")?.as_str());
+    let why = failure.map(|why| format!(" ({why})")).unwrap_or_default();
+    let left = match left {
+        [] => String::new(),
+        left => format!(". Not restarted: {}", super::select::names(left)),
+    };
+    says(
+        format!("the restart of {name} has failed{why}{left}"),
+        "correct the cause and run the command again",
+    )
+}
+
+/// Waits until the standbys that the restart of `restarted` has disconnected stream again.
+///
+/// # Errors
+/// When one of them does not within five minutes.
+pub async fn until_streaming(
+    session: &Session,
+    before: &Cluster,
+    restarted: &MemberName,
+) -> CtlResult<()> {
+    let affected = |name: &MemberName| name == restarted || before.leader() == Some(restarted);
+    let began = Instant::now();
+    for (name, record) in before.standbys() {
+        if !affected(name) || record.replication_state.as_deref() != Some("streaming") {
+            continue;
+        }
+        while !is_back(session, record).await {
+            if began.elapsed() >= STREAM_LIMIT {
+                return says(
+                    format!(
+                        "{name} does not stream after the restart of {restarted}, so no other member is restarted"
+                    ),
+                    format!("`gardenctl explain {name}` shows why"),
+                );
+            }
+            tokio::time::sleep(POLL).await;
+        }
+    }
+    Ok(())
+}
+
+async fn is_back(session: &Session, record: &MemberRecord) -> bool {
+    let request = session.request(record, Method::GET, None, None, QUESTION_LIMIT);
+    let Ok(response) = request.await else {
+        return false;
+    };
+    // Without a status document there is nothing to wait for.
+    let Ok(status) = response.json() else {
+        return response.status.is_success();
+    };
+    let text = |key: &str| status.get(key).and_then(Value::as_str);
+    text("replication_state") == Some("streaming") || text("role") == Some("primary")
+}
+
+async fn last_decision(session: &Session, record: &MemberRecord) -> Option<Value> {
+    let request = session.request(record, Method::GET, Some("garden"), None, QUESTION_LIMIT);
+    request.await.ok()?.json().ok()
+}

@@ -1,0 +1,26 @@
+//! Runs the operator's `--restart-command`.
+
+use crate::error::{CtlResult, says};
+use proto::ids::MemberName;
+use std::io::{self, Write};
+use tokio::process::Command;
+
+/// Runs `command` in a shell, with the member's name in `$1` and with the standard streams of this program.
+///
+/// # Errors
+/// When the shell cannot be started, or exits with a status other than 0.
+pub async fn run(command: &str, member: &MemberName) -> CtlResult<()> {
+    // The command's output must follow ours. A closed output is no reason to stop the roll.
+    let _ = io::stdout().flush();
+    let mut shell = Command::new("sh");
+    shell.args(["-c", command, "sh", member.as_str()]);
+    let why = match shell.status().await {
+        Ok(status) if status.success() => return Ok(()),
+        Ok(status) => status.to_string(),
+        Err(err) => format!("sh could not be started: {err}"),
+    };
+    says(
+        format!("the restart command for {member} has failed, so the roll stops: {why}"),
+        "correct the cause, wait until `gardenctl list` shows all members, and run the command again",
+    )
+}

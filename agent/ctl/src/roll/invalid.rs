@@ -1,0 +1,36 @@
+//! Parameters whose name or value is not valid. The default applies to them, and a restart would put it into effect.
+
+use crate::cluster::Cluster;
+use crate::console;
+use crate::error::{CtlResult, says};
+use garden_config::invalid_controlled;
+use serde_json::Value;
+use std::collections::BTreeSet;
+
+/// Warns of each invalid parameter.
+///
+/// # Errors
+/// When a restart is pending for one of them: a typing error would replace a good value with the default.
+pub fn check(cluster: &Cluster) -> CtlResult<()> {
+    let document = cluster.view.config.document();
+    let controlled = document.map(invalid_controlled).unwrap_or_default();
+    let reports = cluster.words.values().flatten();
+    let left_out = reports.filter_map(|report| report.get("left_out")?.as_array());
+    let left_out = left_out.flatten().filter_map(Value::as_str);
+    let names: BTreeSet<&str> = left_out.chain(controlled.keys().copied()).collect();
+    for name in names {
+        let reasons = cluster.members().map(|(_, m)| &m.pending_restart_reason);
+        if reasons.flatten().any(|reason| reason.get(name).is_some()) {
+            return says(
+                format!("the value of {name} is not valid, and a restart would apply the default"),
+                format!(
+                    "correct it with `gardenctl edit-config -p {name}=VALUE`, or in the members' files"
+                ),
+            );
+        }
+        console::note(&format!(
+            "the name or value of the parameter {name} is not valid, so the setting has no effect"
+        ));
+    }
+    Ok(())
+}

@@ -1,0 +1,229 @@
+//! Decides which members are restarted, in which order, and how the leader gets its restart.
+
+use super::survey::Reports;
+use crate::cluster::Cluster;
+use crate::order;
+use proto::config::Tags;
+use proto::dcs::MemberRecord;
+use proto::ids::MemberName;
+use serde_json::Value;
+use std::fmt;
+
+/// How a member is restarted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Way {
+    /// A standby is taken out of `/replica` and restarted.
+    Standby,
+    /// The leader hands over, and starts again as a standby.
+    Switchover,
+    /// The leader is restarted and remains the leader, for this reason.
+    InPlace(&'static str),
+}
+
+/// The restart of one member.
+#[derive(Clone, Debug)]
+pub struct Step {
+    /// The member.
+    pub member: MemberName,
+    /// How it is restarted.
+    pub way: Way,
+    /// What changes, for people.
+    changes: String,
+}
+
+impl fmt::Display for Step {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (name, changes) = (&self.member, &self.changes);
+        match self.way {
+            Way::Standby => write!(f, "restart standby {name} ({changes})"),
+            Way::Switchover => write!(
+                f,
+                "switch over from {name}, which restarts as a standby ({changes})"
+            ),
+            Way::InPlace(why) => write!(
+                f,
+                "restart leader {name} in place, because {why} ({changes})"
+            ),
+        }
+    }
+}
+
+/// The steps, and what the operator should know about them.
+#[derive(Debug)]
+pub struct Plan {
+    /// In their order.
+    pub steps: Vec<Step>,
+    notes: Vec<String>,
+}
+
+impl fmt::Display for Plan {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let steps = self.steps.iter().enumerate();
+        let steps = steps.map(|(index, step)| format!("  {}. {step}", index + 1));
+        let notes = self.notes.iter().map(|note| format!("  Note: {note}."));
+        f.write_str(&steps.chain(notes).collect::<Vec<_>>().join("\n"))
+    }
+}
+
+/// What the plan needs to know about a member.
+#[derive(Clone, Debug)]
+struct Facts {
+    name: MemberName,
+    /// Why it needs a restart; empty if it needs none.
+    changes: Vec<String>,
+    /// How many of the changes lower a parameter that the primary must lower first.
+    lowered: usize,
+    /// It can become the leader in a switchover.
+    candidate: bool,
+}
+
+impl Facts {
+    fn step(&self, way: Way) -> Step {
+        Step {
+            member: self.name.clone(),
+            way,
+            changes: self.changes.join(", "),
+        }
+    }
+}
+
+impl Plan {
+    /// With `all`, members are restarted even if nothing is pending. If `only` names members, the others are left alone.
+    pub fn new(cluster: &Cluster, reports: &Reports, all: bool, only: &[String]) -> Self {
+        let facts = |(name, record): (&MemberName, &MemberRecord)| {
+            let mut changes = pending(record);
+            let version = reports.get(name).and_then(|r| r.version_change.as_ref());
+            changes.extend(version.map(|change| format!("PostgreSQL {change}")));
+            if all && changes.is_empty() {
+                changes.push(if only.is_empty() { "--all" } else { "--member" }.into());
+            }
+            let mut lowered = order::lowered(record);
+            if !only.is_empty() && !only.iter().any(|wanted| wanted == name.as_str()) {
+                (changes, lowered) = (Vec::new(), 0);
+            }
+            let tags = Tags(record.tags.clone());
+            let synchronous = !cluster.config.is_synchronous() || can_be_synchronous(record);
+            Facts {
+                name: name.clone(),
+                changes,
+                lowered,
+                candidate: !tags.nofailover() && !tags.nostream() && synchronous,
+            }
+        };
+        let leader = cluster.leader_member().map(facts);
+        let mut standbys: Vec<Facts> = cluster.standbys().map(facts).collect();
+        // If a setting prevents the start, it stops a standby for which no commit waits.
+        standbys.sort_by_key(|standby| cluster.view.sync.involves(&standby.name));
+        Self {
+            steps: leader.map_or_else(Vec::new, |leader| steps(&leader, &standbys)),
+            notes: notes(cluster, reports),
+        }
+    }
+}
+
+/// Whether the leader can choose this standby as a synchronous one.
+pub fn can_be_synchronous(record: &MemberRecord) -> bool {
+    let tags = Tags(record.tags.clone());
+    !tags.nosync() && !tags.nostream() && tags.replicatefrom().is_none()
+}
+
+fn pending(record: &MemberRecord) -> Vec<String> {
+    let reasons = record.pending_restart_reason.as_ref();
+    let reasons = reasons.and_then(Value::as_object).into_iter().flatten();
+    let line = |(name, change): (&String, &Value)| {
+        let value = |key: &str| change.get(key).and_then(Value::as_str).unwrap_or("?");
+        format!("{name} {}->{}", value("old_value"), value("new_value"))
+    };
+    let mut changes: Vec<String> = reasons.map(line).collect();
+    if record.pending_restart && changes.is_empty() {
+        changes.push("pending restart".into());
+    }
+    changes
+}
+
+fn steps(leader: &Facts, standbys: &[Facts]) -> Vec<Step> {
+    let restart = |wanted: fn(&Facts) -> bool| {
+        let chosen = standbys.iter().filter(move |standby| wanted(standby));
+        chosen.map(|standby| standby.step(Way::Standby))
+    };
+    if leader.lowered > 0 {
+        // A standby keeps the higher value until its primary runs with the lower one, also through a promotion. Other
+        // changes still go to the standbys first: they may be raised values, or prevent the start.
+        let mut steps: Vec<Step> = restart(|s| s.changes.len() > s.lowered).collect();
+        steps.push(leader.step(Way::InPlace(
+            "a parameter must be lowered on the primary first",
+        )));
+        steps.extend(restart(|s| s.lowered > 0));
+        return steps;
+    }
+    let mut steps: Vec<Step> = restart(|s| !s.changes.is_empty()).collect();
+    if !leader.changes.is_empty() {
+        steps.push(leader.step(match standbys.iter().any(|s| s.candidate) {
+            true => Way::Switchover,
+            false => Way::InPlace("no other member can take over"),
+        }));
+    }
+    steps
+}
+
+fn notes(cluster: &Cluster, reports: &Reports) -> Vec<String> {
+    let mut notes = Vec::new();
+    let standbys = cluster.standbys();
+    let able = standbys.filter(|(_, record)| can_be_synchronous(record));
+    if cluster.config.is_synchronous() && able.count() == 1 {
+        notes.push(String::from(match cluster.config.synchronous_mode_strict {
+            true => "commits wait while the only synchronous standby restarts (synchronous_mode_strict)",
+            false => "commits are not replicated synchronously while the only synchronous standby restarts",
+        }));
+    }
+    for (name, _) in cluster.members() {
+        if !reports.contains_key(name) {
+            notes.push(format!(
+                "{name} runs Patroni or an older agent: its settings and programs are not checked, and it is not drained"
+            ));
+        }
+    }
+    notes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each member is `(changes, of which lowered, candidate)`. The first one, `a`, is the leader.
+    fn order(members: &[(usize, usize, bool)]) -> String {
+        let facts = |(name, &(changes, lowered, candidate)): (&str, _)| Facts {
+            name: name.into(),
+            changes: vec![String::from("x"); changes],
+            lowered,
+            candidate,
+        };
+        let all: Vec<Facts> = ["a", "b", "c"]
+            .into_iter()
+            .zip(members)
+            .map(facts)
+            .collect();
+        let word = |step: &Step| match step.way {
+            Way::Standby => step.member.to_string(),
+            Way::Switchover => "switchover".into(),
+            Way::InPlace(_) => "in-place".into(),
+        };
+        let words: Vec<String> = steps(&all[0], &all[1..]).iter().map(word).collect();
+        words.join(" ")
+    }
+
+    #[test]
+    fn standbys_go_first_unless_a_parameter_is_only_lowered() {
+        let (done, due, nofailover) = ((0, 0, true), (1, 0, true), (1, 0, false));
+        let (lowered, both) = ((1, 1, true), (2, 1, true));
+        assert_eq!(order(&[done, done, done]), "");
+        assert_eq!(order(&[due, due, due]), "b c switchover");
+        assert_eq!(order(&[due, done, due]), "c switchover");
+        assert_eq!(order(&[done, due, done]), "b");
+        assert_eq!(order(&[due]), "in-place");
+        assert_eq!(order(&[due, nofailover]), "b in-place");
+        assert_eq!(order(&[lowered, lowered, lowered]), "in-place b c");
+        assert_eq!(order(&[done, lowered, lowered]), "b c");
+        assert_eq!(order(&[both, both, both]), "b c in-place b c");
+    }
+}

@@ -1,0 +1,254 @@
+//! Carries out the steps of a plan.
+
+use super::plan::{Step, Way};
+use super::wait::{self, Health};
+use crate::args::Roll;
+use crate::cluster::Cluster;
+use crate::error::{CtlResult, says};
+use crate::progress::Progress;
+use crate::session::{QUESTION_LIMIT, Session};
+use crate::{held, order, say};
+use hyper::Method;
+use proto::dcs::MemberRecord;
+use proto::ids::MemberName;
+use proto::rest::json::to_text;
+use proto::wal::Lsn;
+use serde_json::{Value, json};
+use std::time::{Duration, Instant};
+
+/// If this program is killed, the standby returns to `/replica` after this many seconds.
+const DRAIN_SECONDS: u64 = 8;
+
+/// How often the drain is renewed.
+const DRAIN_POLL: Duration = Duration::from_millis(500);
+
+/// How long transactions may keep a drained standby from its restart.
+const TRANSACTIONS_LIMIT: Duration = Duration::from_secs(10);
+
+/// A roll in progress.
+pub struct Run<'r> {
+    /// The clients.
+    pub session: &'r Session,
+    /// The command line.
+    pub args: &'r Roll,
+    /// What each step must restore.
+    pub health: Health,
+    /// The state after the last step.
+    pub cluster: Cluster,
+}
+
+impl Run<'_> {
+    /// Returns when the member is restarted and the cluster is healthy again.
+    pub async fn carry_out(&mut self, step: &Step) -> CtlResult<()> {
+        let name = &step.member;
+        let (now, record) = self.checked(&self.cluster, name).await?;
+        let record = &record;
+        let began = Instant::now();
+        self.cluster = match step.way {
+            Way::Standby => self.standby(&now, name, record).await?,
+            Way::InPlace(_) => self.restart(&now, name, record).await?,
+            Way::Switchover => self.switchover(&now, name, record).await?,
+        };
+        if step.way != Way::Standby {
+            match held::outcome(&now).await {
+                Some(hold) => say!("      {hold}"),
+                None => {
+                    say!("      no pooler held the clients, so those of {name} had to reconnect")
+                }
+            }
+        }
+        if step.way == Way::Switchover && self.args.restart_command.is_some() {
+            let (now, record) = self.checked(&self.cluster, name).await?;
+            self.cluster = self.standby(&now, name, &record).await?;
+        }
+        let seconds = began.elapsed().as_secs_f64();
+        say!("      {name} is back, and the cluster is healthy ({seconds:.1} s)");
+        Ok(())
+    }
+
+    /// The cluster and the member's record, once the cluster is healthy. Fails if the leader is not that of `before`.
+    async fn checked(
+        &self,
+        before: &Cluster,
+        name: &MemberName,
+    ) -> CtlResult<(Cluster, MemberRecord)> {
+        let now = self.health.reached(self.session, before).await?;
+        super::refuse_now(&now)?;
+        let record = now.member(name.as_str()).map(|(_, record)| record.clone());
+        match record.filter(|_| now.leader() == before.leader()) {
+            Some(record) => Ok((now, record)),
+            None => says(
+                "the leader has changed during the roll",
+                "`gardenctl timeline` shows why. Run the command again to get a new plan",
+            ),
+        }
+    }
+
+    async fn standby(
+        &self,
+        cluster: &Cluster,
+        name: &MemberName,
+        record: &MemberRecord,
+    ) -> CtlResult<Cluster> {
+        if order::lowered(record) > 0 {
+            // The standby accepts the lower value only after it has replayed the primary's change.
+            self.caught_up(cluster, name, |record| record.replay_lsn)
+                .await?;
+        }
+        if !self.args.now {
+            self.wait_for_readers(record).await;
+        }
+        let work = async {
+            // During the drain this standby may have been promoted, or another one may have failed.
+            let (now, record) = self.checked(cluster, name).await?;
+            let now = self.restart(&now, name, &record).await?;
+            self.caught_up(&now, name, |record| record.xlog_location)
+                .await
+        };
+        let mut work = std::pin::pin!(work);
+        let result = loop {
+            self.drain(record, DRAIN_SECONDS).await;
+            if let Ok(result) = tokio::time::timeout(DRAIN_POLL * 4, work.as_mut()).await {
+                break result;
+            }
+        };
+        self.drain(record, 0).await;
+        result
+    }
+
+    /// Gives the load balancers time to notice the drain, and the open transactions time to finish.
+    async fn wait_for_readers(&self, record: &MemberRecord) {
+        let (began, least) = (Instant::now(), Duration::from_secs(self.args.drain));
+        while let Some(open) = self.drain(record, DRAIN_SECONDS).await {
+            let waited = began.elapsed();
+            if waited >= least && open == 0 {
+                return;
+            }
+            if waited >= least.saturating_add(TRANSACTIONS_LIMIT) {
+                say!("      the restart terminates {open} open transaction(s)");
+                return;
+            }
+            tokio::time::sleep(DRAIN_POLL).await;
+        }
+    }
+
+    /// Keeps a standby out of `/replica` for `seconds`. Returns its open transactions; `None` if it cannot be drained.
+    async fn drain(&self, record: &MemberRecord, seconds: u64) -> Option<u64> {
+        let (endpoint, body) = (
+            Some("garden/drain"),
+            to_text(&json!({ "seconds": seconds })),
+        );
+        let request =
+            self.session
+                .request(record, Method::POST, endpoint, Some(body), QUESTION_LIMIT);
+        let document = request.await.ok()?.json().ok()?;
+        Some(document.get("transactions")?.as_u64().unwrap_or(0))
+    }
+
+    /// Waits until a position of the standby has reached the leader's position in `cluster`.
+    async fn caught_up(
+        &self,
+        cluster: &Cluster,
+        name: &MemberName,
+        position: fn(&MemberRecord) -> Option<Lsn>,
+    ) -> CtlResult<Cluster> {
+        let target = cluster
+            .leader_member()
+            .and_then(|(_, leader)| leader.xlog_location);
+        let behind = |now: &Cluster| {
+            let (_, record) = now.member(name.as_str())?;
+            // A standby that only reads the archive is always a part of a segment behind.
+            let streams = record.replication_state.as_deref() == Some("streaming");
+            (streams && position(record) < target)
+                .then(|| format!("{name} has not caught up with the leader"))
+        };
+        self.health.reached_and(self.session, cluster, behind).await
+    }
+
+    async fn restart(
+        &self,
+        cluster: &Cluster,
+        name: &MemberName,
+        record: &MemberRecord,
+    ) -> CtlResult<Cluster> {
+        if let Some(command) = &self.args.restart_command {
+            say!("      running the restart command for {name}");
+            super::command::run(command, name).await?;
+            return self.restarted(cluster, name).await;
+        }
+        // With the role, the agent refuses the request if it has been promoted since the last check.
+        let mut body = json!({ "timeout": self.args.timeout, "role": "replica" });
+        if cluster.leader() == Some(name) {
+            // A leader that exceeds a timeout loses its role, so the cluster's own setting decides.
+            body = json!({});
+        }
+        self.request(cluster, (name, record), "restart", body)
+            .await?;
+        self.restarted(cluster, name).await
+    }
+
+    /// The leader chooses the candidate: it knows best which standby has all commits.
+    async fn switchover(
+        &self,
+        cluster: &Cluster,
+        name: &MemberName,
+        record: &MemberRecord,
+    ) -> CtlResult<Cluster> {
+        let body = json!({ "leader": name });
+        self.request(cluster, (name, record), "switchover", body)
+            .await?;
+        self.restarted(cluster, name).await
+    }
+
+    /// Waits until the cluster is healthy, and the member has another postmaster than in `before`.
+    async fn restarted(&self, before: &Cluster, name: &MemberName) -> CtlResult<Cluster> {
+        let started =
+            |cluster: &Cluster| wait::status(cluster, name, "postmaster_start_time").cloned();
+        let old = started(before);
+        let same = |now: &Cluster| {
+            // The record of an agent that is being replaced can stay in etcd, and look healthy.
+            let absent = !now.words.get(name).is_some_and(Result::is_ok);
+            (old.is_some() && (absent || started(now) == old))
+                .then(|| format!("{name} has not restarted"))
+        };
+        self.health.reached_and(self.session, before, same).await
+    }
+
+    async fn request(
+        &self,
+        cluster: &Cluster,
+        (name, record): (&MemberName, &MemberRecord),
+        endpoint: &str,
+        mut body: Value,
+    ) -> CtlResult<()> {
+        // Agents that cannot hold clients refuse this field.
+        if let Some(fields) = body.as_object_mut()
+            && self.args.now
+            && !cluster.config.poolers.is_empty()
+        {
+            fields.insert("now".into(), true.into());
+        }
+        let (session, members) = (self.session, [(name, record)]);
+        let request = session.demand(name, record, Method::POST, endpoint, Some(to_text(&body)));
+        let progress = Progress::start(format!("{endpoint} of {name}"));
+        let response = progress.during(session, &members, request).await?;
+        if response.status.as_u16() == 200 {
+            if cluster.leader() == Some(name) {
+                say!("      {}", response.text());
+            }
+            return Ok(());
+        }
+        let now = wait::read(session, cluster).await.ok();
+        let failure = now
+            .as_ref()
+            .and_then(|now| wait::reported(now, name, "failure"));
+        let text = response.text();
+        let why = failure
+            .filter(|_| text == "restart failed")
+            .unwrap_or(&text);
+        says(
+            format!("the {endpoint} of {name} has failed, so the roll stops: {why}"),
+            "correct the cause, wait until `gardenctl list` shows all members, and run the command again",
+        )
+    }
+}

@@ -1,0 +1,147 @@
+//! Waits until the cluster is as healthy as it was before a step.
+
+use super::plan::can_be_synchronous;
+use crate::cluster::Cluster;
+use crate::error::{CtlResult, chain, says};
+use crate::progress::Progress;
+use crate::session::Session;
+use proto::config::Tags;
+use proto::dcs::MemberRecord;
+use proto::ids::MemberName;
+use serde_json::Value;
+use std::time::{Duration, Instant};
+
+/// Pause between two checks.
+const POLL: Duration = Duration::from_millis(200);
+
+/// What a healthy cluster has.
+pub struct Health {
+    members: Vec<MemberName>,
+    /// The number of synchronous standbys.
+    synchronous: usize,
+    limit: Duration,
+}
+
+/// The current records, with what the agents report.
+pub async fn read(session: &Session, cluster: &Cluster) -> CtlResult<Cluster> {
+    let mut now = cluster.read_again().await?;
+    session.refresh(&mut now).await;
+    Ok(now)
+}
+
+/// A text in the member's `GET /garden`.
+pub fn reported<'c>(cluster: &'c Cluster, name: &MemberName, key: &str) -> Option<&'c str> {
+    cluster.words.get(name)?.as_ref().ok()?.get(key)?.as_str()
+}
+
+/// A field of the member's status document. `None` for Patroni.
+pub fn status<'c>(cluster: &'c Cluster, name: &MemberName, key: &str) -> Option<&'c Value> {
+    let document = cluster.words.get(name)?.as_ref().ok()?;
+    document.get("status")?.get(key)
+}
+
+impl Health {
+    /// The members and the number of synchronous standbys that `cluster` has now. Each wait takes `limit` at most.
+    pub fn of(cluster: &Cluster, limit: Duration) -> Self {
+        let config = &cluster.config;
+        let synchronous = config.is_synchronous() && config.standby_cluster.is_none();
+        let able = cluster.standbys().filter(|(_, record)| {
+            can_be_synchronous(record) && !Tags(record.tags.clone()).nofailover()
+        });
+        let wanted = named_standbys(cluster).max(1).min(able.count());
+        Self {
+            members: cluster.members().map(|(name, _)| name.clone()).collect(),
+            synchronous: if synchronous { wanted } else { 0 },
+            limit,
+        }
+    }
+
+    /// Waits until all members run, the standbys stream, and enough of them are synchronous.
+    pub async fn reached(&self, session: &Session, cluster: &Cluster) -> CtlResult<Cluster> {
+        self.reached_and(session, cluster, |_| None).await
+    }
+
+    /// The same, until `more` also returns nothing that is missing. The error names what was missing last.
+    pub async fn reached_and(
+        &self,
+        session: &Session,
+        cluster: &Cluster,
+        more: impl Fn(&Cluster) -> Option<String>,
+    ) -> CtlResult<Cluster> {
+        let began = Instant::now();
+        let work = async {
+            loop {
+                let missing = match read(session, cluster).await {
+                    Ok(now) => match self.missing(&now).or_else(|| more(&now)) {
+                        None => return Ok(now),
+                        Some(missing) => missing,
+                    },
+                    Err(err) => chain(&err),
+                };
+                if began.elapsed() >= self.limit {
+                    return says(
+                        format!(
+                            "the roll stops after waiting {} s: {missing}",
+                            self.limit.as_secs()
+                        ),
+                        "`gardenctl explain` shows what each member does. When the cluster is healthy, run the command again",
+                    );
+                }
+                tokio::time::sleep(POLL).await;
+            }
+        };
+        let progress = Progress::start(String::from("waiting for the members"));
+        let members: Vec<_> = cluster.members().collect();
+        progress.during(session, &members, work).await
+    }
+
+    fn missing(&self, cluster: &Cluster) -> Option<String> {
+        let Some((leader, leading)) = cluster.leader_member() else {
+            return Some("the cluster has no leader".into());
+        };
+        for name in &self.members {
+            let Some((_, record)) = cluster.member(name.as_str()) else {
+                return Some(format!("{name} is not in the cluster"));
+            };
+            let busy = ["job", "held_back"].map(|key| reported(cluster, name, key));
+            let problem = match name == leader {
+                _ if !record.is_running() => Some("is not running"),
+                _ if busy.iter().any(Option::is_some) => Some("is busy"),
+                true => (record.role.as_deref() == Some("replica")).then_some("is not promoted"),
+                false => (!follows(record, leading)).then_some("does not stream from the leader"),
+            };
+            if let Some(problem) = problem {
+                let why = reported(cluster, name, "failure").or(reported(cluster, name, "reason"));
+                let why = why.map(|why| format!(" ({why})")).unwrap_or_default();
+                return Some(format!("{name} {problem}{why}"));
+            }
+        }
+        let have = named_standbys(cluster).min(confirming(cluster, leader).unwrap_or(usize::MAX));
+        let wanted = self.synchronous;
+        (have < wanted).then(|| format!("{have} of {wanted} standbys are synchronous"))
+    }
+}
+
+fn follows(standby: &MemberRecord, leader: &MemberRecord) -> bool {
+    let streams = standby.replication_state.as_deref() == Some("streaming");
+    let timelines = standby.timeline.zip(leader.timeline);
+    Tags(standby.tags.clone()).nostream() || (streams && timelines.is_none_or(|(a, b)| a == b))
+}
+
+/// How many standbys `/sync` names.
+fn named_standbys(cluster: &Cluster) -> usize {
+    let standbys = cluster.standbys();
+    let named = standbys.filter(|(name, _)| cluster.view.sync.involves(name));
+    named.count()
+}
+
+/// How many standbys confirm commits, according to the leader's PostgreSQL. `None` if the leader is Patroni.
+fn confirming(cluster: &Cluster, leader: &MemberName) -> Option<usize> {
+    status(cluster, leader, "state")?;
+    let senders = status(cluster, leader, "replication").and_then(Value::as_array);
+    let confirms = |sender: &&Value| {
+        let text = |key: &str| sender.get(key).and_then(Value::as_str);
+        text("state") == Some("streaming") && matches!(text("sync_state"), Some("sync" | "quorum"))
+    };
+    Some(senders.into_iter().flatten().filter(confirms).count())
+}

@@ -1,0 +1,359 @@
+//! What a command works with: the configuration, etcd, and the agents of the members.
+
+use super::args::{Global, Group};
+use super::cluster::{Cluster, ETCD_LIMIT};
+use super::contacts;
+use super::error::{CtlError, CtlResult, says};
+use super::expired_keys;
+use garden_client::etcd::old_store::OldStore;
+use garden_client::etcd::{EtcdClient, EtcdError};
+use garden_client::http::{HttpClient, HttpError, HttpOptions, HttpResponse, sibling_url};
+use garden_config::{ConfigError, ControlConfig, Loader, Source, env};
+use hyper::Method;
+use nix::unistd::{AccessFlags, access};
+use proto::dcs::{Keyspace, MemberRecord};
+use proto::ids::MemberName;
+use serde_json::{Map, Value};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// How long etcd may take before the members are asked instead.
+const LOOK_LIMIT: Duration = Duration::from_secs(3);
+
+/// How long each server of etcd may take in [`Session::glance`], and all of them together.
+const GLANCE_LIMITS: (Duration, Duration) =
+    (Duration::from_millis(300), Duration::from_millis(900));
+
+/// A restart blocks for as long as PostgreSQL needs to write its checkpoint and come back.
+pub const RESTART_LIMIT: Duration = Duration::from_secs(3600);
+
+/// Any other request. A switchover takes up to twice `loop_wait`, and at least 20 s.
+pub const REQUEST_LIMIT: Duration = Duration::from_secs(300);
+
+/// A question that an agent answers at once.
+pub const QUESTION_LIMIT: Duration = Duration::from_secs(5);
+
+/// Further attempts when no connection came about, or it broke.
+const RETRIES: u32 = 3;
+
+/// Where agents have their configuration. It is used on their machines, where nothing else is named.
+const AGENT_FILES: [&str; 4] = [
+    "/etc/garden-agent/patroni.yml",
+    "/etc/patroni/config.yml",
+    "/etc/patroni/patroni.yml",
+    "/etc/patroni.yml",
+];
+
+/// Configuration and clients of one run.
+pub struct Session {
+    config: ControlConfig,
+    http: HttpClient,
+    notes: Vec<String>,
+    own_agent: Option<String>,
+    configured: bool,
+}
+
+impl Session {
+    /// Reads the configuration.
+    pub fn open(global: &Global) -> CtlResult<Self> {
+        let named = global.config_file.clone();
+        // An empty variable counts as one that is not set.
+        let named = named.filter(|path| !path.as_os_str().is_empty());
+        if let Some(file) = named.as_deref().filter(|file| is_forbidden(file)) {
+            return unreadable(file);
+        }
+        let environment = env::capture();
+        let mut loader = Loader::for_control(named.as_deref(), environment.clone())?;
+        if named.is_none() && *loader.source() == Source::Environment {
+            loader = Loader::for_control(agent_file().as_deref(), environment)?;
+        }
+        let mut local = loader.load_any()?;
+        if let Some(url) = global.dcs_url.as_deref().filter(|url| !url.is_empty()) {
+            local.use_store(url)?;
+        }
+        let (mut config, warnings) = match (local.control(), forbidden(&AGENT_FILES)) {
+            (Err(ConfigError::NoStore(_)), Some(file))
+                if *loader.source() == Source::Environment =>
+            {
+                return unreadable(file);
+            }
+            (control, _) => control?,
+        };
+        for warning in warnings {
+            tracing::warn!("{warning}");
+        }
+        config.ctl.insecure |= global.insecure;
+        let http = HttpClient::new(&HttpOptions::for_operator(&config.ctl))?;
+        Ok(Self {
+            http,
+            notes: local.notes().to_vec(),
+            own_agent: own_agent(local.doc()),
+            configured: !local.doc().is_empty(),
+            config,
+        })
+    }
+
+    /// Sentences about the text of the configuration. Only `doctor` shows them.
+    pub fn notes(&self) -> &[String] {
+        &self.notes
+    }
+
+    /// The configuration.
+    pub fn config(&self) -> &ControlConfig {
+        &self.config
+    }
+
+    /// The client for the agents of members.
+    pub fn http(&self) -> &HttpClient {
+        &self.http
+    }
+
+    /// The URL of the agent on this machine, when the configuration is that of an agent.
+    pub fn own_agent(&self) -> Option<&str> {
+        self.own_agent.as_deref()
+    }
+
+    /// The configured cluster.
+    pub fn scope(&self) -> Option<&str> {
+        self.config.scope.as_deref()
+    }
+
+    /// The cluster that was named, else the configured one.
+    pub fn scope_or<'a>(&'a self, named: Option<&'a str>) -> CtlResult<&'a str> {
+        match named.or(self.scope()) {
+            Some(scope) => Ok(scope),
+            None => says(
+                "no cluster is named, neither as an argument nor as scope in the configuration",
+                "add the name of the cluster to the command, or set scope in the configuration",
+            ),
+        }
+    }
+
+    /// Reads a cluster for a command that changes it. One that etcd does not know is an empty one.
+    pub async fn cluster(&self, scope: &str, group: Group) -> CtlResult<Cluster> {
+        let etcd = self.etcd(scope, group)?;
+        let snapshot = etcd.read(ETCD_LIMIT).await?;
+        let mut cluster = Cluster::new(scope, group.group, snapshot, etcd);
+        self.refresh(&mut cluster).await;
+        Ok(cluster)
+    }
+
+    /// The v2 store of the same etcd servers, where the same cluster may be.
+    pub fn old_store(&self, cluster: &Cluster) -> CtlResult<OldStore> {
+        let keyspace = self.keyspace(&cluster.scope, cluster.group);
+        Ok(OldStore::new(&self.config.etcd, keyspace)?)
+    }
+
+    /// Reads a cluster for a command that only looks, or needs nothing but the members. When etcd does not answer, the
+    /// members are asked instead.
+    pub async fn look(&self, scope: &str, group: Group) -> CtlResult<Cluster> {
+        let etcd = self.etcd(scope, group)?;
+        match etcd.read(LOOK_LIMIT).await {
+            Ok(snapshot) => {
+                let mut cluster = Cluster::new(scope, group.group, snapshot, etcd.clone());
+                expired_keys::complete(self, &cluster.scope, &mut cluster.view).await;
+                let ((), full) = tokio::join!(self.refresh(&mut cluster), etcd.is_full());
+                cluster.etcd_full = full;
+                self.keep_contacts(&cluster);
+                Ok(cluster)
+            }
+            Err(err @ (EtcdError::Unreachable { .. } | EtcdError::OtherCluster { .. })) => {
+                let why = err.to_string();
+                let cluster = self.ask_members(scope, group, etcd, &why).await;
+                cluster.ok_or(CtlError::Etcd(err))
+            }
+            Err(err) => Err(err.into()),
+        }
+    }
+
+    /// [`Self::cluster`] of the cluster that was named, else of the configured one.
+    pub async fn cluster_or(&self, named: Option<&str>, group: Group) -> CtlResult<Cluster> {
+        let scope = self.scope_or(named)?.to_owned();
+        self.cluster(&scope, group).await
+    }
+
+    /// [`Self::look`] at the cluster that was named, else at the configured one.
+    pub async fn look_or(&self, named: Option<&str>, group: Group) -> CtlResult<Cluster> {
+        let scope = self.scope_or(named)?.to_owned();
+        self.look(&scope, group).await
+    }
+
+    /// The records in etcd without the members' own reports, so that a host that is down costs little time. If etcd is
+    /// slow or away, this is [`Self::look_or`].
+    pub async fn glance(&self, named: Option<&str>, group: Group) -> CtlResult<Cluster> {
+        let scope = self.scope_or(named)?;
+        let (etcd, (each, all)) = (self.etcd(scope, group)?, GLANCE_LIMITS);
+        match etcd.read_with(all, each).await {
+            Ok(snapshot) => Ok(Cluster::new(scope, group.group, snapshot, etcd)),
+            Err(_) => self.look(scope, group).await,
+        }
+    }
+
+    fn etcd(&self, scope: &str, group: Group) -> CtlResult<EtcdClient> {
+        if self.config.etcd.endpoints.is_empty() && self.config.etcd.srv.is_none() {
+            return says(
+                "Can not find suitable configuration of distributed configuration store\n\
+                 Available implementations: etcd3",
+                if self.configured {
+                    "add section etcd3 with host or hosts to the configuration, or use -c FILE with another one"
+                } else {
+                    "there is no configuration: use -c FILE or set PATRONICTL_CONFIG_FILE"
+                },
+            );
+        }
+        // Anything else would be a part of another cluster, or all of them.
+        if scope.is_empty() || scope.contains('/') {
+            return says(
+                format!("{scope:?} is not the name of a cluster"),
+                "use the name that the configuration has as scope",
+            );
+        }
+        Ok(EtcdClient::open(
+            &self.config.etcd,
+            self.keyspace(scope, group.group),
+        )?)
+    }
+
+    /// The keys of a cluster. Those of a Citus group are below those of its cluster.
+    fn keyspace(&self, scope: &str, group: Option<i64>) -> Keyspace {
+        match group {
+            Some(group) => Keyspace::new(&self.config.namespace, &format!("{scope}/{group}")),
+            None => Keyspace::new(&self.config.namespace, scope),
+        }
+    }
+
+    /// Under this name the members of a cluster are remembered.
+    pub fn contact_name(&self, scope: &str) -> String {
+        format!("{}/{scope}", self.config.namespace)
+    }
+
+    fn keep_contacts(&self, cluster: &Cluster) {
+        if let Some(file) = contacts::file() {
+            let name = self.contact_name(&cluster.scope);
+            contacts::keep(&file, &name, &cluster.contacts());
+        }
+    }
+
+    /// Sends a request to the agent of a member. `endpoint` replaces the path of its `api_url`.
+    pub async fn request(
+        &self,
+        record: &MemberRecord,
+        method: Method,
+        endpoint: Option<&str>,
+        body: Option<String>,
+        limit: Duration,
+    ) -> Result<HttpResponse, HttpError> {
+        let api_url = record.api_url.as_deref().unwrap_or_default();
+        let url = match endpoint {
+            Some(endpoint) => sibling_url(api_url, endpoint)?,
+            None => api_url.to_owned(),
+        };
+        // A request whose answer was lost may have been carried out; only these may be sent again.
+        let repeatable = matches!(method, Method::GET | Method::DELETE);
+        let mut retries = 0;
+        loop {
+            let attempt = self
+                .http
+                .request(method.clone(), &url, body.clone(), limit)
+                .await;
+            let again = match &attempt {
+                Err(HttpError::Connect { .. }) => true,
+                Err(HttpError::Broken(_)) => repeatable,
+                Ok(_)
+                | Err(
+                    HttpError::Timeout(_)
+                    | HttpError::Stalled(_)
+                    | HttpError::NotUpgraded(_)
+                    | HttpError::Url(_),
+                ) => false,
+            };
+            if !again || retries == RETRIES {
+                return attempt;
+            }
+            retries += 1;
+        }
+    }
+
+    /// A request without which the command cannot go on.
+    pub async fn demand(
+        &self,
+        name: &MemberName,
+        record: &MemberRecord,
+        method: Method,
+        endpoint: &str,
+        body: Option<String>,
+    ) -> CtlResult<HttpResponse> {
+        let limit = if endpoint == "restart" {
+            RESTART_LIMIT
+        } else {
+            REQUEST_LIMIT
+        };
+        let answer = self
+            .request(record, method, Some(endpoint), body, limit)
+            .await;
+        answer.map_err(|source| CtlError::Member {
+            member: name.to_string(),
+            source,
+        })
+    }
+}
+
+/// The first file of an agent that can be read here.
+fn agent_file() -> Option<PathBuf> {
+    let files = AGENT_FILES.iter().map(Path::new);
+    files
+        .filter(|path| std::fs::File::open(path).is_ok())
+        .map(Path::to_owned)
+        .next()
+}
+
+/// The first of these files that this user may not read.
+fn forbidden<'a>(files: &[&'a str]) -> Option<&'a Path> {
+    let mut paths = files.iter().map(|file| Path::new(*file));
+    paths.find(|path| is_forbidden(path))
+}
+
+fn is_forbidden(path: &Path) -> bool {
+    access(path, AccessFlags::R_OK) == Err(nix::Error::EACCES)
+}
+
+fn unreadable<T>(file: &Path) -> CtlResult<T> {
+    says(
+        format!(
+            "cannot read the configuration {}: permission denied",
+            file.display()
+        ),
+        "run the command as the user of the agent, for example with `sudo -u postgres`, or use -c FILE with another file",
+    )
+}
+
+/// The URL of the agent that this configuration is for.
+fn own_agent(document: &Map<String, Value>) -> Option<String> {
+    let section = document.get("restapi")?.as_object()?;
+    let text = |key: &str| section.get(key)?.as_str().filter(|text| !text.is_empty());
+    let address = text("connect_address").or(text("listen"))?;
+    let scheme = match text("certfile") {
+        Some(_) => "https",
+        None => "http",
+    };
+    Some(format!("{scheme}://{address}/patroni"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn the_agent_of_a_configuration_has_its_address() {
+        let url = |section: Value| {
+            let document = json!({ "restapi": section });
+            own_agent(document.as_object().expect("an object"))
+        };
+        let listen = json!({"listen": "0.0.0.0:8008", "connect_address": "a:8008"});
+        assert_eq!(url(listen).as_deref(), Some("http://a:8008/patroni"));
+        let secure = json!({"listen": "a:1", "certfile": "x"});
+        assert_eq!(url(secure).as_deref(), Some("https://a:1/patroni"));
+        assert_eq!(url(Value::Null), None);
+    }
+}

@@ -1,0 +1,162 @@
+//! `timeline`: the steps of the last change of leader, from the journals of the members.
+
+use super::args::Timeline;
+use super::cluster::Cluster;
+use super::error::CtlResult;
+use super::records::Records;
+use super::session::Session;
+use super::table::{Column, Sheet};
+use super::terminal::Screen;
+use super::{say, sayn};
+use jiff::tz::TimeZone;
+use proto::overview::change::{self, Change, Entry};
+use proto::overview::receipt;
+use serde_json::{Value, json};
+
+/// `timeline`.
+pub async fn timeline(session: &Session, args: Timeline) -> CtlResult<()> {
+    let cluster = session
+        .glance(args.cluster_name.as_deref(), args.group)
+        .await?;
+    let records = Records::fetch(session, &cluster, args.limit).await;
+    let Some(change) = change::last_change(records.entries.clone()) else {
+        say!(
+            "No change of leadership in the journals of cluster {}",
+            cluster.scope
+        );
+        return Ok(());
+    };
+    if let Some(waited) = change.waited() {
+        say!("{waited}");
+    }
+    // Scripts read this line, so it keeps its form.
+    say!("{}", headline(&cluster, &change));
+    let receipts = receipt::all(&records.sources(&cluster));
+    if let Some(receipt) = receipts.iter().rfind(|receipt| receipt.is_of(&change)) {
+        say!("{}", receipt.sentence());
+    }
+    let screen = Screen::of_output();
+    sayn!("{}", steps(&change).draw(None, screen));
+    let first = change.steps.first().map(|(_, entry)| &entry.member);
+    if change
+        .steps
+        .iter()
+        .any(|(_, entry)| Some(&entry.member) != first)
+    {
+        say!("The times are from the clocks of the members, which may differ.");
+    }
+    if not_released(&change) && change.waited_ms().is_none() {
+        say!(
+            "If the old leader was lost and not stopped, the others had to be sure of that first, which takes about {} s.",
+            proto::overview::forecast::after_loss(&cluster.facts())
+        );
+    }
+    if let Some((waited, entry)) = change.held_back() {
+        // The sentence begins with Patroni's words, but there was no leader to follow.
+        let why = (entry.reason).trim_start_matches("following a different leader because ");
+        say!("{} had to wait for {waited} ms: {why}", change.to);
+    }
+    if args.all {
+        sayn!("{}", everything(&change).draw(None, screen));
+    }
+    Ok(())
+}
+
+/// Whether the first that the journals tell is a free lock: nobody has released it, or the journal that would say so is
+/// missing.
+fn not_released(change: &Change) -> bool {
+    let first = change.steps.first();
+    first.is_some_and(|(_, entry)| entry.rule.starts_with("race-"))
+}
+
+fn headline(cluster: &Cluster, change: &Change) -> String {
+    let from = change
+        .from
+        .as_ref()
+        .map_or_else(String::new, |from| format!(" from {from}"));
+    let start = change.steps.first().map_or(0, |(_, entry)| entry.wall_ms);
+    format!(
+        "Cluster {}: {} took over{from} in {} ms, beginning at {}",
+        cluster.scope,
+        change.to,
+        change.took_ms(),
+        moment(start)
+    )
+}
+
+/// Local time with milliseconds.
+fn moment(wall_ms: i64) -> String {
+    match jiff::Timestamp::from_millisecond(wall_ms) {
+        Ok(stamp) => {
+            let zoned = stamp.to_zoned(TimeZone::system());
+            zoned.strftime("%Y-%m-%d %H:%M:%S.%3f").to_string()
+        }
+        Err(_) => format!("{wall_ms} ms"),
+    }
+}
+
+/// A row for each step: when it was, and how long it took.
+fn steps(change: &Change) -> Sheet {
+    let columns = vec![
+        Column::left("Phase"),
+        Column::right("At, ms"),
+        Column::right("Took, ms"),
+        Column::left("Member"),
+        Column::left("Rule"),
+        Column::text("Reason"),
+    ];
+    let start = change.steps.first().map_or(0, |(_, entry)| entry.wall_ms);
+    let mut before = start;
+    let mut rows: Vec<Vec<Value>> = Vec::new();
+    for (step, entry) in &change.steps {
+        rows.push(vec![
+            json!(step.name()),
+            json!(entry.wall_ms.saturating_sub(start)),
+            json!(entry.wall_ms.saturating_sub(before)),
+            json!(entry.member),
+            json!(entry.rule),
+            json!(entry.reason),
+        ]);
+        before = entry.wall_ms;
+    }
+    Sheet {
+        columns,
+        rows,
+        tone: None,
+    }
+}
+
+/// The duration and both tables.
+pub fn told(change: &Change) -> String {
+    let (steps, all) = (steps(change), everything(change));
+    format!(
+        "{} ms\n{}{}",
+        change.took_ms(),
+        steps.table(None),
+        all.table(None)
+    )
+}
+
+fn everything(change: &Change) -> Sheet {
+    let columns = vec![
+        Column::right("At, ms"),
+        Column::left("Member"),
+        Column::left("Rule"),
+        Column::text("Reason"),
+    ];
+    let start = change.steps.first().map_or(0, |(_, entry)| entry.wall_ms);
+    let row = |entry: &Entry| {
+        vec![
+            json!(entry.wall_ms.saturating_sub(start)),
+            json!(entry.member),
+            json!(entry.rule),
+            json!(entry.reason),
+        ]
+    };
+    let rows = change.entries.iter().map(row).collect();
+    Sheet {
+        columns,
+        rows,
+        tone: None,
+    }
+}

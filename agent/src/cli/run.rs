@@ -1,0 +1,220 @@
+//! From the command line to an exit status.
+
+use super::args::{self, Invocation};
+use super::check;
+use super::describe;
+use super::exit::Exit;
+use crate::journal::{self, Replayed};
+use crate::log::GuardianLines;
+use garden_config::{Loader, LogConfig, env, generate, schema, validate};
+use garden_ctl::manual;
+use garden_guardian::supervise;
+use nix::unistd::{Uid, User, geteuid};
+use std::ffi::OsString;
+use std::io::Write as _;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::sync::Arc;
+
+/// Threads for the watch, REST and the work on PostgreSQL, which need little. The member loop and the lease each have a
+/// thread of their own, and what may block goes to others. A second worker is woken whenever the first one is.
+const WORKERS: usize = 1;
+
+/// Does what the command line asks for.
+pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
+    let arguments: Vec<OsString> = arguments.into_iter().collect();
+    let invocation = match args::parse(arguments.iter().cloned()) {
+        Ok(invocation) => invocation,
+        Err(err) => {
+            // Help and mistakes alike; there is nobody to tell when even that cannot be printed.
+            let _ = err.print();
+            return ExitCode::from(u8::try_from(err.exit_code()).unwrap_or(2));
+        }
+    };
+    match invocation {
+        Invocation::Guardian(words) => {
+            let lines = GuardianLines::new(&LogConfig::default());
+            ExitCode::from(garden_guardian::main(&words, Box::new(lines)))
+        }
+        Invocation::Replay(file) => replay(&file),
+        Invocation::Version(line) => {
+            println!("{line}");
+            Exit::Success.into()
+        }
+        Invocation::PrintSchema => printed(print_schema()),
+        Invocation::Completion(shell) => printed(manual::complete(args::command(), shell)),
+        Invocation::Man(directory) => printed(manual::pages(args::command(), &directory)),
+        // A container's first process has to reap and to pass signals on; the agent runs below it.
+        Invocation::Run { config } if supervise::is_first_process() => {
+            let log = log_section(config.as_deref()).unwrap_or_default();
+            garden_guardian::note::print_with(Box::new(GuardianLines::new(&log)));
+            ExitCode::from(supervise::run(arguments.get(1..).unwrap_or_default()))
+        }
+        Invocation::Run { config } => agent(config.as_deref()),
+        Invocation::Validate {
+            config,
+            ignore_listen_port,
+            print,
+            startable,
+        } => {
+            let options = validate::ValidateOptions {
+                ignore_listen_port,
+                print,
+                startable,
+            };
+            validated(config.as_deref(), options)
+        }
+        Invocation::GenerateSample { output } => {
+            printed(generate::sample(output.as_deref(), &env::capture()))
+        }
+        Invocation::Generate { output, dsn } => printed(describe::run(
+            output.as_deref(),
+            dsn.as_deref(),
+            &env::capture(),
+        )),
+    }
+}
+
+/// `--validate-config`.
+fn validated(path: Option<&Path>, options: validate::ValidateOptions) -> ExitCode {
+    let local = match Loader::new(path, env::capture()).and_then(|loader| loader.load()) {
+        Ok(local) => local,
+        Err(err) => return failure(&err),
+    };
+    let config = local.effective(&local.bootstrap_dcs().unwrap_or_default());
+    // What is wrong with the text itself is told by the checks.
+    let outside = config.map_or_else(|_| Vec::new(), |(config, _)| check::problems(&config));
+    if validate::run(&local, options, outside) {
+        Exit::Success.into()
+    } else {
+        Exit::Failure.into()
+    }
+}
+
+/// The section `log` of a configuration that can be used.
+fn log_section(path: Option<&Path>) -> Option<LogConfig> {
+    let local = Loader::new(path, env::capture()).ok()?.load().ok()?;
+    let (config, _) = local.effective(&serde_json::Map::new()).ok()?;
+    Some(config.log)
+}
+
+fn failure(err: &dyn std::error::Error) -> ExitCode {
+    eprintln!("{}", garden_guardian::note::chain(err));
+    Exit::Failure.into()
+}
+
+fn printed<E: std::error::Error + 'static>(outcome: Result<(), E>) -> ExitCode {
+    match outcome {
+        Ok(()) => Exit::Success.into(),
+        Err(err) => failure(&err),
+    }
+}
+
+/// Prints the JSON schema of the configuration.
+fn print_schema() -> std::io::Result<()> {
+    let text = serde_json::to_string_pretty(&schema::schema())?;
+    writeln!(std::io::stdout().lock(), "{text}")
+}
+
+fn agent(path: Option<&Path>) -> ExitCode {
+    crate::hangup::catch();
+    let environment = env::capture();
+    let loaded = Loader::new(path, environment).and_then(|loader| {
+        let local = loader.load()?;
+        let (config, _) = local.effective(&serde_json::Map::new())?;
+        Ok((loader, local, config))
+    });
+    let (loader, local, config) = match loaded {
+        Ok(loaded) => loaded,
+        Err(err) => return failure(&err),
+    };
+    // Before anything is written: PostgreSQL could not use what belongs to root.
+    if geteuid().is_root() {
+        eprintln!("{}", not_as_root(&config.postgresql.data_dir));
+        return Exit::Failure.into();
+    }
+    let telemetry = match crate::log::init(&config.log) {
+        Ok(telemetry) => Arc::new(telemetry),
+        Err(err) => return failure(&err),
+    };
+    let problems = check::problems(&config);
+    for problem in &problems {
+        tracing::error!(critical = true, "{problem}");
+    }
+    if !problems.is_empty() {
+        return finish(telemetry, Exit::Failure.code());
+    }
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(WORKERS)
+        .enable_all()
+        .build();
+    let runtime = match runtime {
+        Ok(runtime) => runtime,
+        Err(err) => return failure(&err),
+    };
+    let ended = runtime.block_on(crate::member::run(loader, local, Arc::clone(&telemetry)));
+    // Background work that hangs, on a disk perhaps, must not keep the process alive.
+    runtime.shutdown_background();
+    let code = match ended {
+        Ok(code) => code,
+        Err(err) => {
+            tracing::error!(critical = true, "{}", garden_guardian::note::chain(&err));
+            Exit::Failure.code()
+        }
+    };
+    finish(telemetry, code)
+}
+
+fn not_as_root(data_dir: &Path) -> String {
+    let owner = std::fs::metadata(data_dir).map(|meta| Uid::from_raw(meta.uid()));
+    let owner = owner.ok().filter(|owner| !owner.is_root());
+    let owner = owner.and_then(|owner| User::from_uid(owner).ok().flatten());
+    let owner = owner.map_or_else(|| String::from("postgres"), |user| user.name);
+    format!(
+        "root must not run PostgreSQL, and so not its agent: start it as {owner}, with systemd or with \
+         `runuser -u {owner} -- garden-agent FILE`"
+    )
+}
+
+/// Writes what is left of the log.
+fn finish(telemetry: Arc<crate::log::TelemetryGuard>, code: u8) -> ExitCode {
+    // Background tasks that were cut off may still hold a share; then dropping it writes the rest.
+    match Arc::try_unwrap(telemetry).map(crate::log::TelemetryGuard::shutdown) {
+        Ok(Err(_)) if code == 0 => Exit::LogLost.into(),
+        _ => ExitCode::from(code),
+    }
+}
+
+fn replay(file: &PathBuf) -> ExitCode {
+    let text = match std::fs::read_to_string(file) {
+        Ok(text) => text,
+        Err(err) => {
+            eprintln!("{}: {err}", file.display());
+            return Exit::Failure.into();
+        }
+    };
+    let mut same = true;
+    for outcome in journal::replay(&text) {
+        match outcome {
+            Replayed::Same { reason } => println!("same     {reason}"),
+            Replayed::SameRule { reason } => {
+                same = false;
+                println!("DIFFERS in details, same rule: {reason}");
+            }
+            Replayed::Differs { recorded, now } => {
+                same = false;
+                println!("DIFFERS\n  recorded: {recorded}\n  now: {now}");
+            }
+            Replayed::Unreadable { line, problem } => {
+                same = false;
+                println!("line {line} is not a journal entry of this version: {problem}");
+            }
+        }
+    }
+    if same {
+        Exit::Success.into()
+    } else {
+        Exit::Failure.into()
+    }
+}

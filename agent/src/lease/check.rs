@@ -1,0 +1,68 @@
+//! One check of the watch: how far should it have come, and does its server still answer?
+
+use super::EtcdEvent;
+use super::watch::Watcher;
+use crate::clock;
+use etcd_client::Client;
+use garden_client::etcd::failures::{among, no_answer};
+use garden_client::etcd::store;
+use proto::lease::ATTEMPT_LIMIT;
+use proto::lease::reading::Reading;
+use proto::lease::timeouts::spread;
+use proto::lease::watch::{WAIT_MAX, WAIT_STEP, Waiting};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// What a check found.
+pub(super) enum Checked {
+    /// The endpoint has answered how far the watch should be.
+    Reached(Reading),
+    /// The endpoint does not answer, but another one does.
+    EndpointDead(String),
+    /// No endpoint answers, because of an election or a network failure. The watch may survive that.
+    NobodyAnswers(String),
+}
+
+impl Watcher {
+    /// Asks the endpoint of the watch how far it should be. If it does not answer, finds out whether another one does.
+    pub(super) async fn check(self, url: Arc<str>) -> Checked {
+        let endpoints = &self.endpoints;
+        let ask = |client: Client| store::milestone(client, self.keyspace.clone());
+        let (began, limit) = (clock::now(), endpoints.patient(ATTEMPT_LIMIT));
+        let give_up = self.wait_for(&url, limit);
+        let silent = match endpoints.attempt_until(&url, give_up, &ask).await {
+            Ok(response) => match store::read_milestone(response.header(), &response, began) {
+                Some(reading) => return Checked::Reached(reading),
+                None => format!("{url} has sent a response without a header"),
+            },
+            Err(fault) => fault.text(),
+        };
+        let mut others = endpoints.urls();
+        others.retain(|other| *other != url);
+        for other in &others {
+            if endpoints.attempt(other, limit, &ask).await.is_ok() {
+                return Checked::EndpointDead(silent);
+            }
+        }
+        Checked::NobodyAnswers(among(silent, others.len() + 1))
+    }
+
+    /// Waits for `limit`, and then for as long as the leader sees what we do, or has no etcd either.
+    /// Returns how long that was.
+    async fn wait_for(&self, url: &str, limit: Duration) -> Duration {
+        tokio::time::sleep(limit).await;
+        let (mut waited, mut told, most) = (limit, false, spread(WAIT_MAX, fastrand::u64(..)));
+        while waited < most {
+            let Some(waiting) = self.view.lock().keeps_waiting(clock::now()) else {
+                break;
+            };
+            if waiting == Waiting::Outage && !std::mem::replace(&mut told, true) {
+                let why = no_answer(url, limit);
+                self.outbox.send(EtcdEvent::Unreachable(why));
+            }
+            tokio::time::sleep(WAIT_STEP).await;
+            waited += WAIT_STEP;
+        }
+        waited
+    }
+}

@@ -1,0 +1,271 @@
+//! The connections for [heartbeats](proto::lease::heartbeat): one from the leader to each other member of its record.
+//! This file is the leader's end, and `line` has the member's.
+
+mod connection;
+
+pub(crate) use connection::{Receiver, listen};
+
+use crate::alarm::Alarm;
+use crate::clock;
+use connection::Line;
+use garden_client::http::Stream;
+use proto::core::judge::vouching::{Answer, Heard, Heartbeat, Sight, verdict};
+use proto::ids::MemberName;
+use proto::lease::heartbeat::Plan;
+use proto::time::MonoTime;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{Notify, watch};
+use tokio::time::sleep;
+use tokio_util::task::AbortOnDropHandle;
+
+/// Opens the connection to the member with this `api_url`, or says why it cannot.
+pub type Dial = dyn Fn(String) -> Dialing + Send + Sync;
+type Dialing = Pin<Box<dyn Future<Output = Result<Box<dyn Stream>, NoLine>> + Send>>;
+
+/// Why there is no connection to a member, for people.
+#[derive(Debug)]
+pub enum NoLine {
+    /// It does not let us in, or the certificates do not fit. Our question without etcd would fail, too.
+    Refused(String),
+    /// Anything else. It may be down.
+    Failed(String),
+}
+
+/// The first pause between two attempts to reach a member, and the longest.
+const DIAL_PAUSE_MIN: Duration = Duration::from_millis(100);
+const DIAL_PAUSE_MAX: Duration = Duration::from_secs(10);
+
+/// A connection is given up when so many questions in a row have had no answer.
+const UNANSWERED_MAX: u32 = 3;
+
+/// What the heartbeats need from the leader's keeper.
+pub(crate) trait Leader: Send + Sync {
+    /// How to reach the members. Connections are replaced when this changes.
+    fn dial(&self) -> Option<Arc<Dial>>;
+
+    /// Where this member's REST API is.
+    fn api_url(&self, member: &MemberName) -> Option<String>;
+
+    /// The heartbeat to send now, if any: a question about a sight, or else what the leader sees at this moment.
+    fn heartbeat(&self, plan: &Plan, question: Option<(u64, Sight)>) -> Option<Heartbeat>;
+
+    /// Notes why the member refuses our requests, or that it does not. Returns the previous note.
+    fn refused(&self, member: &MemberName, why: Option<String>) -> Option<String>;
+}
+
+type Answers = watch::Sender<Heard>;
+
+/// Lives on the keeper's thread.
+pub(crate) struct Heartbeats {
+    leader: Arc<dyn Leader>,
+    plan: RefCell<Option<Plan>>,
+    /// The next heartbeat is due at another time now.
+    changed: Notify,
+    sent_at: Cell<MonoTime>,
+    questions: Cell<u64>,
+    latest: watch::Sender<Option<Heartbeat>>,
+    answers: Answers,
+    lines: RefCell<BTreeMap<MemberName, AbortOnDropHandle<()>>>,
+    /// How the lines were opened.
+    dial: RefCell<Option<Arc<Dial>>>,
+}
+
+impl Heartbeats {
+    pub(crate) fn new(leader: Arc<dyn Leader>) -> Self {
+        Self {
+            leader,
+            plan: RefCell::default(),
+            changed: Notify::new(),
+            sent_at: Cell::default(),
+            questions: Cell::default(),
+            latest: watch::Sender::new(None),
+            answers: Answers::default(),
+            lines: RefCell::default(),
+            dial: RefCell::default(),
+        }
+    }
+
+    /// Sets what to send from now on. Without a plan the connections fall silent, and the members end them. If we did, they
+    /// would doubt a leader that is just handing over.
+    pub(crate) fn plan(&self, plan: Option<Plan>) {
+        if let Some(plan) = &plan {
+            self.connect(&plan.others);
+        } else {
+            self.latest.send_replace(None);
+        }
+        let every = plan.as_ref().map(|plan| plan.every);
+        if self.plan.replace(plan).map(|before| before.every) != every {
+            self.changed.notify_one();
+        }
+    }
+
+    fn connect(&self, members: &[MemberName]) {
+        let Some(dial) = self.leader.dial() else {
+            return;
+        };
+        let before = self.dial.replace(Some(dial.clone()));
+        let same_login = before.is_some_and(|before| Arc::ptr_eq(&before, &dial));
+        let mut lines = self.lines.borrow_mut();
+        if same_login && lines.keys().eq(members) {
+            return;
+        }
+        let stays = |member: &MemberName| same_login && members.contains(member);
+        lines.retain(|member, _| stays(member));
+        self.answers
+            .send_modify(|open| open.retain(|member, _| stays(member)));
+        for member in members {
+            lines.entry(member.clone()).or_insert_with(|| {
+                let caller = Caller {
+                    member: member.clone(),
+                    dial: dial.clone(),
+                    leader: self.leader.clone(),
+                    latest: self.latest.subscribe(),
+                    answers: self.answers.clone(),
+                };
+                AbortOnDropHandle::new(tokio::spawn(caller.run()))
+            });
+        }
+    }
+
+    /// Sends heartbeats until the future is dropped.
+    pub(crate) async fn run(&self) {
+        let mut alarm = Alarm::default();
+        loop {
+            let every = self.plan.borrow().as_ref().map(|plan| plan.every);
+            let Some(every) = every else {
+                self.changed.notified().await;
+                continue;
+            };
+            let due = self.sent_at.get() + every;
+            tokio::select! {
+                biased;
+                () = self.changed.notified() => {}
+                () = alarm.sleep(clock::now().until(due)) => self.send(None),
+            }
+        }
+    }
+
+    fn send(&self, question: Option<(u64, Sight)>) {
+        self.sent_at.set(clock::now());
+        let plan = self.plan.borrow();
+        let heartbeat = plan
+            .as_ref()
+            .and_then(|plan| self.leader.heartbeat(plan, question));
+        self.latest.send_replace(heartbeat);
+    }
+
+    /// Whether every member of the plan says that it sees this, too. Waits for as long as one is silent.
+    pub(crate) async fn ask(&self, sight: Sight) -> bool {
+        let Some(members) = self.plan.borrow().as_ref().map(|plan| plan.others.clone()) else {
+            return false;
+        };
+        let question = self.questions.get().wrapping_add(1);
+        self.questions.set(question);
+        self.send(Some((question, sight)));
+        self.changed.notify_one();
+        let mut answers = self.answers.subscribe();
+        let decided = answers.wait_for(|open| verdict(open, &members, question).is_some());
+        let open = decided.await;
+        open.is_ok_and(|open| verdict(&open, &members, question) == Some(true))
+    }
+}
+
+/// Keeps the connection to one member.
+struct Caller {
+    member: MemberName,
+    dial: Arc<Dial>,
+    leader: Arc<dyn Leader>,
+    latest: watch::Receiver<Option<Heartbeat>>,
+    answers: Answers,
+}
+
+impl Caller {
+    async fn run(mut self) {
+        let (mut pause, mut told) = (DIAL_PAUSE_MIN, false);
+        while self.latest.wait_for(Option::is_some).await.is_ok() {
+            let began = clock::now();
+            let failure = self.call().await.err();
+            if clock::now().since(began) > DIAL_PAUSE_MAX {
+                (pause, told) = (DIAL_PAUSE_MIN, false);
+            }
+            match failure {
+                Some(NoLine::Refused(why)) => self.refused(Some(why)),
+                // A member that restarts is back before the pauses have grown so long.
+                Some(NoLine::Failed(why)) if pause == DIAL_PAUSE_MAX && !told => {
+                    let member = &self.member;
+                    tracing::info!(
+                        "{member} takes no heartbeats, so this leader asks etcd more often: {why}"
+                    );
+                    told = true;
+                }
+                Some(NoLine::Failed(_)) | None => {}
+            }
+            sleep(pause).await;
+            pause = (pause * 2).min(DIAL_PAUSE_MAX);
+        }
+    }
+
+    /// Notes why the member refuses us, or that it does not, and logs each change.
+    fn refused(&self, why: Option<String>) {
+        let member = &self.member;
+        let before = self.leader.refused(member, why.clone());
+        match &why {
+            Some(why) if before.as_ref() != Some(why) => tracing::warn!(
+                "{member} refuses the leader's requests: {why}. So failsafe_mode cannot keep this primary \
+                 running while etcd is away. Check restapi.authentication, restapi.allowlist and the certificates \
+                 there, and the section ctl here"
+            ),
+            None if before.is_some() => {
+                tracing::info!("{member} accepts the leader's requests again")
+            }
+            Some(_) | None => {}
+        }
+    }
+
+    async fn call(&mut self) -> Result<(), NoLine> {
+        let url = self.leader.api_url(&self.member);
+        let url = url.ok_or_else(|| NoLine::Failed("etcd has no address of it".into()))?;
+        let line = Line::new((self.dial)(url).await?);
+        self.refused(None);
+        self.note(None);
+        self.talk(line).await;
+        self.answers.send_modify(|open| {
+            open.remove(&self.member);
+        });
+        Ok(())
+    }
+
+    /// Until the connection is of no use any more.
+    async fn talk(&mut self, mut line: Line) -> Option<()> {
+        let mut unanswered = 0;
+        // The last heartbeat may be older than the connection.
+        self.latest.mark_unchanged();
+        while unanswered <= UNANSWERED_MAX {
+            tokio::select! {
+                changed = self.latest.changed() => {
+                    changed.ok()?;
+                    let heartbeat = self.latest.borrow_and_update().clone();
+                    if let Some(heartbeat) = heartbeat {
+                        unanswered += u32::from(heartbeat.question.is_some());
+                        line.send(&heartbeat).await?;
+                    }
+                }
+                answer = line.receive() => {
+                    self.note(Some(answer?));
+                    unanswered = 0;
+                }
+            }
+        }
+        None
+    }
+
+    fn note(&self, answer: Option<Answer>) {
+        self.answers.send_modify(|open| {
+            open.insert(self.member.clone(), answer);
+        });
+    }
+}

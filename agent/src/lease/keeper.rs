@@ -1,0 +1,333 @@
+//! Renews the leases. This has a thread, a runtime and connections of its own, so that a lease does not expire because
+//! another part of the agent is busy.
+//!
+//! The member loop says *what* to hold ([`LeaseGoal`]), and the keeper renews it when it is due. It renews the
+//! leadership only while the member loop makes progress, because an agent that hangs must not stay the leader.
+//!
+//! Three independent loops renew the session (the etcd lease of this process), renew the record and send heartbeats, so
+//! that a lost session does not delay the record, and a slow etcd delays no heartbeat.
+
+use super::EtcdEvent;
+use super::LeaseEvent;
+use super::heartbeats::{self, Dial, Heartbeats};
+use super::outbox::Outbox;
+use super::renewals::RecordLoop;
+use super::session::SessionLoop;
+use super::view::View;
+use crate::alarm::Alarm;
+use crate::clock;
+use etcd_client::{Client, TxnResponse};
+use garden_client::etcd::directory::Directory;
+use garden_client::etcd::endpoints::Endpoints;
+use garden_client::etcd::error::{EtcdError, Fault};
+use proto::core::decision::LeaseGoal;
+use proto::core::judge::vouching::{Heartbeat, Sight};
+use proto::core::seen::HeldRecord;
+use proto::dcs::{Keyspace, LeaseRecord};
+use proto::ids::{Epoch, LeaseId, MemberName};
+use proto::lease::heartbeat::Plan;
+use proto::lease::{Facts, PROGRESS_LIMIT_MIN};
+use proto::time::MonoTime;
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::sync::{Notify, watch};
+use tokio_util::sync::CancellationToken;
+
+/// What the keeper needs from the guardian besides [`OnRenewed`]. The methods run on the keeper's thread and must not
+/// block.
+pub trait Guardian: Send + Sync {
+    /// The deadline that it has confirmed; `None` while it is disarmed.
+    fn deadline(&self) -> Option<MonoTime>;
+
+    /// Orders an earlier deadline.
+    fn shorten(&self, deadline: MonoTime);
+}
+
+/// Called after each successful renewal, with the epoch (zero if `/leader` is the lock) and the new deadline.
+pub type OnRenewed = dyn Fn(Epoch, MonoTime) + Send + Sync;
+
+/// The handle of the keeper. Its methods never block, and any thread may call them.
+pub struct Keeper {
+    shared: Arc<Shared>,
+}
+
+/// What the handle and the thread share.
+pub(crate) struct Shared {
+    orders: Mutex<Orders>,
+    /// Changes whenever the loops should look at the orders again.
+    changes: watch::Sender<u64>,
+    /// When the member loop last made progress, as a [`MonoTime`].
+    progress: AtomicU64,
+    /// It has made progress again, after none for [`PROGRESS_LIMIT_MIN`].
+    pub(crate) resumed: Notify,
+    /// The id of the session, or zero.
+    session: AtomicI64,
+    /// The members that refuse our heartbeats, each with its answer.
+    refusals: Mutex<BTreeMap<MemberName, String>>,
+}
+
+struct Orders {
+    goal: LeaseGoal,
+    adopted: Option<(LeaseRecord, HeldRecord)>,
+    on_renewed: Option<Arc<OnRenewed>>,
+    guardian: Option<Arc<dyn Guardian>>,
+    dial: Option<Arc<Dial>>,
+}
+
+impl Keeper {
+    /// Starts the thread. Its first goal is a session of length `ttl`. It ends with `cancel`.
+    pub(crate) fn start(
+        directory: Arc<Directory>,
+        keyspace: Keyspace,
+        ttl: Duration,
+        view: Arc<View>,
+        outbox: Outbox,
+        cancel: CancellationToken,
+    ) -> Result<Self, EtcdError> {
+        let shared = Arc::new(Shared::new(ttl));
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .map_err(EtcdError::Keeper)?;
+        let tools = Tools {
+            endpoints: Arc::new(Endpoints::new(directory)),
+            shared: shared.clone(),
+            keyspace,
+            view,
+            outbox,
+        };
+        let work = move || {
+            runtime.block_on(async {
+                let heartbeats = Heartbeats::new(Arc::new(tools.clone()));
+                tokio::select! {
+                    () = cancel.cancelled() => {}
+                    () = SessionLoop::new(tools.clone()).run() => {}
+                    () = RecordLoop::new(tools.clone(), &heartbeats).run() => {}
+                    () = heartbeats.run() => {}
+                }
+            });
+        };
+        std::thread::Builder::new()
+            .name(String::from("lease-keeper"))
+            .spawn(work)
+            .map_err(EtcdError::Keeper)?;
+        Ok(Self { shared })
+    }
+
+    /// Sets what to hold. This takes effect at once: an attempt for another goal is given up, and cannot extend the
+    /// guardian's deadline any more.
+    pub fn set(&self, goal: LeaseGoal) {
+        let mut orders = self.shared.orders();
+        if orders.goal != goal {
+            orders.goal = goal;
+            drop(orders);
+            self.nudge();
+        }
+    }
+
+    /// Notes that the member loop is alive. It calls this about once a second; see [`PROGRESS_LIMIT_MIN`].
+    pub fn progress(&self) {
+        let now = clock::now();
+        let before = MonoTime(self.shared.progress.swap(now.0, Ordering::AcqRel));
+        if now.since(before) > PROGRESS_LIMIT_MIN {
+            self.shared.resumed.notify_one();
+        }
+    }
+
+    /// Sets the function that is called after each renewal. It runs on the keeper's thread and must not block.
+    pub fn on_renewed(&self, hook: Box<OnRenewed>) {
+        self.shared.orders().on_renewed = Some(Arc::from(hook));
+    }
+
+    /// Sets the guardian whose deadline must fit into a lease before `/leader` moves to that lease.
+    pub fn guarded_by(&self, guardian: Arc<dyn Guardian>) {
+        self.shared.orders().guardian = Some(guardian);
+    }
+
+    /// Sets how the leader reaches the other members. Without it, it sends no heartbeats and nobody vouches for it.
+    /// Connections that are open are replaced.
+    pub fn reach_members(&self, dial: Box<Dial>) {
+        self.shared.orders().dial = Some(Arc::from(dial));
+        self.nudge();
+    }
+
+    /// Gives the keeper a record to renew. A transaction of the member loop has written it, or the previous agent on
+    /// this node held it. The keeper renews it while the goal has the same epoch.
+    pub fn adopt_record(&self, record: LeaseRecord, held: HeldRecord) {
+        self.shared.orders().adopted = Some((record, held));
+        self.nudge();
+    }
+
+    /// The id of the session, or zero if there is none.
+    pub fn session_id(&self) -> LeaseId {
+        self.shared.session()
+    }
+
+    /// The keeper's orders, for other parts of this driver to read.
+    pub(crate) fn shared(&self) -> Arc<Shared> {
+        self.shared.clone()
+    }
+
+    /// Makes the keeper check the session at once.
+    pub(crate) fn nudge(&self) {
+        self.shared.nudge();
+    }
+}
+
+impl Shared {
+    pub(crate) fn new(ttl: Duration) -> Self {
+        let goal = LeaseGoal::Session { ttl };
+        Self {
+            orders: Mutex::new(Orders {
+                goal,
+                adopted: None,
+                on_renewed: None,
+                guardian: None,
+                dial: None,
+            }),
+            changes: watch::Sender::new(0),
+            progress: AtomicU64::new(clock::now().0),
+            resumed: Notify::new(),
+            session: AtomicI64::new(0),
+            refusals: Mutex::default(),
+        }
+    }
+
+    fn orders(&self) -> MutexGuard<'_, Orders> {
+        self.orders.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn nudge(&self) {
+        self.changes
+            .send_modify(|count| *count = count.wrapping_add(1));
+    }
+
+    pub(crate) fn goal(&self) -> LeaseGoal {
+        self.orders().goal.clone()
+    }
+
+    /// The goal, and a record that was handed over since the last call.
+    pub(crate) fn take_orders(&self) -> (LeaseGoal, Option<(LeaseRecord, HeldRecord)>) {
+        let mut orders = self.orders();
+        (orders.goal.clone(), orders.adopted.take())
+    }
+
+    pub(crate) fn refusals(&self) -> MutexGuard<'_, BTreeMap<MemberName, String>> {
+        self.refusals.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn guardian(&self) -> Option<Arc<dyn Guardian>> {
+        self.orders().guardian.clone()
+    }
+
+    pub(crate) fn session(&self) -> LeaseId {
+        LeaseId(self.session.load(Ordering::Acquire))
+    }
+
+    pub(crate) fn changes(&self) -> watch::Receiver<u64> {
+        self.changes.subscribe()
+    }
+
+    pub(crate) fn set_session(&self, id: LeaseId) {
+        self.session.store(id.0, Ordering::Release);
+    }
+
+    fn progress(&self) -> MonoTime {
+        MonoTime(self.progress.load(Ordering::Acquire))
+    }
+
+    /// Passes on a new deadline, if it is not over yet and the current goal satisfies `goal`.
+    pub(crate) fn renewed(
+        &self,
+        epoch: Epoch,
+        deadline: MonoTime,
+        goal: impl Fn(&LeaseGoal) -> bool,
+    ) {
+        let orders = self.orders();
+        let hook = orders.on_renewed.clone().filter(|_| goal(&orders.goal));
+        drop(orders);
+        if let Some(hook) = hook.filter(|_| deadline > clock::now()) {
+            hook(epoch, deadline);
+        }
+    }
+}
+
+/// What both loops work with.
+#[derive(Clone)]
+pub(crate) struct Tools {
+    pub(crate) endpoints: Arc<Endpoints>,
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) keyspace: Keyspace,
+    pub(crate) view: Arc<View>,
+    pub(crate) outbox: Outbox,
+}
+
+impl heartbeats::Leader for Tools {
+    fn dial(&self) -> Option<Arc<Dial>> {
+        self.shared.orders().dial.clone()
+    }
+
+    fn api_url(&self, member: &MemberName) -> Option<String> {
+        self.view.api_url(member)
+    }
+
+    fn heartbeat(&self, plan: &Plan, question: Option<(u64, Sight)>) -> Option<Heartbeat> {
+        let times = (clock::now(), self.shared.progress());
+        plan.heartbeat(
+            self.keyspace.prefix(),
+            times,
+            &mut self.view.lock(),
+            question,
+        )
+    }
+
+    fn refused(&self, member: &MemberName, why: Option<String>) -> Option<String> {
+        match why {
+            Some(why) => self.shared.refusals().insert(member.clone(), why),
+            None => self.shared.refusals().remove(member),
+        }
+    }
+}
+
+impl Tools {
+    /// Lets a state machine choose its step from the facts of this moment.
+    pub(crate) fn with_facts<T>(&self, goal: &LeaseGoal, step: impl FnOnce(&Facts) -> T) -> T {
+        let guardian = self.shared.guardian().and_then(|it| it.deadline());
+        step(&Facts {
+            now: clock::now(),
+            goal,
+            progress: self.shared.progress(),
+            watch: &self.view.lock(),
+            guardian,
+        })
+    }
+
+    /// Sends an event to the member loop.
+    pub(crate) fn tell(&self, event: LeaseEvent) {
+        self.outbox.send(EtcdEvent::Lease(event));
+    }
+
+    /// One attempt of a transaction on one endpoint.
+    pub(crate) async fn attempt(
+        &self,
+        url: &Arc<str>,
+        limit: Duration,
+        txn: &etcd_client::Txn,
+    ) -> Result<TxnResponse, Fault> {
+        let send = |mut client: Client| {
+            let request = txn.clone();
+            async move { client.txn(request).await }
+        };
+        self.endpoints.attempt(url, limit, &send).await
+    }
+}
+
+/// Waits until there are new orders, or until `pause` is over.
+pub(crate) async fn rest(changes: &mut watch::Receiver<u64>, alarm: &mut Alarm, pause: Duration) {
+    tokio::select! {
+        () = alarm.sleep(pause) => {}
+        _ = changes.changed() => {}
+    }
+}

@@ -1,0 +1,232 @@
+//! The I/O around the leader lease: the watch on etcd, renewals, and requests to other members.
+//!
+//! ```text
+//!                    ┌──────────── Etcd (cheap clone) ───────────┐
+//!   member loop ───▶ │ commit(Txn)   watched()   client()        │
+//!        ▲           └──────┬────────────────────────┬───────────┘
+//!        │                  │ own commits            │ keeper(): goals, progress
+//!   EtcdEvent               ▼                        ▼
+//!        ├─────────────── view ◀── watch          keeper thread: session, /leader, record
+//!        └─────────────────────────────────────────┘
+//! ```
+//!
+//! | files | job |
+//! |---|---|
+//! | `watch`, `check`, `view` | an up-to-date copy of the cluster's keys |
+//! | [`keeper`], `session`, `renewals` | renewing the leases |
+//! | `outbox` | events for the member loop |
+//! | `compact` | compaction of a nearly full etcd |
+//! | [`heartbeats`], [`peers`] | requests to the other members |
+//!
+//! [`proto::lease`] decides when a lease is extended and what confirms a view; this module chooses the server. It never
+//! makes the keeper wait, and never repeats a transaction of the member loop whose outcome is unknown.
+
+mod check;
+mod compact;
+pub mod heartbeats;
+pub mod keeper;
+mod outbox;
+pub mod peers;
+mod renewals;
+mod session;
+mod view;
+mod watch;
+
+use garden_client::etcd::{EtcdClient, EtcdError};
+pub use keeper::Keeper;
+
+use compact::Compactor;
+use garden_client::http::Stream;
+use garden_config::EtcdConfig;
+use outbox::Outbox;
+use proto::config::Timing;
+use proto::core::seen::{HeartbeatSeen, HeldRecord, Session};
+use proto::dcs::txn::TxnOutcome;
+use proto::dcs::{Keyspace, Snapshot, Txn};
+use proto::ids::{Epoch, LeaseId, MemberName};
+use proto::lease::reading::Reading;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::mpsc;
+use tokio_util::sync::{CancellationToken, DropGuard};
+use view::View;
+use watch::Watcher;
+
+/// The list of etcd's servers is read again after this many times `ttl`.
+const REFRESH_TTLS: u32 = 10;
+
+/// What the watch and the keeper report.
+#[derive(Clone, Debug)]
+pub enum EtcdEvent {
+    /// All keys of the cluster, after a read, a change, or a commit of our own. The first one after a [`Self::Gap`]
+    /// comes from a linearizable read. Later ones may be out of date if this process was stopped for a while;
+    /// [`Self::Alive`] confirms them.
+    Snapshot(Arc<Snapshot>),
+    /// The watch was interrupted. The last snapshot may be out of date until the next [`Self::Snapshot`].
+    Gap,
+    /// The last snapshot was complete at most a second ago. A linearizable read says so, our own or the leader's
+    /// ([`Reading`]), or the leader and other members see the same. This comes every 0.4 to 1.8 s.
+    Alive,
+    /// The same according to a read that took this long, which is more than a second.
+    Slow(Duration),
+    /// No endpoint answers, with the reason. Repeated while that lasts.
+    Unreachable(String),
+    /// The endpoints belong to another etcd cluster (S23). If both numbers are equal, it is the same cluster, restored
+    /// from a backup, with a lower revision than before. The next snapshot shows the keys there.
+    OtherCluster {
+        /// The cluster that was known.
+        was: u64,
+        /// The cluster that answers.
+        is: u64,
+    },
+    /// News of our leases.
+    Lease(LeaseEvent),
+}
+
+/// What the keeper reports.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum LeaseEvent {
+    /// The session was granted or kept alive.
+    Session(Session),
+    /// etcd does not know this session any more. The keeper asks for a new one.
+    SessionLost(LeaseId),
+    /// The record was renewed.
+    Record(HeldRecord),
+    /// The record belongs to another member or was deleted, so this member is not the leader any more.
+    RecordLost {
+        /// The epoch in which it was the leader.
+        epoch: Epoch,
+        /// What is in etcd instead.
+        why: String,
+    },
+    /// This member should hold `/leader`, but the key is not on our etcd lease. Repeated while that lasts.
+    Refused(String),
+    /// This member has sent a heartbeat; `None`: its connection has ended.
+    Heartbeat(MemberName, Option<HeartbeatSeen>),
+}
+
+/// A connection to etcd. Clones share it. The watch and the keeper end when the last clone is dropped.
+#[derive(Clone)]
+pub struct Etcd {
+    inner: Arc<Inner>,
+}
+
+struct Inner {
+    client: EtcdClient,
+    view: Arc<View>,
+    keeper: Keeper,
+    _cancel: DropGuard,
+}
+
+impl Etcd {
+    /// Starts the watch on the caller's runtime, and the keeper on a thread of its own. The keeper first asks for a
+    /// session of length `timing.ttl()`. Returns at once; events tell whether etcd answers.
+    ///
+    /// # Errors
+    /// Settings that cannot work, such as a missing endpoint or a file that cannot be read.
+    ///
+    /// # Panics
+    /// Outside a tokio runtime.
+    pub fn connect(
+        config: &EtcdConfig,
+        keyspace: Keyspace,
+        timing: Timing,
+    ) -> Result<(Self, mpsc::Receiver<EtcdEvent>), EtcdError> {
+        let (outbox, events) = Outbox::channel();
+        let cancel = CancellationToken::new();
+        let client = EtcdClient::open(config, keyspace.clone())?;
+        let view = Arc::new(View::new(outbox.clone(), keyspace.prefix()));
+        let endpoints = client.endpoints().clone();
+        let keeper = Keeper::start(
+            endpoints.directory.clone(),
+            keyspace.clone(),
+            timing.ttl(),
+            view.clone(),
+            outbox.clone(),
+            cancel.clone(),
+        )?;
+        let watcher = Watcher {
+            endpoints: endpoints.clone(),
+            keyspace: keyspace.clone(),
+            view: view.clone(),
+            outbox: outbox.clone(),
+            refresh_every: timing.ttl() * REFRESH_TTLS,
+        };
+        tokio::spawn(watcher.run(cancel.clone()));
+        if config.compact {
+            let compactor = Compactor::new(endpoints.clone(), keeper.shared());
+            tokio::spawn(compactor.run(cancel.clone()));
+        }
+        let _cancel = cancel.drop_guard();
+        Ok((
+            Self {
+                inner: Arc::new(Inner {
+                    client,
+                    view,
+                    keeper,
+                    _cancel,
+                }),
+            },
+            events,
+        ))
+    }
+
+    /// Sends a transaction once and waits up to `limit` for the outcome. If it was committed, the watched snapshot
+    /// contains it when this returns.
+    ///
+    /// After [`TxnOutcome::Unknown`] it may have been committed, unless the text begins with "not sent".
+    pub async fn commit(&self, txn: &Txn, limit: Duration) -> TxnOutcome {
+        let Inner {
+            client,
+            view,
+            keeper,
+            ..
+        } = &*self.inner;
+        let session = keeper.session_id();
+        let outcome = client.commit_in(txn, session, limit).await;
+        match &outcome {
+            TxnOutcome::Committed(revision) => view.own(txn, session, *revision),
+            TxnOutcome::LeaseGone => keeper.nudge(),
+            TxnOutcome::Refused | TxnOutcome::Unknown(_) => {}
+        }
+        outcome
+    }
+
+    /// The watched snapshot, including our own commits; `None` while the watch is interrupted.
+    pub fn watched(&self) -> Option<Arc<Snapshot>> {
+        self.inner.view.current()
+    }
+
+    /// What this leader has read with the last check of its lease; `None` if that has failed, or if there was none.
+    pub fn reading(&self) -> Option<Reading> {
+        self.inner.view.own_reading()
+    }
+
+    /// Takes the reading in the leader's answer. With `None`, for an answer without one or for no answer, the watch
+    /// asks etcd itself at once.
+    pub fn heard(&self, reading: Option<Reading>) {
+        self.inner.view.heard(reading);
+    }
+
+    /// Takes a leader's heartbeats from this connection and answers them as `me`, until it ends or falls silent.
+    /// Cancel-safe.
+    pub async fn listen(&self, me: &MemberName, stream: Box<dyn Stream>) {
+        crate::lease::heartbeats::listen(stream, me, &*self.inner.view).await;
+    }
+
+    /// The client, for requests that need neither the watch nor the session.
+    pub fn client(&self) -> &EtcdClient {
+        &self.inner.client
+    }
+
+    /// The keeper of the leases.
+    pub fn keeper(&self) -> &Keeper {
+        &self.inner.keeper
+    }
+
+    /// The members that refused our heartbeats at the last attempt, each with its response.
+    pub fn refusing_members(&self) -> BTreeMap<MemberName, String> {
+        self.keeper().shared().refusals().clone()
+    }
+}

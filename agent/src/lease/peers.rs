@@ -1,0 +1,447 @@
+//! Questions to the agents of the other members: how much WAL they have, and whether this member may go on without etcd.
+//! All are asked at once, so that nobody waits for a member that is silent. A response from another member or cluster
+//! than the one that was meant counts as none ([`Cluster::is_member`]).
+
+use super::heartbeats::{Dial, NoLine};
+use crate::clock;
+use garden_client::http::{
+    HttpClient, HttpError, HttpOptions, HttpResponse, sibling_url, tls_failure,
+};
+use garden_client::tls::TlsError;
+use garden_config::CtlConfig;
+use hyper::{Method, StatusCode};
+use proto::core::seen::{Host, PeerAnswer, PeerStatus, Refusal};
+use proto::ids::{Epoch, MemberName};
+use proto::lease::peer::{Cluster, Identity};
+use proto::lease::reading::Reading;
+use proto::rest::json::to_text;
+use proto::time::MonoTime;
+use proto::wal::{Lsn, Timeline};
+use serde_json::{Map, Value, json};
+use std::collections::BTreeMap;
+use std::io::ErrorKind;
+use std::sync::{Arc, RwLock};
+use std::time::Duration;
+use tokio::task::JoinSet;
+
+/// Limit of one `POST /failsafe`, as Patroni has it.
+pub const FAILSAFE_LIMIT: Duration = Duration::from_secs(2);
+
+/// Limit of the question whether a member with the name of this one is already running.
+pub const LIVENESS_LIMIT: Duration = Duration::from_secs(3);
+
+/// Limit for opening the connection of heartbeats.
+const DIAL_LIMIT: Duration = Duration::from_secs(2);
+
+/// The protocol of that connection, for the header `Upgrade`.
+pub const HEARTBEATS: &str = "garden-heartbeats";
+
+/// Asks the peers. Cheap to clone.
+#[derive(Clone)]
+pub struct Peers {
+    client: Arc<RwLock<HttpClient>>,
+}
+
+/// Which WAL position a member is asked for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Position {
+    /// The one that its agent has seen last.
+    Last,
+    /// A new one, if PostgreSQL answers quickly. An election cannot use those from before the lock was free (S3),
+    /// and a switchover waits for one from after the leader's stop.
+    Fresh,
+}
+
+/// What a primary that cannot reach etcd tells the others about itself.
+#[derive(Clone, Debug, PartialEq)]
+pub struct FailsafeMessage {
+    /// Who asks.
+    pub name: MemberName,
+    /// Its `conn_url`.
+    pub conn_url: String,
+    /// Its `api_url`.
+    pub api_url: String,
+    /// Its slots and their positions.
+    pub slots: BTreeMap<String, u64>,
+    /// For how long nobody else may lead; `None`: for `ttl`.
+    pub hold: Option<Duration>,
+}
+
+/// What they said.
+#[derive(Clone, Debug, PartialEq)]
+pub struct FailsafeVerdict {
+    /// All of them accepted. Also true when there is no other member.
+    pub accepted: bool,
+    /// When the first request was sent.
+    pub sent_at: MonoTime,
+    /// The WAL positions of those who accepted.
+    pub positions: BTreeMap<MemberName, Lsn>,
+    /// Why the others did not, for people.
+    pub refusals: BTreeMap<MemberName, String>,
+}
+
+impl Peers {
+    /// A client with the credentials for calls between agents.
+    pub fn new(ctl: &CtlConfig) -> Result<Self, TlsError> {
+        let client = HttpClient::new(&HttpOptions::between_agents(ctl))?;
+        Ok(Self {
+            client: Arc::new(RwLock::new(client)),
+        })
+    }
+
+    /// Uses a changed configuration, and reads the certificates again. The old ones stay in use when the new ones cannot be
+    /// read.
+    pub fn reload(&self, ctl: &CtlConfig) -> Result<(), TlsError> {
+        let client = HttpClient::new(&HttpOptions::between_agents(ctl))?;
+        *self
+            .client
+            .write()
+            .unwrap_or_else(std::sync::PoisonError::into_inner) = client;
+        Ok(())
+    }
+
+    pub(crate) fn client(&self) -> HttpClient {
+        self.client
+            .read()
+            .unwrap_or_else(std::sync::PoisonError::into_inner)
+            .clone()
+    }
+
+    /// `GET <api_url>` of all in parallel. The result has an entry for each of them, and comes after `limit` at the
+    /// latest.
+    pub async fn ask(
+        &self,
+        cluster: &Cluster,
+        peers: &BTreeMap<MemberName, String>,
+        limit: Duration,
+    ) -> BTreeMap<MemberName, PeerAnswer> {
+        self.ask_with_reading(cluster, peers, Position::Last, limit)
+            .await
+            .0
+    }
+
+    /// As [`Self::ask`], and what the leader has last read in etcd, if it is one of them.
+    pub async fn ask_with_reading(
+        &self,
+        cluster: &Cluster,
+        peers: &BTreeMap<MemberName, String>,
+        position: Position,
+        limit: Duration,
+    ) -> (BTreeMap<MemberName, PeerAnswer>, Option<Reading>) {
+        let header = (position == Position::Fresh).then_some((FRESH_POSITION, "1"));
+        let mut reading = None;
+        let asked_at = clock::now();
+        let silent = PeerAnswer {
+            asked_at,
+            status: None,
+            ..PeerAnswer::default()
+        };
+        let mut answers: BTreeMap<_, _> = peers
+            .keys()
+            .map(|name| (name.clone(), silent.clone()))
+            .collect();
+        let mut questions = JoinSet::new();
+        for (name, url) in peers {
+            let (client, name, url) = (self.client(), name.clone(), url.clone());
+            questions.spawn(async move {
+                let answer = client.poll_with(&url, header, limit).await;
+                (name, answer)
+            });
+        }
+        while let Some(joined) = questions.join_next().await {
+            let Ok((name, answer)) = joined else { continue };
+            if let (Err(err), Some(silent)) = (&answer, answers.get_mut(&name)) {
+                silent.host = host(err);
+            }
+            let answer = answer.map_err(|err| chain(&err));
+            match answer.and_then(|response| from_member(cluster, &name, response)) {
+                Ok(response) => {
+                    let header = response.headers.get(READING).and_then(|v| v.to_str().ok());
+                    reading = reading.or(header.and_then(|h| Reading::from_header(h, asked_at)));
+                    let status = Some(parse_status(&response));
+                    answers.insert(
+                        name,
+                        PeerAnswer {
+                            asked_at,
+                            status,
+                            ..PeerAnswer::default()
+                        },
+                    );
+                }
+                Err(why) => tracing::debug!("{name} did not answer: {why}"),
+            }
+        }
+        (answers, reading)
+    }
+
+    /// `POST /failsafe` to all in parallel, with one more attempt where no connection came about.
+    pub async fn failsafe(
+        &self,
+        cluster: &Cluster,
+        peers: &BTreeMap<MemberName, String>,
+        message: &FailsafeMessage,
+    ) -> FailsafeVerdict {
+        let mut body = json!({
+            "name": message.name,
+            "conn_url": message.conn_url,
+            "api_url": message.api_url,
+            "slots": message.slots,
+        });
+        if let Some(hold) = message.hold {
+            body["hold_ms"] = json!(u64::try_from(hold.as_millis()).unwrap_or(u64::MAX));
+        }
+        let sent_at = clock::now();
+        let mut questions = JoinSet::new();
+        for (name, url) in peers {
+            body["to"] = cluster.address(name);
+            let (client, body) = (self.client(), to_text(&body));
+            let (cluster, name, url) = (cluster.clone(), name.clone(), url.clone());
+            questions.spawn(async move {
+                let answer = ask_failsafe(&client, (&cluster, &name), &url, body).await;
+                (name, answer)
+            });
+        }
+        let mut verdict = FailsafeVerdict {
+            accepted: true,
+            sent_at,
+            positions: BTreeMap::new(),
+            refusals: BTreeMap::new(),
+        };
+        while let Some(joined) = questions.join_next().await {
+            match joined {
+                Ok((name, Ok(position))) => {
+                    verdict
+                        .positions
+                        .extend(position.map(|position| (name, position)));
+                }
+                Ok((name, Err(why))) => {
+                    verdict.accepted = false;
+                    verdict.refusals.insert(name, why);
+                }
+                Err(_) => verdict.accepted = false,
+            }
+        }
+        verdict
+    }
+
+    /// How the leader opens the connection for its heartbeats to a member.
+    pub fn dial(&self) -> Box<Dial> {
+        let peers = self.clone();
+        Box::new(move |api_url| {
+            let client = peers.client();
+            Box::pin(async move {
+                let url = sibling_url(&api_url, "garden/heartbeats").map_err(no_line)?;
+                let opened = client.upgrade(&url, HEARTBEATS, DIAL_LIMIT).await;
+                if let Err(HttpError::NotUpgraded(StatusCode::FORBIDDEN)) = opened {
+                    // A proxy such as Envoy refuses the upgrade alone. Without one, an agent that admits us answers 426.
+                    let plain = client.request(Method::GET, &url, None, DIAL_LIMIT).await;
+                    if plain.is_ok_and(|plain| plain.status == StatusCode::UPGRADE_REQUIRED) {
+                        let why = "a proxy in front of its REST API refuses to upgrade the connection (403)";
+                        return Err(NoLine::Failed(String::from(why)));
+                    }
+                }
+                opened.map_err(no_line)
+            })
+        })
+    }
+
+    /// The last request for another leader that this member has refused, if it tells.
+    pub async fn refusal(&self, api_url: &str, limit: Duration) -> Option<Refusal> {
+        let url = sibling_url(api_url, "garden").ok()?;
+        let answer = self.client().request(Method::GET, &url, None, limit).await;
+        let refused = answer.ok()?.json().ok()?.get("refused")?.clone();
+        serde_json::from_value(refused).ok()
+    }
+
+    /// The journal of the member at this address, as JSON lines; `None` if it gives none within `limit`.
+    pub async fn journal(&self, api_url: &str, limit: Duration) -> Option<String> {
+        let url = sibling_url(api_url, "garden/journal?limit=500").ok()?;
+        let answer = self.client().request(Method::GET, &url, None, limit).await;
+        Some(answer.ok().filter(|a| a.status.is_success())?.text())
+    }
+
+    /// Whether the agent at this `api_url` says that it is another than the member `name` of this cluster.
+    pub async fn is_stranger(&self, cluster: &Cluster, name: &MemberName, api_url: &str) -> bool {
+        let status = self.client().poll_with(api_url, None, LIVENESS_LIMIT).await;
+        status.is_ok_and(|status| cluster.is_stranger(name, &identity(&status)))
+    }
+
+    /// Whether anything answers at this `api_url`: then a member of this name is already running.
+    pub async fn answers(&self, api_url: &str) -> bool {
+        let Ok(url) = sibling_url(api_url, "liveness") else {
+            return false;
+        };
+        self.client()
+            .request(Method::GET, &url, None, LIVENESS_LIMIT)
+            .await
+            .is_ok()
+    }
+}
+
+/// The header of `GET /patroni` that says which is the highest epoch that a member knows of.
+pub const EPOCH: &str = "garden-epoch";
+
+/// The header with which `GET /patroni` asks for [`Position::Fresh`].
+pub const FRESH_POSITION: &str = "garden-fresh-position";
+
+/// The header of `GET /patroni` that says how old the positions in it were when the request came, in milliseconds.
+pub const POSITION_AGE: &str = "garden-position-age-ms";
+
+/// The header of `GET /patroni` that says for how long a leader may still lead without another renewal, in milliseconds.
+pub const LEASE_LEFT: &str = "garden-lease-ms";
+
+/// The header of `GET /patroni` with the leader's last [`Reading`] of etcd.
+pub const READING: &str = "garden-etcd";
+
+/// The header with which a response to `POST /failsafe` says that the request has reached the member that it names in `to`.
+pub const ADDRESSEE: &str = "garden-addressee";
+
+fn host(err: &HttpError) -> Host {
+    match err {
+        HttpError::Stalled(_) => Host::Accepts,
+        HttpError::Connect { source, .. } if source.kind() == ErrorKind::ConnectionRefused => {
+            Host::Refuses
+        }
+        _ => Host::Silent,
+    }
+}
+
+fn identity(response: &HttpResponse) -> Identity {
+    match response.json() {
+        Ok(Value::Object(status)) => Identity::of_status(&status),
+        _ => Identity::default(),
+    }
+}
+
+/// The response to `GET /patroni`, if it comes from the member `name` of this cluster.
+fn from_member(
+    cluster: &Cluster,
+    name: &MemberName,
+    response: HttpResponse,
+) -> Result<HttpResponse, String> {
+    let found = identity(&response);
+    match cluster.is_member(name, &found) {
+        true => Ok(response),
+        false => Err(format!("its address belongs to {found}")),
+    }
+}
+
+async fn ask_failsafe(
+    client: &HttpClient,
+    (cluster, name): (&Cluster, &MemberName),
+    api_url: &str,
+    body: String,
+) -> Result<Option<Lsn>, String> {
+    let url = sibling_url(api_url, "failsafe").map_err(|err| err.to_string())?;
+    let attempt = || client.request(Method::POST, &url, Some(body.clone()), FAILSAFE_LIMIT);
+    let answer = match attempt().await {
+        Err(HttpError::Connect { .. }) => attempt().await,
+        other => other,
+    };
+    let response = answer.map_err(|err| chain(&err))?;
+    if response.status != StatusCode::OK || response.body.as_ref() != b"Accepted" {
+        return Err(format!("{}: {}", response.status.as_u16(), response.text()));
+    }
+    if !response.headers.contains_key(ADDRESSEE) {
+        // Patroni and earlier versions accept without checking which member was meant.
+        let status = client.poll_with(api_url, None, FAILSAFE_LIMIT).await;
+        from_member(cluster, name, status.map_err(|err| chain(&err))?)?;
+    }
+    let lsn = response
+        .headers
+        .get("lsn")
+        .and_then(|value| value.to_str().ok());
+    Ok(lsn.and_then(|text| text.parse().ok()).map(Lsn))
+}
+
+fn no_line(err: HttpError) -> NoLine {
+    match err {
+        HttpError::NotUpgraded(StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) => {
+            NoLine::Refused(chain(&err))
+        }
+        _ => match tls_failure(&err) {
+            Some(why) => NoLine::Refused(why),
+            None => NoLine::Failed(chain(&err)),
+        },
+    }
+}
+
+pub(crate) fn chain(err: &dyn std::error::Error) -> String {
+    let mut text = err.to_string();
+    let mut source = err.source();
+    while let Some(cause) = source {
+        text.push_str(&format!(": {cause}"));
+        source = cause.source();
+    }
+    text
+}
+
+pub(crate) fn parse_status(response: &HttpResponse) -> PeerStatus {
+    let Ok(Value::Object(doc)) = response.json() else {
+        return PeerStatus {
+            agent_only: true,
+            ..PeerStatus::default()
+        };
+    };
+    let number = |name| {
+        let value = response.headers.get(name)?;
+        value.to_str().ok()?.parse().ok()
+    };
+    PeerStatus {
+        age: number(POSITION_AGE)
+            .map(Duration::from_millis)
+            .unwrap_or_default(),
+        epoch: number(EPOCH).map(Epoch).unwrap_or_default(),
+        lease_left: number(LEASE_LEFT).map(Duration::from_millis),
+        ..peer_status(&doc)
+    }
+}
+
+/// Reads a status document for an election. Without `xlog` only the agent has answered, and not PostgreSQL.
+pub fn peer_status(doc: &Map<String, Value>) -> PeerStatus {
+    let tags = doc
+        .get("tags")
+        .and_then(Value::as_object)
+        .cloned()
+        .unwrap_or_default();
+    let watchdog_failed = doc
+        .get("watchdog_failed")
+        .is_some_and(|v| *v == Value::Bool(true));
+    let xlog = doc
+        .get("xlog")
+        .or_else(|| doc.get("wal"))
+        .and_then(Value::as_object);
+    let Some(xlog) = xlog else {
+        return PeerStatus {
+            tags,
+            watchdog_failed,
+            agent_only: true,
+            ..PeerStatus::default()
+        };
+    };
+    let position = |key: &str| xlog.get(key).and_then(Value::as_u64).unwrap_or(0);
+    let role = doc.get("role").and_then(Value::as_str);
+    let is_primary = position("location") != 0 || matches!(role, Some("primary" | "master"));
+    let standby = position("received_location").max(position("replayed_location"));
+    let timeline = doc
+        .get("timeline")
+        .and_then(Value::as_u64)
+        .and_then(|n| u32::try_from(n).ok());
+    PeerStatus {
+        is_primary,
+        position: Lsn(if is_primary {
+            position("location").max(standby)
+        } else {
+            standby
+        }),
+        lower_bound: xlog.get("lower_bound") == Some(&Value::Bool(true)),
+        timeline: timeline.filter(|n| *n != 0).map(Timeline),
+        tags,
+        watchdog_failed,
+        streaming: doc.get("replication_state").and_then(Value::as_str) == Some("streaming"),
+        agent_only: false,
+        age: Duration::ZERO,
+        epoch: Epoch::default(),
+        lease_left: None,
+    }
+}

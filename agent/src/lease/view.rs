@@ -1,0 +1,166 @@
+//! Shares the [`Watch`] between the threads, and reports to the member loop what it concludes.
+
+use super::heartbeats::Receiver;
+use super::outbox::Outbox;
+use super::{EtcdEvent, LeaseEvent};
+use crate::clock;
+use proto::core::judge::vouching::{Answer, Heartbeat, Sight};
+use proto::dcs::{ClusterView, Entry, Snapshot, Txn};
+use proto::ids::{LeaseId, MemberName, Revision};
+use proto::lease::heartbeat::Listener;
+use proto::lease::reading::Reading;
+use proto::lease::watch::Watch;
+use proto::time::MonoTime;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use tokio::sync::Notify;
+
+/// One event of the watch.
+pub(crate) enum Change {
+    /// Path below the prefix, and its new entry.
+    Put(String, Entry),
+    /// Path below the prefix, and the revision of its deletion.
+    Delete(String, Revision),
+}
+
+/// Shared by the watch, the keeper and everything that commits. Events are sent while it is locked, so that an older
+/// snapshot never follows a newer one.
+pub(crate) struct View {
+    outbox: Outbox,
+    /// The prefix of the cluster's keys.
+    cluster: String,
+    watch: Mutex<Watch>,
+    /// What our own keeper has read last.
+    own: Mutex<Option<Reading>>,
+    /// The watch's next check is due earlier than it was.
+    pub(crate) sooner: Notify,
+}
+
+impl View {
+    /// An empty view of the keys with this prefix.
+    pub(crate) fn new(outbox: Outbox, cluster: &str) -> Self {
+        Self {
+            outbox,
+            cluster: cluster.to_owned(),
+            watch: Mutex::default(),
+            own: Mutex::default(),
+            sooner: Notify::new(),
+        }
+    }
+
+    /// The state. Hold it only briefly: the keeper needs it for every renewal.
+    pub(crate) fn lock(&self) -> MutexGuard<'_, Watch> {
+        self.watch.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Passes on evidence, for which `judge` says whether it confirms the view.
+    fn evidence(&self, judge: impl FnOnce(&mut Watch, MonoTime) -> bool) {
+        let mut watch = self.lock();
+        let before = watch.next_check();
+        if judge(&mut watch, clock::now()) {
+            self.outbox.send(EtcdEvent::Alive);
+        }
+        if watch.next_check() < before {
+            self.sooner.notify_one();
+        }
+    }
+
+    /// Notes what a check of our own lease has read; `None` if it has failed.
+    pub(crate) fn checked(&self, reading: Option<Reading>) {
+        *self.own.lock().unwrap_or_else(PoisonError::into_inner) = reading;
+        self.heard(reading);
+    }
+
+    /// See [`super::Etcd::reading`].
+    pub(crate) fn own_reading(&self) -> Option<Reading> {
+        *self.own.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// See [`Watch::heard`].
+    pub(crate) fn heard(&self, reading: Option<Reading>) {
+        self.evidence(|watch, now| watch.heard(reading, now));
+    }
+
+    /// See [`Watch::agreed`].
+    pub(crate) fn agreed(&self, sight: Sight, at: MonoTime) {
+        self.evidence(|watch, now| watch.agreed(sight, at, now));
+    }
+
+    /// Where this member's REST API is.
+    pub(crate) fn api_url(&self, member: &MemberName) -> Option<String> {
+        let view = ClusterView::read(self.lock().keys.snapshot());
+        view.member(member)?.api_url.clone()
+    }
+
+    fn announce(&self, watch: &Watch) {
+        let snapshot = Arc::new(watch.keys.snapshot().clone());
+        self.outbox.send(EtcdEvent::Snapshot(snapshot));
+    }
+
+    /// See [`Watch::listed`].
+    pub(crate) fn list(&self, snapshot: Snapshot, same_world: bool) {
+        let mut watch = self.lock();
+        watch.listed(snapshot, same_world, clock::now(), fastrand::u64(..));
+        self.announce(&watch);
+    }
+
+    /// Applies one message of the watch.
+    pub(crate) fn changes(&self, changes: Vec<Change>) {
+        let mut watch = self.lock();
+        let mut news = false;
+        for change in changes {
+            news |= match change {
+                Change::Put(suffix, entry) => watch.keys.put(&suffix, &entry),
+                Change::Delete(suffix, at) => watch.keys.delete(&suffix, at),
+            };
+        }
+        if news {
+            self.announce(&watch);
+        }
+    }
+
+    /// See [`proto::dcs::Watched::own`].
+    pub(crate) fn own(&self, txn: &Txn, session: LeaseId, revision: Revision) {
+        let mut watch = self.lock();
+        if watch.keys.own(txn, session, revision) {
+            self.announce(&watch);
+        }
+    }
+
+    /// The watch was interrupted. The first call sends [`EtcdEvent::Gap`].
+    pub(crate) fn gap(&self) {
+        let mut watch = self.lock();
+        if watch.keys.gap() {
+            self.outbox.send(EtcdEvent::Gap);
+        }
+    }
+
+    /// The snapshot, including our own commits; `None` while the watch is interrupted.
+    pub(crate) fn current(&self) -> Option<Arc<Snapshot>> {
+        let keys = &self.lock().keys;
+        keys.is_live().then(|| Arc::new(keys.snapshot().clone()))
+    }
+}
+
+impl Receiver for View {
+    fn receive(
+        &self,
+        listener: &mut Listener,
+        me: &MemberName,
+        heartbeat: &Heartbeat,
+    ) -> Option<Option<Answer>> {
+        let mut received = None;
+        self.evidence(|watch, now| {
+            received = listener.receive(heartbeat, (me, &self.cluster), watch, now);
+            received.as_ref().is_some_and(|received| received.confirms)
+        });
+        let received = received?;
+        let event = LeaseEvent::Heartbeat(heartbeat.leader.clone(), Some(received.seen));
+        self.outbox.send(EtcdEvent::Lease(event));
+        Some(received.answer)
+    }
+
+    fn closed(&self, leader: &MemberName) {
+        let event = LeaseEvent::Heartbeat(leader.clone(), None);
+        self.outbox.send(EtcdEvent::Lease(event));
+    }
+}

@@ -1,0 +1,103 @@
+//! Whether this member can log in wherever a failover needs it. Asked before there is one: a changed password or a
+//! missing line in `pg_hba.conf` shows itself only when somebody connects anew.
+
+use super::Role;
+use super::target::credentials;
+use crate::postgres::connect;
+use crate::postgres::context::PgContext;
+use garden_client::postgres::ConnectError;
+use garden_client::postgres::user_of;
+use proto::core::reason::{Cause, Diagnosis};
+use proto::core::seen::Upstream;
+use proto::ids::MemberName;
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tokio::task::JoinSet;
+
+/// For each login. All are tried at the same time.
+const LIMIT: Duration = Duration::from_secs(5);
+
+/// A login that does not work.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Refusal {
+    /// Who is not let in.
+    pub user: String,
+    /// What the login is for.
+    pub purpose: &'static str,
+    /// What PostgreSQL said, with its error code, or why it could not be reached.
+    pub reason: String,
+    /// Known if the server has refused the login; `None` if it is down, for example.
+    pub cause: Option<Cause>,
+}
+
+/// Tries to log in to these members, each given with its `conn_url`, and to the server of this one. A member that is not
+/// in the answer lets everybody in who has to.
+pub async fn logins(
+    ctx: &PgContext,
+    members: &BTreeMap<MemberName, String>,
+) -> BTreeMap<MemberName, Vec<Refusal>> {
+    let me = MemberName::new(ctx.config().name.as_str());
+    let mut attempts = JoinSet::new();
+    for (name, conn_url) in members.iter().filter(|(name, _)| **name != me) {
+        let (ctx, name, conn_url) = (ctx.clone(), name.clone(), conn_url.clone());
+        attempts.spawn(async move { (name.clone(), remote(&ctx, name, conn_url).await) });
+    }
+    let mut refused = BTreeMap::from([(me, local(ctx).await)]);
+    while let Some(done) = attempts.join_next().await {
+        refused.extend(done);
+    }
+    refused.retain(|_, found| !found.is_empty());
+    refused
+}
+
+/// The agent's own sessions, which new ones may have to replace.
+async fn local(ctx: &PgContext) -> Vec<Refusal> {
+    let (sql, wal) = tokio::join!(
+        refusal(connect::superuser_to(ctx, None, "Patroni heartbeat")),
+        refusal(connect::replication_local(ctx))
+    );
+    // Only the timeline of a standby that follows an archive is asked so.
+    let wal = wal.filter(|_| ctx.config().postgresql.use_unix_socket_repl);
+    told(ctx, [(Role::Superuser, sql), (Role::Replication, wal)])
+}
+
+/// As its standby, and for `pg_rewind`.
+async fn remote(ctx: &PgContext, name: MemberName, conn_url: String) -> Vec<Refusal> {
+    let upstream = Upstream::Member { name, conn_url };
+    let (wal, sql) = tokio::join!(
+        refusal(connect::replication(ctx, &upstream, Role::Replication)),
+        refusal(connect::remote(ctx, &upstream, Role::Rewind))
+    );
+    let sql = sql.filter(|_| ctx.config().postgresql.use_pg_rewind);
+    told(ctx, [(Role::Replication, wal), (Role::Rewind, sql)])
+}
+
+async fn refusal<T>(login: impl Future<Output = Result<T, ConnectError>>) -> Option<Diagnosis> {
+    let (cause, text) = match tokio::time::timeout(LIMIT, login).await {
+        Ok(Ok(_)) => return None,
+        // PostgreSQL's own words alone.
+        Ok(Err(ConnectError::Denied(cause, why))) => (Some(cause), why),
+        Ok(Err(ConnectError::Other(why))) => (None, why),
+        Ok(Err(err)) => (err.cause(), err.to_string()),
+        Err(_) => (None, format!("no answer within {} s", LIMIT.as_secs())),
+    };
+    Some(Diagnosis { cause, text })
+}
+
+fn told(ctx: &PgContext, attempts: [(Role, Option<Diagnosis>); 2]) -> Vec<Refusal> {
+    let pg = &ctx.config().postgresql;
+    let refusal = |(role, found): (Role, Option<Diagnosis>)| {
+        let Diagnosis { cause, text } = found?;
+        Some(Refusal {
+            user: user_of(credentials(pg, role)),
+            purpose: match role {
+                Role::Superuser => "the agent",
+                Role::Replication => "replication",
+                Role::Rewind => "pg_rewind",
+            },
+            reason: text,
+            cause,
+        })
+    };
+    attempts.into_iter().filter_map(refusal).collect()
+}

@@ -1,0 +1,19 @@
+//! The records of discarded WAL, in memory.
+
+use proto::lost::Tail;
+use std::sync::Arc;
+use tokio::sync::Mutex;
+use tokio::sync::OnceCell;
+use tokio::sync::watch;
+
+/// The records of this member. A clone is cheap, and reading never waits for a disk.
+#[derive(Clone, Debug, Default)]
+pub struct Lost(pub(crate) Arc<Records>);
+
+#[derive(Debug, Default)]
+pub(crate) struct Records {
+    pub(crate) tails: watch::Sender<Vec<Tail>>,
+    pub(crate) loaded: OnceCell<()>,
+    /// Held while a record is written.
+    pub(crate) writing: Mutex<()>,
+}

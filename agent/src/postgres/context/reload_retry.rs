@@ -1,0 +1,97 @@
+//! Pauses between attempts at a reload that keeps failing.
+//!
+//! The rules order the configuration again until PostgreSQL is known to have loaded it, and each attempt sends SIGHUP.
+//! Only the repetition of the same order with the same files waits, so a promotion or a corrected setting does not.
+
+use proto::core::decision::WantedConf;
+use proto::core::reason::Diagnosis;
+use proto::time::MonoTime;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+/// The longest pause between two attempts.
+const PAUSE_MAX: Duration = Duration::from_secs(10);
+
+/// A failure is shown to operators when it has lasted this long.
+const PATIENCE: Duration = Duration::from_secs(2);
+
+/// The reload that has failed last, until one succeeds. Clones share it.
+#[derive(Clone, Debug, Default)]
+pub struct Reloads(Arc<Mutex<Option<Failing>>>);
+
+#[derive(Debug)]
+struct Failing {
+    order: WantedConf,
+    why: Diagnosis,
+    since: MonoTime,
+    last: MonoTime,
+}
+
+impl Reloads {
+    fn lock(&self) -> MutexGuard<'_, Option<Failing>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Why reloads fail, if that has lasted for some seconds.
+    pub fn failure(&self) -> Option<Diagnosis> {
+        let failing = self.lock();
+        let lasting = failing
+            .as_ref()
+            .filter(|f| f.last.since(f.since) >= PATIENCE);
+        lasting.map(|failing| failing.why.clone())
+    }
+
+    /// The last error, while this order must not be tried again. The pause is half of the time that it has been failing.
+    pub(crate) fn paused(&self, order: &WantedConf, now: MonoTime) -> Option<String> {
+        let failing = self.lock();
+        let failing = failing.as_ref().filter(|failing| failing.order == *order)?;
+        let pause = (failing.last.since(failing.since) / 2).min(PAUSE_MAX);
+        (now < failing.last + pause).then(|| failing.why.text.clone())
+    }
+
+    pub(crate) fn failed(&self, order: WantedConf, why: Diagnosis, now: MonoTime) {
+        let mut failing = self.lock();
+        let same = failing.as_ref().filter(|failing| failing.order == order);
+        let since = same.map_or(now, |failing| failing.since);
+        *failing = Some(Failing {
+            order,
+            why,
+            since,
+            last: now,
+        });
+    }
+
+    pub(crate) fn succeeded(&self) {
+        *self.lock() = None;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proto::core::reason::Cause;
+
+    #[test]
+    fn only_the_same_order_waits_and_its_pauses_grow() {
+        let order = |generation| WantedConf {
+            generation,
+            sync_names: None,
+            as_primary: true,
+        };
+        let (reloads, why) = (Reloads::default(), Diagnosis::new(Cause::Certificate, "no"));
+        let mut attempts = Vec::new();
+        for tick in 0..400 {
+            let now = MonoTime(tick * 300_000_000);
+            assert_eq!(reloads.paused(&order(2), now), None);
+            if reloads.paused(&order(1), now).is_none() {
+                reloads.failed(order(1), why.clone(), now);
+                attempts.push(tick);
+            }
+        }
+        assert_eq!(attempts[..6], [0, 1, 2, 3, 5, 8]);
+        assert!((15..25).contains(&attempts.len()), "{attempts:?}");
+        assert_eq!(reloads.failure(), Some(why));
+        reloads.succeeded();
+        assert_eq!(reloads.failure(), None);
+    }
+}

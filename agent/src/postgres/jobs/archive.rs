@@ -1,0 +1,234 @@
+//! Archives the WAL that PostgreSQL had not archived yet when it was stopped. That is done before a rewind removes it,
+//! because a recovery to a point in time on the old timeline needs it, and before a primary follows another cluster.
+
+use crate::postgres::conf;
+use crate::postgres::context::chain;
+use crate::postgres::pgdata;
+use crate::postgres::pgdata::controldata;
+use crate::postgres::pgdata::wal_end::segment;
+use crate::postgres::shared::tool::{self, Tool};
+use crate::postgres::shared::{JobCx, JobError};
+use garden_client::disk;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use tokio_util::sync::CancellationToken;
+
+/// One file; PostgreSQL itself has no limit, but a rewind must not wait for ever.
+pub(crate) const ONE_FILE_LIMIT: Duration = Duration::from_secs(60);
+
+/// All of them together.
+const ALL_FILES_LIMIT: Duration = Duration::from_secs(600);
+
+/// What a setting is without a running server; the answer of `postgres -C`.
+pub(crate) async fn setting(job: &JobCx, name: &str) -> Option<String> {
+    let config = job.ctx().config();
+    let dir = config.postgresql.data_dir.to_string_lossy().into_owned();
+    let mut file = String::from("--config_file=");
+    file.push_str(&conf::main_file(&config.postgresql).to_string_lossy());
+    let args = ["-D", &dir, "-C", name, &file];
+    let limit = crate::postgres::context::SHORT_PROGRAM_LIMIT;
+    match job.ctx().run("postgres", &args, limit).await {
+        Ok(printed) => Some(printed.stdout.trim_end_matches('\n').to_owned()),
+        Err(error) => {
+            tracing::warn!(
+                error = chain(&error),
+                name,
+                "cannot read a setting from the configuration files"
+            );
+            None
+        }
+    }
+}
+
+/// Files that wait, oldest first; histories sort behind segments of their timeline's predecessor.
+fn waiting(dir: &Path) -> Vec<String> {
+    let status = dir.join("pg_wal/archive_status");
+    let entries = std::fs::read_dir(status).into_iter().flatten().flatten();
+    let names = entries.filter_map(|entry| {
+        let name = entry
+            .file_name()
+            .to_str()?
+            .strip_suffix(".ready")?
+            .to_owned();
+        dir.join("pg_wal").join(&name).is_file().then_some(name)
+    });
+    let mut names: Vec<String> = names.collect();
+    names.sort_unstable();
+    names
+}
+
+/// The `archive_command` of a server that archives.
+async fn command(job: &JobCx) -> Option<String> {
+    if setting(job, "archive_mode").await.as_deref() == Some("off") {
+        return None;
+    }
+    let command = setting(job, "archive_command").await?;
+    (!command.is_empty() && command != "(disabled)").then_some(command)
+}
+
+/// Runs `archive_command` for every file that waits, as the archiver would, until one fails. PostgreSQL is down. A
+/// failure does not stop the rewind: the cluster needs the member more than the WAL of its old timeline.
+pub(crate) async fn flush(job: &JobCx) -> Result<(), JobError> {
+    let dir = job.ctx().data_dir();
+    let names = job.blocking(move || Ok(waiting(&dir))).await?;
+    if names.is_empty() {
+        return Ok(());
+    }
+    let Some(command) = command(job).await else {
+        return Ok(());
+    };
+    job.phase("archiving the last WAL").await;
+    let until = tokio::time::Instant::now() + ALL_FILES_LIMIT;
+    for name in names {
+        if tokio::time::Instant::now() >= until {
+            tracing::warn!(
+                "archiving takes too long: the rewind goes on, and the rest of the old WAL is not archived"
+            );
+            break;
+        }
+        if !archive(job, &command, &name).await? {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// Archives the segment with the shutdown checkpoint, which PostgreSQL itself begins after the last one that it
+/// archives. A standby that uses only the archive then has the whole timeline, and can be promoted without diverging
+/// from us.
+pub(crate) async fn last_segment(job: &JobCx) -> Result<(), JobError> {
+    flush(job).await?;
+    let control = controldata::read_all(job.ctx()).await?;
+    let Some(command) = command(job).await else {
+        return Ok(());
+    };
+    let name = segment(
+        control.data.timeline,
+        control.data.checkpoint,
+        control.wal_segment,
+    );
+    job.phase("archiving the last WAL").await;
+    if !archive(job, &command, &name).await? {
+        tracing::warn!(
+            file = name,
+            "the last WAL file could not be archived: a standby cluster that only uses the archive does not get the end of \
+             this timeline"
+        );
+    }
+    Ok(())
+}
+
+/// Whether this file is archived now.
+async fn archive(job: &JobCx, command: &str, name: &str) -> Result<bool, JobError> {
+    let dir = job.ctx().data_dir();
+    let script = script(&dir, command, &format!("pg_wal/{name}"), name);
+    match tool::succeed(script, &job.cancel).await {
+        Ok(_) => {
+            let status = dir.join("pg_wal/archive_status");
+            let (ready, done) = (format!("{name}.ready"), status.join(format!("{name}.done")));
+            job.blocking(move || {
+                match std::fs::rename(status.join(ready), &done) {
+                    Err(err) if err.kind() == io::ErrorKind::NotFound => {
+                        std::fs::File::create(&done)?;
+                    }
+                    other => other?,
+                }
+                pgdata::sync_parent(&done)
+            })
+            .await?;
+            tracing::info!(file = name, "archived");
+            Ok(true)
+        }
+        Err(tool::ToolError::Cancelled { .. }) => Err(JobError::Cancelled),
+        Err(error) => {
+            tracing::warn!(error = chain(&error), file = name, "archive_command failed");
+            Ok(false)
+        }
+    }
+}
+
+/// Where a file of the archive is put to see whether it is there; below the data directory.
+const LOOK: &str = "pg_wal/garden.history";
+
+/// Whether the archive has this file, as `restore_command` tells within the limit.
+pub(crate) async fn has(
+    dir: &Path,
+    restore: &str,
+    name: &str,
+    limit: Duration,
+    cancel: &CancellationToken,
+) -> io::Result<bool> {
+    let script = script(dir, restore, LOOK, name).limit(limit);
+    let found = tool::succeed(script, cancel).await.is_ok();
+    let file = dir.join(LOOK);
+    let removed = disk::on_disk(move || std::fs::remove_file(file)).await;
+    match removed.unwrap_or_else(|| Err(io::Error::other("the disk does not answer"))) {
+        Ok(()) => Ok(found),
+        Err(err) if err.kind() == io::ErrorKind::NotFound => Ok(false),
+        Err(err) => Err(err),
+    }
+}
+
+/// Runs `archive_command` or `restore_command` for one file as PostgreSQL does. `path` is below the data directory.
+pub(crate) fn script(dir: &Path, command: &str, path: &str, name: &str) -> Tool {
+    let mut script = Tool::new(PathBuf::from("/bin/sh"), ["-c"])
+        .arg(expand(command, path, name))
+        .limit(ONE_FILE_LIMIT);
+    script.cwd = Some(dir.to_owned());
+    script
+}
+
+/// `%p` is the path below the data directory, `%f` the name, `%r` the file from which a recovery could
+/// begin anew, `%%` a per cent sign (PostgreSQL documentation, `archive_command` and
+/// `restore_command`).
+fn expand(command: &str, path: &str, name: &str) -> String {
+    let mut text = String::with_capacity(command.len());
+    let mut rest = command.chars();
+    while let Some(c) = rest.next() {
+        match (c, rest.clone().next()) {
+            ('%', Some('p')) => text.push_str(path),
+            // As PostgreSQL has it for a history: nothing may be removed because of it.
+            ('%', Some('r')) => text.push_str("000000000000000000000000"),
+            ('%', Some('f')) => text.push_str(name),
+            ('%', Some('%')) => text.push('%'),
+            _ => {
+                text.push(c);
+                continue;
+            }
+        }
+        rest.next();
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proto::wal::{Lsn, Timeline};
+
+    #[test]
+    fn a_file_of_wal_is_named_by_its_timeline_and_place() {
+        let mb = 1 << 20;
+        for (position, size, name) in [
+            (0x0800_0028, 16 * mb, "000000010000000000000008"),
+            (0x1_ff00_0028, 16 * mb, "0000000100000001000000FF"),
+            (0x1_ff00_0028, 1024 * mb, "000000010000000100000003"),
+        ] {
+            assert_eq!(segment(Timeline(1), Lsn(position), size), name);
+        }
+    }
+
+    #[test]
+    fn places_in_the_command_are_filled_as_postgresql_does_it() {
+        let name = "00000001000000000000000A";
+        assert_eq!(
+            expand(
+                "cp %p /a/%f && echo 5%% %x",
+                &format!("pg_wal/{name}"),
+                name
+            ),
+            format!("cp pg_wal/{name} /a/{name} && echo 5% %x")
+        );
+    }
+}

@@ -1,0 +1,130 @@
+//! What a bootstrap has made and nobody uses is kept beside the data directory, for people to look at: the last one only,
+//! since a service manager may start the agent again and again.
+
+use crate::postgres::jobs::stop::{self, Stop};
+use crate::postgres::jobs::wipe;
+use crate::postgres::pgdata;
+use crate::postgres::shared::{JobCx, JobError};
+use proto::core::seen::{BOOTSTRAP_MARK, DataDir};
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+
+/// Stops what was started and keeps the directory aside for people to look at, with the WAL directory
+/// and tablespaces that hang off it, which the next try needs empty.
+pub(super) async fn set_aside(job: &JobCx, dir: &Path) -> Result<(), JobError> {
+    // Cancelled or not, nothing may run on a directory that is moved.
+    let job = JobCx {
+        cancel: tokio_util::sync::CancellationToken::new(),
+        ..job.clone()
+    };
+    stop::halt(&job, &Stop::immediate()).await?;
+    let dir = dir.to_owned();
+    if let Some(path) = job.blocking(move || move_aside(&dir)).await? {
+        tracing::error!(path = %path.display(), "the data directory of the failed bootstrap was moved aside");
+    }
+    Ok(())
+}
+
+fn move_aside(dir: &Path) -> io::Result<Option<PathBuf>> {
+    if pgdata::look(dir) == DataDir::Empty {
+        return Ok(None);
+    }
+    // Also when it cannot be moved, as at the root of a mount, it is not to be started.
+    pgdata::mark_unfinished(dir, &format!("{BOOTSTRAP_MARK} that failed"))?;
+    pgdata::outside::remove(dir)?;
+    let aside = failed(dir);
+    remove_earlier(&aside)?;
+    for link in links(dir) {
+        let target = fs::read_link(&link)?;
+        let aside = failed(&target);
+        fs::rename(&target, &aside)?;
+        fs::remove_file(&link)?;
+        std::os::unix::fs::symlink(&aside, &link)?;
+    }
+    fs::rename(dir, &aside)?;
+    Ok(Some(aside))
+}
+
+/// `<path>.failed`.
+fn failed(path: &Path) -> PathBuf {
+    let mut name = path.as_os_str().to_owned();
+    name.push(".failed");
+    PathBuf::from(name)
+}
+
+/// Links to directories elsewhere, which the next try needs empty.
+fn links(dir: &Path) -> Vec<PathBuf> {
+    let mut links = vec![dir.join("pg_wal")];
+    if let Ok(entries) = fs::read_dir(dir.join("pg_tblspc")) {
+        links.extend(entries.filter_map(|entry| Some(entry.ok()?.path())));
+    }
+    links.retain(|link| link.is_symlink());
+    links
+}
+
+/// Removes what was kept before. Only what carries our mark is ours to remove.
+fn remove_earlier(aside: &Path) -> io::Result<()> {
+    if fs::symlink_metadata(aside).is_err() {
+        return Ok(());
+    }
+    if !pgdata::look(aside).never_presented() {
+        let text = format!(
+            "{} is there, and no bootstrap has left it: move it away",
+            aside.display()
+        );
+        return Err(io::Error::other(text));
+    }
+    let targets: Vec<PathBuf> = links(aside)
+        .iter()
+        .filter_map(|link| fs::read_link(link).ok())
+        .collect();
+    let plan = wipe::plan(aside, true).map_err(io::Error::other)?;
+    wipe::empty(&plan)?;
+    for emptied in targets
+        .iter()
+        .filter(|target| target.to_string_lossy().ends_with(".failed"))
+    {
+        // What is not ours in it stays.
+        let _ = fs::remove_dir(emptied);
+    }
+    fs::remove_dir(aside)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn of_bootstraps_that_failed_the_last_is_kept() {
+        let root = std::env::temp_dir().join(format!("garden-aside-{}", std::process::id()));
+        let _ = fs::remove_dir_all(&root);
+        let (dir, wal) = (root.join("data"), root.join("wal"));
+        for number in ["1", "2"] {
+            fs::create_dir_all(dir.join("global")).expect("create");
+            fs::create_dir_all(&wal).expect("create");
+            fs::write(dir.join("PG_VERSION"), "15").expect("write");
+            fs::write(dir.join("number"), number).expect("write");
+            fs::write(wal.join("000000010000000000000001"), number).expect("write");
+            std::os::unix::fs::symlink(&wal, dir.join("pg_wal")).expect("link");
+            let aside = move_aside(&dir)
+                .expect("moved")
+                .expect("there was something");
+            assert_eq!(aside, root.join("data.failed"));
+            assert!(matches!(pgdata::look(&aside), DataDir::Unfinished(_)));
+            assert_eq!(
+                fs::read_to_string(aside.join("number")).expect("read"),
+                number
+            );
+            let segment = aside.join("pg_wal/000000010000000000000001");
+            assert_eq!(fs::read_to_string(segment).expect("read"), number);
+        }
+        assert_eq!(fs::read_dir(&root).expect("listed").count(), 2);
+        // Somebody else's directory of that name stays.
+        pgdata::clear_unfinished(&root.join("data.failed")).expect("cleared");
+        fs::create_dir_all(dir.join("global")).expect("create");
+        fs::write(dir.join("PG_VERSION"), "15").expect("write");
+        move_aside(&dir).expect_err("refused");
+        fs::remove_dir_all(&root).expect("removable");
+    }
+}

@@ -1,0 +1,290 @@
+//! Making a new cluster: the data directory and its first start.
+
+mod aside;
+mod roles;
+
+use super::mark::{during_program, during_script};
+use super::promote;
+use super::reload;
+use super::start;
+use super::stop::{self, Stop};
+use super::target_dir;
+use super::wipe::By;
+use crate::postgres::conf::ConfState;
+use crate::postgres::conf::settings;
+use crate::postgres::context::PgContext;
+use crate::postgres::pgdata;
+use crate::postgres::pgdata::controldata;
+use crate::postgres::shared::tool::Tool;
+use crate::postgres::shared::{JobCx, JobError, ProcessSet};
+use aside::set_aside;
+use garden_client::disk;
+use garden_config::secret::Secret;
+use garden_config::{AgentConfig, BootstrapConfig, CustomMethod};
+use proto::core::seen::{BOOTSTRAP_MARK, DataDir, JobEnd, Upstream};
+use proto::ids::SystemId;
+use roles::after_start;
+use std::fs;
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::PathBuf;
+use std::time::Duration;
+
+/// `initdb` writes some 40 MB; a disk that takes longer is broken.
+const INITDB_LIMIT: Duration = Duration::from_secs(600);
+
+/// [`proto::core::seen::Job::Bootstrap`]. On failure the data directory is kept aside as `*.failed`.
+pub(crate) async fn run(job: &JobCx) -> Result<JobEnd, JobError> {
+    let config = job.ctx().config();
+    let Some(bootstrap) = &config.bootstrap else {
+        return Err(JobError::other("there is no `bootstrap` section"));
+    };
+    match pgdata::inspect(job.ctx()).await {
+        DataDir::Empty => {}
+        DataDir::Unfinished(_) => {
+            super::wipe::data_dir(job, &Upstream::None, By::Agent).await?;
+            if bootstrap.method.is_some() {
+                target_dir::vacate(job).await?;
+            }
+        }
+        other => {
+            return Err(JobError::other(format!(
+                "the data directory is not empty: {other:?}"
+            )));
+        }
+    }
+    match create(job, &config, bootstrap).await {
+        Ok(()) => Ok(JobEnd::Done),
+        Err(err) => {
+            if let Err(aside) = set_aside(job, &config.postgresql.data_dir).await {
+                tracing::error!(err = ?aside, "the data directory of the failed bootstrap cannot be moved aside");
+            }
+            Err(err)
+        }
+    }
+}
+
+/// Removes the mark right before the keys of the cluster are written to etcd. The error is a sentence.
+pub(crate) async fn clear_mark(ctx: &PgContext) -> Result<(), String> {
+    let dir = ctx.data_dir();
+    let work = move || match pgdata::look(&dir) {
+        marked if marked.never_presented() => {
+            pgdata::clear_unfinished(&dir).map_err(|err| err.to_string())
+        }
+        DataDir::Initialised => Ok(()),
+        other => Err(format!(
+            "the data directory was not made by a bootstrap of this agent: {other:?}"
+        )),
+    };
+    let done = disk::on_disk(work).await;
+    done.ok_or("the disk does not answer")?
+}
+
+/// [`proto::core::seen::Job::SetAside`]: what a bootstrap has made is kept as `*.failed`, since another member
+/// has made the cluster. Only the very cluster that the decision saw is moved, or one that carries the mark
+/// (S7).
+pub(crate) async fn abandon(job: &JobCx, system: Option<SystemId>) -> Result<JobEnd, JobError> {
+    match (system, pgdata::inspect(job.ctx()).await) {
+        (None, marked) if marked.never_presented() => {}
+        (Some(system), DataDir::Initialised) => {
+            let found = controldata::read(job.ctx()).await?.system_id;
+            if found != system {
+                return Err(JobError::other(format!(
+                    "the data directory holds the cluster {found}, not {system}"
+                )));
+            }
+        }
+        (_, other) => {
+            return Err(JobError::other(format!(
+                "the data directory was not made by a bootstrap of this agent: {other:?}"
+            )));
+        }
+    }
+    if job.shared.process_set() == ProcessSet::Unknown {
+        return Err(JobError::other(
+            "it is not known yet which PostgreSQL runs here",
+        ));
+    }
+    set_aside(job, &job.ctx().data_dir()).await?;
+    Ok(JobEnd::Done)
+}
+
+fn mark(config: &AgentConfig) -> String {
+    format!("{BOOTSTRAP_MARK} of {}", config.scope)
+}
+
+async fn create(
+    job: &JobCx,
+    config: &AgentConfig,
+    bootstrap: &BootstrapConfig,
+) -> Result<(), JobError> {
+    let dir = config.postgresql.data_dir.clone();
+    if bootstrap.method.is_some() {
+        target_dir::see_to(job, target_dir::prepare_for_script).await?;
+    } else {
+        target_dir::see_to(job, target_dir::prepare).await?;
+        target_dir::see_to(job, |dir| target_dir::fillable(dir, false, "initdb")).await?;
+    }
+    let what = mark(config);
+    match &bootstrap.method {
+        None => during_program(&dir, &what, initdb(job, config, bootstrap)).await??,
+        Some(method) => during_script(&dir, &what, custom(job, config, method)).await??,
+    }
+    add_access_rules(job, config, bootstrap).await?;
+    // The mark stays: until the cluster is presented nobody else knows of it, and what an agent that was
+    // killed leaves, maybe without roles, is made anew.
+    let method = bootstrap.method.as_ref();
+    let state = ConfState {
+        as_primary: true,
+        bootstrap_trust: method.is_some(),
+        sync_names: Some(String::new()),
+        custom_recovery: method.and_then(|method| method.recovery_conf.clone()),
+        keep_existing_recovery: method.is_some_and(|method| method.keep_existing_recovery_conf),
+        ..ConfState::default()
+    };
+    first_start(job, config, &state).await?;
+    after_start(job, config, bootstrap).await?;
+    match method {
+        Some(method) => real_rules(job, config, method).await,
+        None => Ok(()),
+    }
+}
+
+/// Puts the real `pg_hba.conf` back after a custom method. A server that recovered by itself was
+/// started with settings that only a restart can take away (`hot_standby` is off).
+async fn real_rules(
+    job: &JobCx,
+    config: &AgentConfig,
+    method: &CustomMethod,
+) -> Result<(), JobError> {
+    let state = ConfState {
+        as_primary: true,
+        sync_names: Some(String::new()),
+        ..ConfState::default()
+    };
+    if method.recovery_conf.is_some() || method.keep_existing_recovery_conf {
+        stop::halt(job, &Stop::fast(Some(config.postgresql.pg_ctl_timeout))).await?;
+        return match start::launch_made(job, &state, config.postgresql.pg_ctl_timeout).await? {
+            JobEnd::Done => Ok(()),
+            _ => Err(JobError::other(
+                "PostgreSQL did not start again at the end of the bootstrap",
+            )),
+        };
+    }
+    job.shared.write_conf(&state).await?;
+    reload::reload(&job.shared, &state).await?;
+    job.shared.loaded(&state);
+    Ok(())
+}
+
+async fn initdb(
+    job: &JobCx,
+    config: &AgentConfig,
+    bootstrap: &BootstrapConfig,
+) -> Result<(), JobError> {
+    job.phase("initdb").await;
+    let pg = &config.postgresql;
+    let mut pgdata = std::ffi::OsString::from("--pgdata=");
+    pgdata.push(&pg.data_dir);
+    let mut tool = Tool::new(job.ctx().bin("initdb"), &bootstrap.initdb).arg(pgdata);
+    if let Some(user) = &pg.superuser.username {
+        tool = tool.arg(format!("--username={user}"));
+    }
+    let password = match &pg.superuser.password {
+        Some(password) => Some(PasswordFile::new(password)?),
+        None => None,
+    };
+    if let Some(file) = &password {
+        let mut arg = std::ffi::OsString::from("--pwfile=");
+        arg.push(&file.0);
+        tool = tool.arg(arg);
+    }
+    job.tool(tool.limit(INITDB_LIMIT).dies_with_us()).await?;
+    drop(password);
+    Ok(())
+}
+
+/// Adds the lines of `bootstrap.pg_hba` to the file that the server will read, where no other list replaces it.
+async fn add_access_rules(
+    job: &JobCx,
+    config: &AgentConfig,
+    bootstrap: &BootstrapConfig,
+) -> Result<(), JobError> {
+    let pg = &config.postgresql;
+    if pg.pg_hba.is_some() || pg.parameters.contains_key("hba_file") || bootstrap.pg_hba.is_empty()
+    {
+        return Ok(());
+    }
+    let (made, path) = (pg.data_dir.join("pg_hba.conf"), settings::hba_file(pg));
+    let lines = bootstrap.pg_hba.join("\n");
+    job.blocking(move || {
+        if !path.exists() {
+            fs::copy(made, &path)?;
+        }
+        let mut file = fs::OpenOptions::new().append(true).open(path)?;
+        file.write_all(format!("\n{lines}\n").as_bytes())
+    })
+    .await
+}
+
+/// A password for a program that reads it from a file; gone when dropped.
+struct PasswordFile(PathBuf);
+
+impl PasswordFile {
+    fn new(password: &Secret) -> io::Result<Self> {
+        let name = format!("garden-pw-{}-{:x}", std::process::id(), fastrand::u64(..));
+        let path = std::env::temp_dir().join(name);
+        let mut file = fs::OpenOptions::new()
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(&path)?;
+        let kept = Self(path);
+        file.write_all(password.reveal().as_bytes())?;
+        file.write_all(b"\n")?;
+        Ok(kept)
+    }
+}
+
+impl Drop for PasswordFile {
+    fn drop(&mut self) {
+        let _ = fs::remove_file(&self.0);
+    }
+}
+
+/// Runs the operator's own method. Its recovery files stay when asked for; without targets of its own
+/// the restored server simply starts.
+async fn custom(job: &JobCx, config: &AgentConfig, method: &CustomMethod) -> Result<(), JobError> {
+    job.phase("running custom bootstrap script").await;
+    let dir = &config.postgresql.data_dir;
+    let mut words = method.command.clone();
+    if !method.no_params {
+        words.push(format!("--scope={}", config.scope));
+        words.push(format!("--datadir={}", dir.display()));
+    }
+    words.extend(
+        method
+            .extra
+            .iter()
+            .map(|(key, value)| format!("--{key}={value}")),
+    );
+    let Some(tool) = Tool::from_words(&words) else {
+        return Err(JobError::other(format!(
+            "bootstrap method {} has no command",
+            method.name
+        )));
+    };
+    job.tool(tool.told().dies_with_us()).await?;
+    target_dir::see_to(job, target_dir::settle_mode).await
+}
+
+/// Starts, and waits until recovery has ended: a recovery to a point in time takes as long as it takes
+/// and is bounded by cancelling the job.
+async fn first_start(job: &JobCx, config: &AgentConfig, state: &ConfState) -> Result<(), JobError> {
+    start::launch_made(job, state, config.postgresql.pg_ctl_timeout).await?;
+    job.phase("waiting for the end of recovery").await;
+    match promote::wait_out_of_recovery(job, None, None).await? {
+        JobEnd::Done => Ok(()),
+        _ => Err(JobError::other("recovery did not end")),
+    }
+}

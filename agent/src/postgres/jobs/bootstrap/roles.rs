@@ -1,0 +1,145 @@
+//! What a new cluster gets once it runs: roles, and what the operator's script adds.
+
+use super::mark;
+use crate::postgres::connect::{self, Role};
+use crate::postgres::pgdata;
+use crate::postgres::shared::tool::Tool;
+use crate::postgres::shared::{JobCx, JobError};
+use crate::preflight::REWIND_FUNCTIONS;
+use garden_client::postgres::ConnectError;
+use garden_config::{AgentConfig, BootstrapConfig, Credentials, PostgresConfig};
+use std::sync::Arc;
+use tokio_postgres::Client;
+
+/// Roles and the operator's script, in Patroni's order.
+pub(super) async fn after_start(
+    job: &JobCx,
+    config: &AgentConfig,
+    bootstrap: &BootstrapConfig,
+) -> Result<(), JobError> {
+    job.phase("creating roles").await;
+    let pg = &config.postgresql;
+    let client = session(job, pg).await?;
+    quiet(&client).await?;
+    if pg.superuser.username.is_some() && pg.superuser.password.is_some() {
+        role(&client, &pg.superuser, "SUPERUSER LOGIN").await?;
+    }
+    if let Some(words) = &bootstrap.post_bootstrap {
+        // S7: a backup that the script takes must not carry the mark, else what is restored from it would pass
+        // for ours to throw away.
+        let (dir, what) = (pg.data_dir.clone(), mark(config));
+        let unmarked = dir.clone();
+        job.blocking(move || pgdata::clear_unfinished(&unmarked))
+            .await?;
+        post_bootstrap(job, words).await?;
+        job.blocking(move || pgdata::mark_unfinished(&dir, &what))
+            .await?;
+    }
+    role(&client, &pg.replication, "REPLICATION LOGIN").await?;
+    if let Some(rewind) = &pg.rewind
+        && rewind.username != pg.superuser.username
+    {
+        role(&client, rewind, "LOGIN").await?;
+        let name = quote_ident(rewind.username.as_deref().unwrap_or_default());
+        for function in REWIND_FUNCTIONS {
+            let sql = format!("GRANT EXECUTE ON FUNCTION {function} TO {name}");
+            client.batch_execute(&sql).await?;
+        }
+    }
+    Ok(())
+}
+
+/// The superuser must be one of the cluster that was made or restored.
+async fn session(job: &JobCx, pg: &PostgresConfig) -> Result<Arc<Client>, JobError> {
+    connect::superuser(job.ctx()).await.map_err(|err| match err {
+        ConnectError::Denied(_, why) | ConnectError::Other(why) => {
+            let user = connect::user_of(&pg.superuser);
+            JobError::other(format!(
+                "the new cluster does not let {user} in, who is postgresql.authentication.superuser: {why}"
+            ))
+        }
+        other => other.into(),
+    })
+}
+
+/// Settings for the session that sets passwords: none of them may reach a log, and nothing waits for a
+/// standby that does not exist yet.
+async fn quiet(client: &Client) -> Result<(), tokio_postgres::Error> {
+    client
+        .batch_execute(
+            "SET statement_timeout = 0; SET synchronous_commit = local; \
+             SET log_statement = none; SET log_min_duration_statement = -1; \
+             SET log_min_error_statement = log; SET log_min_messages = log; \
+             SET pg_stat_statements.track_utility = off; SET pgaudit.log = none",
+        )
+        .await
+}
+
+/// Creates or alters a role.
+async fn role(
+    client: &Client,
+    credentials: &Credentials,
+    attributes: &str,
+) -> Result<(), tokio_postgres::Error> {
+    let Some(name) = &credentials.username else {
+        return Ok(());
+    };
+    let exists = client
+        .query_opt(
+            "SELECT 1 FROM pg_catalog.pg_roles WHERE rolname = $1",
+            &[name],
+        )
+        .await?
+        .is_some();
+    let verb = if exists { "ALTER" } else { "CREATE" };
+    let mut sql = format!("{verb} ROLE {} WITH {attributes}", quote_ident(name));
+    if let Some(password) = &credentials.password {
+        sql.push_str(&format!(" PASSWORD {}", quote_literal(password.reveal())));
+    }
+    client.batch_execute(&sql).await
+}
+
+fn quote_ident(name: &str) -> String {
+    format!("\"{}\"", name.replace('"', "\"\""))
+}
+
+/// A literal that means the same whatever `standard_conforming_strings` says.
+fn quote_literal(text: &str) -> String {
+    let doubled = text.replace('\'', "''");
+    if doubled.contains('\\') {
+        format!("E'{}'", doubled.replace('\\', "\\\\"))
+    } else {
+        format!("'{doubled}'")
+    }
+}
+
+async fn post_bootstrap(job: &JobCx, words: &[String]) -> Result<(), JobError> {
+    job.phase("post_bootstrap").await;
+    let Some(tool) = Tool::from_words(words) else {
+        return Ok(());
+    };
+    let conninfo = connect::local_conninfo(job.ctx()).await?;
+    let options = std::env::var("PGOPTIONS").unwrap_or_default();
+    let config = job.ctx().config();
+    let tool = tool
+        .arg(conninfo)
+        .envs(connect::environment(&config.postgresql, Role::Superuser))
+        .env(
+            "PGOPTIONS",
+            format!("{options} -c synchronous_commit=local -c statement_timeout=0"),
+        );
+    job.tool(tool.told()).await?;
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn quoting_survives_quotes_and_backslashes() {
+        assert_eq!(quote_ident("a\"b"), "\"a\"\"b\"");
+        assert_eq!(quote_literal("it's"), "'it''s'");
+        assert_eq!(quote_literal("a\\'b"), "E'a\\\\''b'");
+    }
+}

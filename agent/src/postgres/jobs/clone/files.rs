@@ -1,0 +1,150 @@
+//! The configuration files that come with a copy. A base backup brings only what is in the data directory, so each
+//! member keeps copies of them there.
+
+use crate::postgres::pgdata;
+use garden_client::disk;
+use std::io;
+use std::path::Path;
+
+/// The configuration files that are kept: the beginning of a name, or the end of that of the main file.
+const CONFIG_FILES: [&str; 4] = ["", ".base", "pg_hba", "pg_ident"];
+
+/// The name of a configuration file from its entry in [`CONFIG_FILES`].
+fn config_file(entry: &str, base_name: &str) -> String {
+    match entry {
+        "" | ".base" => format!("{base_name}{entry}.conf"),
+        other => format!("{other}.conf"),
+    }
+}
+
+/// Copies the configuration files into the data directory, so that whoever clones from here has them.
+pub(in crate::postgres) fn save_config_copies(
+    dir: &Path,
+    conf_dir: &Path,
+    base_name: &str,
+) -> io::Result<()> {
+    for entry in CONFIG_FILES {
+        let name = config_file(entry, base_name);
+        let copy = dir.join(format!("{name}.backup"));
+        let Some(content) = disk::read_small(&conf_dir.join(&name))? else {
+            continue;
+        };
+        if disk::read_small(&copy)?.as_ref() != Some(&content) {
+            pgdata::write_durably(&copy, &content, pgdata::file_mode(dir))?;
+        }
+    }
+    Ok(())
+}
+
+/// Brings missing configuration files back from their copies; an empty one is better than none for the
+/// two that PostgreSQL cannot start without.
+pub(super) fn restore_config_copies(
+    dir: &Path,
+    conf_dir: &Path,
+    base_name: &str,
+) -> io::Result<()> {
+    std::fs::create_dir_all(conf_dir)?;
+    keep_own_file(dir, conf_dir, base_name)?;
+    for entry in CONFIG_FILES {
+        let name = config_file(entry, base_name);
+        let path = conf_dir.join(&name);
+        if path.exists() {
+            continue;
+        }
+        if let Some(content) = disk::read_small(&dir.join(format!("{name}.backup")))? {
+            pgdata::write_durably(&path, &content, pgdata::file_mode(dir))?;
+        } else if entry == "pg_ident" {
+            pgdata::write_durably(&path, b"", pgdata::file_mode(dir))?;
+        }
+    }
+    fit_in(
+        dir,
+        conf_dir,
+        &conf_dir.join(config_file(".base", base_name)),
+    )
+}
+
+/// The file that a package has made for this member gives way to the cluster's, but is not lost.
+fn keep_own_file(dir: &Path, conf_dir: &Path, base_name: &str) -> io::Result<()> {
+    let base = config_file(".base", base_name);
+    let own = conf_dir.join(config_file("", base_name));
+    let brought = dir.join(format!("{base}.backup")).exists();
+    if dir == conf_dir || !brought || conf_dir.join(base).exists() || !own.exists() {
+        return Ok(());
+    }
+    std::fs::rename(&own, own.with_extension("conf.old"))
+}
+
+/// Makes the settings of another member's owner fit this member. In the data directory itself, `data_directory` would
+/// name that of the original; elsewhere, the agent's own file names it. PostgreSQL does not start while a directory is
+/// missing that `include_dir` names.
+fn fit_in(dir: &Path, conf_dir: &Path, base: &Path) -> io::Result<()> {
+    let Some(text) = disk::read_small(base)? else {
+        return Ok(());
+    };
+    let text = String::from_utf8_lossy(&text).into_owned();
+    for included in text
+        .lines()
+        .filter_map(|line| value_of("include_dir", line))
+    {
+        std::fs::create_dir_all(conf_dir.join(included))?;
+    }
+    let names_place = |line: &&str| value_of("data_directory", line).is_some();
+    if dir != conf_dir || !text.lines().any(|line| names_place(&line)) {
+        return Ok(());
+    }
+    let lines = text.split_inclusive('\n').filter(|line| !names_place(line));
+    let text: String = lines.collect();
+    pgdata::write_durably(base, text.as_bytes(), pgdata::file_mode(dir))
+}
+
+/// The value that a line of `postgresql.conf` gives to this setting, without its quotes.
+fn value_of<'a>(name: &str, line: &'a str) -> Option<&'a str> {
+    let line = line.trim_start();
+    let (word, rest) = (line.get(..name.len())?, line.get(name.len()..)?);
+    let separated = rest.starts_with(|c: char| c.is_whitespace() || "='".contains(c));
+    if !word.eq_ignore_ascii_case(name) || !separated {
+        return None;
+    }
+    let value = rest.trim_start().trim_start_matches('=').trim_start();
+    match value.strip_prefix('\'') {
+        Some(quoted) => quoted.split('\'').next(),
+        None => value.split([' ', '\t', '#']).next(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn configuration_files_have_the_names_that_patroni_gives_them() {
+        let names: Vec<_> = CONFIG_FILES
+            .iter()
+            .map(|e| config_file(e, "postgresql"))
+            .collect();
+        assert_eq!(
+            names,
+            [
+                "postgresql.conf",
+                "postgresql.base.conf",
+                "pg_hba.conf",
+                "pg_ident.conf"
+            ]
+        );
+    }
+
+    #[test]
+    fn a_setting_is_found_as_postgresql_reads_it() {
+        for (line, value) in [
+            ("data_directory = '/a b'  # c", Some("/a b")),
+            (" Data_Directory='/a'", Some("/a")),
+            ("data_directory /a # c", Some("/a")),
+            ("#data_directory = '/a'", None),
+            ("data_directory_mode = 0700", None),
+            ("data", None),
+        ] {
+            assert_eq!(value_of("data_directory", line), value, "{line}");
+        }
+    }
+}

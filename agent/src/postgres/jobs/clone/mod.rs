@@ -1,0 +1,472 @@
+//! Filling a data directory from another server.
+//!
+//! Two defaults differ from Patroni's. `pg_basebackup` asks for a fast checkpoint, so that the copy does not wait for
+//! the source's next scheduled one (an operator's own `checkpoint` option wins). And the directory carries a mark from
+//! its first file on, so that a copy that did not end is never started (S18).
+
+mod files;
+
+pub(super) use files::save_config_copies;
+
+use super::lost;
+use super::mark;
+use super::start;
+use super::stop::{self, Stop};
+use super::target_dir;
+use super::wipe::{self, By};
+use crate::postgres::connect::lineage;
+use crate::postgres::connect::{self, ConninfoKind, Role};
+use crate::postgres::context::chain;
+use crate::postgres::context::progress;
+use crate::postgres::pgdata::{self, DurableState};
+use crate::postgres::shared::tool::Tool;
+use crate::postgres::shared::{JobCx, JobError};
+use garden_config::{CustomMethod, PostgresConfig, ReplicaMethod};
+use proto::core::seen::{DataDir, Failure, JobEnd, Upstream};
+use proto::ids::MemberName;
+use proto::overview::progress::Kind;
+use std::ffi::OsString;
+use std::io;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+/// How often `pg_basebackup` is tried before the next method.
+const BASEBACKUP_TRIES: u32 = 2;
+
+/// Between two counts of the bytes that were copied.
+const COUNT_PAUSE: Duration = Duration::from_secs(1);
+
+/// Between two tries.
+const RETRY_PAUSE: Duration = Duration::from_secs(5);
+
+/// The program of the default method.
+const BASEBACKUP: &str = "pg_basebackup";
+
+/// The beginning of the mark's text.
+const MARK: &str = "clone";
+
+/// [`proto::core::seen::Job::Clone`].
+pub(crate) async fn run(
+    job: &JobCx,
+    source: Option<&Upstream>,
+    follow: &Upstream,
+    basebackup_only: bool,
+) -> Result<JobEnd, JobError> {
+    match pgdata::inspect(job.ctx()).await {
+        // The method decides whether the rest of an earlier attempt is removed.
+        DataDir::Empty | DataDir::Unfinished(_) => {}
+        other => {
+            return Err(JobError::other(format!(
+                "the data directory is not empty: {other:?}"
+            )));
+        }
+    }
+    // A copy from an archive has no source to ask.
+    let witness = source.unwrap_or(follow);
+    fill(job, source, follow, witness, basebackup_only, By::Agent).await
+}
+
+/// [`proto::core::seen::Job::Reinitialize`].
+pub(crate) async fn again(
+    job: &JobCx,
+    source: &Upstream,
+    follow: &Upstream,
+    basebackup_only: bool,
+    by: By,
+) -> Result<JobEnd, JobError> {
+    // Before PostgreSQL is stopped, check that the source answers and that the data may be removed.
+    if let Err(err) = connect::replication(job.ctx(), source, Role::Replication).await {
+        return Err(JobError::source(&err));
+    }
+    let leader = leader_of_both(job, source, follow).await;
+    let plan = wipe::permitted(job, leader, by).await?;
+    let config = job.ctx().config();
+    let first = methods(job, &config.postgresql, Some(source), basebackup_only);
+    if first.first() == Some(&ReplicaMethod::Basebackup) {
+        target_dir::see_to(job, |dir| target_dir::fillable(dir, true, BASEBACKUP)).await?;
+        let options = config.postgresql.basebackup_options.clone();
+        let in_the_way = move || Ok(plan.and_then(|plan| plan.in_the_way(&options)));
+        if let Some(beside) = job.blocking(in_the_way).await? {
+            return Err(JobError::other(format!(
+                "{BASEBACKUP} fills only empty directories of tablespaces and WAL: move {} away",
+                beside.display()
+            ))
+            .of_place());
+        }
+    }
+    lost::keep(job, leader, by, &Stop::immediate()).await?;
+    stop::halt(job, &Stop::immediate()).await?;
+    // Each method empties the directory for itself, or works on what is there.
+    fill(job, Some(source), follow, leader, basebackup_only, by).await
+}
+
+/// Who can prove that the data here are not the last copy: a member that offers itself for copies may be a standby, and
+/// then the leader is followed.
+async fn leader_of_both<'a>(
+    job: &JobCx,
+    source: &'a Upstream,
+    follow: &'a Upstream,
+) -> &'a Upstream {
+    let asked = lineage::ask(job.ctx(), MemberName::from("source"), source).await;
+    match asked {
+        Ok(lineage) if !lineage.is_primary && follow.streams() => follow,
+        _ => source,
+    }
+}
+
+/// Copies by the first method that works, and starts.
+async fn fill(
+    job: &JobCx,
+    source: Option<&Upstream>,
+    follow: &Upstream,
+    witness: &Upstream,
+    basebackup_only: bool,
+    by: By,
+) -> Result<JobEnd, JobError> {
+    let config = job.ctx().config();
+    let promise = own_promise(&config.postgresql.data_dir);
+    let mut last = JobError::Failed(Failure::SourceUnavailable(
+        "none of create_replica_methods can be used here".into(),
+    ));
+    let source = source.filter(|source| source.streams());
+    let methods = methods(job, &config.postgresql, source, basebackup_only);
+    let for_scripts = methods.iter().any(makes_directory);
+    for method in methods {
+        if !keeps_data(&method) {
+            let had_data = pgdata::inspect(job.ctx()).await != DataDir::Empty;
+            wipe::data_dir(job, witness, by).await?;
+            if had_data && makes_directory(&method) {
+                target_dir::vacate(job).await?;
+            }
+        }
+        let kind = match method {
+            ReplicaMethod::Basebackup => ConninfoKind::Basebackup,
+            ReplicaMethod::Custom(_) => ConninfoKind::Method,
+        };
+        let conninfo = match source {
+            Some(source) => connect::conninfo(job.ctx(), source, kind)
+                .await
+                .map_err(|err| JobError::source(&err))?,
+            None => String::new(),
+        };
+        let copy = by_method(job, &config.postgresql, &method, &conninfo);
+        match counted(job, &config.postgresql.data_dir, copy).await {
+            Ok(()) => {
+                settle(job, promise).await?;
+                job.ctx().progress.complete();
+                return start::standby(job, follow, config.postgresql.pg_ctl_timeout).await;
+            }
+            Err(JobError::Cancelled) => return Err(JobError::Cancelled),
+            Err(failed) => last = failed,
+        }
+        if for_scripts && !keeps_data(&method) {
+            target_dir::vacate(job).await?;
+        }
+    }
+    Err(last)
+}
+
+/// Does the copy, and counts its bytes meanwhile for those who ask.
+async fn counted<T>(job: &JobCx, data_dir: &Path, copy: impl Future<Output = T>) -> T {
+    let copied = &job.ctx().copied;
+    let count = async {
+        loop {
+            let (dir, from) = (data_dir.to_owned(), Instant::now());
+            tokio::time::sleep(COUNT_PAUSE).await;
+            // The number is for people; nothing depends on it.
+            if let Ok(bytes) = tokio::task::spawn_blocking(move || pgdata::bytes_below(&dir)).await
+            {
+                copied.note(bytes);
+                job.ctx().progress.counted(bytes);
+            }
+            // The slower a directory is to read, the less often it is read.
+            tokio::time::sleep(from.elapsed()).await;
+        }
+    };
+    let done = tokio::select! {
+        done = copy => done,
+        () = count => std::future::pending().await,
+    };
+    copied.note(0);
+    done
+}
+
+/// The promise of this member, which stays in force when its data directory is copied anew (S19). One that cannot be
+/// read ends with the copy. In a directory whose copy did not end, it may be the promise of the source.
+fn own_promise(dir: &Path) -> Option<proto::ids::Epoch> {
+    match (pgdata::look(dir), pgdata::read_state(dir)) {
+        (DataDir::Initialised, pgdata::FoundState::Known(state)) => state.promised,
+        _ => None,
+    }
+}
+
+/// A delta restore starts from what an earlier copy left.
+fn keeps_data(method: &ReplicaMethod) -> bool {
+    matches!(method, ReplicaMethod::Custom(custom) if custom.keep_data)
+}
+
+/// Any other script may expect that an earlier copy has left nothing, not even its directory.
+fn makes_directory(method: &ReplicaMethod) -> bool {
+    matches!(method, ReplicaMethod::Custom(custom) if !custom.keep_data)
+}
+
+/// The methods to try, in order. A standby cluster may have its own.
+fn methods(
+    job: &JobCx,
+    config: &PostgresConfig,
+    source: Option<&Upstream>,
+    basebackup_only: bool,
+) -> Vec<ReplicaMethod> {
+    if basebackup_only {
+        return vec![ReplicaMethod::Basebackup];
+    }
+    let cluster = job.ctx().cluster();
+    let named = cluster
+        .standby_cluster
+        .as_ref()
+        .and_then(|s| s.create_replica_methods.as_ref());
+    let listed = match named {
+        Some(names) => names
+            .iter()
+            .map(|name| method_by_name(config, name))
+            .collect(),
+        None => config.create_replica_methods.clone(),
+    };
+    let works = |method: &ReplicaMethod| match method {
+        ReplicaMethod::Basebackup => source.is_some(),
+        ReplicaMethod::Custom(custom) => source.is_some() || custom.no_leader,
+    };
+    listed.into_iter().filter(works).collect()
+}
+
+/// A method without a section of its own is a command of that name.
+fn method_by_name(config: &PostgresConfig, name: &str) -> ReplicaMethod {
+    if name == "basebackup" {
+        return ReplicaMethod::Basebackup;
+    }
+    let bare = || CustomMethod {
+        name: name.to_owned(),
+        command: vec![name.to_owned()],
+        ..CustomMethod::default()
+    };
+    ReplicaMethod::Custom(config.methods.get(name).cloned().unwrap_or_else(bare))
+}
+
+async fn by_method(
+    job: &JobCx,
+    config: &PostgresConfig,
+    method: &ReplicaMethod,
+    conninfo: &str,
+) -> Result<(), JobError> {
+    match method {
+        ReplicaMethod::Basebackup => basebackup(job, config, conninfo).await,
+        ReplicaMethod::Custom(custom) => by_command(job, config, custom, conninfo).await,
+    }
+}
+
+async fn basebackup(job: &JobCx, config: &PostgresConfig, conninfo: &str) -> Result<(), JobError> {
+    let mut tries = 0;
+    loop {
+        tries += 1;
+        target_dir::see_to(job, target_dir::prepare).await?;
+        target_dir::see_to(job, |dir| target_dir::fillable(dir, false, BASEBACKUP)).await?;
+        job.ctx().progress.begin(Kind::Clone);
+        job.phase("basebackup").await;
+        let args = basebackup_args(config, conninfo);
+        let tool = Tool::new(job.ctx().bin(BASEBACKUP), args)
+            .envs(connect::environment(config, Role::Replication))
+            .measured(&job.ctx().progress)
+            .told();
+        let what = format!("{MARK} by pg_basebackup");
+        let done =
+            mark::during_program(&config.data_dir, &what, job.tool(tool.dies_with_us())).await?;
+        match done {
+            Ok(output) => {
+                tracing::info!(took = ?output.took, "pg_basebackup done");
+                return Ok(());
+            }
+            Err(JobError::Cancelled) => return Err(JobError::Cancelled),
+            Err(failure) => {
+                tracing::error!(?failure, tries, "pg_basebackup failed");
+                wipe::data_dir(job, &Upstream::None, By::Agent).await?;
+                if tries == BASEBACKUP_TRIES {
+                    return Err(failure);
+                }
+            }
+        }
+        job.pause(RETRY_PAUSE).await?;
+    }
+}
+
+fn basebackup_args(config: &PostgresConfig, conninfo: &str) -> Vec<OsString> {
+    let mut pgdata = OsString::from("--pgdata=");
+    pgdata.push(&config.data_dir);
+    let mut args = vec![
+        pgdata,
+        "--wal-method=stream".into(),
+        format!("--dbname={conninfo}").into(),
+        "--no-password".into(),
+    ];
+    let chosen = |option: &String| option.starts_with("-c") || option.starts_with("--checkpoint");
+    if !config.basebackup_options.iter().any(chosen) {
+        args.push("--checkpoint=fast".into());
+    }
+    args.extend(progress::basebackup_option(&config.basebackup_options).map(OsString::from));
+    args.extend(config.basebackup_options.iter().map(OsString::from));
+    args
+}
+
+async fn by_command(
+    job: &JobCx,
+    config: &PostgresConfig,
+    method: &CustomMethod,
+    conninfo: &str,
+) -> Result<(), JobError> {
+    let what = format!("{MARK} by {}", method.name);
+    if method.keep_data {
+        // From here on the directory holds neither the old copy nor the new one (S18).
+        let dir = config.data_dir.clone();
+        let mark = what.clone();
+        job.blocking(move || match pgdata::look(&dir) {
+            DataDir::Initialised => pgdata::mark_unfinished(&dir, &mark),
+            _ => Ok(()),
+        })
+        .await?;
+    } else {
+        target_dir::see_to(job, target_dir::prepare_for_script).await?;
+    }
+    job.ctx().progress.begin(Kind::Clone);
+    job.phase(&method.name).await;
+    let scope = job.ctx().config().scope.clone();
+    let words = method_words(method, &scope, &config.data_dir.to_string_lossy(), conninfo);
+    let Some(tool) = Tool::from_words(&words) else {
+        return Err(JobError::other(format!(
+            "replica method {} has no command",
+            method.name
+        )));
+    };
+    let env = connect::environment(config, Role::Replication);
+    let tool = tool.envs(env).told().dies_with_us();
+    match mark::during_script(&config.data_dir, &what, job.tool(tool)).await? {
+        Ok(_) => Ok(()),
+        Err(JobError::Cancelled) => Err(JobError::Cancelled),
+        Err(failure) => {
+            tracing::error!(?failure, method = method.name, "replica method failed");
+            if !method.keep_data {
+                wipe::data_dir(job, &Upstream::None, By::Agent).await?;
+            }
+            Err(failure)
+        }
+    }
+}
+
+/// The command with its parameters: the method's own, then the standard ones.
+fn method_words(method: &CustomMethod, scope: &str, data_dir: &str, conninfo: &str) -> Vec<String> {
+    let own = method.extra.iter();
+    let own = own.map(|(key, value)| format!("--{key}={value}"));
+    let mut words: Vec<String> = method.command.iter().cloned().chain(own).collect();
+    if !method.no_params {
+        words.push(format!("--scope={scope}"));
+        words.push("--role=replica".into());
+        words.push(format!("--datadir={data_dir}"));
+        words.push(format!("--connstring={conninfo}"));
+    }
+    words
+}
+
+/// Makes the copy ours: our own promise instead of the source's, missing configuration files from
+/// their copies, no mark.
+async fn settle(job: &JobCx, promise: Option<proto::ids::Epoch>) -> Result<(), JobError> {
+    let config = job.ctx().config();
+    let pg = &config.postgresql;
+    let (dir, conf_dir, base) = (
+        pg.data_dir.clone(),
+        pg.config_dir.clone(),
+        pg.config_base_name.clone(),
+    );
+    job.blocking(move || {
+        target_dir::settle_mode(&dir)?;
+        own_state(&dir, promise)?;
+        if let Err(err) = files::restore_config_copies(&dir, &conf_dir, &base) {
+            tracing::warn!(error = chain(&err), "cannot restore configuration files");
+        }
+        for leftover in ["recovery.signal", "postmaster.pid", "promote"] {
+            pgdata::remove_durably(&dir.join(leftover))?;
+        }
+        pgdata::clear_unfinished(&dir)
+    })
+    .await
+}
+
+/// After a copy or a rewind the state file is the source's. The epoch of its WAL is right for us, since
+/// it is the same WAL; its promise is not ours, and neither is what it has led.
+pub(crate) fn own_state(dir: &Path, promised: Option<proto::ids::Epoch>) -> io::Result<()> {
+    let wal_epoch = pgdata::read_state(dir).or_strictest().wal_epoch;
+    pgdata::save_state(
+        dir,
+        &DurableState {
+            promised,
+            wal_epoch,
+            ..DurableState::default()
+        },
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proto::ids::Epoch;
+
+    /// S19: to fill a directory anew forgets no promise that is known. A torn one ends with the copy, and one
+    /// in an unfinished directory was the source's.
+    #[test]
+    fn a_copy_over_a_data_directory_keeps_its_promise() {
+        let dir = std::env::temp_dir().join(format!("garden-promise-{}", std::process::id()));
+        std::fs::create_dir_all(dir.join("global")).expect("create");
+        std::fs::write(dir.join("global/pg_control"), "").expect("write");
+        assert_eq!(own_promise(&dir), None);
+        let state = pgdata::DurableState {
+            promised: Some(Epoch(7)),
+            wal_epoch: Epoch(7),
+            ..pgdata::DurableState::default()
+        };
+        pgdata::save_state(&dir, &state).expect("save");
+        assert_eq!(own_promise(&dir), Some(Epoch(7)));
+        pgdata::mark_unfinished(&dir, "basebackup").expect("mark");
+        assert_eq!(own_promise(&dir), None);
+        pgdata::clear_unfinished(&dir).expect("clear");
+        std::fs::write(dir.join(pgdata::STATE_FILE), "{").expect("tear");
+        assert_eq!(own_promise(&dir), None);
+        std::fs::remove_dir_all(&dir).expect("remove");
+    }
+
+    #[test]
+    fn a_custom_method_gets_the_standard_parameters_unless_it_wants_none() {
+        let method = CustomMethod {
+            name: "restore".into(),
+            command: vec!["/bin/restore".into(), "x".into()],
+            extra: vec![("stanza".into(), "main".into())],
+            ..CustomMethod::default()
+        };
+        assert_eq!(
+            method_words(&method, "batman", "/pg", "host=a"),
+            [
+                "/bin/restore",
+                "x",
+                "--stanza=main",
+                "--scope=batman",
+                "--role=replica",
+                "--datadir=/pg",
+                "--connstring=host=a",
+            ]
+        );
+        let bare = CustomMethod {
+            no_params: true,
+            ..method
+        };
+        assert_eq!(
+            method_words(&bare, "batman", "/pg", "host=a"),
+            ["/bin/restore", "x", "--stanza=main"]
+        );
+    }
+}

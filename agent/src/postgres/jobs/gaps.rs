@@ -1,0 +1,198 @@
+//! History files for the numbers of timelines that were skipped, in the archive.
+//!
+//! A restore with `recovery_target_timeline = latest` tries the history files in the archive one after the other, and
+//! stops at the first number that is missing (PostgreSQL source, `findNewestTimeLine`). A promotion may skip a number
+//! ([`history::occupy`]); the restore would then end before that failover, without an error. PostgreSQL archives only
+//! files that it has made itself, so the agent of the primary archives a file for each number that was skipped.
+//!
+//! It does so only after the history of the primary's own timeline is in the archive: were a skipped number the highest
+//! one there, no restore would work.
+
+use super::archive;
+use crate::postgres::connect;
+use crate::postgres::context::PgContext;
+use crate::postgres::context::chain;
+use crate::postgres::pgdata::history;
+use crate::postgres::shared::FIRST_COMMITS;
+use crate::postgres::shared::Shared;
+use crate::postgres::shared::tool;
+use garden_client::disk;
+use proto::wal::Timeline;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use tokio_util::sync::CancellationToken;
+
+/// The first pause; each is twice as long as the one before.
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// The longest.
+const PAUSE_MAX: Duration = Duration::from_secs(600);
+
+/// Without a `restore_command` nobody can say whether a file is in the archive already, which is why most
+/// commands refuse it: after so many refusals it counts as there.
+const TRIES_MAX: u32 = 10;
+
+/// What the server says of its archive.
+struct Archive {
+    timeline: Timeline,
+    store: String,
+    library: bool,
+    restore: String,
+}
+
+/// Fills them in the background, if this is not under way already.
+pub(crate) fn fill(shared: &Shared) {
+    if shared.filling.swap(true, Ordering::Relaxed) {
+        return;
+    }
+    let (ctx, filling) = (shared.ctx.clone(), shared.filling.clone());
+    tokio::spawn(async move {
+        tokio::time::sleep(FIRST_COMMITS).await;
+        until_whole(&ctx).await;
+        filling.store(false, Ordering::Relaxed);
+    });
+}
+
+async fn until_whole(ctx: &PgContext) {
+    let (mut pause, mut told) = (PAUSE, String::new());
+    for tries in 1.. {
+        match attempt(ctx, tries).await {
+            Ok(true) => return,
+            Ok(false) => {}
+            Err(why) if why == told => {}
+            Err(why) => {
+                tracing::warn!(
+                    "the archive lacks a timeline history file, without which a restore ends before the last failovers. It will be archived as soon \
+                     as it can: {why}"
+                );
+                told = why;
+            }
+        }
+        tokio::time::sleep(pause).await;
+        pause = (pause * 2).min(PAUSE_MAX);
+    }
+}
+
+/// `false`: it is too early.
+async fn attempt(ctx: &PgContext, tries: u32) -> Result<bool, String> {
+    let Ok(asked) = ask(ctx).await else {
+        return Ok(false);
+    };
+    let Some(archive) = asked else {
+        return Ok(true);
+    };
+    let dir = ctx.data_dir();
+    let (looked, timeline) = (dir.clone(), archive.timeline);
+    let gaps = on_disk(move || history::gaps(&looked, timeline)).await?;
+    let Some(gaps) = gaps else {
+        return Ok(false);
+    };
+    for number in gaps {
+        if !is_there(&dir, &archive, number).await? && !store(&dir, &archive, number, tries).await?
+        {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+/// `None` when there is nothing to do: a standby, or a server without an archive.
+async fn ask(ctx: &PgContext) -> Result<Option<Archive>, Box<dyn std::error::Error + Send + Sync>> {
+    let client = connect::superuser(ctx).await?;
+    let setting = |name| format!("COALESCE(pg_catalog.current_setting('{name}', true), '')");
+    let sql = format!(
+        "SELECT CASE WHEN NOT pg_catalog.pg_is_in_recovery() THEN \
+           pg_catalog.left(pg_catalog.pg_walfile_name(pg_catalog.pg_current_wal_lsn()), 8) END, {}, {}, {}, {}",
+        setting("archive_mode"),
+        setting("archive_command"),
+        setting("archive_library"),
+        setting("restore_command"),
+    );
+    let row = client.query_one(&sql, &[]).await?;
+    let timeline: Option<String> = row.try_get(0)?;
+    let text = |i: usize| row.try_get::<_, String>(i);
+    let timeline = timeline.and_then(|hex| u32::from_str_radix(&hex, 16).ok());
+    let off = text(1)? == "off";
+    Ok(timeline.filter(|_| !off).map(|timeline| Archive {
+        timeline: Timeline(timeline),
+        store: text(2).unwrap_or_default(),
+        library: text(3).is_ok_and(|library| !library.is_empty()),
+        restore: text(4).unwrap_or_default(),
+    }))
+}
+
+/// The mark by which PostgreSQL knows what is archived, or is to be.
+fn status(dir: &Path, number: Timeline, mark: &str) -> PathBuf {
+    let name = history::name(number);
+    dir.join(format!("pg_wal/archive_status/{name}.{mark}"))
+}
+
+async fn is_there(dir: &Path, archive: &Archive, number: Timeline) -> Result<bool, String> {
+    if archive.restore.is_empty() {
+        let done = status(dir, number, "done");
+        return on_disk(move || Ok(done.exists())).await;
+    }
+    let (name, limit) = (history::name(number), archive::ONE_FILE_LIMIT);
+    let never = CancellationToken::new();
+    let found = archive::has(dir, &archive.restore, &name, limit, &never).await;
+    found.map_err(|err| chain(&err))
+}
+
+/// `false`: the archiver has it now.
+async fn store(
+    dir: &Path,
+    archive: &Archive,
+    number: Timeline,
+    tries: u32,
+) -> Result<bool, String> {
+    let (name, taken) = (history::name(number), dir.to_owned());
+    on_disk(move || history::prepare_for_archive(&taken, number)).await?;
+    if archive.library {
+        // It stops at a file that is there with another content: it gets only what is known not to be there.
+        let mark = status(dir, number, "ready");
+        let known = !archive.restore.is_empty();
+        on_disk(move || {
+            if known {
+                std::fs::write(mark, "")
+            } else {
+                Ok(())
+            }
+        })
+        .await?;
+        return match known {
+            true => Ok(false),
+            false if tries >= TRIES_MAX => Ok(true),
+            false => Err(format!(
+                "without a restore_command nobody knows whether {name} is there: put it there from pg_wal"
+            )),
+        };
+    }
+    if archive.store.is_empty() {
+        return Ok(false);
+    }
+    let script = archive::script(dir, &archive.store, &format!("pg_wal/{name}"), &name);
+    match tool::succeed(script, &CancellationToken::new()).await {
+        Ok(_) => {
+            tracing::info!("archived {name}, which fills a gap between the timelines");
+        }
+        Err(_) if archive.restore.is_empty() && tries >= TRIES_MAX => {}
+        Err(err) => {
+            return Err(format!(
+                "archive_command failed for {name}: {}",
+                chain(&err)
+            ));
+        }
+    }
+    let done = status(dir, number, "done");
+    on_disk(move || std::fs::write(done, "")).await?;
+    Ok(true)
+}
+
+async fn on_disk<T: Send + 'static>(
+    work: impl FnOnce() -> std::io::Result<T> + Send + 'static,
+) -> Result<T, String> {
+    let done = disk::on_disk(work).await;
+    done.ok_or("the disk does not answer")?
+        .map_err(|err| chain(&err))
+}

@@ -1,0 +1,183 @@
+//! Saves and counts diverged WAL before a rewind or a new copy discards it.
+//!
+//! `segments` finds the WAL, `copy` saves it, `count` reads it, `names` names its tables, and `store` keeps the records.
+
+mod copy;
+mod count;
+mod names;
+mod segments;
+mod store;
+
+pub(in crate::postgres) use store::expire;
+
+use super::stop::{self, Stop};
+use super::wipe::By;
+use crate::clock;
+use crate::postgres::connect::{self, lineage};
+use crate::postgres::pgdata::{self, controldata};
+use crate::postgres::shared::{JobCx, JobError, ProcessSet};
+use proto::core::seen::{DataDir, Upstream};
+use proto::ids::MemberName;
+use proto::lost::Tail;
+use proto::time::WallTime;
+use segments::Diverged;
+use std::time::Duration;
+use tokio::time::{Instant, timeout};
+
+/// Limit for the question whether the local server still adds WAL.
+const QUERY_LIMIT: Duration = Duration::from_secs(2);
+
+/// Records the WAL that `leader` lacks. A server that still adds WAL is stopped first, as `stop` says; any other keeps
+/// running, because it knows the names of the tables.
+///
+/// # Errors
+/// [`JobError::Cancelled`] also if the owner has to approve first; the samples then say so. Unless approval is required,
+/// WAL that cannot be found, read or saved is no error.
+pub(crate) async fn keep(
+    job: &JobCx,
+    leader: &Upstream,
+    by: By,
+    stop: &Stop,
+) -> Result<(), JobError> {
+    let ctx = job.ctx();
+    let asks = by == By::Agent && ctx.cluster().native.rewind_needs_approval;
+    ctx.lost.load(ctx).await;
+    let tail = match examine(job, leader, stop).await {
+        Ok(tail) => tail,
+        Err(JobError::Failed(why) | JobError::Diagnosed(why, _)) if !asks => {
+            tracing::warn!(%why, "cannot check for WAL that only this member has; none is saved");
+            None
+        }
+        Err(err) => return Err(err),
+    };
+    job.check()?;
+    let Some(mut tail) = tail else {
+        return Ok(());
+    };
+    tail.approved |= by == By::Operator;
+    tail.awaits_approval = asks && tail.may_hold_commits() && !tail.approved;
+    tail.expires = expiry(ctx.cluster().native.lost_wal_keep_days);
+    let waits = tail.awaits_approval;
+    ctx.lost.put(ctx, tail).await;
+    if waits {
+        return Err(JobError::Cancelled);
+    }
+    Ok(())
+}
+
+/// At least a day, because the record carries the approval to the job that follows.
+fn expiry(days: u64) -> WallTime {
+    let millis = i64::try_from(days.max(1).saturating_mul(86_400_000)).unwrap_or(i64::MAX);
+    WallTime(clock::wall().0.saturating_add(millis))
+}
+
+/// The record of an earlier attempt, or a new one; `None` if there is nothing to discard.
+async fn examine(job: &JobCx, leader: &Upstream, stop: &Stop) -> Result<Option<Tail>, JobError> {
+    let ctx = job.ctx();
+    // A rewind that was interrupted has mixed the WAL of two servers, and has made its record before.
+    if pgdata::inspect(ctx).await != DataDir::Initialised {
+        return Ok(None);
+    }
+    let theirs = lineage::ask(ctx, MemberName::from("leader"), leader).await;
+    let theirs = theirs.map_err(|err| JobError::source(&err))?;
+    let find = async || {
+        let control = controldata::read_all(ctx).await?;
+        if control.data.system_id != theirs.system_id {
+            return Ok(None);
+        }
+        let (dir, history) = (ctx.data_dir(), theirs.history.clone());
+        job.blocking(move || segments::find(&dir, &control, &history))
+            .await
+    };
+    let mut found = find().await?;
+    if found.is_some() && adds_wal(job).await {
+        stop::halt(job, stop).await?;
+        found = find().await?;
+    }
+    let Some(wal) = found else {
+        return Ok(None);
+    };
+    job.phase("saving diverged WAL").await;
+    let until = Instant::now() + ctx.cluster().native.lost_wal_timeout.duration();
+    let name = store::name(wal.fork.timeline, wal.fork.at, wal.end_timeline);
+    if let Some(known) = ctx.lost.named(&name) {
+        // The crash recovery of that attempt may have removed segments, so only more commits replace its record.
+        if !known.complete || count::run(job, &wal, until).await.0.tail().commits <= known.commits {
+            return Ok(Some(known));
+        }
+    }
+    record(job, leader, &wal, &name, until).await
+}
+
+/// Whether the local server is a primary or receives WAL. One that does not respond may do so.
+async fn adds_wal(job: &JobCx) -> bool {
+    let query = "SELECT NOT pg_catalog.pg_is_in_recovery() \
+        OR EXISTS (SELECT FROM pg_catalog.pg_stat_wal_receiver)";
+    let ask = async {
+        let client = connect::superuser(job.ctx()).await.ok()?;
+        client.query_one(query, &[]).await.ok()?.try_get(0).ok()
+    };
+    job.shared.process_set() != ProcessSet::Empty
+        && timeout(QUERY_LIMIT, ask).await != Ok(Some(false))
+}
+
+async fn record(
+    job: &JobCx,
+    leader: &Upstream,
+    wal: &Diverged,
+    name: &str,
+    until: Instant,
+) -> Result<Option<Tail>, JobError> {
+    let ctx = job.ctx();
+    let dir = store::root(ctx).join(name);
+    let (mut saved, (counter, complete)) = tokio::join!(
+        copy::run(job, wal, &dir, until),
+        count::run(job, wal, until)
+    );
+    job.check()?;
+    let mut tail = Tail {
+        member: ctx.config().name.as_str().into(),
+        timeline: wal.fork.timeline,
+        end_timeline: wal.end_timeline,
+        complete,
+        recorded: clock::wall(),
+        ..counter.tail()
+    };
+    if !tail.may_hold_commits() && !counter.has_prepared() {
+        store::remove(dir.clone()).await;
+        if tail.end.some().is_none() {
+            return Ok(None);
+        }
+        saved = copy::Saved::nothing("it contains no commit");
+    }
+    tail.end = tail.end.max(tail.fork);
+    (tail.saved_bytes, tail.not_kept) = (saved.bytes, saved.not_kept);
+    if saved.bytes > 0 {
+        tail.directory = Some(dir.display().to_string());
+        tail.inspect = Some(count::command_line(ctx, wal, &dir));
+    }
+    let leader = Some(leader).filter(|_| complete);
+    names::fill_in(job, leader, &counter, &mut tail.tables).await;
+    log(&tail);
+    Ok(Some(tail))
+}
+
+fn log(tail: &Tail) {
+    let (timeline, from, to) = (tail.timeline.0, tail.fork, tail.end);
+    if !tail.may_hold_commits() {
+        tracing::info!(timeline, %from, %to, "the WAL that only this member has contains no commit");
+        return;
+    }
+    tracing::warn!(
+        timeline,
+        %from,
+        %to,
+        commits = tail.commits,
+        complete = tail.complete,
+        first = tail.first_commit.map(WallTime::to_iso),
+        last = tail.last_commit.map(WallTime::to_iso),
+        saved_in = tail.directory,
+        not_kept = tail.not_kept,
+        "rejoining discards commits that only this member has; see `gardenctl lost`"
+    );
+}

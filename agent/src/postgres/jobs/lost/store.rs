@@ -1,0 +1,200 @@
+//! The records of discarded WAL: in memory, and in `DATA_DIR.garden/lost` as far as that can be written.
+
+use crate::postgres::context::lost_records::Lost;
+use crate::postgres::{PgContext, pgdata};
+use crate::{clock, journal};
+use garden_client::disk;
+use proto::core::seen::{LocalPostgres, Sql};
+use proto::lost::Tail;
+use proto::wal::{Lsn, Timeline};
+use std::fs::{self, DirBuilder};
+use std::io;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use tokio_util::sync::CancellationToken;
+
+/// The record in the directory of a tail.
+const RECORD: &str = "tail.json";
+
+/// While a record exists, the wall clock is read at least this often, because it may be set.
+const EXPIRY_CHECK: Duration = Duration::from_secs(3600);
+
+pub(super) fn root(ctx: &PgContext) -> PathBuf {
+    journal::path(&ctx.data_dir()).with_file_name("lost")
+}
+
+/// The name of a tail's directory.
+pub(super) fn name(timeline: Timeline, fork: Lsn, end_timeline: Timeline) -> String {
+    format!("{:08X}-{:016X}-{:08X}", timeline.0, fork.0, end_timeline.0)
+}
+
+fn name_of(tail: &Tail) -> String {
+    name(tail.timeline, tail.fork, tail.end_timeline)
+}
+
+/// Creates the directory of a tail durably, for the owner alone.
+pub(super) fn create(dir: &Path) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+    dir.ancestors().take(2).try_for_each(pgdata::sync_parent)
+}
+
+pub(super) async fn remove(dir: PathBuf) {
+    let removed = disk::on_disk(move || fs::remove_dir_all(dir)).await;
+    if let Some(Err(error)) = removed
+        && error.kind() != io::ErrorKind::NotFound
+    {
+        tracing::warn!(%error, "cannot remove saved WAL from DATA_DIR.garden/lost");
+    }
+}
+
+impl Lost {
+    /// All records, oldest first.
+    pub fn tails(&self) -> Vec<Tail> {
+        self.0.tails.borrow().clone()
+    }
+
+    /// The same without table names and paths.
+    pub fn public(&self) -> Vec<Tail> {
+        self.0.tails.borrow().iter().map(Tail::public).collect()
+    }
+
+    /// Whether a record waits for the owner.
+    pub fn awaits_approval(&self) -> bool {
+        self.0
+            .tails
+            .borrow()
+            .iter()
+            .any(|tail| tail.awaits_approval)
+    }
+
+    /// Allows the member to discard the WAL that waits for it. Returns those records.
+    pub async fn approve(&self, ctx: &PgContext) -> Vec<Tail> {
+        let mut waiting = self.tails();
+        waiting.retain(|tail| tail.awaits_approval);
+        for tail in &mut waiting {
+            (tail.awaits_approval, tail.approved) = (false, true);
+            tail.expires = super::expiry(ctx.cluster().native.lost_wal_keep_days);
+            tracing::info!(
+                commits = tail.commits,
+                "the owner has approved discarding commits"
+            );
+            self.put(ctx, tail.clone()).await;
+        }
+        waiting
+    }
+
+    /// Ends the wait if the server has reached a later timeline after all. If that timeline continues the member's own WAL,
+    /// nothing was lost and the record is removed. Otherwise the owner has replaced the data.
+    pub(in crate::postgres) async fn note(&self, ctx: &PgContext, seen: &LocalPostgres) {
+        let (true, Sql::Sample(sql), Some((history, _))) =
+            (self.awaits_approval(), &seen.sql, &seen.history)
+        else {
+            return;
+        };
+        for mut tail in self.tails().into_iter().filter(|tail| tail.awaits_approval) {
+            if sql.timeline != Some(history.timeline) || history.timeline <= tail.end_timeline {
+                continue;
+            }
+            if history.switch_point(tail.end_timeline) > Some(tail.end) {
+                self.forget(ctx, &tail).await;
+            } else {
+                tail.awaits_approval = false;
+                tail.expires = super::expiry(ctx.cluster().native.lost_wal_keep_days);
+                self.put(ctx, tail).await;
+            }
+        }
+    }
+
+    pub(super) fn named(&self, name: &str) -> Option<Tail> {
+        let tails = self.0.tails.borrow();
+        tails.iter().find(|tail| name_of(tail) == name).cloned()
+    }
+
+    /// Reads the stored records, once.
+    pub(super) async fn load(&self, ctx: &PgContext) {
+        let (root, days) = (root(ctx), ctx.cluster().native.lost_wal_keep_days);
+        let read = async || {
+            let stored = disk::on_disk(move || read_all(&root, days)).await;
+            self.0.tails.send_replace(stored.unwrap_or_default());
+        };
+        self.0.loaded.get_or_init(read).await;
+    }
+
+    /// Adds or replaces a record. Without a disk it lasts until the agent ends.
+    pub(super) async fn put(&self, ctx: &PgContext, tail: Tail) {
+        let _writing = self.0.writing.lock().await;
+        let (name, stored) = (name_of(&tail), tail.clone());
+        let dir = root(ctx).join(&name);
+        let write = move || {
+            create(&dir)?;
+            pgdata::write_durably(&dir.join(RECORD), &serde_json::to_vec(&stored)?, 0o600)
+        };
+        let written = disk::on_disk(write).await;
+        if let Err(error) = written.unwrap_or_else(|| Err(io::ErrorKind::TimedOut.into())) {
+            tracing::warn!(%error, "cannot store the record of diverged WAL in DATA_DIR.garden/lost");
+        }
+        self.0.tails.send_modify(|tails| {
+            tails.retain(|other| name_of(other) != name);
+            tails.push(tail);
+            tails.sort_by_key(|tail| tail.recorded);
+        });
+    }
+
+    async fn forget(&self, ctx: &PgContext, tail: &Tail) {
+        let _writing = self.0.writing.lock().await;
+        remove(root(ctx).join(name_of(tail))).await;
+        let others = |tails: &mut Vec<Tail>| tails.retain(|other| other != tail);
+        self.0.tails.send_modify(others);
+    }
+}
+
+/// A directory without a readable record is left of an interrupted copy, and is removed after `days`.
+fn read_all(root: &Path, days: u64) -> Vec<Tail> {
+    let mut tails = Vec::new();
+    for entry in fs::read_dir(root).into_iter().flatten().flatten() {
+        let text = disk::read_small(&entry.path().join(RECORD)).ok().flatten();
+        let tail = text.and_then(|text| serde_json::from_slice::<Tail>(&text).ok());
+        let found = entry.file_name().to_string_lossy().into_owned();
+        let ours = found.len() == name_of(&Tail::default()).len()
+            && found.chars().all(|c| c == '-' || c.is_ascii_hexdigit());
+        let age = || entry.metadata().ok()?.modified().ok()?.elapsed().ok();
+        match tail {
+            Some(tail) if name_of(&tail) == found => tails.push(tail),
+            _ if ours && age().is_some_and(|age| age.as_secs() / 86_400 >= days.max(1)) => {
+                // The next start tries again.
+                let _ = fs::remove_dir_all(entry.path());
+            }
+            _ => {}
+        }
+    }
+    tails.sort_by_key(|tail| tail.recorded);
+    tails
+}
+
+/// Loads the records, and removes each when it expires. Without a record no timer runs. Ends with the driver.
+pub(in crate::postgres) async fn expire(ctx: PgContext, stop: CancellationToken) {
+    let watch = async {
+        ctx.lost.load(&ctx).await;
+        let mut tails = ctx.lost.0.tails.subscribe();
+        loop {
+            let next = {
+                let tails = tails.borrow_and_update();
+                let expiring = tails.iter().filter(|tail| !tail.awaits_approval);
+                expiring.min_by_key(|tail| tail.expires).cloned()
+            };
+            let Some(next) = next else {
+                let _ = tails.changed().await;
+                continue;
+            };
+            match u64::try_from(clock::wall().millis_until(next.expires)) {
+                Ok(left) => {
+                    let wait = Duration::from_millis(left + 1).min(EXPIRY_CHECK);
+                    let _ = tokio::time::timeout(wait, tails.changed()).await;
+                }
+                Err(_) => ctx.lost.forget(&ctx, &next).await,
+            }
+        }
+    };
+    stop.run_until_cancelled(watch).await;
+}

@@ -1,0 +1,90 @@
+//! Keeps a data directory marked as "not to be started" while a program fills it (S18).
+//!
+//! When either function returns, the mark is inside the directory, unless that is empty. The caller removes it when the
+//! whole job has succeeded.
+
+use super::wipe::unescape;
+use crate::postgres::pgdata::{self, outside};
+use std::io;
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+use std::time::Duration;
+
+/// How soon the mark follows a change of the directory. PostgreSQL's programs write `pg_control`, without which nothing
+/// starts, much later than their first file.
+const POLL: Duration = Duration::from_millis(10);
+
+/// Runs `initdb` or `pg_basebackup`. Both refuse a directory that is not empty, so the mark is written as soon as their
+/// first file is.
+pub(crate) async fn during_program<T>(
+    dir: &Path,
+    what: &str,
+    work: impl Future<Output = T>,
+) -> io::Result<T> {
+    polling(dir, what, work, mark_if_filled).await
+}
+
+/// Runs an operator's script, and writes nothing into the directory meanwhile (see [`outside`]), unless that is a
+/// mount point.
+pub(crate) async fn during_script<T>(
+    dir: &Path,
+    what: &str,
+    work: impl Future<Output = T>,
+) -> io::Result<T> {
+    if is_mount_point(dir) {
+        // The parent of a container's volume is lost with the container. No script can remove a mount point.
+        return during_program(dir, what, work).await;
+    }
+    if let Err(err) = outside::write(dir, what) {
+        // The parent directory is not writable, so the script cannot remove the data directory either.
+        tracing::warn!(
+            %err,
+            "cannot write beside the data directory; {} is kept inside it while the script runs",
+            pgdata::UNFINISHED_FILE
+        );
+        return during_program(dir, what, work).await;
+    }
+    polling(dir, what, work, outside::write).await
+}
+
+/// A bind mount may have the device number of its parent, so the mount table is read (proc(5), `mountinfo`).
+fn is_mount_point(dir: &Path) -> bool {
+    let (Ok(dir), Ok(table)) = (dir.canonicalize(), std::fs::read("/proc/self/mountinfo")) else {
+        return false;
+    };
+    let lines = table.split(|byte| *byte == b'\n');
+    let mut points = lines.filter_map(|line| line.split(|byte| *byte == b' ').nth(4));
+    points.any(|point| unescape(point) == dir.as_os_str().as_bytes())
+}
+
+async fn polling<T>(
+    dir: &Path,
+    what: &str,
+    work: impl Future<Output = T>,
+    renew: fn(&Path, &str) -> io::Result<()>,
+) -> io::Result<T> {
+    tokio::pin!(work);
+    let mut tick = tokio::time::interval(POLL);
+    let done = loop {
+        tokio::select! {
+            done = &mut work => break done,
+            // A lasting failure is reported below.
+            _ = tick.tick() => drop(renew(dir, what)),
+        }
+    };
+    mark_if_filled(dir, what)?;
+    outside::remove(dir)?;
+    Ok(done)
+}
+
+fn mark_if_filled(dir: &Path, what: &str) -> io::Result<()> {
+    let mut entries = match std::fs::read_dir(dir) {
+        Ok(entries) => entries,
+        Err(err) if err.kind() == io::ErrorKind::NotFound => return Ok(()),
+        Err(err) => return Err(err),
+    };
+    if entries.next().is_none() || dir.join(pgdata::UNFINISHED_FILE).exists() {
+        return Ok(());
+    }
+    pgdata::mark_unfinished(dir, what)
+}

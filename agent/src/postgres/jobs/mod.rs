@@ -1,0 +1,22 @@
+//! The jobs that change the local PostgreSQL or its data directory, and their steps. One job runs at a time.
+
+pub(crate) mod archive;
+pub(crate) mod bootstrap;
+pub(crate) mod clone;
+pub mod copy_slots;
+pub(crate) mod cut_off;
+pub(crate) mod follow;
+pub(crate) mod gaps;
+pub(crate) mod lost;
+pub(crate) mod mark;
+pub(crate) mod promote;
+pub(crate) mod reload;
+pub(crate) mod rewind;
+pub(crate) mod senders;
+pub(crate) mod start;
+pub(crate) mod start_errors;
+pub(crate) mod stop;
+pub(crate) mod target_dir;
+pub(crate) mod target_timeline;
+pub mod wipe;
+pub(crate) mod would_start;

@@ -1,0 +1,258 @@
+//! Promotion: the operator's `pre_promote`, the order, and a wait until the
+//! server is out of recovery.
+
+use super::gaps;
+use super::start;
+use crate::clock;
+use crate::postgres::connect;
+use crate::postgres::connect::lineage::in_recovery;
+use crate::postgres::context::chain;
+use crate::postgres::observe::waits;
+use crate::postgres::pgdata::controldata;
+use crate::postgres::pgdata::history;
+use crate::postgres::shared::tool::Tool;
+use crate::postgres::shared::{JobCx, JobError, ProcessSet};
+use garden_client::postgres::ConnectError;
+use garden_config::value::shell_words;
+use nix::sys::signal::Signal;
+use proto::core::seen::{ControlState, Failure, JobEnd, PROMOTING};
+use proto::wal::Timeline;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+use tokio_postgres::Client;
+
+/// How often the server is asked whether it is out of recovery: 50 ms is what a promotion takes.
+const OUT_POLL: Duration = Duration::from_millis(10);
+
+/// How long the kept session may take for an answer before a new one is opened.
+const KEPT_LIMIT: Duration = Duration::from_millis(50);
+
+/// A promotion that takes longer says what it waits for: so long until the first time, then with twice the pause.
+const TELL_FIRST: Duration = Duration::from_secs(3);
+
+/// The same for the operator's script.
+const TELL_PRE_PROMOTE: Duration = Duration::from_secs(30);
+
+/// How long a query may hold up the replay that a promotion needs.
+const CONFLICT_GRACE: Duration = Duration::from_millis(500);
+
+/// Ends the sessions for which the startup process waits. For a lock `pg_locks` shows them (`pg_blocking_pids` knows
+/// nothing of that process); for a snapshot or a pinned buffer it may be any session in a transaction.
+const END_CONFLICTING: &str = "\
+WITH startup AS (SELECT pid, wait_event_type, wait_event FROM pg_catalog.pg_stat_activity WHERE backend_type = 'startup') \
+SELECT a.pid, COALESCE(a.usename::text, ''), pg_catalog.pg_terminate_backend(a.pid) \
+FROM pg_catalog.pg_stat_activity a, startup s \
+WHERE a.backend_type = 'client backend' AND a.pid <> pg_catalog.pg_backend_pid() AND CASE \
+  WHEN s.wait_event_type = 'Lock' THEN EXISTS (SELECT FROM pg_catalog.pg_locks w JOIN pg_catalog.pg_locks h \
+    USING (locktype, database, relation) WHERE w.pid = s.pid AND NOT w.granted AND h.pid = a.pid AND h.granted) \
+  ELSE (s.wait_event LIKE 'RecoveryConflict%' OR s.wait_event IN ('BufferPin', 'BufferCleanup')) \
+    AND a.xact_start IS NOT NULL END";
+
+/// The longest pause.
+const TELL_MAX: Duration = Duration::from_secs(300);
+
+/// [`proto::core::seen::Job::Promote`]. It has no limit of its own: how long the cluster waits for this
+/// member is decided where others can be asked (`core/rules/lead/promotion/mod.rs`), and ends the job.
+pub(crate) async fn run(job: &JobCx, above: Timeline) -> Result<JobEnd, JobError> {
+    pre_promote(job).await?;
+    job.check()?;
+    if !matches!(job.shared.process_set(), ProcessSet::Alive(_)) {
+        return Err(JobError::other("PostgreSQL does not run"));
+    }
+    let dir = job.ctx().data_dir();
+    job.blocking(move || history::occupy(&dir, above)).await?;
+    for slot in job.shared.unproved.borrow().iter() {
+        // Availability comes first: the operator decides what becomes of its consumer.
+        tracing::warn!(
+            slot,
+            "this copy of a logical slot may not be usable: its consumer may have to start again"
+        );
+    }
+    job.phase(PROMOTING).await;
+    let client = match order(job).await {
+        Ok(client) => client,
+        Err(err) => {
+            let dir = job.ctx().data_dir();
+            job.blocking(move || history::vacate(&dir)).await?;
+            return Err(err);
+        }
+    };
+    let end = wait_out_of_recovery(job, client, Some(PROMOTING)).await?;
+    gaps::fill(&job.shared);
+    Ok(end)
+}
+
+/// A failure here leaves everything as it was.
+async fn pre_promote(job: &JobCx) -> Result<(), JobError> {
+    let config = job.ctx().config();
+    let Some(command) = &config.postgresql.pre_promote else {
+        return Ok(());
+    };
+    job.phase("pre_promote").await;
+    let refused = |why: String| JobError::Failed(Failure::PrePromote(why));
+    let open_quote = || refused(format!("a quotation does not end: {command}"));
+    let words = shell_words(command).ok_or_else(open_quote)?;
+    let Some(script) = Tool::from_words(&words) else {
+        return Ok(());
+    };
+    // Without a limit: it may be a person who makes sure that the old primary is off.
+    let said = tokio::select! {
+        said = job.tool(script.told()) => said,
+        never = tell_of_pre_promote(job) => match never {},
+    };
+    match said {
+        Ok(_) => Ok(()),
+        Err(
+            JobError::Failed(Failure::Other(why)) | JobError::Diagnosed(Failure::Other(why), _),
+        ) => Err(refused(why)),
+        Err(other) => Err(other),
+    }
+}
+
+/// The whole cluster waits for it.
+async fn tell_of_pre_promote(job: &JobCx) -> Infallible {
+    let (began, mut pause) = (Instant::now(), TELL_PRE_PROMOTE);
+    loop {
+        tokio::time::sleep(pause).await;
+        pause = (pause * 2).min(TELL_MAX);
+        let seconds = began.elapsed().as_secs();
+        tracing::warn!(
+            "the promotion waits for pre_promote, which has been running for {seconds} s"
+        );
+        job.phase(&format!("pre_promote, for {seconds} s so far"))
+            .await;
+    }
+}
+
+/// The kept session if it answers at once, since a login takes 10 to 25 ms in which nobody can write; else a new one.
+async fn session(job: &JobCx) -> Result<Arc<Client>, ConnectError> {
+    if let Some(kept) = job.ctx().kept.session()
+        && let Ok(Ok(_)) = tokio::time::timeout(KEPT_LIMIT, in_recovery(&kept)).await
+    {
+        return Ok(kept);
+    }
+    connect::superuser(job.ctx()).await
+}
+
+/// Starts the promotion: by SQL, or by a file and a signal if there is no session, for example because all connections
+/// are in use. Returns the session, if there is one.
+async fn order(job: &JobCx) -> Result<Option<Arc<Client>>, JobError> {
+    match session(job).await {
+        Ok(client) => {
+            if !in_recovery(&client).await? {
+                return Ok(Some(client));
+            }
+            // Without waiting: the wait below notices a dead process and a cancelled job.
+            client
+                .query_one("SELECT pg_catalog.pg_promote(false)", &[])
+                .await?;
+            Ok(Some(client))
+        }
+        Err(err) => {
+            tracing::warn!(
+                error = chain(&err),
+                "cannot connect to PostgreSQL for the promotion, so the signal file is used"
+            );
+            let file = job.ctx().data_dir().join("promote");
+            job.blocking(move || std::fs::write(file, "")).await?;
+            job.shared.guardian.signal(Signal::SIGUSR1)?;
+            Ok(None)
+        }
+    }
+}
+
+/// Asks until the server is out of recovery. A session that breaks is opened again. `tell`: how the phases
+/// begin that say, with growing pauses, what is waited for.
+pub(crate) async fn wait_out_of_recovery(
+    job: &JobCx,
+    mut client: Option<Arc<Client>>,
+    tell: Option<&str>,
+) -> Result<JobEnd, JobError> {
+    let (mut pause, mut tell_at) = (TELL_FIRST, Instant::now() + TELL_FIRST);
+    let mut without_session = Instant::now();
+    let mut clear_at = Instant::now() + CONFLICT_GRACE;
+    loop {
+        if let Some(session) = &client {
+            match in_recovery(session).await {
+                Ok(false) => return Ok(JobEnd::Done),
+                Ok(true) if tell.is_some() && Instant::now() >= clear_at => {
+                    end_conflicting_sessions(session).await;
+                    clear_at = Instant::now() + CONFLICT_GRACE;
+                }
+                Ok(true) => {}
+                Err(_) => client = None,
+            }
+        }
+        if !matches!(job.shared.process_set(), ProcessSet::Alive(_)) {
+            return Err(JobError::other(
+                "the postmaster ended before it was out of recovery",
+            ));
+        }
+        if let Some(phase) = tell.filter(|_| Instant::now() >= tell_at) {
+            let what = waits_for(client.as_deref()).await;
+            job.phase(&format!("{phase}, {what}")).await;
+            pause = (pause * 2).min(TELL_MAX);
+            tell_at = Instant::now() + pause;
+        }
+        if client.is_some() {
+            without_session = Instant::now();
+            job.pause(OUT_POLL).await?;
+            continue;
+        }
+        job.pause(start::between_attempts(without_session.elapsed()))
+            .await?;
+        match connect::superuser(job.ctx()).await {
+            Ok(session) => client = Some(session),
+            // The server refuses our logins, but its control file says when it has left recovery.
+            Err(ConnectError::Denied(..) | ConnectError::Other(_)) if in_production(job).await => {
+                return Ok(JobEnd::Done);
+            }
+            Err(_) => {}
+        }
+    }
+}
+
+/// With `max_standby_streaming_delay` a query may stop replay for ever, and the whole cluster would be without writes.
+async fn end_conflicting_sessions(client: &Client) {
+    for row in client.query(END_CONFLICTING, &[]).await.unwrap_or_default() {
+        let pid: i32 = row.try_get(0).unwrap_or_default();
+        let user: String = row.try_get(1).unwrap_or_default();
+        tracing::warn!(
+            "ended session {pid} of user {user}: its query blocked the replay that the promotion needs"
+        );
+    }
+}
+
+async fn in_production(job: &JobCx) -> bool {
+    let control = controldata::read(job.ctx()).await;
+    control.is_ok_and(|control| control.state == ControlState::InProduction)
+}
+
+/// What holds a promotion up, for people.
+async fn waits_for(client: Option<&Client>) -> String {
+    let Some(client) = client else {
+        return "PostgreSQL takes no session to say what it waits for".into();
+    };
+    let sql = "SELECT pid, COALESCE(wait_event, ''), pg_catalog.pg_last_wal_replay_lsn()::text, \
+               pg_catalog.pg_last_wal_receive_lsn()::text \
+               FROM pg_catalog.pg_stat_activity WHERE backend_type = 'startup'";
+    let row = match client.query_opt(sql, &[]).await {
+        Ok(Some(row)) => row,
+        Ok(None) | Err(_) => return "PostgreSQL does not say what it waits for".into(),
+    };
+    let startup: i32 = row.try_get(0).unwrap_or_default();
+    let text = |i: usize| row.try_get::<_, Option<String>>(i).ok().flatten();
+    let command = tokio::task::spawn_blocking(move || waits::command_of(startup)).await;
+    if let Ok(Some(waiting)) = command {
+        return waiting.sentence(clock::now());
+    }
+    let (event, replayed) = (text(1).unwrap_or_default(), text(2).unwrap_or_default());
+    match text(3) {
+        Some(received) if received != replayed => {
+            format!("PostgreSQL replays WAL: {replayed} of {received}")
+        }
+        _ => format!("PostgreSQL is at {replayed} and waits for {event:?}"),
+    }
+}

@@ -1,0 +1,270 @@
+//! Having PostgreSQL load its files, and knowing that it has.
+//!
+//! One unknown name or syntax error in any file, also in one that an operator's file includes, and
+//! PostgreSQL applies nothing of all of them; it says so in its own log and in `pg_file_settings`, and
+//! `pg_conf_load_time()` stands still. What we need of a reload must not hang on that: a member could neither be
+//! promoted nor follow a new leader.
+
+use super::gaps;
+use super::stop;
+use crate::postgres::conf::{self, ConfState};
+use crate::postgres::connect;
+use crate::postgres::context::chain;
+use crate::postgres::context::monitor_connection::Loaded;
+use crate::postgres::shared::{POLL, Shared};
+use garden_client::disk;
+use garden_client::postgres::ConnectError;
+use nix::sys::signal::Signal;
+use proto::core::judge::sync::SETTLE_TIME;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use tokio::time::{Instant, timeout};
+use tokio_postgres::Client;
+
+/// How long a reload may take to reach new sessions. The postmaster reads its files between two
+/// connections; only a stuck disk makes that slow.
+const LIMIT: Duration = Duration::from_secs(2);
+
+/// A reload that is not seen by then may have been refused. Milliseconds are normal.
+const SUSPICIOUS: Duration = Duration::from_millis(200);
+
+/// How long the kept session may take for an answer, before new ones are used.
+const KEPT_LIMIT: Duration = Duration::from_millis(200);
+
+/// How often the kept session is asked whether it has read the files.
+const KEPT_POLL: Duration = Duration::from_millis(3);
+
+const RELOAD: &str = "SELECT pg_catalog.pg_reload_conf()";
+
+/// Sends SIGHUP and waits until new sessions see the new files; then every other process has been told,
+/// too, since the postmaster passes the signal on before it accepts the next session.
+pub(crate) async fn reload(shared: &Shared, state: &ConfState) -> Result<(), ConnectError> {
+    let done = reload_and_prove(shared, state).await;
+    if done.is_err() {
+        shared.unread();
+    }
+    done
+}
+
+/// [`reload`] of a standby for another source of WAL. A stream that is cut must be known to stay cut. One that begins shows
+/// by itself, so it is enough that the files were applied, and that takes no login.
+pub(crate) async fn for_source(shared: &Shared, state: &ConfState) -> Result<(), ConnectError> {
+    let proved = !shared.names_unproved.load(Ordering::Relaxed);
+    if state.upstream.streams() && proved && load_with_same_names(shared, state).await.is_some() {
+        return Ok(());
+    }
+    reload(shared, state).await
+}
+
+/// `None` unless the kept session applies the files, and its synchronous standby names stay as they are.
+async fn load_with_same_names(shared: &Shared, state: &ConfState) -> Option<()> {
+    let kept = &shared.ctx.kept;
+    let session = kept.session()?;
+    let load = async {
+        let before = loaded(&session).await.ok()?;
+        let same = state.sync_names.as_ref().is_none_or(|n| *n == before.names);
+        (same && kept.is_confirmed(&before)).then_some(())?;
+        session.batch_execute(RELOAD).await.ok()?;
+        loop {
+            tokio::time::sleep(KEPT_POLL).await;
+            let after = loaded(&session).await.ok()?;
+            if after.at != before.at {
+                return (after.names == before.names).then(|| kept.confirm(after));
+            }
+        }
+    };
+    timeout(KEPT_LIMIT, load).await.ok()?
+}
+
+async fn reload_and_prove(shared: &Shared, state: &ConfState) -> Result<(), ConnectError> {
+    if load_with_one_login(shared, state).await.is_none() {
+        let before = look(shared).await?;
+        note_first_names(shared, state, &before);
+        load(shared, &before.at).await?;
+    }
+    if !state.standby {
+        gaps::fill(shared);
+    }
+    prove_names(shared).await
+}
+
+/// The usual way: writes may be waiting for this reload, and a login takes longer than all the rest. `None` if it proves
+/// nothing.
+///
+/// `pg_reload_conf()` returns when the signal is sent, so the postmaster reads its files and signals its children before
+/// it starts the next session. The kept session then has read them, too, and says whether they were applied.
+async fn load_with_one_login(shared: &Shared, state: &ConfState) -> Option<()> {
+    let kept = &shared.ctx.kept;
+    let session = kept.session()?;
+    let look_over_kept = async || timeout(KEPT_LIMIT, loaded(&session)).await.ok()?.ok();
+    // After somebody else's signal it may have read the new files already, and tells nothing of what was in force.
+    let before = look_over_kept()
+        .await
+        .filter(|seen| kept.is_confirmed(seen))?;
+    note_first_names(shared, state, &before);
+    let signal = session.batch_execute(RELOAD);
+    timeout(KEPT_LIMIT, signal).await.ok()?.ok()?;
+    let new = look(shared).await.ok()?;
+    let after = look_over_kept().await?;
+    (after.at != before.at && after.names == new.names).then(|| kept.confirm(after))
+}
+
+/// See [`prove_names`].
+fn note_first_names(shared: &Shared, state: &ConfState, before: &Loaded) {
+    let names = state.sync_names.as_deref().unwrap_or_default();
+    if state.standby && before.names.is_empty() && !names.is_empty() {
+        shared.names_unproved.store(true, Ordering::Relaxed);
+    }
+}
+
+/// Whether commits wait for standbys at all is a flag that the checkpointer sets when it has read the names, which
+/// takes seconds where it is busy. A server that is promoted before that acknowledges commits that it has alone (S3).
+/// The checkpointer reads its configuration before each checkpoint; the first of two may have begun before the signal
+/// came. On a standby the second costs nothing.
+async fn prove_names(shared: &Shared) -> Result<(), ConnectError> {
+    if !shared.names_unproved.load(Ordering::Relaxed) {
+        return Ok(());
+    }
+    for _ in 0..2 {
+        stop::checkpoint(shared, PROOF_LIMIT)
+            .await
+            .map_err(ConnectError::Other)?;
+    }
+    shared.names_unproved.store(false, Ordering::Relaxed);
+    Ok(())
+}
+
+/// A restartpoint writes all that is dirty.
+const PROOF_LIMIT: Duration = Duration::from_secs(300);
+
+async fn on_disk<T: Send + 'static>(
+    work: impl FnOnce() -> std::io::Result<T> + Send + 'static,
+) -> Result<T, ConnectError> {
+    let done = disk::on_disk(work).await;
+    let done = done.ok_or_else(|| ConnectError::Other("the disk does not answer".into()))?;
+    done.map_err(|err| ConnectError::Other(chain(&err)))
+}
+
+async fn load(shared: &Shared, before: &str) -> Result<(), ConnectError> {
+    if applied(shared, before, SUSPICIOUS).await? {
+        return Ok(());
+    }
+    if let Some(complaint) = complaint(shared).await? {
+        return load_without_includes(shared, before, &complaint).await;
+    }
+    match applied(shared, before, LIMIT).await? {
+        true => Ok(()),
+        false => Err(ConnectError::Silent(format!(
+            "the reload was not seen within {LIMIT:?}"
+        ))),
+    }
+}
+
+/// Sends the signal and waits until its effect is seen.
+async fn applied(shared: &Shared, before: &str, limit: Duration) -> Result<bool, ConnectError> {
+    shared
+        .guardian
+        .signal(Signal::SIGHUP)
+        .map_err(|err| ConnectError::Other(chain(&err)))?;
+    let until = Instant::now() + limit;
+    while Instant::now() < until {
+        if look(shared).await?.at != before {
+            return Ok(true);
+        }
+        tokio::time::sleep(POLL / 2).await;
+    }
+    Ok(false)
+}
+
+/// What a new session sees: it is forked by the postmaster as it is now.
+async fn look(shared: &Shared) -> Result<Loaded, ConnectError> {
+    let client = connect::superuser(&shared.ctx).await?;
+    let seen = loaded(&client).await;
+    seen.map_err(|err| ConnectError::Other(chain(&err)))
+}
+
+async fn loaded(client: &Client) -> Result<Loaded, tokio_postgres::Error> {
+    let sql = "SELECT pg_catalog.pg_conf_load_time()::text, \
+               pg_catalog.current_setting('synchronous_standby_names')";
+    let row = client.query_typed_one(sql, &[]).await?;
+    Ok(Loaded {
+        at: row.try_get(0)?,
+        names: row.try_get(1)?,
+    })
+}
+
+/// Asks over a new session.
+async fn ask(shared: &Shared, sql: &str) -> Result<Vec<tokio_postgres::Row>, ConnectError> {
+    let client = connect::superuser(&shared.ctx).await?;
+    let rows = client.query(sql, &[]).await;
+    rows.map_err(|err| ConnectError::Other(chain(&err)))
+}
+
+/// The first thing that PostgreSQL does not understand in its files.
+async fn complaint(shared: &Shared) -> Result<Option<String>, ConnectError> {
+    let rows = ask(
+        shared,
+        "SELECT pg_catalog.concat(sourcefile, ', line ', sourceline, ': ' || name, ': ', error) \
+         FROM pg_catalog.pg_file_settings WHERE error IS NOT NULL ORDER BY seqno LIMIT 1",
+    )
+    .await?;
+    Ok(rows.first().and_then(|row| row.try_get(0).ok()))
+}
+
+/// What is in force of the files that ours includes. Where our own session overrides a setting, the file has to tell.
+const FROM_INCLUDED: &str = "\
+WITH own AS (SELECT pg_catalog.current_setting('config_file') AS main, \
+  pg_catalog.current_setting('data_directory') || '/postgresql.auto.conf' AS auto) \
+SELECT name, reset_val FROM pg_catalog.pg_settings, own \
+  WHERE source = 'configuration file' AND sourcefile NOT IN (main, auto) \
+UNION ALL \
+SELECT s.name, f.setting FROM own, pg_catalog.pg_file_settings f \
+  JOIN pg_catalog.pg_settings s ON pg_catalog.lower(s.name) = pg_catalog.lower(f.name) \
+  WHERE f.error IS NULL AND f.sourcefile NOT IN (main, auto) \
+  AND s.source IN ('client', 'user', 'database', 'database user', 'session')";
+
+/// Has PostgreSQL load our settings with what is in force of the operator's files, and puts the include
+/// back: once its line is mended, the next reload takes it.
+async fn load_without_includes(
+    shared: &Shared,
+    before: &str,
+    complaint: &str,
+) -> Result<(), ConnectError> {
+    let refused =
+        || ConnectError::Other(format!("PostgreSQL refuses its configuration: {complaint}"));
+    let mut kept = Vec::new();
+    for row in ask(shared, FROM_INCLUDED).await? {
+        let pair = (row.try_get(0), row.try_get::<_, Option<String>>(1));
+        if let (Ok(name), Ok(Some(value))) = pair {
+            kept.push((name, value));
+        }
+    }
+    let config = shared.ctx.config();
+    let restored = config.clone();
+    let replace = move || conf::replace_include(&config.postgresql, &kept);
+    let replaced = {
+        let _writer = shared.files.lock().await;
+        on_disk(replace).await?
+    };
+    if !replaced {
+        return Err(refused());
+    }
+    let done = match applied(shared, before, LIMIT).await {
+        Ok(true) => {
+            // Each process reads the files by itself, and has to find what the postmaster has found.
+            tokio::time::sleep(SETTLE_TIME).await;
+            prove_names(shared).await.map(|()| true)
+        }
+        other => other,
+    };
+    let _writer = shared.files.lock().await;
+    on_disk(move || conf::restore_include(&restored.postgresql)).await?;
+    if !done? {
+        return Err(refused());
+    }
+    tracing::warn!(
+        "PostgreSQL refuses {complaint}. The agent's settings are applied without that file, whose old settings stay in \
+         force. Correct the line: PostgreSQL would not start with it"
+    );
+    Ok(())
+}

@@ -1,0 +1,394 @@
+//! `pg_rewind`, and the crash recovery before it.
+//!
+//! An interrupted rewind leaves pages of two histories behind an old control file, which PostgreSQL
+//! would happily start (S18). `pg_rewind` removes every regular file that the source does not have, a
+//! mark of ours included; but it looks at regular files, directories and links only. So the mark that
+//! lies in the directory while it works is a FIFO ([`pgdata::REWINDING_FIFO`]).
+
+use super::archive;
+use super::lost;
+use super::start::remove_signal_files;
+use super::stop::{self, Stop};
+use super::wipe::By;
+use crate::clock;
+use crate::postgres::conf;
+use crate::postgres::connect::lineage;
+use crate::postgres::connect::{self, ConninfoKind, Role};
+use crate::postgres::context::chain;
+use crate::postgres::pgdata;
+use crate::postgres::pgdata::controldata;
+use crate::postgres::shared::tool::{self, Tool};
+use crate::postgres::shared::{JobCx, JobError, ProcessSet};
+use garden_client::postgres::causes;
+use garden_config::PostgresConfig;
+use proto::core::reason::{Cause, Diagnosis};
+use proto::core::seen::{ControlData, ControlState, Failure, JobEnd, Upstream};
+use std::ffi::OsString;
+use std::path::Path;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// How long the source may take to have its timeline in its control file; its own agent orders a
+/// checkpoint right after the promotion.
+const SOURCE_CHECKPOINT_LIMIT: Duration = Duration::from_secs(30);
+
+/// How often it is asked.
+const SOURCE_POLL: Duration = Duration::from_millis(200);
+
+/// [`proto::core::seen::Job::Rewind`]. PostgreSQL may still run if the job ends before `pg_rewind` is needed.
+pub(crate) async fn run(job: &JobCx, source: &Upstream) -> Result<JobEnd, JobError> {
+    job.phase("checking the source").await;
+    source_is_ready(job, source).await?;
+    let limit = job.ctx().config().postgresql.pg_ctl_timeout;
+    let stop = Stop::fast(Some(limit));
+    // Before the checkpoint of a stop or of crash recovery can remove segments.
+    lost::keep(job, source, By::Agent, &stop).await?;
+    stop::halt(job, &stop).await?;
+    if !tells_its_timeline(&controldata::read(job.ctx()).await?) {
+        crash_recovery(job).await?;
+    }
+    archive::flush(job).await?;
+    refuse_sockets(job, source).await?;
+    rewind(job, source).await?;
+    Ok(JobEnd::Done)
+}
+
+/// Whether `pg_rewind` finds in the control file on which timeline the WAL ends. Before PostgreSQL 16 it
+/// looks at the last checkpoint alone, and a standby that went on to another timeline has none there: "no
+/// rewind required", for ever. Single-user recovery goes as far and ends with a checkpoint.
+fn tells_its_timeline(control: &ControlData) -> bool {
+    let clean = [ControlState::ShutDown, ControlState::ShutDownInRecovery];
+    clean.contains(&control.state) && control.min_recovery_timeline <= control.timeline
+}
+
+/// It must be out of recovery, with a checkpoint on its own timeline: `pg_rewind` reads the timeline
+/// from the control file, and finds no divergence before that.
+async fn source_is_ready(job: &JobCx, source: &Upstream) -> Result<(), JobError> {
+    let client = lineage::session(job.ctx(), source)
+        .await
+        .map_err(|err| JobError::source(&err))?;
+    let until = Instant::now() + SOURCE_CHECKPOINT_LIMIT;
+    let mut ordered = false;
+    loop {
+        let row = client
+            .query_one(
+                "SELECT pg_catalog.pg_is_in_recovery(), CASE WHEN pg_catalog.pg_is_in_recovery() \
+                 THEN NULL ELSE pg_catalog.pg_walfile_name(pg_catalog.pg_current_wal_lsn()) END, \
+                 (SELECT timeline_id FROM pg_catalog.pg_control_checkpoint())",
+                &[],
+            )
+            .await
+            .map_err(|err| JobError::source(&err))?;
+        let (in_recovery, segment, checkpointed): (bool, Option<String>, i32) =
+            (row.try_get(0)?, row.try_get(1)?, row.try_get(2)?);
+        let current = segment.as_deref().and_then(|name| name.get(..8));
+        let current = current.and_then(|hex| i32::from_str_radix(hex, 16).ok());
+        if in_recovery {
+            return Err(unavailable("the source is in recovery"));
+        }
+        if current == Some(checkpointed) {
+            return Ok(());
+        }
+        if !std::mem::replace(&mut ordered, true) {
+            // Allowed to superusers, and from PostgreSQL 15 on to members of pg_checkpoint; others
+            // wait for the checkpoint that the source's own agent orders.
+            let order = client
+                .batch_execute("SET statement_timeout = 0; CHECKPOINT")
+                .await;
+            if let Err(err) = order {
+                tracing::debug!(error = chain(&err), "the source makes its own checkpoint");
+            }
+            continue;
+        }
+        if Instant::now() >= until {
+            return Err(unavailable(
+                "the source has not made a checkpoint on its timeline yet",
+            ));
+        }
+        job.pause(SOURCE_POLL).await?;
+    }
+}
+
+/// From PostgreSQL 15 on, `pg_rewind` tries to read a socket in the source's data directory as a file, and fails when it
+/// has already changed ours. If the source cannot be asked, `pg_rewind` reports that.
+async fn refuse_sockets(job: &JobCx, source: &Upstream) -> Result<(), JobError> {
+    let query = "SELECT name FROM pg_catalog.pg_ls_dir('.', true, false) AS name \
+        WHERE name ~ '^[.]s[.]PGSQL[.][0-9]+$' LIMIT 1";
+    let find = async {
+        let client = lineage::session(job.ctx(), source).await.ok()?;
+        let row = client.query_opt(query, &[]).await.ok()??;
+        row.try_get::<_, String>(0).ok()
+    };
+    match find.await {
+        Some(name) if job.ctx().major_version().await? >= 15 => {
+            let text = format!(
+                "pg_rewind cannot read the socket {name} in the data directory of its source, and was not run"
+            );
+            Err(Diagnosis::new(Cause::SocketInDataDir, text).into())
+        }
+        _ => Ok(()),
+    }
+}
+
+fn unavailable(why: &str) -> JobError {
+    JobError::Failed(Failure::SourceUnavailable(why.to_owned()))
+}
+
+/// How long one file from the archive may take before people are told of it; doubled each time.
+const ARCHIVE_PATIENCE: Duration = Duration::from_secs(60);
+
+/// How often is looked for that.
+const ARCHIVE_POLL: Duration = Duration::from_secs(5);
+
+async fn rewind(job: &JobCx, source: &Upstream) -> Result<(), JobError> {
+    let config = job.ctx().config();
+    let pg = &config.postgresql;
+    let conninfo = connect::conninfo(job.ctx(), source, ConninfoKind::Rewind)
+        .await
+        .map_err(|err| JobError::source(&err))?;
+    let version = job.ctx().major_version().await?;
+    // `pg_rewind` reads `restore_command` from the configuration files, where a promise to follow nobody has emptied it
+    // (S19). The next start writes them for what holds then.
+    let state = job.shared.conf_state(false, &Upstream::None);
+    job.shared.write_conf(&state).await?;
+    let archive = archive::setting(job, "restore_command").await;
+    let archive = archive.filter(|command| !command.is_empty());
+    let tool = Tool::new(
+        job.ctx().bin("pg_rewind"),
+        rewind_args(pg, &conninfo, version, archive.is_some()),
+    )
+    .envs(connect::environment(pg, Role::Rewind))
+    .env("PGOPTIONS", "-c statement_timeout=0")
+    .env("LC_ALL", "C")
+    .measured(&job.ctx().progress)
+    .hiding(archive.as_deref().unwrap_or_default())
+    .dies_with_us();
+    let dir = pg.data_dir.clone();
+    let promise = pgdata::read_state(&dir).or_strictest().promised;
+    let marked = dir.clone();
+    job.blocking(move || {
+        remove_signal_files(&marked)?;
+        pgdata::mark_rewinding(&marked)
+    })
+    .await?;
+    job.phase("pg_rewind").await;
+    let started = clock::now();
+    let outcome = tokio::select! {
+        outcome = tool::run_until(tool, &job.cancel) => outcome,
+        () = tell_of_a_silent_archive(&dir, archive.is_some()) => std::future::pending().await,
+    };
+    let took = clock::now().since(started);
+    match outcome {
+        Ok(output) if output.status.success() => {
+            tracing::info!(?took, result = output.last_words(), "pg_rewind done");
+            job.blocking(move || {
+                super::clone::own_state(&dir, promise)?;
+                // It is consistent only after it has received more WAL: never to start without.
+                std::fs::write(dir.join("standby.signal"), "")?;
+                pgdata::clear_rewinding(&dir)
+            })
+            .await
+        }
+        Ok(output) if untouched(&output.stderr) => {
+            job.blocking(move || pgdata::clear_rewinding(&dir)).await?;
+            let said = output.last_words();
+            tracing::error!(?took, said, "pg_rewind failed before it changed anything");
+            Err(before_any_change(said))
+        }
+        Ok(output) => Err(half_done(output.last_words())),
+        Err(err) => Err(half_done(chain(&err))),
+    }
+}
+
+/// `pg_rewind` waits for its `restore_command` without a limit and without a word, so people are told: it
+/// may be that the archive does not answer. Nothing is ended for it, since nobody knows how long a
+/// good one takes.
+async fn tell_of_a_silent_archive(dir: &Path, has_archive: bool) {
+    if !has_archive {
+        // Whoever ends first ends the rewind.
+        return std::future::pending().await;
+    }
+    let (mut patience, mut seen) = (ARCHIVE_PATIENCE, None);
+    loop {
+        tokio::time::sleep(ARCHIVE_POLL).await;
+        let target = target(dir);
+        let look = move || pgdata::child_of_program(&target);
+        let fetching = tokio::task::spawn_blocking(look).await.ok().flatten();
+        let (pid, since) = match (fetching, seen) {
+            (None, _) => {
+                seen = None;
+                continue;
+            }
+            (Some(pid), Some((before, since))) if pid == before => (pid, since),
+            (Some(pid), _) => (pid, Instant::now()),
+        };
+        seen = Some((pid, since));
+        if since.elapsed() >= patience {
+            patience *= 2;
+            tracing::warn!(
+                pid,
+                "pg_rewind has been waiting for one file from the archive for {} s: look at restore_command",
+                since.elapsed().as_secs()
+            );
+        }
+    }
+}
+
+/// The failure of a `pg_rewind` that has printed `said` and changed nothing.
+fn before_any_change(said: String) -> JobError {
+    let cause = causes::of_output(&said);
+    if said.contains("could not connect") || said.contains("connection to server") {
+        return JobError::caused(Failure::SourceUnavailable(said), cause);
+    }
+    JobError::caused(Failure::Other(lacks_wal(&said).unwrap_or(said)), cause)
+}
+
+/// Says what to do when `pg_rewind` lacks old WAL; it says in several lines what it has tried. The text of
+/// `restore_command` is left out, because it may contain a key and everybody may read why a job has failed.
+fn lacks_wal(said: &str) -> Option<String> {
+    let file = said.split("could not restore file \"").nth(1);
+    let why = match file.and_then(|rest| rest.split('"').next()) {
+        Some(file) => format!("the WAL file {file}, and restore_command does not bring it"),
+        None if said.contains("could not find previous WAL record") => {
+            "WAL that is not here any more, and there is no archive that has it".to_owned()
+        }
+        None => return None,
+    };
+    Some(format!(
+        "pg_rewind needs {why}: `gardenctl reinit` copies this member again"
+    ))
+}
+
+fn half_done(why: String) -> JobError {
+    tracing::error!(
+        why,
+        "pg_rewind was interrupted, so PostgreSQL must not be started on this data directory"
+    );
+    let cause = causes::of_output(&why);
+    JobError::caused(Failure::HalfDone(why), cause)
+}
+
+/// With `--progress`, `pg_rewind` says how much it is about to copy right before it changes the first
+/// file (PostgreSQL source, `pg_rewind.c`, `main`).
+fn untouched(stderr: &[u8]) -> bool {
+    !String::from_utf8_lossy(stderr).contains("need to copy")
+}
+
+fn target(dir: &Path) -> OsString {
+    let mut target = OsString::from("--target-pgdata=");
+    target.push(dir);
+    target
+}
+
+fn rewind_args(pg: &PostgresConfig, conninfo: &str, version: u32, archive: bool) -> Vec<OsString> {
+    let mut args = vec![
+        target(&pg.data_dir),
+        format!("--source-server={conninfo}").into(),
+        "--progress".into(),
+    ];
+    let inside = pg.config_dir == pg.data_dir;
+    if archive && (inside || version >= 15) {
+        args.push("--restore-target-wal".into());
+    }
+    if version >= 15 && !inside {
+        let mut file = OsString::from("--config-file=");
+        file.push(pg.config_dir.join(format!("{}.conf", pg.config_base_name)));
+        args.push(file);
+    }
+    args.extend(pg.rewind_options.iter().map(OsString::from));
+    args
+}
+
+/// [`proto::core::seen::Job::CrashRecovery`], and before a rewind of a server that was not shut down in
+/// order: replays its WAL in a single-user server, so that there is a shutdown checkpoint.
+pub(crate) async fn crash_recovery(job: &JobCx) -> Result<(), JobError> {
+    if job.shared.process_set() != ProcessSet::Empty {
+        return Err(JobError::other("PostgreSQL runs"));
+    }
+    job.phase("crash recovery").await;
+    let dir = job.ctx().data_dir();
+    let cleaned = dir.clone();
+    job.blocking(move || remove_signal_files(&cleaned)).await?;
+    let state = job.shared.conf_state(false, &Upstream::None);
+    let mut words = conf::command_line(job.ctx(), &state).await?.into_iter();
+    let program = words
+        .next()
+        .ok_or_else(|| JobError::other("no command to start PostgreSQL"))?;
+    // Archiving is on, but fails: nothing is recycled as archived that is not.
+    let args = std::iter::once(OsString::from("--single"))
+        .chain(words)
+        .chain(
+            [
+                "-c",
+                "archive_mode=on",
+                "-c",
+                "archive_command=false",
+                "template1",
+            ]
+            .map(Into::into),
+        );
+    let tool = Tool::new(program, args).dies_with_us();
+    let output = job.tool(tool).await?;
+    tracing::info!(took = ?output.took, "single-user crash recovery done");
+    Ok(())
+}
+
+/// Functions that `pg_rewind` calls on its source (PostgreSQL documentation, "pg_rewind", "Notes").
+pub(crate) const REWIND_FUNCTIONS: [&str; 4] = [
+    "pg_catalog.pg_ls_dir(text, boolean, boolean)",
+    "pg_catalog.pg_stat_file(text, boolean)",
+    "pg_catalog.pg_read_binary_file(text)",
+    "pg_catalog.pg_read_binary_file(text, bigint, bigint, boolean)",
+];
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proto::wal::Timeline;
+
+    #[test]
+    fn a_standby_beyond_its_last_checkpoint_recovers_before_a_rewind() {
+        let control = |state, checkpoint, recovery| ControlData {
+            state,
+            timeline: Timeline(checkpoint),
+            min_recovery_timeline: Timeline(recovery),
+            ..ControlData::default()
+        };
+        for (control, enough) in [
+            (control(ControlState::ShutDown, 2, 0), true),
+            (control(ControlState::ShutDownInRecovery, 2, 2), true),
+            (control(ControlState::ShutDownInRecovery, 1, 2), false),
+            (control(ControlState::InArchiveRecovery, 2, 2), false),
+            (control(ControlState::InProduction, 1, 2), false),
+        ] {
+            assert_eq!(tells_its_timeline(&control), enough, "{control:?}");
+        }
+    }
+
+    /// As `pg_rewind` of PostgreSQL 15 says it.
+    #[test]
+    fn wal_that_a_rewind_lacks_is_named_with_its_archive() {
+        let lacks = "pg_rewind: error: could not find previous WAL record at 0/70000D8";
+        let file = "000000020000000000000007";
+        let tried =
+            format!("pg_rewind: error: could not restore file \"{file}\" from archive | {lacks}");
+        let said = lacks_wal(&tried).expect("known");
+        assert!(
+            said.contains(file) && said.contains("restore_command"),
+            "{said}"
+        );
+        let said = lacks_wal(lacks).expect("known");
+        assert!(said.contains("no archive"), "{said}");
+        assert_eq!(lacks_wal("pg_rewind: fatal: out of memory"), None);
+    }
+
+    #[test]
+    fn a_failure_before_the_copy_leaves_the_directory_usable() {
+        assert!(untouched(
+            b"pg_rewind: error: connection to server at \"a\" failed"
+        ));
+        assert!(!untouched(
+            b"pg_rewind: need to copy 52 MB (total source ...)\npg_rewind: fatal"
+        ));
+    }
+}

@@ -1,0 +1,106 @@
+//! Ends WAL senders that keep PostgreSQL from stopping.
+//!
+//! A stop waits until each client has confirmed all WAL: logical clients before the shutdown checkpoint, physical ones after
+//! it. A client that answers keepalives and confirms nothing holds it up for ever. Its slot keeps what it has not received.
+
+use crate::postgres::pgdata::controldata;
+use crate::postgres::shared::{JobCx, ProcessSet};
+use proto::core::seen::{ControlState, WalSender};
+use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::time::Duration;
+
+/// A client gets this long to confirm what it has received.
+const GRACE: Duration = Duration::from_secs(5);
+
+/// Runs beside a stop, from its signal on. A sender is ended only in the phase that it can hold up, and not while it sends
+/// physical WAL. A member may be the next leader, so its sender is ended only if it has been silent for the whole grace.
+pub(crate) async fn end_those_that_block(job: &JobCx) -> Infallible {
+    let mut senders = job.shared.senders.borrow().clone();
+    let (mut seen, mut before) = (BTreeMap::<i32, Process>::new(), None);
+    while let (ProcessSet::Alive(postmaster), false) =
+        (job.shared.process_set(), senders.is_empty())
+    {
+        tokio::time::sleep(GRACE).await;
+        let state = controldata::read(job.ctx())
+            .await
+            .ok()
+            .map(|control| control.state);
+        let has_ended = state == Some(ControlState::ShutDown) && before == state;
+        before = state;
+        senders.retain(|(sender, is_member)| {
+            let Some(process) = Process::find(postmaster, sender.pid) else {
+                return false;
+            };
+            let stands = seen
+                .get(&sender.pid)
+                .filter(|was| has_ended && was.title == process.title);
+            let blocks = match is_member {
+                true => stands.is_some_and(|was| was.wakeups == process.wakeups),
+                false => {
+                    stands.is_some()
+                        || (state == Some(ControlState::InProduction)
+                            && !process.title.contains(" streaming "))
+                }
+            };
+            if blocks {
+                process.end(postmaster, sender);
+            }
+            seen.insert(sender.pid, process);
+            !blocks
+        });
+    }
+    std::future::pending().await
+}
+
+/// A child of the postmaster.
+struct Process {
+    pid: i32,
+    /// How often it has gone to sleep.
+    wakeups: u64,
+    /// That of a physical sender ends in `streaming` and the position that it has sent.
+    title: String,
+}
+
+impl Process {
+    /// `inner` is the pid that PostgreSQL shows, which differs from ours with `garden.pid_namespace`.
+    fn find(postmaster: i32, inner: i32) -> Option<Self> {
+        let entries = std::fs::read_dir("/proc").ok()?.flatten();
+        let mut pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+        pids.find_map(|pid| Self::read(pid, postmaster, inner))
+    }
+
+    fn read(pid: i32, postmaster: i32, inner: i32) -> Option<Self> {
+        let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+        let last = |key: &str| {
+            let line = status.lines().find_map(|line| line.strip_prefix(key))?;
+            line.split_whitespace().next_back()?.parse::<i64>().ok()
+        };
+        let is_it = last("PPid:")? == i64::from(postmaster)
+            && last("NSpid:").or(last("Pid:"))? == i64::from(inner);
+        let wakeups = last("voluntary_ctxt_switches:").unwrap_or(0).unsigned_abs();
+        let title = || std::fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+        is_it.then(|| Self {
+            pid,
+            wakeups,
+            title: title(),
+        })
+    }
+
+    /// The pidfd is opened before a second look, so the signal cannot reach another process that got the number.
+    fn end(&self, postmaster: i32, sender: &WalSender) {
+        let handle =
+            Pid::from_raw(self.pid).and_then(|pid| pidfd_open(pid, PidfdFlags::empty()).ok());
+        if let Some(handle) =
+            handle.filter(|_| Self::read(self.pid, postmaster, sender.pid).is_some())
+        {
+            let address = sender.client_addr.as_deref().unwrap_or("this machine");
+            tracing::warn!(
+                "disconnecting the replication client {:?} at {address}: it has not confirmed the last WAL, and keeps PostgreSQL from stopping",
+                sender.application_name
+            );
+            let _ = pidfd_send_signal(&handle, Signal::TERM);
+        }
+    }
+}

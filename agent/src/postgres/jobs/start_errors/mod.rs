@@ -1,0 +1,124 @@
+//! Why a PostgreSQL has ended while it was starting. It says so in its own log, which may be a file that can be read, or
+//! the standard error of the guardian, which cannot. Errors before the logging collector has started always go there.
+
+mod dry_run;
+
+use super::target_dir;
+use crate::postgres::context::PgContext;
+use crate::postgres::observe::waits;
+use garden_client::disk;
+use garden_client::postgres::causes;
+use garden_config::value::shell_words;
+use proto::core::reason::{Cause, Diagnosis};
+use std::ffi::OsString;
+use std::io::{Read, Seek, SeekFrom};
+use std::path::Path;
+use std::time::SystemTime;
+
+/// The end of the log that is read.
+const TAIL: u64 = 16 << 10;
+
+/// The reason why the server has ended that was started by `command` at `began`.
+pub(crate) async fn of_start(
+    ctx: &PgContext,
+    command: &[OsString],
+    began: SystemTime,
+) -> Diagnosis {
+    let dir = ctx.data_dir();
+    let logged = disk::on_disk(move || {
+        let full = target_dir::full(&dir).map(|text| Diagnosis::new(Cause::DiskFull, text));
+        full.or_else(|| fatal(&dir, began))
+    });
+    let restore = waits::restore_command(&ctx.config(), &ctx.cluster());
+    let found = match logged.await {
+        Some(None) => match dry_run::obstacle(ctx, command).await {
+            None => disk::on_disk(move || missing(&restore?)).await.flatten(),
+            found => found,
+        },
+        found => found.flatten(),
+    };
+    found.unwrap_or_else(|| Diagnosis {
+        cause: None,
+        text: String::from(
+            "the last FATAL line in PostgreSQL's log says why, which is above this line unless logging_collector is on",
+        ),
+    })
+}
+
+/// The last fatal message, if the server writes its log to a file (`logging_collector`).
+fn fatal(data_dir: &Path, began: SystemTime) -> Option<Diagnosis> {
+    // "stderr log/postgresql.log", see "Error Reporting and Logging" in PostgreSQL's manual.
+    let named = disk::read_small(&data_dir.join("current_logfiles")).ok()??;
+    let named = String::from_utf8_lossy(&named);
+    let path = named
+        .lines()
+        .find_map(|line| line.strip_prefix("stderr "))?;
+    let mut file = std::fs::File::open(data_dir.join(path)).ok()?;
+    let meta = file.metadata().ok()?;
+    if meta.modified().ok()? < began {
+        return None;
+    }
+    let from = meta.len().saturating_sub(TAIL);
+    file.seek(SeekFrom::Start(from)).ok()?;
+    let mut bytes = Vec::new();
+    file.take(TAIL).read_to_end(&mut bytes).ok()?;
+    last_fatal(&String::from_utf8_lossy(&bytes))
+}
+
+fn last_fatal(log: &str) -> Option<Diagnosis> {
+    let message = |line: &str| {
+        let marks = ["FATAL:", "PANIC:"];
+        let found = marks.iter().find_map(|mark| line.split_once(mark));
+        found.map(|(_, text)| text.trim().to_owned())
+    };
+    // While it starts and ends it refuses clients, which is fatal only for them.
+    let of_server = |text: &String| !text.contains("database system is");
+    let text = log.lines().rev().filter_map(message).find(of_server)?;
+    Some(match text.contains("from archive") {
+        true => Diagnosis::new(Cause::RestoreFailed, text).after("restore_command failed"),
+        false => Diagnosis {
+            cause: causes::of_output(&text),
+            text,
+        },
+    })
+}
+
+/// A program that is not there ends the recovery. PostgreSQL takes every other failure of `restore_command` for a file
+/// that the archive does not have.
+fn missing(restore_command: &str) -> Option<Diagnosis> {
+    let program = shell_words(restore_command)?.into_iter().next()?;
+    let path = Path::new(&program);
+    let gone = path.is_absolute() && !path.exists();
+    let text = format!("restore_command failed: there is no program {program}");
+    gone.then(|| Diagnosis::new(Cause::RestoreFailed, text))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_message_that_ended_the_server_is_found() {
+        let log = "2026-01-01 LOG:  starting PostgreSQL 15.10\n\
+            2026-01-01 FATAL:  could not restore file \"00000002.history\" from archive: command not found\n\
+            2026-01-01 LOG:  startup process (PID 7) exited with exit code 1\n\
+            2026-01-01 FATAL:  the database system is starting up\n";
+        let told = last_fatal(log).expect("a message").text;
+        assert!(
+            told.starts_with("restore_command failed: could not restore file"),
+            "{told}"
+        );
+        assert_eq!(last_fatal("LOG:  all is well"), None);
+    }
+
+    #[test]
+    fn only_a_missing_program_is_told() {
+        let told = missing("/nowhere/fetch %f '%p'").expect("a reason").text;
+        assert!(
+            told.ends_with("there is no program /nowhere/fetch"),
+            "{told}"
+        );
+        assert_eq!(missing("cp /archive/%f %p"), None);
+        assert_eq!(missing("/bin/sh -c true"), None);
+    }
+}

@@ -1,0 +1,245 @@
+//! Stops PostgreSQL. The job ends when the guardian reports that no process is left (S10), not when only the postmaster
+//! has ended.
+//!
+//! A primary that is asked to stop in order ends its sessions first, and when none is left it writes its shutdown
+//! checkpoint; then `pg_control` says `shut down`, and no process is there that could write any more. The archiver goes
+//! on until everything is archived, and the walsenders until it is sent. So the job reports the end of the WAL as soon
+//! as this checkpoint is written.
+
+use super::archive;
+use super::senders;
+use crate::postgres::PgEvent;
+use crate::postgres::connect;
+use crate::postgres::context::chain;
+use crate::postgres::pgdata;
+use crate::postgres::pgdata::controldata;
+use crate::postgres::shared::tool::Tool;
+use crate::postgres::shared::{JobCx, JobError, ProcessSet, Shared};
+use garden_config::value::shell_words;
+use nix::sys::signal::Signal;
+use proto::core::seen::{ControlState, JobEnd, STOPPING, StopMode, StopReason};
+use proto::wal::{Lsn, Timeline};
+use std::convert::Infallible;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// The checkpoint before a stop is a courtesy: what it does not write, the shutdown checkpoint will.
+const CHECKPOINT_LIMIT: Duration = Duration::from_secs(300);
+
+/// How often the control file is looked at after the signal, and how seldom at last. Only a look that finds it changed
+/// costs a process.
+const END_POLL: Duration = Duration::from_millis(3);
+const END_POLL_MAX: Duration = Duration::from_millis(250);
+
+/// After SIGQUIT the postmaster itself kills its children after five seconds (PostgreSQL source,
+/// `SIGKILL_CHILDREN_AFTER_SECS`).
+const QUIT_LIMIT: Duration = Duration::from_secs(6);
+
+/// How long the guardian may take to end what SIGQUIT did not.
+const FENCE_LIMIT: Duration = Duration::from_secs(10);
+
+/// How to stop.
+pub(crate) struct Stop {
+    /// How the postmaster is asked.
+    pub mode: StopMode,
+    /// `CHECKPOINT` first.
+    pub checkpoint_first: bool,
+    /// After it PostgreSQL is asked for an immediate shutdown; `None`: no limit.
+    pub timeout: Option<Duration>,
+    /// Whoever ordered it is told where the WAL ends, and may act on that before the last process has gone.
+    pub tells_end: bool,
+}
+
+impl Stop {
+    /// Fast, without a checkpoint, with a limit: before a rewind, a reinitialisation, a restart.
+    pub fn fast(timeout: Option<Duration>) -> Self {
+        Self {
+            mode: StopMode::Fast,
+            checkpoint_first: false,
+            timeout,
+            tells_end: false,
+        }
+    }
+
+    /// Immediate: what is in the directory will not be needed.
+    pub fn immediate() -> Self {
+        Self {
+            mode: StopMode::Immediate,
+            checkpoint_first: false,
+            timeout: Some(QUIT_LIMIT),
+            tells_end: false,
+        }
+    }
+}
+
+/// [`proto::core::seen::Job::Stop`].
+pub(crate) async fn run(job: &JobCx, stop: &Stop, why: StopReason) -> Result<JobEnd, JobError> {
+    halt(job, stop).await?;
+    let shutdown = shutdown_position(job).await;
+    if why == StopReason::DemoteCluster && shutdown.is_some() {
+        archive::last_segment(job).await?;
+    }
+    Ok(JobEnd::Stopped { shutdown })
+}
+
+/// Stops, whatever runs. Cancelling it after the signal leaves PostgreSQL shutting down.
+pub(crate) async fn halt(job: &JobCx, stop: &Stop) -> Result<(), JobError> {
+    match job.shared.process_set() {
+        ProcessSet::Empty | ProcessSet::Unknown => return Ok(()),
+        // Only the guardian's way ends processes without a postmaster.
+        ProcessSet::Orphans => return fence(job).await,
+        ProcessSet::Alive(pid) => adopt(job, pid).await?,
+    }
+    if stop.checkpoint_first {
+        job.phase("checkpoint").await;
+        let limit = stop.timeout.unwrap_or(CHECKPOINT_LIMIT);
+        let done = job
+            .cancel
+            .run_until_cancelled(checkpoint(&job.shared, limit))
+            .await;
+        if let Err(error) = done.ok_or(JobError::Cancelled)? {
+            tracing::warn!(error, "checkpoint before the stop failed");
+        }
+    }
+    before_stop(job).await?;
+    job.check()?;
+    let watched = stop.tells_end && stop.mode != StopMode::Immediate;
+    let before = match watched {
+        true => controldata::read_all(job.ctx()).await.ok(),
+        false => None,
+    };
+    job.phase(STOPPING).await;
+    let signal = match stop.mode {
+        StopMode::Smart => Signal::SIGTERM,
+        StopMode::Fast => Signal::SIGINT,
+        StopMode::Immediate => Signal::SIGQUIT,
+    };
+    job.shared.guardian.signal(signal)?;
+    let tell = tell_end(job, before.map(|control| control.data.checkpoint));
+    let emptied = tokio::select! {
+        emptied = job.wait_empty(stop.timeout) => emptied?,
+        never = tell => match never {},
+        never = senders::end_those_that_block(job) => match never {},
+    };
+    if emptied {
+        return Ok(());
+    }
+    if stop.mode != StopMode::Immediate {
+        tracing::warn!(limit = ?stop.timeout, "PostgreSQL has not stopped in time and is asked for an immediate shutdown");
+        job.phase("stopping immediately").await;
+        job.shared.guardian.signal(Signal::SIGQUIT)?;
+        if job.wait_empty(Some(QUIT_LIMIT)).await? {
+            return Ok(());
+        }
+    }
+    fence(job).await
+}
+
+/// Tells once where the WAL of a primary ends, when its shutdown checkpoint is written. The control file
+/// of a server that was stopped while it was starting may tell of the stop before: that was
+/// `before`.
+async fn tell_end(job: &JobCx, before: Option<Lsn>) -> Infallible {
+    let began = Instant::now();
+    while let Some(before) = before {
+        tokio::time::sleep((began.elapsed() / 16).clamp(END_POLL, END_POLL_MAX)).await;
+        let Ok(control) = controldata::read(job.ctx()).await else {
+            continue;
+        };
+        let new = control.state == ControlState::ShutDown && control.checkpoint != before;
+        if let Some(end) = control.checkpoint_end.filter(|_| new) {
+            tracing::info!(%end, "PostgreSQL has written its last WAL, and archives and sends what is left");
+            let event = PgEvent::WalEnded {
+                id: job.id,
+                end: (control.timeline, end),
+            };
+            // The loop is gone only when the whole agent ends.
+            let _ = job.shared.events.send(event).await;
+            break;
+        }
+    }
+    std::future::pending().await
+}
+
+/// Has the guardian end every process.
+async fn fence(job: &JobCx) -> Result<(), JobError> {
+    tracing::warn!("the guardian is asked to kill all processes of PostgreSQL");
+    job.phase("fencing").await;
+    job.shared.guardian.fence()?;
+    if job.wait_empty(Some(FENCE_LIMIT)).await? {
+        return Ok(());
+    }
+    Err(JobError::other(format!(
+        "processes of PostgreSQL still run {FENCE_LIMIT:?} after they were killed"
+    )))
+}
+
+/// A postmaster that somebody else started is taken over first, so that its end is seen. A single-user
+/// server is never signalled: it is somebody's open session.
+async fn adopt(job: &JobCx, pid: i32) -> Result<(), JobError> {
+    if job.shared.guardian.postmaster().is_some() {
+        return Ok(());
+    }
+    let file = pgdata::read_postmaster_pid(&job.ctx().data_dir())?;
+    if file.is_some_and(|file| file.single_user) {
+        return Err(JobError::other(format!(
+            "process {pid} is a single-user server"
+        )));
+    }
+    job.shared.guardian.adopt(pid).await?;
+    job.shared.processes.send_replace(ProcessSet::Alive(pid));
+    Ok(())
+}
+
+/// `CHECKPOINT` on the local server.
+pub(crate) async fn checkpoint(shared: &Shared, limit: Duration) -> Result<(), String> {
+    let work = async {
+        let client = connect::superuser(&shared.ctx)
+            .await
+            .map_err(|err| chain(&err))?;
+        // One transaction: the session may be one that is kept.
+        let sql = "SET LOCAL statement_timeout = 0; CHECKPOINT";
+        client.batch_execute(sql).await.map_err(|err| chain(&err))
+    };
+    let late = || format!("it took longer than {limit:?}");
+    tokio::time::timeout(limit, work)
+        .await
+        .unwrap_or_else(|_| Err(late()))
+}
+
+/// Runs the operator's script; it cannot prevent the stop.
+async fn before_stop(job: &JobCx) -> Result<(), JobError> {
+    let config = job.ctx().config();
+    let Some(command) = &config.postgresql.before_stop else {
+        return Ok(());
+    };
+    job.phase("before_stop").await;
+    let words = shell_words(command).unwrap_or_default();
+    let Some(script) = Tool::from_words(&words) else {
+        return Ok(());
+    };
+    match job
+        .tool(script.limit(config.postgresql.pg_ctl_timeout))
+        .await
+    {
+        Ok(_) => {}
+        Err(JobError::Cancelled) => return Err(JobError::Cancelled),
+        Err(failure) => tracing::warn!(?failure, "before_stop failed"),
+    }
+    Ok(())
+}
+
+/// Where the WAL of a primary that was shut down in order ends, and on which timeline. A standby's last
+/// checkpoint record is its primary's, so it says nothing about an end.
+async fn shutdown_position(job: &JobCx) -> Option<(Timeline, Lsn)> {
+    let control = match controldata::read(job.ctx()).await {
+        Ok(control) => control,
+        Err(err) => {
+            tracing::warn!(error = chain(&err), "the end of the WAL cannot be read");
+            return None;
+        }
+    };
+    match control.state {
+        ControlState::ShutDown => Some((control.timeline, control.checkpoint_end?)),
+        _ => None,
+    }
+}

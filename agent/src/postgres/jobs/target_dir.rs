@@ -1,0 +1,188 @@
+//! Where a cluster is to be made or copied to: what the programs of PostgreSQL expect of the directory,
+//! and one sentence for people where it is otherwise.
+
+use crate::postgres::pgdata;
+use crate::postgres::pgdata::refused;
+use crate::postgres::shared::{JobCx, JobError};
+use nix::unistd::{Uid, geteuid};
+use std::fs::{self, DirBuilder, Permissions};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
+use std::path::Path;
+
+/// What a file system shows in its root and nobody can remove. PostgreSQL runs beside them, but `initdb` and
+/// `pg_basebackup` take only an empty directory.
+pub(crate) const OF_FILE_SYSTEMS: [&str; 4] = ["lost+found", ".snapshot", ".snapshots", ".zfs"];
+
+/// A segment of WAL as `initdb` makes it.
+const SEGMENT: u64 = 16 << 20;
+
+/// Looks at the data directory, or makes it fit; what is wrong with it is for a person to change.
+pub(crate) async fn see_to(
+    job: &JobCx,
+    work: impl FnOnce(&Path) -> io::Result<()> + Send + 'static,
+) -> Result<(), JobError> {
+    let dir = job.ctx().data_dir();
+    let done = job.blocking(move || work(&dir)).await;
+    done.map_err(JobError::of_place)
+}
+
+/// An existing directory without the small files of ours, which the programs would refuse.
+pub(crate) fn prepare(dir: &Path) -> io::Result<()> {
+    let made = DirBuilder::new().recursive(true).mode(0o700).create(dir);
+    made.map_err(|err| io::Error::new(err.kind(), refused(dir, "", &err)))?;
+    for file in [pgdata::STATE_FILE, pgdata::DYNAMIC_FILE] {
+        pgdata::remove_durably(&dir.join(file))?;
+    }
+    Ok(())
+}
+
+/// As [`prepare`], but a directory that is not there is left for the operator's script to make, as with Patroni.
+/// `cp -r` and `mv` would put a backup one level too deep into one that exists.
+pub(crate) fn prepare_for_script(dir: &Path) -> io::Result<()> {
+    match dir.parent().filter(|_| !dir.exists()) {
+        Some(parent) => fs::create_dir_all(parent)
+            .map_err(|err| io::Error::new(err.kind(), refused(parent, "", &err))),
+        None => prepare(dir),
+    }
+}
+
+/// Removes a data directory that was emptied, for the same scripts. A link or a mount point stays, and so does a
+/// directory that is not empty or that we could not make again: the kernel refuses all of these.
+pub(crate) async fn vacate(job: &JobCx) -> Result<(), JobError> {
+    see_to(job, |dir| fs::remove_dir(dir).or(Ok(()))).await
+}
+
+/// Says why a program will not fill the directory, before anything is stopped or removed for it. `emptied`: it is
+/// emptied first.
+pub(crate) fn fillable(dir: &Path, emptied: bool, program: &str) -> io::Result<()> {
+    let entries = match fs::read_dir(dir) {
+        Err(err) if err.kind() == io::ErrorKind::NotFound => return Ok(()),
+        entries => entries.map_err(|err| io::Error::new(err.kind(), refused(dir, "", &err)))?,
+    };
+    for entry in entries {
+        let name = entry?.file_name().to_string_lossy().into_owned();
+        let stays = OF_FILE_SYSTEMS.contains(&name.as_str());
+        if stays || !(emptied || pgdata::is_ours(&name)) {
+            let advice = match stays {
+                true => format!(
+                    "it is the root of a file system, set data_dir to a directory below it, such as {}",
+                    dir.join("data").display()
+                ),
+                false => format!("move {name} away"),
+            };
+            let dir = dir.display();
+            let text = format!(
+                "{program} fills only an empty directory, and {dir} holds {name}: {advice}"
+            );
+            return Err(io::Error::other(text));
+        }
+    }
+    Ok(())
+}
+
+/// PostgreSQL starts in a directory of the mode 0700 or 0750, and gives its new files the same (PostgreSQL source,
+/// `checkDataDir`). `initdb` sees to that; a copy has the mode of its source inside, and outside what was there.
+pub(crate) fn settle_mode(dir: &Path) -> io::Result<()> {
+    let group = fs::metadata(dir.join("global"))?.mode() & 0o050 == 0o050;
+    let wanted = if group { 0o750 } else { 0o700 };
+    if fs::metadata(dir)?.mode() & 0o777 != wanted {
+        fs::set_permissions(dir, Permissions::from_mode(wanted))?;
+    }
+    Ok(())
+}
+
+/// Why PostgreSQL would not start in the directory, whatever is in it.
+pub(crate) fn startable(dir: &Path) -> io::Result<()> {
+    let meta = fs::metadata(dir)?;
+    let path = dir.display();
+    let (owner, me) = (Uid::from_raw(meta.uid()), geteuid());
+    let text = if owner != me {
+        let (owner, me) = (pgdata::user(owner), pgdata::user(me));
+        format!("{path} belongs to {owner}, and PostgreSQL runs as {me}: chown -R {me} {path}")
+    } else if meta.mode() & 0o027 != 0 {
+        let mode = meta.mode() & 0o777;
+        format!("PostgreSQL refuses {path} for its mode {mode:04o}: chmod 0700 {path}")
+    } else {
+        return Ok(());
+    };
+    Err(io::Error::other(text))
+}
+
+/// That PostgreSQL has no room for another segment of WAL, without which it does not start.
+pub(crate) fn full(dir: &Path) -> Option<String> {
+    let places = [dir.join("pg_wal"), dir.to_owned()];
+    places.iter().find_map(|place| {
+        let disk = nix::sys::statvfs::statvfs(place).ok()?;
+        let free = disk.blocks_available() * disk.fragment_size();
+        let text = || {
+            format!(
+                "No space left on device: {} has {} MB. Enlarge its file system, or remove other files from it, but \
+                 nothing in pg_wal",
+                place.display(),
+                free >> 20
+            )
+        };
+        (free < SEGMENT).then(text)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_a_file_system_shows_in_its_root_is_told_before_a_program_refuses_it() {
+        let dir = std::env::temp_dir().join(format!("garden-place-{}", std::process::id()));
+        let _ = fs::remove_dir_all(&dir);
+        let tried = |emptied| fillable(&dir, emptied, "initdb").map_err(|err| err.to_string());
+        assert_eq!(tried(false), Ok(()), "there is none yet");
+        prepare(&dir).expect("made");
+        fs::write(dir.join(pgdata::STATE_FILE), "").expect("write");
+        assert_eq!(tried(false), Ok(()));
+        fs::write(dir.join(".profile"), "").expect("write");
+        assert!(
+            tried(false)
+                .expect_err("refused")
+                .ends_with("move .profile away")
+        );
+        assert_eq!(tried(true), Ok(()));
+        fs::create_dir(dir.join("lost+found")).expect("make");
+        let said = tried(true).expect_err("it stays");
+        assert!(
+            said.contains("set data_dir to a directory below it"),
+            "{said}"
+        );
+        fs::remove_dir_all(&dir).expect("remove");
+    }
+
+    #[test]
+    fn who_may_not_use_a_directory_is_told_whose_it_is() {
+        let denied = io::Error::from(io::ErrorKind::PermissionDenied);
+        let said = refused(Path::new("/proc/1/nothing"), "global/pg_control", &denied);
+        let me = pgdata::user(geteuid());
+        let owner = format!("/proc/1 belongs to root, and this agent runs as {me}: chown");
+        let mode = "/proc/1 has the mode 0555: chmod";
+        assert!(said.starts_with(&owner) || said.starts_with(mode), "{said}");
+        let missing = io::Error::from(io::ErrorKind::NotFound);
+        assert!(refused(Path::new("/x"), "y", &missing).starts_with("/x/y: "));
+    }
+
+    #[test]
+    fn a_copy_gets_the_mode_of_its_source() {
+        let dir = std::env::temp_dir().join(format!("garden-mode-{}", std::process::id()));
+        let _ = fs::remove_dir_all(&dir);
+        fs::create_dir_all(dir.join("global")).expect("make");
+        let mode = |path: &Path, mode| fs::set_permissions(path, Permissions::from_mode(mode));
+        for (inside, outside) in [(0o700, 0o700), (0o750, 0o750)] {
+            mode(&dir, 0o755).expect("set");
+            mode(&dir.join("global"), inside).expect("set");
+            let said = startable(&dir).expect_err("refused").to_string();
+            assert!(said.contains("mode 0755: chmod 0700"), "{said}");
+            settle_mode(&dir).expect("settled");
+            startable(&dir).expect("as PostgreSQL wants it");
+            assert_eq!(fs::metadata(&dir).expect("there").mode() & 0o777, outside);
+        }
+        fs::remove_dir_all(&dir).expect("remove");
+    }
+}

@@ -1,0 +1,239 @@
+//! Deleting a data directory: the last resort, after every check of S7.
+//!
+//! A wrong deletion cannot be undone, so each check that fails refuses, and says why: a process lives;
+//! the path is not plainly a data directory of its own; the copy may be the last one, since no other
+//! live primary with the same identifier was seen. Work of our own that did not end (a clone, a
+//! bootstrap) carries a mark and holds nothing that is not elsewhere: it needs no such witness. And what its owner has
+//! not allowed is not removed either ([`proto::core::judge::remedy`]).
+
+mod plan;
+
+pub(crate) use plan::unescape;
+pub use plan::{Plan, empty, plan};
+
+use crate::clock;
+use crate::postgres::connect::lineage;
+use crate::postgres::pgdata;
+use crate::postgres::pgdata::controldata;
+use crate::postgres::shared::{JobCx, JobError, ProcessSet};
+use proto::core::judge::remedy::{Allowed, Trouble};
+use proto::core::seen::{DataDir, Lineage, Upstream};
+use proto::ids::{MemberName, SystemId};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// How old the leader's answer may be that proves another copy.
+const WITNESS_AGE: Duration = Duration::from_secs(60);
+
+/// Why nothing was deleted.
+#[derive(Debug, thiserror::Error)]
+pub enum Refused {
+    /// Something about the path.
+    #[error("{path} must not be emptied: {why}")]
+    Place {
+        /// Which.
+        path: PathBuf,
+        /// What is wrong with it.
+        why: &'static str,
+    },
+    /// It could not be looked at.
+    #[error("look at {path}")]
+    Look {
+        /// Which.
+        path: PathBuf,
+        /// Why.
+        source: io::Error,
+    },
+    /// Its owner has not allowed it.
+    #[error("{path} is not emptied: {forbids}; `gardenctl reinit` empties it")]
+    Owner {
+        /// Which.
+        path: PathBuf,
+        /// What forbids it.
+        forbids: &'static str,
+    },
+    /// PostgreSQL, or a part of it, runs on it.
+    #[error("a process still uses the data directory")]
+    InUse,
+    /// No other primary with the same data was seen.
+    #[error("this may be the last copy: {0}")]
+    LastCopy(String),
+}
+
+impl From<Refused> for JobError {
+    fn from(refused: Refused) -> Self {
+        let text = Self::other(crate::postgres::context::chain(&refused));
+        match refused {
+            Refused::Place { .. } | Refused::Owner { .. } => text.of_place(),
+            Refused::Look { .. } | Refused::InUse | Refused::LastCopy(_) => text,
+        }
+    }
+}
+
+/// Who wants the data directory to be removed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum By {
+    /// An operator asks for it now.
+    Operator,
+    /// The agent itself: by what the settings allow.
+    Agent,
+}
+
+/// Empties the data directory after every check. `leader` is asked to prove that it is another live
+/// primary of this cluster.
+pub(crate) async fn data_dir(job: &JobCx, leader: &Upstream, by: By) -> Result<(), JobError> {
+    let dir = job.ctx().data_dir();
+    if job.shared.process_set() != ProcessSet::Empty || uses_it(&dir) {
+        return Err(Refused::InUse.into());
+    }
+    let Some(plan) = permitted(job, leader, by).await? else {
+        return Ok(());
+    };
+    job.phase("removing data directory").await;
+    let (path, why) = (plan.dir.display(), plan.why);
+    match by {
+        By::Operator => tracing::info!(%path, why, "emptying the data directory"),
+        By::Agent => tracing::warn!(%path, why, "emptying the data directory"),
+    }
+    // The plan has resolved symbolic links; the mark of a script is beside the configured path.
+    job.blocking(move || empty(&plan).and_then(|()| pgdata::outside::remove(&dir)))
+        .await
+}
+
+/// Every check but that nothing runs, so that it can be asked before something is stopped for it.
+/// `None`: there is nothing to remove.
+pub(crate) async fn permitted(
+    job: &JobCx,
+    leader: &Upstream,
+    by: By,
+) -> Result<Option<Plan>, JobError> {
+    let found = pgdata::inspect(job.ctx()).await;
+    let dir = job.ctx().data_dir();
+    match &found {
+        DataDir::Empty => return Ok(None),
+        DataDir::Unfinished(_) | DataDir::Initialised => {}
+        DataDir::Unknown => {
+            return Err(JobError::other("the data directory has not been read yet"));
+        }
+        DataDir::Unreadable(why) => return Err(JobError::other(why.clone()).of_place()),
+    }
+    let trouble = Trouble::of(&found);
+    let why = match by {
+        By::Operator => "an operator asks for it",
+        By::Agent => allowed(job).removal(trouble).map_err(|forbids| {
+            let path = dir.clone();
+            Refused::Owner { path, forbids }
+        })?,
+    };
+    let marked = found != DataDir::Initialised;
+    let mut plan = job.blocking(move || Ok(plan(&dir, marked))).await??;
+    plan.why = why;
+    if trouble != Trouble::OwnWork {
+        witness(job, leader, trouble).await?;
+    }
+    Ok(Some(plan))
+}
+
+fn allowed(job: &JobCx) -> Allowed {
+    let config = job.ctx().config();
+    Allowed {
+        on_rewind_failure: config.postgresql.wipe_on_rewind_failure,
+        on_divergence: config.postgresql.wipe_on_divergence
+            && job.ctx().cluster().standby_cluster.is_none(),
+    }
+}
+
+/// `postmaster.pid` names a living server, single-user ones included.
+fn uses_it(dir: &Path) -> bool {
+    pgdata::running_postmaster(dir).is_some()
+        || pgdata::read_postmaster_pid(dir)
+            .ok()
+            .flatten()
+            .is_some_and(|file| file.single_user && pgdata::is_alive(file.pid))
+}
+
+/// Another live primary with the same identifier must exist: this is not the last copy.
+async fn witness(job: &JobCx, leader: &Upstream, trouble: Trouble) -> Result<(), JobError> {
+    let mine = match trouble {
+        // Without a control file nothing says which cluster it was.
+        Trouble::Damaged => None,
+        _ => Some(controldata::read(job.ctx()).await?.system_id),
+    };
+    let me = job.ctx().config().name.clone();
+    let recent = job.shared.lineage.borrow().clone();
+    let recent = recent.filter(|l| clock::now().since(l.at) <= WITNESS_AGE);
+    let lineage = match recent {
+        Some(lineage) if lineage.leader.as_str() != me => lineage,
+        _ => ask(job, leader).await?,
+    };
+    let standby_cluster = job.ctx().cluster().standby_cluster.is_some();
+    prove(&lineage, mine, &me, standby_cluster).map_err(|why| Refused::LastCopy(why).into())
+}
+
+async fn ask(job: &JobCx, leader: &Upstream) -> Result<Lineage, JobError> {
+    let leader = match leader {
+        Upstream::None => job.shared.applied.borrow().upstream.clone(),
+        known => known.clone(),
+    };
+    let name = match &leader {
+        Upstream::Member { name, .. } => name.clone(),
+        Upstream::Remote { .. } => MemberName::from("remote"),
+        Upstream::None => return Err(Refused::LastCopy("no leader to ask".into()).into()),
+    };
+    lineage::ask(job.ctx(), name, &leader)
+        .await
+        .map_err(|err| Refused::LastCopy(crate::postgres::context::chain(&err)).into())
+}
+
+/// Whether the answer proves another copy: a primary's, or in a standby cluster, whose primary may be out
+/// of reach, that of the leader.
+fn prove(
+    lineage: &Lineage,
+    mine: Option<SystemId>,
+    me: &str,
+    standby_cluster: bool,
+) -> Result<(), String> {
+    if lineage.leader.as_str() == me {
+        return Err("the leader is this member".into());
+    }
+    if !lineage.is_primary && !standby_cluster {
+        return Err(format!("{} is not a primary", lineage.leader));
+    }
+    if let Some(mine) = mine.filter(|mine| lineage.system_id != *mine) {
+        return Err(format!(
+            "{} has the identifier {}, not {mine}",
+            lineage.leader, lineage.system_id
+        ));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proto::time::MonoTime;
+    use proto::wal::TimelineHistory;
+
+    #[test]
+    fn only_another_live_primary_with_the_same_identifier_is_a_witness() {
+        let good = Lineage {
+            leader: "b".into(),
+            at: MonoTime(0),
+            is_primary: true,
+            system_id: SystemId(7),
+            history: TimelineHistory::first(),
+        };
+        assert_eq!(prove(&good, Some(SystemId(7)), "a", false), Ok(()));
+        assert!(prove(&good, Some(SystemId(7)), "b", false).is_err());
+        assert!(prove(&good, Some(SystemId(8)), "a", false).is_err());
+        let standby = Lineage {
+            is_primary: false,
+            ..good
+        };
+        assert!(prove(&standby, Some(SystemId(7)), "a", false).is_err());
+        // In a standby cluster the leader is one itself.
+        assert_eq!(prove(&standby, Some(SystemId(7)), "a", true), Ok(()));
+        assert!(prove(&standby, Some(SystemId(7)), "b", true).is_err());
+    }
+}

@@ -1,0 +1,195 @@
+//! Whether PostgreSQL would start with the configuration files that it has, asked before a server is stopped that is to
+//! come back.
+//!
+//! A running server goes on with its old settings when a file of the operator's has an error, and does not start with
+//! it. The server's own program reads the settings as a start does; the access rules are read by the running server.
+//! `trial` finds values that are valid but prevent a start.
+
+mod installed;
+pub mod libraries;
+mod trial;
+
+pub use installed::Installed;
+
+use crate::postgres::conf::hba;
+use crate::postgres::conf::settings;
+use crate::postgres::conf::{self, ConfState};
+use crate::postgres::connect;
+use crate::postgres::context::{PgContext, SHORT_PROGRAM_LIMIT};
+use crate::postgres::shared::{JobCx, JobError, ProcessSet};
+use garden_client::disk;
+use proto::core::seen::Upstream;
+use std::path::{Path, PathBuf};
+
+/// Refuses to go on when PostgreSQL would not come back. Nothing was stopped then.
+pub(crate) async fn check(job: &JobCx, standby: bool, follow: &Upstream) -> Result<(), JobError> {
+    let state = job.shared.conf_state(standby, follow);
+    let refused = match job.shared.process_set() {
+        ProcessSet::Alive(_) => start_obstacle(job.ctx(), &state).await,
+        // No running server is at stake, so the start itself is the better test of the values.
+        _ => bad_setting(job.ctx()).await,
+    };
+    match refused {
+        None => Ok(()),
+        Some(what) => Err(JobError::other(format!(
+            "PostgreSQL would not start again with its configuration, so it was not stopped: {what}"
+        ))),
+    }
+}
+
+/// Why PostgreSQL would not start again with the configuration for `state`. `None` if no reason is found.
+pub async fn start_obstacle(ctx: &PgContext, state: &ConfState) -> Option<String> {
+    // Clients may be held while this runs.
+    let (setting, rule, value) = tokio::join!(
+        bad_setting(ctx),
+        bad_access_rule(ctx, settings::conf_role(state)),
+        trial::obstacle(ctx, state)
+    );
+    setting.or(rule).or(value)
+}
+
+/// The first error in a file that the agent does not write: its own is written anew before the start.
+async fn bad_setting(ctx: &PgContext) -> Option<String> {
+    let config = ctx.config();
+    let main = conf::main_file(&config.postgresql);
+    let dir = config.postgresql.data_dir.to_string_lossy().into_owned();
+    let file = format!("config_file={}", main.display());
+    // The log of the server may go elsewhere, and in another language.
+    let args = [
+        "-C",
+        "data_directory",
+        "-D",
+        &dir,
+        "-c",
+        &file,
+        "-c",
+        "log_destination=stderr",
+        "-c",
+        "log_line_prefix=",
+        "-c",
+        "log_min_messages=warning",
+        "-c",
+        "lc_messages=C",
+    ];
+    let printed = ctx.run_any_status("postgres", &args, SHORT_PROGRAM_LIMIT);
+    let printed = printed.await.ok().filter(|p| !p.status.success())?;
+    let error = FileError::parse(&printed.stderr)?;
+    let work = move || {
+        // A missing base file is made anew, too.
+        let written = error.file == main || conf::is_missing_base(&config.postgresql, &error.file);
+        (!written).then(|| error.with_line())
+    };
+    disk::on_disk(work).await?
+}
+
+/// What `postgres -C` says of a file that it cannot use.
+#[derive(Debug, PartialEq, Eq)]
+struct FileError {
+    file: PathBuf,
+    text: String,
+}
+
+impl FileError {
+    /// Messages of `guc-file.l`, PostgreSQL 14 to 18, untranslated. Other failures are not about a file.
+    fn parse(stderr: &str) -> Option<Self> {
+        let after = |mark: &'static str| {
+            let mut lines = stderr.lines();
+            lines.find_map(|line| Some(line.split_once(mark)?.1.trim()))
+        };
+        let outer = after("FATAL:")?
+            .strip_prefix("configuration file \"")?
+            .strip_suffix("\" contains errors")?;
+        let text = after("LOG:").unwrap_or("it contains errors");
+        // A syntax error in an included file is also told as one of the file that includes it.
+        let named = |mark| text.split_once(mark)?.1.split('"').next();
+        let file = named(" in file \"").or_else(|| named("configuration file \""));
+        Some(Self {
+            file: PathBuf::from(file.unwrap_or(outer)),
+            text: text.to_owned(),
+        })
+    }
+
+    /// PostgreSQL names the line of an unknown setting, and not that of a value that it refuses.
+    fn with_line(self) -> String {
+        let Self { file, text } = self;
+        if text.contains(" in file ") || text.contains("configuration file") {
+            return text;
+        }
+        let name = text.split('"').nth(1).unwrap_or_default();
+        let line = line_of(&file, name).map_or_else(String::new, |line| format!(" line {line}"));
+        format!("{text} in file \"{}\"{line}", file.display())
+    }
+}
+
+/// The last line that sets this, counted from 1.
+fn line_of(file: &Path, name: &str) -> Option<usize> {
+    let text = disk::read_small(file).ok()??;
+    let text = String::from_utf8_lossy(&text);
+    let sets = |line: &str| {
+        let word = line
+            .trim_start()
+            .split(|c: char| c == '=' || c.is_whitespace());
+        word.into_iter()
+            .next()
+            .is_some_and(|word| word.eq_ignore_ascii_case(name))
+    };
+    let last = text
+        .lines()
+        .enumerate()
+        .filter(|(_, line)| sets(line))
+        .last();
+    last.map(|(index, _)| index + 1)
+}
+
+/// The first error in `pg_hba.conf`, unless the agent is about to write it anew.
+async fn bad_access_rule(ctx: &PgContext, role: garden_config::ConfRole) -> Option<String> {
+    let config = ctx.config();
+    if let Some(ours) = hba::hba(&config.postgresql, role) {
+        let path = settings::hba_file(&config.postgresql);
+        let there = disk::on_disk(move || disk::read_small(&path)).await?;
+        if there.ok().flatten().as_deref() != Some(ours.as_bytes()) {
+            return None;
+        }
+    }
+    let client = connect::superuser(ctx).await.ok()?;
+    // From 16 on a rule may stand in an included file.
+    let query = "SELECT pg_catalog.concat(error, ' in file \"', \
+        COALESCE(pg_catalog.to_jsonb(r)->>'file_name', pg_catalog.current_setting('hba_file')), \
+        '\" line ', line_number) FROM pg_catalog.pg_hba_file_rules r WHERE error IS NOT NULL LIMIT 1";
+    client.query_opt(query, &[]).await.ok()??.try_get(0).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// As `postgres -C` of PostgreSQL 15 says it.
+    #[test]
+    fn an_error_is_told_with_its_file_and_line() {
+        let file = std::env::temp_dir().join(format!("garden-would-{}", std::process::id()));
+        std::fs::write(&file, "# x\nwork_mem = 4MB\nShared_Buffers='much'\n").expect("write");
+        let at = file.display();
+        let fatal = format!("FATAL:  configuration file \"{at}\" contains errors\n");
+        let unknown =
+            format!("unrecognized configuration parameter \"work_men\" in file \"{at}\" line 1");
+        let refused = "invalid value for parameter \"shared_buffers\": \"much\"";
+        let broken = format!("syntax error in file \"{at}\" line 1, near token \"=\"");
+        for (said, told) in [
+            (unknown.as_str(), unknown.clone()),
+            (broken.as_str(), broken.clone()),
+            (refused, format!("{refused} in file \"{at}\" line 3")),
+        ] {
+            let error = FileError::parse(&format!("LOG:  {said}\n{fatal}")).expect("understood");
+            assert_eq!(error.file, file);
+            assert_eq!(error.with_line(), told);
+        }
+        let outer = "FATAL:  configuration file \"/outer.conf\" contains errors";
+        let included = FileError::parse(&format!("LOG:  {broken}\n{outer}"));
+        assert_eq!(included.expect("understood").file, file);
+        std::fs::remove_file(&file).expect("remove");
+        assert_eq!(
+            FileError::parse("FATAL:  could not map anonymous shared memory"),
+            None
+        );
+    }
+}

@@ -1,0 +1,151 @@
+//! Whether PostgreSQL archives its WAL. A file that it cannot archive stays until the disk is full, and only PostgreSQL's
+//! own log tells of it.
+
+use super::probe::SQL_LIMIT;
+use crate::alarm::Alarm;
+use crate::clock;
+use crate::log::Pauses;
+use crate::postgres::shared::Shared;
+use garden_client::disk;
+use proto::core::reason::{Cause, with_advice};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+use tokio_postgres::Client;
+use tokio_util::sync::CancellationToken;
+
+/// Between two looks.
+const EVERY: Duration = Duration::from_secs(5);
+
+/// The archiver takes the next file at once, and tries one that has failed again after a second.
+const PATIENCE: Duration = Duration::from_secs(15);
+
+/// First pause between two lines of the log; it doubles.
+const TELL: Duration = Duration::from_secs(300);
+
+/// The WAL files that wait.
+#[derive(Debug, PartialEq, Eq)]
+struct Backlog {
+    count: usize,
+    /// The one that is next.
+    first: String,
+    /// For how long it has waited.
+    age: Duration,
+}
+
+/// Looks until the driver ends.
+pub(crate) async fn watch(shared: Arc<Shared>, stop: CancellationToken) {
+    let (mut told, archiving) = (Pauses::default(), &shared.ctx.archiving);
+    let looks = async {
+        let mut alarm = Alarm::default();
+        loop {
+            alarm.sleep(EVERY).await;
+            let trouble = look(&shared).await;
+            if let Some(text) = &trouble
+                && told.problem(text, clock::now(), TELL)
+            {
+                tracing::warn!(
+                    "{}",
+                    with_advice(text, Some(Cause::ArchiveBacklog.advice()))
+                );
+            }
+            if trouble.is_none() && !told.is_empty() {
+                tracing::info!("PostgreSQL archives its WAL again");
+                told.clear();
+            }
+            archiving.note(trouble);
+        }
+    };
+    stop.run_until_cancelled(looks).await;
+}
+
+async fn look(shared: &Shared) -> Option<String> {
+    let dir = shared.ctx.data_dir();
+    let backlog = disk::on_disk(move || backlog(&dir)).await??;
+    if backlog.age < PATIENCE {
+        return None;
+    }
+    // Without a session PostgreSQL is down, or has other troubles.
+    let client = shared.ctx.kept.session()?;
+    let asked = tokio::time::timeout(SQL_LIMIT, why(&client)).await;
+    let why = asked.ok()?.ok()??;
+    let Backlog { count, first, age } = backlog;
+    let wait = match count {
+        1 => String::from("one WAL file waits"),
+        count => format!("{count} WAL files wait"),
+    };
+    let seconds = age.as_secs();
+    Some(format!(
+        "{why}: {wait} to be archived, {first} for {seconds} s"
+    ))
+}
+
+/// Blocks.
+fn backlog(data_dir: &Path) -> Option<Backlog> {
+    let entries = std::fs::read_dir(data_dir.join("pg_wal/archive_status")).ok()?;
+    let (mut count, mut first) = (0, None);
+    for entry in entries.flatten() {
+        let name = entry.file_name().to_string_lossy().into_owned();
+        let Some(name) = name.strip_suffix(".ready") else {
+            continue;
+        };
+        let since = entry.metadata().and_then(|meta| meta.modified());
+        let since = since.unwrap_or_else(|_| SystemTime::now());
+        count += 1;
+        if first.as_ref().is_none_or(|(oldest, _)| since < *oldest) {
+            first = Some((since, name.to_owned()));
+        }
+    }
+    let (since, first) = first?;
+    let age = since.elapsed().unwrap_or_default();
+    Some(Backlog { count, first, age })
+}
+
+/// What PostgreSQL says about it; nothing where it does not archive.
+async fn why(client: &Client) -> Result<Option<String>, tokio_postgres::Error> {
+    const QUERY: &str = "SELECT pg_catalog.current_setting('archive_command'), \
+        COALESCE(pg_catalog.current_setting('archive_library', true), ''), \
+        COALESCE(last_failed_time > COALESCE(last_archived_time, '-infinity'), false) \
+        FROM pg_catalog.pg_stat_archiver \
+        WHERE pg_catalog.current_setting('archive_mode') = 'always' \
+        OR pg_catalog.current_setting('archive_mode') = 'on' AND NOT pg_catalog.pg_is_in_recovery()";
+    let Some(row) = client.query_opt(QUERY, &[]).await? else {
+        return Ok(None);
+    };
+    let (command, library): (String, String) = (row.try_get(0)?, row.try_get(1)?);
+    let fails: bool = row.try_get(2)?;
+    let name = if library.is_empty() {
+        "archive_command"
+    } else {
+        "archive_library"
+    };
+    Ok(Some(match fails {
+        _ if command.is_empty() && library.is_empty() => {
+            String::from("archive_mode is on and archive_command is empty")
+        }
+        true => format!("{name} fails"),
+        false => format!("{name} does not end"),
+    }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_file_that_waits_longest_is_next() {
+        let dir = std::env::temp_dir().join(format!("garden-archiver-{}", std::process::id()));
+        let status = dir.join("pg_wal/archive_status");
+        std::fs::create_dir_all(&status).expect("make");
+        assert_eq!(backlog(&dir), None);
+        for (name, age) in [("3.ready", 5), ("2.ready", 50), ("1.done", 500)] {
+            let file = std::fs::File::create(status.join(name)).expect("create");
+            let then = SystemTime::now() - Duration::from_secs(age);
+            file.set_modified(then).expect("set");
+        }
+        let found = backlog(&dir).expect("a backlog");
+        assert_eq!((found.count, found.first.as_str()), (2, "2"));
+        assert!(found.age >= Duration::from_secs(50));
+        std::fs::remove_dir_all(&dir).expect("remove");
+    }
+}

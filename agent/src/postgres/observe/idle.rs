@@ -1,0 +1,100 @@
+//! Spares an idle primary the monitoring query.
+//!
+//! What the rules want to know of a primary leaves a trace that can be seen without a query. The postmaster wakes up
+//! when a standby or a client comes or goes, and for each reload. A commit changes the WAL file. A new slot, `ALTER
+//! SYSTEM` and the agent's own files change a directory. As long as none of that happens, the last sample still holds.
+
+use crate::clock;
+use proto::core::seen::{AppliedConf, DataDir, LocalPostgres, Process, Sql};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, mpsc};
+use std::time::Duration;
+
+/// An idle primary is asked this often all the same: a server that hangs leaves no trace either.
+const ASK_EVERY: Duration = Duration::from_secs(5);
+
+/// Knows whether the last sample still holds.
+#[derive(Default)]
+pub(crate) struct Idle {
+    last: Option<Arc<LocalPostgres>>,
+    /// The postmaster and its WAL file, if the last two samples showed the same primary with nothing to send.
+    resting: Option<(i32, String)>,
+    /// As they were before the last sample.
+    traces: Option<Traces>,
+}
+
+#[derive(PartialEq, Eq)]
+struct Traces {
+    /// How often the postmaster has gone to sleep.
+    wakeups: u64,
+    /// When the WAL file and the directories were last changed, in seconds and nanoseconds.
+    changed: [(i64, i64); 3],
+}
+
+impl Traces {
+    /// Blocks. `None` where the system does not tell.
+    fn read(dir: &Path, postmaster: i32, wal_file: &str) -> Option<Self> {
+        let status = std::fs::read_to_string(format!("/proc/{postmaster}/status")).ok()?;
+        let mut lines = status.lines();
+        let wakeups = lines.find_map(|line| line.strip_prefix("voluntary_ctxt_switches:"))?;
+        let changed = |path: &Path| {
+            let found = std::fs::metadata(path).ok()?;
+            Some((found.ctime(), found.ctime_nsec()))
+        };
+        Some(Self {
+            wakeups: wakeups.trim().parse().ok().filter(|count| *count > 0)?,
+            changed: [
+                changed(dir)?,
+                changed(&dir.join("pg_replslot"))?,
+                changed(&dir.join("pg_wal").join(wal_file))?,
+            ],
+        })
+    }
+}
+
+impl Idle {
+    /// Notes a sample, and the file into which a primary writes its next WAL.
+    pub(crate) fn note(&mut self, now: &Arc<LocalPostgres>, wal_file: Option<&str>) {
+        let before = self.last.replace(Arc::clone(now));
+        let same = before.is_some_and(|before| before.sql == now.sql);
+        self.resting = match (now.process, &now.sql, wal_file) {
+            (Process::Alive { pid }, Sql::Sample(sql), Some(file))
+                if same && now.data_dir == DataDir::Initialised =>
+            {
+                let mut standbys = sql.wal_senders.iter();
+                let sent = standbys.all(|standby| standby.flush_lsn >= sql.flush_lsn);
+                sent.then(|| (pid, file.to_owned()))
+            }
+            _ => None,
+        };
+    }
+
+    /// Returns when the next sample may show something new, and no earlier than after `interval`. Cancel-safe.
+    pub(crate) async fn wait(&mut self, dir: PathBuf, interval: Duration) {
+        let before = self.traces.take();
+        let (Some((pid, file)), Some(last)) = (self.resting.clone(), &self.last) else {
+            return tokio::time::sleep(interval).await;
+        };
+        let due = last.sql_at + ASK_EVERY;
+        let (_waits, given_up) = mpsc::channel::<()>();
+        // One thread does all the looks: handing each one over would cost more than the look.
+        let looks = tokio::task::spawn_blocking(move || {
+            while given_up.recv_timeout(interval) == Err(mpsc::RecvTimeoutError::Timeout) {
+                let traces = Traces::read(&dir, pid, &file);
+                if traces.is_none() || traces != before || clock::now() >= due {
+                    return traces;
+                }
+            }
+            None
+        });
+        // A disk that hangs shows in the sample.
+        let looked = tokio::time::timeout(ASK_EVERY + 2 * interval, looks).await;
+        self.traces = looked.ok().and_then(Result::ok).flatten();
+    }
+
+    /// Whether the last sample was taken with this configuration in force.
+    pub(crate) fn knows(&self, conf: &AppliedConf) -> bool {
+        self.last.as_ref().is_some_and(|last| last.conf == *conf)
+    }
+}

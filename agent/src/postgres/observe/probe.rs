@@ -1,0 +1,479 @@
+//! One look at the local PostgreSQL: directory, process, session, control file.
+//!
+//! Three verdicts, not one: the process lives, it accepts connections, it answers a query. The session
+//! is kept between looks, waits for no lock for longer than its statement timeout, keeps out of
+//! statistics extensions and writes nothing. A sample takes no longer than [`SQL_LIMIT`] plus twice
+//! [`disk::DISK_LIMIT`], whatever PostgreSQL or the disk do.
+
+use super::backlog::Backlog;
+use super::monitor::{self, MonitorError};
+use super::pending::PendingRestart;
+use super::refusals::Refusals;
+use crate::clock;
+use crate::postgres::connect;
+use crate::postgres::connect::walsender;
+use crate::postgres::context::PgContext;
+use crate::postgres::context::monitor_connection::Loaded;
+use crate::postgres::pgdata::controldata;
+use crate::postgres::pgdata::history;
+use crate::postgres::pgdata::wal_end;
+use crate::postgres::pgdata::{self, DurableState, FoundState, KeptTime};
+use garden_client::disk;
+use garden_client::postgres::ConnectError;
+use proto::core::seen::{
+    AppliedConf, ControlData, DISK_SILENT, DataDir, LocalPostgres, Process, Sql, SqlSample,
+};
+use proto::ids::Epoch;
+use proto::time::MonoTime;
+use proto::wal::{Timeline, TimelineHistory};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+use tokio::task::JoinHandle;
+
+/// How long connecting and asking may take together.
+pub const SQL_LIMIT: Duration = Duration::from_secs(2);
+
+/// How old the control file's content may be while PostgreSQL runs: reading it costs a process, and
+/// nothing urgent is in it then.
+const CONTROL_AGE_MAX: Duration = Duration::from_secs(10);
+
+/// The same while the file's time is unchanged, which is too coarse on some file systems to be trusted for ever.
+const UNCHANGED_CONTROL_AGE_MAX: Duration = Duration::from_secs(60);
+
+/// How old the history may be while the timeline stays and no file of the next one comes: looking for it lists all of
+/// `pg_wal`.
+const HISTORY_AGE_MAX: Duration = Duration::from_secs(10);
+
+/// What lives between two samples. The public fields are inputs that the caller keeps current.
+#[derive(Debug, Default)]
+pub struct ProbeState {
+    /// The postmaster that the guardian knows of; `None`: look into `postmaster.pid`.
+    pub postmaster: Option<i32>,
+    /// Processes of a dead postmaster are left.
+    pub orphans: bool,
+    /// The configuration that is in force; copied into the sample.
+    pub conf: AppliedConf,
+    /// Somebody waits for this sample: PostgreSQL is asked, however long it has refused.
+    pub asked_for: bool,
+    /// The loop wants samples often, because it waits for something.
+    pub hurried: bool,
+    /// Where a primary writes its WAL, according to the last sample.
+    pub(crate) wal_file: Option<String>,
+    /// When PostgreSQL last read its configuration.
+    loaded: String,
+    session: Option<monitor::Session>,
+    disk: Option<JoinHandle<DiskFacts>>,
+    last_disk: Option<DiskFacts>,
+    control: Option<Control>,
+    history: Option<History>,
+    pending: PendingRestart,
+    last: Option<SqlSample>,
+    backlog: Backlog,
+    refusals: Refusals,
+}
+
+/// The control file as last read.
+#[derive(Debug)]
+struct Control {
+    data: ControlData,
+    at: MonoTime,
+    modified: Option<SystemTime>,
+    /// No process of PostgreSQL was left, so the WAL could not change.
+    stopped: bool,
+}
+
+/// The newest history file as last looked for.
+#[derive(Debug)]
+struct History {
+    found: Option<(TimelineHistory, String)>,
+    at: MonoTime,
+    timeline: Option<Timeline>,
+}
+
+/// What one trip to the disk tells.
+#[derive(Clone, Debug)]
+struct DiskFacts {
+    data_dir: DataDir,
+    running: Option<i32>,
+    starting: bool,
+    signal_file: bool,
+    state: FoundState,
+    control_modified: Option<SystemTime>,
+    history: Option<Option<(TimelineHistory, String)>>,
+}
+
+impl DiskFacts {
+    /// Blocks. `newest`: the history is known up to this timeline, and is not read unless a later one has come. A standby
+    /// fetches the files of all numbers in between, so the next number tells.
+    fn read(dir: &Path, known: Option<i32>, newest: Option<Timeline>) -> Self {
+        let with_history = newest
+            .is_none_or(|newest| history::is_there(dir, Timeline(newest.0.saturating_add(1))));
+        let alive = known.filter(|pid| pgdata::is_alive(*pid));
+        let control = std::fs::metadata(dir.join("global/pg_control"));
+        Self {
+            data_dir: pgdata::look(dir),
+            running: alive.or_else(|| pgdata::running_postmaster(dir)),
+            starting: pgdata::is_starting(dir),
+            signal_file: pgdata::has_signal_file(dir),
+            state: pgdata::read_state(dir),
+            control_modified: control.and_then(|meta| meta.modified()).ok(),
+            history: with_history.then(|| history::newest(dir)),
+        }
+    }
+}
+
+/// Takes a sample.
+pub async fn sample(ctx: &PgContext, state: &mut ProbeState) -> LocalPostgres {
+    let dir = ctx.data_dir();
+    let disk = state.look_at_disk(&dir).await;
+    let process = state.process(disk.as_ref());
+    let starting = disk.as_ref().is_some_and(|disk| disk.starting);
+    let (sql, sql_at) = match process {
+        Process::Alive { .. } if starting => (Sql::Rejecting, clock::now()),
+        Process::Alive { .. } => state.ask(ctx).await,
+        Process::Unknown | Process::Gone | Process::Orphans => {
+            state.forget_server();
+            (Sql::None, clock::now())
+        }
+    };
+    let readable = disk
+        .as_ref()
+        .is_some_and(|d| d.data_dir == DataDir::Initialised);
+    let modified = disk.as_ref().and_then(|d| d.control_modified);
+    if readable {
+        state.read_control(ctx, process, starting, modified).await;
+    } else if disk.is_some() {
+        state.control = None;
+    }
+    let promise = match disk.as_ref().map(|d| d.state) {
+        Some(found) => found.or_strictest(),
+        None => state
+            .last_disk
+            .as_ref()
+            .map_or(NOTHING_KNOWN, |d| d.state.or_strictest()),
+    };
+    let hung = || DataDir::Unreadable(DISK_SILENT.into());
+    LocalPostgres {
+        data_dir: disk.as_ref().map_or_else(hung, |d| d.data_dir.clone()),
+        process,
+        sql,
+        sql_at,
+        control: state.control.as_ref().map(|c| c.data.clone()),
+        signal_file: disk
+            .as_ref()
+            .or(state.last_disk.as_ref())
+            .is_some_and(|d| d.signal_file),
+        major_version: ctx.major_version().await.unwrap_or(0),
+        conf: state.conf.clone(),
+        history: state.history.as_ref().and_then(|h| h.found.clone()),
+        promised: promise.promised,
+        wal_epoch: promise.wal_epoch,
+        led: promise.led,
+        time_promised: KeptTime::now(promise.time_promised),
+        awaits_approval: ctx.lost.awaits_approval() && ctx.cluster().native.rewind_needs_approval,
+    }
+}
+
+/// Before the first answer of the disk: see [`FoundState::or_strictest`].
+const NOTHING_KNOWN: DurableState = DurableState {
+    promised: Some(Epoch(u64::MAX)),
+    wal_epoch: Epoch(0),
+    led: None,
+    time_promised: None,
+};
+
+impl ProbeState {
+    /// `None` while the disk does not answer. At most one worker waits for it, however often we look.
+    async fn look_at_disk(&mut self, dir: &Path) -> Option<DiskFacts> {
+        let mut job = self
+            .disk
+            .take()
+            .unwrap_or_else(|| self.send_to_disk(dir.to_owned()));
+        match tokio::time::timeout(disk::DISK_LIMIT, &mut job).await {
+            Ok(Ok(facts)) => {
+                if let Some(found) = &facts.history {
+                    let timeline = self.timeline();
+                    let found = found.clone();
+                    self.history = Some(History {
+                        found,
+                        at: clock::now(),
+                        timeline,
+                    });
+                }
+                // While pg_rewind copies it, the file is torn; what was promised is put back before the server starts.
+                if self.last_disk.as_ref().map(|last| &last.state) != Some(&facts.state)
+                    && facts.state == FoundState::Unknown
+                    && facts.data_dir == DataDir::Initialised
+                {
+                    tracing::error!(
+                        file = %dir.join(pgdata::STATE_FILE).display(),
+                        "the stored promise cannot be read, so this member follows no leader until the \
+                         promise is withdrawn or the file is removed"
+                    );
+                }
+                self.last_disk = Some(facts.clone());
+                Some(facts)
+            }
+            Ok(Err(_)) => None,
+            Err(_) => {
+                self.disk = Some(job);
+                None
+            }
+        }
+    }
+
+    fn send_to_disk(&self, dir: PathBuf) -> JoinHandle<DiskFacts> {
+        let now = clock::now();
+        let fresh = self
+            .history
+            .as_ref()
+            .filter(|h| now.since(h.at) < HISTORY_AGE_MAX && h.timeline == self.timeline());
+        let newest = fresh.map(|h| {
+            let found = h.found.as_ref().map(|(history, _)| history.timeline);
+            found.max(h.timeline).unwrap_or(Timeline::FIRST)
+        });
+        let known = self.postmaster;
+        tokio::task::spawn_blocking(move || DiskFacts::read(&dir, known, newest))
+    }
+
+    /// The timeline as last seen, by whichever source.
+    fn timeline(&self) -> Option<Timeline> {
+        let sql = self.last.as_ref().and_then(|sample| sample.timeline);
+        sql.or_else(|| self.control.as_ref().map(|control| control.data.timeline))
+    }
+
+    fn process(&self, disk: Option<&DiskFacts>) -> Process {
+        // `/proc` answers even when the disk does not.
+        let known = self.postmaster.filter(|pid| pgdata::is_alive(*pid));
+        match (known.or_else(|| disk.and_then(|d| d.running)), disk) {
+            (Some(pid), _) => Process::Alive { pid },
+            (None, _) if self.orphans => Process::Orphans,
+            (None, Some(_)) => Process::Gone,
+            (None, None) => Process::Unknown,
+        }
+    }
+
+    fn forget_server(&mut self) {
+        self.session = None;
+        self.last = None;
+        self.pending.forget();
+        self.refusals.forget();
+    }
+
+    /// Asks over the kept session, and over a new one when that has broken, so that a server that was restarted is not
+    /// reported as silent.
+    async fn ask(&mut self, ctx: &PgContext) -> (Sql, MonoTime) {
+        let started = clock::now();
+        let rests = self.refusals.rests(started);
+        if let Some(verdict) = rests.filter(|_| !self.asked_for) {
+            return (verdict, started);
+        }
+        let deadline = tokio::time::Instant::now() + SQL_LIMIT;
+        let answer = tokio::time::timeout_at(deadline, self.ask_twice(ctx)).await;
+        let sql = match answer {
+            Ok(Ok(sample)) => {
+                self.last = Some(sample.clone());
+                self.refusals.over();
+                return (Sql::Sample(Box::new(sample)), started);
+            }
+            Ok(Err(err)) => {
+                tracing::debug!(error = %err, "the monitoring query failed");
+                let verdict = verdict(&err);
+                self.refusals
+                    .note(&err, &verdict, &ctx.config().postgresql, started);
+                verdict
+            }
+            Err(_) => Sql::Silent,
+        };
+        // Whatever went wrong, the session's state is unknown.
+        self.session = None;
+        (sql, started)
+    }
+
+    async fn ask_twice(&mut self, ctx: &PgContext) -> Result<SqlSample, MonitorError> {
+        if let Some(session) = self.session.take() {
+            match self.ask_over(ctx, &session).await {
+                Ok(sample) => {
+                    self.session = Some(session);
+                    return Ok(sample);
+                }
+                Err(err) if !err.may_be_stale() => return Err(err),
+                Err(_) => {}
+            }
+        }
+        let client = connect::superuser(ctx).await?;
+        ctx.kept.note(&client);
+        let session = monitor::Session::open(client).await?;
+        let sample = self.ask_over(ctx, &session).await?;
+        self.session = Some(session);
+        Ok(sample)
+    }
+
+    async fn ask_over(
+        &mut self,
+        ctx: &PgContext,
+        session: &monitor::Session,
+    ) -> Result<SqlSample, MonitorError> {
+        let (mut sample, details) = session.sample().await?;
+        self.wal_file = details.wal_file;
+        if self.loaded != details.loaded {
+            self.loaded = details.loaded;
+            self.pending.reloaded(self.hurried);
+        }
+        let started = &sample.postmaster_start_time;
+        if (self.last.as_ref()).is_none_or(|last| last.postmaster_start_time != *started) {
+            self.pending.forget();
+        }
+        sample.lower_bound = sample.in_recovery
+            && self
+                .backlog
+                .remains(ctx, sample.receive_lsn, sample.replay_lsn, details.startup);
+        self.settle_timeline(ctx, &mut sample).await;
+        self.confirm_sync_names(ctx, &mut sample).await?;
+        sample.pending_restart = self.pending.settings(session, self.conf.generation).await?;
+        Ok(sample)
+    }
+
+    /// Without a receiver the monitoring query knows the timeline of a standby only from the control file, which lags
+    /// until the next restartpoint. Where a history file tells of a newer one, a walsender says which of them replay is
+    /// on. It never goes back while the server runs.
+    async fn settle_timeline(&self, ctx: &PgContext, sample: &mut SqlSample) {
+        let same_server = |last: &&SqlSample| {
+            last.in_recovery && last.postmaster_start_time == sample.postmaster_start_time
+        };
+        if !sample.in_recovery {
+            return;
+        }
+        if let Some(last) = self.last.as_ref().filter(same_server) {
+            sample.timeline = sample.timeline.max(last.timeline);
+        }
+        let received = sample.receiver.as_ref().and_then(|r| r.timeline);
+        let newest = self.history.as_ref().and_then(|h| h.found.as_ref());
+        let newer = newest.is_some_and(|(history, _)| Some(history.timeline) > sample.timeline);
+        if received.is_some() || !newer {
+            return;
+        }
+        match connect::replication_local(ctx).await {
+            Ok(client) => match walsender::identify(&client).await {
+                Ok(identity) => sample.timeline = sample.timeline.max(Some(identity.timeline)),
+                Err(err) => tracing::debug!(error = %err, "ask for the timeline of replay"),
+            },
+            Err(err) => tracing::debug!(error = %err, "ask for the timeline of replay"),
+        }
+    }
+
+    /// A kept session sees a changed `synchronous_standby_names` when its own process has reloaded,
+    /// which says nothing about others. A fresh one is forked by the postmaster, after that has
+    /// reloaded and told all its children, so a change counts only when that sees it.
+    async fn confirm_sync_names(
+        &self,
+        ctx: &PgContext,
+        sample: &mut SqlSample,
+    ) -> Result<(), MonitorError> {
+        let seen = Loaded {
+            at: self.loaded.clone(),
+            names: sample.synchronous_standby_names.clone(),
+        };
+        let unchanged = self.last.as_ref().is_some_and(|last| {
+            last.postmaster_start_time == sample.postmaster_start_time
+                && last.synchronous_standby_names == seen.names
+        });
+        if !unchanged && !ctx.kept.is_confirmed(&seen) {
+            let fresh = connect::superuser(ctx).await?;
+            sample.synchronous_standby_names = monitor::sync_names(&fresh).await?;
+        }
+        if sample.synchronous_standby_names == seen.names {
+            ctx.kept.confirm(seen);
+        }
+        Ok(())
+    }
+
+    /// While PostgreSQL is down the file is read again whenever it changed.
+    async fn read_control(
+        &mut self,
+        ctx: &PgContext,
+        process: Process,
+        starting: bool,
+        modified: Option<SystemTime>,
+    ) {
+        let now = clock::now();
+        let running = matches!(process, Process::Alive { .. });
+        let stopped = process == Process::Gone;
+        let fresh = self.control.as_ref().is_some_and(|control| {
+            let age = now.since(control.at);
+            match (running, control.modified == modified) {
+                (true, true) => age < UNCHANGED_CONTROL_AGE_MAX,
+                (true, false) => age < CONTROL_AGE_MAX,
+                (false, unchanged) => unchanged && control.stopped == stopped,
+            }
+        });
+        if fresh {
+            return;
+        }
+        let until = tokio::time::Instant::now() + disk::DISK_LIMIT;
+        match tokio::time::timeout_at(until, controldata::read(ctx)).await {
+            Ok(Ok(mut data)) => {
+                if stopped || starting {
+                    let found = tokio::time::timeout_at(until, wal_end::is_at_minimum(ctx, &data));
+                    data.wal_ends_at_minimum = found.await == Ok(Some(true));
+                }
+                self.control = Some(Control {
+                    data,
+                    at: now,
+                    modified,
+                    stopped,
+                })
+            }
+            failed => {
+                tracing::debug!(result = ?failed, "read the control file");
+                // While PostgreSQL runs, what the rules read of it has not changed.
+                if !running {
+                    self.control = None;
+                }
+            }
+        }
+    }
+}
+
+/// What an error says about the server.
+fn verdict(err: &MonitorError) -> Sql {
+    match err {
+        MonitorError::Connect(ConnectError::Refused(_)) => Sql::Refused,
+        MonitorError::Connect(ConnectError::Rejecting(_)) => Sql::Rejecting,
+        // With a wrong password or a missing database the server still serves others.
+        MonitorError::Connect(
+            ConnectError::Silent(_)
+            | ConnectError::Full(_)
+            | ConnectError::Cancelled(_)
+            | ConnectError::Denied(..)
+            | ConnectError::Other(_)
+            | ConnectError::NoAddress(_),
+        )
+        | MonitorError::Answer(_) => Sql::Silent,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A standby may go to the next timeline and lose its receiver between two samples. Then only that file tells.
+    #[tokio::test]
+    async fn a_new_history_file_is_seen_at_the_next_look() {
+        let dir = std::env::temp_dir().join(format!("garden-probe-{}", std::process::id()));
+        std::fs::create_dir_all(dir.join("pg_wal")).expect("create");
+        let (mut state, mut switches) = (ProbeState::default(), String::new());
+        for number in [2, 3] {
+            state.look_at_disk(&dir).await.expect("an answer");
+            let again = state.look_at_disk(&dir).await.expect("an answer");
+            assert!(again.history.is_none(), "pg_wal was listed without need");
+            switches += &format!("{}\t0/{number}000000\twhy\n", number - 1);
+            let file = dir.join("pg_wal").join(history::name(Timeline(number)));
+            std::fs::write(file, &switches).expect("write");
+            state.look_at_disk(&dir).await.expect("an answer");
+            let found = state.history.as_ref().and_then(|h| h.found.as_ref());
+            assert_eq!(found.map(|(h, _)| h.timeline), Some(Timeline(number)));
+        }
+        std::fs::remove_dir_all(&dir).expect("remove");
+    }
+}

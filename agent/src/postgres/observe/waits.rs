@@ -1,0 +1,157 @@
+//! A command of its own that PostgreSQL waits for. With a dead archive `restore_command` may never end, and the server
+//! says nothing of it in its log; while it starts, it cannot be asked either.
+
+use crate::clock;
+use crate::postgres::conf::settings;
+use garden_config::AgentConfig;
+use garden_guardian::proc::{self, Process};
+use proto::config::ClusterConfig;
+use proto::core::seen::{self, LocalPostgres, Sql};
+use proto::time::MonoTime;
+use std::time::Duration;
+
+/// A file from an archive takes a moment; what takes longer is told.
+const PATIENCE: Duration = Duration::from_secs(5);
+
+/// Between two looks at all processes.
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// A command that the startup process waits for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Waiting {
+    /// Its process.
+    pub pid: i32,
+    /// When it began.
+    pub since: MonoTime,
+    /// The WAL file or history that it is to bring, if its words say so.
+    pub file: Option<String>,
+}
+
+impl Waiting {
+    /// For people. The words of the command are left out: they may hold a password.
+    pub fn sentence(&self, now: MonoTime) -> String {
+        let (pid, seconds) = (self.pid, now.since(self.since).as_secs());
+        let file = self.file.as_deref().unwrap_or("one file");
+        format!("restore_command has been running for {seconds} s to fetch {file} (process {pid})")
+    }
+}
+
+/// The command that a startup process waits for.
+pub(crate) fn command_of(startup: i32) -> Option<Waiting> {
+    let mut all = Vec::new();
+    proc::all(&mut all).ok()?;
+    waited_for(&all, startup)
+}
+
+fn waited_for(all: &[Process], startup: i32) -> Option<Waiting> {
+    let child = all.iter().find(|process| process.parent == startup)?;
+    let ticks = nix::unistd::sysconf(nix::unistd::SysconfVar::CLK_TCK).ok()??;
+    let ticks = u64::try_from(ticks).ok().filter(|ticks| *ticks > 0)?;
+    Some(Waiting {
+        pid: child.pid,
+        since: MonoTime(child.start.saturating_mul(1_000_000_000 / ticks)),
+        file: file_in(&title(child.pid)),
+    })
+}
+
+fn title(pid: i32) -> String {
+    let title = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+    String::from_utf8_lossy(&title).replace('\0', " ")
+}
+
+/// The segment or history among the words of a command.
+fn file_in(command: &str) -> Option<String> {
+    let is_wal = |word: &&str| {
+        let (stem, rest) = word.split_at_checked(8).unwrap_or_default();
+        let hex = |text: &str| !text.is_empty() && text.bytes().all(|b| b.is_ascii_hexdigit());
+        hex(stem) && (rest == ".history" || (rest.len() == 16 && hex(rest)))
+    };
+    let mut words = command.split(|c: char| !c.is_ascii_alphanumeric() && c != '.');
+    words.find(is_wal).map(str::to_owned)
+}
+
+/// The same for the server of this postmaster, which cannot be asked for its startup process.
+fn command_under(postmaster: i32) -> Option<Waiting> {
+    let mut all = Vec::new();
+    proc::all(&mut all).ok()?;
+    let children = all.iter().filter(|process| process.parent == postmaster);
+    let mut startup = children.filter(|process| title(process.pid).contains("startup"));
+    waited_for(&all, startup.next()?.pid)
+}
+
+/// Looks while a server starts.
+#[derive(Debug, Default)]
+pub(crate) struct Watch {
+    looked: Option<MonoTime>,
+    found: bool,
+}
+
+impl Watch {
+    /// News: a command that has run for long, again with each look, and `None` once when there is none any more.
+    pub(crate) async fn look(&mut self, postgres: &LocalPostgres) -> Option<Option<Waiting>> {
+        let now = clock::now();
+        let starting = match (postgres.process, &postgres.sql) {
+            (seen::Process::Alive { pid }, Sql::Rejecting) => Some(pid),
+            _ => None,
+        };
+        if starting.is_some() && self.looked.is_some_and(|at| now.since(at) < PAUSE) {
+            return None;
+        }
+        let found = match starting {
+            Some(pid) => {
+                self.looked = Some(now);
+                let look = tokio::task::spawn_blocking(move || command_under(pid));
+                look.await.ok().flatten()
+            }
+            None => None,
+        };
+        let found = found.filter(|waiting| now.since(waiting.since) >= PATIENCE);
+        let before = std::mem::replace(&mut self.found, found.is_some());
+        (before || found.is_some()).then_some(found)
+    }
+}
+
+/// What a standby fetches WAL with.
+pub fn restore_command(config: &AgentConfig, cluster: &ClusterConfig) -> Option<String> {
+    let state = crate::postgres::conf::ConfState {
+        standby: true,
+        ..Default::default()
+    };
+    // The version matters for another setting only.
+    settings::recovery_settings(config, cluster, &state, None, 0).remove("restore_command")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_file_is_found_among_the_words_of_the_command() {
+        for (command, file) in [
+            (
+                "sh -c cp /archive/000000010000000000000003 pg_wal/RECOVERYXLOG",
+                Some("000000010000000000000003"),
+            ),
+            (
+                "sh -c get --key=deadbeef '00000002.history'",
+                Some("00000002.history"),
+            ),
+            ("sh -c sleep 600", None),
+        ] {
+            assert_eq!(file_in(command).as_deref(), file, "{command}");
+        }
+    }
+
+    #[test]
+    fn a_command_is_told_without_its_words() {
+        let waiting = Waiting {
+            pid: 7,
+            since: MonoTime(1_000_000_000),
+            file: None,
+        };
+        assert_eq!(
+            waiting.sentence(MonoTime(66_000_000_000)),
+            "restore_command has been running for 65 s to fetch one file (process 7)"
+        );
+    }
+}

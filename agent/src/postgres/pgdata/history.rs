@@ -1,0 +1,260 @@
+//! Timeline history files: `pg_wal/<timeline>.history` (PostgreSQL documentation, "Timelines").
+
+use super::{file_mode, read_small, write_durably};
+use proto::wal::{Timeline, TimelineHistory};
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::UNIX_EPOCH;
+
+/// The newest history file in `pg_wal`, parsed, and its modification time as ISO text. `None` when
+/// there is none, or the newest cannot be read or understood: an older one would be a wrong answer.
+pub fn newest(data_dir: &Path) -> Option<(TimelineHistory, String)> {
+    let timeline = timelines(data_dir).ok()?.into_iter().max()?;
+    let path = file(data_dir, timeline);
+    let text = read_small(&path).ok()??;
+    let text = if text == SKIPPED { TAKEN } else { &text };
+    let history = TimelineHistory::parse(timeline, &String::from_utf8_lossy(text)).ok()?;
+    let modified = fs::metadata(&path).ok()?.modified().ok()?;
+    let since = modified.duration_since(UNIX_EPOCH).ok()?;
+    let stamp = jiff::Timestamp::from_microsecond(i64::try_from(since.as_micros()).ok()?).ok()?;
+    Some((history, iso(stamp)))
+}
+
+/// As Patroni writes it into `/history`: with all six digits of the microseconds, or with none if they are zero.
+fn iso(stamp: jiff::Timestamp) -> String {
+    let text = match stamp.subsec_microsecond() {
+        0 => format!("{stamp:.0}"),
+        _ => format!("{stamp:.6}"),
+    };
+    format!("{}+00:00", text.trim_end_matches('Z'))
+}
+
+/// The content of the history file for a number that was skipped. It names no ancestor, so no recovery goes there.
+const TAKEN: &[u8] = b"# This number is taken by another member.\n";
+
+/// The same for the archive, where Barman and pg_probackup take a file without a switch for damaged. This switch lies
+/// before all WAL, so no recovery can take it. With the switches of the next timeline, a standby could go there and stay.
+const SKIPPED: &[u8] = b"1\t0/1\tthe number of this timeline was skipped\n";
+
+/// Makes every timeline up to `above` look taken, so that a promotion starts a higher one (S4).
+///
+/// PostgreSQL starts the first timeline after its own for which it finds no history file (PostgreSQL
+/// source, `findNewestTimeLine`); and a standby fetches the files of all numbers in between from its
+/// primary, so they stay.
+///
+/// # Errors
+/// The directory or a file.
+pub fn occupy(data_dir: &Path, above: Timeline) -> io::Result<()> {
+    let mode = file_mode(data_dir);
+    for number in 2..=above.0 {
+        take(data_dir, Timeline(number), mode)?;
+    }
+    Ok(())
+}
+
+/// Makes one number look taken, if it has no file.
+fn take(data_dir: &Path, number: Timeline, mode: u32) -> io::Result<()> {
+    let path = file(data_dir, number);
+    if path.exists() {
+        return Ok(());
+    }
+    write_durably(&path, TAKEN, mode)
+}
+
+/// Gives a number that was skipped the file that is archived. The history of a real timeline stays.
+pub(crate) fn prepare_for_archive(data_dir: &Path, number: Timeline) -> io::Result<()> {
+    let path = file(data_dir, number);
+    match read_small(&path)?.as_deref() {
+        None | Some(TAKEN) => write_durably(&path, SKIPPED, file_mode(data_dir)),
+        Some(_) => Ok(()),
+    }
+}
+
+/// Takes back what [`occupy`] wrote for a promotion that did not happen: a standby that finds such a
+/// file above its own timeline would not start ("requested timeline is not a child of this server's
+/// history").
+///
+/// # Errors
+/// The directory or a file.
+pub fn vacate(data_dir: &Path) -> io::Result<()> {
+    let mut numbers = timelines(data_dir)?;
+    numbers.sort_unstable();
+    for number in numbers.into_iter().rev() {
+        let path = file(data_dir, number);
+        if !matches!(read_small(&path)?.as_deref(), Some(TAKEN | SKIPPED)) {
+            return Ok(());
+        }
+        fs::remove_file(path)?;
+    }
+    Ok(())
+}
+
+/// Numbers below `timeline` that no ancestor of it has. Its own file must be there and archived, or not waiting to be:
+/// recovery goes to the highest number that it finds, and from the file of a taken one there is no way on.
+///
+/// # Errors
+/// The directory or a file.
+pub(crate) fn gaps(data_dir: &Path, timeline: Timeline) -> io::Result<Option<Vec<Timeline>>> {
+    if timeline <= Timeline::FIRST {
+        return Ok(Some(Vec::new()));
+    }
+    let waits = format!("pg_wal/archive_status/{}.ready", name(timeline));
+    let text = read_small(&file(data_dir, timeline))?.unwrap_or_default();
+    let own = TimelineHistory::parse(timeline, &String::from_utf8_lossy(&text));
+    let Some(own) = own.ok().filter(|own| !own.switches.is_empty()) else {
+        return Ok(None);
+    };
+    if data_dir.join(waits).exists() {
+        return Ok(None);
+    }
+    let parent = |number: &u32| own.switches.iter().any(|s| s.parent.0 == *number);
+    let gaps = (2..timeline.0).filter(|number| !parent(number));
+    Ok(Some(gaps.map(Timeline).collect()))
+}
+
+/// Whether `pg_wal` has the history file of this timeline.
+pub(crate) fn is_there(data_dir: &Path, timeline: Timeline) -> bool {
+    file(data_dir, timeline).exists()
+}
+
+/// `0000000A.history`.
+pub(crate) fn name(timeline: Timeline) -> String {
+    format!("{:08X}.history", timeline.0)
+}
+
+fn file(data_dir: &Path, timeline: Timeline) -> PathBuf {
+    data_dir.join("pg_wal").join(name(timeline))
+}
+
+/// All that have a history file.
+fn timelines(data_dir: &Path) -> io::Result<Vec<Timeline>> {
+    let mut found = Vec::new();
+    for entry in fs::read_dir(data_dir.join("pg_wal"))? {
+        found.extend(timeline_of(&entry?.file_name().to_string_lossy()));
+    }
+    Ok(found)
+}
+
+/// The timeline in `0000000A.history`; not of `….history.tmp` or a WAL segment.
+fn timeline_of(name: &str) -> Option<Timeline> {
+    let hex = name.strip_suffix(".history")?;
+    let plain = hex.len() == 8 && hex.bytes().all(|b| b.is_ascii_hexdigit());
+    plain
+        .then(|| u32::from_str_radix(hex, 16).ok().map(Timeline))
+        .flatten()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proto::time::WallTime;
+
+    #[test]
+    fn only_complete_history_files_count() {
+        assert_eq!(timeline_of("0000000A.history"), Some(Timeline(10)));
+        for name in [
+            "0000000A.history.tmp",
+            "A.history",
+            "000000010000000000000001",
+            "+000000A.history",
+        ] {
+            assert_eq!(timeline_of(name), None, "{name}");
+        }
+    }
+
+    #[test]
+    fn a_time_has_six_digits_of_a_second_or_none() {
+        for (micros, expected) in [
+            (1_798_116_083_554_330, "2026-12-24T12:41:23.554330+00:00"),
+            (1_798_116_083_000_000, "2026-12-24T12:41:23+00:00"),
+        ] {
+            let stamp = jiff::Timestamp::from_microsecond(micros).expect("a time");
+            assert_eq!(iso(stamp), expected);
+        }
+    }
+
+    #[test]
+    fn the_newest_file_is_read_with_its_time() {
+        let dir = std::env::temp_dir().join(format!("garden-history-{}", std::process::id()));
+        let wal = dir.join("pg_wal");
+        fs::create_dir_all(&wal).expect("create");
+        assert_eq!(newest(&dir), None);
+        fs::write(
+            wal.join("00000002.history"),
+            "1\t0/3000000\tno recovery target\n",
+        )
+        .expect("write");
+        fs::write(
+            wal.join("0000000A.history"),
+            "1\t0/3000000\tx\n2\t0/4000000\ty\n",
+        )
+        .expect("write");
+        let (history, time) = newest(&dir).expect("found");
+        assert_eq!(history.timeline, Timeline(10));
+        assert_eq!(history.switches.len(), 2);
+        assert!(
+            time.ends_with("+00:00") && WallTime::parse(&time).is_some(),
+            "{time}"
+        );
+        fs::remove_dir_all(&dir).expect("clean up");
+    }
+
+    #[test]
+    fn gaps_are_the_numbers_that_no_ancestor_has() {
+        let dir = std::env::temp_dir().join(format!("garden-gaps-{}", std::process::id()));
+        fs::create_dir_all(dir.join("pg_wal/archive_status")).expect("create");
+        assert_eq!(gaps(&dir, Timeline(1)).expect("read"), Some(Vec::new()));
+        assert_eq!(gaps(&dir, Timeline(5)).expect("read"), None, "no file");
+        fs::write(
+            file(&dir, Timeline(5)),
+            "1\t0/1000000\twhy\n3\t0/2000000\twhy\n",
+        )
+        .expect("write");
+        let waits = dir.join("pg_wal/archive_status/00000005.history.ready");
+        fs::write(&waits, "").expect("write");
+        assert_eq!(gaps(&dir, Timeline(5)).expect("read"), None, "not archived");
+        fs::remove_file(waits).expect("remove");
+        let expected = Some(vec![Timeline(2), Timeline(4)]);
+        assert_eq!(gaps(&dir, Timeline(5)).expect("read"), expected);
+        fs::remove_dir_all(&dir).expect("remove");
+    }
+
+    /// Barman requires at least one line of three fields.
+    #[test]
+    fn a_skipped_number_is_archived_with_a_switch_that_no_recovery_can_take() {
+        let dir = crate::postgres::pgdata::scratch::Scratch::new("skipped");
+        dir.touch("pg_wal/00000002.history");
+        occupy(&dir.0, Timeline(3)).expect("occupy");
+        let archived = |number| {
+            prepare_for_archive(&dir.0, number).expect("written");
+            fs::read_to_string(file(&dir.0, number)).expect("read")
+        };
+        assert_eq!(archived(Timeline(2)), "x");
+        let text = archived(Timeline(3));
+        assert_eq!(text.split('\t').count(), 3);
+        let history = TimelineHistory::parse(Timeline(3), &text).expect("well formed");
+        assert!(!history.contains(Timeline::FIRST, proto::wal::Lsn(2)));
+        assert!(newest(&dir.0).expect("found").0.switches.is_empty());
+        vacate(&dir.0).expect("vacate");
+        assert!(!is_there(&dir.0, Timeline(3)));
+    }
+
+    #[test]
+    fn numbers_above_the_newest_real_timeline_are_given_back() {
+        let dir = std::env::temp_dir().join(format!("garden-taken-{}", std::process::id()));
+        fs::create_dir_all(dir.join("pg_wal")).expect("create");
+        fs::write(file(&dir, Timeline(3)), "1\t0/1000000\twhy\n").expect("write");
+        occupy(&dir, Timeline(5)).expect("occupy");
+        assert_eq!(timelines(&dir).expect("read").len(), 4);
+        vacate(&dir).expect("vacate");
+        let mut left = timelines(&dir).expect("read");
+        left.sort_unstable();
+        assert_eq!(
+            left,
+            [Timeline(2), Timeline(3)],
+            "2 is below a real one and stays"
+        );
+        fs::remove_dir_all(&dir).expect("remove");
+    }
+}

@@ -1,0 +1,46 @@
+//! The problems that a member reports to `gardenctl doctor` before the first failover.
+
+use serde::Deserialize;
+use serde::Serialize;
+
+/// What a [`Problem`] is about.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Topic {
+    /// A directory that the agent must write.
+    Directory,
+    /// The journal, without which the member works.
+    Journal,
+    /// A program of PostgreSQL.
+    Program,
+    /// A library that PostgreSQL loads at its start.
+    Library,
+    /// The user of `pg_rewind` does not exist.
+    RewindUser,
+    /// Something else that `pg_rewind` needs.
+    Rewind,
+    /// A socket in the data directory, which only some versions of `pg_rewind` cannot handle.
+    Socket,
+    /// A password from an example.
+    Password,
+    /// A topic of a later version.
+    #[serde(other)]
+    Other,
+}
+
+/// Something that is missing. `GET /garden/logins` has these in `problems`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Problem {
+    /// What it is about.
+    pub topic: Topic,
+    /// The fact and what to do, without any secret.
+    pub text: String,
+}
+
+impl Problem {
+    /// A problem with this topic and text.
+    pub fn new(topic: Topic, text: impl Into<String>) -> Self {
+        let text = text.into();
+        Self { topic, text }
+    }
+}
