@@ -40,7 +40,7 @@ fn no_source_contains_patronis_request_for_a_bug_report() {
 
 /// Comments refer to guarantees by number (S1, L10). One page defines them all.
 #[test]
-fn numbers_of_promises_are_defined() {
+fn numbers_of_guarantees_are_defined() {
     let page = read(&root().join("docs/explanation/guarantees.md"));
     let defined = |id: &str| {
         let row = format!("| {id} |");
@@ -51,7 +51,7 @@ fn numbers_of_promises_are_defined() {
     for path in files(&["rs"]) {
         for (number, comment) in comments(&read(&path)) {
             let words = comment.split(|c: char| !c.is_ascii_alphanumeric());
-            for id in words.filter(|word| is_number_of_a_promise(word)) {
+            for id in words.filter(|word| is_number_of_a_guarantee(word)) {
                 used += 1;
                 if !defined(id) {
                     unknown.push(format!("{}:{number}: {id}", shown(&path)));
@@ -63,7 +63,7 @@ fn numbers_of_promises_are_defined() {
     assert!(used > 100, "comments use the numbers: {used}");
 }
 
-fn is_number_of_a_promise(word: &str) -> bool {
+fn is_number_of_a_guarantee(word: &str) -> bool {
     let digits = word.strip_prefix(['S', 'L']).unwrap_or_default();
     let digits = digits.strip_suffix('x').unwrap_or(digits);
     matches!(digits.len(), 1 | 2) && digits.bytes().all(|b| b.is_ascii_digit())

@@ -4,7 +4,13 @@ use super::{files, none, read, root, shown, uses};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The allowed dependencies of `proto`: data formats, and a calendar to parse times.
-const PROTO_DEPENDENCIES: [&str; 4] = ["jiff", "serde", "serde_json", "thiserror"];
+const PROTO_DEPENDENCIES: [&str; 5] = [
+    "jiff",
+    "percent-encoding",
+    "serde",
+    "serde_json",
+    "thiserror",
+];
 /// `proto` must not use these, because it gets all facts and the time from its caller.
 const PROTO_FORBIDDEN: [&str; 15] = [
     "tokio",

@@ -1,25 +1,42 @@
-//! Checks the layers of `proto/src/core`: no module imports from a higher layer, and the modules of one layer do not
-//! import each other in a circle.
+//! Checks the imports of the shipped crates: the layers of `proto/src/core`, and cycles.
 
 use super::{files, none, read, root, shown};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::Path;
 
 /// The layers, the lowest one first.
 const LAYERS: [&str; 5] = ["seen", "judge", "reason", "decision", "rules"];
 
-/// An import: the file, its module, and the path that it imports, both relative to `core`.
+const SHIPPED: [&str; 6] = [
+    "proto/src",
+    "agent/src",
+    "agent/client/src",
+    "agent/config/src",
+    "agent/ctl/src",
+    "agent/guardian/src",
+];
+
+/// In these folders, single files must not form a cycle either.
+const STRICT: [&str; 5] = [
+    "proto/src/core/seen",
+    "proto/src/core/judge",
+    "proto/src/core/rules",
+    "agent/config/src",
+    "agent/config/src/effective",
+];
+
+/// An import: the file, its module, and the path that it imports, both relative to the crate.
 struct Import {
     file: String,
     from: Vec<String>,
     to: Vec<String>,
 }
 
-fn imports() -> Vec<Import> {
-    let core = root().join("proto/src/core");
+fn imports(sources: &str) -> Vec<Import> {
+    let sources = root().join(sources);
     let mut found = Vec::new();
     for path in files(&["rs"]) {
-        let Ok(inside) = path.strip_prefix(&core) else {
+        let Ok(inside) = path.strip_prefix(&sources) else {
             continue;
         };
         let from = module(inside);
@@ -27,7 +44,10 @@ fn imports() -> Vec<Import> {
             continue;
         }
         let text = read(&path);
-        let text = text.split("#[cfg(test)]").next().unwrap_or_default();
+        let text = text
+            .split("#[cfg(test)]\nmod tests {")
+            .next()
+            .unwrap_or_default();
         let code = text.lines().filter_map(|line| line.split("//").next());
         for named in paths(&code.collect::<Vec<_>>().join(" ")) {
             let file = shown(&path);
@@ -36,7 +56,7 @@ fn imports() -> Vec<Import> {
             found.push(Import { file, from, to });
         }
     }
-    assert!(found.len() > 50, "the imports were not found");
+    assert!(found.len() > 10, "the imports were not found");
     found
 }
 
@@ -47,11 +67,10 @@ fn module(file: &Path) -> Vec<String> {
     parts.filter(|part| part != "mod").collect()
 }
 
-/// Turns a path that begins with `super` or `crate::core` into one that is relative to `core`.
+/// Turns a path that begins with `super` or `crate` into one that is relative to the crate.
 fn resolved(from: &[String], named: &[String]) -> Vec<String> {
-    if let [root, core, rest @ ..] = named
+    if let [root, rest @ ..] = named
         && root == "crate"
-        && core == "core"
     {
         return rest.to_vec();
     }
@@ -64,7 +83,7 @@ fn resolved(from: &[String], named: &[String]) -> Vec<String> {
 /// All paths to other modules in the code. Paths in braces are listed one by one.
 fn paths(code: &str) -> Vec<Vec<String>> {
     let mut found = Vec::new();
-    for start in ["super::", "crate::core::"] {
+    for start in ["super::", "crate::"] {
         for (at, _) in code.match_indices(start) {
             let before = code.get(..at).and_then(|text| text.chars().next_back());
             if !before.is_some_and(|c| c == ':' || c.is_alphanumeric() || c == '_') {
@@ -105,11 +124,11 @@ fn take_paths<'a>(mut code: &'a str, before: &[String], found: &mut Vec<Vec<Stri
 
 #[test]
 fn no_import_runs_upward() {
-    let layer = |module: &[String]| {
-        let first = module.first()?;
-        LAYERS.iter().position(|layer| layer == first)
+    let layer = |module: &[String]| match module {
+        [core, name, ..] if core == "core" => LAYERS.iter().position(|layer| layer == name),
+        _ => None,
     };
-    let upward = imports().into_iter().filter(|import| {
+    let upward = imports("proto/src").into_iter().filter(|import| {
         let (from, to) = (layer(&import.from), layer(&import.to));
         from.zip(to).is_some_and(|(from, to)| to > from)
     });
@@ -118,51 +137,65 @@ fn no_import_runs_upward() {
 }
 
 #[test]
-fn modules_import_each_other_in_no_circle() {
-    let mut below: BTreeMap<(String, String), BTreeSet<(String, String)>> = BTreeMap::new();
-    let names = |module: &[String]| Some((module.first()?.clone(), module.get(1)?.clone()));
-    let all = imports();
-    let known: BTreeSet<_> = all
-        .iter()
-        .filter_map(|import| names(&import.from))
-        .collect();
-    for import in &all {
-        if let (Some(from), Some(to)) = (names(&import.from), names(&import.to))
-            && from != to
-            && known.contains(&to)
-        {
-            below.entry(from).or_default().insert(to);
+fn no_folder_is_part_of_an_import_cycle() {
+    let mut found = Vec::new();
+    for sources in SHIPPED {
+        let graph = between_siblings(&imports(sources));
+        for module in graph.keys() {
+            let path = format!("{sources}/{module}");
+            let parent = path.rsplit_once('/').map_or("", |(parent, _)| parent);
+            if (root().join(&path).is_dir() || STRICT.contains(&parent))
+                && let Some(cycle) = cycle(&graph, module)
+            {
+                found.push(format!("{sources}: {cycle}"));
+            }
         }
     }
-    // Remove modules that import none of the remaining ones, until nothing is left, or only circles.
-    while let Some(ground) = known_ground(&known, &below) {
-        below.remove(&ground);
-        below.values_mut().for_each(|modules| {
-            modules.remove(&ground);
-        });
-        if below.is_empty() {
-            return;
-        }
-    }
-    let circles = below.iter().map(|((layer, module), others)| {
-        let others: Vec<&str> = others.iter().map(|(_, other)| other.as_str()).collect();
-        format!("{layer}/{module} needs {}", others.join(", "))
-    });
-    none(&circles.collect::<Vec<_>>(), "these need each other");
+    none(&found, "import cycles");
 }
 
-type Module = (String, String);
+/// For each module, the modules with the same parent that it or its submodules import.
+type Graph = BTreeMap<String, BTreeSet<String>>;
 
-/// A module that others import, and that imports none of the remaining modules itself.
-fn known_ground(
-    known: &BTreeSet<Module>,
-    below: &BTreeMap<Module, BTreeSet<Module>>,
-) -> Option<Module> {
-    let needed = |module: &&Module| below.values().any(|modules| modules.contains(*module));
-    let free = |module: &&Module| below.get(*module).is_none_or(BTreeSet::is_empty);
-    let mut ground = known.iter().filter(free);
-    let ground = ground.find(|module| below.contains_key(*module) || needed(module));
-    ground.cloned()
+fn between_siblings(imports: &[Import]) -> Graph {
+    let mut graph = Graph::new();
+    for Import { from, to, .. } in imports {
+        if let Some(at) = from.iter().zip(to).position(|(a, b)| a != b) {
+            let imported = graph.entry(from[..=at].join("/")).or_default();
+            imported.insert(to[..=at].join("/"));
+        }
+    }
+    graph
+}
+
+/// The shortest chain of imports from `start` back to itself.
+fn cycle(graph: &Graph, start: &str) -> Option<String> {
+    let mut seen = BTreeSet::new();
+    let mut pending = VecDeque::from([(start, start.to_owned())]);
+    while let Some((module, chain)) = pending.pop_front() {
+        for next in graph.get(module).into_iter().flatten() {
+            let chain = format!("{chain} -> {next}");
+            if next == start {
+                return Some(chain);
+            }
+            if seen.insert(next) {
+                pending.push_back((next, chain));
+            }
+        }
+    }
+    None
+}
+
+#[test]
+fn a_cycle_through_submodules_is_found() {
+    let pairs = [("a/x", "b/y/Item"), ("b/z", "a/w"), ("c", "a/x")];
+    let graph = between_siblings(&pairs.map(|(from, to)| Import {
+        file: String::new(),
+        from: module(Path::new(from)),
+        to: module(Path::new(to)),
+    }));
+    assert_eq!(cycle(&graph, "a").as_deref(), Some("a -> b -> a"));
+    assert_eq!(cycle(&graph, "c"), None);
 }
 
 #[test]

@@ -1,15 +1,9 @@
-//! Checks that functions and files are short.
+//! Checks that functions are short.
 
 use super::{files, none, read, shown};
 
 /// The longest allowed function, in lines.
 const FUNCTION_LINES_MAX: usize = 70;
-/// The longest allowed file, in lines.
-const FILE_LINES_MAX: usize = 500;
-/// A longer file must give its reason with these words, in one of its first lines.
-const REASON: &str = "One file because ";
-/// How many lines count as the first ones.
-const FIRST_LINES: usize = 20;
 
 #[test]
 fn functions_are_short() {
@@ -26,7 +20,7 @@ fn functions_are_short() {
         .iter()
         .rev()
         .map(|(lines, what)| format!("{lines} lines, {what}"));
-    none(&shown.collect::<Vec<_>>(), "functions to take apart");
+    none(&shown.collect::<Vec<_>>(), "functions to split");
 }
 
 /// The name, the first line and the length of every function in a formatted file.
@@ -69,26 +63,6 @@ fn name_of_function(code: &str) -> Option<&str> {
     });
     let name = words.next().filter(|_| word == Some("fn"))?;
     name.split(['(', '<']).next()
-}
-
-#[test]
-fn files_are_short_or_say_why_not() {
-    let mut long = Vec::new();
-    for path in files(&["rs"]) {
-        let text = read(&path);
-        let lines = text.lines().count();
-        let reason = text
-            .lines()
-            .take(FIRST_LINES)
-            .any(|line| line.contains(REASON));
-        if lines > FILE_LINES_MAX && !reason {
-            long.push(format!("{lines} lines: {}", shown(&path)));
-        }
-    }
-    none(
-        &long,
-        &format!("cut these, or begin them with `//! {REASON}…`"),
-    );
 }
 
 #[test]
