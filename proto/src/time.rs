@@ -79,9 +79,29 @@ impl WallTime {
     }
 }
 
+/// A duration for a message: `64 ms`, `1.5 s` or `30 s`, rounded down.
+pub fn human(duration: Duration) -> String {
+    match (duration.as_secs(), duration.subsec_millis()) {
+        (0, millis) => format!("{millis} ms"),
+        (seconds, 0..100) => format!("{seconds} s"),
+        (seconds, millis) => format!("{seconds}.{} s", millis / 100),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn durations_are_printed_with_a_unit() {
+        for (micros, text) in [
+            (64_483, "64 ms"),
+            (1_570_000, "1.5 s"),
+            (30_020_000, "30 s"),
+        ] {
+            assert_eq!(human(Duration::from_micros(micros)), text);
+        }
+    }
 
     #[test]
     fn wall_time_needs_a_zone() {
