@@ -8,7 +8,7 @@ use crate::pgbouncer::{self, PgBouncer};
 use crate::report::{Line, Report};
 use crate::steps::{self, BOOTSTRAP_LIMIT, Measured};
 use crate::workload::Writer;
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use serde_json::json;
 use std::future::Future;
 use std::time::{Duration, Instant};
@@ -73,7 +73,7 @@ pub struct Outcome {
 /// Runs the whole demo on the cluster that the builder describes.
 ///
 /// # Errors
-/// When the cluster does not start, or does not come to rest after an event.
+/// When the cluster does not start or does not recover after an event, or a client gets an error during the roll.
 pub async fn run(builder: Builder) -> Result<Outcome> {
     let mut demo = Demo::start(pgbouncer::configure(builder)).await?;
     if !demo.cluster.binaries().is_patroni() {
@@ -140,6 +140,11 @@ impl Demo {
         output
             .lines()
             .for_each(|line| self.progress.say(&format!("  {line}")));
+        ensure!(
+            noticed.errors.is_empty(),
+            "clients behind PgBouncer got errors during the rolling restart:\n{}",
+            noticed.errors.join("\n")
+        );
         let note = format!(
             "{} client errors behind PgBouncer, longest pause {} ms",
             noticed.errors.len(),

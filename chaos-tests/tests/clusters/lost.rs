@@ -5,14 +5,14 @@
 
 use anyhow::{Context, Result, ensure};
 use chaos_tests::steps::{BOOTSTRAP_LIMIT, SETTLE_LIMIT};
-use chaos_tests::{Builder, Cluster, Fault, Member, cluster_test, session, wait};
+use chaos_tests::{Builder, Cluster, Fault, Member, cluster_test, process, session, wait};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
 const WRITERS: usize = 4;
@@ -261,7 +261,51 @@ async fn failovers(synchronous: bool) -> Result<()> {
         "{rounds} failovers, synchronous: {synchronous}; {written} acknowledged writes; {gone} committed rows missing, \
          {gone_acknowledged} of them acknowledged; {reported} commits reported as lost"
     );
+    timeline_survives_agent_restarts(&cluster).await?;
+    time_timeline_with_a_frozen_host(&cluster).await
+}
+
+/// Restarts only the agents, one at a time, because a stop of the primary would be a newer change of leader.
+async fn timeline_survives_agent_restarts(cluster: &Cluster) -> Result<()> {
+    let before = cluster.ctl_ok(&["timeline"]).await?;
+    let is_headline = |line: &&str| line.starts_with("Cluster ") && line.contains(" took over");
+    let headline = before.lines().find(is_headline);
+    let headline = headline.with_context(|| format!("no failover in {before}"))?;
+    for (index, member) in cluster.members().iter().enumerate() {
+        Fault::KillAgent(index).inject(cluster)?;
+        member.start()?;
+        cluster.settle(SETTLE_LIMIT).await?;
+    }
+    let after = cluster.ctl_ok(&["timeline"]).await?;
+    ensure!(
+        after.contains(headline),
+        "before the restarts:\n{before}\nafter them:\n{after}"
+    );
     Ok(())
+}
+
+/// Prints how long `gardenctl timeline` takes while all processes of a standby's host are frozen.
+async fn time_timeline_with_a_frozen_host(cluster: &Cluster) -> Result<()> {
+    let settled = cluster.settle(SETTLE_LIMIT).await?;
+    let standby = cluster.member(*settled.replicas.first().context("a standby")?)?;
+    let signal_all = |signal: Signal| {
+        for pid in process::below(&standby.dir) {
+            // A backend may have exited meanwhile.
+            let _ = kill(Pid::from_raw(pid), signal);
+        }
+    };
+    // Unlike `kill`, this waits until the agent has stopped.
+    standby.signal_agent(Signal::SIGSTOP)?;
+    signal_all(Signal::SIGSTOP);
+    let started = Instant::now();
+    let result = cluster.ctl_ok(&["timeline"]).await;
+    let took = started.elapsed().as_millis();
+    signal_all(Signal::SIGCONT);
+    println!(
+        "gardenctl timeline took {took} ms while {} was frozen",
+        standby.name
+    );
+    result.map(drop)
 }
 
 #[test]

@@ -7,6 +7,7 @@ use chaos_tests::steps::{BOOTSTRAP_LIMIT, SETTLE_LIMIT};
 use chaos_tests::{Builder, Cluster, cluster_test, session};
 use nix::sys::signal::Signal;
 use serde_json::json;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// A cluster with quorum commits that HAProxy routes to.
 async fn cluster(local: serde_json::Value) -> Result<Cluster> {
@@ -30,6 +31,28 @@ async fn switchover(cluster: &Cluster, more: &[&str]) -> Result<(String, usize)>
     Ok((cluster.ctl_ok(&args).await?, next))
 }
 
+/// Schedules a switchover, and waits until it has happened and the clients were held for it.
+async fn scheduled_switchover(cluster: &Cluster) -> Result<()> {
+    let leader = cluster.member(cluster.settle(SETTLE_LIMIT).await?.leader)?;
+    let before = leader.document("/garden").await?;
+    let at = SystemTime::now().duration_since(UNIX_EPOCH)? + Duration::from_secs(8);
+    let at = proto::time::WallTime(i64::try_from(at.as_millis())?).to_iso();
+    let (printed, next) = switchover(cluster, &["--scheduled", &at]).await?;
+    ensure!(printed.contains("Switchover scheduled"), "{printed}");
+    cluster.led_by(next).await?;
+    let has_new_hold = |found: &serde_json::Value| {
+        let hold = &found["client_hold"];
+        hold["started_at"] != before["client_hold"]["started_at"]
+            && hold["paused"] == json!([])
+            && hold["not_covered"] == json!([])
+    };
+    let leader = cluster.member(next)?;
+    leader
+        .shows("/garden", "a new, finished hold", has_new_hold)
+        .await?;
+    Ok(())
+}
+
 async fn restart_leader(cluster: &Cluster, more: &[&str]) -> Result<String> {
     let leader = cluster.member(cluster.settle(SETTLE_LIMIT).await?.leader)?;
     let args = [&["restart", "garden", &leader.name, "--force"], more].concat();
@@ -51,6 +74,7 @@ fn clients_see_no_error_in_switchovers_a_restart_and_a_stop_of_the_leader() {
                 ensure!(!printed.contains("not covered"), "{printed}");
                 cluster.led_by(next).await?;
             }
+            scheduled_switchover(&cluster).await?;
             let printed = restart_leader(&cluster, &[]).await?;
             ensure!(printed.contains("clients were held for"), "{printed}");
             let leader = cluster.member(cluster.settle(SETTLE_LIMIT).await?.leader)?;
