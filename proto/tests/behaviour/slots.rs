@@ -136,3 +136,47 @@ fn a_copy_of_slots_gives_way_to_a_race_and_is_not_repeated_at_once() {
     }
     assert_eq!(gaps, [30, 60, 120], "each may cost a restart");
 }
+
+/// The value that the leader writes to `/status`, if the key holds `stored` and was written `age` ago.
+fn next_status(stored: &str, age: Duration) -> Option<Value> {
+    let mut leader = lacking("node1").key("status", Some(stored));
+    leader.m.housekeeping.status_written = Some(NOW - age);
+    if let Sql::Sample(sample) = &mut leader.o.postgres.sql {
+        sample.slots.push(SlotRow {
+            name: "cdc".into(),
+            logical: true,
+            database: Some("db".into()),
+            plugin: Some("pgoutput".into()),
+            restart_lsn: Lsn(80),
+            confirmed_flush_lsn: Lsn(95),
+            ..SlotRow::default()
+        });
+    }
+    let (decision, _) = leader.decide();
+    let txn = decision.actions.iter().find_map(|action| match action {
+        Action::Write {
+            task: Task::Status,
+            txn,
+        } => Some(txn),
+        _ => None,
+    })?;
+    let [Op::Put { value, .. }] = txn.then.as_slice() else {
+        panic!("{txn:?}");
+    };
+    Some(serde_json::from_str(value).expect("JSON"))
+}
+
+#[test]
+fn a_new_logical_slot_is_published_before_loop_wait_has_passed() {
+    let loop_wait = lacking("node1").s.cluster.timing.loop_wait();
+    let without_slot = r#"{"optime": 100}"#;
+    let status = next_status(without_slot, loop_wait / 5).expect("a write of /status");
+    assert_eq!(status["slots"]["cdc"], 95);
+    // The write is not repeated at once while the watch has yet to deliver it.
+    assert_eq!(next_status(without_slot, Duration::ZERO), None);
+    // A slot that has only advanced waits for `loop_wait`.
+    let with_slot = r#"{"optime": 100, "slots": {"cdc": 90}}"#;
+    assert_eq!(next_status(with_slot, loop_wait / 5), None);
+    let status = next_status(with_slot, loop_wait).expect("a write of /status");
+    assert_eq!(status["slots"]["cdc"], 95);
+}

@@ -191,6 +191,9 @@ impl RunningJob {
 /// How the phases of a stop begin from the signal on.
 pub const STOPPING: &str = "stopping";
 
+/// The phase of a stop in which the guardian kills the remaining processes.
+pub const FENCING: &str = "fencing";
+
 /// The phase of a job in which PostgreSQL starts.
 pub const STARTING: &str = "starting";
 

@@ -4,8 +4,8 @@ use crate::core::judge::election;
 use crate::core::judge::tenure::Lock;
 use crate::core::rules::context::Context;
 use crate::core::seen::{
-    DataDir, Job, LastLocked, Process, RunningJob, STARTING, STOPPING, ScheduledRestart, Sql,
-    SqlSample,
+    DataDir, FENCING, Job, LastLocked, Process, RunningJob, STARTING, STOPPING, ScheduledRestart,
+    Sql, SqlSample,
 };
 use crate::dcs::{PgRole, PgState};
 use crate::time::MonoTime;
@@ -92,7 +92,7 @@ pub fn writable(cx: &Context) -> bool {
         Sql::None | Sql::Rejecting | Sql::Refused => false,
     };
     // A stop begins with a checkpoint and the operator's script, during which clients are served.
-    let told_to_stop = |phase: &str| phase.starts_with(STOPPING) || phase == "fencing";
+    let told_to_stop = |phase: &str| phase.starts_with(STOPPING) || phase == FENCING;
     let stops = cx
         .seen
         .job
