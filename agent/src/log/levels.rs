@@ -1,5 +1,6 @@
 //! Which events are logged: a level for all, and one per module (`log.level`, `log.loggers`).
 
+use super::names;
 use garden_config::LogConfig;
 use tracing::level_filters::LevelFilter;
 use tracing::subscriber::Interest;
@@ -53,13 +54,7 @@ impl Levels {
         let mut modules: Vec<(String, u32)> = config
             .loggers
             .iter()
-            .map(|(name, level)| {
-                let own = name
-                    .strip_prefix("patroni")
-                    .filter(|r| r.is_empty() || r.starts_with('.'));
-                let name = own.map_or_else(|| name.clone(), |rest| format!("garden_agent{rest}"));
-                (name, number(level))
-            })
+            .map(|(key, level)| (names::of_key(key), number(level)))
             .collect();
         modules.sort_by_key(|(name, _)| std::cmp::Reverse(name.len()));
         Self {
@@ -68,12 +63,9 @@ impl Levels {
         }
     }
 
-    pub(super) fn threshold(&self, target: &str) -> u32 {
-        let name = target.replace("::", ".");
-        let within = |prefix: &str| {
-            name.strip_prefix(prefix)
-                .is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
-        };
+    /// The lowest level that the logger `name` writes.
+    pub(super) fn threshold(&self, name: &str) -> u32 {
+        let within = |parent: &str| names::below(name, parent).is_some();
         if let Some((_, level)) = self.modules.iter().find(|(prefix, _)| within(prefix)) {
             return *level;
         }
@@ -86,12 +78,15 @@ impl Levels {
     }
 
     fn is_enabled(&self, metadata: &Metadata<'_>) -> bool {
+        if metadata.is_span() {
+            return metadata.name() == "job";
+        }
         // An error may turn out to be critical; the writer, which knows, looks again.
         let most = match *metadata.level() {
             Level::ERROR => CRITICAL,
             level => of(level),
         };
-        metadata.is_event() && most >= self.threshold(metadata.target())
+        metadata.is_event() && most >= self.threshold(&names::of_module(metadata.target()))
     }
 }
 
@@ -118,9 +113,8 @@ impl<S> Filter<S> for Levels {
         Some(match lowest.unwrap_or(INFO) {
             0..DEBUG => LevelFilter::TRACE,
             DEBUG..INFO => LevelFilter::DEBUG,
-            INFO..WARNING => LevelFilter::INFO,
-            WARNING..ERROR => LevelFilter::WARN,
-            _ => LevelFilter::ERROR,
+            // The span of a job has the level INFO, and warnings and errors need its fields, too.
+            _ => LevelFilter::INFO,
         })
     }
 }

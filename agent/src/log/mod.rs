@@ -13,6 +13,7 @@
 mod format;
 mod guardian;
 mod levels;
+mod names;
 mod pauses;
 mod queue;
 mod record;
@@ -25,13 +26,15 @@ pub use guardian::{Lines as GuardianLines, settings as for_guardian};
 use levels::Levels;
 pub use pauses::Pauses;
 use queue::Queue;
-use record::Record;
+use record::{Record, SpanFields};
 use std::io;
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
+use tracing::span::{Attributes, Id};
 use tracing::{Event, Subscriber};
 use tracing_subscriber::layer::{Context, SubscriberExt as _};
+use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::{Layer, Registry, reload};
 use writer::{Heartbeat, Output, RotatingFile, Settings};
 
@@ -198,9 +201,21 @@ struct EventLayer {
     queue: Arc<Queue>,
 }
 
-impl<S: Subscriber> Layer<S> for EventLayer {
-    fn on_event(&self, event: &Event<'_>, _context: Context<'_, S>) {
-        self.queue.push(Record::of(event));
+impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for EventLayer {
+    fn on_new_span(&self, attributes: &Attributes<'_>, id: &Id, context: Context<'_, S>) {
+        if let Some(span) = context.span(id) {
+            span.extensions_mut().insert(SpanFields::of(attributes));
+        }
+    }
+
+    fn on_event(&self, event: &Event<'_>, context: Context<'_, S>) {
+        let mut record = Record::of(event);
+        for span in context.event_scope(event).into_iter().flatten() {
+            if let Some(fields) = span.extensions().get::<SpanFields>() {
+                record.inherit(fields);
+            }
+        }
+        self.queue.push(record);
     }
 }
 

@@ -1,11 +1,12 @@
 //! One line of the log before it is formatted.
 
-use super::levels;
+use super::{levels, names};
 use jiff::Timestamp;
 use std::fmt::{self, Write as _};
 use std::thread;
 use tracing::Event;
 use tracing::field::{Field, Visit};
+use tracing::span::Attributes;
 
 /// A field of an event.
 #[derive(Clone, Debug, PartialEq)]
@@ -14,7 +15,18 @@ pub(super) struct NamedValue {
     pub(super) text: String,
 }
 
-/// See the module.
+/// The fields of a span, which are appended to each event inside the span.
+pub(super) struct SpanFields(Vec<NamedValue>);
+
+impl SpanFields {
+    pub(super) fn of(attributes: &Attributes<'_>) -> Self {
+        let mut fields = Fields::default();
+        attributes.record(&mut fields);
+        Self(fields.others)
+    }
+}
+
+/// A log line before formatting.
 #[derive(Clone, Debug)]
 pub(super) struct Record {
     pub(super) time: Timestamp,
@@ -42,7 +54,7 @@ impl Record {
             levels::of(*metadata.level())
         };
         let mut record = Self::new(level, fields.message);
-        record.name = metadata.target().replace("::", ".");
+        record.name = names::of_module(metadata.target());
         record.fields = fields.others;
         record.file = metadata.file().unwrap_or_default();
         record.line = metadata.line().unwrap_or_default();
@@ -70,6 +82,15 @@ impl Record {
                 .collect::<String>()
                 .parse()
                 .unwrap_or(0),
+        }
+    }
+
+    /// Appends those fields of a span that the record does not have yet.
+    pub(super) fn inherit(&mut self, span: &SpanFields) {
+        for field in &span.0 {
+            if self.fields.iter().all(|own| own.name != field.name) {
+                self.fields.push(field.clone());
+            }
         }
     }
 

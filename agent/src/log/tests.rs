@@ -1,33 +1,25 @@
 use super::*;
 use serde_json::{Value, json};
 use std::fs;
-use std::path::PathBuf;
-
-fn scratch(name: &str) -> PathBuf {
-    let dir = std::env::temp_dir().join(format!("garden-log-{}-{name}", std::process::id()));
-    let _ = fs::remove_dir_all(&dir);
-    fs::create_dir_all(&dir).expect("directory");
-    dir
-}
+use std::path::{Path, PathBuf};
 
 /// What a configuration writes for the events of `log`.
-fn written(name: &str, config: LogConfig, log: impl FnOnce(&TelemetryGuard)) -> String {
-    let dir = scratch(name);
+fn written(config: LogConfig, log: impl FnOnce(&TelemetryGuard, &Path)) -> String {
+    let scratch = tempfile::tempdir().expect("a directory");
+    let dir = scratch.path();
     let config = LogConfig {
-        dir: Some(dir.clone()),
+        dir: Some(dir.to_owned()),
         ..config
     };
     let (subscriber, guard, _) = build(&config).expect("built");
-    tracing::subscriber::with_default(subscriber, || log(&guard));
+    tracing::subscriber::with_default(subscriber, || log(&guard, dir));
     guard.shutdown().expect("written");
-    let text = fs::read_to_string(dir.join("patroni.log")).expect("log");
-    let _ = fs::remove_dir_all(dir);
-    text
+    fs::read_to_string(dir.join("patroni.log")).expect("log")
 }
 
 #[test]
 fn the_default_line_is_patronis() {
-    let text = written("default", LogConfig::default(), |_| {
+    let text = written(LogConfig::default(), |_, _| {
         tracing::info!("no action. I am (a), the leader with the lock");
         tracing::error!(critical = true, "Can't start");
         tracing::warn!(lsn = %"0/3", reason = "two words", count = 2, "moved");
@@ -61,7 +53,7 @@ fn custom_formats_have_pythons_attributes() {
         ),
         ..LogConfig::default()
     };
-    let text = written("custom", config, |_| tracing::info!("sentence"));
+    let text = written(config, |_, _| tracing::info!("sentence"));
     let parts: Vec<&str> = text.trim_end().split('|').collect();
     assert_eq!(parts.first(), Some(&"INFO    "));
     assert_eq!(parts.get(1), Some(&"garden_agent.telemetry.tests"));
@@ -100,7 +92,7 @@ fn json_lines_have_the_chosen_and_the_static_fields() {
         static_fields: json!({"app": "x"}).as_object().cloned().unwrap_or_default(),
         ..LogConfig::default()
     };
-    let text = written("json", config, |_| tracing::info!(lsn = 3, "a \"b\""));
+    let text = written(config, |_, _| tracing::info!(lsn = 3, "a \"b\""));
     let line: Value = serde_json::from_str(text.trim_end()).expect("json");
     assert_eq!(
         line,
@@ -120,14 +112,13 @@ fn levels_per_module_and_reload() {
     config
         .loggers
         .insert(String::from("patroni.telemetry"), String::from("DEBUG"));
-    let text = written("levels", config.clone(), |guard| {
+    let text = written(config.clone(), |guard, dir| {
         tracing::debug!("own module");
         tracing::info!(target: "garden_agent::member", "elsewhere");
         tracing::warn!(target: "hyper::proto", "library");
-        let dir = std::env::temp_dir().join(format!("garden-log-{}-levels", std::process::id()));
         let changed = LogConfig {
             level: String::from("CRITICAL"),
-            dir: Some(dir),
+            dir: Some(dir.to_owned()),
             ..LogConfig::default()
         };
         guard.reload(&changed).expect("reloaded");
@@ -142,13 +133,48 @@ fn levels_per_module_and_reload() {
 }
 
 #[test]
+fn a_moved_module_is_configured_and_shown_by_its_released_name() {
+    let config = LogConfig {
+        format: json!("%(name)s"),
+        loggers: [(String::from("garden_agent::etcd"), String::from("DEBUG"))].into(),
+        ..LogConfig::default()
+    };
+    let text = written(config, |_, _| {
+        tracing::debug!(target: "garden_agent::lease::watch", "shown");
+        tracing::debug!(target: "garden_agent::lease::peers", "hidden");
+    });
+    assert_eq!(text, "garden_agent.etcd.watch\n");
+}
+
+#[test]
+fn events_inside_a_job_name_the_job_once_at_every_log_level() {
+    for level in ["ERROR", "WARNING", "INFO", "DEBUG"] {
+        let config = LogConfig {
+            level: String::from(level),
+            format: json!("%(message)s"),
+            ..LogConfig::default()
+        };
+        let text = written(config, |_, _| {
+            tracing::info_span!("job", job = "rewind").in_scope(|| {
+                tracing::error!(code = 1, "failed");
+                tracing::error!(job = 7, "own field");
+                tracing::info_span!("job", job = "start").in_scope(|| tracing::error!("nested"));
+            });
+            tracing::error!("outside");
+        });
+        let expected = "failed code=1 job=rewind\nown field job=7\nnested job=start\noutside\n";
+        assert_eq!(text, expected, "{level}");
+    }
+}
+
+#[test]
 fn uneventful_heartbeats_are_one_line() {
     let config = LogConfig {
         format: json!("%(message)s"),
         deduplicate_heartbeat_logs: true,
         ..LogConfig::default()
     };
-    let text = written("heartbeat", config, |_| {
+    let text = written(config, |_, _| {
         for message in [
             "no action. I am a. Do something",
             "no action. I am a",
@@ -181,7 +207,7 @@ fn what_fails_a_thousand_times_a_second_is_no_flood() {
         format: json!("%(message)s"),
         ..LogConfig::default()
     };
-    let text = written("flood", config, |_| {
+    let text = written(config, |_, _| {
         for _ in 0..300 {
             tracing::error!("the disk is gone");
             tracing::info!("a phase");
@@ -194,9 +220,10 @@ fn what_fails_a_thousand_times_a_second_is_no_flood() {
 
 #[test]
 fn files_rotate_before_they_pass_their_size() {
-    let dir = scratch("rotate");
+    let scratch = tempfile::tempdir().expect("a directory");
+    let dir = scratch.path();
     let config = LogConfig {
-        dir: Some(dir.clone()),
+        dir: Some(dir.to_owned()),
         file_size: 30,
         file_num: 2,
         mode: Some(0o640),
@@ -220,15 +247,15 @@ fn files_rotate_before_they_pass_their_size() {
         m.permissions().mode() & 0o777
     });
     assert_eq!(mode.ok(), Some(0o640));
-    let _ = fs::remove_dir_all(dir);
 }
 
 /// logrotate with `copytruncate` empties the file that we have open.
 #[test]
 fn a_file_that_others_empty_is_not_rotated_for_what_it_held() {
-    let dir = scratch("truncated");
+    let scratch = tempfile::tempdir().expect("a directory");
+    let dir = scratch.path();
     let config = LogConfig {
-        dir: Some(dir.clone()),
+        dir: Some(dir.to_owned()),
         file_size: 30,
         file_num: 2,
         format: json!("%(message)s"),
@@ -242,7 +269,6 @@ fn a_file_that_others_empty_is_not_rotated_for_what_it_held() {
     file.write("line number 2").expect("written");
     assert_eq!(fs::read_to_string(&path).expect("read"), "line number 2\n");
     assert!(!dir.join("patroni.log.1").exists());
-    let _ = fs::remove_dir_all(dir);
 }
 
 #[test]
