@@ -1,12 +1,13 @@
 //! `--generate-config`: what a running PostgreSQL says about itself, as a configuration.
 
 use crate::postgres::connect;
-use garden_client::postgres;
+use garden_client::postgres::{self, ConnectError};
 use garden_config::CONTROLLED;
 use garden_config::env::Captured;
 use garden_config::generate::dsn::Target;
 use garden_config::generate::{self, FIXME, GenerateError, template};
 use garden_config::secret::Secret;
+use proto::core::reason::Cause;
 use serde_json::{Map, Value, json};
 use std::fs;
 use std::io::{self, BufRead as _, IsTerminal as _, Write as _};
@@ -96,26 +97,21 @@ fn described(
 
 /// A session; asks for the password when the server wants one that was not given.
 async fn session(target: &mut Target) -> Result<Client, DescribeError> {
-    let first = connected(target).await;
-    let wants_password = |error: &str| error.contains("password");
-    match first {
-        Err(DescribeError::Connect(why))
-            if target.credentials.password.is_none()
-                && wants_password(&why)
-                && io::stdin().is_terminal() =>
+    let result = match connected(target).await {
+        Err(ConnectError::Denied(Cause::WrongPassword, _))
+            if target.credentials.password.is_none() && io::stdin().is_terminal() =>
         {
             target.credentials.password = Some(ask_password()?);
             connected(target).await
         }
         other => other,
-    }
+    };
+    result.map_err(|error| DescribeError::Connect(error.to_string()))
 }
 
-async fn connected(target: &Target) -> Result<Client, DescribeError> {
+async fn connected(target: &Target) -> Result<Client, ConnectError> {
     let database = target.database.as_deref().unwrap_or("postgres");
-    postgres::direct(&target.hosts, target.port, database, &target.credentials)
-        .await
-        .map_err(|error| DescribeError::Connect(error.to_string()))
+    postgres::direct(&target.hosts, target.port, database, &target.credentials).await
 }
 
 /// Reads a password without showing it.

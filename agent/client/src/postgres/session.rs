@@ -213,6 +213,9 @@ pub fn classify(err: &tokio_postgres::Error) -> ConnectError {
         let hung_up = err.is_closed() || (io_error.is_some() && !text.contains("TLS"));
         return if io_error.is_some_and(causes::is_bad_certificate) {
             ConnectError::Denied(Cause::Certificate, text)
+        } else if text.ends_with(": password missing") {
+            // The server requires a password and we have none. The library does not expose the kind of this error.
+            ConnectError::Denied(Cause::WrongPassword, text)
         } else if hung_up {
             ConnectError::Silent(text)
         } else {
@@ -380,6 +383,21 @@ impl Session<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_missing_password_is_classified_like_a_wrong_password() {
+        use tokio::io::AsyncWriteExt as _;
+        let (client, mut server) = tokio::io::duplex(1024);
+        let password_request = [b'R', 0, 0, 0, 8, 0, 0, 0, 3];
+        server.write_all(&password_request).await.expect("sent");
+        let mut config = Config::new();
+        config.user("a").ssl_mode(SslMode::Disable);
+        let result = hand_over(config.connect_raw(client, NoTls).await);
+        assert!(matches!(
+            result,
+            Err(ConnectError::Denied(Cause::WrongPassword, _))
+        ));
+    }
 
     #[tokio::test]
     async fn a_name_that_does_not_resolve_is_unreachable_only_for_a_pooler() {
