@@ -374,7 +374,8 @@ mod tests {
 
     #[test]
     fn a_new_agent_shows_the_entries_of_the_one_before() {
-        let dir = std::env::temp_dir().join(format!("garden-restore-{}", std::process::id()));
+        let scratch = tempfile::tempdir().expect("a directory");
+        let dir = scratch.path();
         let path = path(&dir.join("data"));
         std::fs::create_dir_all(path.parent().expect("a parent")).expect("a directory");
         let line = |seq: usize| {
@@ -392,7 +393,6 @@ mod tests {
         wait.recv().expect("flushed");
         let shown: Vec<u64> = journal.reader.entries().iter().map(|e| e.seq).collect();
         assert_eq!(shown, (2..=SHOWN_MAX as u64 + 1).collect::<Vec<_>>());
-        let _ = std::fs::remove_dir_all(dir);
     }
 
     #[test]
@@ -427,14 +427,13 @@ mod tests {
 
     #[test]
     fn nobody_else_may_read_the_journal_also_when_an_earlier_version_made_it() {
-        let dir = std::env::temp_dir().join(format!("garden-journal-{}", std::process::id()));
-        std::fs::create_dir_all(&dir).expect("a directory");
+        let scratch = tempfile::tempdir().expect("a directory");
+        let dir = scratch.path();
         let path = dir.join("journal.jsonl");
         std::fs::write(&path, "").expect("written");
         std::fs::set_permissions(&path, Permissions::from_mode(0o644)).expect("set");
         let file = FileWriter::open(&path).expect("opened").file;
         let mode = file.metadata().expect("seen").permissions().mode();
         assert_eq!(mode & 0o777, MODE);
-        let _ = std::fs::remove_dir_all(dir);
     }
 }

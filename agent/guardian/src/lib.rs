@@ -257,19 +257,19 @@ mod tests {
 
     #[test]
     fn a_guardian_has_one_name_before_and_after_its_cluster_is_made() {
-        let base = std::env::temp_dir().join(format!("garden-above-{}", std::process::id()));
-        std::fs::create_dir_all(&base).unwrap();
+        let scratch = tempfile::tempdir().expect("a directory");
+        let base = scratch.path();
         let data_dir = base.join("15/main");
         let name = || socket_address(&data_dir).unwrap();
         let before = name();
         std::fs::create_dir_all(&data_dir).unwrap();
         assert_eq!(name().as_abstract_name(), before.as_abstract_name());
-        std::fs::remove_dir_all(&base).unwrap();
     }
 
     #[test]
     fn a_directory_has_one_name_whether_it_exists_or_not() {
-        let base = std::env::temp_dir().join(format!("garden-canonical-{}", std::process::id()));
+        let scratch = tempfile::tempdir().expect("a directory");
+        let base = scratch.path();
         std::fs::create_dir_all(base.join("real")).unwrap();
         std::os::unix::fs::symlink(base.join("real"), base.join("link")).unwrap();
         let real = base.join("real").canonicalize().unwrap();
@@ -285,6 +285,5 @@ mod tests {
             name("/x/a").as_abstract_name(),
             name("/x/b").as_abstract_name()
         );
-        std::fs::remove_dir_all(base).unwrap();
     }
 }

@@ -342,9 +342,8 @@ mod tests {
     /// `postgresql.bin_name.postgres`: the lock file says that this is the server, whatever it is called.
     #[test]
     fn a_server_with_a_name_of_its_own_is_adopted() {
-        let dir = std::env::temp_dir().join(format!("garden-adopt-{}", std::process::id()));
-        std::fs::create_dir_all(&dir).unwrap();
-        let dir = dir.canonicalize().unwrap();
+        let scratch = tempfile::tempdir().expect("a directory");
+        let dir = scratch.path().canonicalize().unwrap();
         let mut server = Command::new("sleep")
             .arg("60")
             .current_dir(&dir)
@@ -361,6 +360,5 @@ mod tests {
         assert_eq!(adopted().unwrap().process.pid, pid);
         server.kill().unwrap();
         server.wait().unwrap();
-        std::fs::remove_dir_all(dir).unwrap();
     }
 }

@@ -327,14 +327,14 @@ mod tests {
             "include_if_exists b.conf",
             "include_dir more",
         ];
-        let path = std::env::temp_dir().join(format!("garden-hba-lines-{}", std::process::id()));
+        let scratch = tempfile::tempdir().expect("a directory");
+        let path = scratch.path().join("pg_hba.conf");
         fs::write(
             &path,
             format!("# include old.conf\n\n{}\n", rules.join("\n")),
         )
         .expect("write");
         let found = lines_of(&path, true);
-        fs::remove_file(&path).expect("remove");
         assert_eq!(found.expect("rules"), rules);
     }
 }

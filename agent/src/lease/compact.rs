@@ -161,23 +161,25 @@ mod tests {
     }
 
     /// An etcd server that is stopped when the test ends.
-    struct Server(Child, std::path::PathBuf);
+    struct Server {
+        process: Child,
+        _dir: tempfile::TempDir,
+    }
 
     impl Drop for Server {
         fn drop(&mut self) {
-            let _ = self.0.kill();
-            let _ = self.0.wait();
-            let _ = std::fs::remove_dir_all(&self.1);
+            let _ = self.process.kill();
+            let _ = self.process.wait();
         }
     }
 
     /// An etcd at revision 101.
     async fn start() -> (Server, Compactor) {
         let (client, peer) = ("http://127.0.0.1:25301", "http://127.0.0.1:25302");
-        let dir = std::env::temp_dir().join(format!("garden-compact-{}", std::process::id()));
+        let dir = tempfile::tempdir().expect("a directory");
         let program = std::env::var("GARDEN_ETCD_BIN").unwrap_or_else(|_| String::from("etcd"));
         let mut command = Command::new(program);
-        command.arg("--data-dir").arg(&dir);
+        command.arg("--data-dir").arg(dir.path().join("data"));
         command.args([
             "--listen-client-urls",
             client,
@@ -192,7 +194,10 @@ mod tests {
         ]);
         command.args(["--initial-cluster", &format!("default={peer}")]);
         command.stdout(Stdio::null()).stderr(Stdio::null());
-        let server = Server(command.spawn().expect("start etcd"), dir);
+        let server = Server {
+            process: command.spawn().expect("start etcd"),
+            _dir: dir,
+        };
         let config = EtcdConfig {
             endpoints: vec![client.to_owned()],
             ..EtcdConfig::default()

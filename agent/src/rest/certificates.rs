@@ -133,7 +133,8 @@ mod tests {
 
     #[test]
     fn a_certificate_is_told_of_before_and_after_its_end() {
-        let path = std::env::temp_dir().join(format!("garden-end-{}.crt", std::process::id()));
+        let scratch = tempfile::tempdir().expect("a directory");
+        let path = scratch.path().join("server.crt");
         let told = |year: i32| {
             let mut params = CertificateParams::new(["a".to_owned()]).expect("a name");
             params.not_before = date_time_ymd(2000, 1, 1);
@@ -146,6 +147,5 @@ mod tests {
         let old = told(2001).expect("a warning");
         assert!(old.contains("has run out. Renew"), "{old}");
         assert_eq!(told(2999), None);
-        std::fs::remove_file(&path).expect("remove");
     }
 }

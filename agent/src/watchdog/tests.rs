@@ -15,12 +15,12 @@ fn config(mode: WatchdogMode, device: &Path) -> WatchdogConfig {
 }
 
 /// A FIFO and an open reading end.
-fn fifo(name: &str) -> (PathBuf, std::fs::File) {
-    let path = std::env::temp_dir().join(format!("garden-watchdog-{name}-{}", std::process::id()));
-    let _ = std::fs::remove_file(&path);
+fn fifo() -> (tempfile::TempDir, PathBuf, std::fs::File) {
+    let scratch = tempfile::tempdir().expect("a directory");
+    let path = scratch.path().join("watchdog");
     nix::unistd::mkfifo(&path, Mode::S_IRWXU).unwrap();
     let fd = open(&path, OFlag::O_RDONLY | OFlag::O_NONBLOCK, Mode::empty()).unwrap();
-    (path, std::fs::File::from(fd))
+    (scratch, path, std::fs::File::from(fd))
 }
 
 fn read(file: &mut std::fs::File) -> String {
@@ -37,7 +37,7 @@ fn read(file: &mut std::fs::File) -> String {
 
 #[test]
 fn testing_driver_writes_timeout_pings_and_magic_close() {
-    let (path, mut reader) = fifo("life");
+    let (_scratch, path, mut reader) = fifo();
     let mut watchdog = Watchdog::new(config(WatchdogMode::Required, &path));
     assert!(watchdog.is_healthy(TTL, LOOP));
     watchdog.activate(TTL, LOOP).unwrap();
@@ -54,7 +54,6 @@ fn testing_driver_writes_timeout_pings_and_magic_close() {
     assert!(!watchdog.is_active());
     watchdog.ping();
     assert_eq!(read(&mut reader), "");
-    let _ = std::fs::remove_file(path);
 }
 
 #[test]
@@ -76,19 +75,18 @@ fn only_required_refuses_when_there_is_no_device() {
 
 #[test]
 fn a_fifo_that_nobody_reads_does_not_block() {
-    let (path, reader) = fifo("unread");
+    let (_scratch, path, reader) = fifo();
     drop(reader);
     let mut watchdog = Watchdog::new(config(WatchdogMode::Required, &path));
     assert!(matches!(
         watchdog.activate(TTL, LOOP),
         Err(WatchdogError::Open(..))
     ));
-    let _ = std::fs::remove_file(path);
 }
 
 #[test]
 fn timings_that_leave_no_room_are_refused() {
-    let (path, _reader) = fifo("tight");
+    let (_scratch, path, _reader) = fifo();
     let mut watchdog = Watchdog::new(config(WatchdogMode::Required, &path));
     let slow = Duration::from_secs(17);
     assert!(!watchdog.is_healthy(TTL, slow));
@@ -104,24 +102,22 @@ fn timings_that_leave_no_room_are_refused() {
         Timing::new(&half, TTL, LOOP).timeout,
         Duration::from_secs(10)
     );
-    let _ = std::fs::remove_file(path);
 }
 
 #[test]
 fn switching_it_off_closes_it_at_once() {
-    let (path, mut reader) = fifo("off");
+    let (_scratch, path, mut reader) = fifo();
     let mut watchdog = Watchdog::new(config(WatchdogMode::Automatic, &path));
     watchdog.activate(TTL, LOOP).unwrap();
     read(&mut reader);
     watchdog.reconfigure(config(WatchdogMode::Off, &path));
     assert_eq!(read(&mut reader), "V");
-    let _ = std::fs::remove_file(path);
 }
 
 /// The permissions allow the device, but it cannot be opened, as when systemd holds it.
 #[test]
 fn a_failed_activation_makes_the_member_ineligible_until_the_next_attempt() {
-    let (path, reader) = fifo("busy");
+    let (_scratch, path, reader) = fifo();
     drop(reader);
     let settings = config(WatchdogMode::Required, &path);
     let mut watchdog = Watchdog::new(settings.clone());
@@ -147,12 +143,11 @@ fn a_failed_activation_makes_the_member_ineligible_until_the_next_attempt() {
     assert!(watchdog.is_healthy(TTL, LOOP));
     watchdog.activate(TTL, LOOP).unwrap();
     assert!(watchdog.is_active());
-    let _ = std::fs::remove_file(path);
 }
 
 #[test]
 fn a_reset_after_the_takeover_is_reported_once() {
-    let (path, _reader) = fifo("late");
+    let (_scratch, path, _reader) = fifo();
     let mut watchdog = Watchdog::new(config(WatchdogMode::Automatic, &path));
     let short = Duration::from_secs(6);
     assert_eq!(watchdog.too_late_for(short), None);
@@ -161,5 +156,4 @@ fn a_reset_after_the_takeover_is_reported_once() {
     let warning = watchdog.too_late_for(short).unwrap();
     assert!(warning.contains("after 16 s") && warning.contains("after 6 s"));
     assert_eq!(watchdog.too_late_for(short), None);
-    let _ = std::fs::remove_file(path);
 }

@@ -28,13 +28,13 @@ struct Server {
     dir: PathBuf,
     port: u16,
     process: Child,
+    _scratch: tempfile::TempDir,
 }
 
 impl Server {
     fn start() -> Self {
-        let dir = std::env::temp_dir().join(format!("garden-generate-{}.d", std::process::id()));
-        let _ = fs::remove_dir_all(&dir);
-        fs::create_dir_all(&dir).expect("create");
+        let scratch = tempfile::tempdir().expect("a directory");
+        let dir = scratch.path().to_owned();
         let data = dir.join("data");
         let initdb = Command::new(bin_dir().join("initdb"))
             .args(["-A", "trust", "-U", "boss", "-D"])
@@ -62,7 +62,12 @@ impl Server {
             .stderr(Stdio::null())
             .spawn()
             .expect("postgres");
-        let server = Self { dir, port, process };
+        let server = Self {
+            dir,
+            port,
+            process,
+            _scratch: scratch,
+        };
         let until = Instant::now() + Duration::from_secs(30);
         while !server.is_ready() {
             assert!(Instant::now() < until, "PostgreSQL does not start");
@@ -105,7 +110,6 @@ impl Drop for Server {
             let _ = kill(Pid::from_raw(pid), Signal::SIGQUIT);
         }
         let _ = self.process.wait();
-        let _ = fs::remove_dir_all(&self.dir);
     }
 }
 

@@ -55,6 +55,7 @@ pub struct Cluster {
     pub dir: PathBuf,
     port: u16,
     pub runtime: tokio::runtime::Runtime,
+    _scratch: tempfile::TempDir,
 }
 
 /// An agent's connection to its guardian.
@@ -66,8 +67,8 @@ pub struct Agent {
 
 impl Cluster {
     pub fn new(name: &str, port: u16) -> Self {
-        let dir = std::env::temp_dir().join(format!("garden-{name}-{}", std::process::id()));
-        let _ = std::fs::remove_dir_all(&dir);
+        let scratch = tempfile::tempdir().expect("a directory");
+        let dir = scratch.path().join(name);
         run(
             "initdb",
             &[
@@ -85,7 +86,12 @@ impl Cluster {
             .enable_all()
             .build()
             .expect("runtime");
-        Self { dir, port, runtime }
+        Self {
+            dir,
+            port,
+            runtime,
+            _scratch: scratch,
+        }
     }
 
     /// Connects to the guardian as an agent does, and starts the guardian if there is none.
@@ -346,10 +352,6 @@ impl Drop for Cluster {
                     std::fs::read_to_string(self.dir.with_extension(log)).unwrap_or_default();
                 eprintln!("--- {log}\n{text}");
             }
-        }
-        let _ = std::fs::remove_dir_all(&self.dir);
-        for log in ["guardian.log", "log"] {
-            let _ = std::fs::remove_file(self.dir.with_extension(log));
         }
     }
 }

@@ -36,9 +36,8 @@ fn children(parent: i32) -> Vec<i32> {
 
 #[test]
 fn the_guardian_writes_as_the_agent_is_configured() {
-    let dir = std::env::temp_dir().join(format!("garden-guardian-log-{}", std::process::id()));
-    std::fs::create_dir_all(&dir).expect("a directory");
-    let dir = dir.canonicalize().expect("a path");
+    let scratch = tempfile::tempdir().expect("a directory");
+    let dir = scratch.path().canonicalize().expect("a path");
     let file = dir.join("patroni.log");
     // The agent has made it before it asks for a guardian.
     std::fs::write(&file, "").expect("a file");
@@ -89,5 +88,4 @@ fn the_guardian_writes_as_the_agent_is_configured() {
     client.disarm(Epoch(2)).expect("disarmed");
     client.leave().expect("it may end");
     drop(client);
-    std::fs::remove_dir_all(dir).expect("removed");
 }

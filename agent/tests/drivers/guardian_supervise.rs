@@ -4,19 +4,18 @@
 use garden_guardian::proc;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 const LIMIT: Duration = Duration::from_secs(20);
 
 /// A directory with a configuration, removed when this is dropped.
-struct Dir(PathBuf);
+struct Dir(tempfile::TempDir);
 
 impl Dir {
     fn new() -> Self {
-        let dir = std::env::temp_dir().join(format!("garden-supervise-{}", std::process::id()));
-        std::fs::create_dir_all(&dir).expect("directory");
+        let scratch = tempfile::tempdir().expect("a directory");
+        let dir = scratch.path();
         let text = format!(
             r#"
 scope: supervised
@@ -35,13 +34,7 @@ postgresql:
             dir.display()
         );
         std::fs::write(dir.join("a.yml"), text).expect("configuration");
-        Self(dir)
-    }
-}
-
-impl Drop for Dir {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_dir_all(&self.0);
+        Self(scratch)
     }
 }
 
@@ -95,7 +88,7 @@ fn a_killed_agent_is_started_again_and_a_stopped_one_ends_everything() {
         return;
     }
     let dir = Dir::new();
-    let config = dir.0.join("a.yml");
+    let config = dir.0.path().join("a.yml");
     let mut supervisor = Ended(supervise(&[config.to_str().expect("text")]));
     let pid = i32::try_from(supervisor.0.id()).expect("pid");
     let first = child_of(pid, 0);

@@ -1,6 +1,5 @@
 //! A real HAProxy finds the leader, with each kind of health check that people have in their configuration.
 
-use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 use support::clock::without_timers;
@@ -11,13 +10,15 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
 /// The program and its configuration. Both are removed when the test ends, also when it fails.
-struct Haproxy(Child, PathBuf);
+struct Haproxy {
+    process: Child,
+    _config: tempfile::NamedTempFile,
+}
 
 impl Drop for Haproxy {
     fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-        let _ = std::fs::remove_file(&self.1);
+        let _ = self.process.kill();
+        let _ = self.process.wait();
     }
 }
 
@@ -86,21 +87,23 @@ fn start_haproxy(check: u16) -> (Haproxy, u16) {
 
 /// Runs HAProxy with this configuration and these environment variables.
 fn spawn(text: &str, environment: &[(String, String)]) -> Haproxy {
-    let name = format!("garden-haproxy-{}-{}.cfg", std::process::id(), free_port());
-    let file = std::env::temp_dir().join(name);
-    std::fs::write(&file, text).expect("written");
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    std::fs::write(file.path(), text).expect("written");
     let started = ["haproxy", "/usr/sbin/haproxy"].iter().find_map(|program| {
         let mut command = Command::new(program);
         command
             .arg("-db")
             .arg("-f")
-            .arg(&file)
+            .arg(file.path())
             .envs(environment.iter().cloned())
             .stdout(Stdio::null())
             .stderr(Stdio::null());
         command.spawn().ok()
     });
-    Haproxy(started.expect("haproxy is installed"), file)
+    Haproxy {
+        process: started.expect("haproxy is installed"),
+        _config: file,
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -7,21 +7,18 @@ use std::process::{Command, Stdio};
 pub struct Pki {
     /// The directory.
     pub dir: PathBuf,
-}
-
-impl Drop for Pki {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_dir_all(&self.dir);
-    }
+    _scratch: tempfile::TempDir,
 }
 
 impl Pki {
     /// An empty directory.
     pub fn new(name: &str) -> Self {
-        let dir = std::env::temp_dir().join(format!("garden-pki-{}-{name}", std::process::id()));
-        let _ = std::fs::remove_dir_all(&dir);
-        std::fs::create_dir_all(&dir).expect("create a directory");
-        Self { dir }
+        let scratch = tempfile::TempDir::with_prefix(format!("garden-pki-{name}-"));
+        let scratch = scratch.expect("a directory");
+        Self {
+            dir: scratch.path().to_owned(),
+            _scratch: scratch,
+        }
     }
 
     /// Runs `openssl` in the directory and returns whether it succeeded.

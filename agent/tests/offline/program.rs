@@ -6,8 +6,8 @@ use std::process::Command;
 
 #[test]
 fn the_program_looks_at_the_name_by_which_it_was_called() {
-    let dir = std::env::temp_dir().join(format!("garden-program-{}", std::process::id()));
-    std::fs::create_dir_all(&dir).expect("make a directory");
+    let scratch = tempfile::tempdir().expect("a directory");
+    let dir = scratch.path();
     let files = [
         env!("CARGO_BIN_EXE_garden-agent"),
         env!("CARGO_BIN_EXE_gardenctl"),
@@ -28,7 +28,6 @@ fn the_program_looks_at_the_name_by_which_it_was_called() {
             std::fs::remove_file(&place).expect("remove the name");
         }
     }
-    std::fs::remove_dir_all(&dir).expect("remove the directory");
 }
 
 fn printed(program: &Path, argument: &str) -> String {

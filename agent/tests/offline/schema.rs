@@ -184,7 +184,8 @@ fn completion_and_man_pages_come_from_both_programs() {
                 "{name} {shell}: {text}"
             );
         }
-        let dir = std::env::temp_dir().join(format!("garden-man-{}-{name}", std::process::id()));
+        let scratch = tempfile::tempdir().expect("a directory");
+        let dir = scratch.path().join("man");
         let made = std::process::Command::new(program)
             .arg("man")
             .arg(&dir)
@@ -195,6 +196,5 @@ fn completion_and_man_pages_come_from_both_programs() {
         assert!(page.contains(".TH") && page.contains("SYNOPSIS"), "{page}");
         let pages = std::fs::read_dir(&dir).expect("a directory").count();
         assert!(pages > 1, "{pages} pages: one for each command, too");
-        std::fs::remove_dir_all(&dir).expect("remove the pages");
     }
 }

@@ -165,8 +165,8 @@ fn ignore_listen_port_and_print_work_as_in_patroni() {
     let taken = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let port = taken.local_addr().expect("its address").port();
     let text = std::fs::read_to_string(directory().join("good-full.yml")).expect("a good file");
-    let dir = std::env::temp_dir().join(format!("garden-validate-{}", std::process::id()));
-    std::fs::create_dir_all(&dir).expect("a directory");
+    let scratch = tempfile::tempdir().expect("a directory");
+    let dir = scratch.path();
     std::fs::write(dir.join("a.yml"), text.replace("31998", &port.to_string())).expect("write");
     for switches in [
         &[][..],
@@ -174,12 +174,11 @@ fn ignore_listen_port_and_print_work_as_in_patroni() {
         &["-i", "-p"],
         &["--ignore-listen-port", "--print"],
     ] {
-        let mut theirs = run(&patroni, &dir, "a.yml", switches);
+        let mut theirs = run(&patroni, dir, "a.yml", switches);
         // Patroni prints passwords; we hide them.
         for secret in ["secret-one", "secret-two", "secret-three"] {
             theirs.printed = theirs.printed.replace(secret, "'***'");
         }
-        assert_eq!(ours(&dir, "a.yml", switches), theirs, "{switches:?}");
+        assert_eq!(ours(dir, "a.yml", switches), theirs, "{switches:?}");
     }
-    std::fs::remove_dir_all(&dir).expect("clean up");
 }

@@ -16,25 +16,17 @@ const LIMIT: Duration = Duration::from_secs(5);
 const RECORDS: &[(&str, &str)] = &[("leader", "gd-a"), ("config", "{}")];
 
 /// A folder for one test, removed at its end.
-struct Folder(PathBuf);
+struct Folder(tempfile::TempDir);
 
 impl Folder {
-    fn new(name: &str) -> Self {
-        let path = std::env::temp_dir().join(format!("garden-rest-{}-{name}", std::process::id()));
-        std::fs::create_dir_all(&path).expect("folder");
-        Self(path)
+    fn new() -> Self {
+        Self(tempfile::tempdir().expect("a directory"))
     }
 
     fn write(&self, name: &str, text: &str) -> PathBuf {
-        let path = self.0.join(name);
+        let path = self.0.path().join(name);
         std::fs::write(&path, text).expect("written");
         path
-    }
-}
-
-impl Drop for Folder {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_dir_all(&self.0);
     }
 }
 
@@ -114,7 +106,7 @@ fn presenting(cert: &(PathBuf, PathBuf), tls: ClientTls) -> ClientTls {
 
 #[tokio::test]
 async fn one_self_signed_ca_serves_as_server_and_client_certificate() {
-    let folder = Folder::new("self");
+    let folder = Folder::new();
     let cert = self_signed(&folder, "one", |_| ());
     let other = self_signed(&folder, "other", |_| ());
     let required = config(|c| tls(c, &cert, Some(&cert.0), VerifyClient::Required));
@@ -186,7 +178,7 @@ async fn one_self_signed_ca_serves_as_server_and_client_certificate() {
 /// A member that is down is no news. One whose certificates do not fit the leader's must be told of.
 #[tokio::test]
 async fn certificates_that_do_not_fit_refuse_the_leader() {
-    let folder = Folder::new("leader");
+    let folder = Folder::new();
     let cert = self_signed(&folder, "one", |_| ());
     let other = self_signed(&folder, "other", |_| ());
     let required = config(|c| tls(c, &cert, Some(&cert.0), VerifyClient::Required));
@@ -224,7 +216,7 @@ async fn certificates_that_do_not_fit_refuse_the_leader() {
 
 #[tokio::test]
 async fn an_expired_ca_is_refused_by_server_and_client() {
-    let folder = Folder::new("expired");
+    let folder = Folder::new();
     let old = self_signed(&folder, "old", |p| {
         p.not_before = date_time_ymd(2020, 1, 1);
         p.not_after = date_time_ymd(2021, 1, 1);
@@ -289,7 +281,7 @@ impl Chain {
 
 #[tokio::test]
 async fn an_ordinary_chain_works_and_optional_certificates_guard_unsafe_requests() {
-    let folder = Folder::new("chain");
+    let folder = Folder::new();
     let Chain { ca, server, client } = Chain::new(&folder);
     let both = |path: &PathBuf| (path.clone(), path.clone());
     let optional = config(|c| {
@@ -347,7 +339,7 @@ async fn an_ordinary_chain_works_and_optional_certificates_guard_unsafe_requests
 
 #[tokio::test]
 async fn a_new_certificate_is_used_after_a_reload_and_a_broken_one_is_not() {
-    let folder = Folder::new("reload");
+    let folder = Folder::new();
     let first = self_signed(&folder, "server", |_| ());
     let first_ca = folder.write(
         "first.crt",
@@ -407,7 +399,7 @@ async fn asked_until_answered(server: &Server, ca: &std::path::Path) -> Result<u
 
 #[tokio::test]
 async fn a_renewed_certificate_is_used_without_a_reload() {
-    let folder = Folder::new("renewed");
+    let folder = Folder::new();
     let first = self_signed(&folder, "server", |_| ());
     let first_ca = folder.write(
         "first.crt",
@@ -423,7 +415,7 @@ async fn a_renewed_certificate_is_used_without_a_reload() {
 /// At this moment, the task that looks for changed files has not run yet.
 #[tokio::test]
 async fn a_certificate_that_is_renewed_during_the_start_is_used() {
-    let folder = Folder::new("early");
+    let folder = Folder::new();
     let first = self_signed(&folder, "server", |_| ());
     let plain = config(|c| tls(c, &first, None, VerifyClient::None));
     let server = Server::start(plain, RECORDS, leader).await;
@@ -439,7 +431,7 @@ async fn an_encrypted_key_is_read_with_its_password() {
     if !available.is_ok_and(|output| output.status.success()) {
         return;
     }
-    let folder = Folder::new("encrypted");
+    let folder = Folder::new();
     let (cert, key) = self_signed(&folder, "plain", |_| ());
     let encrypted = folder.0.join("encrypted.key");
     let made = std::process::Command::new("openssl")

@@ -143,9 +143,8 @@ impl Drop for Server {
 
 /// A directory for one test. The caller removes it.
 pub fn scratch(what: &str) -> PathBuf {
-    static NEXT: AtomicU16 = AtomicU16::new(0);
-    let count = NEXT.fetch_add(1, Ordering::Relaxed);
-    std::env::temp_dir().join(format!("garden-{what}-{}-{count}", std::process::id()))
+    let dir = tempfile::TempDir::with_prefix(format!("garden-{what}-"));
+    dir.expect("a directory").keep()
 }
 
 /// A cluster.
