@@ -205,6 +205,21 @@ async fn session_on(member: u8, port: u16) -> TcpStream {
     panic!("no new connection reaches member {member}");
 }
 
+/// HAProxy limits the TCP connect of a check by `inter`, not by `timeout check`. With a shorter interval, a brief loss of
+/// packets closes the sessions on a healthy primary.
+#[test]
+fn the_shipped_check_that_closes_sessions_has_a_second_to_connect() {
+    let shipped = include_str!("../../../deploy/haproxy/haproxy.cfg");
+    let lines: Vec<&str> = shipped
+        .lines()
+        .filter(|line| !line.trim_start().starts_with('#') && line.contains("shutdown-sessions"))
+        .collect();
+    assert!(!lines.is_empty());
+    for line in lines {
+        assert!(line.contains(" inter 1s "), "{line}");
+    }
+}
+
 #[tokio::test]
 async fn the_shipped_file_keeps_sessions_through_a_stall_and_follows_the_primary() {
     let (primary, seen) = watch::channel(Some(1));
