@@ -12,7 +12,7 @@ use hyper::client::conn::http1::{self, SendRequest};
 use hyper::header::{AUTHORIZATION, CONNECTION, HOST, HeaderMap, HeaderValue, UPGRADE, USER_AGENT};
 use hyper::{Method, Request, StatusCode, Uri};
 use hyper_util::rt::TokioIo;
-use proto::time::MonoTime;
+use proto::time::{MonoTime, human};
 use rustls_pki_types::ServerName;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -84,10 +84,10 @@ pub enum HttpError {
     #[error("it answers {0}")]
     NotUpgraded(StatusCode),
     /// Nothing complete within the limit.
-    #[error("no answer within {0:?}")]
+    #[error("no answer within {}", human(*.0))]
     Timeout(Duration),
     /// The same, although the other machine has accepted a new connection. Only [`HttpClient::poll`] tells that apart.
-    #[error("no answer within {0:?}")]
+    #[error("no answer within {}", human(*.0))]
     Stalled(Duration),
 }
 

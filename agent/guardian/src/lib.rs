@@ -37,6 +37,7 @@ pub mod witness;
 pub use proto::fence::{Armed, Basis};
 
 use clap::Parser;
+use proto::time::human;
 use std::ffi::OsString;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
@@ -57,7 +58,7 @@ pub enum GuardianError {
         source: std::io::Error,
     },
     /// It was started but did not answer in time.
-    #[error("guardian of {data_dir} did not answer within {limit:?}")]
+    #[error("guardian of {data_dir} did not answer within {}", human(*.limit))]
     Silent {
         /// Whose.
         data_dir: PathBuf,

@@ -10,6 +10,7 @@ use nix::errno::Errno;
 use nix::sys::signal::{SigSet, SigmaskHow, Signal, kill, pthread_sigmask};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::Pid;
+use proto::time::human;
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
@@ -83,7 +84,11 @@ pub fn run(words: &[OsString]) -> u8 {
             crashes + 1
         };
         let delay = DELAYS.get(crashes.saturating_sub(1)).unwrap_or(&DELAYS[3]);
-        note!("ERROR", "the agent crashed, starting it again in {delay:?}");
+        note!(
+            "ERROR",
+            "the agent crashed, starting it again in {}",
+            human(*delay)
+        );
         std::thread::sleep(*delay);
     }
 }

@@ -224,7 +224,8 @@ fn plain(format: &Value, notes: &mut Vec<String>) -> Vec<Piece> {
         Some(pieces) => pieces,
         None => {
             notes.push(format!(
-                "log.format is not used: expected %(name)s with one of {ATTRIBUTES:?}"
+                "log.format is not used: expected %(name)s with one of {}",
+                ATTRIBUTES.join(", ")
             ));
             pieces(DEFAULT).unwrap_or_default()
         }

@@ -11,7 +11,7 @@ use proto::dcs::{ClusterView, Snapshot};
 use proto::fence::Moment;
 use proto::ids::Epoch;
 use proto::lease::holder;
-use proto::time::MonoTime;
+use proto::time::{MonoTime, human};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -131,7 +131,7 @@ impl Member {
                 tracing::info!("the guardian found no process of PostgreSQL left to end");
             }
             GuardianEvent::Fenced { took, .. } => {
-                tracing::error!("the guardian ended PostgreSQL, which took {took:?}");
+                tracing::error!("the guardian ended PostgreSQL, which took {}", human(took));
             }
             GuardianEvent::Refused(why) => tracing::warn!("the guardian refused an order: {why}"),
             GuardianEvent::Silent => tracing::warn!("the guardian has been silent for a while"),

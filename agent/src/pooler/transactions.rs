@@ -39,8 +39,10 @@ pub(super) async fn open(
     let mut found = described.ok().flatten().unwrap_or_default();
     if found.is_empty() && age.is_zero() {
         let console = &pooler.console;
+        let pids: Vec<String> = pids.iter().map(i32::to_string).collect();
         found.push(format!(
-            "{console} still uses the server processes {pids:?}"
+            "{console} still uses the server processes {}",
+            pids.join(", ")
         ));
     }
     Ok(found)

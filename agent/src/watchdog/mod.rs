@@ -18,6 +18,7 @@ use nix::fcntl::{OFlag, open};
 use nix::libc;
 use nix::sys::stat::Mode;
 use nix::unistd::{AccessFlags, access, write};
+use proto::time::human;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -44,7 +45,7 @@ const RETRY_MAX: Duration = Duration::from_secs(300);
 #[derive(Debug, thiserror::Error)]
 pub enum WatchdogError {
     /// The timings leave no room: a ping per loop would come too late.
-    #[error("watchdog timeout of {timeout:?} is below loop_wait of {loop_wait:?}")]
+    #[error("watchdog timeout of {} is below loop_wait of {}", human(*.timeout), human(*.loop_wait))]
     TooTight {
         /// `ttl - safety_margin`.
         timeout: Duration,
@@ -58,7 +59,7 @@ pub enum WatchdogError {
     #[error("watchdog {0}: {1}")]
     Device(PathBuf, &'static str, #[source] Errno),
     /// It fires later than the lease ends.
-    #[error("watchdog fires after {actual:?}, later than the {wanted:?} that are safe")]
+    #[error("watchdog fires after {}, later than the {} that are safe", human(*.actual), human(*.wanted))]
     TooSlow {
         /// What the device does.
         actual: Duration,
@@ -66,7 +67,7 @@ pub enum WatchdogError {
         wanted: Duration,
     },
     /// It would fire between two pings.
-    #[error("watchdog fires after {actual:?}, within one loop_wait of {loop_wait:?}")]
+    #[error("watchdog fires after {}, within one loop_wait of {}", human(*.actual), human(*.loop_wait))]
     TooFast {
         /// What the device does.
         actual: Duration,
@@ -346,8 +347,9 @@ impl Device {
         }
         if actual > timing.timeout {
             tracing::warn!(
-                "the watchdog fires {actual:?} after the last ping, but the lease ends after {:?}",
-                timing.timeout
+                "the watchdog fires {} after the last ping, but the lease ends after {}",
+                human(actual),
+                human(timing.timeout)
             );
         }
         if actual < timing.loop_wait && self.options & WDIOF_MAGICCLOSE != 0 {

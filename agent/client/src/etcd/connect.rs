@@ -9,6 +9,7 @@ use etcd_client::{Channel, Client, ConnectOptions};
 use hyper::{Request, Response, Uri};
 use hyper_util::rt::TokioIo;
 use nix::sys::socket::{setsockopt, sockopt};
+use proto::time::human;
 use rustls_pki_types::ServerName;
 use std::future::Future;
 use std::io;
@@ -168,7 +169,10 @@ impl Connector {
 }
 
 fn late(what: &str, limit: Duration) -> io::Error {
-    io::Error::new(io::ErrorKind::TimedOut, format!("{what} within {limit:?}"))
+    io::Error::new(
+        io::ErrorKind::TimedOut,
+        format!("{what} within {}", human(limit)),
+    )
 }
 
 /// Connects to the first address of the host that answers. Each address gets its share of the time, so that a dead one

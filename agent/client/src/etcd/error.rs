@@ -5,6 +5,7 @@
 //! write as unknown.
 
 use crate::tls::TlsError;
+use proto::time::human;
 use std::time::Duration;
 
 /// Why an operation on etcd failed. The texts complete a sentence that begins with "failed to".
@@ -34,7 +35,7 @@ pub enum EtcdError {
     )]
     Denied(String),
     /// No endpoint gave an answer in time.
-    #[error("reach etcd within {limit:?}: {last}")]
+    #[error("reach etcd within {}: {last}", human(*.limit))]
     Unreachable {
         /// For how long we tried.
         limit: Duration,

@@ -1,6 +1,7 @@
 //! What to report when one server after the other has failed.
 
 use super::error::Fault;
+use proto::time::human;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -55,9 +56,5 @@ pub fn among(text: String, tried: usize) -> String {
 
 /// A timeout in words.
 pub fn no_answer(url: &str, limit: Duration) -> String {
-    let millis = u64::try_from(limit.as_millis()).unwrap_or(u64::MAX);
-    format!(
-        "{url} did not answer within {:?}",
-        Duration::from_millis(millis)
-    )
+    format!("{url} did not answer within {}", human(limit))
 }

@@ -8,7 +8,7 @@ use super::error::{Fault, classify};
 use etcd_client::Client;
 use garden_guardian::clock;
 use hyper::header::HeaderValue;
-use proto::time::MonoTime;
+use proto::time::{MonoTime, human};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -201,7 +201,8 @@ async fn authenticate(client: Client, (name, password): (String, String)) -> Res
         client.auth_client().authenticate(name, password),
     )
     .await;
-    let answer = answer.map_err(|_| Fault::Busy(format!("no login within {LOGIN_LIMIT:?}")))?;
+    let answer =
+        answer.map_err(|_| Fault::Busy(format!("no login within {}", human(LOGIN_LIMIT))))?;
     match answer {
         Ok(response) => match HeaderValue::from_str(response.token()) {
             Ok(token) => Ok(Token::Valid(token)),

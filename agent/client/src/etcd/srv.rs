@@ -8,7 +8,7 @@ use domain::rdata::Srv as SrvRecord;
 use domain::resolv::StubResolver;
 use garden_guardian::clock;
 use hyper::Method;
-use proto::time::MonoTime;
+use proto::time::{MonoTime, human};
 use serde_json::Value;
 use std::sync::Arc;
 use std::time::Duration;
@@ -125,7 +125,7 @@ impl Srv {
         let name: Name<Vec<u8>> = name.parse().map_err(|err| format!("{name}: {err}"))?;
         let answer = timeout(QUESTION_LIMIT, self.resolver.query((&name, Rtype::SRV))).await;
         let answer = answer
-            .map_err(|_| format!("no answer within {QUESTION_LIMIT:?}"))?
+            .map_err(|_| format!("no answer within {}", human(QUESTION_LIMIT)))?
             .map_err(|err| err.to_string())?;
         let section = answer.answer().map_err(|err| err.to_string())?;
         let mut found: Vec<(u16, String, u16)> = section

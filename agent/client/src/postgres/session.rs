@@ -12,6 +12,7 @@ use garden_config::Credentials;
 use garden_config::secret::Secret;
 use nix::sys::socket::{setsockopt, sockopt};
 use proto::core::reason::Cause;
+use proto::time::human;
 use std::io;
 use std::path::PathBuf;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -88,7 +89,8 @@ async fn limited(
         .await
         .unwrap_or_else(|_| {
             Err(ConnectError::Silent(format!(
-                "no session within {CONNECT_LIMIT:?}"
+                "no session within {}",
+                human(CONNECT_LIMIT)
             )))
         })
 }

@@ -38,6 +38,7 @@ fn certificate(problem: &CertificateError) -> String {
 }
 
 fn refused(alert: AlertDescription) -> String {
+    let name = alert.as_str().unwrap_or("unknown");
     match alert {
         AlertDescription::CertificateRequired => String::from("it wants a client certificate"),
         AlertDescription::NoApplicationProtocol => {
@@ -49,8 +50,8 @@ fn refused(alert: AlertDescription) -> String {
         | AlertDescription::CertificateUnknown
         | AlertDescription::UnknownCA
         | AlertDescription::UnsupportedCertificate => {
-            format!("it refuses our client certificate: {alert:?}")
+            format!("it refuses our client certificate: TLS alert {name}")
         }
-        other => format!("it ended the TLS handshake: {other:?}"),
+        _ => format!("it ended the TLS handshake: TLS alert {name}"),
     }
 }

@@ -5,7 +5,7 @@ use crate::note::note;
 use crate::selftest::{self, Verdict};
 use crate::{clock, namespace, proc};
 use nix::unistd::getpid;
-use proto::time::MonoTime;
+use proto::time::{MonoTime, human};
 use std::time::Duration;
 
 /// The first pause between two measurements, and the longest.
@@ -27,12 +27,13 @@ pub(super) fn test(spared: &[i32], bound: Duration, namespace: bool) -> Verdict 
         verdict.fit = false;
     }
     if verdict.fit {
-        note!("INFO", "fencing takes {:?} here", verdict.took);
+        note!("INFO", "fencing takes {} here", human(verdict.took));
     } else {
         note!(
             "ERROR",
-            "not fit to lead: fencing took {:?}, the bound is {bound:?}. It is measured again until it is quick enough",
-            verdict.took
+            "not fit to lead: fencing took {}, the bound is {}. It is measured again until it is quick enough",
+            human(verdict.took),
+            human(bound)
         );
     }
     verdict
@@ -62,8 +63,8 @@ impl Guardian {
         if self.verdict.fit {
             note!(
                 "INFO",
-                "fit to lead now: fencing takes {:?} here",
-                self.verdict.took
+                "fit to lead now: fencing takes {} here",
+                human(self.verdict.took)
             );
         }
         self.retry.pause = (self.retry.pause * 2).clamp(PAUSE_MIN, PAUSE_MAX);

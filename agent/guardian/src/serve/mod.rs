@@ -381,7 +381,9 @@ impl Guardian {
         self.sweep = None;
         self.clock.emptied();
         if cause == Cause::Fence {
-            note!("INFO", "fenced: {found} processes ended within {took:?}");
+            // Not `human`, which allocates: memory may be exhausted.
+            let millis = took.as_millis();
+            note!("INFO", "fenced: {found} processes ended within {millis} ms");
             self.agents.tell(&Message::Fenced { took, count: found });
         }
         self.agents.tell(&Message::Empty);
