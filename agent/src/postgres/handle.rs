@@ -75,7 +75,7 @@ impl Postgres {
             applied: watch::Sender::new(AppliedConf::default()),
             generation: Default::default(),
             wanted: watch::Sender::new(None),
-            lineage: watch::Sender::new(None),
+            last_leader: watch::Sender::new(Upstream::None),
             unproved: watch::Sender::default(),
             names_unproved: Default::default(),
             loaded_generation: watch::Sender::default(),

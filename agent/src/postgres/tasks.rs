@@ -104,7 +104,7 @@ pub(super) async fn slots(shared: Arc<Shared>, plan: SlotPlan) -> TaskResult {
 pub(super) async fn lineage(shared: Arc<Shared>, leader: MemberName, from: Upstream) -> TaskResult {
     match lineage::ask(&shared.ctx, leader, &from).await {
         Ok(lineage) => {
-            shared.lineage.send_replace(Some(lineage.clone()));
+            shared.last_leader.send_replace(from.clone());
             shared.tell_lineage(lineage).await;
             TaskResult::Done
         }

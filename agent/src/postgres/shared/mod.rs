@@ -62,8 +62,8 @@ pub(crate) struct Shared {
     pub generation: AtomicU64,
     /// The configuration that was last asked for.
     pub wanted: watch::Sender<Option<WantedConf>>,
-    /// The last answer of a leader about its lineage.
-    pub lineage: watch::Sender<Option<Lineage>>,
+    /// The leader that last responded to a request for its timeline history.
+    pub last_leader: watch::Sender<Upstream>,
     /// Copies of logical slots that are not proved to be usable yet.
     pub unproved: watch::Sender<BTreeSet<String>>,
     /// Names were put in force where there were none, and the checkpointer may not know of them yet.

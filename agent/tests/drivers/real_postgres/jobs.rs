@@ -382,6 +382,10 @@ fn the_last_copy_of_the_data_is_never_removed() {
             .ok();
         assert_ne!(before, after);
 
+        // A recent response of the leader does not prove that the leader is still running.
+        b.driver.lineage("a".into(), a.upstream());
+        assert_eq!(b.task(Task::Lineage).await, TaskResult::Done);
+
         a.job(stop(StopMode::Fast)).await;
         assert!(why(&a.job(Job::RemoveData).await).contains("last copy"));
         let end = b.job(again).await;

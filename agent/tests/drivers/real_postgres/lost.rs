@@ -3,7 +3,7 @@
 use crate::postgres::{Node, TIMEOUT, as_postgres, clone_of, primary, sql_of};
 use garden_agent::postgres::{PgContext, Postgres};
 use proto::config::NativeConfig;
-use proto::core::seen::{Job, JobEnd, Process, Upstream};
+use proto::core::seen::{Failure, Job, JobEnd, Process, Task, TaskResult, Upstream};
 use proto::ids::Epoch;
 use proto::lost::Tail;
 use proto::wal::{Lsn, Timeline};
@@ -190,5 +190,37 @@ fn only_a_standby_beyond_the_fork_has_a_record_after_a_new_copy() {
             .await;
         assert_eq!(c.job(reinitialize(&b)).await, JobEnd::Done);
         assert_eq!(the_tail(&c).not_kept, None);
+    });
+}
+
+/// S7. `before_stop` holds the job while it saves the WAL of a running primary.
+#[test]
+fn reinit_keeps_the_data_if_the_leader_fails_while_wal_is_saved() {
+    as_postgres(async {
+        let hold = tempfile::NamedTempFile::new().expect("a file");
+        let script = format!(
+            "while test -e {}; do sleep 0.1; done",
+            hold.path().display()
+        );
+        let extra = format!("postgresql: {{before_stop: \"sh -c '{script}'\"}}");
+        let mut a = primary("a", 23414, &extra).await;
+        let mut b = Node::new("b", 23415, "");
+        assert_eq!(b.job(clone_of(&a)).await, JobEnd::Done);
+        let (epoch, above) = (Epoch(0), Timeline::FIRST);
+        assert_eq!(b.job(Job::Promote { epoch, above }).await, JobEnd::Done);
+        a.query("CREATE TABLE diverged ()").await;
+        a.driver.lineage("b".into(), b.upstream());
+        assert_eq!(a.task(Task::Lineage).await, TaskResult::Done);
+        let id = a.start(reinitialize(&b));
+        a.phase_of(id, "before_stop").await;
+        b.guardian.fence().expect("killed");
+        b.sample(|pg| pg.process == Process::Gone).await;
+        drop(hold);
+        let end = a.end_of(id).await;
+        assert!(
+            matches!(end, JobEnd::Failed(Failure::SourceUnavailable(_))),
+            "{end:?}"
+        );
+        assert!(a.data().join("global/pg_control").exists());
     });
 }

@@ -75,9 +75,7 @@ pub(crate) async fn again(
     by: By,
 ) -> Result<JobEnd, JobError> {
     // Before PostgreSQL is stopped, check that the source answers and that the data may be removed.
-    if let Err(err) = connect::replication(job.ctx(), source, Role::Replication).await {
-        return Err(JobError::source(&err));
-    }
+    check_source(job, source).await?;
     let leader = leader_of_both(job, source, follow).await;
     let plan = wipe::permitted(job, leader, by).await?;
     let config = job.ctx().config();
@@ -95,9 +93,18 @@ pub(crate) async fn again(
         }
     }
     lost::keep(job, leader, by, &Stop::immediate()).await?;
+    // S7: saving the WAL can take long, and the source or the leader may have failed meanwhile.
+    check_source(job, source).await?;
+    wipe::permitted(job, leader, by).await?;
     stop::halt(job, &Stop::immediate()).await?;
     // Each method empties the directory for itself, or works on what is there.
     fill(job, Some(source), follow, leader, basebackup_only, by).await
+}
+
+/// Fails unless `source` accepts a replication connection now.
+async fn check_source(job: &JobCx, source: &Upstream) -> Result<(), JobError> {
+    let session = connect::replication(job.ctx(), source, Role::Replication).await;
+    session.map(drop).map_err(|err| JobError::source(&err))
 }
 
 /// Who can prove that the data here are not the last copy: a member that offers itself for copies may be a standby, and

@@ -11,7 +11,6 @@ mod plan;
 pub(crate) use plan::unescape;
 pub use plan::{Plan, empty, plan};
 
-use crate::clock;
 use crate::postgres::connect::lineage;
 use crate::postgres::pgdata;
 use crate::postgres::pgdata::controldata;
@@ -21,10 +20,6 @@ use proto::core::seen::{DataDir, Lineage, Upstream};
 use proto::ids::{MemberName, SystemId};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
-
-/// How old the leader's answer may be that proves another copy.
-const WITNESS_AGE: Duration = Duration::from_secs(60);
 
 /// Why nothing was deleted.
 #[derive(Debug, thiserror::Error)]
@@ -161,14 +156,17 @@ async fn witness(job: &JobCx, leader: &Upstream, trouble: Trouble) -> Result<(),
         _ => Some(controldata::read(job.ctx()).await?.system_id),
     };
     let me = job.ctx().config().name.clone();
-    let recent = job.shared.lineage.borrow().clone();
-    let recent = recent.filter(|l| clock::now().since(l.at) <= WITNESS_AGE);
-    let lineage = match recent {
-        Some(lineage) if lineage.leader.as_str() != me => lineage,
-        _ => ask(job, leader).await?,
-    };
     let standby_cluster = job.ctx().cluster().standby_cluster.is_some();
-    prove(&lineage, mine, &me, standby_cluster).map_err(|why| Refused::LastCopy(why).into())
+    let check = |response: Result<Lineage, JobError>| -> Result<(), JobError> {
+        prove(&response?, mine, &me, standby_cluster).map_err(|why| Refused::LastCopy(why).into())
+    };
+    let result = check(ask(job, leader).await);
+    // With cascading replication or `clonefrom`, the job may know only standbys.
+    let last_leader = job.shared.last_leader.borrow().clone();
+    if result.is_err() && last_leader.streams() && last_leader != *leader {
+        return check(ask(job, &last_leader).await).or(result);
+    }
+    result
 }
 
 async fn ask(job: &JobCx, leader: &Upstream) -> Result<Lineage, JobError> {
