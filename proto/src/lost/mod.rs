@@ -27,6 +27,8 @@ pub struct Tail {
     pub end: Lsn,
     /// Committed transactions, including prepared ones. Subtransactions belong to their parent.
     pub commits: u64,
+    /// Transactions that were prepared after the fork and neither committed nor rolled back.
+    pub prepared: u64,
     /// How many of `commits` changed nothing but system catalogs, as `ANALYZE` and `GRANT` do.
     pub catalog_commits: u64,
     /// How many of `commits` may have changed tables that `tables` lacks, because they began before the fork, removed files
@@ -97,8 +99,9 @@ impl Tail {
         }
     }
 
-    /// Whether discarding this WAL loses commits, or may do so.
+    /// Whether discarding this WAL loses commits, or may do so. A prepared transaction counts, because a transaction
+    /// manager relies on being able to commit it.
     pub fn may_hold_commits(&self) -> bool {
-        self.commits > 0 || !self.complete
+        self.commits > 0 || self.prepared > 0 || !self.complete
     }
 }

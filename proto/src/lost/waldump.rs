@@ -105,7 +105,8 @@ pub struct Counter {
     /// Filenodes that were given out after the fork.
     created: BTreeSet<u32>,
     overflowed: bool,
-    prepared: bool,
+    /// Transactions that were prepared after the fork and have not ended.
+    prepared: BTreeSet<u32>,
     counts: Tail,
 }
 
@@ -139,7 +140,9 @@ impl Counter {
                 let committed = record.kind == "COMMIT_PREPARED";
                 self.ended(xid.parse().unwrap_or(0), details, committed);
             }
-            ("Transaction", "PREPARE") => self.prepared = true,
+            ("Transaction", "PREPARE") if self.prepared.len() < ENTRIES_MAX => {
+                self.prepared.insert(record.xid);
+            }
             ("Storage", "CREATE") => {
                 let number = record.details.rsplit('/').next().unwrap_or_default();
                 self.overflowed |= self.created.len() >= ENTRIES_MAX;
@@ -172,6 +175,7 @@ impl Counter {
 
     /// `details` is like `TIME; rels: FILES; subxacts: IDS`. It lists only subtransactions that were not rolled back.
     fn ended(&mut self, xid: u32, details: &str, committed: bool) {
+        self.prepared.remove(&xid);
         let part = |name| details.split("; ").find_map(|part| part.strip_prefix(name));
         let children = part("subxacts: ").unwrap_or_default().split(' ');
         let mut changes = BTreeMap::<RelationFile, Rows>::new();
@@ -204,11 +208,6 @@ impl Counter {
         }
     }
 
-    /// Whether a transaction was prepared after the fork. A transaction manager may rely on that as on a commit.
-    pub fn has_prepared(&self) -> bool {
-        self.prepared
-    }
-
     /// Whether the file existed at the fork. Otherwise the leader may have given its number to another table.
     pub fn is_shared(&self, file: RelationFile) -> bool {
         !self.overflowed && !self.created.contains(&file.number)
@@ -229,6 +228,7 @@ impl Counter {
         tables.truncate(TABLES_MAX);
         Tail {
             fork: self.fork,
+            prepared: u64::try_from(self.prepared.len()).unwrap_or(u64::MAX),
             tables,
             ..self.counts.clone()
         }
@@ -270,8 +270,16 @@ mod tests {
             let tables: Vec<_> = tail.tables.iter().map(rows).collect();
             assert_eq!(tables, [(3, 2, 1, 1), (3, 6, 0, 0)]);
             assert!(tail.first_commit.is_some() && tail.first_commit < tail.last_commit);
-            assert!(counter.has_prepared());
+            assert_eq!(tail.prepared, 1);
         }
+    }
+
+    #[test]
+    fn a_prepared_transaction_alone_counts_as_a_possible_loss() {
+        let mut tail = count(OUTPUTS[0], Lsn(0x016A_6628)).tail();
+        tail.complete = true;
+        assert_eq!((tail.commits, tail.prepared), (0, 1));
+        assert!(tail.may_hold_commits());
     }
 
     #[test]

@@ -64,6 +64,14 @@ fn the_tail(node: &Node) -> Tail {
     tail
 }
 
+/// The number of commits that the record's `inspect` command prints.
+fn inspected_commits(tail: &Tail) -> usize {
+    let mut inspect = std::process::Command::new("sh");
+    inspect.arg("-c").args(&tail.inspect);
+    let printed = String::from_utf8(inspect.output().expect("runs").stdout).expect("text");
+    printed.matches("desc: COMMIT").count()
+}
+
 fn mode(path: &Path) -> u32 {
     std::fs::metadata(path)
         .expect("exists")
@@ -106,10 +114,7 @@ fn the_commits_of_a_killed_primary_are_saved_before_the_rewind_and_expire() {
         for file in std::fs::read_dir(&dir).expect("list") {
             assert_eq!(mode(&file.expect("a file").path()), 0o600);
         }
-        let mut inspect = std::process::Command::new("sh");
-        inspect.arg("-c").args(&tail.inspect);
-        let printed = String::from_utf8(inspect.output().expect("runs").stdout).expect("text");
-        assert_eq!(printed.matches("desc: COMMIT").count(), 3, "{printed}");
+        assert_eq!(inspected_commits(&tail), 3);
 
         assert_eq!(restarted(&a, 1).await, [tail.clone()]);
         tail.expires = tail.recorded;
@@ -147,6 +152,7 @@ fn reinit_counts_as_approval_and_saves_only_what_the_limit_allows() {
         assert_eq!(a.job(reinitialize(&b)).await, JobEnd::Done);
         let tail = the_tail(&a);
         assert_eq!(tail.saved_bytes, 16 << 20);
+        assert_eq!(inspected_commits(&tail), 2);
         assert!(tail.not_kept.is_some_and(|why| why.contains("max_mb")));
     });
 }
@@ -222,5 +228,41 @@ fn reinit_keeps_the_data_if_the_leader_fails_while_wal_is_saved() {
             "{end:?}"
         );
         assert!(a.data().join("global/pg_control").exists());
+    });
+}
+
+#[test]
+fn a_failed_save_is_repeated_after_approval() {
+    as_postgres(async {
+        let (mut a, b) = failover(23416, |native| native.rewind_needs_approval = true).await;
+        let obstacle = a.root.join("data.garden/lost");
+        std::fs::create_dir_all(a.root.join("data.garden")).expect("create");
+        std::fs::write(&obstacle, "").expect("write");
+        assert_eq!(a.job(rewind(&b)).await, JobEnd::Cancelled);
+        assert!(the_tail(&a).not_kept.is_some());
+        std::fs::remove_file(obstacle).expect("remove");
+        assert_eq!(a.ctx.lost.approve(&a.ctx).await.len(), 1);
+        assert_eq!(a.job(rewind(&b)).await, JobEnd::Done);
+        let tail = the_tail(&a);
+        assert_eq!((inspected_commits(&tail), tail.not_kept), (3, None));
+    });
+}
+
+#[test]
+fn an_unreadable_data_directory_postpones_the_rewind() {
+    as_postgres(async {
+        let (mut a, b) = failover(23418, |_| {}).await;
+        // Unlike the agent, pg_rewind does not read this file.
+        let mark = a.data().join("garden.unfinished");
+        std::fs::write(&mark, "").expect("write");
+        std::fs::set_permissions(&mark, std::fs::Permissions::from_mode(0o200)).expect("chmod");
+        let end = a.job(rewind(&b)).await;
+        assert!(
+            matches!(end, JobEnd::Failed(Failure::SourceUnavailable(_))),
+            "{end:?}"
+        );
+        std::fs::remove_file(mark).expect("remove");
+        assert_eq!(a.job(rewind(&b)).await, JobEnd::Done);
+        assert_eq!(the_tail(&a).not_kept, None);
     });
 }

@@ -96,14 +96,29 @@ async fn read(ctx: &PgContext, wal: &Diverged, run: &Run, counter: &mut Counter)
     Err(io::Error::other(said.trim().replace('\n', " | ")))
 }
 
-/// The shell command that prints the records in the saved segments.
-pub(super) fn command_line(ctx: &PgContext, wal: &Diverged, dir: &Path) -> String {
+/// The shell command that prints the records in the saved segments, which are the first `saved_bytes` of `wal`.
+pub(super) fn command_line(
+    ctx: &PgContext,
+    wal: &Diverged,
+    dir: &Path,
+    saved_bytes: u64,
+) -> String {
     let (program, dir) = (quoted(&ctx.bin("pg_waldump")), quoted(dir));
-    let command = |run: &Run| {
-        let args = arguments(run, run.stretch.from).join(" ");
-        format!("{program} --path {dir} {args}")
-    };
-    wal.runs.iter().map(command).collect::<Vec<_>>().join("; ")
+    let mut left = usize::try_from(saved_bytes / wal.segment_size).unwrap_or(usize::MAX);
+    let mut commands = Vec::new();
+    for mut run in wal.runs.iter().cloned() {
+        if left == 0 {
+            break;
+        }
+        if run.files.len() > left {
+            run.files.truncate(left);
+            run.stretch.to = None;
+        }
+        left -= run.files.len();
+        let args = arguments(&run, run.stretch.from).join(" ");
+        commands.push(format!("{program} --path {dir} {args}"));
+    }
+    commands.join("; ")
 }
 
 fn quoted(path: &Path) -> String {

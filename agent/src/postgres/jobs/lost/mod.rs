@@ -16,11 +16,12 @@ use crate::clock;
 use crate::postgres::connect::{self, lineage};
 use crate::postgres::pgdata::{self, controldata};
 use crate::postgres::shared::{JobCx, JobError, ProcessSet};
-use proto::core::seen::{DataDir, Upstream};
+use proto::core::seen::{DataDir, Failure, Upstream};
 use proto::ids::MemberName;
 use proto::lost::Tail;
 use proto::time::WallTime;
 use segments::Diverged;
+use std::path::Path;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
@@ -31,8 +32,8 @@ const QUERY_LIMIT: Duration = Duration::from_secs(2);
 /// running, because it knows the names of the tables.
 ///
 /// # Errors
-/// [`JobError::Cancelled`] also if the owner has to approve first; the samples then say so. Unless approval is required,
-/// WAL that cannot be found, read or saved is no error.
+/// [`JobError::Cancelled`] also if the owner has to approve first; the samples then report that. An unreadable data
+/// directory is always an error. Other failures to find the WAL are errors only if approval is required.
 pub(crate) async fn keep(
     job: &JobCx,
     leader: &Upstream,
@@ -42,6 +43,16 @@ pub(crate) async fn keep(
     let ctx = job.ctx();
     let asks = by == By::Agent && ctx.cluster().native.rewind_needs_approval;
     ctx.lost.load(ctx).await;
+    match pgdata::inspect(ctx).await {
+        DataDir::Initialised => {}
+        // The disk may only be slow. The rules retry this kind of failure, and do not count it as a failed rewind.
+        DataDir::Unreadable(why) => {
+            let why = format!("cannot check the local data directory for diverged WAL: {why}");
+            return Err(JobError::Failed(Failure::SourceUnavailable(why)));
+        }
+        // An interrupted rewind has mixed the WAL of two servers, and made its record before that.
+        DataDir::Unfinished(_) | DataDir::Empty | DataDir::Unknown => return job.check(),
+    }
     let tail = match examine(job, leader, stop).await {
         Ok(tail) => tail,
         Err(JobError::Failed(why) | JobError::Diagnosed(why, _)) if !asks => {
@@ -74,10 +85,6 @@ fn expiry(days: u64) -> WallTime {
 /// The record of an earlier attempt, or a new one; `None` if there is nothing to discard.
 async fn examine(job: &JobCx, leader: &Upstream, stop: &Stop) -> Result<Option<Tail>, JobError> {
     let ctx = job.ctx();
-    // A rewind that was interrupted has mixed the WAL of two servers, and has made its record before.
-    if pgdata::inspect(ctx).await != DataDir::Initialised {
-        return Ok(None);
-    }
     let theirs = lineage::ask(ctx, MemberName::from("leader"), leader).await;
     let theirs = theirs.map_err(|err| JobError::source(&err))?;
     let find = async || {
@@ -102,11 +109,45 @@ async fn examine(job: &JobCx, leader: &Upstream, stop: &Stop) -> Result<Option<T
     let name = store::name(wal.fork.timeline, wal.fork.at, wal.end_timeline);
     if let Some(known) = ctx.lost.named(&name) {
         // The crash recovery of that attempt may have removed segments, so only more commits replace its record.
-        if !known.complete || count::run(job, &wal, until).await.0.tail().commits <= known.commits {
-            return Ok(Some(known));
+        let has_more = async {
+            if !known.complete {
+                return false;
+            }
+            let now = count::run(job, &wal, until).await.0.tail();
+            (now.commits, now.prepared) > (known.commits, known.prepared)
+        };
+        let saving = save_again(job, &wal, &name, known.clone(), until);
+        if let (false, tail) = tokio::join!(has_more, saving) {
+            return Ok(Some(tail));
         }
     }
     record(job, leader, &wal, &name, until).await
+}
+
+/// Repeats a save that was incomplete, because the owner may have freed space or raised a limit since.
+async fn save_again(
+    job: &JobCx,
+    wal: &Diverged,
+    name: &str,
+    mut tail: Tail,
+    until: Instant,
+) -> Tail {
+    if tail.not_kept.is_some() && tail.may_hold_commits() {
+        let dir = store::root(job.ctx()).join(name);
+        let saved = copy::run(job, wal, &dir, until).await;
+        if saved.bytes > tail.saved_bytes {
+            note_saved(job, wal, &dir, saved, &mut tail);
+        }
+    }
+    tail
+}
+
+fn note_saved(job: &JobCx, wal: &Diverged, dir: &Path, saved: copy::Saved, tail: &mut Tail) {
+    (tail.saved_bytes, tail.not_kept) = (saved.bytes, saved.not_kept);
+    if saved.bytes > 0 {
+        tail.directory = Some(dir.display().to_string());
+        tail.inspect = Some(count::command_line(job.ctx(), wal, dir, saved.bytes));
+    }
 }
 
 /// Whether the local server is a primary or receives WAL. One that does not respond may do so.
@@ -143,7 +184,7 @@ async fn record(
         recorded: clock::wall(),
         ..counter.tail()
     };
-    if !tail.may_hold_commits() && !counter.has_prepared() {
+    if !tail.may_hold_commits() {
         store::remove(dir.clone()).await;
         if tail.end.some().is_none() {
             return Ok(None);
@@ -151,11 +192,7 @@ async fn record(
         saved = copy::Saved::nothing("it contains no commit");
     }
     tail.end = tail.end.max(tail.fork);
-    (tail.saved_bytes, tail.not_kept) = (saved.bytes, saved.not_kept);
-    if saved.bytes > 0 {
-        tail.directory = Some(dir.display().to_string());
-        tail.inspect = Some(count::command_line(ctx, wal, &dir));
-    }
+    note_saved(job, wal, &dir, saved, &mut tail);
     let leader = Some(leader).filter(|_| complete);
     names::fill_in(job, leader, &counter, &mut tail.tables).await;
     log(&tail);
@@ -173,6 +210,7 @@ fn log(tail: &Tail) {
         %from,
         %to,
         commits = tail.commits,
+        prepared = tail.prepared,
         complete = tail.complete,
         first = tail.first_commit.map(WallTime::to_iso),
         last = tail.last_commit.map(WallTime::to_iso),
