@@ -112,7 +112,7 @@ pub fn server_settings(
         }
     }
     settings.retain(|name, _| !is_recovery_setting(name));
-    if state.standby {
+    if state.standby && !uses_only_the_archive(config, cluster, state, version) {
         let (name, value) = RECONNECT;
         settings.entry(name.into()).or_insert_with(|| value.into());
     }
@@ -145,6 +145,21 @@ pub fn server_settings(
     settings.insert("hba_file".into(), text_path(&hba_file(pg)));
     settings.insert("ident_file".into(), text_path(&ident_file(pg)));
     settings
+}
+
+/// Such a standby keeps PostgreSQL's `wal_retrieve_retry_interval`. With [`RECONNECT`], a slow `restore_command` would
+/// leave the startup process no pause, and if `pg_waldump` cannot read the WAL, only that pause proves that all local
+/// WAL is replayed. A reload or a promotion interrupts the pause. During a cut-off, `restore_command` is empty.
+fn uses_only_the_archive(
+    config: &AgentConfig,
+    cluster: &ClusterConfig,
+    state: &ConfState,
+    version: u32,
+) -> bool {
+    !state.upstream.streams()
+        && recovery_settings(config, cluster, state, None, version)
+            .get("restore_command")
+            .is_some_and(|command| !command.is_empty())
 }
 
 fn text_path(path: &Path) -> String {

@@ -305,3 +305,25 @@ fn a_slow_archive_that_stalls_replay_at_a_segment_switch_is_not_the_end() {
         assert!(promised >= acknowledged, "{promised} of {acknowledged}");
     });
 }
+
+#[test]
+fn a_standby_with_a_slow_archive_finds_the_end_of_its_wal_without_pg_waldump() {
+    const INTERVAL: &str = "SHOW wal_retrieve_retry_interval";
+    as_postgres(async {
+        let extra = "{postgresql: {bin_name: {pg_waldump: missing}, \
+            recovery_conf: {restore_command: 'sleep 0.3; exit 1'}, \
+            parameters: {wal_retrieve_retry_interval: null}}}";
+        let a = primary("a", 21640, "").await;
+        let mut b = Node::new("b", 21641, extra);
+        assert_eq!(b.job(clone_of(&a)).await, JobEnd::Done);
+        b.streams_from(&a).await;
+        assert_eq!(b.query(INTERVAL).await.as_deref(), Some("250ms"));
+        crash(&mut b).await;
+        start_alone(&mut b).await;
+        assert_eq!(b.query(INTERVAL).await.as_deref(), Some("5s"));
+        b.sample(|pg| sql_of(pg).is_some_and(|sql| !sql.lower_bound))
+            .await;
+        promise(&mut b, Epoch(4)).await;
+        assert_eq!(b.query(INTERVAL).await.as_deref(), Some("250ms"));
+    });
+}
