@@ -1,6 +1,5 @@
 //! `postgresql.conf` and the files beside it.
 
-pub(crate) mod changes;
 pub mod guc;
 pub mod hba;
 pub mod settings;
@@ -14,7 +13,6 @@ use super::connect::{self, ConninfoKind};
 use super::context::PgContext;
 use super::pgdata::controldata;
 use super::pgdata::{file_mode, remove_durably, write_durably};
-pub use changes::{Changes, changed_settings, running_settings};
 use garden_client::disk::read_small;
 use garden_config::{AgentConfig, PostgresConfig};
 use proto::core::seen::Upstream;
@@ -429,8 +427,7 @@ fn write_signal_files(pg: &PostgresConfig, state: &ConfState) -> Result<bool, Co
     Ok(changed)
 }
 
-/// The settings that a role should have right now, judged by the server's program, for
-/// [`changed_settings`].
+/// The current settings for `state`, after validation by `postgres -C`.
 pub async fn wanted_settings(ctx: &PgContext, state: &ConfState) -> Result<Settings, ConfError> {
     checked_settings(ctx, &ctx.config(), state).await
 }

@@ -58,7 +58,9 @@ pub(crate) async fn launch(
 ) -> Result<JobEnd, JobError> {
     ready_to_start(job).await?;
     job.shared.write_conf(state).await?;
-    launch_written(job, state, timeout).await
+    job.phase(STARTING).await;
+    ready_to_start(job).await?;
+    start_postmaster(job, state, timeout).await
 }
 
 /// The same for what a bootstrap has just made, which carries its mark.
@@ -70,17 +72,6 @@ pub(crate) async fn launch_made(
     nothing_runs(job).await?;
     job.shared.write_conf(state).await?;
     job.phase(STARTING).await;
-    start_postmaster(job, state, timeout).await
-}
-
-/// The same with files that are written already.
-pub(crate) async fn launch_written(
-    job: &JobCx,
-    state: &ConfState,
-    timeout: Duration,
-) -> Result<JobEnd, JobError> {
-    job.phase(STARTING).await;
-    ready_to_start(job).await?;
     start_postmaster(job, state, timeout).await
 }
 

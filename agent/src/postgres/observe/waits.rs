@@ -1,6 +1,8 @@
 //! A command of its own that PostgreSQL waits for. With a dead archive `restore_command` may never end, and the server
 //! says nothing of it in its log; while it starts, it cannot be asked either.
 
+pub use crate::postgres::shared::event::Waiting;
+
 use crate::clock;
 use crate::postgres::conf::settings;
 use garden_config::AgentConfig;
@@ -15,26 +17,6 @@ const PATIENCE: Duration = Duration::from_secs(5);
 
 /// Between two looks at all processes.
 const PAUSE: Duration = Duration::from_secs(1);
-
-/// A command that the startup process waits for.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Waiting {
-    /// Its process.
-    pub pid: i32,
-    /// When it began.
-    pub since: MonoTime,
-    /// The WAL file or history that it is to bring, if its words say so.
-    pub file: Option<String>,
-}
-
-impl Waiting {
-    /// For people. The words of the command are left out: they may hold a password.
-    pub fn sentence(&self, now: MonoTime) -> String {
-        let (pid, seconds) = (self.pid, now.since(self.since).as_secs());
-        let file = self.file.as_deref().unwrap_or("one file");
-        format!("restore_command has been running for {seconds} s to fetch {file} (process {pid})")
-    }
-}
 
 /// The command that a startup process waits for.
 pub(crate) fn command_of(startup: i32) -> Option<Waiting> {

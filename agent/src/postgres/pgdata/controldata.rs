@@ -77,14 +77,6 @@ async fn current(ctx: &PgContext, last: Option<Reading>) -> Result<Reading, Cont
     })
 }
 
-/// Where the latest checkpoint record ends, by `pg_waldump`; `None` when that cannot be said.
-pub async fn checkpoint_end(ctx: &PgContext, control: &ControlData) -> Option<Lsn> {
-    let all = read_all(ctx).await.ok()?;
-    (all.data.checkpoint == control.checkpoint && all.data.timeline == control.timeline)
-        .then_some(())?;
-    record_end(ctx, &all).await
-}
-
 /// The length of the record comes from `pg_waldump`, which also checks its CRC; where it ends follows
 /// from the page headers between (PostgreSQL source, `XLogBytePosToEndRecPtr`). The next record's
 /// error message names the same position, but in words that differ between versions.

@@ -248,10 +248,6 @@ async fn check_shutdown(primary: &mut Node, state: &mut ProbeState) {
         end > control.checkpoint && end.bytes_ahead_of(control.checkpoint) < 256,
         "{end}"
     );
-    assert_eq!(
-        controldata::checkpoint_end(&primary.ctx, &control).await,
-        Some(end)
-    );
 }
 
 #[tokio::test]
@@ -327,22 +323,6 @@ async fn check_pending(node: &mut Node, state: &mut ProbeState) {
         pg.parameters.insert("shared_buffers".into(), json!("32MB"));
         pg.parameters.insert("work_mem".into(), json!("5MB"));
     });
-    let client = connect::superuser(&node.ctx).await.expect("connect");
-    let running = conf::running_settings(&client).await.expect("settings");
-    let wanted = conf::wanted_settings(&node.ctx, &PRIMARY)
-        .await
-        .expect("settings");
-    let changes = conf::changed_settings(&wanted, &wanted, &running);
-    let changed = |old: &str, new: &str| (old.to_owned(), Some(new.to_owned()));
-    assert_eq!(
-        changes.restart.get("max_connections"),
-        Some(&changed("40", "50"))
-    );
-    assert_eq!(
-        changes.reload,
-        BTreeMap::from([("work_mem".into(), changed("4MB", "5MB"))])
-    );
-
     assert!(
         conf::write(&node.ctx, &PRIMARY)
             .await

@@ -8,6 +8,7 @@ use crate::postgres::shared::{JobCx, JobError};
 use crate::preflight::REWIND_FUNCTIONS;
 use garden_client::postgres::ConnectError;
 use garden_config::{AgentConfig, BootstrapConfig, Credentials, PostgresConfig};
+use postgres_protocol::escape::{escape_identifier, escape_literal};
 use std::sync::Arc;
 use tokio_postgres::Client;
 
@@ -40,7 +41,7 @@ pub(super) async fn after_start(
         && rewind.username != pg.superuser.username
     {
         role(&client, rewind, "LOGIN").await?;
-        let name = quote_ident(rewind.username.as_deref().unwrap_or_default());
+        let name = escape_identifier(rewind.username.as_deref().unwrap_or_default());
         for function in REWIND_FUNCTIONS {
             let sql = format!("GRANT EXECUTE ON FUNCTION {function} TO {name}");
             client.batch_execute(&sql).await?;
@@ -92,25 +93,11 @@ async fn role(
         .await?
         .is_some();
     let verb = if exists { "ALTER" } else { "CREATE" };
-    let mut sql = format!("{verb} ROLE {} WITH {attributes}", quote_ident(name));
+    let mut sql = format!("{verb} ROLE {} WITH {attributes}", escape_identifier(name));
     if let Some(password) = &credentials.password {
-        sql.push_str(&format!(" PASSWORD {}", quote_literal(password.reveal())));
+        sql.push_str(&format!(" PASSWORD {}", escape_literal(password.reveal())));
     }
     client.batch_execute(&sql).await
-}
-
-fn quote_ident(name: &str) -> String {
-    format!("\"{}\"", name.replace('"', "\"\""))
-}
-
-/// A literal that means the same whatever `standard_conforming_strings` says.
-fn quote_literal(text: &str) -> String {
-    let doubled = text.replace('\'', "''");
-    if doubled.contains('\\') {
-        format!("E'{}'", doubled.replace('\\', "\\\\"))
-    } else {
-        format!("'{doubled}'")
-    }
 }
 
 async fn post_bootstrap(job: &JobCx, words: &[String]) -> Result<(), JobError> {
@@ -130,16 +117,4 @@ async fn post_bootstrap(job: &JobCx, words: &[String]) -> Result<(), JobError> {
         );
     job.tool(tool.told()).await?;
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn quoting_survives_quotes_and_backslashes() {
-        assert_eq!(quote_ident("a\"b"), "\"a\"\"b\"");
-        assert_eq!(quote_literal("it's"), "'it''s'");
-        assert_eq!(quote_literal("a\\'b"), "E'a\\\\''b'");
-    }
 }
