@@ -448,8 +448,8 @@ mod tests {
 
     #[test]
     fn a_file_behind_a_link_is_written_where_it_is() {
-        let dir = std::env::temp_dir().join(format!("garden-link-{}", std::process::id()));
-        std::fs::create_dir_all(&dir).expect("create");
+        let temp = tempfile::tempdir().expect("a temporary directory");
+        let dir = temp.path().to_path_buf();
         let (real, link) = (dir.join("managed"), dir.join("pg_hba.conf"));
         std::fs::write(&real, "old").expect("write");
         let _ = std::fs::remove_file(&link);
@@ -457,6 +457,5 @@ mod tests {
         write_where_it_is(&link, b"new", 0o600).expect("written");
         assert!(link.is_symlink());
         assert_eq!(std::fs::read_to_string(&real).expect("read"), "new");
-        std::fs::remove_dir_all(&dir).expect("remove");
     }
 }

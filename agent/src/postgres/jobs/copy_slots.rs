@@ -240,7 +240,8 @@ mod tests {
 
     #[test]
     fn a_slot_appears_whole_and_never_over_another() {
-        let dir = std::env::temp_dir().join(format!("garden-slots-{}", std::process::id()));
+        let temp = tempfile::tempdir().expect("a temporary directory");
+        let dir = temp.path().to_path_buf();
         let slots = dir.join("pg_replslot");
         // Left by a copy that was interrupted.
         fs::create_dir_all(slots.join("cdc.tmp")).expect("create");
@@ -253,7 +254,6 @@ mod tests {
         };
         install(&dir, &[again]).expect_err("it is there");
         assert_eq!(fs::read(slots.join("cdc/state")).expect("there"), b"state");
-        fs::remove_dir_all(&dir).expect("remove");
     }
 
     #[test]

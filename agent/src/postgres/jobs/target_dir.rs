@@ -133,8 +133,8 @@ mod tests {
 
     #[test]
     fn what_a_file_system_shows_in_its_root_is_told_before_a_program_refuses_it() {
-        let dir = std::env::temp_dir().join(format!("garden-place-{}", std::process::id()));
-        let _ = fs::remove_dir_all(&dir);
+        let temp = tempfile::tempdir().expect("a temporary directory");
+        let dir = temp.path().join("data");
         let tried = |emptied| fillable(&dir, emptied, "initdb").map_err(|err| err.to_string());
         assert_eq!(tried(false), Ok(()), "there is none yet");
         prepare(&dir).expect("made");
@@ -153,7 +153,6 @@ mod tests {
             said.contains("set data_dir to a directory below it"),
             "{said}"
         );
-        fs::remove_dir_all(&dir).expect("remove");
     }
 
     #[test]
@@ -170,8 +169,8 @@ mod tests {
 
     #[test]
     fn a_copy_gets_the_mode_of_its_source() {
-        let dir = std::env::temp_dir().join(format!("garden-mode-{}", std::process::id()));
-        let _ = fs::remove_dir_all(&dir);
+        let temp = tempfile::tempdir().expect("a temporary directory");
+        let dir = temp.path().join("data");
         fs::create_dir_all(dir.join("global")).expect("make");
         let mode = |path: &Path, mode| fs::set_permissions(path, Permissions::from_mode(mode));
         for (inside, outside) in [(0o700, 0o700), (0o750, 0o750)] {
@@ -183,6 +182,5 @@ mod tests {
             startable(&dir).expect("as PostgreSQL wants it");
             assert_eq!(fs::metadata(&dir).expect("there").mode() & 0o777, outside);
         }
-        fs::remove_dir_all(&dir).expect("remove");
     }
 }

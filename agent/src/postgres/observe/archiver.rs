@@ -134,7 +134,8 @@ mod tests {
 
     #[test]
     fn the_file_that_waits_longest_is_next() {
-        let dir = std::env::temp_dir().join(format!("garden-archiver-{}", std::process::id()));
+        let temp = tempfile::tempdir().expect("a temporary directory");
+        let dir = temp.path().to_path_buf();
         let status = dir.join("pg_wal/archive_status");
         std::fs::create_dir_all(&status).expect("make");
         assert_eq!(backlog(&dir), None);
@@ -146,6 +147,5 @@ mod tests {
         let found = backlog(&dir).expect("a backlog");
         assert_eq!((found.count, found.first.as_str()), (2, "2"));
         assert!(found.age >= Duration::from_secs(50));
-        std::fs::remove_dir_all(&dir).expect("remove");
     }
 }

@@ -222,7 +222,6 @@ async fn connect(address: Address) -> std::io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::postgres::pgdata::scratch::Scratch;
 
     #[test]
     fn room_is_judged_by_the_size_of_the_disk() {
@@ -245,8 +244,11 @@ mod tests {
 
     #[test]
     fn the_write_leaves_no_file() {
-        let dir = Scratch::new("health");
-        write_to(&dir.0).expect("a write");
-        assert_eq!(std::fs::read_dir(&dir.0).expect("a directory").count(), 0);
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        write_to(dir.path()).expect("a write");
+        assert_eq!(
+            std::fs::read_dir(dir.path()).expect("a directory").count(),
+            0
+        );
     }
 }

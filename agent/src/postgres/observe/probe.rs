@@ -460,7 +460,8 @@ mod tests {
     /// A standby may go to the next timeline and lose its receiver between two samples. Then only that file tells.
     #[tokio::test]
     async fn a_new_history_file_is_seen_at_the_next_look() {
-        let dir = std::env::temp_dir().join(format!("garden-probe-{}", std::process::id()));
+        let temp = tempfile::tempdir().expect("a temporary directory");
+        let dir = temp.path().to_path_buf();
         std::fs::create_dir_all(dir.join("pg_wal")).expect("create");
         let (mut state, mut switches) = (ProbeState::default(), String::new());
         for number in [2, 3] {
@@ -474,6 +475,5 @@ mod tests {
             let found = state.history.as_ref().and_then(|h| h.found.as_ref());
             assert_eq!(found.map(|(h, _)| h.timeline), Some(Timeline(number)));
         }
-        std::fs::remove_dir_all(&dir).expect("remove");
     }
 }

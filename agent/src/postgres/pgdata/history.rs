@@ -148,6 +148,7 @@ fn timeline_of(name: &str) -> Option<Timeline> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::postgres::pgdata::scratch::touch;
     use proto::time::WallTime;
 
     #[test]
@@ -176,7 +177,8 @@ mod tests {
 
     #[test]
     fn the_newest_file_is_read_with_its_time() {
-        let dir = std::env::temp_dir().join(format!("garden-history-{}", std::process::id()));
+        let temp = tempfile::tempdir().expect("a temporary directory");
+        let dir = temp.path().to_path_buf();
         let wal = dir.join("pg_wal");
         fs::create_dir_all(&wal).expect("create");
         assert_eq!(newest(&dir), None);
@@ -197,12 +199,12 @@ mod tests {
             time.ends_with("+00:00") && WallTime::parse(&time).is_some(),
             "{time}"
         );
-        fs::remove_dir_all(&dir).expect("clean up");
     }
 
     #[test]
     fn gaps_are_the_numbers_that_no_ancestor_has() {
-        let dir = std::env::temp_dir().join(format!("garden-gaps-{}", std::process::id()));
+        let temp = tempfile::tempdir().expect("a temporary directory");
+        let dir = temp.path().to_path_buf();
         fs::create_dir_all(dir.join("pg_wal/archive_status")).expect("create");
         assert_eq!(gaps(&dir, Timeline(1)).expect("read"), Some(Vec::new()));
         assert_eq!(gaps(&dir, Timeline(5)).expect("read"), None, "no file");
@@ -217,32 +219,32 @@ mod tests {
         fs::remove_file(waits).expect("remove");
         let expected = Some(vec![Timeline(2), Timeline(4)]);
         assert_eq!(gaps(&dir, Timeline(5)).expect("read"), expected);
-        fs::remove_dir_all(&dir).expect("remove");
     }
 
     /// Barman requires at least one line of three fields.
     #[test]
     fn a_skipped_number_is_archived_with_a_switch_that_no_recovery_can_take() {
-        let dir = crate::postgres::pgdata::scratch::Scratch::new("skipped");
-        dir.touch("pg_wal/00000002.history");
-        occupy(&dir.0, Timeline(3)).expect("occupy");
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        touch(&dir, "pg_wal/00000002.history");
+        occupy(dir.path(), Timeline(3)).expect("occupy");
         let archived = |number| {
-            prepare_for_archive(&dir.0, number).expect("written");
-            fs::read_to_string(file(&dir.0, number)).expect("read")
+            prepare_for_archive(dir.path(), number).expect("written");
+            fs::read_to_string(file(dir.path(), number)).expect("read")
         };
         assert_eq!(archived(Timeline(2)), "x");
         let text = archived(Timeline(3));
         assert_eq!(text.split('\t').count(), 3);
         let history = TimelineHistory::parse(Timeline(3), &text).expect("well formed");
         assert!(!history.contains(Timeline::FIRST, proto::wal::Lsn(2)));
-        assert!(newest(&dir.0).expect("found").0.switches.is_empty());
-        vacate(&dir.0).expect("vacate");
-        assert!(!is_there(&dir.0, Timeline(3)));
+        assert!(newest(dir.path()).expect("found").0.switches.is_empty());
+        vacate(dir.path()).expect("vacate");
+        assert!(!is_there(dir.path(), Timeline(3)));
     }
 
     #[test]
     fn numbers_above_the_newest_real_timeline_are_given_back() {
-        let dir = std::env::temp_dir().join(format!("garden-taken-{}", std::process::id()));
+        let temp = tempfile::tempdir().expect("a temporary directory");
+        let dir = temp.path().to_path_buf();
         fs::create_dir_all(dir.join("pg_wal")).expect("create");
         fs::write(file(&dir, Timeline(3)), "1\t0/1000000\twhy\n").expect("write");
         occupy(&dir, Timeline(5)).expect("occupy");
@@ -255,6 +257,5 @@ mod tests {
             [Timeline(2), Timeline(3)],
             "2 is below a real one and stays"
         );
-        fs::remove_dir_all(&dir).expect("remove");
     }
 }

@@ -226,50 +226,53 @@ pub(super) fn user(id: Uid) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::scratch::Scratch;
     use super::*;
+    use crate::postgres::pgdata::scratch::touch;
 
     #[test]
     fn a_missing_directory_and_one_with_dot_files_are_empty() {
-        let dir = Scratch::new("empty");
-        assert_eq!(look(&dir.0.join("missing")), DataDir::Empty);
-        assert_eq!(look(&dir.0), DataDir::Empty);
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        assert_eq!(look(&dir.path().join("missing")), DataDir::Empty);
+        assert_eq!(look(dir.path()), DataDir::Empty);
         for name in [".profile", "lost+found/x", DYNAMIC_FILE, STATE_FILE] {
-            dir.touch(name);
+            touch(&dir, name);
         }
-        assert_eq!(look(&dir.0), DataDir::Empty);
+        assert_eq!(look(dir.path()), DataDir::Empty);
     }
 
     #[test]
     fn foreign_files_are_neither_empty_nor_a_cluster() {
-        let dir = Scratch::new("foreign");
-        dir.touch("letters.txt");
-        assert!(matches!(look(&dir.0), DataDir::Unreadable(_)));
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        touch(&dir, "letters.txt");
+        assert!(matches!(look(dir.path()), DataDir::Unreadable(_)));
     }
 
     #[test]
     fn an_interrupted_copy_is_unfinished_and_the_mark_beats_everything() {
-        let dir = Scratch::new("unfinished");
-        dir.touch("PG_VERSION");
-        assert!(matches!(look(&dir.0), DataDir::Unfinished(_)));
-        dir.touch("global/pg_control");
-        assert_eq!(look(&dir.0), DataDir::Initialised);
-        mark_unfinished(&dir.0, "rewind from b").expect("mark");
-        assert_eq!(look(&dir.0), DataDir::Unfinished("rewind from b".into()));
-        clear_unfinished(&dir.0).expect("clear");
-        clear_unfinished(&dir.0).expect("clearing twice is no error");
-        assert_eq!(look(&dir.0), DataDir::Initialised);
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        touch(&dir, "PG_VERSION");
+        assert!(matches!(look(dir.path()), DataDir::Unfinished(_)));
+        touch(&dir, "global/pg_control");
+        assert_eq!(look(dir.path()), DataDir::Initialised);
+        mark_unfinished(dir.path(), "rewind from b").expect("mark");
+        assert_eq!(
+            look(dir.path()),
+            DataDir::Unfinished("rewind from b".into())
+        );
+        clear_unfinished(dir.path()).expect("clear");
+        clear_unfinished(dir.path()).expect("clearing twice is no error");
+        assert_eq!(look(dir.path()), DataDir::Initialised);
     }
 
     #[test]
     fn dynamic_configuration_comes_back_as_stored() {
-        let dir = Scratch::new("dynamic");
+        let dir = tempfile::tempdir().expect("a temporary directory");
         let doc = serde_json::json!({"ttl": 30, "postgresql": {"parameters": {"a": null}}});
         let doc = doc.as_object().expect("object").clone();
-        assert_eq!(read_dynamic(&dir.0), None);
-        save_dynamic(&dir.0, &doc).expect("save");
-        assert_eq!(read_dynamic(&dir.0), Some(doc));
-        fs::write(dir.0.join(DYNAMIC_FILE), "{\"ttl\"").expect("tear");
-        assert_eq!(read_dynamic(&dir.0), None);
+        assert_eq!(read_dynamic(dir.path()), None);
+        save_dynamic(dir.path(), &doc).expect("save");
+        assert_eq!(read_dynamic(dir.path()), Some(doc));
+        fs::write(dir.path().join(DYNAMIC_FILE), "{\"ttl\"").expect("tear");
+        assert_eq!(read_dynamic(dir.path()), None);
     }
 }

@@ -77,21 +77,21 @@ pub(super) fn read(dir: &Path) -> io::Result<Option<String>> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::scratch::Scratch;
     use super::super::{look, mark_unfinished};
     use super::*;
+    use crate::postgres::pgdata::scratch::touch;
     use proto::core::seen::DataDir;
 
     #[test]
     fn what_an_interrupted_script_has_left_is_unfinished() {
-        let root = Scratch::new("outside");
-        let dir = root.0.join("data");
+        let root = tempfile::tempdir().expect("a temporary directory");
+        let dir = root.path().join("data");
         write(&dir, "clone by script").expect("marked");
         assert_eq!(look(&dir), DataDir::Empty);
         let unfinished = DataDir::Unfinished("clone by script".into());
-        root.touch("data/backup.tar");
+        touch(&root, "data/backup.tar");
         assert_eq!(look(&dir), unfinished);
-        root.touch("data/global/pg_control");
+        touch(&root, "data/global/pg_control");
         write(&dir, "clone by script").expect("marked");
         assert_eq!(look(&dir), unfinished);
         remove(&dir).expect("removed");
@@ -103,10 +103,10 @@ mod tests {
 
     #[test]
     fn data_that_was_restored_after_an_interrupted_script_is_not_the_agents_to_remove() {
-        let root = Scratch::new("restored");
-        let dir = root.0.join("data");
+        let root = tempfile::tempdir().expect("a temporary directory");
+        let dir = root.path().join("data");
         write(&dir, "bootstrap of batman").expect("marked");
-        root.touch("data/global/pg_control");
+        touch(&root, "data/global/pg_control");
         let found = look(&dir);
         assert!(!found.abandoned() && !found.never_presented(), "{found:?}");
         assert!(

@@ -181,7 +181,6 @@ fn boot_time() -> Option<i64> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::scratch::Scratch;
     use super::*;
     use proptest::prelude::*;
     use std::os::unix::process::CommandExt;
@@ -208,13 +207,17 @@ mod tests {
 
     #[test]
     fn another_process_with_the_same_number_is_no_postmaster() {
-        let dir = Scratch::new("recycled");
+        let dir = tempfile::tempdir().expect("a temporary directory");
         // Process 1 exists, started long ago, and is not PostgreSQL.
-        fs::write(dir.0.join("postmaster.pid"), "1\n/x\n100\n").expect("write");
-        assert_eq!(running_postmaster(&dir.0), None);
+        fs::write(dir.path().join("postmaster.pid"), "1\n/x\n100\n").expect("write");
+        assert_eq!(running_postmaster(dir.path()), None);
         let me = std::process::id();
-        fs::write(dir.0.join("postmaster.pid"), format!("{me}\n/x\n100\n")).expect("write");
-        assert_eq!(running_postmaster(&dir.0), None);
+        fs::write(
+            dir.path().join("postmaster.pid"),
+            format!("{me}\n/x\n100\n"),
+        )
+        .expect("write");
+        assert_eq!(running_postmaster(dir.path()), None);
     }
 
     #[test]

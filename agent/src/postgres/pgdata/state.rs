@@ -99,14 +99,13 @@ pub fn save_state(dir: &Path, state: &DurableState) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::scratch::Scratch;
     use super::*;
     use std::fs;
 
     #[test]
     fn durable_state_is_unknown_when_torn_and_never_zero() {
-        let dir = Scratch::new("state");
-        assert_eq!(read_state(&dir.0), FoundState::Never);
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        assert_eq!(read_state(dir.path()), FoundState::Never);
         let state = DurableState {
             promised: Some(Epoch(7)),
             wal_epoch: Epoch(6),
@@ -119,15 +118,15 @@ mod tests {
                 at: Some(MonoTime(7)),
             }),
         };
-        save_state(&dir.0, &state).expect("save");
-        assert_eq!(read_state(&dir.0), FoundState::Known(state));
-        let path = dir.0.join(STATE_FILE);
+        save_state(dir.path(), &state).expect("save");
+        assert_eq!(read_state(dir.path()), FoundState::Known(state));
+        let path = dir.path().join(STATE_FILE);
         let whole = fs::read(&path).expect("read");
         for cut in 0..whole.len() {
             fs::write(&path, &whole[..cut]).expect("tear");
-            assert_eq!(read_state(&dir.0), FoundState::Unknown, "cut at {cut}");
+            assert_eq!(read_state(dir.path()), FoundState::Unknown, "cut at {cut}");
         }
-        let strict = read_state(&dir.0).or_strictest();
+        let strict = read_state(dir.path()).or_strictest();
         assert_eq!(strict.promised, Some(Epoch(u64::MAX)));
     }
 

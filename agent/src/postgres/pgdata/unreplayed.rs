@@ -146,8 +146,8 @@ mod tests {
 
     #[test]
     fn recycled_and_preallocated_segments_hold_no_wal() {
-        let wal = std::env::temp_dir().join(format!("garden-unreplayed-{}", std::process::id()));
-        std::fs::create_dir_all(&wal).expect("create");
+        let temp = tempfile::tempdir().expect("a temporary directory");
+        let wal = temp.path().to_path_buf();
         let path =
             |timeline, n: u64| wal.join(wal_end::segment(Timeline(timeline), Lsn(n * SIZE), SIZE));
         for (timeline, number, holds) in [(2, 4, 4), (1, 3, 3), (1, 5, 2), (1, 6, 0)] {
@@ -158,7 +158,6 @@ mod tests {
         assert_eq!(found.segments, written(&[(1, 3), (2, 4)]).segments);
         std::fs::write(path(1, 7), "").expect("write");
         assert!(Written::read(&wal, SIZE).is_none(), "a file is cut off");
-        std::fs::remove_dir_all(&wal).expect("remove");
     }
 
     #[test]

@@ -36,13 +36,13 @@ pub struct Node {
     pub ctx: PgContext,
     _cluster: watch::Sender<Arc<ClusterConfig>>,
     pub server: Option<Child>,
+    _temp: tempfile::TempDir,
 }
 
 impl Node {
     pub fn new(name: &str, port: u16) -> Self {
-        let dir = std::env::temp_dir().join(format!("garden-facts-{name}-{}", std::process::id()));
-        let _ = fs::remove_dir_all(&dir);
-        fs::create_dir_all(&dir).expect("create");
+        let temp = tempfile::tempdir().expect("a temporary directory");
+        let dir = temp.path().to_path_buf();
         let config = agent_config(name, port, &dir);
         let (publish, receiver) = watch::channel(Arc::new(config.clone()));
         let (cluster, cluster_rx) = watch::channel(Arc::new(ClusterConfig::default()));
@@ -54,6 +54,7 @@ impl Node {
             ctx,
             _cluster: cluster,
             server: None,
+            _temp: temp,
         }
     }
 
@@ -141,7 +142,6 @@ impl Drop for Node {
             let _ = kill(pid, Signal::SIGQUIT);
             let _ = server.wait();
         }
-        let _ = fs::remove_dir_all(&self.dir);
     }
 }
 

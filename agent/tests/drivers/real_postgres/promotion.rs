@@ -334,9 +334,8 @@ fn configuration_reaches_new_sessions_before_the_task_ends() {
 #[test]
 fn a_backup_can_be_restored_across_skipped_timelines() {
     as_postgres(async {
-        let archive = std::env::temp_dir().join(format!("garden-archive-{}", std::process::id()));
-        let _ = std::fs::remove_dir_all(&archive);
-        std::fs::create_dir_all(&archive).expect("create");
+        let temp = tempfile::tempdir().expect("a temporary directory");
+        let archive = temp.path().to_path_buf();
         let at = archive.display();
         let restore = format!("cp {at}/%f %p");
         let extra = format!(
@@ -393,6 +392,5 @@ fn a_backup_can_be_restored_across_skipped_timelines() {
         // This shows why the archive needs a history file for a skipped number: without it, recovery stops there.
         std::fs::remove_file(archive.join("00000004.history")).expect("there");
         assert_eq!(rows(""), "3", "up to the second failover, and no error");
-        std::fs::remove_dir_all(&archive).expect("remove");
     });
 }

@@ -152,8 +152,8 @@ fn a_bootstrap_that_does_not_let_the_superuser_in_fails_and_names_the_role() {
 #[test]
 fn a_bootstrap_writes_its_access_rules_to_the_file_that_postgresql_reads() {
     as_postgres(async {
-        let etc = std::env::temp_dir().join(format!("garden-etc-{}", std::process::id()));
-        std::fs::create_dir_all(&etc).expect("create");
+        let temp = tempfile::tempdir().expect("a temporary directory");
+        let etc = temp.path().to_path_buf();
         let extra = format!(
             "postgresql: {{pg_hba: null, config_dir: {}}}",
             etc.display()
@@ -167,7 +167,6 @@ fn a_bootstrap_writes_its_access_rules_to_the_file_that_postgresql_reads() {
             rules.ends_with("host all all 127.0.0.1/32 scram-sha-256\n"),
             "{rules}"
         );
-        std::fs::remove_dir_all(&etc).expect("remove");
     });
 }
 

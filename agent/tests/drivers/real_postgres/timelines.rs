@@ -4,7 +4,6 @@ use crate::postgres::{Node, TIMEOUT, as_postgres, clone_of, primary, sql_of};
 use proto::core::seen::{Job, JobEnd, LocalPostgres, StopMode, StopReason, Upstream};
 use proto::ids::Epoch;
 use proto::wal::Timeline;
-use std::path::PathBuf;
 
 fn promote() -> Job {
     Job::Promote {
@@ -21,11 +20,9 @@ fn start(follow: Upstream) -> Job {
 }
 
 /// An archive for all servers of a test, and the settings with which they use it.
-fn archive() -> (PathBuf, String) {
-    let dir = std::env::temp_dir().join(format!("garden-stray-{}", std::process::id()));
-    let _ = std::fs::remove_dir_all(&dir);
-    std::fs::create_dir_all(&dir).expect("create");
-    let at = dir.display();
+fn archive() -> (tempfile::TempDir, String) {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let at = dir.path().display();
     let extra = format!(
         "postgresql: {{parameters: {{archive_mode: 'on', archive_command: 'test ! -f {at}/%f && cp %p {at}/%f'}}, \
          recovery_conf: {{restore_command: 'cp {at}/%f %p'}}}}"
@@ -98,6 +95,6 @@ fn a_standby_is_started_for_the_leaders_timeline_and_not_for_the_latest_one() {
             receiver.and_then(|r| r.timeline) == Some(Timeline(3)) && bound(pg) == Some(None)
         };
         c.sample(on_it).await;
-        std::fs::remove_dir_all(&dir).expect("remove");
+        drop(dir);
     });
 }

@@ -111,8 +111,8 @@ fn thousands_of_slots_that_do_not_fit_make_one_log_line() {
 #[test]
 fn a_session_can_begin_with_tls() {
     as_postgres(async {
-        let dir = std::env::temp_dir().join(format!("garden-direct-{}", std::process::id()));
-        std::fs::create_dir_all(&dir).expect("create");
+        let temp = tempfile::tempdir().expect("a temporary directory");
+        let dir = temp.path().to_path_buf();
         let pair = rcgen::KeyPair::generate().expect("key");
         let names = vec![String::from("127.0.0.1"), String::from("localhost")];
         let made = rcgen::CertificateParams::new(names).expect("names");
@@ -143,6 +143,5 @@ fn a_session_can_begin_with_tls() {
             "SELECT ssl FROM pg_catalog.pg_stat_ssl WHERE pid = pg_catalog.pg_backend_pid()";
         let row = client.query_one(query, &[]).await.expect("an answer");
         assert!(row.get::<_, bool>(0));
-        std::fs::remove_dir_all(&dir).expect("removed");
     });
 }

@@ -97,8 +97,8 @@ mod tests {
 
     #[test]
     fn of_bootstraps_that_failed_the_last_is_kept() {
-        let root = std::env::temp_dir().join(format!("garden-aside-{}", std::process::id()));
-        let _ = fs::remove_dir_all(&root);
+        let temp = tempfile::tempdir().expect("a temporary directory");
+        let root = temp.path().to_path_buf();
         let (dir, wal) = (root.join("data"), root.join("wal"));
         for number in ["1", "2"] {
             fs::create_dir_all(dir.join("global")).expect("create");
@@ -125,6 +125,5 @@ mod tests {
         fs::create_dir_all(dir.join("global")).expect("create");
         fs::write(dir.join("PG_VERSION"), "15").expect("write");
         move_aside(&dir).expect_err("refused");
-        fs::remove_dir_all(&root).expect("removable");
     }
 }

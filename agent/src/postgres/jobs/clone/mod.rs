@@ -428,7 +428,8 @@ mod tests {
     /// in an unfinished directory was the source's.
     #[test]
     fn a_copy_over_a_data_directory_keeps_its_promise() {
-        let dir = std::env::temp_dir().join(format!("garden-promise-{}", std::process::id()));
+        let temp = tempfile::tempdir().expect("a temporary directory");
+        let dir = temp.path().to_path_buf();
         std::fs::create_dir_all(dir.join("global")).expect("create");
         std::fs::write(dir.join("global/pg_control"), "").expect("write");
         assert_eq!(own_promise(&dir), None);
@@ -444,7 +445,6 @@ mod tests {
         pgdata::clear_unfinished(&dir).expect("clear");
         std::fs::write(dir.join(pgdata::STATE_FILE), "{").expect("tear");
         assert_eq!(own_promise(&dir), None);
-        std::fs::remove_dir_all(&dir).expect("remove");
     }
 
     #[test]

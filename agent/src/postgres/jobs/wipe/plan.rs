@@ -260,29 +260,22 @@ mod tests {
     use std::os::unix::fs::symlink;
 
     /// A directory that looks like a cluster, with an outside beside it.
-    struct Scratch(PathBuf);
+    struct Scratch(tempfile::TempDir);
 
     impl Scratch {
-        fn new(name: &str) -> Self {
-            let root =
-                std::env::temp_dir().join(format!("garden-wipe-{name}-{}", std::process::id()));
-            let _ = fs::remove_dir_all(&root);
+        fn new() -> Self {
+            let temp = tempfile::tempdir().expect("a temporary directory");
+            let root = temp.path();
             fs::create_dir_all(root.join("data/global")).expect("create");
             fs::create_dir_all(root.join("data/pg_tblspc")).expect("create");
             fs::create_dir_all(root.join("outside")).expect("create");
             fs::write(root.join("data/global/pg_control"), "x").expect("write");
             fs::write(root.join("data/PG_VERSION"), "15\n").expect("write");
-            Self(root)
+            Self(temp)
         }
 
         fn data(&self) -> PathBuf {
-            self.0.join("data")
-        }
-    }
-
-    impl Drop for Scratch {
-        fn drop(&mut self) {
-            let _ = fs::remove_dir_all(&self.0);
+            self.0.path().join("data")
         }
     }
 
@@ -292,7 +285,7 @@ mod tests {
 
     #[test]
     fn only_a_plain_directory_with_a_cluster_is_emptied() {
-        let scratch = Scratch::new("plain");
+        let scratch = Scratch::new();
         for bad in ["/", "/tmp", "relative", "/proc/sys", "/etc/../etc"] {
             assert!(plan(Path::new(bad), false).is_err(), "{bad}");
             assert!(
@@ -302,9 +295,9 @@ mod tests {
         }
         // A volume may be mounted right below the root.
         assert!(!why(plan(Path::new("/srv"), false).expect_err("no cluster")).contains("system"));
-        let dotted = scratch.0.join("outside/../data");
+        let dotted = scratch.0.path().join("outside/../data");
         assert!(why(plan(&dotted, false).expect_err("dots")).contains("absolute path"));
-        let outside = plan(&scratch.0.join("outside"), false).expect_err("no cluster");
+        let outside = plan(&scratch.0.path().join("outside"), false).expect_err("no cluster");
         assert!(why(outside).contains("holds no cluster"));
         let planned = plan(&scratch.data(), false).expect("allowed");
         empty(&planned).expect("emptied");
@@ -315,16 +308,14 @@ mod tests {
     #[test]
     fn directories_with_mounts_inside_are_left_alone() {
         assert!(has_mount_below(Path::new("/")));
-        assert!(!has_mount_below(
-            &std::env::temp_dir().join("nothing-mounted-here")
-        ));
+        assert!(!has_mount_below(&Scratch::new().data()));
         assert_eq!(unescape(b"/a\\040b\\"), b"/a b\\");
     }
 
     #[test]
     fn links_out_of_the_directory_are_not_followed() {
-        let scratch = Scratch::new("links");
-        let outside = scratch.0.join("outside");
+        let scratch = Scratch::new();
+        let outside = scratch.0.path().join("outside");
         fs::write(outside.join("precious"), "x").expect("write");
         symlink(&outside, scratch.data().join("elsewhere")).expect("link");
         empty(&plan(&scratch.data(), false).expect("allowed")).expect("emptied");
@@ -333,8 +324,8 @@ mod tests {
 
     #[test]
     fn of_an_external_wal_directory_only_wal_is_removed() {
-        let scratch = Scratch::new("wal");
-        let outside = scratch.0.join("outside");
+        let scratch = Scratch::new();
+        let outside = scratch.0.path().join("outside");
         fs::write(outside.join("000000010000000000000001"), "x").expect("write");
         fs::write(outside.join("00000002.history"), "x").expect("write");
         fs::write(outside.join("notes.txt"), "x").expect("write");
@@ -347,15 +338,15 @@ mod tests {
 
     #[test]
     fn a_wal_link_to_above_the_directory_is_refused() {
-        let scratch = Scratch::new("above");
-        symlink(&scratch.0, scratch.data().join("pg_wal")).expect("link");
+        let scratch = Scratch::new();
+        symlink(scratch.0.path(), scratch.data().join("pg_wal")).expect("link");
         assert!(plan(&scratch.data(), false).is_err());
     }
 
     #[test]
     fn of_a_tablespace_only_this_versions_part_is_removed() {
-        let scratch = Scratch::new("tblspc");
-        let outside = scratch.0.join("outside");
+        let scratch = Scratch::new();
+        let outside = scratch.0.path().join("outside");
         for name in ["PG_15_202209061", "PG_16_202307071"] {
             fs::create_dir(outside.join(name)).expect("create");
         }

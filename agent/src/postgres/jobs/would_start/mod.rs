@@ -166,7 +166,8 @@ mod tests {
     /// As `postgres -C` of PostgreSQL 15 says it.
     #[test]
     fn an_error_is_told_with_its_file_and_line() {
-        let file = std::env::temp_dir().join(format!("garden-would-{}", std::process::id()));
+        let temp = tempfile::tempdir().expect("a temporary directory");
+        let file = temp.path().join("postgresql.conf");
         std::fs::write(&file, "# x\nwork_mem = 4MB\nShared_Buffers='much'\n").expect("write");
         let at = file.display();
         let fatal = format!("FATAL:  configuration file \"{at}\" contains errors\n");
@@ -186,7 +187,6 @@ mod tests {
         let outer = "FATAL:  configuration file \"/outer.conf\" contains errors";
         let included = FileError::parse(&format!("LOG:  {broken}\n{outer}"));
         assert_eq!(included.expect("understood").file, file);
-        std::fs::remove_file(&file).expect("remove");
         assert_eq!(
             FileError::parse("FATAL:  could not map anonymous shared memory"),
             None

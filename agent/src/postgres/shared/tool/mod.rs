@@ -421,7 +421,8 @@ mod tests {
 
     #[tokio::test]
     async fn at_the_limit_the_whole_group_is_killed() {
-        let dir = std::env::temp_dir().join(format!("tool-group-{}", std::process::id()));
+        let temp = tempfile::tempdir().expect("a temporary directory");
+        let dir = temp.path().join("pid");
         let script = format!("sleep 60 & echo $! > {}; wait", dir.display());
         let err = run(sh(&script).limit(Duration::from_millis(300)))
             .await
@@ -432,7 +433,6 @@ mod tests {
             .trim()
             .parse()
             .expect("a pid");
-        std::fs::remove_file(&dir).expect("removable");
         for _ in 0..100 {
             let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
             if stat.is_empty() || stat.contains(") Z ") {
