@@ -18,6 +18,7 @@ use std::sync::Arc;
 use std::time::Instant;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
+use tracing::Instrument;
 
 /// Whether a job waits for PostgreSQL to change its state, which the loop then wants to see soon. A
 /// copy may take hours, and says nothing in the samples.
@@ -37,6 +38,20 @@ fn shows_in_samples(job: &Job) -> bool {
         | Job::CrashRecovery
         | Job::RemoveData
         | Job::SetAside { .. } => false,
+    }
+}
+
+/// The result of a job, for the log.
+fn outcome(end: &JobEnd) -> String {
+    match end {
+        JobEnd::Done => "done".into(),
+        JobEnd::Stopped { shutdown: None } => "stopped".into(),
+        JobEnd::Stopped {
+            shutdown: Some((timeline, lsn)),
+        } => format!("stopped at {lsn} on timeline {timeline}"),
+        JobEnd::StillStarting => "PostgreSQL is still starting".into(),
+        JobEnd::Cancelled => "cancelled".into(),
+        JobEnd::Failed(failure) => format!("failed: {failure}"),
     }
 }
 
@@ -137,14 +152,21 @@ impl Driver {
         progress.job_started(&job);
         tokio::spawn(async move {
             let work = job.clone();
+            let span = tracing::info_span!("job", job = job.label());
+            let work = async move { carry_out_job(&cx, &work).await };
             // A task of its own, so that a panic is a failed job and not a lost one.
-            let ran = tokio::spawn(async move { carry_out_job(&cx, &work).await }).await;
+            let ran = tokio::spawn(work.instrument(span)).await;
             let (cause, end) = match ran {
                 Ok(Ok(end)) => (None, end),
                 Ok(Err(err)) => (err.cause(), err.into()),
                 Err(panic) => (None, JobEnd::Failed(Failure::Other(chain(&panic)))),
             };
-            tracing::info!(job = id.0, what = job.label(), ?end, "job ended");
+            tracing::info!(
+                job = id.0,
+                what = job.label(),
+                end = outcome(&end),
+                "job ended"
+            );
             failure.note(&job, &end, cause);
             progress.job_ended(&job, &end);
             let at = clock::now();

@@ -92,7 +92,7 @@ pub enum ConfError {
         source: io::Error,
     },
     /// The disk did not answer.
-    #[error("write configuration files: no answer from the disk within {0:?}")]
+    #[error("write configuration files: no answer from the disk within {}", proto::time::human(*.0))]
     Hung(Duration),
     /// A program.
     #[error(transparent)]

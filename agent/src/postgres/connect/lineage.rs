@@ -34,7 +34,7 @@ pub enum LineageError {
     #[error("the server gave no usable {0}")]
     Answer(&'static str),
     /// It took too long.
-    #[error("the server did not answer within {LIMIT:?}")]
+    #[error("the server did not answer within {}", proto::time::human(LIMIT))]
     Slow,
 }
 

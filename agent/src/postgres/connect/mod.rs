@@ -190,7 +190,12 @@ async fn primary_of(addresses: &[Address], session: &Session<'_>) -> Result<Clie
             Ok(Ok(false)) => return Ok(client),
             Ok(Ok(true)) => standby = standby.or(Some(client)),
             Ok(Err(err)) => failure = classify(&err),
-            Err(_) => failure = ConnectError::Silent(format!("{address:?}")),
+            Err(_) => {
+                failure = ConnectError::Silent(match address {
+                    Address::Tcp(host, port) => format!("{host}:{port}"),
+                    Address::Socket(dir, port) => format!("{}:{port}", dir.display()),
+                })
+            }
         }
     }
     standby.ok_or(failure)

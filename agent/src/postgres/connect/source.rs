@@ -42,7 +42,7 @@ pub async fn trouble(ctx: &PgContext, source: &Upstream) -> Diagnosis {
     tokio::time::timeout(LIMIT, asked)
         .await
         .unwrap_or_else(|_| {
-            let text = format!("it does not answer within {LIMIT:?}");
+            let text = format!("it does not answer within {}", proto::time::human(LIMIT));
             Diagnosis::new(Cause::SourceUnreachable, text)
         })
 }

@@ -46,7 +46,7 @@ pub enum ProgramError {
         source: std::io::Error,
     },
     /// It did not end in time and was killed.
-    #[error("{program} did not end within {limit:?}")]
+    #[error("{program} did not end within {}", proto::time::human(*.limit))]
     Timeout {
         /// Which.
         program: String,

@@ -90,7 +90,7 @@ pub(in crate::postgres) async fn run(
                 copied.push(name);
             }
             // Whatever became of the copy, the standby comes back.
-            Err(err) => tracing::error!(slot = name, ?err, "logical slot not copied"),
+            Err(err) => tracing::error!(slot = name, %err, "logical slot not copied"),
         }
     }
     let end = start::standby(job, follow, timeout).await?;
@@ -177,7 +177,12 @@ pub async fn fetch(
         AND slot_name::text = ANY($1)";
     let rows = tokio::time::timeout(STATEMENT_LIMIT, client.query(query, &[&names]))
         .await
-        .map_err(|_| ConnectError::Silent(format!("no answer within {STATEMENT_LIMIT:?}")))?
+        .map_err(|_| {
+            ConnectError::Silent(format!(
+                "no answer within {}",
+                proto::time::human(STATEMENT_LIMIT)
+            ))
+        })?
         .map_err(|err| connect::classify(&err))?;
     let file = |row: &tokio_postgres::Row| -> Result<SlotFile, ConnectError> {
         let confirmed: String = row.try_get(2).map_err(|err| connect::classify(&err))?;

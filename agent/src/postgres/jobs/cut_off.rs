@@ -64,7 +64,7 @@ pub(crate) async fn give(shared: &Shared, epoch: Epoch) -> Result<FencePromise, 
             lsn,
         })
     };
-    let late = || format!("the promise took longer than {LIMIT:?}");
+    let late = || format!("the promise took longer than {}", proto::time::human(LIMIT));
     tokio::time::timeout(LIMIT, work)
         .await
         .unwrap_or_else(|_| Err(late()))

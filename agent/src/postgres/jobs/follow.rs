@@ -72,7 +72,7 @@ async fn restart(
     };
     if let Err(JobError::Failed(failure) | JobError::Diagnosed(failure, _)) = &end {
         tracing::error!(
-            ?failure,
+            %failure,
             "PostgreSQL was stopped for a restart and did not start again"
         );
     }

@@ -155,7 +155,8 @@ async fn load(shared: &Shared, before: &str) -> Result<(), ConnectError> {
     match applied(shared, before, LIMIT).await? {
         true => Ok(()),
         false => Err(ConnectError::Silent(format!(
-            "the reload was not seen within {LIMIT:?}"
+            "the reload was not seen within {}",
+            proto::time::human(LIMIT)
         ))),
     }
 }

@@ -180,7 +180,11 @@ async fn rewind(job: &JobCx, source: &Upstream) -> Result<(), JobError> {
     let took = clock::now().since(started);
     match outcome {
         Ok(output) if output.status.success() => {
-            tracing::info!(?took, result = output.last_words(), "pg_rewind done");
+            tracing::info!(
+                took = proto::time::human(took),
+                result = output.last_words(),
+                "pg_rewind done"
+            );
             job.blocking(move || {
                 super::clone::own_state(&dir, promise)?;
                 // It is consistent only after it has received more WAL: never to start without.
@@ -192,7 +196,11 @@ async fn rewind(job: &JobCx, source: &Upstream) -> Result<(), JobError> {
         Ok(output) if untouched(&output.stderr) => {
             job.blocking(move || pgdata::clear_rewinding(&dir)).await?;
             let said = output.last_words();
-            tracing::error!(?took, said, "pg_rewind failed before it changed anything");
+            tracing::error!(
+                took = proto::time::human(took),
+                said,
+                "pg_rewind failed before it changed anything"
+            );
             Err(before_any_change(said))
         }
         Ok(output) => Err(half_done(output.last_words())),
@@ -329,7 +337,10 @@ pub(crate) async fn crash_recovery(job: &JobCx) -> Result<(), JobError> {
         );
     let tool = Tool::new(program, args).dies_with_us();
     let output = job.tool(tool).await?;
-    tracing::info!(took = ?output.took, "single-user crash recovery done");
+    tracing::info!(
+        took = proto::time::human(output.took),
+        "single-user crash recovery done"
+    );
     Ok(())
 }
 

@@ -128,7 +128,8 @@ async fn ready_to_start(job: &JobCx) -> Result<(), JobError> {
         DataDir::Initialised => target_dir::see_to(job, target_dir::startable).await,
         DataDir::Unfinished(what) => Err(JobError::Failed(Failure::HalfDone(what))),
         other => Err(JobError::other(format!(
-            "PostgreSQL cannot start in this data directory: {other:?}"
+            "PostgreSQL cannot start in this data directory: {}",
+            pgdata::describe(&other)
         ))),
     }
 }

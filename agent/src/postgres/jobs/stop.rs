@@ -125,7 +125,10 @@ pub(crate) async fn halt(job: &JobCx, stop: &Stop) -> Result<(), JobError> {
         return Ok(());
     }
     if stop.mode != StopMode::Immediate {
-        tracing::warn!(limit = ?stop.timeout, "PostgreSQL has not stopped in time and is asked for an immediate shutdown");
+        tracing::warn!(
+            limit = stop.timeout.map(proto::time::human),
+            "PostgreSQL has not stopped in time and is asked for an immediate shutdown"
+        );
         job.phase("stopping immediately").await;
         job.shared.guardian.signal(Signal::SIGQUIT)?;
         if job.wait_empty(Some(QUIT_LIMIT)).await? {
@@ -169,7 +172,8 @@ async fn fence(job: &JobCx) -> Result<(), JobError> {
         return Ok(());
     }
     Err(JobError::other(format!(
-        "processes of PostgreSQL still run {FENCE_LIMIT:?} after they were killed"
+        "processes of PostgreSQL still run {} after they were killed",
+        proto::time::human(FENCE_LIMIT)
     )))
 }
 
@@ -200,7 +204,7 @@ pub(crate) async fn checkpoint(shared: &Shared, limit: Duration) -> Result<(), S
         let sql = "SET LOCAL statement_timeout = 0; CHECKPOINT";
         client.batch_execute(sql).await.map_err(|err| chain(&err))
     };
-    let late = || format!("it took longer than {limit:?}");
+    let late = || format!("it took longer than {}", proto::time::human(limit));
     tokio::time::timeout(limit, work)
         .await
         .unwrap_or_else(|_| Err(late()))
@@ -223,7 +227,7 @@ async fn before_stop(job: &JobCx) -> Result<(), JobError> {
     {
         Ok(_) => {}
         Err(JobError::Cancelled) => return Err(JobError::Cancelled),
-        Err(failure) => tracing::warn!(?failure, "before_stop failed"),
+        Err(failure) => tracing::warn!(%failure, "before_stop failed"),
     }
     Ok(())
 }

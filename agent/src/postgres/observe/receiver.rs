@@ -70,7 +70,7 @@ impl Which {
                 Self::Any => tracing::info!(pid, "ending the WAL receiver"),
                 Self::Hanging(limit) => tracing::warn!(
                     pid,
-                    ?limit,
+                    limit = proto::time::human(*limit),
                     "ending the WAL receiver, because the other server has not answered; PostgreSQL starts a new one"
                 ),
             }

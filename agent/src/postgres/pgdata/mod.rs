@@ -50,9 +50,23 @@ pub const DYNAMIC_FILE: &str = "patroni.dynamic.json";
 /// Looks at the data directory, in a worker thread and with a limit: a hung disk gives `Unreadable`.
 pub async fn inspect(ctx: &PgContext) -> DataDir {
     let dir = ctx.data_dir();
-    on_disk(move || look(&dir))
-        .await
-        .unwrap_or_else(|| DataDir::Unreadable(format!("no answer within {DISK_LIMIT:?}")))
+    on_disk(move || look(&dir)).await.unwrap_or_else(|| {
+        DataDir::Unreadable(format!(
+            "no answer within {}",
+            proto::time::human(DISK_LIMIT)
+        ))
+    })
+}
+
+/// The state of a data directory, as the end of an error message about that directory.
+pub(crate) fn describe(found: &DataDir) -> String {
+    match found {
+        DataDir::Unknown => "it has not been read yet".into(),
+        DataDir::Empty => "it is empty".into(),
+        DataDir::Unreadable(why) => format!("it cannot be used ({why})"),
+        DataDir::Unfinished(what) => format!("it is incomplete ({what})"),
+        DataDir::Initialised => "it contains a database cluster".into(),
+    }
 }
 
 /// Looks at a directory; blocks.

@@ -206,7 +206,7 @@ impl JobCx {
 
     /// Reports how far the job is.
     pub async fn phase(&self, phase: &str) {
-        tracing::debug!(job = self.id.0, phase, "job phase");
+        tracing::debug!(phase, "job phase");
         let event = PgEvent::JobPhase {
             id: self.id,
             phase: phase.to_owned(),
@@ -272,7 +272,8 @@ impl JobCx {
         T: Send + 'static,
         F: FnOnce() -> io::Result<T> + Send + 'static,
     {
-        match tokio::task::spawn_blocking(work).await {
+        let span = tracing::Span::current();
+        match tokio::task::spawn_blocking(move || span.in_scope(work)).await {
             Ok(done) => Ok(done?),
             Err(_) => Err(JobError::other("a thread that works on files has ended")),
         }
@@ -280,13 +281,16 @@ impl JobCx {
 }
 
 /// Why a job ends early.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub(crate) enum JobError {
     /// It was cancelled.
+    #[error("the job was cancelled")]
     Cancelled,
     /// It failed.
+    #[error("{0}")]
     Failed(Failure),
     /// It failed, and the cause is known. The rules get only the failure; the cause is for operators.
+    #[error("{0}")]
     Diagnosed(Failure, Cause),
 }
 

@@ -84,7 +84,8 @@ async fn drop_copy(client: &Client, name: &str) -> Result<(), ConnectError> {
     match tokio::time::timeout(STATEMENT_LIMIT, work).await {
         Ok(done) => done.map(drop).map_err(|err| connect::classify(&err)),
         Err(_) => Err(ConnectError::Silent(format!(
-            "no answer within {STATEMENT_LIMIT:?}"
+            "no answer within {}",
+            proto::time::human(STATEMENT_LIMIT)
         ))),
     }
 }

@@ -189,7 +189,10 @@ impl Step {
         let limit = STATEMENT_LIMIT + postgres::CONNECT_LIMIT;
         match tokio::time::timeout(limit, work).await {
             Ok(result) => result.map(|_| ()),
-            Err(_) => Err(ConnectError::Silent(format!("no answer within {limit:?}"))),
+            Err(_) => Err(ConnectError::Silent(format!(
+                "no answer within {}",
+                proto::time::human(limit)
+            ))),
         }
     }
 }

@@ -49,7 +49,8 @@ pub(crate) async fn run(job: &JobCx) -> Result<JobEnd, JobError> {
         }
         other => {
             return Err(JobError::other(format!(
-                "the data directory is not empty: {other:?}"
+                "the data directory is not empty: {}",
+                pgdata::describe(&other)
             )));
         }
     }
@@ -57,7 +58,7 @@ pub(crate) async fn run(job: &JobCx) -> Result<JobEnd, JobError> {
         Ok(()) => Ok(JobEnd::Done),
         Err(err) => {
             if let Err(aside) = set_aside(job, &config.postgresql.data_dir).await {
-                tracing::error!(err = ?aside, "the data directory of the failed bootstrap cannot be moved aside");
+                tracing::error!(err = %aside, "the data directory of the failed bootstrap cannot be moved aside");
             }
             Err(err)
         }
@@ -73,7 +74,8 @@ pub(crate) async fn clear_mark(ctx: &PgContext) -> Result<(), String> {
         }
         DataDir::Initialised => Ok(()),
         other => Err(format!(
-            "the data directory was not made by a bootstrap of this agent: {other:?}"
+            "the data directory was not made by a bootstrap of this agent: {}",
+            pgdata::describe(&other)
         )),
     };
     let done = disk::on_disk(work).await;
@@ -96,7 +98,8 @@ pub(crate) async fn abandon(job: &JobCx, system: Option<SystemId>) -> Result<Job
         }
         (_, other) => {
             return Err(JobError::other(format!(
-                "the data directory was not made by a bootstrap of this agent: {other:?}"
+                "the data directory was not made by a bootstrap of this agent: {}",
+                pgdata::describe(&other)
             )));
         }
     }

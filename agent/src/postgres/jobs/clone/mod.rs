@@ -57,7 +57,8 @@ pub(crate) async fn run(
         DataDir::Empty | DataDir::Unfinished(_) => {}
         other => {
             return Err(JobError::other(format!(
-                "the data directory is not empty: {other:?}"
+                "the data directory is not empty: {}",
+                pgdata::describe(&other)
             )));
         }
     }
@@ -289,12 +290,12 @@ async fn basebackup(job: &JobCx, config: &PostgresConfig, conninfo: &str) -> Res
             mark::during_program(&config.data_dir, &what, job.tool(tool.dies_with_us())).await?;
         match done {
             Ok(output) => {
-                tracing::info!(took = ?output.took, "pg_basebackup done");
+                tracing::info!(took = proto::time::human(output.took), "pg_basebackup done");
                 return Ok(());
             }
             Err(JobError::Cancelled) => return Err(JobError::Cancelled),
             Err(failure) => {
-                tracing::error!(?failure, tries, "pg_basebackup failed");
+                tracing::error!(%failure, tries, "pg_basebackup failed");
                 wipe::data_dir(job, &Upstream::None, By::Agent).await?;
                 if tries == BASEBACKUP_TRIES {
                     return Err(failure);
@@ -358,7 +359,7 @@ async fn by_command(
         Ok(_) => Ok(()),
         Err(JobError::Cancelled) => Err(JobError::Cancelled),
         Err(failure) => {
-            tracing::error!(?failure, method = method.name, "replica method failed");
+            tracing::error!(%failure, method = method.name, "replica method failed");
             if !method.keep_data {
                 wipe::data_dir(job, &Upstream::None, By::Agent).await?;
             }

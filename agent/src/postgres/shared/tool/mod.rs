@@ -224,7 +224,7 @@ pub enum ToolError {
         source: io::Error,
     },
     /// It took too long, and was killed with its group.
-    #[error("{program} did not end within {limit:?} and was killed")]
+    #[error("{program} did not end within {} and was killed", proto::time::human(*.limit))]
     TimedOut {
         /// Its name.
         program: String,
