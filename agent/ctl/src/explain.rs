@@ -11,7 +11,7 @@ use hyper::Method;
 use proto::core::reason::with_advice;
 use proto::dcs::MemberRecord;
 use proto::ids::MemberName;
-use proto::overview::{Overview, problems, tree};
+use proto::overview::{problems, tree, verdict};
 use proto::rest::live::SILENT;
 use serde_json::Value;
 
@@ -52,7 +52,7 @@ pub async fn explain(session: &Session, args: Explain) -> CtlResult<()> {
     if let Some(why) = problems::commits_blocked(&facts) {
         print(&format!("Writes: {why}."), 0);
     }
-    print(&format!("Failover: {}", Overview::of(&facts).verdict()), 0);
+    print(&format!("Failover: {}.", verdict::failover_line(&facts)), 0);
     Ok(())
 }
 

@@ -175,7 +175,7 @@ fn details(cluster: &Cluster, receipt: &Receipt) {
     for (index, tail) in receipt
         .tails
         .iter()
-        .filter(|t| t.may_hold_commits())
+        .filter(|t| t.may_hold_commits() || t.prepared > 0)
         .enumerate()
     {
         let member = &tail.member;

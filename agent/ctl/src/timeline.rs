@@ -10,8 +10,9 @@ use super::terminal::Screen;
 use super::{say, sayn};
 use jiff::tz::TimeZone;
 use proto::overview::change::{self, Change, Entry};
-use proto::overview::receipt;
+use proto::overview::receipt::{self, Receipt};
 use serde_json::{Value, json};
+use std::io::IsTerminal;
 
 /// `timeline`.
 pub async fn timeline(session: &Session, args: Timeline) -> CtlResult<()> {
@@ -26,15 +27,15 @@ pub async fn timeline(session: &Session, args: Timeline) -> CtlResult<()> {
         );
         return Ok(());
     };
-    if let Some(waited) = change.waited() {
-        say!("{waited}");
-    }
-    // Scripts read this line, so it keeps its form.
-    say!("{}", headline(&cluster, &change));
     let receipts = receipt::all(&records.sources(&cluster));
-    if let Some(receipt) = receipts.iter().rfind(|receipt| receipt.is_of(&change)) {
-        say!("{}", receipt.sentence());
-    }
+    let receipt = receipts.iter().rfind(|receipt| receipt.is_of(&change));
+    let (above, below) = summary(
+        headline(&cluster, &change),
+        change.waited(),
+        receipt.map(Receipt::sentence),
+        std::io::stdout().is_terminal(),
+    );
+    sayn!("{above}");
     let screen = Screen::of_output();
     sayn!("{}", steps(&change).draw(None, screen));
     let first = change.steps.first().map(|(_, entry)| &entry.member);
@@ -59,7 +60,23 @@ pub async fn timeline(session: &Session, args: Timeline) -> CtlResult<()> {
     if args.all {
         sayn!("{}", everything(&change).draw(None, screen));
     }
+    sayn!("{below}");
     Ok(())
+}
+
+/// The text above and below the tables. Scripts expect the headline first and the table directly after it.
+fn summary(
+    headline: String,
+    waited: Option<String>,
+    receipt: Option<String>,
+    terminal: bool,
+) -> (String, String) {
+    let line = |text: Option<String>| text.map_or_else(String::new, |text| text + "\n");
+    let (waited, receipt) = (line(waited), line(receipt));
+    match terminal {
+        true => (format!("{waited}{headline}\n{receipt}"), String::new()),
+        false => (headline + "\n", format!("{waited}{receipt}")),
+    }
 }
 
 /// Whether the first that the journals tell is a free lock: nobody has released it, or the journal that would say so is
@@ -158,5 +175,17 @@ fn everything(change: &Change) -> Sheet {
         columns,
         rows,
         tone: None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::summary;
+
+    #[test]
+    fn in_a_pipe_only_the_headline_precedes_the_table() {
+        let parts = |terminal| summary("h".into(), Some("w".into()), Some("r".into()), terminal);
+        assert_eq!(parts(false), ("h\n".to_owned(), "w\nr\n".to_owned()));
+        assert_eq!(parts(true), ("w\nh\nr\n".to_owned(), String::new()));
     }
 }

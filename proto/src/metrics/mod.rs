@@ -350,7 +350,7 @@ fn own_part(page: &mut Page, published: &Published, now: MonoTime) {
     if let Some(ready) = crate::overview::local::failover_ready(published, now) {
         page.flag(
             "garden_failover_ready",
-            "1 if a member would take over if this leader were lost, 0 if none would; absent on standbys and while that is unknown.",
+            "1 if a member would take over if this leader were lost, 0 if none would; absent on standbys and while that is unknown. A full etcd and missing watchdogs are not considered; gardenctl doctor reports them.",
             ready,
         );
     }

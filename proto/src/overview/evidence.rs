@@ -81,7 +81,7 @@ impl Evidence {
             discards: seen.postgres.data_dir == DataDir::Empty || jobs.clone().any(discards),
             leader_seen: other.and_then(|name| last_sign(seen, memory, name)),
             leader,
-            synchronous: CLAIMS.contains(&made.reason.rule()) && is_covered(seen, settings),
+            synchronous: CLAIMS.contains(&made.reason.rule()) && is_covered(seen, memory, settings),
             promotes_to: jobs.find_map(|job| match job {
                 Job::Promote { above, .. } => Some(above.next()),
                 _ => None,
@@ -137,12 +137,26 @@ fn last_sign(seen: &Observation, memory: &Memory, leader: &MemberName) -> Option
 }
 
 /// Whether this member, which may take the lock, is certain to have what the old primary has acknowledged.
-fn is_covered(seen: &Observation, settings: &Settings) -> bool {
+fn is_covered(seen: &Observation, memory: &Memory, settings: &Settings) -> bool {
     let (Some(view), Some(sample)) = (&seen.dcs.view, sample(seen)) else {
         return false;
     };
+    // S23: the `/sync` of a restored etcd is stale. A restarted agent notices that by a timeline that etcd does not know.
+    let peers = seen
+        .peers
+        .values()
+        .filter_map(|peer| peer.status.as_ref()?.timeline);
+    let newest = peers.chain(sample.timeline).max();
+    if memory.etcd.outdated.is_some() || newest > view.highest_timeline().or(Some(Timeline::FIRST))
+    {
+        return false;
+    }
     let (me, config, key) = (&settings.me, &settings.cluster, &view.sync);
-    let waits = !matches!(sample.synchronous_commit.as_str(), "off" | "local");
+    // With `remote_write` a standby confirms WAL that a crash of its machine can still lose.
+    let waits = !matches!(
+        sample.synchronous_commit.as_str(),
+        "off" | "local" | "remote_write"
+    );
     // An empty key means that the primary committed without a standby. A key of our own says nothing about another primary.
     let kept = !key.standbys.is_empty() && key.leader.as_ref() != Some(me);
     if !(waits && kept && election::sync_active(view, config)) || config.pause {
@@ -161,7 +175,7 @@ fn is_covered(seen: &Observation, settings: &Settings) -> bool {
 mod tests {
     use super::*;
     use crate::dcs::{ClusterView, FailoverRecord, SyncRecord};
-    use crate::ids::Revision;
+    use crate::ids::{Epoch, Revision};
     use serde_json::json;
 
     #[test]
@@ -174,6 +188,7 @@ mod tests {
             (On, "c", 0, manual, "on", false),
             (On, "", 0, None, "on", false),
             (On, "b", 0, None, "local", false),
+            (On, "b", 0, None, "remote_write", false),
             (Off, "b", 0, None, "on", false),
             (Quorum, "b,c", 1, None, "on", true),
             (Quorum, "b,c", 1, manual, "on", false),
@@ -196,7 +211,14 @@ mod tests {
             let mut settings = crate::rest::fixture::settings(json!({}), json!({}));
             settings.me = MemberName::from("b");
             settings.cluster.synchronous_mode = mode;
-            assert_eq!(is_covered(&seen, &settings), covered, "{case:?}");
+            let (fresh, mut restored) = (Memory::default(), Memory::default());
+            assert_eq!(is_covered(&seen, &fresh, &settings), covered, "{case:?}");
+            restored.etcd.outdated = Some((Epoch(1), 1));
+            assert!(!is_covered(&seen, &restored, &settings), "{case:?}");
+            if let Sql::Sample(sample) = &mut seen.postgres.sql {
+                sample.timeline = Some(Timeline(2));
+            }
+            assert!(!is_covered(&seen, &fresh, &settings), "{case:?}");
         }
     }
 }

@@ -80,6 +80,15 @@ impl Facts {
         self.reports.get(name)?.as_ref().ok()
     }
 
+    /// Whether the member that has collected the facts may be the only one without etcd: another member reports a
+    /// current view of etcd, or no other member has reported.
+    pub fn others_may_reach_etcd(&self) -> bool {
+        let reports = || self.reports.values().flatten();
+        let isolated = reports().count() == 1 && self.view.members.len() > 1;
+        self.etcd == EtcdState::Unavailable
+            && (isolated || reports().any(|report| report.get("view_revision").is_some()))
+    }
+
     /// Whether etcd has no record of a cluster whose members have data: etcd was wiped, or restored from an older backup.
     pub fn is_forgotten(&self) -> bool {
         self.etcd != EtcdState::Unavailable

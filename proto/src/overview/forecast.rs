@@ -10,8 +10,7 @@ use crate::core::judge::{cut_offs, forecast};
 use crate::dcs::{MemberRecord, RecordState};
 use crate::ids::MemberName;
 use crate::rest::live::SILENT;
-use crate::wal::Timeline;
-use crate::wal::megabytes;
+use crate::wal::{Lsn, Timeline, megabytes};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -42,6 +41,8 @@ pub enum Loss {
     Nothing,
     /// Commits are asynchronous, so those that have not reached the successor are lost.
     LastCommits,
+    /// `synchronous_commit` is `remote_write`, so commits that the successor has not flushed may be lost.
+    Unflushed,
     /// No successor has reached this timeline of the leader.
     Timeline(Timeline),
     /// A standby cluster has no commits of its own.
@@ -84,6 +85,9 @@ impl fmt::Display for Blocker {
 impl Forecast {
     /// Judges the facts.
     pub fn of(facts: &Facts) -> Self {
+        if facts.others_may_reach_etcd() {
+            return Self::Unknown;
+        }
         if let Some(blocker) = blocker(facts) {
             return Self::None(blocker);
         }
@@ -201,8 +205,24 @@ fn may_become_eligible(facts: &Facts, name: &MemberName, record: &MemberRecord) 
     transient && is_counted_on(facts, name) && !Tags(record.tags.clone()).nofailover()
 }
 
+/// The members take their samples up to a second apart, so under load a standby seems far behind the leader's sample.
+/// Lag is therefore measured from the position in `/status`, as in an election, to the newest known one of the standby.
 fn verdicts(facts: &Facts) -> BTreeMap<MemberName, Verdict> {
-    forecast::without_leader(&facts.view, &facts.config, &facts.heard.without_watchdog)
+    let mut view = facts.view.clone();
+    view.status.optime = facts.heard.stored_optime.or(view.status.optime);
+    let report = facts.leader().and_then(|leader| facts.report(leader));
+    let senders = report.and_then(|report| report.get("standby_flush_lsn")?.as_object());
+    for (name, entry) in &mut view.members {
+        let own = senders
+            .into_iter()
+            .flatten()
+            .find(|(standby, _)| name.same_standby(standby));
+        let flushed = own.and_then(|(_, lsn)| lsn.as_u64()).map(Lsn);
+        if flushed > entry.record.position() {
+            (entry.record.xlog_location, entry.record.receive_lsn) = (flushed, flushed);
+        }
+    }
+    forecast::without_leader(&view, &facts.config, &facts.heard.without_watchdog)
 }
 
 /// A verdict as a clause. A member that would only yield to a better one could take over, too.
@@ -250,8 +270,23 @@ pub(super) fn loss(facts: &Facts, able: &[&MemberName]) -> Loss {
     let newest = facts.leader().and_then(timeline);
     match newest.filter(|_| able.iter().all(|name| timeline(name) < newest)) {
         Some(newest) => Loss::Timeline(newest),
-        None if commits_wait(facts) => Loss::Nothing,
-        None => Loss::LastCommits,
+        None if !commits_wait(facts) => Loss::LastCommits,
+        None if commit_level(facts) == "remote_write" => Loss::Unflushed,
+        None => Loss::Nothing,
+    }
+}
+
+/// `synchronous_commit` of the dynamic configuration, in lower case.
+fn commit_level(facts: &Facts) -> String {
+    let section = facts
+        .view
+        .config
+        .document()
+        .and_then(|doc| doc.get("postgresql"));
+    match section.and_then(|s| s.pointer("/parameters/synchronous_commit")) {
+        Some(Value::String(text)) => text.to_ascii_lowercase(),
+        Some(value) => value.to_string(),
+        None => String::from("on"),
     }
 }
 
@@ -260,14 +295,7 @@ fn commits_wait(facts: &Facts) -> bool {
     let view = &facts.view;
     let report = facts.leader().and_then(|leader| facts.report(leader));
     let alone = report.is_some_and(|report| report.get("commits_without_standby").is_some());
-    let section = view.config.document().and_then(|doc| doc.get("postgresql"));
-    let local = match section.and_then(|s| s.pointer("/parameters/synchronous_commit")) {
-        Some(Value::String(text)) => {
-            ["off", "local", "false", "no", "0"].contains(&text.to_ascii_lowercase().as_str())
-        }
-        Some(value) => *value == false || *value == 0,
-        None => false,
-    };
+    let local = ["off", "local", "false", "no", "0"].contains(&commit_level(facts).as_str());
     election::sync_active(view, &facts.config) && !view.sync.standbys.is_empty() && !alone && !local
 }
 

@@ -14,6 +14,8 @@ use crate::time::MonoTime;
 /// Only a leader can know. The record of a member stays in etcd for up to `ttl` after its machine is lost, and its
 /// position is up to `loop_wait` old; the leader corrects both with `pg_stat_replication`. A leader without etcd cannot
 /// know whether the others reach it.
+///
+/// The records show neither that a standby lacks a required watchdog nor that etcd is full, so both are ignored.
 pub fn failover_ready(published: &Published, now: MonoTime) -> Option<bool> {
     let (view, settings) = (published.view.as_deref()?, &published.settings);
     let holds_lock = published.leader_until.is_some_and(|until| now < until);

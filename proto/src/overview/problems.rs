@@ -70,7 +70,10 @@ fn command(action: &str) -> Option<String> {
 pub(super) fn all(facts: &Facts) -> Vec<Problem> {
     let mut all = notes(facts);
     if facts.etcd == EtcdState::Unavailable {
-        let fact = "etcd is unavailable, so there is no failover";
+        let fact = match facts.others_may_reach_etcd() {
+            true => "the member that serves this page cannot reach etcd",
+            false => "etcd is unavailable, so there is no failover",
+        };
         all.push(Problem::new(fact, Some("Run `gardenctl doctor`")).critical_if(true));
     }
     all.extend(second_primaries(facts));

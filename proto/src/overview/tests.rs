@@ -1,6 +1,7 @@
 use super::*;
 use crate::config::ClusterConfig;
 use crate::rest::fixture::{self, NOW, object};
+use crate::rest::live;
 use serde_json::{Value, json};
 use std::sync::Arc;
 
@@ -59,7 +60,7 @@ fn the_verdict_the_forecast_and_the_severity_agree() {
         (json!({"members/b": null, "status": {"retain_slots": ["b"]}}), yes, Warning, "c takes over"),
         (json!({"config": {"pause": true}}), no, Warning, "a leads. No member can take over, because the cluster is paused."),
         (json!({"record": "nonsense"}), no, Critical, "because /record in etcd cannot be read"),
-        (json!({"members/a": silent}), yes, Critical, "a is the leader, but is not working. b or c takes over in about 30 s, unless a recovers first."),
+        (json!({"members/a": silent}), yes, Critical, "a is the leader, but is not working. b or c takes over within about 30 s, unless a recovers first."),
         (json!({"members/a": {"state": "stopped"}}), yes, Critical, "It keeps the lock while its agent runs"),
         (json!({"leader": null, "members/a": null}), yes, Critical, "The cluster has no leader. b or c can take over"),
         (json!({"leader": null, "members/a": null, "members/c": null, "config": on, "sync": only_c}), no, Critical,
@@ -151,4 +152,65 @@ fn the_metric_trusts_a_record_only_as_far_as_replication_confirms_it() {
         assert_eq!(local::failover_ready(&published, NOW), None);
     }
     assert_eq!(local::failover_ready(&fixture::replica(), NOW), None);
+}
+
+#[test]
+#[rustfmt::skip]
+fn the_failover_line_keeps_the_phrases_that_scripts_match() {
+    for (changes, start) in [
+        (json!({}), "if a is lost, b or c can take over, within about 30 s"),
+        (json!({"members/b": null, "members/c": null}), "if a is lost, there is no other member that can take over"),
+        (json!({"record": "nonsense"}), "impossible, because /record in etcd cannot be read"),
+        (json!({"config": {"pause": true}}), "switched off, because the cluster is paused"),
+        (json!({"leader": null, "members/a": null}), "nobody leads. b or c can take over"),
+        (json!({"members/a": {"state": "no answer"}}), "a is the leader and does not work. b or c takes over within"),
+    ] {
+        let line = verdict::failover_line(&cluster(&changes));
+        assert!(line.starts_with(start), "{changes}: {line}");
+    }
+    let line = verdict::no_leader_line(&cluster(&json!({"leader": null, "config": {"pause": true}})));
+    assert!(line.starts_with("nobody leads, and a failover is switched off"), "{line}");
+}
+
+#[test]
+fn remote_write_does_not_guarantee_that_nothing_is_lost() {
+    let parameters = json!({"parameters": {"synchronous_commit": "remote_write"}});
+    let config = json!({"synchronous_mode": true, "postgresql": parameters});
+    let facts = cluster(&json!({"config": config, "sync": {"leader": "a", "sync_standby": "c"}}));
+    assert!(Overview::of(&facts).outlook.ends_with("may be lost."));
+}
+
+#[test]
+fn a_newer_sample_of_the_leader_does_not_make_standbys_lag() {
+    let mut facts = cluster(&json!({"members/a": {"xlog_location": 90_000_000}}));
+    facts.heard = live::refresh(&mut facts.view, &std::collections::BTreeMap::new());
+    assert_eq!(Forecast::of(&facts).is_ready(), Some(true));
+
+    // Here `/status` is newer than the samples of the standbys, too.
+    let mut facts = cluster(&json!({"status": {"optime": 90_000_000}}));
+    for (flushed, ready) in [(90_000_000, true), (10_000_000, false)] {
+        let mut leader = fixture::leader();
+        fixture::edit_sample(&mut leader, |sample| {
+            sample.wal_senders[0].application_name = "b".into();
+            sample.wal_senders[0].flush_lsn = crate::wal::Lsn(flushed);
+        });
+        let report = json!({"standby_flush_lsn": live::standby_flush_lsn(&leader)});
+        facts.reports.insert("a".into(), Ok(report));
+        assert_eq!(Forecast::of(&facts).is_ready(), Some(ready));
+    }
+}
+
+#[test]
+fn the_forecast_is_unknown_if_other_members_may_reach_etcd() {
+    let mut facts = cluster(&json!({}));
+    facts.etcd = EtcdState::Unavailable;
+    facts.reports.insert("b".into(), Ok(json!({})));
+    for (report, ready) in [
+        (Ok(json!({"view_revision": 7})), None),
+        (Err(NoReport::default()), None),
+        (Ok(json!({})), Some(false)),
+    ] {
+        facts.reports.insert("a".into(), report);
+        assert_eq!(Forecast::of(&facts).is_ready(), ready);
+    }
 }

@@ -167,7 +167,7 @@ pub fn place(facts: &Facts, name: &MemberName, record: &MemberRecord) -> String 
     if facts.leader() == Some(name) {
         return String::from(match record.is_running() {
             true => "leads",
-            false => "is the leader, but is not working",
+            false => "is the leader, and does not work",
         });
     }
     let role = match facts.leader().and(upstream(facts, name, record)) {

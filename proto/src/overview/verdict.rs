@@ -91,13 +91,23 @@ pub(super) fn cost(loss: Loss) -> String {
             String::from("; commits are asynchronous, so the last ones may be lost")
         }
         Loss::Timeline(timeline) => format!(", but without the commits of timeline {timeline}"),
+        Loss::Unflushed => String::from("; with remote_write, the last commits may be lost"),
         Loss::NoCommits => String::new(),
     }
 }
 
 /// Why no member can take over, and what to do.
 fn blocked(facts: &Facts, blocker: Blocker) -> String {
-    let action = match blocker {
+    let action = remedy(facts, blocker);
+    match blocker {
+        Blocker::NoStandby | Blocker::NoCandidate => format!("No member can take over. {action}"),
+        _ => format!("No member can take over, because {blocker}. {action}"),
+    }
+}
+
+/// What an operator can do about a blocker.
+fn remedy(facts: &Facts, blocker: Blocker) -> String {
+    match blocker {
         Blocker::EtcdUnavailable => String::from("Restore etcd; PostgreSQL needs no action"),
         Blocker::EtcdFull => String::from("`gardenctl doctor` shows how to free space"),
         Blocker::RecordUnreadable => String::from("Correct or delete the key"),
@@ -121,14 +131,78 @@ fn blocked(facts: &Facts, blocker: Blocker) -> String {
                 let command = by_hand(facts, best);
                 format!(". If that is impossible, run {command}; the last commits may be lost")
             });
-            return format!(
-                "No member can take over. Start {} again{}",
+            format!(
+                "Start {} again{}",
                 with_all_commits(facts),
                 by_hand.unwrap_or_default()
-            );
+            )
         }
+    }
+}
+
+/// The text after `Failover:` in `gardenctl explain`, without a final full stop. Scripts match its phrases, so it is
+/// worded differently from the status page.
+pub fn failover_line(facts: &Facts) -> String {
+    let forecast = Forecast::of(facts);
+    if let Some(why) = impossible(facts, &forecast) {
+        return why;
+    }
+    let Some(leader) = facts.leader() else {
+        return no_leader_line(facts);
     };
-    format!("No member can take over, because {blocker}. {action}")
+    if leader_fails(facts) {
+        return format!(
+            "{leader} is the leader and does not work. {}",
+            successor(facts)
+        );
+    }
+    let outcome = match forecast {
+        Forecast::Ready {
+            successors,
+            seconds,
+            loss,
+        } => {
+            let names: Vec<&str> = successors.iter().map(MemberName::as_str).collect();
+            let (names, cost) = (names.join(" or "), cost(loss));
+            format!("{names} can take over, within about {seconds} s{cost}")
+        }
+        Forecast::None(Blocker::NoStandby) => {
+            String::from("there is no other member that can take over")
+        }
+        Forecast::None(_) => String::from("no member can take over. Repair a standby"),
+        Forecast::Unknown => UNKNOWN.to_owned(),
+    };
+    format!("if {leader} is lost, {outcome}")
+}
+
+/// What `gardenctl` prints for a cluster without a leader, without a final full stop. Scripts match its phrases.
+pub fn no_leader_line(facts: &Facts) -> String {
+    let forecast = Forecast::of(facts);
+    if let Some(why) = impossible(facts, &forecast) {
+        return format!("nobody leads, and a failover is {why}");
+    }
+    let Forecast::None(blocker) = forecast else {
+        return format!("nobody leads. {}", without_leader(facts, &forecast));
+    };
+    let fact = match blocker {
+        Blocker::Forgotten => "etcd has forgotten this cluster",
+        _ => "nobody leads, and no member can take over",
+    };
+    format!("{fact}. {}", remedy(facts, blocker))
+}
+
+/// Completes "a failover is …" if the blocker does not depend on the members.
+fn impossible(facts: &Facts, forecast: &Forecast) -> Option<String> {
+    let Forecast::None(blocker) = *forecast else {
+        return None;
+    };
+    let fact = match blocker {
+        Blocker::EtcdUnavailable => String::from("impossible, because etcd does not answer"),
+        Blocker::EtcdFull | Blocker::RecordUnreadable => format!("impossible, because {blocker}"),
+        Blocker::Paused => format!("switched off, because {blocker}"),
+        Blocker::Forgotten | Blocker::NoStandby | Blocker::NoCandidate => return None,
+    };
+    Some(format!("{fact}. {}", remedy(facts, blocker)))
 }
 
 /// Which member replaces a leader that is not working and still holds the lock; without a final full stop.
@@ -146,7 +220,9 @@ pub fn successor(facts: &Facts) -> String {
     let record = facts.leader_record();
     let Some(record) = record.filter(|record| record.state.as_deref() != Some(SILENT)) else {
         let seconds = forecast::patience(facts);
-        return format!("{who} takes over in about {seconds} s, unless {leader} recovers first");
+        return format!(
+            "{who} takes over within about {seconds} s, unless {leader} recovers first"
+        );
     };
     // An agent that responds extends its lease, whatever its PostgreSQL does.
     let command = by_hand(facts, first);

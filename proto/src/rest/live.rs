@@ -1,6 +1,8 @@
 //! The records of the members, brought up to date with what their agents answer at this moment. A record in etcd stays
 //! for a while after its member has died, and says that all is well.
 
+use super::Published;
+use super::status::sample;
 use crate::dcs::{ClusterView, LeaderRecord, MemberRecord};
 use crate::ids::{LeaseId, MemberName, Revision};
 use crate::wal::{Lsn, Timeline};
@@ -28,6 +30,8 @@ pub struct Heard {
     pub without_agent: BTreeSet<MemberName>,
     /// They require a watchdog and have none, so they cannot lead.
     pub without_watchdog: BTreeSet<MemberName>,
+    /// The position in `/status`, if [`refresh`] has replaced it with a newer position of the leader.
+    pub stored_optime: Option<Lsn>,
 }
 
 /// Brings the records up to date. A member whose agent is silent is shown so, whatever its PostgreSQL does: nobody would
@@ -68,8 +72,21 @@ pub fn refresh(view: &mut ClusterView, answers: &BTreeMap<MemberName, Answer>) -
     }
     let leader = view.leader_name().and_then(|name| view.member(name));
     let written = leader.and_then(|record| record.xlog_location);
-    view.status.optime = view.status.optime.max(written);
+    if written > view.status.optime {
+        heard.stored_optime = view.status.optime;
+        view.status.optime = written;
+    }
     heard
+}
+
+/// The field `standby_flush_lsn` of `GET /garden`: the WAL position, in bytes, that each connected standby has flushed,
+/// by `application_name`. `None` if no standby has reported a position.
+pub fn standby_flush_lsn(published: &Published) -> Option<BTreeMap<&str, u64>> {
+    let senders = sample(published)?.wal_senders.iter();
+    let flushed: BTreeMap<&str, u64> = senders
+        .filter_map(|s| Some((s.application_name.as_str(), s.flush_lsn.some()?.0)))
+        .collect();
+    (!flushed.is_empty()).then_some(flushed)
 }
 
 /// Who leads by what the members say, for a time when etcd does not: the running primary, or the leader of a standby

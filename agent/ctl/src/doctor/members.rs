@@ -7,7 +7,7 @@ use proto::config::Tags;
 use proto::core::reason::Cause;
 use proto::dcs::{MemberRecord, RecordEntry, RecordState};
 use proto::ids::{Epoch, MemberName};
-use proto::overview::{Forecast, Overview, forecast, problems, verdict};
+use proto::overview::{Forecast, forecast, problems, verdict};
 use proto::rest::cluster::is_promoting;
 use proto::rest::live::SILENT;
 use serde_json::Value;
@@ -48,7 +48,7 @@ pub fn leader(patient: &Patient<'_>, notes: &mut Notes) {
             CHECK,
             format!("{name} is the leader, but has no record of its own in etcd: see the log of its agent"),
         ),
-        (None, _) => notes.fail(CHECK, Overview::of(&facts).verdict()),
+        (None, _) => notes.fail(CHECK, verdict::no_leader_line(&facts)),
     }
     for problem in problems::second_primaries(&facts) {
         notes.fail(CHECK, problem.text);
@@ -259,16 +259,9 @@ pub fn candidates(patient: &Patient<'_>, notes: &mut Notes) {
     let able: Vec<&str> = able.iter().map(|name| name.as_str()).collect();
     let forecast = Forecast::of(&facts);
     if !able.is_empty() {
-        // The checks of etcd and of the leader rate a blocker.
-        let but = match forecast {
-            Forecast::Ready { .. } => String::new(),
-            Forecast::None(blocker) => format!(", but {blocker}"),
-            Forecast::Unknown => {
-                String::from(", but it is not known whether the election succeeds")
-            }
-        };
+        let (level, but) = reservation(&forecast);
         let text = format!("{} could take over{but}", able.join(", "));
-        return notes.add(CHECK, Level::Ok, text);
+        return notes.add(CHECK, level, text);
     }
     if cluster.standbys().next().is_none() {
         return notes.add(
@@ -290,6 +283,19 @@ pub fn candidates(patient: &Patient<'_>, notes: &mut Notes) {
             _ => "if the leader is lost now, no member can take over",
         };
         notes.fail(CHECK, text);
+    }
+}
+
+/// The level of the finding that standbys are eligible, and the clause that qualifies the finding.
+fn reservation(forecast: &Forecast) -> (Level, String) {
+    match forecast {
+        Forecast::Ready { .. } => (Level::Ok, String::new()),
+        // The checks of etcd and of the leader decide whether the blocker is a failure.
+        Forecast::None(blocker) => (Level::Warn, format!(", but {blocker}")),
+        Forecast::Unknown => (
+            Level::Ok,
+            String::from(", but it is not known whether the election succeeds"),
+        ),
     }
 }
 
@@ -358,4 +364,19 @@ pub fn schedules(patient: &Patient<'_>, notes: &mut Notes) {
         }
     }
     notes.else_ok(CHECK, "no restart and no switchover");
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proto::overview::Blocker;
+
+    #[test]
+    fn a_blocked_failover_is_a_warning_even_with_eligible_standbys() {
+        let (level, clause) = reservation(&Forecast::None(Blocker::EtcdFull));
+        assert_eq!(
+            (level, clause.as_str()),
+            (Level::Warn, ", but etcd is full")
+        );
+    }
 }

@@ -46,7 +46,8 @@ impl ShownChange {
             ShownReceipt {
                 tone: severity.as_str(),
                 sentence: receipt.sentence(),
-                command: (receipt.discarded() > 0).then_some("gardenctl lost"),
+                command: (receipt.discarded() > 0 || receipt.prepared() > 0)
+                    .then_some("gardenctl lost"),
             }
         });
         let steps = last.change.as_ref().map(steps);

@@ -204,6 +204,8 @@ const FENCED: &[&str] = &[
 /// Rules by which a member leaves a free lock alone, whatever the others do.
 const HELD_BACK: &[&str] = &["race-not-allowed", "race-backoff"];
 
+/// Rules of a primary that may be partitioned from the other members and from its clients.
+const ISOLATED: &[&str] = &["leading-blind", "lease-spent", "lost-lock", "no-lock"];
 const ELECTED: &[&str] = CLAIMS;
 
 const PROMOTED: &[&str] = &["promote"];
@@ -243,7 +245,18 @@ fn worked_ms(story: &[&Entry], old: Option<&str>) -> Option<i64> {
         return Some(since.0);
     }
     if let Some((entry, _)) = own.clone().rfind(|(_, evidence)| evidence.primary) {
-        return Some(entry.wall_ms);
+        let Some((isolated, _)) = own
+            .clone()
+            .find(|(e, _)| ISOLATED.contains(&e.rule.as_str()))
+        else {
+            return Some(entry.wall_ms);
+        };
+        // A partitioned primary runs until its lease ends, but it served only while the other members heard from it.
+        let others = known.filter(|(other, _)| other.member != entry.member);
+        let heard = others
+            .filter_map(|(_, evidence)| Some(evidence.leader_seen?.0))
+            .max();
+        return Some(heard.unwrap_or(isolated.wall_ms).min(entry.wall_ms));
     }
     // The agent of the old leader may outlive its PostgreSQL, so its signs of life count only until a member reacted.
     let signs = known.filter_map(|(_, evidence)| evidence.leader_seen.map(|at| at.0));

@@ -28,7 +28,7 @@ fn told(lines: &[(i64, &str, &str)]) -> (Option<String>, String, Vec<(&'static s
 fn every_rule_that_is_named_exists() {
     let known: Vec<&str> = Reason::RULES.iter().map(|(id, _)| *id).collect();
     for rule in [
-        STEADY, FOLLOWING, LEADING, LED, DETECTED, FENCED, HELD_BACK, ELECTED, PROMOTED,
+        STEADY, FOLLOWING, LEADING, LED, DETECTED, FENCED, HELD_BACK, ISOLATED, ELECTED, PROMOTED,
     ]
     .concat()
     {
@@ -153,6 +153,10 @@ fn clients_wait_from_the_last_evidence_that_the_old_primary_worked() {
         (8_800, "a", "handover-stop", serving),
     ];
     assert_eq!(waited(&switchover), about("0.3"));
+    let blind = (6_000, "a", "leading-blind", serving);
+    let spent = (8_500, "a", "lease-spent", serving);
+    assert_eq!(waited(&[blind, spent, suspect]), about("5.1"));
+    assert_eq!(waited(&[blind, spent]), about("3.1"));
     let stalled = (
         8_000,
         "a",

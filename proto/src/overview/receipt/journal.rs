@@ -9,6 +9,16 @@ use crate::wal::Timeline;
 /// further back is that of an earlier shutdown.
 const PADDING_MAX: u64 = 64;
 
+/// Rules that show that the member has WAL which the leader lacks.
+const DIVERGED: &[&str] = &["diverged", "wait-checkpoint"];
+/// Rules under which an operator may replace the data without a journal entry.
+const UNMANAGED: &[&str] = &[
+    "paused-down",
+    "paused-following",
+    "paused-free",
+    "left-alone",
+];
+
 /// What became of the old leader's WAL, according to its own journal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fate {
@@ -18,7 +28,9 @@ pub(super) enum Fate {
     Rejoined,
     /// The member has discarded nothing so far.
     Untouched,
-    /// The member was rewound or copied again.
+    /// The member has WAL that the new leader lacks, and has not rejoined.
+    Diverged,
+    /// The member was rewound or reinitialized, by its agent or by an operator.
     Discarded,
     /// The journal is missing, too short, or has a gap.
     NotCovered,
@@ -62,12 +74,16 @@ pub(super) fn fate(entries: &[Entry], old: &str, line: &HistoryLine) -> Fate {
     };
     // While no agent ran, a person may have rewound the data. That is ruled out when it is found on the old timeline.
     let mut unwatched = false;
+    // These two are never reset, because a restored backup is on the old timeline, too.
+    let (mut diverged, mut unmanaged) = (false, false);
     for entry in own.iter().skip(led) {
         let Some(evidence) = &entry.evidence else {
             return Fate::NotCovered;
         };
         unwatched |= evidence.agent_started;
+        diverged |= DIVERGED.contains(&entry.rule.as_str());
         if let Some((timeline, end)) = evidence.shutdown
+            && !diverged
             && timeline == line.timeline
             && end <= line.lsn
             && line.lsn.bytes_ahead_of(end) <= PADDING_MAX
@@ -80,12 +96,15 @@ pub(super) fn fate(entries: &[Entry], old: &str, line: &HistoryLine) -> Fate {
         }
         match evidence.timeline {
             Some(timeline) if timeline <= line.timeline => unwatched = false,
-            Some(_) if unwatched => return Fate::NotCovered,
+            Some(_) if diverged => return Fate::Discarded,
+            Some(_) if unwatched || unmanaged => return Fate::NotCovered,
             Some(_) if evidence.streaming || evidence.primary => return Fate::Rejoined,
             Some(_) | None => {}
         }
+        unmanaged |= UNMANAGED.contains(&entry.rule.as_str());
     }
-    match unwatched {
+    match unwatched || unmanaged {
+        _ if diverged => Fate::Diverged,
         true => Fate::NotCovered,
         false => Fate::Untouched,
     }

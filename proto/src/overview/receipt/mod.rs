@@ -56,6 +56,8 @@ pub enum Basis {
     Synchronous,
     /// The old leader does not respond, or has not been compared with the new one yet.
     NotBack,
+    /// The old leader has WAL that the new leader lacks, and has not counted the commits in that WAL.
+    Diverged,
     /// The WAL of the old leader could not be read to its end.
     Unreadable,
     /// The old leader has discarded its data, and has no record of it.
@@ -88,8 +90,26 @@ pub struct Receipt {
 }
 
 impl Receipt {
-    /// Which of the three it is.
+    /// Whether commits were lost.
     pub fn state(&self) -> State {
+        match self.state_of_commits() {
+            // Only the transaction manager knows whether it had decided to commit them.
+            State::NothingLost if self.prepared() > 0 => State::Unknown,
+            state => state,
+        }
+    }
+
+    /// The number of discarded transactions that were prepared, and neither committed nor rolled back.
+    pub fn prepared(&self) -> u64 {
+        self.tails
+            .iter()
+            .map(|tail| tail.prepared)
+            .max()
+            .unwrap_or(0)
+    }
+
+    /// The state without regard to prepared transactions.
+    fn state_of_commits(&self) -> State {
         match self.basis {
             Basis::Synchronous => State::NothingLost,
             _ if self.discarded() > 0 => State::Lost,
@@ -233,7 +253,7 @@ fn of_line(
         tails,
     };
     // The other evidence is stronger, because it also covers clients that do not wait for a standby.
-    if receipt.state() != State::NothingLost && was_synchronous(sources.entries, line) {
+    if receipt.state_of_commits() != State::NothingLost && was_synchronous(sources.entries, line) {
         receipt.basis = Basis::Synchronous;
     }
     receipt
@@ -262,7 +282,8 @@ fn old_leader(sources: &Sources<'_>, line: &HistoryLine, old: &str, tails: &[Tai
         _ if is_patroni || document.is_some_and(|d| d.get("lost").is_none()) => {
             Basis::OtherSoftware
         }
-        Fate::Discarded if is_back => Basis::NoRecord,
+        Fate::Discarded | Fate::Diverged if is_back => Basis::NoRecord,
+        Fate::Diverged => Basis::Diverged,
         Fate::NotCovered if is_back => Basis::NoJournal,
         Fate::Untouched | Fate::Discarded | Fate::NotCovered => Basis::NotBack,
     }

@@ -137,14 +137,14 @@ fn only_wal_that_was_read_to_its_end_proves_that_it_has_no_commit() {
 }
 
 #[test]
-fn what_a_synchronous_failover_discards_was_never_acknowledged() {
+fn a_synchronous_failover_discards_only_unconfirmed_commits() {
     assert_eq!(receipt(&[], true, &[]).lost(), Some(0));
     let receipt = receipt(&[], true, &[("a", back(&[tail("a", 3)]))]);
     assert_eq!((receipt.lost(), receipt.discarded()), (Some(0), 3));
     assert!(
         receipt
             .sentence()
-            .contains("3 commits that were never acknowledged")
+            .contains("3 commits that no standby had confirmed")
     );
 }
 
@@ -157,4 +157,48 @@ fn discarded_wal_without_a_line_in_the_history_is_reported() {
         .map(Receipt::lost)
         .collect();
     assert_eq!(lost, [Some(5), None]);
+}
+
+#[test]
+fn a_manual_repair_does_not_prove_that_nothing_was_lost() {
+    let old = |rule: &'static str| ("a", rule, json!({"timeline": 1}));
+    let restored = (
+        "a",
+        "start-standby",
+        json!({"agent_started": true, "timeline": 1}),
+    );
+    let follows = ("a", "following", json!({"streaming": true, "timeline": 2}));
+    for (repair, basis) in [
+        (vec![old("diverged"), old("paused-down")], Basis::NoRecord),
+        (vec![old("diverged"), restored], Basis::NoRecord),
+        (vec![old("paused-down")], Basis::NoJournal),
+    ] {
+        for end in [vec![], vec![follows.clone()]] {
+            let lines = [vec![led()], repair.clone(), end].concat();
+            let found = receipt(&lines, false, &[("a", back(&[]))]);
+            assert_eq!((found.basis, found.lost()), (basis, None), "{lines:?}");
+        }
+    }
+    let waiting = json!({"lost": [], "status": {"role": "replica", "timeline": 1}});
+    let found = receipt(&[led(), old("diverged")], false, &[("a", waiting)]);
+    assert_eq!((found.basis, found.lost()), (Basis::Diverged, None));
+}
+
+#[test]
+fn discarded_prepared_transactions_rule_out_nothing_lost() {
+    for (commits, synchronous, state) in [
+        (0, false, State::Unknown),
+        (3, true, State::Unknown),
+        (3, false, State::Lost),
+    ] {
+        let mut discarded = tail("a", commits);
+        discarded["prepared"] = json!(2);
+        let found = receipt(&[], synchronous, &[("a", back(&[discarded]))]);
+        let text = found.sentence();
+        assert_eq!(found.state(), state, "{text}");
+        assert!(
+            text.contains("2 prepared transactions") && !text.contains("Nothing"),
+            "{text}"
+        );
+    }
 }

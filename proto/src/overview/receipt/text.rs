@@ -17,17 +17,34 @@ impl State {
 impl Receipt {
     /// The state and its reason, as plain text. Times are in UTC.
     pub fn sentence(&self) -> String {
+        let prepared = match self.prepared() {
+            0 => return self.about_commits(),
+            1 => String::from("1 prepared transaction was discarded"),
+            n => format!("{n} prepared transactions were discarded"),
+        };
+        let action = "Check the transaction manager.";
+        match self.state_of_commits() {
+            State::NothingLost => {
+                format!("Whether commits were lost is unknown: {prepared}. {action}")
+            }
+            State::Unknown | State::Lost => {
+                format!("{} {prepared}. {action}", self.about_commits())
+            }
+        }
+    }
+
+    fn about_commits(&self) -> String {
         let old = self.from.as_deref().unwrap_or("the old leader");
         let why = self.reason(old);
         match self.state() {
             State::NothingLost if self.basis == Basis::Synchronous => {
                 let discarded = match self.discarded() {
                     0 => String::new(),
-                    1 => String::from(" 1 commit that was never acknowledged was discarded."),
-                    n => format!(" {n} commits that were never acknowledged were discarded."),
+                    1 => String::from(" 1 commit that no standby had confirmed was discarded."),
+                    n => format!(" {n} commits that no standby had confirmed were discarded."),
                 };
                 format!(
-                    "Nothing was lost, except by clients that turned synchronous_commit off: {why}.{discarded}"
+                    "Nothing was lost, except by clients that lowered synchronous_commit: {why}.{discarded}"
                 )
             }
             State::NothingLost => format!("Nothing was lost: {why}."),
@@ -80,6 +97,9 @@ impl Receipt {
                 format!("commits were synchronous, so {new} had all that were acknowledged")
             }
             Basis::NotBack => format!("{old} is not back yet"),
+            Basis::Diverged => {
+                format!("{old} has diverged from {new}, and its WAL was not examined")
+            }
             Basis::Unreadable => format!("the WAL of {old} could not be read to its end"),
             Basis::NoRecord => format!(
                 "{old} was rewound or rebuilt, and its record has expired or could not be made"

@@ -75,7 +75,7 @@ async fn explain_asks_the_members_and_reads_etcd_for_the_others() {
             in progress: clone
         gd-c: should follow gd-a, and could not take over: its PostgreSQL is stopped
             its agent is Patroni, which does not explain itself: see its log
-        Failover: gd-a leads. If it is lost, gd-b takes over in about 30 s and nothing is lost.
+        Failover: if gd-a is lost, gd-b can take over, within about 30 s and nothing is lost.
     "#]]
     .assert_eq(&outcome.stdout);
 }
@@ -88,7 +88,7 @@ async fn explain_names_the_way_out_when_etcd_was_wiped() {
     keys.retain(|(key, _)| key.starts_with("members/"));
     stage.put(&keys).await;
     let outcome = stage.gardenctl(&["explain"], "");
-    let line = "because etcd has lost the data of this cluster. Only the last leader resumes by itself. If it is lost, \
+    let line = "etcd has forgotten this cluster. Only the last leader resumes by itself. If it is lost, \
         run `gardenctl failover demo --candidate gd-a`.";
     assert!(outcome.stdout.contains(line), "{}", outcome.stdout);
 }
@@ -155,7 +155,7 @@ async fn the_doctor_finds_nothing_in_a_healthy_cluster_and_fails_on_serious_prob
     assert_eq!((outcome.code, outcome.stderr.as_str()), (Some(1), ""));
     for failure in [
         "/record: expected a lease record",
-        "The cluster has no leader",
+        "nobody leads",
         "has no members",
     ] {
         let line = outcome.stdout.lines().find(|line| line.contains(failure));
@@ -330,7 +330,7 @@ async fn a_standby_that_is_behind_and_not_synchronous_could_not_take_over() {
     let outcome = stage.gardenctl(&["explain"], "");
     for line in [
         "gd-c: does not stream from gd-a, and could not take over: it is not a synchronous standby",
-        "Failover: gd-a leads. If it is lost, gd-b takes over",
+        "Failover: if gd-a is lost, gd-b can take over",
     ] {
         assert!(outcome.stdout.contains(line), "{line}: {outcome:?}");
     }
@@ -424,7 +424,7 @@ async fn explain_names_the_time_until_a_failover() {
         keys.retain(|(key, _)| !wait.is_empty() || key != "record");
         stage.put(&keys).await;
         let outcome = stage.gardenctl(&["explain"], "");
-        let line = format!(" takes over in about {seconds} s");
+        let line = format!(" can take over, within about {seconds} s");
         assert!(outcome.stdout.contains(&line), "{kind}: {outcome:?}");
     }
 
@@ -441,6 +441,6 @@ async fn explain_names_the_time_until_a_failover() {
     keys.extend(members);
     stage.put(&keys).await;
     let outcome = stage.gardenctl(&["explain"], "");
-    let line = "If it is lost, gd-b takes over in about 5 s and nothing is lost";
+    let line = "if gd-a is lost, gd-b can take over, within about 5 s and nothing is lost";
     assert!(outcome.stdout.contains(line), "{outcome:?}");
 }

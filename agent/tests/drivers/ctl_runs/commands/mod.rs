@@ -58,7 +58,7 @@ async fn a_dead_member_is_shown_at_once() {
     let outcome = stage.gardenctl(&["explain"], "");
     for line in [
         "gd-b: should follow gd-a, and could not take over: its agent does not answer",
-        "Failover: gd-a leads. If it is lost, no member can take over",
+        "Failover: if gd-a is lost, no member can take over",
     ] {
         assert!(outcome.stdout.contains(line), "{outcome:?}");
     }
@@ -106,7 +106,7 @@ async fn without_etcd_the_members_are_asked() {
     assert!(
         outcome
             .stdout
-            .contains("No member can take over, because etcd is unavailable"),
+            .contains("Failover: impossible, because etcd does not answer"),
         "{outcome:?}"
     );
     let outcome = stage.gardenctl(&["doctor"], "");
