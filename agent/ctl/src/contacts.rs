@@ -61,9 +61,8 @@ mod tests {
 
     #[test]
     fn each_cluster_has_its_members_and_a_broken_file_has_none() {
-        let directory =
-            std::env::temp_dir().join(format!("garden-contacts-{}", std::process::id()));
-        let file = directory.join("a").join("members.json");
+        let directory = tempfile::tempdir().expect("a directory");
+        let file = directory.path().join("a").join("members.json");
         let members = |url: &str| Contacts::from([("a".into(), url.to_owned())]);
         assert_eq!(recall(&file, "service/x"), Contacts::new());
         keep(&file, "service/x", &members("http://a:1/patroni"));
@@ -73,6 +72,5 @@ mod tests {
         assert_eq!(recall(&file, "service/y"), members("http://b:1/patroni"));
         std::fs::write(&file, "nonsense").expect("written");
         assert_eq!(recall(&file, "service/x"), Contacts::new());
-        std::fs::remove_dir_all(&directory).expect("removed");
     }
 }

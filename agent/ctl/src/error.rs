@@ -34,14 +34,14 @@ pub enum CtlError {
     #[error(transparent)]
     Config(#[from] ConfigError),
     /// etcd.
-    #[error("failed to")]
-    Etcd(#[from] EtcdError),
+    #[error("failed to {}", chain(.0))]
+    Etcd(EtcdError),
     /// A write whose outcome is unknown.
     #[error("the write to etcd may or may not have happened: {0}")]
     Ambiguous(String),
     /// TLS files of the REST client.
-    #[error("failed to")]
-    Tls(#[from] TlsError),
+    #[error("failed to {}", chain(.0))]
+    Tls(TlsError),
     /// The agent of a member does not answer.
     #[error("member {member} is not accessible")]
     Member {
@@ -58,6 +58,19 @@ pub enum CtlError {
         /// Why it did not work.
         source: io::Error,
     },
+}
+
+// `#[from]` would make these errors sources, and `chain` would print them twice.
+impl From<EtcdError> for CtlError {
+    fn from(err: EtcdError) -> Self {
+        Self::Etcd(err)
+    }
+}
+
+impl From<TlsError> for CtlError {
+    fn from(err: TlsError) -> Self {
+        Self::Tls(err)
+    }
 }
 
 impl CtlError {
@@ -127,12 +140,7 @@ pub fn chain(err: &dyn std::error::Error) -> String {
     let mut text = err.to_string();
     let mut source = err.source();
     while let Some(cause) = source {
-        // "failed to" is followed by what failed.
-        text.push_str(if text.ends_with("failed to") {
-            " "
-        } else {
-            ": "
-        });
+        text.push_str(": ");
         text.push_str(&cause.to_string());
         source = cause.source();
     }

@@ -1,18 +1,25 @@
-//! `gardenctl`: the commands of `patronictl` with its output, and a few of our own.
+//! The commands of `gardenctl`: those of `patronictl` with the same output, and additional ones such as `explain`,
+//! `doctor`, `timeline`, `lost` and `roll`.
 //!
-//! ```text
-//! args ─▶ session: configuration, etcd, agents ─▶ cluster: its records, as the members say that they are now (ask)
-//!            ├─▶ members, show, sheet       list, topology, history, dsn, version: tables and other formats
-//!            ├─▶ select, member_actions     restart, reload, reinit, flush: requests to each member
-//!            ├─▶ roll                       restarts and a switchover, one after the other
-//!            ├─▶ handover, pause            switchover, failover, pause, resume: requests to one agent
-//!            ├─▶ edit, forget, remove, …    changes in etcd
-//!            ├─▶ query                      SQL
-//!            └─▶ timeline, lost, explain, … our own; `proto::overview` holds their conclusions
-//! ```
+//! This crate is a client of etcd, of the members' REST API and of PostgreSQL. It is not a separate program: the
+//! `garden-agent` executable calls [`main`]. It takes no part in elections, and it does not judge the cluster itself:
+//! forecasts and receipts come from [`proto::overview`]. The command line and the output are stable; the Rust API is not.
 //!
-//! Commands that only look work without agents, and without etcd. When an agent refuses a request, the command prints
-//! `Failed: …` and exits with 0, as `patronictl` does, because scripts read the text. Only a `restart` of several members stops there, with 1.
+//! | modules | purpose |
+//! |---|---|
+//! | `args`, `session` | the command line, the configuration and the connections |
+//! | `cluster`, `requests` | the records in etcd, updated with the current status of each member |
+//! | `members`, `show`, `table` | `list`, `topology`, `history`, `dsn`, `version`, and the output formats |
+//! | `select`, `member_actions` | `restart`, `reload`, `reinit`, `flush`: a request to each selected member |
+//! | `handover`, `pause` | `switchover`, `failover`, `pause`, `resume`: a request to one member |
+//! | `roll` | rolling restarts |
+//! | `edit`, `forget`, `remove`, `copy_keys` | changes to the keys in etcd |
+//! | `query` | SQL |
+//! | `explain`, `doctor`, `timeline`, `lost` | diagnosis |
+//!
+//! Commands that show the state of the cluster work while either the agents or etcd are down. When an agent refuses a
+//! request, the command prints `Failed: …` and exits with status 0, as `patronictl` does, because scripts read the text.
+//! Only a `restart` of several members stops at the failure, with status 1.
 
 mod adopt_upgrade;
 mod args;

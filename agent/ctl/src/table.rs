@@ -7,6 +7,7 @@ use garden_config::yaml;
 use proto::rest::json::to_text;
 use serde_json::{Map, Value};
 use std::borrow::Cow;
+use unicode_width::UnicodeWidthChar;
 
 /// Cells are not made narrower than this.
 const BROKEN_MIN: usize = 20;
@@ -300,25 +301,7 @@ fn captioned(rule: &str, caption: &str) -> String {
 
 /// Columns that a text takes on a terminal: East Asian wide characters two, combining marks none.
 pub fn width(text: &str) -> usize {
-    text.chars().map(char_width).sum()
-}
-
-fn char_width(c: char) -> usize {
-    match u32::from(c) {
-        0x300..=0x36f | 0x200b..=0x200f | 0xfe00..=0xfe0f | 0x20d0..=0x20ff => 0,
-        0x1100..=0x115f
-        | 0x2e80..=0x303e
-        | 0x3041..=0xa4cf
-        | 0xac00..=0xd7a3
-        | 0xf900..=0xfaff
-        | 0xfe30..=0xfe6f
-        | 0xff00..=0xff60
-        | 0xffe0..=0xffe6
-        | 0x1f300..=0x1f64f
-        | 0x1f900..=0x1f9ff
-        | 0x20000..=0x3fffd => 2,
-        _ => 1,
-    }
+    text.chars().map(|c| c.width().unwrap_or(1)).sum()
 }
 
 #[cfg(test)]
