@@ -296,7 +296,7 @@ async fn an_ordinary_chain_works_and_optional_certificates_guard_unsafe_requests
     let anonymous = || trusting(&ca);
     let known = presenting(&both(&client), trusting(&ca));
     let a_folder = ClientTls {
-        trust: Trust::Ca(folder.0.clone()),
+        trust: Trust::Ca(folder.0.path().to_owned()),
         ..ClientTls::default()
     };
     let foreign = presenting(&self_signed(&folder, "foreign", |_| ()), anonymous());
@@ -433,7 +433,7 @@ async fn an_encrypted_key_is_read_with_its_password() {
     }
     let folder = Folder::new();
     let (cert, key) = self_signed(&folder, "plain", |_| ());
-    let encrypted = folder.0.join("encrypted.key");
+    let encrypted = folder.0.path().join("encrypted.key");
     let made = std::process::Command::new("openssl")
         .args(["pkcs8", "-topk8", "-passout", "pass:secret", "-in"])
         .arg(&key)
