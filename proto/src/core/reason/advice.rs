@@ -1,5 +1,5 @@
-//! What to do next when a rule tells of trouble. The log, `gardenctl list`, `explain` and the reference page of the rules
-//! take it from here. What is well, or passes by itself, has no advice.
+//! What to do next when a rule reports a problem. The log, `gardenctl list`, `explain` and the reference page of the rules
+//! use these texts. Healthy and transient states have no advice.
 
 use super::Cause;
 
@@ -7,15 +7,15 @@ use super::Cause;
 pub const ABOUT_RULES: &[(&str, &str)] = &[
     (
         "wait-guardian",
-        "See the lines with `guardian:` in the log of this agent. If this lasts, restart the agent",
+        "See the lines with `guardian:` in the log of this agent. If the problem persists, restart the agent",
     ),
     (
         "data-unreadable",
-        "Correct the mount, the owner or the permissions. The agent then goes on by itself",
+        "Correct the mount, the owner or the permissions. The agent then continues automatically",
     ),
     (
         "release-no-data",
-        "Mount the disk again. If the data is lost, leave the directory empty, and it is copied from the new leader",
+        "Mount the disk again. If the data is lost, leave the directory empty, and it is cloned from the new leader",
     ),
     (
         "foreign-system",
@@ -37,7 +37,7 @@ pub const ABOUT_RULES: &[(&str, &str)] = &[
     ),
     (
         "wait-bootstrap",
-        "If this lasts, look at the other members: only one with a section `bootstrap`, and without the tag nofailover, \
+        "If this persists, check the other members: only a member with a section `bootstrap`, and without the tag nofailover, \
          creates a cluster",
     ),
     (
@@ -46,11 +46,11 @@ pub const ABOUT_RULES: &[(&str, &str)] = &[
     ),
     (
         "wait-source",
-        "Start the member that led last. If it is lost, run `gardenctl failover {scope}` and name another one",
+        "Start the last leader. If it is lost, run `gardenctl failover {scope}` and name another member",
     ),
     (
         "bootstrap-failed",
-        "Correct what has failed; it is in the log of this agent. Then restart the agent",
+        "Correct the error shown in the log of this agent. Then restart the agent",
     ),
     (
         "wait-recopy",
@@ -58,19 +58,19 @@ pub const ABOUT_RULES: &[(&str, &str)] = &[
     ),
     (
         "left-alone",
-        "Save what you need of this data. Then run `gardenctl reinit {scope} {member}`, which copies it anew",
+        "Back up any data that you need. Then run `gardenctl reinit {scope} {member}`, which clones the member again",
     ),
     (
         "wait-copy",
-        "See the log of this member for why the copies fail. `gardenctl reinit --force {scope} {member}` tries again at once",
+        "See the log of this member for why cloning fails. `gardenctl reinit --force {scope} {member}` tries again at once",
     ),
     (
         "wait-start",
-        "See the log of PostgreSQL on this member, and correct what it names",
+        "See the log of PostgreSQL on this member, and correct the error that it reports",
     ),
     (
         "release-start",
-        "See the log of PostgreSQL on this member, and correct what it names",
+        "See the log of PostgreSQL on this member, and correct the error that it reports",
     ),
     (
         "start-too-slow",
@@ -78,11 +78,11 @@ pub const ABOUT_RULES: &[(&str, &str)] = &[
     ),
     (
         "paused-down",
-        "Start it by hand, or run `gardenctl resume {scope}`, and the agent starts it",
+        "Start PostgreSQL manually, or run `gardenctl resume {scope}`, and the agent starts it",
     ),
     (
         "promotion-stuck",
-        "Look whether the archive answers: a promotion mostly waits for restore_command",
+        "Check that the WAL archive is reachable: a stalled promotion usually waits for restore_command",
     ),
     (
         "release-pre-promote",
@@ -114,28 +114,31 @@ pub const ABOUT_RULES: &[(&str, &str)] = &[
     ),
     (
         "handover-refused",
-        "`gardenctl explain` says of each member whether it could take over, and why not",
+        "`gardenctl explain` shows for each member whether it could take over, and why not",
     ),
     (
         "step-aside",
-        "Repair the disk or the machine of this member. It then comes back as a standby",
+        "Repair the disk or the machine of this member. The member then rejoins as a standby",
     ),
     (
         "handover-back",
-        "Look why it does not receive everything in time, then request the switchover again",
+        "Find out why the candidate receives WAL late, then request the switchover again",
     ),
     (
         "lease-spent",
-        "If the log says that this agent did not run, relieve the machine or raise garden.patience. Otherwise bring etcd back",
+        "If the log says that this agent did not run, reduce the load on the machine or raise garden.patience. Otherwise make etcd reachable again",
     ),
-    ("failsafe", "Bring etcd back. PostgreSQL needs nothing"),
+    (
+        "failsafe",
+        "Make etcd reachable again. No action is needed on PostgreSQL",
+    ),
     (
         "leading-blind",
-        "Bring etcd back. If etcd is well, this machine or its agent has stood still. PostgreSQL needs nothing",
+        "Make etcd reachable again. If etcd is healthy, this machine or its agent has stalled. No action is needed on PostgreSQL",
     ),
     (
         "following-blind",
-        "Bring etcd back. PostgreSQL needs nothing",
+        "Make etcd reachable again. No action is needed on PostgreSQL",
     ),
     (
         "wait-login",
@@ -144,11 +147,11 @@ pub const ABOUT_RULES: &[(&str, &str)] = &[
     ),
     (
         "diverged",
-        "Save what only this member has. Then run `gardenctl reinit {scope} {member}`, which replaces its data by a copy",
+        "Back up any data that only this member has. Then run `gardenctl reinit {scope} {member}`, which replaces its data with a new clone",
     ),
 ];
 
-/// What to do about a decision, without a full stop; `None` if all is well or the agents see to it.
+/// What to do about a decision, without a full stop; `None` if no operator has to act.
 pub fn advice(rule: &str, cause: Option<Cause>, scope: &str, member: &str) -> Option<String> {
     let of_rule = || {
         let row = ABOUT_RULES.iter().find(|(of, _)| *of == rule);
@@ -158,7 +161,7 @@ pub fn advice(rule: &str, cause: Option<Cause>, scope: &str, member: &str) -> Op
     Some(text.replace("{scope}", scope).replace("{member}", member))
 }
 
-/// A sentence with what to do next behind it.
+/// Appends the advice, if any, to a sentence.
 pub fn with_advice(sentence: &str, advice: Option<&str>) -> String {
     match advice {
         Some(advice) => format!("{sentence}. {advice}"),
@@ -173,9 +176,9 @@ mod tests {
     use crate::core::judge::election::Verdict;
     use std::collections::BTreeSet;
 
-    /// Rules that are no trouble, or trouble that the agents end by themselves unless it has a cause.
+    /// Rules that need no operator, unless a cause is reported with them.
     #[rustfmt::skip]
-    const NEED_NOBODY: &[&str] = &[
+    const NEED_NO_OPERATOR: &[&str] = &[
         "wait-first-look", "job-running", "job-cancel", "wait-orphans", "wait-v2",
         "wait-successor", "bootstrap-race", "bootstrap", "bootstrap-finish",
         "clone", "recopy", "recover-primary", "crash-ask", "crash-failover", "start-for-promotion",
@@ -193,12 +196,15 @@ mod tests {
     fn each_rule_has_advice_or_needs_nobody() {
         let rules: BTreeSet<&str> = Reason::RULES.iter().map(|(id, _)| *id).collect();
         let advised: BTreeSet<&str> = ABOUT_RULES.iter().map(|(id, _)| *id).collect();
-        let fine: BTreeSet<&str> = NEED_NOBODY.iter().copied().collect();
+        let fine: BTreeSet<&str> = NEED_NO_OPERATOR.iter().copied().collect();
         let both: Vec<_> = advised.intersection(&fine).collect();
         assert!(both.is_empty(), "{both:?}");
         let told: BTreeSet<&str> = advised.union(&fine).copied().collect();
         let missing: Vec<_> = rules.symmetric_difference(&told).collect();
-        assert!(missing.is_empty(), "no such rule, or not told: {missing:?}");
+        assert!(
+            missing.is_empty(),
+            "no such rule, or not listed: {missing:?}"
+        );
     }
 
     #[test]
@@ -207,7 +213,9 @@ mod tests {
         assert_eq!(ask("following", None), None);
         let told = ask("following", Some(Cause::WrongPassword)).expect("advice");
         assert!(told.ends_with("`gardenctl reload demo`"), "{told}");
-        assert!(ask("wait-start", Some(Cause::DiskFull)).is_some_and(|told| told.contains("room")));
+        assert!(
+            ask("wait-start", Some(Cause::DiskFull)).is_some_and(|told| told.contains("space"))
+        );
         assert!(ask("wait-start", None).is_some_and(|told| told.contains("log")));
     }
 

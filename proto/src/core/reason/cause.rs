@@ -36,87 +36,87 @@ macro_rules! causes {
 
 causes! {
     WrongPassword = "wrong-password", "PostgreSQL refuses the password (SQLSTATE 28P01).",
-        "Write the password that the database has into postgresql.authentication of each member, then run `gardenctl \
+        "Set the role's current password in postgresql.authentication of each member, then run `gardenctl \
          reload {scope}`";
     LoginRejected = "login-rejected", "No rule admits the user, or the user does not exist (SQLSTATE 28000).",
-        "Add a line for this user to postgresql.pg_hba of the member that refuses it, then run `gardenctl reload \
+        "Add a line for this user to postgresql.pg_hba of the member that refuses the connection, then run `gardenctl reload \
          {scope}`. The user has to exist, too";
     NoDatabase = "no-database", "The database does not exist (SQLSTATE 3D000).",
         "Set postgresql.database to a database that exists, then run `gardenctl reload {scope}`";
     TooManyConnections = "too-many-connections", "The server has no connection left (SQLSTATE 53300).",
-        "Raise max_connections and max_wal_senders of the member that refuses it";
+        "Raise max_connections and max_wal_senders of the member that refuses the connection";
     Certificate = "certificate", "A TLS handshake has failed.",
-        "Renew the certificate, issue it for the name that is connected to, or correct the file with the trusted CAs";
-    SourceUnreachable = "source-unreachable", "The server from which a standby streams does not answer.",
-        "Look at the member from which it wants to stream: `gardenctl explain`";
+        "Renew the certificate, issue it for the host name that clients use, or correct the file with the trusted CAs";
+    SourceUnreachable = "source-unreachable", "The server from which a standby streams does not respond.",
+        "Check the member that this standby replicates from: `gardenctl explain`";
     WalRemoved = "wal-removed", "WAL that this member needs has been removed.",
-        "Run `gardenctl reinit {scope} {member}`, which copies its data again";
+        "Run `gardenctl reinit {scope} {member}`, which clones the member again";
     SlotUnusable = "slot-unusable", "The replication slot of a standby is missing or in use.",
-        "Look at pg_replication_slots on the member from which it wants to stream";
+        "Check pg_replication_slots on the member that this standby replicates from";
     ApplyDelay = "apply-delay", "A delayed standby waits before it replays the WAL that it has.",
-        "No action is needed: it streams again when it has replayed the WAL that it has";
+        "No action is needed: the standby streams again when it has replayed the WAL that it has";
     DelayedNotStreaming = "delayed-not-streaming", "A delayed standby does not stream, for an unknown reason.",
         "See the log of PostgreSQL on this member";
     NotStreaming = "not-streaming", "A standby does not stream, for an unknown reason.",
-        "See the log of PostgreSQL on this member. `gardenctl reinit {scope} {member}` copies its data again";
+        "See the log of PostgreSQL on this member. `gardenctl reinit {scope} {member}` clones the member again";
     DiskFull = "disk-full", "A file system is full.",
-        "The agent tries again by itself as soon as there is room";
+        "The agent retries automatically as soon as there is free space";
     OutOfMemory = "out-of-memory", "PostgreSQL cannot get its shared memory.",
         "Lower shared_buffers with `gardenctl edit-config {scope}`, or in the file of this member";
     MissingLibrary = "missing-library", "PostgreSQL cannot load a library.",
         "Install the library, or remove it from shared_preload_libraries";
     BadConfiguration = "bad-configuration", "PostgreSQL refuses a configuration file.",
-        "Correct that setting. The agent then tries again by itself";
+        "Correct that setting. The agent then retries automatically";
     PortInUse = "port-in-use", "PostgreSQL cannot listen, mostly because its port is in use.",
         "Stop the process that uses the port, or correct postgresql.listen";
     NotReloaded = "not-reloaded", "PostgreSQL's configuration cannot be reloaded, for an unknown reason.",
         "See the logs of the agent and of PostgreSQL on this member";
     DirectoryNotEmpty = "directory-not-empty", "The directory of a tablespace or of the WAL is not empty.",
-        "Empty that directory if it holds only the rest of an interrupted copy. The agent then copies again by itself";
+        "Empty that directory if it holds only the remains of an interrupted clone. The agent then retries automatically";
     SocketInDataDir = "socket-in-data-dir", "The source of a rewind has a socket in its data directory.",
         "Set unix_socket_directories to a directory outside data_dir on all members. That takes a restart of \
-         PostgreSQL; `gardenctl reinit {scope} {member}` copies this member without one";
+         PostgreSQL; `gardenctl reinit {scope} {member}` clones this member without that restart";
     AwaitsApproval = "awaits-approval", "Rejoining would discard commits, and `garden.rewind_needs_approval` is on.",
         "See the commits with `gardenctl lost {scope}`. To discard them, run `gardenctl lost {scope} --approve {member}`";
     ArchiveBacklog = "archive-backlog", "WAL is not archived.",
         "Correct archive_command or the archive before the disk is full";
-    RestoreHangs = "restore-hangs", "The `restore_command` does not end.",
-        "Look whether the archive answers, or end that process. Then PostgreSQL asks for the file again, or goes on \
+    RestoreHangs = "restore-hangs", "The `restore_command` hangs.",
+        "Check that the WAL archive is reachable, or terminate that process. PostgreSQL then requests the file again, or continues \
          without it";
     RestoreFailed = "restore-failed", "The `restore_command` fails in a way that ends recovery.",
-        "Correct restore_command, or the archive. PostgreSQL is then started again by itself";
-    NoFailoverTag = "nofailover", "Nobody leads, and the tags of this member forbid its promotion.",
-        "Start another member. Or remove the tag from the file of this one, and run `gardenctl reload {scope} {member}`";
-    WatchdogUnusable = "watchdog-unusable", "Nobody leads, and the required watchdog does not work.",
+        "Correct restore_command, or the archive. PostgreSQL is then restarted automatically";
+    NoFailoverTag = "nofailover", "There is no leader, and the tags of this member forbid its promotion.",
+        "Start another member. Or remove the tag from the configuration file of this member, and run `gardenctl reload {scope} {member}`";
+    WatchdogUnusable = "watchdog-unusable", "There is no leader, and the required watchdog does not work.",
         "Repair watchdog.device, or set watchdog.mode to automatic, then run `gardenctl reload {scope} {member}`";
-    GuardianUnfit = "guardian-unfit", "Nobody leads, and the guardian could not fence PostgreSQL.",
+    GuardianUnfit = "guardian-unfit", "There is no leader, and the guardian could not fence PostgreSQL.",
         "See the lines with `guardian:` in the log of this agent, then restart the agent";
     NotLastPrimary = "not-last-primary", "The keys in etcd were lost, and this member was not the last primary.",
         "Start the last primary. If it is lost, run `gardenctl failover {scope}` and name the member with the most WAL";
-    NotSynchronous = "not-synchronous", "Nobody leads, and this member was not synchronous.",
+    NotSynchronous = "not-synchronous", "There is no leader, and this member was not synchronous.",
         "Start a member that was synchronous. If all of these are lost, `gardenctl failover {scope} --candidate {member}` \
-         makes this one lead, and the last commits may be lost";
-    NotInFailsafe = "not-in-failsafe", "Nobody leads, and the last leader did not know this member.",
+         promotes this member, and the last commits may be lost";
+    NotInFailsafe = "not-in-failsafe", "There is no leader, and the last leader did not know this member.",
         "The last leader may still take writes without etcd. Let it reach etcd again, or start a member that it knows. \
          Only if its PostgreSQL is down and stays down, run `gardenctl failover {scope} --candidate {member} \
          --old-primary-is-down`";
-    Lagging = "lagging", "Nobody leads, and this member lags too far.",
-        "Start a member with more WAL. If there is none, `gardenctl failover {scope} --candidate {member}` makes this one \
-         lead, and the commits that it lacks are lost";
-    OldTimeline = "old-timeline", "Nobody leads, and this member is on an old timeline.",
-        "Start a member on the newer timeline. If there is none, `gardenctl failover {scope} --candidate {member}` makes \
-         this one lead, and the commits that it lacks are lost";
-    NotEnoughVotes = "not-enough-votes", "Nobody leads, and too few synchronous standbys answer.",
-        "Start the other synchronous standbys. If they are lost, `gardenctl failover {scope} --candidate {member}` makes \
-         this one lead, and the last commits may be lost";
+    Lagging = "lagging", "There is no leader, and this member lags too far.",
+        "Start a member with more WAL. If there is none, `gardenctl failover {scope} --candidate {member}` promotes this \
+         member, and the commits that it lacks are lost";
+    OldTimeline = "old-timeline", "There is no leader, and this member is on an old timeline.",
+        "Start a member on the newer timeline. If there is none, `gardenctl failover {scope} --candidate {member}` promotes \
+         this member, and the commits that it lacks are lost";
+    NotEnoughVotes = "not-enough-votes", "There is no leader, and too few synchronous standbys respond.",
+        "Start the other synchronous standbys. If they are lost, `gardenctl failover {scope} --candidate {member}` promotes \
+         this member, and the last commits may be lost";
 }
 
-/// A failure as people read it, with its cause.
+/// The message of a failure, with its cause.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Diagnosis {
     /// `None` if the agent does not recognize it.
     pub cause: Option<Cause>,
-    /// What has happened, in PostgreSQL's own words where it has said something. Nothing may depend on them.
+    /// What has happened, quoting PostgreSQL's message if there is one. No code may depend on the wording.
     pub text: String,
 }
 
@@ -129,7 +129,7 @@ impl Diagnosis {
         }
     }
 
-    /// This failure as the end of a longer sentence.
+    /// Prefixes the message with `beginning` and a colon.
     #[must_use]
     pub fn after(self, beginning: impl fmt::Display) -> Self {
         Self {

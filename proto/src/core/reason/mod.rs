@@ -1,4 +1,4 @@
-//! Why: the rule that fired, with the facts that made it fire. The log, the journal, `gardenctl
+//! The reason for a decision: the rule that fired, with the facts that made it fire. The log, the journal, `gardenctl
 //! explain` and the tests show the same sentence.
 //!
 //! A rule's id never changes its meaning; the ids are part of the journal's form.
@@ -69,7 +69,7 @@ impl fmt::Display for Shown<'_, Duration> {
     }
 }
 
-/// Who wants the leader to hand over.
+/// What initiated the change of leader.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Trigger {
     /// An operator.
@@ -107,99 +107,98 @@ impl Reason {
 }
 
 reasons! {
-    // First looks.
-    /// The agent has just started, or PostgreSQL does not tell yet how it is.
-    NotLookedYet = "wait-first-look", "waiting for the first look at PostgreSQL";
+    // Preconditions.
+    /// The agent has just started, or the state of PostgreSQL is not known yet.
+    NotLookedYet = "wait-first-look", "waiting for the first check of PostgreSQL";
     /// The guardian's process has not started or hangs. The log has lines with `guardian:`.
-    GuardianLost = "wait-guardian", "the guardian does not answer: nothing is started or promoted without it";
-    /// Long work is going on, such as a promotion, a stop or a base backup.
+    GuardianLost = "wait-guardian", "the guardian process does not respond: PostgreSQL is not started or promoted without it";
+    /// A job is running, such as a promotion, a stop or a base backup.
     JobRunning { job: String, phase: String } = "job-running", "{job} in progress ({phase})";
-    /// Long work is ended, because something else matters more now.
+    /// A job is cancelled, because the situation has changed since it began.
     JobCancelled { job: String, why: String } = "job-cancel", "cancelling {job}: {why}";
     /// PostgreSQL's main process has died, and its children could still commit. They are killed before anything else happens.
-    Orphans = "wait-orphans", "the postmaster is gone but processes of it are not: they are being ended first";
+    Orphans = "wait-orphans", "the postmaster has exited: waiting until its remaining child processes are killed";
     /// Permissions, a missing mount or a broken disk. The sentence names the path and what is wrong.
     DataUnreadable { why: String } = "data-unreadable", "the data directory cannot be used: {why}";
-    /// This member led, and its data directory is gone. Another member can take over.
+    /// This member was the leader, and its data directory is lost. Another member can take over.
     ReleasedForData = "release-no-data", "released the leader key voluntarily: the data directory is empty or unreadable";
     /// The data directory belongs to another cluster: a wrong `scope`, or a wrong directory.
     ForeignSystem { ours: String, cluster: String } = "foreign-system",
         "system ID mismatch, this node has {ours} but the cluster is {cluster}: not touching either";
-    /// etcd has not answered since the agent started.
-    EtcdNeverRead = "wait-etcd", "waiting for etcd: nothing is decided before its first answer";
-    /// `/service/…` is empty in version 3 of etcd's API, and version 2, where an old Patroni keeps its keys, has not answered yet.
-    OldStoreUnread = "wait-v2", "waiting for etcd's v2 store: a cluster of this name may live there";
+    /// etcd has not responded since the agent started.
+    EtcdNeverRead = "wait-etcd", "waiting for etcd: no action is taken before its first response";
+    /// `/service/…` is empty in version 3 of etcd's API, and version 2, where an old Patroni keeps its keys, has not responded yet.
+    OldStoreUnread = "wait-v2", "waiting for etcd's v2 store: it may hold a cluster of this name";
     /// The cluster's keys are in version 2 of etcd's API, where an old Patroni leads it. This member leaves it alone.
     LivesInOldStore { leader: String } = "lives-in-v2",
         "the cluster lives in etcd's v2 store, where {leader} leads: nothing is done here until migrate-node has moved it";
-    /// Somebody edited `/record`, or a newer version wrote it.
-    RecordGarbled = "stop-record", "the lease record in etcd cannot be read: nobody may lead until an operator has looked at it";
+    /// `/record` was edited manually, or a newer version wrote it.
+    RecordGarbled = "stop-record", "the lease record in etcd cannot be read: no member can become the leader until an operator has deleted it";
 
     // Without data, or without a cluster.
     /// There is no cluster yet, and another member creates it. Or no member may create one: it needs a section `bootstrap`, and no tag `nofailover`.
     WaitBootstrap = "wait-bootstrap", "waiting for the cluster to be initialised by another member";
-    /// The data directory is empty, and there is no leader to copy.
+    /// The data directory is empty, and there is no leader to clone from.
     WaitLeader = "wait-leader", "waiting for leader to bootstrap";
     /// This member has released the lock in a switchover, and the new leader has not taken it yet.
     WaitSuccessor = "wait-successor", "handed over: waiting for the candidate to take the leader lock";
     /// After `pg_rewind` the data needs more WAL, and there is no leader that could send it.
-    WaitSource = "wait-source", "rewound: waiting for a leader to stream the rest from";
+    WaitSource = "wait-source", "rewound: waiting for a leader to stream the missing WAL from";
     /// There is no cluster yet. The first member that writes `/initialize` creates it.
     ClaimInitialize = "bootstrap-race", "trying to bootstrap a new cluster";
     /// This member creates the cluster: `initdb`, or the configured bootstrap method.
     Bootstrap = "bootstrap", "bootstrapping a new cluster";
     /// The new cluster runs, and its identifier and settings are written to etcd.
     FinishBootstrap = "bootstrap-finish", "initialized a new cluster: writing its keys";
-    /// The new cluster could not be created. What there is of it is kept in `DATA_DIR.failed`.
+    /// The new cluster could not be created. Its files are kept in `DATA_DIR.failed`.
     BootstrapFailed { why: String } = "bootstrap-failed", "failed to bootstrap: {why}";
-    /// The data directory is empty and is copied from another member.
+    /// The data directory is empty and is cloned from another member.
     Clone { source: String } = "clone", "trying to bootstrap from {source}";
-    /// A copy or a rewind was interrupted, and the settings allow to begin again.
-    Recopy { why: String } = "recopy", "the data directory was left unfinished ({why}): copying it anew";
-    /// A copy or a rewind was interrupted, and no other primary is there to copy from.
-    WaitRecopy { why: String } = "wait-recopy", "the data directory was left unfinished ({why}) and no primary is there to copy from: not starting it";
-    /// A rewind stopped half-way, or parts of the data are missing, and the settings do not allow to remove it. An operator decides.
-    LeftAlone { why: String } = "left-alone", "the data directory is neither started nor removed: {why}";
+    /// A clone or a rewind was interrupted, and the settings allow reinitializing the member.
+    Recopy { why: String } = "recopy", "the data directory was left unfinished ({why}): reinitializing";
+    /// A clone or a rewind was interrupted, and there is no primary to clone from.
+    WaitRecopy { why: String } = "wait-recopy", "the data directory was left unfinished ({why}) and there is no primary to clone from: not starting PostgreSQL";
+    /// A rewind was interrupted, or files are missing, and the settings do not allow removing the data directory. An operator must decide.
+    LeftAlone { why: String } = "left-alone", "PostgreSQL is not started, and its data directory is kept: {why}";
 
     // PostgreSQL is down.
     /// The leader's PostgreSQL has crashed or was upgraded, and is started as the primary.
     RecoverPrimary = "recover-primary", "PostgreSQL of the leader is not running: starting it as the primary";
     /// The leader's PostgreSQL crashed. If no standby could take over, it is started again here.
-    CrashAsk = "crash-ask", "PostgreSQL crashed while we lead: asking whether a standby can take over";
+    CrashAsk = "crash-ask", "PostgreSQL crashed on the leader: checking whether a standby can take over";
     /// The leader's PostgreSQL crashed, and a standby that has every commit takes over faster than a recovery would end.
-    CrashFailover { candidate: String } = "crash-failover", "PostgreSQL crashed while we lead: releasing the leader key, {candidate} can take over";
+    CrashFailover { candidate: String } = "crash-failover", "PostgreSQL crashed on the leader: releasing the leader key, {candidate} can take over";
     /// This member leads and its PostgreSQL was down. It first recovers, and is then promoted.
     StartForPromotion = "start-for-promotion", "starting as a standby to recover, promotion follows";
     /// PostgreSQL was down and is started as a standby.
     StartStandby { leader: String } = "start-standby", "starting as a secondary, following {leader}";
-    /// PostgreSQL was down and is started as a standby, although nobody leads yet.
+    /// PostgreSQL was down and is started as a standby, although there is no leader yet.
     StartAlone = "start-alone", "starting as a standby without a leader to follow";
     /// PostgreSQL does not start; its own log says why. The next attempt comes after a pause.
     StartBackoff { failed: u32 } = "wait-start", "PostgreSQL failed to start {failed} times: waiting before the next attempt";
-    /// This member has no data, and the agent's log says why it gets no copy. The next attempt comes after a pause;
-    /// `gardenctl reinit --force` does not wait for that.
-    CopyBackoff { failed: u32 } = "wait-copy", "copies have failed {failed} times: waiting before the next attempt";
+    /// This member has no data, and the agent's log shows why cloning fails. The next attempt follows after a delay, which `gardenctl reinit --force` skips.
+    CopyBackoff { failed: u32 } = "wait-copy", "cloning has failed {failed} times: waiting before the next attempt";
     /// The leader's PostgreSQL does not start, so another member can take over.
     ReleasedForStart = "release-start", "released the leader key voluntarily: PostgreSQL does not start";
     /// PostgreSQL recovers, or waits for its `restore_command`. Its own log shows the progress.
     Starting = "starting", "PostgreSQL is still starting up";
     /// The leader's PostgreSQL has been recovering for longer than `primary_start_timeout`, and another member can take over.
     StartTooSlow { took: Duration } = "start-too-slow", "PostgreSQL has been starting for {took}: stepping down";
-    /// The cluster is paused, so nobody starts a PostgreSQL that was stopped.
+    /// The cluster is paused, so the agent does not start a stopped PostgreSQL.
     PausedDown = "paused-down", "PAUSE: PostgreSQL is not running";
 
     // This member leads.
     /// All is well: this member leads, and its PostgreSQL is the primary.
     Leading { me: MemberName } = "leading", "no action. I am ({me}), the leader with the lock";
-    /// The agent was restarted on the leader, and goes on leading.
-    Inherit = "inherit", "the leader key carries our name: taking it over from an earlier life of this agent";
+    /// The agent was restarted on the leader, or has lost its etcd lease, and tries to remain the leader.
+    Inherit = "inherit", "the leader key still names this member: reclaiming the leader lock";
     /// The guardian must know the deadline of the lease before PostgreSQL may take writes.
-    ArmFirst = "arm-first", "waiting for the guardian to confirm the deadline before anything may be writable";
+    ArmFirst = "arm-first", "waiting for the guardian to confirm the lease deadline before PostgreSQL may accept writes";
     /// This member has the lock, and its PostgreSQL becomes the primary.
     Promote = "promote", "promoted self to leader by acquiring session lock";
     /// Before the promotion, the number of the new timeline and the synchronous standbys are written to etcd.
-    PreparePromotion { what: String } = "prepare-promotion", "before the promotion: {what}";
-    /// PostgreSQL was told to become the primary, and is still in recovery.
+    PreparePromotion { what: String } = "prepare-promotion", "preparing the promotion: writing {what}";
+    /// The promotion was requested, and PostgreSQL is still in recovery.
     PromotionPending = "promotion-pending", "waiting for PostgreSQL to leave recovery";
     /// PostgreSQL does not finish its promotion, mostly because of a `restore_command` that hangs. Another member takes over.
     PromotionStuck { stood: Duration, candidate: MemberName } = "promotion-stuck", "the promotion has made no progress for {stood}: releasing the leader key, {candidate} can take over";
@@ -220,58 +219,58 @@ reasons! {
     /// The leader stops its PostgreSQL, so that the candidate can take over. The trigger is `automatic` after `step-aside`, and otherwise `manual`.
     HandoverStop { candidate: String, #[serde(default)] trigger: Trigger } = "handover-stop", "{trigger} failover: demoting myself, {candidate} takes over";
     /// PostgreSQL is down, and the candidate must receive the last WAL before the lock is released.
-    HandoverWait { candidate: String, lsn: Lsn } = "handover-wait", "waiting until {candidate} has everything up to {lsn}";
+    HandoverWait { candidate: String, lsn: Lsn } = "handover-wait", "waiting until {candidate} has received all WAL up to {lsn}";
     /// The candidate lacks the last WAL, so the old leader starts again. Nothing is lost.
-    HandoverBack { candidate: String } = "handover-back", "{candidate} did not receive the end of WAL in time: leading on instead of losing it";
+    HandoverBack { candidate: String } = "handover-back", "{candidate} did not receive the end of WAL in time: this member remains the primary, so that no commit is lost";
     /// The primary has been unable to write or to accept sessions for `garden.primary_stall_timeout`, and a healthy standby can take over.
     StepAside { trouble: String, lasted: Duration, candidate: MemberName } = "step-aside", "{trouble}, for {lasted}: requesting a failover to {candidate}";
-    /// PostgreSQL cannot stop in order for a failover, so it is killed. The member with the most WAL takes over.
-    HandoverKill = "handover-kill", "PostgreSQL does not stop in order: it is killed, and the leader lock is released";
+    /// PostgreSQL cannot shut down cleanly for a failover, so it is killed. The member with the most WAL takes over.
+    HandoverKill = "handover-kill", "PostgreSQL does not shut down cleanly: killing it and releasing the leader lock";
     /// etcd could not be reached for nearly the whole lease, so the leader stops before another member can lead.
     LeaseSpent = "lease-spent", "demoted self because DCS is not accessible and I was a leader: the lease could not be renewed in time";
     /// Another member leads, so this PostgreSQL must not take writes.
     LostLock { leader: String } = "lost-lock", "demoting self because {leader} holds the leader lock";
-    /// This PostgreSQL is a primary, but nobody has given it the right to be one.
+    /// PostgreSQL runs as a primary, but this member does not hold the leader lock.
     NoLock = "no-lock", "demoting self because the leader lock is not ours and cannot be taken";
-    /// etcd is away, and every other member has confirmed that it will not take over.
+    /// etcd is unavailable, and every other member has confirmed that it will not take over.
     Failsafe { me: MemberName } = "failsafe", "continue to run as a leader because failsafe mode is enabled and all members are accessible ({me})";
-    /// etcd is away, and the leader may go on until its lease ends.
-    LeadingBlind { left: Duration } = "leading-blind", "DCS is not accessible: the lease holds for another {left}";
-    /// Somebody asked for a restart of PostgreSQL, or one was scheduled.
+    /// etcd is unavailable, and the leader continues until its lease expires.
+    LeadingBlind { left: Duration } = "leading-blind", "DCS is not accessible: the leader's lease expires in {left}";
+    /// An operator has requested a restart of PostgreSQL, or a scheduled restart is due.
     RequestedRestart = "restart", "restart requested";
 
-    // Nobody leads.
-    /// Nobody leads. The members ask each other how much WAL they have.
-    AskPeers = "race-ask", "the leader lock is free: asking the other members for their positions";
-    /// Nobody leads, and this member may take over: nobody has more WAL.
+    // There is no leader.
+    /// There is no leader. The members compare their WAL positions.
+    AskPeers = "race-ask", "the leader lock is free: asking the other members for their WAL positions";
+    /// There is no leader, and this member may take over: no eligible member has more WAL.
     Claim { verdict: Verdict } = "race-claim", "trying to acquire the leader lock: {verdict}";
     /// A switchover or failover names this member, so it takes over.
     ClaimAsCandidate = "race-candidate", "trying to acquire the leader lock: named as the candidate";
-    /// Nobody leads, and this member leaves the lock to one that has more WAL, or a higher priority. Or it lags too far, is on an old timeline, or waits for an answer.
+    /// There is no leader, and another member has more WAL or a higher priority. Or this member lags too far, is on an old timeline, or waits for a response.
     NotBest { verdict: Verdict } = "race-not-best", "following a different leader because {verdict}";
-    /// Nobody leads, and this member must not: a tag, the watchdog, the guardian, a promotion that has just failed, a promise in failsafe mode, or an etcd that has lost its data.
+    /// There is no leader, and this member must not be promoted because of a tag, the watchdog, the guardian, a promotion that has just failed, a failsafe grant, or an etcd that has lost its data.
     NotAllowed { why: String; cause } = "race-not-allowed", "following a different leader because I am not allowed to promote ({why})";
     /// A switchover or failover names another member, which takes over.
-    LeaveToCandidate { candidate: MemberName } = "race-leave", "leaving the leader lock to {candidate}, the candidate of the request";
+    LeaveToCandidate { candidate: MemberName } = "race-leave", "leaving the leader lock to {candidate}, the candidate of the switchover or failover";
     /// `primary_race_backoff` is set, and WAL still arrives from the old primary.
     RaceBackoff = "race-backoff", "wal position moved since last heart beat loop: the old primary may be alive, waiting";
-    /// The agent of the last leader ended in pause, and its PostgreSQL goes on. A second primary would be made beside it.
+    /// The agent of the last leader exited during a pause, and its PostgreSQL still runs. A promotion would create a second primary.
     Unattended { leader: MemberName } = "race-unattended",
-        "nobody takes over, because PostgreSQL of {leader} still runs as the primary and its agent does not";
-    /// The cluster is paused, and nobody leads. `gardenctl resume`, or `gardenctl failover --candidate …`.
-    PausedFree = "paused-free", "PAUSE: no action. No leader, and nobody is promoted in pause";
+        "no failover, because PostgreSQL of {leader} still runs as the primary and its agent does not run";
+    /// The cluster is paused and has no leader. Use `gardenctl resume` or `gardenctl failover --candidate …`.
+    PausedFree = "paused-free", "PAUSE: no action. No leader, and no member is promoted while the cluster is paused";
 
     // This member follows.
     /// All is well: this member is a standby of the leader.
     Following { me: MemberName, leader: MemberName } = "following", "no action. I am ({me}), a secondary, and following a leader ({leader})";
-    /// etcd is away. A standby has nothing to do then.
+    /// etcd is unavailable. A standby continues unchanged.
     FollowingBlind = "following-blind", "DCS is not accessible: PostgreSQL keeps its role";
-    /// The standby is told to stream from another member.
+    /// The standby is reconfigured to stream from another member.
     ChangeUpstream { leader: String } = "change-upstream", "following a new source: {leader}";
-    /// The standby was started for a timeline by its number, since the archive has one that no leader had. The leader is on a newer one now.
+    /// The standby was started with a fixed `recovery_target_timeline`, because the archive holds a timeline that no leader created. The leader is now on a newer timeline.
     RestartForTimeline { leader: MemberName } = "restart-timeline", "restarting to follow {leader} to its new timeline";
-    /// The standby restarts with logical slots that the leader has and it lacks.
-    CopySlots { leader: MemberName, slots: String } = "copy-slots", "restarting to have logical slots of {leader} here, too: {slots}";
+    /// The standby restarts to load logical slots that it has copied from the leader.
+    CopySlots { leader: MemberName, slots: String } = "copy-slots", "restarting to copy logical slots from {leader}: {slots}";
     /// Before it streams, the standby makes sure that it has no WAL which the leader lacks.
     CheckLineage { leader: MemberName } = "check-lineage", "comparing timelines with {leader}";
     /// The leader refuses the login with which a standby compares timelines and streams. PostgreSQL runs without a stream meanwhile.
@@ -280,36 +279,36 @@ reasons! {
     Rewind { leader: MemberName, why: String } = "rewind", "running pg_rewind from {leader}: {why}";
     /// `pg_rewind` needs the first checkpoint of a new primary.
     WaitCheckpoint { leader: MemberName } = "wait-checkpoint", "waiting for a checkpoint of {leader} before pg_rewind";
-    /// This member has WAL that the leader lacks and cannot be rewound, so its data is replaced by a copy.
+    /// This member has WAL that the leader lacks and cannot be rewound, so it is reinitialized.
     CopyAnew { leader: MemberName, why: String } = "copy-anew", "reinitializing due to diverged timelines from {leader}: {why}";
-    /// This member has WAL that the leader lacks, and the settings allow neither a rewind nor a copy, so an operator decides. Or `pg_rewind` has failed and will be tried again, or the member waits for an approval.
-    Diverged { why: String; cause } = "diverged", "our timeline has diverged and neither pg_rewind nor a new copy is possible or allowed: {why}";
-    /// Somebody asked for a new copy of this member's data.
+    /// This member has WAL that the leader lacks, and the settings allow neither rewinding nor reinitializing it, so an operator must decide. Or `pg_rewind` has failed and will be retried, or the member waits for an approval.
+    Diverged { why: String; cause } = "diverged", "the local timeline has diverged and neither pg_rewind nor reinitializing is possible or allowed: {why}";
+    /// An operator has requested that this member is reinitialized.
     Reinitialize = "reinitialize", "reinitialize requested";
     /// All is well: this member leads a standby cluster, and follows the remote primary.
     StandbyLeading { me: MemberName } = "standby-leading", "no action. I am ({me}), the standby leader with the lock";
     /// The cluster is paused, and this member is a standby.
     PausedFollowing { me: MemberName } = "paused-following", "PAUSE: no action. I am ({me}), a secondary";
 
-    // The agent ends.
-    /// The agent was told to end, and stops PostgreSQL first.
+    // The agent shuts down.
+    /// The agent is shutting down, and stops PostgreSQL first.
     ShutdownStop = "shutdown-stop", "shutting down: stopping PostgreSQL";
-    /// The agent was told to end, and releases the lock for another member.
+    /// The agent is shutting down, and releases the leader lock for another member.
     ShutdownRelease = "shutdown-release", "shutting down: giving up the leader key";
-    /// The agent was told to end, and waits until commits no longer wait for this standby.
-    ShutdownLeaveSync = "shutdown-leave-sync", "shutting down: asking to be released from synchronous duty";
-    /// The agent ends.
+    /// The agent is shutting down, and waits until commits no longer wait for this standby.
+    ShutdownLeaveSync = "shutdown-leave-sync", "shutting down: waiting to be removed from the synchronous standbys";
+    /// The agent exits.
     ShutdownDone = "shutdown-done", "shut down";
 
     // Failover without waiting for the lease.
     /// The leader has not renewed its lease, and is dead or has been silent for `garden.patience`. With synchronous commits the standbys can replace it together.
-    Suspect { leader: MemberName, silent: Duration, #[serde(default)] how: String } = "suspect", "{leader} has been silent for {silent} and {how}: promising to follow it no more";
-    /// More standbys must confirm that they have left the old leader. If they do not, the lease decides.
-    WaitPromises { have: u32, need: u32 } = "wait-promises", "{have} of {need} promises against the old leader are there";
-    /// Enough standbys have left the old leader, which can acknowledge nothing any more. This one has the most WAL and takes over.
-    FencedClaim { epoch: Epoch } = "fenced-claim", "a quorum has cut off the old leader and we are the most advanced: taking over in epoch {epoch}";
+    Suspect { leader: MemberName, silent: Duration, #[serde(default)] how: String } = "suspect", "leader {leader} has been silent for {silent} and {how}: disconnecting from it, so that a standby can be promoted";
+    /// More standbys must record their cut-off from the old leader. Otherwise the failover waits until the lease has expired.
+    WaitPromises { have: u32, need: u32 } = "wait-promises", "{have} of {need} required standbys have disconnected from the old leader";
+    /// Enough standbys have cut off the old leader, which can no longer acknowledge commits. This member has the most WAL of them and takes over.
+    FencedClaim { epoch: Epoch } = "fenced-claim", "enough standbys have disconnected from the old leader, and this member has the most WAL of them: taking over in epoch {epoch}";
     /// Another standby has more WAL, or a higher priority, and takes over.
-    LeaveToPromised { best: MemberName } = "leave-to-promised", "{best} has promised with more WAL than ours: leaving the takeover to it";
-    /// The old leader is back, or a new one leads, so this standby can follow again.
-    Withdraw { why: String } = "withdraw", "withdrawing our promise: {why}";
+    LeaveToPromised { best: MemberName } = "leave-to-promised", "waiting for {best} to take over: it has disconnected from the old leader too, and has more WAL or is preferred";
+    /// The old leader responds again, or there is a new leader, so this standby withdraws its cut-off and can stream again.
+    Withdraw { why: String } = "withdraw", "allowing replication again after disconnecting from the leader: {why}";
 }

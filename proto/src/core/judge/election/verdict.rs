@@ -80,7 +80,7 @@ pub enum Verdict {
         /// Who.
         peer: MemberName,
     },
-    /// A peer was restarted and replays its own WAL: how much it has is not known yet.
+    /// A peer was restarted and replays its own WAL: its final position is not known yet.
     PeerReplays {
         /// Who.
         peer: MemberName,
@@ -109,7 +109,7 @@ pub enum Verdict {
 impl std::fmt::Display for Verdict {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Self::Best => f.write_str("nobody is known to be better"),
+            Self::Best => f.write_str("no better candidate is known"),
             Self::Requested => f.write_str("the request names this member"),
             Self::NoFailover => f.write_str("I am not allowed to promote"),
             Self::NotInFailsafe => f.write_str("I am not named in the failsafe key"),
@@ -137,7 +137,7 @@ impl std::fmt::Display for Verdict {
             }
             Self::PeerOnClaimedTimeline { peer, its, mine } => write!(
                 f,
-                "{peer} is on timeline {its}, this node is on {mine}, which nobody has claimed"
+                "{peer} is on timeline {its}, this node is on {mine}, which no leader has created"
             ),
             Self::HigherPriority { peer, its, mine } => write!(
                 f,
@@ -150,7 +150,7 @@ impl std::fmt::Display for Verdict {
             ),
             Self::PeerReplays { peer, .. } => write!(
                 f,
-                "{peer} was restarted and replays its own WAL: how much it has is not known yet"
+                "{peer} was restarted and replays its own WAL: its final position is not known yet"
             ),
             Self::NotEnoughVotes { have, need } => {
                 // Who is no voter needs one vote more than a voter.
@@ -163,7 +163,9 @@ impl std::fmt::Display for Verdict {
                 )
             }
             Self::LeaveTo { candidate } => write!(f, "{candidate} is the candidate of the request"),
-            Self::SteppingDown { .. } => f.write_str("the request wants me to step down"),
+            Self::SteppingDown { .. } => {
+                f.write_str("a switchover away from this member was requested")
+            }
         }
     }
 }
