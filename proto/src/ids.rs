@@ -74,7 +74,7 @@ impl MemberName {
         !self.0.contains(',') && self.0.trim() == self.0
     }
 
-    /// Why a member of this name cannot do all that others can.
+    /// A warning if this name restricts what the member can do.
     pub fn trouble(&self) -> Option<String> {
         let name = &self.0;
         if name.contains('/') {

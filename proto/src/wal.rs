@@ -69,7 +69,7 @@ impl Timeline {
     /// The timeline of a cluster that was never failed over.
     pub const FIRST: Self = Self(1);
 
-    /// The one that a promotion would start at the earliest.
+    /// The lowest timeline that a promotion from this one can create.
     pub fn next(self) -> Self {
         Self(self.0.saturating_add(1))
     }
@@ -106,9 +106,9 @@ pub struct TimelineHistory {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("line {line} of the timeline history is not `timeline position reason`: {text:?}")]
 pub struct BadHistory {
-    /// Counted from one.
+    /// The line number, counted from one.
     pub line: usize,
-    /// The beginning of what stood there.
+    /// The beginning of the invalid line.
     pub text: String,
 }
 

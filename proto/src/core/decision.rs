@@ -17,17 +17,17 @@ use std::time::Duration;
 pub struct Decision {
     /// The rule that fired, and its facts.
     pub reason: super::reason::Reason,
-    /// Orders, to be given in this sequence. Each one is idempotent.
+    /// The actions to carry out, in this order. Each action is idempotent.
     pub actions: Vec<Action>,
     /// When to decide again if nothing happens before.
     pub wake_at: MonoTime,
-    /// How often PostgreSQL shall be looked at meanwhile.
+    /// How often to sample PostgreSQL until the next decision.
     pub probe_every: Duration,
     /// What REST must know beyond the observation: see [`Standing`].
     pub standing: Standing,
 }
 
-/// What the decision means for whoever asks over REST.
+/// The state of this member that the REST API reports after a decision.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Standing {
     /// `state` of our PostgreSQL.
@@ -36,14 +36,14 @@ pub struct Standing {
     pub role: PgRole,
     /// We hold the lock until this moment (S16).
     pub leader_until: Option<MonoTime>,
-    /// PostgreSQL takes writes as far as is known. Without it nobody who writes is sent here, lock or no lock.
+    /// PostgreSQL accepts writes, as far as is known. If false, primary health checks fail even while we hold the lock.
     #[serde(default)]
     pub writable: bool,
     /// Why primary checks answer 503 although we hold the lock (S9).
     pub hold_back: Option<String>,
-    /// Failsafe mode keeps us, or the member that asked us, going.
+    /// Failsafe mode is extending our lease, or that of a leader to which we gave a failsafe grant.
     pub failsafe_active: bool,
-    /// Our lease ends then, also while we are handing it over.
+    /// When our lease expires. Also set during a handover.
     #[serde(default)]
     pub lease_until: Option<MonoTime>,
     /// The highest epoch that we know of, for a primary that asks whether others have led since (S23).
@@ -52,22 +52,22 @@ pub struct Standing {
     /// The newest timeline that a leader had, as far as is known. PostgreSQL is not started for a newer one.
     #[serde(default)]
     pub leaders_timeline: Option<Timeline>,
-    /// What the keeper of leases holds.
+    /// The leases that the lease keeper must hold.
     pub goal: LeaseGoal,
 }
 
-/// One order.
+/// An action that the agent must carry out.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Action {
     /// Commit a transaction. Not repeated while one of its kind is under way; an unknown outcome is
     /// followed by a read before anything else of that kind.
     Write {
-        /// Its kind.
+        /// The kind of task, of which only one runs at a time.
         task: Task,
         /// What to commit.
         txn: Txn,
     },
-    /// What the keeper of leases shall hold from now on. Level-triggered: the whole goal, each time.
+    /// Set the leases that the lease keeper holds from now on. Every decision repeats the complete goal.
     Hold(LeaseGoal),
     /// Start a job. Only given when none runs.
     Start(Job),
@@ -77,14 +77,14 @@ pub enum Action {
     /// mode; renewals move it on without passing through here. Must be confirmed before PostgreSQL may
     /// become writable (S2).
     Arm {
-        /// Our tenure.
+        /// The epoch of our leadership.
         epoch: Epoch,
         /// When the guardian fences.
         deadline: MonoTime,
     },
     /// Tell the guardian that no deadline is needed: nothing is writable, or the cluster is paused.
     Disarm,
-    /// Have the guardian end every process of the cluster now.
+    /// Have the guardian kill all local PostgreSQL processes now.
     Fence,
     /// Bring the PostgreSQL configuration to this state and reload.
     Configure(WantedConf),
@@ -94,82 +94,81 @@ pub enum Action {
     Poolers(PoolerOrder),
     /// Bring the replication slots to this state.
     Slots(SlotPlan),
-    /// Ask `GET <api_url>`, all in parallel, no longer than `limit`.
+    /// Send `GET <api_url>` to all these members in parallel, and wait at most `limit`.
     AskPeers {
-        /// Whom.
+        /// The name and REST URL of each member.
         peers: BTreeMap<MemberName, String>,
-        /// How long to wait for the slowest.
+        /// How long to wait for the slowest member.
         limit: Duration,
     },
-    /// Ask the leader's PostgreSQL for its lineage.
+    /// Query the leader's PostgreSQL for its system identifier and timeline history.
     AskLineage {
-        /// Whom.
+        /// The member that is queried.
         leader: MemberName,
-        /// Where.
+        /// The address of its PostgreSQL.
         upstream: Upstream,
     },
-    /// `POST /failsafe` to all of these.
+    /// Send `POST /failsafe` to all these members.
     AskFailsafe {
-        /// Name and REST URL.
+        /// The name and REST URL of each member.
         peers: BTreeMap<MemberName, String>,
         /// Our slots and positions.
         slots: BTreeMap<String, u64>,
-        /// For how long they may not lead; `None`: for `ttl`.
+        /// For how long the granting member must not take over; `None` means `ttl`.
         hold: Option<Duration>,
     },
-    /// Store the promise on disk, cut the WAL stream, read the frozen position; then write
-    /// `/fence/<me>` (S19).
+    /// Store the cut-off on disk, stop streaming, read the final WAL position, then write `/fence/<me>` (S19).
     Promise(Epoch),
-    /// Delete `/fence/<me>`, then forget the promise on disk; only then may the member stream again.
+    /// Delete `/fence/<me>`, then remove the cut-off from disk; only then may the member stream again.
     Withdraw(Epoch),
     /// Keep on disk which epoch the received WAL belongs to.
     NoteWalEpoch(Epoch),
     /// Keep on disk that this server leads in this tenure; its WAL is of that epoch.
     NoteLed(Led),
-    /// Keep on disk that no time is promised to a primary without etcd, unless it was promised after this moment (S20).
+    /// Record on disk that no failsafe grant is in force, unless one was given after `before` (S20).
     ForgetTimePromised {
         /// On our boot clock.
         before: MonoTime,
     },
-    /// Take away the mark that a bootstrap leaves on what it has made: from now on etcd may name it, and then
-    /// it is not ours alone to throw away (S7).
+    /// Remove the bootstrap marker from the data directory. etcd may refer to this cluster from now on, so the
+    /// directory may no longer be discarded as unfinished work (S7).
     ClearMark,
     /// Resume WAL replay that PostgreSQL paused by itself.
     ResumeReplay,
-    /// End a WAL receiver that has been connecting for as long as this; PostgreSQL starts another one.
+    /// Terminate a WAL receiver that has been connecting for this long. PostgreSQL starts a new one.
     EndReceiver(Duration),
-    /// Run a callback script: its name and the role it is told.
+    /// Run a callback script.
     Callback {
         /// `on_role_change` and others.
         event: String,
-        /// Second argument.
+        /// The role, passed as the script's second argument.
         role: String,
     },
-    /// Tell whoever made a wish how it ended.
+    /// Report the outcome of an operator's request to the caller.
     Answer {
-        /// Which wish.
+        /// The request.
         wish: OperatorRequest,
-        /// How it ended.
+        /// The outcome of the request.
         outcome: RequestOutcome,
     },
     /// A line for the log that is not the decision itself.
     Log {
-        /// `warn` and above are for people.
+        /// The severity of the message.
         level: LogLevel,
-        /// The sentence.
+        /// The message.
         text: String,
     },
-    /// End the process.
+    /// Exit the agent.
     Exit {
         /// Exit status.
         code: u8,
-        /// Why.
+        /// The reason, for the log.
         why: String,
     },
 }
 
 impl Action {
-    /// The short work that the order begins; nothing else of its kind may be ordered before it ends.
+    /// The task that this action starts. No other task of that kind may be ordered until it has finished.
     pub fn task(&self) -> Option<Task> {
         match self {
             Self::Write { task, .. } => Some(*task),
@@ -208,15 +207,15 @@ pub enum LogLevel {
     Debug,
     /// State changes.
     Info,
-    /// Odd, we carry on.
+    /// Something unexpected, after which the agent continues.
     Warning,
-    /// A person must look.
+    /// An operator must investigate.
     Error,
-    /// We end.
+    /// The agent exits.
     Critical,
 }
 
-/// A wish of an operator.
+/// A request from an operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum OperatorRequest {
     /// `POST /restart`.
@@ -227,48 +226,49 @@ pub enum OperatorRequest {
     Reinitialize(u64),
 }
 
-/// How a wish ended.
+/// The outcome of an operator's request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RequestOutcome {
-    /// As wished.
+    /// The request was carried out.
     Done,
-    /// Under way.
+    /// The request is in progress.
     Started,
-    /// No.
+    /// The request was refused, for this reason.
     Refused(String),
-    /// It was tried.
+    /// The request was attempted and failed, for this reason.
     Failed(String),
 }
 
-/// What the keeper of leases shall hold. It renews on a thread of its own, and only while decisions
-/// keep coming and the guardian has confirmed the deadline.
+/// The leases to hold. The lease keeper renews them on a thread of its own, and only while decisions keep coming and
+/// the guardian has confirmed the deadline.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LeaseGoal {
     /// Our session, for the member key.
     Session {
-        /// Length to ask for.
+        /// The TTL to request for the etcd lease.
         ttl: Duration,
     },
     /// The session, with `/leader` on it: a compatible lease.
     Leader {
-        /// Length to ask for.
+        /// The TTL to request for the etcd lease.
         ttl: Duration,
     },
     /// The record, and `/leader` beside it for others to see.
     Record {
-        /// Length of the session to ask for.
+        /// The TTL to request for the etcd lease.
         ttl: Duration,
-        /// Our tenure.
+        /// The epoch of our leadership.
         epoch: Epoch,
         /// Length of the record lease.
         length: Duration,
-        /// How long candidates must wait.
+        /// The takeover wait.
         wait: Duration,
         /// Time between renewals.
         every: Duration,
-        /// Who may take over.
+        /// The members that may take over.
         members: Vec<MemberName>,
-        /// Every member challenges a leader that it doubts: the record is written seldom, and checked between.
+        /// Whether the record is rarely written and only checked in between. Requires that all members support
+        /// challenges.
         #[serde(default)]
         quiet: bool,
         /// The revision of a challenge that waits for an answer; zero without one.
@@ -277,7 +277,8 @@ pub enum LeaseGoal {
         /// Time between two heartbeats to the other members; zero for none.
         #[serde(default)]
         heartbeat: Duration,
-        /// For how long after a check the word of all members takes the place of the next ones; zero: not at all.
+        /// For how long after a check in etcd the confirmation of all members may replace further checks. Zero disables
+        /// this.
         #[serde(default)]
         vouched: Duration,
     },
@@ -298,8 +299,8 @@ impl WantedConf {
     /// What a server is configured with that starts now or changes its upstream, after the last `order`. `generation` is
     /// that of the settings in force, which the server gets with it.
     ///
-    /// A primary whose names nobody has ordered yet gets the placeholder, so that it acknowledges nothing until
-    /// the rules have spoken (S9). A standby has it too ([`super::judge::sync::standby_names`]).
+    /// Until the rules have chosen synchronous standbys, a primary gets the placeholder, so that it acknowledges no
+    /// commit (S9). A standby gets the placeholder too ([`super::judge::sync::standby_names`]).
     pub fn at_start(
         order: Option<&Self>,
         generation: u64,
@@ -318,8 +319,8 @@ impl WantedConf {
         }
     }
 
-    /// What a server is configured with that gets this order, where it would start `with` that. Without names in
-    /// the order the cautious ones stay: a standby's are never empty (S3).
+    /// The configuration after this order is applied to a server that would start `with` the given one. An order
+    /// without `sync_names` keeps the starting value, which is never empty on a standby (S3).
     pub fn carried_out(self, with: Self) -> Self {
         Self {
             sync_names: self.sync_names.or(with.sync_names),

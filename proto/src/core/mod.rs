@@ -1,4 +1,4 @@
-//! The judgement: `decide(observation, memory, settings) -> (decision, memory)`.
+//! The decision function: `decide(observation, memory, settings) -> (decision, memory)`.
 //!
 //! ```text
 //!  Observation ──┐
@@ -6,8 +6,8 @@
 //!  Settings ─────┘
 //! ```
 //!
-//! Level-triggered: a decision looks at what is, never at which event came, so a lost or doubled event
-//! costs time and nothing else.
+//! Decisions are level-triggered: they depend on the current state, never on which event arrived. A lost or duplicated
+//! event therefore only causes a delay.
 //!
 //! There are three layers, and each imports only from those below it: [`seen`] has the facts, [`judge`] says what they
 //! mean, and `rules` says what to do. [`decision`] and [`reason`], the results, are between the last two.

@@ -7,9 +7,9 @@ use std::fmt;
 /// A key below the cluster's prefix.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Key {
-    /// Who leads; on the leader's etcd lease.
+    /// The leader's name, attached to its etcd lease.
     Leader,
-    /// What a member says of itself; on its etcd lease.
+    /// A member's published state, attached to its etcd lease.
     Member(MemberName),
     /// Empty while bootstrapping, then the system identifier.
     Initialize,
@@ -21,19 +21,19 @@ pub enum Key {
     LegacyOptime,
     /// One line for each finished timeline.
     History,
-    /// Ours: the highest number of a timeline that a member has taken for a promotion.
+    /// Not in Patroni: the highest timeline reserved for a promotion.
     Timeline,
     /// A switchover or failover that was asked for.
     Failover,
     /// Who may be promoted without losing an acknowledged commit.
     Sync,
-    /// Whom the leader must reach while etcd is away.
+    /// The members that the leader must reach while etcd is unavailable.
     Failsafe,
-    /// Ours: the record of a native cluster, which is the lease itself.
+    /// Not in Patroni: the lease record, which is the leader lock in native mode.
     Record,
-    /// Ours: a member's promise to follow an older epoch no more.
+    /// Not in Patroni: a standby's cut-off from the leader of an epoch.
     Fence(MemberName),
-    /// Ours: the poolers that are paused for a planned change of the primary.
+    /// Not in Patroni: the poolers that are paused for a planned change of the primary.
     Hold,
 }
 
@@ -59,7 +59,7 @@ impl fmt::Display for Key {
 }
 
 impl Key {
-    /// The key that a path below the cluster's prefix names; `None` for what is not ours to read.
+    /// The key that a path below the cluster's prefix names; `None` for an unknown key.
     pub fn parse(suffix: &str) -> Option<Self> {
         let named = |rest: &str| (!rest.is_empty() && !rest.contains('/')).then(|| rest.into());
         if let Some(rest) = suffix.strip_prefix("members/") {

@@ -1,9 +1,8 @@
-//! What lives in etcd, who may write it, and how.
+//! The keys in etcd, their values, and transactions on them.
 //!
-//! [`keys`] names every key once. [`records`] says what each value means and forgives what others
-//! may have written. [`view`] is all of them at one revision, [`watched`]
-//! how it is kept up to date. [`txn`] holds every transaction as data,
-//! so that the real driver and the simulated store carry out the same definition.
+//! [`keys`] names every key once. [`records`] parses the values leniently. [`view`] is all of them at one revision,
+//! [`watched`] how it is kept up to date. [`txn`] holds every transaction as data, so that the real driver and the
+//! simulated store carry out the same definition.
 
 pub mod keys;
 pub mod records;

@@ -16,11 +16,11 @@ pub enum Compare {
     Value(Key, String),
     /// The key was last changed at this revision.
     Unchanged(Key, Revision),
-    /// The key hangs on this etcd lease.
+    /// The key is attached to this etcd lease.
     OnLease(Key, LeaseId),
 }
 
-/// Which etcd lease a written key hangs on.
+/// Which etcd lease a written key is attached to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum LeaseRef {
     /// None: the key stays until somebody deletes it.
@@ -36,11 +36,11 @@ pub enum LeaseRef {
 pub enum Op {
     /// Sets a key.
     Put {
-        /// Which key.
+        /// The key to set.
         key: Key,
         /// Its new value.
         value: String,
-        /// The lease it shall hang on.
+        /// The lease to attach the key to.
         lease: LeaseRef,
     },
     /// Removes a key; nothing happens when it does not exist.
@@ -107,7 +107,6 @@ pub enum TxnOutcome {
     Refused,
     /// The session lease that a put named does not exist any more; nothing was written.
     LeaseGone,
-    /// No answer, or one that says nothing: it may have happened and may still happen. Read before
-    /// acting.
+    /// There was no conclusive response: the transaction may have committed, or may still commit. Read before acting.
     Unknown(String),
 }

@@ -1,4 +1,4 @@
-//! The cluster as etcd tells it: raw entries at one revision, and what they mean.
+//! The cluster as stored in etcd: raw entries at one revision, and what they mean.
 
 use super::keys::Key;
 use super::records::*;
@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 pub struct Entry {
     /// The value; bytes that are not UTF-8 were replaced, which no parser will take for valid.
     pub value: String,
-    /// The lease it hangs on; zero for none.
+    /// The lease to which the key is attached; zero for none.
     pub lease: LeaseId,
     /// Revision of its creation.
     pub created: Revision,
@@ -24,11 +24,11 @@ pub struct Entry {
 /// Everything below the cluster's prefix at one revision: a range read plus all events since.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Snapshot {
-    /// The etcd cluster that answered. Another number means another world (S23).
+    /// The etcd cluster that answered. A different id means that etcd was replaced (S23).
     pub cluster_id: u64,
     /// The store's revision up to which this is complete.
     pub revision: Revision,
-    /// Path below the prefix, and what stands there.
+    /// The entries, by their path below the prefix.
     pub entries: BTreeMap<String, Entry>,
 }
 
@@ -112,7 +112,7 @@ pub struct Garbled {
     pub key: String,
     /// Revision at which it was written, so that each garbling is logged once.
     pub modified: Revision,
-    /// What was expected.
+    /// The parse error.
     pub problem: String,
 }
 
@@ -151,15 +151,15 @@ pub struct ClusterView {
     pub failsafe: Option<FailsafeRecord>,
     /// `/record`.
     pub record: Option<RecordEntry>,
-    /// A `/record` that cannot be read: nobody may lead natively while it stands (a stop sign).
+    /// `/record` cannot be parsed. No member may lead until an operator has intervened.
     pub record_garbled: bool,
     /// `/fence/*`.
     pub fences: BTreeMap<MemberName, FenceEntry>,
     /// `/hold`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hold: Option<HoldEntry>,
-    /// What could not be read. Treated as absent where that is safe; `record_garbled`,
-    /// [`ConfigRecord::Garbled`] and [`Initialize::Invalid`] are the stop signs.
+    /// What could not be read. Treated as absent where that is safe; `record_garbled`, [`ConfigRecord::Garbled`] and
+    /// [`Initialize::Invalid`] are the exceptions.
     pub garbled: Vec<Garbled>,
 }
 
@@ -252,7 +252,7 @@ impl ClusterView {
         Ok(())
     }
 
-    /// One that cannot be read is a member of whom nothing is known.
+    /// Adds a member. If its value cannot be parsed, the member is listed with empty fields.
     fn read_member(&mut self, name: MemberName, entry: &Entry) -> Result<(), String> {
         let (record, problem) = match MemberRecord::parse(&entry.value) {
             Ok(record) => (record, Ok(())),
@@ -272,7 +272,7 @@ impl ClusterView {
         self.leader.as_ref().map(|l| &l.name)
     }
 
-    /// The number that a member of this cluster has taken last.
+    /// The last timeline that a member of this cluster has reserved.
     pub fn claimed_timeline(&self) -> Option<&TimelineClaim> {
         let system = match &self.initialize {
             Some(Initialize::System(id)) => Some(id.to_string()),
@@ -282,8 +282,8 @@ impl ClusterView {
         self.timeline.as_ref().filter(ours)
     }
 
-    /// The timeline of the last promotion and who was promoted, whether or not anything came of it: a
-    /// member writes that down before, and may acknowledge commits before `/history` has its line.
+    /// The timeline and member of the last promotion, successful or not. The reservation counts, because a new primary
+    /// may acknowledge commits before it writes `/history`.
     pub fn last_promotion(&self) -> Option<(Timeline, Option<&str>)> {
         let line = self.history.lines.last();
         let noted = line.map(|line| (line.timeline.next(), line.new_leader.as_deref()));
@@ -295,7 +295,7 @@ impl ClusterView {
         }
     }
 
-    /// The highest number that a leader may have used, whether or not `/history` knows of it.
+    /// The highest timeline that a leader may have used, whether or not `/history` knows of it.
     pub fn highest_timeline(&self) -> Option<Timeline> {
         let noted = self.history.lines.iter().map(|line| line.timeline.next());
         let claimed = self.claimed_timeline().map(|claim| claim.timeline);

@@ -1,11 +1,12 @@
-//! What a watch has brought, and what we have committed ourselves: how the two become one snapshot.
+//! Merges watch events and our own committed transactions into one snapshot.
 
 use super::txn::Txn;
 use super::view::{Entry, Snapshot};
 use crate::ids::{LeaseId, Revision};
 use std::collections::VecDeque;
 
-/// Own commits that a read under way may have missed. More than a member has under way at once.
+/// How many of our commits are kept in case a concurrent read has missed them. This exceeds what a member has in
+/// flight.
 const OWN_COMMITS_MAX: usize = 32;
 
 /// The watched snapshot. Our own commits are in it before the watch brings them, so that the next decision
@@ -37,7 +38,7 @@ impl Watched {
         self.live = true;
     }
 
-    /// An entry that the watch brings. `false` for an echo of what was folded in already: no news.
+    /// Applies a put event. Returns `false` if the snapshot already has this entry.
     pub fn put(&mut self, suffix: &str, entry: &Entry) -> bool {
         self.upto = self.upto.max(entry.modified);
         let news = self.snapshot.entries.get(suffix) != Some(entry);
@@ -49,7 +50,7 @@ impl Watched {
         news
     }
 
-    /// A deletion that the watch brings. `false` when nothing was there.
+    /// Applies a delete event. Returns `false` if the key was absent.
     pub fn delete(&mut self, suffix: &str, at: Revision) -> bool {
         self.upto = self.upto.max(at);
         let news = self.snapshot.entries.contains_key(suffix);
@@ -57,8 +58,8 @@ impl Watched {
         news
     }
 
-    /// Folds in what we committed, unless the watch was faster: it has brought all up to its revision, and what
-    /// others have changed since must not come back. `true` when the snapshot has changed.
+    /// Applies our own commit, unless the watch has already passed its revision: that could undo later changes. Returns
+    /// whether the snapshot has changed.
     pub fn own(&mut self, txn: &Txn, session: LeaseId, revision: Revision) -> bool {
         if self.own.len() == OWN_COMMITS_MAX {
             self.own.pop_front();
@@ -71,12 +72,12 @@ impl Watched {
         folded
     }
 
-    /// The watch is lost: what is here is history. `false` when that was known.
+    /// Marks the watch as interrupted, so the snapshot may be outdated. Returns `false` if it already was.
     pub fn gap(&mut self) -> bool {
         std::mem::take(&mut self.live)
     }
 
-    /// Whether the watch stands.
+    /// Whether the watch is running.
     pub fn is_live(&self) -> bool {
         self.live
     }
@@ -86,13 +87,13 @@ impl Watched {
         self.upto
     }
 
-    /// What was seen last, whether or not the watch stands.
+    /// The last snapshot, even if the watch is interrupted.
     pub fn snapshot(&self) -> &Snapshot {
         &self.snapshot
     }
 
-    /// Whether the watch has brought everything, if a read at revision `at` says that the `newest` change and so
-    /// many `keys` are there. A read from before what the watch has seen proves nothing.
+    /// Whether the watch has delivered every change, given a read at revision `at` with this `newest` revision and
+    /// number of `keys`. A read that is older than the watch proves nothing.
     pub fn reached(&self, newest: Revision, keys: i64, at: Revision) -> bool {
         let here = i64::try_from(self.snapshot.entries.len()).unwrap_or(i64::MAX);
         self.live && self.upto <= at && newest <= self.upto && keys == here

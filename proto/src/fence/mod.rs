@@ -19,18 +19,18 @@ use crate::ids::Epoch;
 use crate::time::MonoTime;
 use std::time::Duration;
 
-/// Below this much time to the deadline the guardian looks at its clocks every [`POLL_CLOSE`].
+/// Below this much time to the deadline the guardian checks its clocks every [`POLL_CLOSE`].
 pub const CLOSE: Duration = Duration::from_millis(500);
 
-/// Interval of looking at the clocks close to the deadline (20 ms).
+/// The interval between clock checks near the deadline.
 pub const POLL_CLOSE: Duration = Duration::from_millis(20);
 
 /// Longest sleep while armed. Far from the deadline half of what is left would do; this bounds how
 /// stale the backstop may be.
 pub const POLL_FAR: Duration = Duration::from_secs(5);
 
-/// Added to the backstop, so that a guardian that is awake always acts before its own kernel timer:
-/// twice [`POLL_CLOSE`]. It is part of the fencing bound F.
+/// Added to the backstop, so that a guardian that is awake always acts before its own kernel timer: twice
+/// [`POLL_CLOSE`]. It is part of the fencing time.
 pub const BACKSTOP_SLACK: Duration = Duration::from_millis(40);
 
 /// A moment on the two clocks that deadlines count on. The boot clock counts suspend but is slewed by
@@ -47,7 +47,7 @@ pub struct Moment {
 /// What the agent knows about PostgreSQL when it asks to be disarmed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Basis {
-    /// Nothing: the guardian must see for itself that no postmaster lives.
+    /// Nothing is known, so the guardian must verify that no postmaster is running.
     Unknown,
     /// PostgreSQL is in recovery, and stays so without a deadline that was confirmed first.
     InRecovery,
@@ -55,27 +55,27 @@ pub enum Basis {
     Paused,
 }
 
-/// Why a request was refused. The deadline is what it was.
+/// Why a request was refused. The deadline is unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     /// An older tenure must not move the deadline of a newer one.
     #[error("epoch {asked} is below epoch {known}")]
     LowerEpoch {
-        /// In the request.
+        /// The epoch in the request.
         asked: Epoch,
-        /// Highest that was ever armed.
+        /// The highest epoch that was ever armed.
         known: Epoch,
     },
     /// The deadline had already passed when it arrived.
     #[error("the deadline has already passed")]
     Passed,
-    /// Every process is being ended; ask again when that is over.
+    /// Fencing is in progress. Retry when it has finished.
     #[error("fencing is under way")]
     Fencing,
     /// A PostgreSQL that may be writable is running.
     #[error("a PostgreSQL that may be writable is running")]
     MayBeWritable,
-    /// The server was to run under a deadline, and none stands any more.
+    /// The start requires a deadline, and the guardian is disarmed.
     #[error("the deadline under which the start was ordered is over")]
     NoDeadline,
 }
@@ -85,15 +85,15 @@ pub enum Refusal {
 pub enum Verdict {
     /// Nothing is armed.
     Idle,
-    /// Look at the clocks again after `wake`; have the kernel kill the guardian after `backstop` if it
-    /// has not looked by then.
+    /// Check the clocks again after `wake`; have the kernel kill the guardian after `backstop` if it has not done so by
+    /// then.
     Wait {
-        /// At most this long.
+        /// The longest time to sleep.
         wake: Duration,
-        /// From now; see `FenceClock::backstop`.
+        /// The time until the kernel kills a stalled guardian; see `FenceClock::backstop`.
         backstop: Duration,
     },
-    /// End every process of the cluster, and go on until none is left.
+    /// Kill PostgreSQL's processes until none is left.
     Fence,
 }
 
@@ -137,7 +137,7 @@ impl FenceClock {
         self.highest
     }
 
-    /// Whether processes are being ended.
+    /// Whether fencing is in progress.
     pub fn is_fencing(&self) -> bool {
         self.state == State::Fencing
     }
@@ -173,7 +173,7 @@ impl FenceClock {
     /// Gives the deadline up.
     ///
     /// # Errors
-    /// [`Refusal`]; in particular while a postmaster lives that nobody has called harmless.
+    /// [`Refusal`], in particular if a postmaster is running and `basis` is unknown.
     pub fn disarm(&mut self, epoch: Epoch, basis: Basis, alive: bool) -> Result<(), Refusal> {
         if epoch != Epoch(0) && epoch < self.highest {
             return Err(Refusal::LowerEpoch {
@@ -191,9 +191,9 @@ impl FenceClock {
         Ok(())
     }
 
-    /// Whether a server may be started. One that may become writable, and was ordered while a deadline stood, is
-    /// `bounded`: work that goes on while its agent stands still must not start it after that deadline, with
-    /// nothing to end it (S2).
+    /// Whether a server may be started. A start is `bounded` if the server may become writable and was ordered under a
+    /// deadline. It is refused once that deadline is gone, as after a stall of the agent, because nothing would fence
+    /// the server (S2).
     ///
     /// # Errors
     /// [`Refusal`].
@@ -225,7 +225,7 @@ impl FenceClock {
         }
     }
 
-    /// Looks at the clocks.
+    /// Checks the clocks against the deadline.
     pub fn poll(&mut self, now: Moment) -> Verdict {
         match self.remaining(now) {
             None if self.is_fencing() => Verdict::Fence,
@@ -249,10 +249,10 @@ impl FenceClock {
         }
     }
 
-    /// After how much time on the boot clock the kernel shall kill a guardian that has stopped looking.
-    /// 92 % of what is left absorbs the strongest slew of that clock (0.92 × 1.083 < 1), so a stopped
-    /// guardian is dead by the deadline plus [`BACKSTOP_SLACK`]. One that is awake moves it on at every
-    /// look, and near the deadline the slack keeps it behind the deadline itself.
+    /// After how much time on the boot clock the kernel shall kill a guardian that has stalled. 92 % of what is left
+    /// absorbs the strongest slew of that clock (0.92 × 1.083 < 1), so a stopped guardian is dead by the deadline plus
+    /// [`BACKSTOP_SLACK`]. A running guardian resets the timer at every check, and near the deadline the slack keeps it
+    /// behind the deadline itself.
     fn backstop(left: Duration) -> Duration {
         left * 23 / 25 + BACKSTOP_SLACK
     }

@@ -1,6 +1,7 @@
 //! Both ends of the leader's [heartbeats](crate::core::judge::vouching).
 //!
-//! Nothing depends on them. A member that gets none asks the leader, and a leader that gets no response asks etcd.
+//! Heartbeats are only an optimization. A member that gets none asks the leader, and a leader that gets no response
+//! asks etcd.
 
 use super::record::{Renewal, Terms};
 use super::watch::Watch;
@@ -11,13 +12,13 @@ use crate::ids::MemberName;
 use crate::time::MonoTime;
 use std::time::Duration;
 
-/// A question replaces a heartbeat. This delay keeps the heartbeat from going out just before the question.
+/// A request to vouch replaces a heartbeat. This delay avoids sending a heartbeat just before that request.
 const QUESTION_FIRST: Duration = Duration::from_millis(3);
 
 /// A member ends the connection when so many heartbeats in a row have not come.
 const MISSED_MAX: u32 = 3;
 
-/// The same before the first heartbeat has said how often they come, and whatever a heartbeat says.
+/// The longest wait for a heartbeat, whatever interval the leader announces. It also applies before the first one.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 
 /// What the leader reports, and to which members.
@@ -76,11 +77,11 @@ impl Plan {
 /// What a heartbeat means to its receiver.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Received {
-    /// To be sent back.
+    /// The response to send to the leader.
     pub answer: Option<Answer>,
     /// The leader sees the same, which confirms our view.
     pub confirms: bool,
-    /// For the observation.
+    /// The heartbeat as the next decision sees it.
     pub seen: HeartbeatSeen,
 }
 

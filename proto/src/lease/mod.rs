@@ -58,9 +58,9 @@ pub struct Facts<'a> {
 /// How long to wait before the next step. New orders end the wait earlier.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Pause {
-    /// For this long.
+    /// Wait for this long.
     For(Duration),
-    /// For [`timeouts::Patience::pause`], but at most for this long.
+    /// Wait for [`timeouts::Patience::pause`], but at most for this long.
     Backoff(Duration),
 }
 

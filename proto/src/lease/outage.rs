@@ -1,18 +1,19 @@
 //! Whether the leader has lost etcd, according to its heartbeats.
 //!
-//! A member whose server of etcd is silent looks for another one. If the leader finds none, it would not either, and
-//! thousands of members that all open new connections keep an etcd from recovering. So it waits for its own server.
+//! A member whose etcd server does not respond normally tries another. That is futile if the leader reaches none, and
+//! new connections from thousands of members would keep etcd from recovering. So the member waits for its own server.
 
 use crate::time::MonoTime;
 use std::time::Duration;
 
-/// One heartbeat without etcd counts for this long: it may be about a single server.
+/// How long an outage is assumed after a single heartbeat reports one. Only one server may be affected.
 const FIRST: Duration = Duration::from_secs(2);
 
-/// Several count for so many times as long as they have come, because the heartbeats end with the leader's lease.
+/// After several such heartbeats, the outage is assumed to last this multiple of their time span, because heartbeats
+/// stop when the leader's lease expires.
 const TIMES: u32 = 5;
 
-/// They count for no longer than this after the last one.
+/// The longest time for which an outage is assumed after the last such heartbeat.
 const LONGEST: Duration = Duration::from_secs(20);
 
 /// The first and the last of the heartbeats in a row in which the leader had no etcd.

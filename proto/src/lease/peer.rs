@@ -73,7 +73,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// As far as this view shows it.
+    /// The identity of the cluster according to this view.
     pub fn of(scope: &str, view: Option<&ClusterView>) -> Self {
         let system_id = match view.and_then(|view| view.initialize.as_ref()) {
             Some(Initialize::System(id)) => Some(*id),

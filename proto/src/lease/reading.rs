@@ -9,7 +9,8 @@ use crate::ids::Revision;
 use crate::time::MonoTime;
 use std::time::Duration;
 
-/// A standby hears of the same reading several times, and works out a slightly different moment each time.
+/// Readings this close together count as one: a standby receives each several times, and computes a slightly different
+/// time for it.
 const SAME_WITHIN: Duration = Duration::from_millis(300);
 
 /// How far a watch should have come, according to a linearizable read: the newest revision of all keys below the
@@ -59,7 +60,7 @@ impl Reading {
         })
     }
 
-    /// Whether it is no older than the answer to a read of our own may be.
+    /// Whether the reading is as recent as the response to a read of our own would have to be.
     pub(super) fn is_fresh(&self, now: MonoTime) -> bool {
         now.since(self.sent_at) <= ATTEMPT_LIMIT
     }

@@ -3,25 +3,26 @@
 //! A short limit finds another server soon when one hangs. But an etcd that has more requests than it can answer within
 //! that limit works only for clients that have given up, and they all ask again: it never recovers. So the limit grows
 //! once every server has failed, and follows the time of the answers until they are quick again. Waiting costs little,
-//! because a server that stood still answers as soon as it runs.
+//! because a server that has stalled answers as soon as it runs.
 
 use crate::time::MonoTime;
 use std::time::Duration;
 
-/// Whatever takes less shows no overload.
+/// A faster request is no sign of overload.
 const QUICK: Duration = Duration::from_millis(500);
 
-/// An answer that takes so long shows one, even if no request has failed.
+/// A response this slow indicates overload, even if no request has failed.
 const SLOW: Duration = Duration::from_secs(2);
 
-/// So long a member may wait for a server that hangs, while the others have recovered.
+/// The longest timeout. A member may wait this long for a hanging server after the others have recovered.
 pub(super) const LONGEST: Duration = Duration::from_secs(8);
 
-/// An idle member may send no request for minutes, and must not meet the next failure with the limit of the last one.
+/// A raised timeout is reset after this long. An idle member may send no request for minutes, and must not carry it
+/// into the next failure.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(30);
 
-/// The pause after servers have refused, as they do during an election, is a tenth of the time for which they have,
-/// within these bounds. So it adds little to a failover that waits for that election.
+/// The bounds of the retry delay while etcd refuses requests, as during its own election. The delay is a tenth of the
+/// outage so far, so it adds little to a failover.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 
@@ -39,9 +40,9 @@ pub struct Patience {
     failed: usize,
     /// When the first of them failed.
     failing_since: Option<MonoTime>,
-    /// Zero while there is no sign of overload.
+    /// The raised timeout; zero while there is no sign of overload.
     limit: Duration,
-    /// When the last such sign was.
+    /// The time of the last sign of overload.
     slow_at: MonoTime,
 }
 
@@ -83,7 +84,7 @@ impl Patience {
         if before.is_zero() && took < SLOW {
             return;
         }
-        // A busy server answers some requests at once, so one of those does not end it.
+        // A busy server answers some requests quickly, so one fast response at most halves the timeout.
         let limit = (took * 3).clamp(before / 2, LONGEST);
         self.limit = if limit < QUICK * 3 {
             Duration::ZERO

@@ -18,7 +18,7 @@ use std::time::Duration;
 /// The time between two checks.
 const CHECK_EVERY: Duration = Duration::from_millis(700);
 
-/// The same while the leader waits for etcd. The view still counts as confirmed all the time.
+/// The time between two checks while the leader waits for etcd. The view still counts as confirmed all the time.
 const CHECK_SELDOM: Duration = Duration::from_millis(1800);
 
 /// The time until the next check when the watch has not come far enough yet.
@@ -56,9 +56,9 @@ pub const WAIT_STEP: Duration = Duration::from_millis(250);
 /// What the first read of a new watch is, compared with what was seen before.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Listing {
-    /// It is at least as new.
+    /// The read is at least as new as the previous view.
     Current,
-    /// It is older. Read again.
+    /// The read is older than the previous view, and must be repeated.
     Stale,
     /// etcd was restored from a backup.
     Restored,
@@ -181,7 +181,7 @@ impl Watch {
             .is_some_and(|entry| entry.record.state == RecordState::Held)
     }
 
-    /// What we see, in short; `None` while the watch is interrupted.
+    /// The fingerprint of our view; `None` while the watch is interrupted.
     pub fn sight(&self) -> Option<Sight> {
         Sight::of(&self.keys)
     }

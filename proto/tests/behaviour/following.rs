@@ -308,7 +308,7 @@ fn a_leader_is_connected_to_only_when_it_is_known_to_have_as_much() {
     assert!(matches!(job, Some(Job::Rewind { .. })), "{job:?}");
 }
 
-/// It does not know what the one before it has written.
+/// A restarted agent does not know which upstream was configured before.
 #[test]
 fn a_new_agent_takes_a_stream_of_the_leaders_timeline_for_the_leaders() {
     let found = |timeline: u32| {

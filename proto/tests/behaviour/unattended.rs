@@ -1,4 +1,4 @@
-//! A primary that runs on without its agent.
+//! Handling of a primary that keeps running without its agent, and without a deadline.
 
 use crate::fixture::*;
 use std::sync::Arc;

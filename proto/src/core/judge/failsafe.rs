@@ -17,8 +17,8 @@ use std::time::Duration;
 /// Names and REST URLs.
 pub type Members = BTreeMap<MemberName, String>;
 
-/// Whether a primary may go on without etcd while every member agrees. The owner decides. Where nobody has chosen, it may
-/// while the leader's record is quiet: then every member is one of ours, and keeps what it promises.
+/// Whether failsafe mode is on. If `failsafe_mode` is not set, it is on while the lease record is quiet: then every
+/// member runs garden-agent and honours its grants.
 pub fn is_on(config: &ClusterConfig, view: Option<&ClusterView>) -> bool {
     let record = view.and_then(|view| view.record.as_ref());
     let quiet = record.is_some_and(|entry| {
@@ -27,17 +27,17 @@ pub fn is_on(config: &ClusterConfig, view: Option<&ClusterView>) -> bool {
     config.failsafe_mode.unwrap_or(quiet)
 }
 
-/// What a primary asks the others for.
+/// The terms of a failsafe request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Terms {
-    /// For so long after its question the primary leads on.
+    /// How long the primary remains the leader after sending the request.
     pub length: Duration,
-    /// For so long after the question nobody else may lead. `None`: for `ttl`, as every Patroni has it.
+    /// How long after the request no other member may lead. `None` means `ttl`, as in Patroni.
     pub hold: Option<Duration>,
 }
 
-/// By record, both are the times of the record. So a promise need not outlive the agent that gave it: the next one must
-/// see the record stand still for as long before it takes over.
+/// In native mode the terms are the record's lease length and takeover wait. A grant then need not survive a restart of
+/// the agent, which must observe the whole takeover wait anyway.
 pub fn terms(o: &Observation, s: &Settings) -> Terms {
     let entry = o.dcs.view.as_ref().and_then(|view| view.record.as_ref());
     let ours = entry.filter(|entry| entry.record.state == RecordState::Held);
@@ -57,8 +57,8 @@ pub fn terms(o: &Observation, s: &Settings) -> Terms {
     }
 }
 
-/// Until when a primary whose lease was last extended at `extended` may go on at most. A member of version 0.1.0 that
-/// joins meanwhile is not asked, and takes over a quiet record that has stood still for `w_ms`.
+/// Until when a primary whose lease was last extended at `extended` may continue at most. A member of version 0.1.0
+/// that joins meanwhile is not asked, and takes over a quiet record that has been unchanged for `w_ms`.
 pub fn at_most(view: &ClusterView, extended: MonoTime) -> Option<MonoTime> {
     let record = &view.record.as_ref()?.record;
     let wait = Duration::from_millis(record.challenge_ms?);
@@ -150,7 +150,7 @@ pub fn missing(view: &ClusterView, config: &ClusterConfig) -> Vec<MemberName> {
 /// Removes a member that is gone for good from the list, and gives up its replication slot.
 ///
 /// # Errors
-/// Why not, for the operator.
+/// The reason for the refusal, as a message for the caller.
 pub fn forget(view: &ClusterView, name: &MemberName) -> Result<Txn, String> {
     if view.members.contains_key(name) {
         let leads = (view.leader.as_ref()).is_some_and(|leader| leader.name == *name);

@@ -1,5 +1,5 @@
-//! Who would take over if the leader was lost at this moment, by the records alone. The members decide that themselves
-//! when the moment comes ([`super::election`]); people want to know it before.
+//! Predicts from the keys in etcd which member would take over if the leader failed now. This is for display;
+//! [`super::election`] makes the real decision.
 
 use super::election::{self, Race, Verdict};
 use crate::config::{ClusterConfig, Tags};
@@ -49,7 +49,7 @@ pub fn without_leader(
     standbys.iter().map(decides).collect()
 }
 
-/// The record of a member as its answer to the others.
+/// Builds from a member key the status response that the member would give.
 fn answer(record: &MemberRecord, watchdog_failed: bool) -> PeerAnswer {
     let status = PeerStatus {
         is_primary: matches!(record.role.as_deref(), Some("primary" | "master")),

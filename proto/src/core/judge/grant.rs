@@ -7,10 +7,10 @@ use crate::config::Settings;
 use crate::core::seen::{Memory, Observation, Process, Sql};
 use crate::ids::MemberName;
 
-/// Whether `caller` may go on: then we do not stand for election for as long as it asks for.
+/// Whether to give `caller` a failsafe grant. We then stay out of elections for the requested time.
 ///
 /// # Errors
-/// Why not, as the caller is told.
+/// The reason for the refusal, as a message for the caller.
 pub fn answer(
     o: &Observation,
     m: &Memory,

@@ -1,7 +1,7 @@
 //! The next value of `/history`.
 //!
-//! PostgreSQL's own `.history` file tells when and why each timeline ended; the key repeats it for
-//! those who cannot read the file, and adds who took over and at what time.
+//! PostgreSQL's own `.history` file records when and why each timeline ended; the key repeats it for those who cannot
+//! read the file, and adds who took over and at what time.
 
 use crate::dcs::records::CLAIMED;
 use crate::dcs::{ClusterView, HistoryLine, HistoryRecord, TimelineClaim};
@@ -13,35 +13,34 @@ const SKIPPED: &str = "the number is taken by another promotion";
 
 /// A number for the next timeline that nobody has used (S4).
 ///
-/// PostgreSQL takes the number after its own, so two members that are promoted one after the other
-/// from the same timeline both make, say, timeline 2. If they also start at the same position, nothing
-/// tells the two apart: `pg_rewind` sees no reason to work, and a standby never streams or, worse,
-/// streams the wrong bytes. So whoever is about to be promoted first writes into `/timeline` which
-/// number it takes, and stays above every number that was taken before.
+/// PostgreSQL uses the number after its current timeline, so two members promoted in turn from timeline 1 both create
+/// timeline 2. If they also branch at the same position, the two are indistinguishable: `pg_rewind` finds nothing to
+/// do, and a standby never streams or streams the wrong bytes. So before a promotion, a member reserves in `/timeline`
+/// a number above all earlier ones.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Claim {
     /// The new timeline is to be higher than this.
     Above(Timeline),
-    /// `/timeline` has to say so first.
+    /// This reservation must be written to `/timeline` first.
     Write(TimelineClaim),
 }
 
 /// What [`claim`] has to know of the member that asks.
 #[derive(Clone, Copy, Debug)]
 pub struct Claimant<'a> {
-    /// Who asks.
+    /// The local member.
     pub me: &'a MemberName,
-    /// The highest number that is in use.
+    /// The highest timeline in use.
     pub timeline: Timeline,
-    /// How far its WAL goes.
+    /// The member's WAL position before the promotion.
     pub position: Lsn,
     /// Now, as ISO text.
     pub now: &'a str,
-    /// The cluster's identifier.
+    /// The system identifier.
     pub system: Option<SystemId>,
 }
 
-/// The claim of a member that holds the lock.
+/// Chooses the next timeline for the member that holds the lock.
 pub fn claim(view: &ClusterView, by: &Claimant<'_>) -> Claim {
     let standing = view.claimed_timeline();
     let unused = |claim: &&TimelineClaim| claim.member == *by.me && claim.timeline > by.timeline;
@@ -127,8 +126,8 @@ pub fn next(
     })
 }
 
-/// Time and leader of an older line. The place in the WAL names it: its number is that of the parent where
-/// Patroni wrote it.
+/// The time and leader of an existing line, found by its LSN. The timeline may differ, because Patroni writes the
+/// parent's number.
 fn known(key: &HistoryRecord, switch: &Switch) -> (Option<String>, Option<String>) {
     let same = |line: &&HistoryLine| line.lsn == switch.switch && line.timeline >= switch.parent;
     let line = key.lines.iter().find(same);

@@ -1,4 +1,4 @@
-//! Where a member stands in the WAL, and how far that is behind the cluster.
+//! A member's WAL position and replication lag.
 
 use crate::config::ClusterConfig;
 use crate::core::seen::{LocalPostgres, Sql, SqlSample};

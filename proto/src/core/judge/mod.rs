@@ -1,4 +1,4 @@
-//! What follows from it: pure functions over plain values, which order nothing.
+//! Pure functions that interpret the observed facts. They order no actions.
 
 pub mod cascade;
 pub mod cut_offs;

@@ -1,8 +1,7 @@
-//! Members under the names that PostgreSQL gives them.
+//! Translates between member names and the standby names that PostgreSQL shows.
 //!
-//! A standby says who it is by `application_name`, of which a server keeps 63 bytes and printable ASCII only. All
-//! rules know members by their own names; what comes from a server is put into these here, and what goes to one out
-//! of these.
+//! A standby identifies itself by `application_name`, of which the server keeps only 63 bytes of printable ASCII. The
+//! rules use member names, so names are translated here in both directions.
 
 use super::standby_names::{parse_names, render_names};
 use crate::config::{ClusterConfig, PermanentSlot};
@@ -11,7 +10,7 @@ use crate::dcs::ClusterView;
 use crate::ids::MemberName;
 use std::collections::BTreeMap;
 
-/// `synchronous_standby_names` as a server of this major version has to be told it, from one with members' names.
+/// Converts the member names in a `synchronous_standby_names` value to the form that this major version expects.
 pub fn for_server(names: &str, major: u32) -> String {
     translated(names, |name| {
         Some(MemberName::new(name).standby_name(major))
@@ -34,8 +33,8 @@ fn translated(text: &str, other: impl Fn(&str) -> Option<String>) -> String {
     render_names(&names, parsed.count, parsed.form)
 }
 
-/// Puts members' own names into what a server tells about its standbys. A name that could be that of several
-/// members becomes one that nobody has: a commit must not count as safe with the wrong one.
+/// Replaces the standby names in a sample with member names. An ambiguous name is made to match no member, so that a
+/// commit is never attributed to the wrong standby.
 pub fn from_server(sample: &mut SqlSample, view: &ClusterView) {
     let major = sample.server_version / 10_000;
     let named = |same: &dyn Fn(&MemberName) -> bool| {
@@ -64,7 +63,7 @@ pub fn from_server(sample: &mut SqlSample, view: &ClusterView) {
         let same = |name: &MemberName| name.standby_name(major).eq_ignore_ascii_case(shown);
         match named(&same) {
             Some(name) => (!name.eq_ignore_ascii_case(shown)).then_some(name),
-            // Patroni writes a member's own name, for which no standby ever answers.
+            // Patroni writes the untranslated member name, which matches no connected standby.
             None => (view.members.keys())
                 .any(|name| name.same_standby(shown))
                 .then(|| format!("nobody: {shown}")),
@@ -72,7 +71,7 @@ pub fn from_server(sample: &mut SqlSample, view: &ClusterView) {
     });
 }
 
-/// Names of this cluster that cannot be told apart somewhere, one sentence each.
+/// One warning for each collision of slot names or standby names in this cluster.
 pub fn clashes(view: &ClusterView, config: &ClusterConfig, major: u32) -> Vec<String> {
     let mut slots: BTreeMap<String, Vec<&str>> = BTreeMap::new();
     let mut shown: BTreeMap<String, Vec<&str>> = BTreeMap::new();

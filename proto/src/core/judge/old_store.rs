@@ -5,14 +5,14 @@ use crate::core::seen::OldStore;
 use crate::dcs::ClusterView;
 use crate::ids::MemberName;
 
-/// Why nothing may be begun in the v3 store, in which nobody leads.
+/// Why this member must not bootstrap or lead, although the v3 store has no leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Elsewhere {
-    /// Nobody knows yet whether there is a cluster.
+    /// The v2 store has not been read yet.
     Unread,
-    /// There is one.
+    /// The v2 store holds the cluster.
     Lives {
-        /// Who leads it.
+        /// The holder of the leader key in the v2 store.
         leader: Option<MemberName>,
     },
 }

@@ -1,8 +1,8 @@
-//! The protocol between members of ours, beyond what Patroni knows.
+//! The protocol between garden-agent members, beyond what Patroni knows.
 
 use crate::dcs::{Capabilities, ClusterView};
 
-/// Version of the protocol between members of ours.
+/// Version of the protocol between garden-agent members.
 pub const PROTOCOL: u32 = 1;
 
 /// What this version can do beyond Patroni.

@@ -1,10 +1,9 @@
-//! Who leads, as far as this member may believe it, and until when.
+//! Determines who holds the leader lock, and until when.
 //!
-//! Two ways of holding leadership, one answer. *Compatible*: `/leader` on an etcd lease, as Patroni
-//! holds it. *Native*: `/record`, renewed by compare-and-set, taken over only after it has stood still
-//! for `W`. The way is not configured but seen: while `/record` exists and does
-//! not say otherwise, the cluster is native. Only a leader changes that, in a transaction, so all members
-//! switch at one revision.
+//! There are two modes. *Compatible*: `/leader` on an etcd lease, as Patroni holds it. *Native*: `/record`, renewed by
+//! compare-and-set, taken over only after it has been unchanged for the takeover wait. The mode is read from etcd:
+//! while `/record` exists and does not say otherwise, the cluster is native. Only a leader changes that, in a
+//! transaction, so all members switch at one revision.
 
 use crate::config::garden::RESERVE_MIN;
 use crate::config::{NativeConfig, Settings};
@@ -24,25 +23,24 @@ pub const COMPATIBLE_MARGIN: Duration = Duration::from_secs(1);
 pub enum Unknown {
     /// etcd was never read.
     NeverRead,
-    /// The view is history: the watch is broken or silent.
+    /// The view may be outdated: the watch is broken or silent.
     NotConfirmed,
-    /// `/record` cannot be read; nobody may lead until an operator has looked.
+    /// `/record` cannot be parsed. No member may lead until an operator has intervened.
     RecordGarbled,
 }
 
 /// Who holds the lock.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Lock {
-    /// We cannot know. Never the same as [`Lock::Free`].
+    /// The holder is unknown. Never the same as [`Lock::Free`].
     Unknown(Unknown),
-    /// We do, and our lease has not run out.
+    /// We hold the lock, and our lease has not expired.
     Mine(Tenure),
-    /// Our own name stands there, from an earlier life of this agent; to be confirmed by a transaction
-    /// before it counts.
+    /// The lock has our name from before a restart of the agent. It counts only after a transaction has confirmed it.
     Inherited,
-    /// Somebody else does. With our own name: an agent at another address.
+    /// Another member holds the lock. If the name is ours, it is an agent at another address.
     Other(MemberName),
-    /// Nobody does; it may be taken.
+    /// The lock is free and may be taken.
     Free,
 }
 
@@ -53,9 +51,9 @@ pub struct Tenure {
     pub epoch: Epoch,
     /// When the renewal that counts was sent.
     pub sent_at: MonoTime,
-    /// The guardian ends PostgreSQL here. Nothing of ours may be writable after it (S2).
+    /// The guardian fences PostgreSQL at this time, after which no write may be accepted (S2).
     pub deadline: MonoTime,
-    /// From here on we stop PostgreSQL ourselves, in order.
+    /// From this time on the agent shuts PostgreSQL down cleanly.
     pub soft_deadline: MonoTime,
 }
 
@@ -81,7 +79,7 @@ impl Tenure {
         )
     }
 
-    /// Under a record lease: `D = first send + L`.
+    /// In native mode, the deadline is the first attempt of the last renewal plus the lease length.
     pub fn native(held: &HeldRecord, config: &NativeConfig) -> Self {
         Self::new(
             held.epoch,
@@ -99,7 +97,7 @@ impl Tenure {
         fenced + session.ttl / 500 < session.sent_at + session.ttl
     }
 
-    /// Moves the deadline on while every member has promised to wait (S20).
+    /// Extends the deadline to the end of the members' failsafe grants (S20).
     fn extended(self, until: Option<MonoTime>) -> Self {
         match until {
             Some(until) if until > self.deadline => Self {
@@ -112,14 +110,14 @@ impl Tenure {
     }
 }
 
-/// Whether the cluster leads by record.
+/// Whether the lease record is the leader lock (native mode).
 pub fn is_native(view: &ClusterView) -> bool {
     view.record
         .as_ref()
         .is_some_and(|entry| entry.record.state != RecordState::Compatible)
 }
 
-/// Judges the lock.
+/// Determines the state of the leader lock.
 pub fn lock(o: &Observation, m: &Memory, s: &Settings) -> Lock {
     let Some(view) = &o.dcs.view else {
         return Lock::Unknown(Unknown::NeverRead);
@@ -144,7 +142,7 @@ pub fn lock(o: &Observation, m: &Memory, s: &Settings) -> Lock {
             if !o.dcs.confirmed {
                 return Lock::Unknown(Unknown::NotConfirmed);
             }
-            // A record that has run out is one of an earlier tenure, ours or not.
+            // Our expired record is treated like that of any earlier tenure.
             if is_native(view) {
                 foreign_record(o, view, m, s)
             } else {
@@ -181,7 +179,7 @@ fn own_record(o: &Observation, view: &ClusterView, s: &Settings) -> Option<Tenur
     let ours = record.owner == s.me
         && record.state == RecordState::Held
         && record.epoch == held.epoch
-        // A member that is not of our kind may have taken `/leader` by its own rules; it has won.
+        // A Patroni member may have taken `/leader` by its own rules, and is then the leader.
         && view.leader_name().is_none_or(|name| *name == s.me);
     ours.then(|| Tenure::native(held, &s.cluster.native))
 }
@@ -207,8 +205,7 @@ fn foreign_record(o: &Observation, view: &ClusterView, m: &Memory, s: &Settings)
         return Lock::Unknown(Unknown::RecordGarbled);
     };
     let record = &entry.record;
-    // Whoever else stands in `/leader` has taken it by the rules of Patroni, which may have found it
-    // free because the record was released.
+    // Another member in `/leader` took it by Patroni's rules, possibly after the record was released.
     if let Some(other) = view
         .leader_name()
         .filter(|n| **n != record.owner && **n != s.me)
@@ -225,21 +222,22 @@ fn foreign_record(o: &Observation, view: &ClusterView, m: &Memory, s: &Settings)
         return Lock::Free;
     }
     if record.owner == s.me && !is_of_a_namesake(o, view, record, s) {
-        // An earlier life. Its PostgreSQL must be gone or harmless before we take the next epoch.
+        // The record is from an earlier tenure of ours. PostgreSQL must be stopped or in recovery before we claim the
+        // next epoch.
         return match (&o.postgres.process, &o.postgres.sql) {
             (Process::Gone, _) => Lock::Free,
             (Process::Alive { .. }, Sql::Sample(sample)) if sample.in_recovery => Lock::Free,
             _ => Lock::Inherited,
         };
     }
-    // W counts from our own first sight of this revision, on our own clock; no etcd timing enters (S1).
+    // The takeover wait counts from our own first sight of this revision, on our own clock; no etcd timing enters (S1).
     let wait = Duration::from_millis(record.stands_ms(&s.me).max(s.cluster.native.wait_ms));
     let stood = o
         .dcs
         .record_seen
         .filter(|seen| seen.modified == entry.modified);
-    // In pause no deadline stands (S13), so a primary may write for longer than its record has stood still. When
-    // the pause is over it gets as long again to see that, and to renew or to stop (S2).
+    // There is no deadline during a pause (S13), so a primary may write although its record is old. The takeover wait
+    // restarts at the end of the pause, which gives the primary time to renew or stop (S2).
     let paused = m.was_paused.then_some(o.now).or(m.paused_at);
     let paused = paused.filter(|_| !s.cluster.pause);
     match stood {

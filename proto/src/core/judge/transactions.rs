@@ -12,13 +12,13 @@ use crate::ids::{Epoch, MemberName, Revision, SystemId};
 use crate::wal::{Lsn, Timeline};
 use serde_json::Value;
 
-/// Who asks for a tenure, and what it knows of earlier ones.
+/// The member that claims the leader lock, and what it knows of earlier epochs.
 pub struct Claimant<'a> {
     /// Our settings.
     pub s: &'a Settings,
-    /// The life of our guardian.
+    /// The random id of the guardian process, stored as `session` in the lease record.
     pub session: &'a str,
-    /// Who may take over from us.
+    /// The members that may take over.
     pub members: Vec<MemberName>,
     /// The highest epoch that this machine has ever heard of. The record may have been deleted, and
     /// etcd replaced; epochs increase all the same (S4), and the guardian takes no lower one.
@@ -58,8 +58,8 @@ fn clear_request(view: &ClusterView, then: &mut Vec<Op>) {
     }
 }
 
-/// `/leader` is still what was seen: a member that is not of our kind takes it by its own rules, and
-/// what it has taken is overwritten by nobody.
+/// The condition that `/leader` is unchanged. Patroni takes that key by its own rules, and its key must never be
+/// overwritten.
 fn leader_as_seen(view: &ClusterView) -> Compare {
     match &view.leader {
         Some(leader) => Compare::Unchanged(Key::Leader, leader.modified),
@@ -67,9 +67,9 @@ fn leader_as_seen(view: &ClusterView) -> Compare {
     }
 }
 
-/// Takes the free lock. Compatible: only if `/leader` does not exist, as every Patroni does it.
-/// Native: only if the record is still the one that stood still (or was released), and `/leader` is as
-/// it was seen; the epoch grows by one, so whoever led before can never renew again (S1, S4).
+/// Takes the free lock. Compatible: only if `/leader` does not exist, as every Patroni does it. Native: only if the
+/// record is unchanged since the takeover wait began (or was released), and `/leader` is as it was seen; the epoch
+/// grows by one, so whoever led before can never renew again (S1, S4).
 pub fn claim(view: &ClusterView, by: &Claimant<'_>) -> Txn {
     let mut then = vec![Op::put_leased(Key::Leader, me(by.s))];
     clear_request(view, &mut then);
@@ -86,9 +86,9 @@ pub fn claim(view: &ClusterView, by: &Claimant<'_>) -> Txn {
     Txn::when(vec![unchanged, leader_as_seen(view)], then)
 }
 
-/// Challenges the leader: its record says who doubts it, and from now on how long everybody waits for an answer. A
-/// check of the leader that was committed before was sent before, so the lease that it has earned ends before that wait.
-/// One that comes later fails, and the leader has to renew the record. `None` where the record is not quiet.
+/// Challenges the leader by writing our name and the takeover wait into its record. A lease from a check committed
+/// earlier expires before that wait ends. A later check fails, so the leader must renew the record. `None` if the
+/// record is not quiet.
 pub fn challenge(entry: &RecordEntry, s: &Settings) -> Option<Txn> {
     let record = entry.record.challenged(&s.me)?;
     let unchanged = Compare::Unchanged(Key::Record, entry.modified);
@@ -98,9 +98,8 @@ pub fn challenge(entry: &RecordEntry, s: &Settings) -> Option<Txn> {
     ))
 }
 
-/// The takeover of a fenced epoch: compares the record, `/sync`, and every promise that was counted, at
-/// the revisions at which they were counted. A withdrawn promise or a changed `/sync`
-/// fails it.
+/// The claim in a quorum failover: compares the record, `/sync`, and every cut-off that was counted, at the revisions
+/// at which they were counted. A withdrawn cut-off or a changed `/sync` fails it.
 pub fn fenced_claim(view: &ClusterView, by: &Claimant<'_>, counted: &[MemberName]) -> Option<Txn> {
     let mut txn = claim(view, by);
     txn.when
@@ -116,10 +115,9 @@ pub fn fenced_claim(view: &ClusterView, by: &Claimant<'_>, counted: &[MemberName
 /// Makes the cluster native: only the holder of `/leader` on its own session may, and only while no
 /// other record is in force.
 ///
-/// We may not learn that it was committed, and then lead on by the compatible lease while the others
-/// already watch the record. So no compatible renewal can succeed after it, since `/leader` leaves the
-/// session (the first native renewal brings it back), and the first record must be watched for as long
-/// as the last compatible renewal before it may have earned us.
+/// If the response is lost, we continue on the compatible lease while the other members already watch the record. So
+/// `/leader` is detached from the session, which makes further compatible renewals fail (the first native renewal
+/// reattaches it), and the first record's takeover wait covers the whole compatible lease.
 pub fn go_native(view: &ClusterView, by: &Claimant<'_>, session: &Session) -> Txn {
     let (when, last) = match &view.record {
         None => (Compare::Absent(Key::Record), Epoch(0)),
@@ -170,8 +168,7 @@ pub fn go_compatible(view: &ClusterView, s: &Settings) -> Option<Txn> {
     ))
 }
 
-/// Confirms a `/leader` that carries our name from an earlier life, on our present session. `None`
-/// when it does not.
+/// Attaches a `/leader` with our name to our current session, as after a restart. `None` if the key does not name us.
 pub fn inherit(view: &ClusterView, s: &Settings) -> Option<Txn> {
     view.leader_name().filter(|name| **name == s.me)?;
     Some(Txn::when(
@@ -180,8 +177,8 @@ pub fn inherit(view: &ClusterView, s: &Settings) -> Option<Txn> {
     ))
 }
 
-/// With which compare a renewal of the record may also write `/leader`, given the value that was last
-/// seen there: not at all over another's.
+/// The condition under which a renewal of the record may also write `/leader`, given its last `seen` value. `None` if
+/// it names another member.
 pub fn leader_beside_record(seen: Option<&str>, owner: &MemberName) -> Option<Compare> {
     match seen {
         None => Some(Compare::Absent(Key::Leader)),
@@ -192,9 +189,9 @@ pub fn leader_beside_record(seen: Option<&str>, owner: &MemberName) -> Option<Co
     }
 }
 
-/// Gives leadership up. Only ordered when no process of our PostgreSQL is left, or none was writable
-/// (S10); `shutdown` is where the WAL ended in order. It ends the tenure that was seen and no later one
-/// of ours, even if it is committed late, and it leaves another's `/leader` alone.
+/// Gives leadership up. Only ordered when no process of our PostgreSQL is left, or none was writable (S10); `shutdown`
+/// is the end of WAL after a clean shutdown. It ends the tenure that was seen and no later one of ours, even if it is
+/// committed late, and it leaves another's `/leader` alone.
 pub fn release(view: &ClusterView, s: &Settings, shutdown: Option<(Timeline, Lsn)>) -> Txn {
     let (mut when, mut then) = (Vec::new(), Vec::new());
     if view.leader_name().is_none_or(|name| *name == s.me) {
@@ -252,7 +249,7 @@ pub fn write_sync(read: &SyncRecord, s: &Settings, standbys: &[String], quorum: 
     )
 }
 
-/// Ends synchronous mode, under the same conditions.
+/// Deletes `/sync`, under the same conditions as [`write_sync`].
 pub fn delete_sync(read: &SyncRecord, s: &Settings) -> Txn {
     Txn::when(
         vec![sync_as_read(read), Compare::Value(Key::Leader, me(s))],
@@ -260,9 +257,8 @@ pub fn delete_sync(read: &SyncRecord, s: &Settings) -> Txn {
     )
 }
 
-/// Publishes a promise that is on disk, with the stream cut (S19). It compares with our own key as it
-/// was seen: an earlier attempt of unknown outcome that is committed after the withdrawal would else
-/// bring the promise back while we stream again.
+/// Publishes a cut-off after it is on disk and streaming has stopped (S19). The key must be unchanged, or a delayed
+/// attempt could restore the cut-off after its withdrawal, while we stream again.
 pub fn promise(view: &ClusterView, s: &Settings, promise: &FencePromise) -> Txn {
     let key = Key::Fence(s.me.clone());
     let unchanged = match view.fences.get(&s.me) {
@@ -272,12 +268,12 @@ pub fn promise(view: &ClusterView, s: &Settings, promise: &FencePromise) -> Txn 
     Txn::when(vec![unchanged], vec![Op::put(key, promise.to_value())])
 }
 
-/// Withdraws whatever promise stands or may still come: a promise against no epoch stays in its place,
-/// so that a late one fails. Only when this is known to be committed may the disk forget.
+/// Withdraws our cut-off by overwriting it with one for epoch zero, so that a delayed write fails. The cut-off may be
+/// removed from disk only after this is known to be committed.
 ///
-/// It compares with the name in `/leader` that was seen: when a takeover has counted the promise already,
-/// the promise must hold until its member has seen who leads now, or it would stream from the old primary
-/// again, which could acknowledge with it what the new one lacks (S3).
+/// `/leader` must have the name that we saw. If a takeover has counted the cut-off, it must hold until we have seen the
+/// new leader. Otherwise we could stream from the old primary again and acknowledge commits that the new one lacks
+/// (S3).
 pub fn withdraw(view: &ClusterView, s: &Settings) -> Txn {
     let nothing = FencePromise {
         v: RECORD_VERSION,
@@ -294,8 +290,8 @@ pub fn withdraw(view: &ClusterView, s: &Settings) -> Txn {
     Txn::when(vec![same_leader], vec![put])
 }
 
-/// Takes the number of a timeline (S4): by the holder of the lock, over what was read, so that two promotions never
-/// choose from the same picture.
+/// Reserves a timeline number (S4). We must hold the lock and the keys must be unchanged, so that two promotions never
+/// choose the same number.
 pub fn claim_timeline(view: &ClusterView, s: &Settings, claimed: &TimelineClaim) -> Txn {
     let as_read = |key, revision: Option<Revision>| match revision {
         Some(revision) => Compare::Unchanged(key, revision),
@@ -312,8 +308,7 @@ pub fn claim_timeline(view: &ClusterView, s: &Settings, claimed: &TimelineClaim)
     )
 }
 
-/// Races for the right to initialise. On the session lease: a bootstrapping member that dies takes its
-/// claim along, instead of blocking the cluster for ever.
+/// Claims `/initialize` on our session lease, so that the claim expires if this member dies during the bootstrap.
 pub fn claim_initialize() -> Txn {
     Txn::when(
         vec![Compare::Absent(Key::Initialize)],
@@ -321,12 +316,12 @@ pub fn claim_initialize() -> Txn {
     )
 }
 
-/// The claim of this session: one that another has made meanwhile looks just the same.
+/// The condition that `/initialize` is on our lease. The value is the same for every member's claim.
 fn our_claim(session: &Session) -> Compare {
     Compare::OnLease(Key::Initialize, session.id)
 }
 
-/// Gives that right back.
+/// Releases our claim on `/initialize`.
 pub fn give_up_initialize(session: &Session) -> Txn {
     Txn::when(
         vec![
@@ -337,9 +332,9 @@ pub fn give_up_initialize(session: &Session) -> Txn {
     )
 }
 
-/// Presents the new cluster: identifier, configuration and leader appear at one revision. Unlike
-/// Patroni's, it overwrites nobody. `claimed`: `/initialize` holds a claim,
-/// which must be ours; without one nobody else has begun.
+/// Publishes the new cluster: identifier, configuration and leader appear at one revision. Unlike Patroni, it never
+/// overwrites another member's keys. `claimed`: `/initialize` holds a claim, which must be ours; without one nobody
+/// else has begun.
 pub fn finish_bootstrap(s: &Settings, session: &Session, claimed: bool, system: SystemId) -> Txn {
     let config = Value::Object(s.dynamic.clone()).to_string();
     let claim = if claimed {

@@ -1,14 +1,16 @@
-//! Heartbeats, and members that vouch for their leader: what spares etcd most checks of a quiet record.
+//! Heartbeats, and vouching: the members confirm that they see the leader's record unchanged, which saves most checks
+//! in etcd.
 //!
 //! ```text
 //! leader ── heartbeat: "I lead, and this is what I see in etcd" ──▶ member: asks no question, writes no challenge
 //!        ◀── "I see the same" (when the heartbeat has a question) ──┘
 //! ```
 //!
-//! A member counts W from its own first sight of a challenge. One that says after the moment s that it sees none
-//! cannot take over before s + W, just as after a check that was sent at s. So the word of every member in the record
-//! extends the lease as a check does. Members that the record does not name are not asked. They wait longer
-//! ([`LeaseRecord::challenged`](crate::dcs::LeaseRecord::challenged)), by as much as may pass between two checks.
+//! A member counts the takeover wait `W` from its own first sight of a challenge. A member that reports no challenge
+//! after time `s` cannot take over before `s + W`, just as after a check that was sent at `s`. So a confirmation from
+//! every member in the record extends the lease as a check does. Members that the record does not name are not asked.
+//! They wait longer ([`LeaseRecord::challenged`](crate::dcs::LeaseRecord::challenged)), by as much as may pass between
+//! two checks.
 
 use crate::config::ClusterConfig;
 use crate::dcs::{ClusterView, Key, Watched};
@@ -20,7 +22,7 @@ use std::time::Duration;
 /// The longest time between two checks, whatever `loop_wait` is.
 const CHECK_EVERY_MAX: Duration = Duration::from_secs(10);
 
-/// What a member sees of the cluster's keys, in short. Every write and every deletion changes it.
+/// A fingerprint of a member's view of the cluster's keys. Every write and every deletion changes it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sight {
     /// etcd's cluster id.
@@ -51,18 +53,18 @@ impl Sight {
 /// What the leader sends to each other member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Heartbeat {
-    /// Who sends it.
+    /// The name of the leader.
     pub leader: MemberName,
     /// The prefix of its cluster's keys in etcd. Earlier versions do not send it.
     #[serde(default)]
     pub cluster: Option<String>,
-    /// Milliseconds for which it may still lead without another renewal.
+    /// The remaining time of the leader's lease, in milliseconds.
     pub lease_ms: u64,
     /// Milliseconds until the next heartbeat, at most.
     pub next_ms: u64,
-    /// What it sees; `None` while etcd does not answer it.
+    /// The fingerprint of the leader's view; `None` while it cannot reach etcd.
     pub sight: Option<Sight>,
-    /// The number of a question, if it wants an [`Answer`].
+    /// A request number, if the leader wants an [`Answer`].
     pub question: Option<u64>,
 }
 
@@ -73,12 +75,12 @@ impl Heartbeat {
     }
 }
 
-/// A member's answer to a heartbeat with a question.
+/// A member's response to a heartbeat that requests one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Answer {
     /// Who answers. An address may lead to another member than the one that the leader means.
     pub member: MemberName,
-    /// The number of the question.
+    /// The request number from the heartbeat.
     pub question: u64,
     /// See [`Heartbeat::agrees_with`].
     pub agrees: bool,
@@ -105,8 +107,8 @@ pub fn verdict(heard: &Heard, members: &[MemberName], question: u64) -> Option<b
     verdict
 }
 
-/// The time between two heartbeats: a whole part of `every`, the time between two extensions of the lease, so that the
-/// leader wakes up once for both. It is less than half of the time of doubt; the rest is for a question and a challenge.
+/// The heartbeat interval. It divides `every`, the interval of lease extensions, so that the leader wakes once for
+/// both. It is less than half the failure detection time, which leaves room for a direct request and a challenge.
 pub fn heartbeat_every(config: &ClusterConfig, every: Duration) -> Duration {
     let most = (config.native.doubt().as_millis() * 5 / 12).max(1);
     let parts = u32::try_from(every.as_millis().div_ceil(most)).unwrap_or(u32::MAX);

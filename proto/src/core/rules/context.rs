@@ -1,4 +1,4 @@
-//! The work bench of one decision: what is known, what is remembered, what has been ordered so far.
+//! The working state of one decision: the observation, the memory, and the actions ordered so far.
 
 use crate::config::Settings;
 use crate::core::decision::{Action, LogLevel, WantedConf};
@@ -16,7 +16,7 @@ use crate::time::MonoTime;
 use crate::wal::{Lsn, Timeline};
 use std::time::Duration;
 
-/// After short work failed, it is tried again no sooner than this.
+/// The minimum delay before a failed task is retried.
 pub const RETRY_AFTER: Duration = Duration::from_millis(300);
 
 pub struct Context<'a> {
@@ -27,7 +27,7 @@ pub struct Context<'a> {
     pub actions: Vec<Action>,
     pub wake_at: MonoTime,
     pub probe_every: Duration,
-    /// The primary may serve clients although a rule holds it back (S9).
+    /// Why primary health checks must fail although the primary is running (S9).
     pub hold_back: Option<String>,
     /// We want to keep or get leadership: the keeper shall renew it.
     pub keep_leading: bool,
@@ -46,7 +46,7 @@ impl<'a> Context<'a> {
         let mut wake_at = seen.now + settings.cluster.timing.loop_wait();
         let mut lock = tenure::lock(seen, memory, settings);
         if let Some(leader) = granted(seen, settings).filter(|_| lock == Lock::Free) {
-            // S20: it leads by our grant, and its commits may wait for us.
+            // S20: that member remains the leader under our failsafe grant, and its commits may wait for us.
             lock = Lock::Other(leader.name.clone());
             wake_at = wake_at.min(leader.until(settings.cluster.timing.ttl()));
         }
@@ -72,7 +72,7 @@ impl<'a> Context<'a> {
         self.settings.cluster.pause
     }
 
-    /// The request for another leader, if it is due.
+    /// The switchover or failover request, if it is due.
     pub fn request(&self) -> Option<&'a FailoverRecord> {
         election::due_request(self.view()?, &self.settings.cluster, self.seen.wall)
     }
@@ -106,8 +106,7 @@ impl<'a> Context<'a> {
         self.sample().is_some_and(|sample| !sample.in_recovery)
     }
 
-    /// PostgreSQL was told to leave recovery, and does so whenever it can: what holds it up may end
-    /// after we have lost the lock, or let go of it.
+    /// Whether a promotion is pending. A delayed promotion may still complete after we have lost or released the lock.
     pub fn being_promoted(&self) -> bool {
         match (&self.seen.postgres.process, &self.seen.job) {
             (Process::Alive { pid }, _) if self.memory.server.told_to_promote == Some(*pid) => true,
@@ -116,9 +115,9 @@ impl<'a> Context<'a> {
         }
     }
 
-    /// It is a primary, or is about to be one, or does not answer and may be one (S2): it was one, or
-    /// the file that keeps a server in recovery is not there. A file that somebody lays under a running primary keeps
-    /// nothing in recovery.
+    /// Whether PostgreSQL is a primary, is being promoted, or does not respond and may be a primary (S2). An
+    /// unresponsive server counts if it was a primary or has no signal file: creating that file does not demote a
+    /// running primary.
     pub fn may_write(&self) -> bool {
         let silent_standby =
             self.seen.postgres.signal_file && self.memory.role != Some(PgRole::Primary);
@@ -128,7 +127,7 @@ impl<'a> Context<'a> {
         self.alive() && (!recovers || self.being_promoted())
     }
 
-    /// Where the WAL of a primary ends whose stop has come so far that nothing is left of it that may write (S10).
+    /// The end of WAL of a stopping primary, once none of its remaining processes can write (S10).
     pub fn only_archives(&self) -> Option<(Timeline, Lsn)> {
         self.seen.job.as_ref()?.ended
     }
@@ -178,8 +177,8 @@ impl<'a> Context<'a> {
         self.seen.outcomes.get(&task)
     }
 
-    /// Whether short work of this kind may be ordered: none is under way or ordered already, and the
-    /// last one did not fail just now.
+    /// Whether a task of this kind may be ordered: none is running or already ordered, and the last one has not just
+    /// failed.
     pub fn may(&mut self, task: Task) -> bool {
         let ordered = self
             .actions
@@ -234,7 +233,8 @@ impl<'a> Context<'a> {
         })
     }
 
-    /// What a leader without etcd says of itself when it asks for our grant. Its key expires meanwhile.
+    /// The addresses that a leader without etcd sent with its failsafe request. Its member key expires during the
+    /// outage.
     pub fn leader_without_key(&self, name: &MemberName) -> Option<&'a FailsafeCaller> {
         granted(self.seen, self.settings).filter(|caller| caller.name == *name)
     }
@@ -243,7 +243,8 @@ impl<'a> Context<'a> {
         self.view()?.member(name)
     }
 
-    /// The names of a standby stand in a file of their own, which somebody may have taken away.
+    /// Whether a standby has lost its `synchronous_standby_names`. They are in a separate file, which may have been
+    /// removed.
     fn names_lost(&self, as_primary: bool) -> bool {
         let lost = |sample: &SqlSample| {
             sample.in_recovery
@@ -258,7 +259,7 @@ impl<'a> Context<'a> {
         let conf = &self.seen.postgres.conf;
         let names_ok = match &sync_names {
             Some(names) => *names == conf.sync_names,
-            // Managed names that synchronous mode has left are not the operator's.
+            // A value left over from synchronous mode must be replaced by the operator's own setting.
             None => self.settings.cluster.is_synchronous() || conf.sync_names.is_empty(),
         };
         let names_ok = names_ok && !self.names_lost(as_primary);
@@ -279,13 +280,13 @@ impl<'a> Context<'a> {
         false
     }
 
-    /// Whether the cluster leads by record.
+    /// Whether the lease record is the leader lock (native mode).
     pub fn is_native(&self) -> bool {
         self.view().is_some_and(tenure::is_native)
     }
 
-    /// Whether the outcome of the last write of `/sync` is known. A new agent does not know what the one before it
-    /// has sent.
+    /// Whether the outcome of the last write of `/sync` is known. A restarted agent does not know which writes were
+    /// sent before the restart.
     pub fn sync_key_is_known(&self) -> bool {
         let outcome = self.outcome(Task::Sync).map(|outcome| &outcome.result);
         matches!(
@@ -307,7 +308,8 @@ impl<'a> Context<'a> {
         }
     }
 
-    /// Whether the last job failed just now: a source that refuses does so within a millisecond (L10).
+    /// Whether the delay after a failed job is still running. Without it, a source that refuses at once would cause a
+    /// busy loop (L10).
     pub fn too_early(&mut self) -> bool {
         let until = self
             .memory

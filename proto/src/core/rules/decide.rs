@@ -1,10 +1,9 @@
 //! The decision. Rules in order; the first that applies gives the reason.
 //!
-//! The order is Patroni's, with what must never wait in front: the end of our own
-//! lease, and processes that nobody may leave behind. Each branch lives in a file of its own:
-//! [`super::empty`] no data, [`super::down`] PostgreSQL is not running, [`super::lead`] we lead,
-//! [`super::race`] nobody leads, [`super::follow`] somebody else leads. [`super::keep`] is what every
-//! member does besides: its key, the leader's keys, slots.
+//! The order is Patroni's, preceded by two urgent checks: the expiry of our lease, and orphaned PostgreSQL processes.
+//! Each branch has a module: [`super::empty`] (no data), [`super::down`] (PostgreSQL is not running), [`super::lead`]
+//! (we lead), [`super::race`] (no leader) and [`super::follow`] (another member leads). [`super::housekeeping`] runs in
+//! every decision and maintains etcd keys and slots.
 
 use super::context::Context;
 use super::lead::{promotion, recovered};
@@ -57,7 +56,7 @@ pub fn decide(o: &Observation, memory: &Memory, s: &Settings) -> (Decision, Memo
     housekeeping::housekeeping(&mut cx);
     housekeeping::forget_what_is_over(&mut cx);
     let goal = lease_goal::lease_goal(&mut cx);
-    // Level-triggered and cheap to repeat, so it comes with every decision, before everything else.
+    // The lease goal is cheap to repeat, so it is the first action of every decision.
     cx.actions.insert(0, Action::Hold(goal.clone()));
     cx.memory.last_rule = Cow::Borrowed(reason.rule());
     let standing = Standing {
@@ -82,8 +81,7 @@ pub fn decide(o: &Observation, memory: &Memory, s: &Settings) -> (Decision, Memo
     (decision, cx.memory)
 }
 
-/// `on_start` for a server that ran before this agent did; one that we start
-/// ourselves is told of when it is up.
+/// Runs `on_start` for a server that was already running when the agent started, or whose start has outlasted its job.
 fn greet(cx: &mut Context) {
     let role = cx.memory.role.filter(|role| *role != PgRole::Uninitialized);
     let ours = cx.memory.server.callback_called || cx.seen.job.is_some() || cx.sample().is_none();
@@ -94,7 +92,7 @@ fn greet(cx: &mut Context) {
 
 fn judge(cx: &mut Context) -> Reason {
     if cx.seen.postgres.process == Process::Gone || cx.sample().is_some_and(|s| s.in_recovery) {
-        // What was proved about standbys was proved for a running primary.
+        // What we know about synchronous standbys is valid only while the primary keeps running.
         cx.memory.sync = SyncMemory::default();
     }
     if cx.memory.bootstrap.failed.is_some() {
@@ -144,8 +142,8 @@ fn judge(cx: &mut Context) -> Reason {
     match cx.seen.postgres.process {
         Process::Unknown => Reason::NotLookedYet,
         Process::Orphans => {
-            // S10: nothing is released or started while a process of the old life may still commit.
-            // The guardian is ending them.
+            // S10: nothing is released or started while a child of the old postmaster may still commit. The guardian is
+            // killing these processes.
             cx.wake_in(Duration::from_millis(50));
             health::give_up_for_orphans(cx);
             Reason::Orphans
@@ -167,7 +165,7 @@ fn first_look(cx: &mut Context) -> Option<Reason> {
         && let Some(view) = cx.view()
         && let Some(elsewhere) = lives_elsewhere(&cx.seen.dcs.old_store, view, &cx.settings.me)
     {
-        // It is looked at beside this, and soon known.
+        // The v2 store is read in the background, so check again soon.
         cx.wake_in(Duration::from_millis(200));
         return Some(match elsewhere {
             Elsewhere::Unread => Reason::OldStoreUnread,
@@ -184,7 +182,7 @@ fn first_look(cx: &mut Context) -> Option<Reason> {
     None
 }
 
-/// S2: our own clock ends our leadership, whatever etcd says or does not say.
+/// S2: our leadership expires by the local clock, independently of etcd.
 pub fn lease_runs_out(cx: &mut Context) -> Option<Reason> {
     if cx.paused() {
         return None;
@@ -202,7 +200,8 @@ pub fn lease_runs_out(cx: &mut Context) -> Option<Reason> {
             stop::stop_for(cx, StopReason::Offline, StopMode::Fast, Reason::LeaseSpent),
         ),
         Lock::Mine(tenure) => {
-            // Nothing is left to stop once the first of them has passed.
+            // Wake at the next deadline that is still ahead. Past the soft deadline, PostgreSQL is already stopped
+            // here.
             let next = [tenure.soft_deadline, tenure.deadline]
                 .into_iter()
                 .find(|at| *at > cx.seen.now);
@@ -215,8 +214,8 @@ pub fn lease_runs_out(cx: &mut Context) -> Option<Reason> {
     }
 }
 
-/// The leader of a standby cluster cannot write, so it need not end with its lease: the guardian is told so before the
-/// deadline. Once the lease is renewed, it gets the next one.
+/// A standby leader accepts no writes, so it may outlive its lease: the guardian is disarmed before the deadline, and
+/// armed again after a renewal.
 fn runs_on(cx: &mut Context, tenure: &Tenure) -> Option<Reason> {
     if cx.seen.guardian.armed.is_some() && cx.sample().is_some() {
         cx.push(Action::Disarm);
@@ -225,7 +224,7 @@ fn runs_on(cx: &mut Context, tenure: &Tenure) -> Option<Reason> {
     cx.seen.job.is_none().then_some(Reason::FollowingBlind)
 }
 
-/// A job is under way: it goes on, unless what has happened since makes it wrong.
+/// Lets the running job continue, or cancels it if the situation has changed.
 fn during_job(cx: &mut Context) -> Reason {
     let Some(job) = &cx.seen.job else {
         return Reason::NotLookedYet;
@@ -263,9 +262,10 @@ fn during_job(cx: &mut Context) -> Reason {
             cancel("PostgreSQL hangs and another member can take over")
         }
         Job::Clone { .. } if matches!(cx.lock, Lock::Free) => None,
-        // A race must not wait for it; once PostgreSQL is stopped, the start that follows is the race's.
+        // An election must not wait for this job. If PostgreSQL is already stopped, it is started again for the
+        // election.
         Job::CopySlots { leader, .. } if !follows(cx, leader) => cancel("its leader leads no more"),
-        // What was made so far is set aside, so that this member can copy the cluster.
+        // The partial data directory is moved aside, so that this member can clone the existing cluster.
         Job::Bootstrap if empty::made_by_another(cx) => {
             cancel("another member initialized the cluster meanwhile")
         }
@@ -297,7 +297,7 @@ fn leader_changes(cx: &mut Context, running: &RunningJob) -> Option<Reason> {
     }
 }
 
-/// Whether this member leads as far as we know.
+/// Whether `source` is the current leader, as far as we know.
 fn follows(cx: &Context, source: &Upstream) -> bool {
     matches!((&cx.lock, source), (Lock::Other(leader), Upstream::Member { name, .. }) if leader == name)
 }
@@ -339,8 +339,8 @@ fn foreign_system(cx: &mut Context) -> Option<Reason> {
     let guarded =
         cx.seen.guardian.armed.is_some() && matches!(cx.lock, Lock::Mine(_) | Lock::Inherited);
     if cx.may_write() && !guarded {
-        // S13: what ran through a pause has no deadline under which others wait, and is not left
-        // behind without an agent.
+        // S13: after a pause the primary has no deadline that other members wait for, so stop it before the agent
+        // exits.
         return Some(stop::stop_for(
             cx,
             StopReason::LostLock,
@@ -382,8 +382,8 @@ fn running(cx: &mut Context) -> Reason {
     }
 }
 
-/// The postmaster lives but did not answer the monitoring query. Only a start that takes too long
-/// counts against it: silence alone never starts a failover (three verdicts).
+/// The postmaster is running but did not respond to the monitoring query. That alone never causes a failover; only a
+/// start that takes too long does.
 fn not_answering(cx: &mut Context) -> Option<Reason> {
     cx.probe(Duration::from_millis(100));
     match cx.seen.postgres.sql {
@@ -407,8 +407,8 @@ fn not_answering(cx: &mut Context) -> Option<Reason> {
                     reason,
                 ));
             }
-            // A server that is not writable yet cannot do harm under a foreign lock, but one that was
-            // primary might become so: it is stopped like a running one.
+            // A starting standby is harmless while another member leads. A former primary could become writable, so it
+            // is stopped.
             let was_primary = cx.memory.role == Some(PgRole::Primary) || cx.may_write();
             match cx.lock.clone() {
                 Lock::Other(leader) if was_primary && !cx.paused() => Some(stop::stop_for(
@@ -426,9 +426,9 @@ fn not_answering(cx: &mut Context) -> Option<Reason> {
     }
 }
 
-/// etcd is out of reach and we hold no lease that counts.
+/// etcd is unreachable and we hold no valid lease.
 fn blind(cx: &mut Context) -> Reason {
-    // A standby needs neither etcd nor a leader for it.
+    // A standby can be restarted without etcd or a leader.
     if !cx.may_write()
         && let Some(reason) = requests::restart_wish(cx)
     {
@@ -440,8 +440,9 @@ fn blind(cx: &mut Context) -> Reason {
     if !cx.may_write() {
         return Reason::FollowingBlind;
     }
-    // Our record is gone, and etcd does not say yet why. Where it was emptied, we lead on as soon as it does. The lease
-    // that we had still counts: nobody leads before its end whom our standbys have not let (S2).
+    // Our lease record is gone, and the cause is not known yet. If etcd was emptied, we remain the leader once that is
+    // confirmed. Our last lease is still valid: no member can take over before it expires, unless our standbys cut us
+    // off (S2).
     let native = &cx.settings.cluster.native;
     let reserve = native.reserve(Duration::from_millis(native.lease_ms));
     let armed = cx.seen.guardian.armed.map(|armed| armed.deadline);
@@ -451,8 +452,8 @@ fn blind(cx: &mut Context) -> Reason {
             left: cx.seen.now.until(deadline),
         };
     }
-    // A primary that is silent may write all the same, and one that has come through a pause has no deadline: others
-    // wait for W from the end of the pause, and not longer (S2, S3).
+    // An unresponsive primary may still write, and after a pause it has no deadline. The other members wait only for
+    // the takeover wait, counted from the end of the pause (S2, S3).
     let mode = match cx.is_primary() {
         true => StopMode::Fast,
         false => StopMode::Immediate,

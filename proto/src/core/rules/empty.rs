@@ -17,17 +17,17 @@ use crate::dcs::{ClusterView, Initialize, PgRole};
 use crate::ids::{Epoch, LeaseId, MemberName, SystemId};
 use std::time::Duration;
 
-/// Files that cannot be opened for so long are no passing fault.
+/// After this time, an unreadable data directory no longer counts as a transient fault.
 const UNREADABLE_LIMIT: Duration = Duration::from_secs(2);
 
-/// A claim that cannot be given back within this time is left to end with its lease.
+/// If our claim on `/initialize` cannot be released within this time, it is left to expire with its lease.
 const CLAIM_LIMIT: Duration = Duration::from_secs(5);
 
-/// The files are there, but the operating system refuses them: PostgreSQL cannot either, and no client gets a new
-/// session. A disk that does not answer is another matter, since it may go on.
+/// Handles files that the operating system refuses to open, so that PostgreSQL cannot accept new sessions either. A
+/// hanging disk is treated differently, because it may recover.
 pub fn unreadable(cx: &mut Context, why: String) -> Reason {
     if let Lock::Other(leader) = cx.lock.clone() {
-        // S13: a primary from a pause has no deadline.
+        // S13: a primary that ran during a pause has no deadline.
         let writes = cx.may_write() && (cx.is_primary() || cx.memory.role == Some(PgRole::Primary));
         if writes && !cx.paused() {
             return stop::deposed(cx);
@@ -50,7 +50,7 @@ pub fn unreadable(cx: &mut Context, why: String) -> Reason {
     if cx.paused() {
         return Reason::DataUnreadable { why };
     }
-    // Whoever is connected may go on, so it is given up for another primary only.
+    // Existing sessions may still work, so release the lock only if another member can take over.
     let lasts = cx.seen.now.since(since) >= UNREADABLE_LIMIT;
     if lasts && matches!(ask::takeover_candidate(cx), ask::Takeover::By(_)) {
         return release::begin(cx, None, Reason::ReleasedForData);
@@ -79,7 +79,7 @@ pub fn decide(cx: &mut Context) -> Reason {
         return Reason::Orphans;
     }
     if cx.seen.guardian.armed.is_some() && !matches!(cx.lock, Lock::Mine(_)) {
-        // The deadline of a server that is gone, which would end the next one.
+        // Clear the deadline of the previous server, or the guardian would kill the next one.
         cx.push(Action::Disarm);
     }
     match cx.lock.clone() {
@@ -98,8 +98,7 @@ fn nobody_leads(cx: &mut Context) -> Reason {
     let Some(view) = cx.view() else {
         return Reason::WaitLeader;
     };
-    // A cluster that lives, or that we have seen alive, is never made a second time because etcd has
-    // forgotten it (S22, S23).
+    // Never bootstrap again a cluster that is or was seen running, merely because etcd has lost its keys (S22, S23).
     let lives = cx.memory.last_locked.is_some()
         || view
             .members
@@ -126,8 +125,8 @@ fn nobody_leads(cx: &mut Context) -> Reason {
         Some(Initialize::Bootstrapping(_)) if cx.seen.in_flight.contains(&Task::Initialize) => {
             Reason::ClaimInitialize
         }
-        // We have won, whether or not the answer ever came: for as long as our session lives, nobody else
-        // can. Whoever does not take it up keeps the whole cluster waiting (L1).
+        // We hold `/initialize`, even if etcd's response was lost. No other member can claim it while our session
+        // lasts, so we must bootstrap, or the whole cluster would wait (L1).
         Some(Initialize::Bootstrapping(lease)) if may_bootstrap && is_ours(cx, *lease) => {
             cx.memory.bootstrap.making = true;
             create(cx)
@@ -141,8 +140,8 @@ fn nobody_leads(cx: &mut Context) -> Reason {
     }
 }
 
-/// We have won the right to make the cluster: a new one, or a standby cluster, whose first member is a
-/// copy of the remote primary.
+/// Creates the cluster after we have claimed `/initialize`. The first member of a standby cluster clones the remote
+/// primary.
 fn create(cx: &mut Context) -> Reason {
     if let Some(at) = cx.memory.starts.not_before.filter(|at| cx.seen.now < *at) {
         cx.wake(at);
@@ -151,8 +150,8 @@ fn create(cx: &mut Context) -> Reason {
         };
     }
     let Some(cluster) = &cx.settings.cluster.standby_cluster else {
-        // No deadline yet: nobody can lead before we have written the keys, and a new server that
-        // nobody knows of is no second primary of anything. Writing them arms the guardian.
+        // No deadline is needed yet: the cluster has no leader until we write its keys, so the new server cannot be a
+        // second primary. The guardian is armed before that write.
         cx.start(Job::Bootstrap);
         return Reason::Bootstrap;
     };
@@ -167,7 +166,7 @@ fn create(cx: &mut Context) -> Reason {
     }
 }
 
-/// `/initialize` hangs on the lease of whoever races.
+/// Whether `/initialize` is attached to our etcd lease, which identifies the member that claimed it.
 fn is_ours(cx: &Context, lease: LeaseId) -> bool {
     cx.seen.dcs.session.as_ref().is_some_and(|s| s.id == lease)
 }
@@ -219,14 +218,14 @@ fn clone_from_cluster(cx: &mut Context, leader: &MemberName) -> Reason {
     Reason::Clone { source }
 }
 
-/// S18: a rewind or a copy that did not end is never started; it is copied anew where its owner allows that, and only
-/// while another live primary exists (S7).
+/// S18: PostgreSQL is never started after an interrupted rewind or clone. The member is reinitialized if the settings
+/// allow it, and only while another primary is running (S7).
 pub fn unfinished(cx: &mut Context, why: String) -> Reason {
     if matches!(cx.lock, Lock::Mine(_)) {
         return release::begin(cx, None, Reason::ReleasedForData);
     }
     if cx.alive() && cx.seen.postgres.data_dir.never_presented() && !cx.paused() {
-        // The server of a bootstrap whose agent was killed: nobody knows of it, and none of it is kept.
+        // The agent was killed during a bootstrap. The server was never published in etcd, and its data is not kept.
         cx.start(Job::Stop {
             mode: StopMode::Immediate,
             checkpoint_first: false,
@@ -257,8 +256,8 @@ pub fn unfinished(cx: &mut Context, why: String) -> Reason {
         _ => None,
     };
     let Lock::Other(leader) = cx.lock.clone() else {
-        // An agent that was killed while it made the cluster left nothing that anybody needs: the
-        // bootstrap is begun again, by whoever gets the claim.
+        // The agent was killed during a bootstrap, so the data is not needed. The member that claims `/initialize` next
+        // bootstraps again.
         let again = cx.lock == Lock::Free && cx.seen.postgres.data_dir.abandoned() && !cx.paused();
         if again && cx.seen.postgres.process == Process::Gone {
             return nobody_leads(cx);
@@ -291,7 +290,7 @@ pub fn unfinished(cx: &mut Context, why: String) -> Reason {
     Reason::Recopy { why }
 }
 
-/// A cluster stands that is not the one which we are making, since our claim was lost on the way.
+/// Whether another member has created the cluster after we lost our claim on `/initialize`.
 pub fn made_by_another(cx: &Context) -> bool {
     let known = |i: &Initialize| i.system().is_some();
     cx.view()
@@ -304,8 +303,8 @@ pub fn made_by_another(cx: &Context) -> bool {
         })
 }
 
-/// The bootstrap has failed. Its claim is given back first, so that nobody waits for the end of its lease; then the agent
-/// ends, and whoever started it sees why.
+/// After a failed bootstrap, releases `/initialize` so that other members need not wait for our lease to expire. Then
+/// the agent exits with the error.
 pub fn end_after_failure(cx: &mut Context) -> Reason {
     let (why, since) = cx.memory.bootstrap.failed.clone().unwrap_or_default();
     let claim = cx.view().and_then(|view| view.initialize.as_ref());
@@ -340,7 +339,7 @@ pub fn finish_bootstrap(cx: &mut Context) -> Reason {
     let system = control.map(|c| c.system_id).filter(|id| id.0 != 0);
     let cluster = view.initialize.as_ref().and_then(Initialize::system);
     if view.leader_name() == Some(&cx.settings.me) || (cluster.is_some() && cluster == system) {
-        // It is done, also if somebody leads our cluster by now: we may be the last to hear of it.
+        // The keys were written. Another member may already lead our cluster by the time we learn of that.
         cx.memory.bootstrap = Bootstrap::default();
         cx.wake_in(Duration::from_millis(1));
         return Reason::FinishBootstrap;
@@ -352,18 +351,19 @@ pub fn finish_bootstrap(cx: &mut Context) -> Reason {
         return Reason::FinishBootstrap;
     };
     let claimed = match &view.initialize {
-        // A claim of another is waited for: it makes the cluster, or its lease ends.
+        // Another member holds `/initialize`. Wait until it has created the cluster or its lease has expired.
         Some(Initialize::Bootstrapping(lease)) if *lease != session.id => {
             return Reason::FinishBootstrap;
         }
-        // Our own may have been on a lease that is gone.
+        // Our own claim may have expired with an earlier lease.
         claim => claim.is_some(),
     };
     if !armed_to_lead(cx, view, session) {
         return Reason::FinishBootstrap;
     }
     if marked {
-        // S7: what carries the mark may be thrown away, so it is gone before others can know of the cluster.
+        // S7: a directory with the bootstrap marker may be discarded, so remove the marker before the cluster is
+        // published.
         if cx.may(Task::ClearMark) {
             cx.push(Action::ClearMark);
         }
@@ -374,9 +374,9 @@ pub fn finish_bootstrap(cx: &mut Context) -> Reason {
     Reason::FinishBootstrap
 }
 
-/// S2: from the moment at which the keys are there our server is that of the leader, and nothing says that we
-/// hear of it: others may copy it, and follow each other when our lease has run out. So the guardian has the
-/// deadline before they are written. It is not moved on with each try, since any of them may have been the one.
+/// S2: arms the guardian before the new cluster's keys are written. The write may commit without our knowledge; other
+/// members could then clone our server and fail over when our lease expires. Retries do not extend the deadline,
+/// because any earlier attempt may have committed.
 fn armed_to_lead(cx: &mut Context, view: &ClusterView, session: &Session) -> bool {
     if cx.paused() {
         return true;
@@ -389,8 +389,8 @@ fn armed_to_lead(cx: &mut Context, view: &ClusterView, session: &Session) -> boo
     cx.seen.now < tenure.soft_deadline && guard::armed(cx, &tenure)
 }
 
-/// Another member has made the cluster. Ours was never in etcd, so nobody else knows of it: it makes room for a
-/// copy of theirs, once it is sure that they are not the same.
+/// Another member has created the cluster first. Ours was never published in etcd, so it is moved aside for a clone,
+/// once the two are known to differ.
 fn overtaken(
     cx: &mut Context,
     marked: bool,

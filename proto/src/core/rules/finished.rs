@@ -1,4 +1,4 @@
-//! Taking note of the end of a job, once.
+//! Processes the result of each finished job exactly once.
 
 use super::context::Context;
 use super::follow::logical_slots;
@@ -79,11 +79,11 @@ fn bootstrap(cx: &mut Context, finished: &Finished) {
     }
 }
 
-/// A copy of the cluster that stands is what comes next.
+/// Handles the end of moving our bootstrap aside. The next step is to clone the existing cluster.
 fn set_aside(cx: &mut Context, finished: &Finished) {
     match &finished.end {
         JobEnd::Failed(failure) => {
-            // S2: what may still run must not outlive us.
+            // S2: no PostgreSQL process may outlive the agent.
             cx.push(Action::Fence);
             cx.push(Action::Exit {
                 code: 1,
@@ -102,7 +102,7 @@ fn set_aside(cx: &mut Context, finished: &Finished) {
     }
 }
 
-/// A claim without its session is gone by itself.
+/// Releases `/initialize`. If we have no session, the key has expired with it.
 fn give_claim_back(cx: &mut Context) {
     if let Some(session) = &cx.seen.dcs.session {
         cx.push(Action::Write {
@@ -124,7 +124,7 @@ fn copied(cx: &mut Context, finished: &Finished) {
             // The first member of a standby cluster: its keys are written next.
             cx.memory.bootstrap.made |= std::mem::take(&mut cx.memory.bootstrap.making);
             cx.memory.is_up(PgRole::Replica);
-            // A fresh copy of the leader is on the leader's branch.
+            // A fresh clone cannot have diverged from the leader.
             cx.memory.rejoin = Rejoin {
                 state: RewindState::NotNeeded,
                 ..Rejoin::default()
@@ -133,7 +133,7 @@ fn copied(cx: &mut Context, finished: &Finished) {
         }
         JobEnd::Cancelled if cx.seen.postgres.awaits_approval => {}
         _ => {
-            // Before the copy another start may have failed, whose data are gone.
+            // Forget an earlier failed start if its data directory has been removed.
             cx.memory.starts.last_failed &= cx.seen.postgres.data_dir == DataDir::Initialised;
             back_off_after(cx, &finished.end);
         }
@@ -152,7 +152,7 @@ fn back_off(cx: &mut Context) {
     cx.memory.starts.not_before = Some(cx.seen.now + wait);
 }
 
-/// What only a person can change is not tried every ten seconds for ever.
+/// The longest retry delay for failures that only an operator can fix.
 const PLACE_BACKOFF_MAX: Duration = Duration::from_secs(60);
 
 fn back_off_after(cx: &mut Context, end: &JobEnd) {
@@ -185,7 +185,7 @@ fn started(cx: &mut Context, finished: &Finished) {
                 // S9: a crash restart makes commits visible that no standby may have.
                 cx.memory.recovered.hold_until = Some(Lsn::NONE);
             }
-            // What a new agent makes of the data directory is no role that scripts were told.
+            // A role that a restarted agent has inferred from the data directory was never reported to callbacks.
             let guessed = before == Some(PgRole::Demoted) && !cx.memory.server.callback_called;
             let changed = !primary && !guessed && before.is_some_and(|b| b != role);
             if changed {
@@ -193,7 +193,7 @@ fn started(cx: &mut Context, finished: &Finished) {
             } else if finished.end == JobEnd::Done {
                 cx.callback("on_start", role);
             } else {
-                // Told when it is up, which may never be.
+                // The callback is deferred until PostgreSQL accepts connections.
                 cx.memory.server.callback_called = false;
             }
         }
@@ -212,7 +212,7 @@ fn started(cx: &mut Context, finished: &Finished) {
 fn restarted(cx: &mut Context, finished: &Finished, wish: Option<u64>) {
     let stopped = !matches!(finished.end, JobEnd::Failed(_)) || !cx.alive();
     if stopped && cx.memory.role == Some(PgRole::Primary) && cx.settings.cluster.is_synchronous() {
-        // S9: commits that waited when it was stopped are visible after it.
+        // S9: commits that were waiting for a standby at the stop are visible after the restart.
         cx.memory.recovered.hold_until = Some(Lsn::NONE);
     }
     let outcome = match &finished.end {
@@ -223,9 +223,9 @@ fn restarted(cx: &mut Context, finished: &Finished, wish: Option<u64>) {
             RequestOutcome::Done
         }
         JobEnd::Cancelled => RequestOutcome::Failed(String::from("postgres is still starting")),
-        // It may come up yet, but not within the time that was asked for.
+        // PostgreSQL may still come up, but the requested timeout has passed.
         JobEnd::StillStarting => RequestOutcome::Failed(String::from("restart failed")),
-        // It would not have come back, and was not stopped for that.
+        // PostgreSQL was not stopped, because it would have failed to start again.
         JobEnd::Failed(failure) if !stopped => RequestOutcome::Refused(failure.to_string()),
         JobEnd::Failed(_) | JobEnd::Stopped { .. } => {
             cx.memory.starts.last_failed = true;
@@ -247,7 +247,7 @@ fn copied_slots(cx: &mut Context, finished: &Finished) {
     logical_slots::pause(cx);
     match &finished.end {
         JobEnd::Done | JobEnd::StillStarting => cx.memory.is_up(PgRole::Replica),
-        // It was not stopped.
+        // PostgreSQL was not stopped.
         _ if cx.alive() => {}
         end => {
             // As after any other start that failed; one that was cancelled is tried again at once.
@@ -285,7 +285,7 @@ fn stopped(cx: &mut Context, finished: &Finished) {
     if let Some(down) = &mut cx.memory.stepping_down {
         down.shutdown = shutdown;
     }
-    // As Patroni tells it: the role that it had, but after a hand-over another may lead already.
+    // Like Patroni, report the previous role, except after a handover, when another member may already lead.
     let told = role.filter(|_| !handed_over).or(cx.memory.role);
     cx.callback("on_stop", told.unwrap_or(PgRole::Replica));
 }

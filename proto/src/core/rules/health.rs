@@ -67,7 +67,7 @@ pub fn step_aside(cx: &mut Context) -> Option<Reason> {
     let Takeover::By(candidate) = ask::takeover_candidate(cx) else {
         return None;
     };
-    // A disk that is nearly full would soon be full, too.
+    // If the candidate's disk is nearly full, it would soon be full too.
     let same_fate = trouble == Trouble::DiskFull && view.member(&candidate)?.trouble.is_some();
     if same_fate {
         return None;

@@ -1,4 +1,4 @@
-//! Our name stands in etcd, from an earlier life of this agent.
+//! etcd still names this member as the leader, typically after a restart of the agent.
 
 use super::context::Context;
 use super::steps::{claim, guard, stop};
@@ -8,12 +8,11 @@ use crate::core::reason::Reason;
 use crate::core::seen::{StopMode, StopReason, Task};
 use crate::dcs::ClusterView;
 
-/// Our name stands in `/leader`, from an earlier life or on a lease that is gone.
+/// Handles a leader lock in our name that dates from before a restart of the agent, or from an expired lease.
 pub fn inherit(cx: &mut Context) -> Reason {
     if cx.is_native() {
-        // An earlier life led in an epoch that we cannot renew. A server that is writable, or may
-        // become so, goes down first; then the epoch is over and the next one may be claimed. The
-        // deadline stays armed meanwhile.
+        // We cannot renew the epoch in the record. Stop a server that is or may become writable; then the next epoch
+        // may be claimed. The deadline stays armed meanwhile.
         if cx.may_write() && !cx.paused() {
             return stop::stop_for(cx, StopReason::LostLock, StopMode::Fast, Reason::LeaseSpent);
         }
@@ -21,8 +20,8 @@ pub fn inherit(cx: &mut Context) -> Reason {
             if cx.seen.guardian.armed.is_some() {
                 cx.push(Action::Disarm);
             }
-            // An agent that was restarted in pause: its PostgreSQL is the primary still, and would be
-            // stopped when the pause ends. It leads on in the next epoch.
+            // The agent was restarted during a pause, and its primary would be stopped when the pause ends. Claim the
+            // next epoch to remain the leader.
             if cx.is_primary() {
                 claim::claim(cx);
             }
@@ -30,8 +29,8 @@ pub fn inherit(cx: &mut Context) -> Reason {
         return Reason::Inherit;
     }
     let view = cx.view().filter(|_| cx.seen.dcs.confirmed);
-    // L10: where the key is on our session already, writing it anew earns nothing. It has run out by our own clock, and
-    // the next answer to the keeper either proves that etcd still has it, or takes the key away.
+    // L10: if the key is already on our session, rewriting it does not extend the lease, which has expired by our
+    // clock. The next keepalive either confirms the session or finds it gone.
     let on_session = |view: &&ClusterView| {
         let lease = view.leader.as_ref().map(|leader| leader.lease);
         lease == cx.seen.dcs.session.as_ref().map(|session| session.id)

@@ -16,8 +16,8 @@ pub fn lease_goal(cx: &mut Context) -> LeaseGoal {
     };
     let outlasts = |armed: &Armed| armed.epoch != tenure.epoch && armed.deadline > tenure.deadline;
     if cx.seen.guardian.armed.as_ref().is_some_and(outlasts) && cx.is_native() {
-        // The deadline of the compatible lease before, which is longer. Others wait that long only
-        // until the record is renewed for the first time, so the guardian comes first.
+        // The guardian still has the longer deadline from compatible mode. Other members wait that long only until the
+        // first renewal of the record, so shorten the deadline first.
         guard::armed(cx, &tenure);
         return LeaseGoal::Session { ttl };
     }
@@ -33,7 +33,7 @@ pub fn lease_goal(cx: &mut Context) -> LeaseGoal {
     let quiet = may_be_quiet && all_known;
     let (length, wait) = lengths(cx, view, may_be_quiet);
     let (every, heartbeat, vouched) = if quiet {
-        // Nobody waits for a check: who doubts the leader asks it.
+        // Checks can be infrequent, because a member that suspects the leader contacts it directly.
         let config = &cx.settings.cluster;
         let every = match view.members.len() {
             // Each extension is a request to etcd, since no member can vouch.
@@ -69,8 +69,9 @@ pub fn lease_goal(cx: &mut Context) -> LeaseGoal {
     }
 }
 
-/// L and W. The lease is short so that a lost leader is replaced soon. It is longer where a short one would more likely
-/// stop a healthy leader. The worst case: a leader that is lost meanwhile is replaced later, but before `ttl`.
+/// The lease length and the takeover wait. The lease is short so that a lost leader is replaced soon. It is longer
+/// where a short one would more likely stop a healthy leader. The worst case: a leader that is lost meanwhile is
+/// replaced later, but before `ttl`.
 fn lengths(cx: &mut Context, view: &ClusterView, may_be_quiet: bool) -> (Duration, Duration) {
     let (config, now) = (&cx.settings.cluster, cx.seen.now);
     let (native, ttl) = (&config.native, config.timing.ttl());
@@ -87,10 +88,10 @@ fn lengths(cx: &mut Context, view: &ClusterView, may_be_quiet: bool) -> (Duratio
     let lease_ms = if !native.adaptive || !may_be_quiet {
         native.lease_ms
     } else if lately(stalls.last_at) || no_consent {
-        // About as long as Patroni outlasts.
+        // About as long as a Patroni leader survives without etcd.
         native.lease_ms.max(ttl.as_secs().min(900) * 2_000 / 3)
     } else if lately(stalls.took_over_at) {
-        // What has stalled the last leader may follow it here.
+        // The load that stalled the previous leader may move to this member.
         native.lease_ms + native.patience.0
     } else {
         native.lease_ms

@@ -1,6 +1,7 @@
-//! What is done about it: the branches of the decision, which order something.
+//! The rules that turn an observation into actions.
 //!
-//! From bottom to top. A file uses only what stands in a group above its own, so no branch reaches into another.
+//! The modules are listed from the lowest layer up. Each imports only from earlier groups, so branches do not depend on
+//! each other.
 
 // What a decision works with.
 mod context;
@@ -8,16 +9,16 @@ mod context;
 // Single steps that several branches take.
 mod steps;
 
-// Holds clients for the planned changes among the courses and branches.
+// Holds clients in the poolers during planned changes.
 mod hold;
 
-// Courses that several branches take part in.
+// Multi-step procedures that several branches share.
 mod handover;
 mod inherit;
 mod rejoin;
 mod requests;
 
-// The branches. `decide` says when each is asked.
+// The branches, among which `decide` chooses.
 mod down;
 mod empty;
 mod follow;
@@ -26,7 +27,7 @@ mod lease_goal;
 mod race;
 mod shutdown;
 
-// What every decision does besides: before the branches, and after them.
+// Work that runs in every decision, before or after the branch.
 mod finished;
 mod health;
 mod housekeeping;

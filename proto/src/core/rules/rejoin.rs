@@ -1,4 +1,4 @@
-//! Coming back to a leader. [`remedy`] says what becomes of our data directory; here it is carried out.
+//! Rejoining a leader. [`remedy`] decides what happens to the data directory; this module carries it out.
 
 use super::context::Context;
 use super::steps::{ask, outdated, stop, upstream, withdraw};
@@ -16,7 +16,7 @@ use crate::ids::MemberName;
 use crate::time::MonoTime;
 use std::time::Duration;
 
-/// A standby that should stream and does not, for this long, looks at its lineage again.
+/// A standby that has failed to stream for this long compares timelines with the leader again.
 const NOT_STREAMING_LIMIT: Duration = Duration::from_secs(5);
 
 /// How long a stopped standby waits for the answer of its leader.
@@ -25,11 +25,11 @@ const ANSWER_LIMIT: Duration = Duration::from_secs(1);
 /// How long a primary that has crashed waits for a leader that refuses its logins. It is asked more than once in this time.
 const REFUSED_LIMIT: Duration = Duration::from_secs(10);
 
-/// A lineage older than this is asked for anew: data is thrown away because of what it says.
+/// An older timeline history is fetched again, because data may be discarded on its basis.
 const LINEAGE_FRESH: Duration = Duration::from_secs(2);
 
-/// Finds reasons to look at the lineage: the leader is on a newer timeline than we have seen, or the
-/// stream does not come up.
+/// Requests a comparison of timelines if the leader is on a newer timeline than we have seen, or the stream does not
+/// come up.
 pub fn watch_the_stream(cx: &mut Context, leader: &MemberName, sample: &SqlSample) {
     let theirs = cx.member(leader).and_then(|m| m.timeline);
     let behind = matches!((sample.timeline, theirs), (Some(mine), Some(theirs)) if mine < theirs);
@@ -87,7 +87,7 @@ pub fn start_needs_another_source(cx: &mut Context, since: MonoTime) -> Option<R
         return None;
     }
     if let Some(promised) = postgres.promised {
-        // No start has a source while the promise stands.
+        // PostgreSQL starts without an upstream while the cut-off is in force.
         let epoch = cx.view()?.record.as_ref()?.record.epoch;
         let is_current = cx.seen.dcs.confirmed && !outdated::is_outdated(cx) && promised <= epoch;
         let why = format!("the start of PostgreSQL needs WAL from {leader}");
@@ -103,7 +103,7 @@ pub fn start_needs_another_source(cx: &mut Context, since: MonoTime) -> Option<R
     ))
 }
 
-/// What is to be done with our data directory beside this leader.
+/// Decides what must happen to our data directory before it can follow the leader.
 pub fn remedy(cx: &mut Context, lineage: Option<&Lineage>) -> Remedy {
     let facts = remedy::RejoinFacts {
         now: cx.seen.now,
@@ -114,8 +114,8 @@ pub fn remedy(cx: &mut Context, lineage: Option<&Lineage>) -> Remedy {
     remedy::remedy(&facts, &mut cx.memory.rejoin)
 }
 
-/// Settles whether our branch leads to the leader's, before we start or stream. `None`: it does, or
-/// there is no reason to doubt it, or only a running server can tell.
+/// Checks for divergence from the leader before PostgreSQL starts or streams. Returns `None` if there is none, none is
+/// suspected, or only a running server can show it.
 pub fn on_the_right_branch(cx: &mut Context, leader: &MemberName) -> Option<Reason> {
     let lineage = lineage(cx, leader);
     let again = cx
@@ -133,8 +133,8 @@ pub fn on_the_right_branch(cx: &mut Context, leader: &MemberName) -> Option<Reas
     }
 }
 
-/// Asked also where neither a rewind nor a new copy is allowed: a member that will never stream again
-/// must not say that it follows (S18).
+/// Fetches the leader's timeline history, even if neither rewinding nor reinitializing is allowed: a member that can
+/// never stream again must not report that it follows (S18).
 fn ask_first(cx: &mut Context, leader: &MemberName) -> Option<Reason> {
     let standby_cluster = cx.settings.cluster.standby_cluster.is_some();
     // The leader must be a primary that answers; its member key says so first.
@@ -142,19 +142,19 @@ fn ask_first(cx: &mut Context, leader: &MemberName) -> Option<Reason> {
         ask_lineage(cx, leader);
     }
     cx.wake_in(Duration::from_millis(300));
-    // A running standby goes on streaming meanwhile; a stopped one must know first. Not in a standby
-    // cluster, which has to come up while its remote primary is out of reach: it is never promoted
-    // meanwhile, and is compared as soon as the stream does not come up.
+    // A running standby keeps streaming meanwhile; a stopped one waits for the result. A standby cluster must start
+    // even if its remote primary is unreachable: it is not promoted meanwhile, and is compared as soon as streaming
+    // fails.
     if cx.alive() || standby_cluster {
         return None;
     }
     let reason = not_compared(cx, leader);
-    // What is known to need a rewind is not started beside a leader that is there.
+    // A server that is known to need a rewind is not started while the leader is reachable.
     let diverged = matches!(reason, Reason::Diverged { .. });
     (diverged || !comes_up_alone(cx)).then_some(reason)
 }
 
-/// Why it is not known yet whether our branch leads to the leader's.
+/// The reason to report while our timeline has not been compared with the leader's.
 fn not_compared(cx: &Context, leader: &MemberName) -> Reason {
     let leader = leader.clone();
     let Some(refusal) = refusal(cx) else {
@@ -173,7 +173,7 @@ fn not_compared(cx: &Context, leader: &MemberName) -> Reason {
     }
 }
 
-/// What this leader has said when it refused our last question for its timelines.
+/// The error with which the current leader refused our last query for its timeline history.
 fn refusal<'a>(cx: &Context<'a>) -> Option<&'a str> {
     let since = cx.memory.last_locked.as_ref().map(|last| last.since);
     let last = cx.outcome(Task::Lineage)?;
@@ -183,10 +183,9 @@ fn refusal<'a>(cx: &Context<'a>) -> Option<&'a str> {
     }
 }
 
-/// A leader that does not answer may be gone, and then somebody has to take over who runs. So a stopped standby comes up
-/// without a source after a moment, and is compared then. A primary that has crashed is left as it is, since its leader's
-/// answer mostly is that it has to be rewound. It comes up only beside a leader that goes on refusing our logins, because
-/// nobody knows when a person ends that.
+/// Whether to start without an upstream before the comparison. An unresponsive leader may be dead, and only a running
+/// member can take over, so a stopped standby waits only briefly. A crashed primary usually needs a rewind and stays
+/// down, unless the leader keeps refusing our logins, which may last indefinitely.
 fn comes_up_alone(cx: &mut Context) -> bool {
     let control = cx.seen.postgres.control.as_ref().map(|c| c.state);
     let crashed = !matches!(
@@ -229,13 +228,13 @@ fn carry_out(cx: &mut Context, leader: &MemberName, found: Remedy) -> Option<Rea
     }
 }
 
-/// Whether we may have WAL that the leader will never have; what is done about it, if so.
+/// Delays connecting to a new leader while we may have WAL that it lacks.
 ///
-/// S3, S18: the first thing that a WAL receiver tells its new source is how far *it* has replayed, whatever timeline
-/// that was on, and the source counts that as flushed before it has found out that there is nothing to stream
-/// (`real_postgres/jobs.rs::a_diverged_standby_acknowledges_what_it_does_not_have`). A standby beyond the place where the
-/// leader's timeline begins would acknowledge commits that it does not have. So nobody connects to a leader before it is
-/// known that the leader had as much.
+/// S3, S18: the first thing that a WAL receiver reports to its new source is how far *it* has replayed, whatever
+/// timeline that was on, and the source counts that as flushed before it has found out that there is nothing to stream
+/// (`real_postgres/jobs.rs::a_diverged_standby_acknowledges_what_it_does_not_have`). A standby beyond the place where
+/// the leader's timeline begins would acknowledge commits that it does not have. So a standby connects only when the
+/// leader is known to have all its WAL.
 pub fn may_be_ahead(
     cx: &mut Context,
     leader: &MemberName,
@@ -261,7 +260,7 @@ pub fn may_be_ahead(
         leader: leader.clone(),
     });
     cx.probe(Duration::from_millis(50));
-    // A new agent does not know what the one before it has written.
+    // A restarted agent does not know which upstream was configured before.
     let unknown = !cx.memory.server.source_set && cx.seen.postgres.conf.generation == 0;
     if let Some(receiver) = sample.receiver.as_ref().filter(|_| unknown)
         && is_on_the_leaders_timeline(cx, leader, receiver)
@@ -269,7 +268,7 @@ pub fn may_be_ahead(
         return None;
     }
     if unknown || current.streams() {
-        // What comes from elsewhere after the comparison would be missing in it.
+        // Disconnect first: the comparison would miss WAL that arrives later from the old upstream.
         cx.start(Job::Follow {
             follow: Upstream::None,
         });
@@ -306,12 +305,12 @@ fn is_on_the_leaders_timeline(cx: &Context, leader: &MemberName, receiver: &Rece
         && runs_as_primary(cx, leader)
 }
 
-/// The leader has told, whenever that was, that it has our WAL: positions on one timeline only grow.
+/// Whether the leader has ever reported a position that covers our WAL. Positions on one timeline only grow.
 fn has_told_as_much(cx: &Context, leader: &MemberName, sample: &SqlSample) -> bool {
     let told = cx.seen.peers.get(leader).and_then(|a| a.status.as_ref());
     told.is_some_and(|status| {
         let same = status.timeline.is_some() && status.timeline == sample.timeline;
-        // What we replay of our own WAL says nothing of what follows in it.
+        // While we replay local WAL, our position is only a lower bound.
         same && !sample.lower_bound && status.position >= lag::position(sample)
     })
 }
@@ -323,8 +322,8 @@ fn runs_as_primary(cx: &Context, member: &MemberName) -> bool {
     }
 }
 
-/// The leader's lineage as this tenure of its has it. What the same member answered when it led before
-/// is another timeline, against which ours would look diverged.
+/// The timeline history fetched during the leader's current tenure. A history from its earlier tenure would make us
+/// appear diverged.
 fn lineage<'a>(cx: &Context<'a>, leader: &MemberName) -> Option<&'a Lineage> {
     let since = cx
         .memory
@@ -356,8 +355,8 @@ fn rewind_from(cx: &mut Context, leader: &MemberName, why: String) -> Reason {
             leader: leader.clone(),
         };
     };
-    // pg_rewind reads the source's control file: it must know of the new timeline already. A remote
-    // primary publishes nothing; the job itself looks.
+    // pg_rewind reads the source's control file: it must know of the new timeline already. A remote primary publishes
+    // nothing; the job checks that itself.
     let checkpointed = cx
         .member(leader)
         .is_some_and(|m| m.checkpoint_after_promote != Some(false));
@@ -375,8 +374,8 @@ fn rewind_from(cx: &mut Context, leader: &MemberName, why: String) -> Reason {
     }
 }
 
-/// S7: our copy is thrown away only while another live primary with the same identifier exists; the
-/// job checks the rest.
+/// S7: our data directory is removed only while another live primary with the same identifier exists; the job checks
+/// the rest.
 fn copy_anew(cx: &mut Context, leader: &MemberName, why: String) -> Reason {
     let source = cx.upstream_of(leader);
     let Some(source) = source.filter(|_| !cx.too_early()) else {
@@ -404,7 +403,7 @@ fn copy_anew(cx: &mut Context, leader: &MemberName, why: String) -> Reason {
     }
 }
 
-/// Orders a new copy in the place of the data directory.
+/// Orders that the data directory is reinitialized.
 pub fn throw_away(cx: &mut Context, leader: &MemberName, source: Upstream, why: &str) {
     cx.log(
         LogLevel::Warning,

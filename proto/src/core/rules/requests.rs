@@ -1,6 +1,5 @@
-//! What an operator asks of this member alone, a restart or a new copy: carried out now, or refused with the reason.
-//! None of them waits for a better day, when nobody expects it any more; a scheduled restart is another matter
-//! ([`restart_now`]).
+//! An operator's requests to restart or reinitialize this member. They are carried out now or refused with the reason,
+//! so that none runs unexpectedly later. For scheduled restarts, see [`restart_now`].
 
 use super::context::Context;
 use super::hold::{self, Gate};
@@ -13,10 +12,10 @@ use crate::dcs::PlannedChange;
 use crate::ids::{JobId, MemberName};
 use std::time::Duration;
 
-/// So long a wish may wait for what stands in its way: a job that is being cancelled, an address that is not known yet.
+/// How long a request may be blocked, for example by a job that is being cancelled or by an unknown address.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// Takes note of what is new, and of what is done.
+/// Records new requests and forgets completed ones.
 pub fn take_note(cx: &mut Context) {
     let since = |before: Option<Asked>, id: Option<u64>| {
         let id = id?;
@@ -36,13 +35,13 @@ pub fn take_note(cx: &mut Context) {
     cx.memory.requests.copy = since(cx.memory.requests.copy, copy);
 }
 
-/// Whether it is too late to begin with this: the agent may have stood still since it was asked for.
+/// Whether the request is too old to start. The agent may have stalled since it arrived.
 fn is_late(cx: &Context, asked: Option<Asked>) -> bool {
     asked.is_some_and(|asked| cx.seen.now.since(asked.since) >= PATIENCE)
 }
 
-/// A server that hangs while it starts, on a dead archive for example, is what both are for; so nothing of it is waited
-/// for. Whoever may write under the lock of another is stopped before anything else (S2).
+/// Restarts or reinitializes an unresponsive server without waiting for it: these requests are the remedy for a start
+/// that hangs, on a dead archive for example. A server that may write without the lock is stopped first (S2).
 pub fn of_a_silent_server(cx: &mut Context) -> Option<Reason> {
     let leads = matches!(cx.lock, Lock::Mine(_)) && cx.seen.guardian.armed.is_some();
     if cx.may_write() && !leads {
@@ -57,9 +56,8 @@ pub fn of_a_silent_server(cx: &mut Context) -> Option<Reason> {
     }
 }
 
-/// Whether this job only waits for a standby that may never come up, and somebody has asked for a restart
-/// since it began.
-/// A start that began after the wish is the restart itself.
+/// Whether to cancel the start of a standby because a restart was requested after it began. A start that began after
+/// the request counts as the restart.
 pub fn replace(cx: &mut Context, running: &RunningJob) -> bool {
     let waits = matches!(running.job, Job::StartStandby { .. });
     let Some(asked) = cx.memory.requests.restart.as_mut().filter(|_| waits) else {
@@ -71,7 +69,7 @@ pub fn replace(cx: &mut Context, running: &RunningJob) -> bool {
     asked.start != Some(running.id)
 }
 
-/// A start has ended that was the restart.
+/// Responds to a restart request when the start job that served it has ended.
 pub fn answer_start(cx: &mut Context, id: JobId, up: bool) {
     let asked = cx
         .memory
@@ -87,7 +85,7 @@ pub fn answer_start(cx: &mut Context, id: JobId, up: bool) {
     }
 }
 
-/// Refuses what could not be begun in time: `reason` is what stood in its way.
+/// Refuses requests that could not be started in time. `reason` is what blocked them.
 pub fn refuse_what_waits(cx: &mut Context, reason: &Reason) {
     let begun = cx.actions.iter().any(|action| {
         matches!(
@@ -194,9 +192,8 @@ pub fn restart_now(cx: &mut Context, follow: Upstream) -> Option<Reason> {
     Some(Reason::RequestedRestart)
 }
 
-/// Carried out at its time if its conditions hold then, dropped when it is too
-/// late or somebody else has restarted PostgreSQL meanwhile. Never in pause. `Some`: now, with this
-/// limit.
+/// A scheduled restart is carried out at its time if its conditions hold then, dropped when it is too late or somebody
+/// else has restarted PostgreSQL meanwhile. Never in pause. Returns `Some` with the timeout if it is due now.
 fn scheduled_restart(cx: &mut Context) -> Option<Option<u64>> {
     let restart = cx.seen.wishes.scheduled_restart.clone()?;
     if cx.paused() {
@@ -247,7 +244,8 @@ pub fn reinit_wish(cx: &mut Context, leader: &MemberName) -> Option<Reason> {
     }
     let leading = cx.upstream_of(leader)?;
     let follow = upstream::target(cx, leader);
-    // The leader proves that this is not the last copy, so it is one of the two.
+    // The leader must be the source or the upstream, so that the job can verify that ours is not the last copy of the
+    // data.
     let any = !wish.from_leader && follow == leading;
     let offered = upstream::offers_copy(cx, leader).filter(|_| any);
     let source = offered.and_then(|name| cx.upstream_of(&name));

@@ -1,4 +1,4 @@
-//! The agent ends.
+//! Shutdown of the agent.
 
 use super::context::Context;
 use super::hold::{self, Gate};
@@ -11,18 +11,17 @@ use crate::dcs::PlannedChange;
 use crate::wal::{Lsn, Timeline};
 use std::time::Duration;
 
-/// How long a standby asks to be let out of synchronous duty before it stops anyway
-/// (Patroni waits up to twice `loop_wait`; commits hang no longer than this).
+/// How long a standby waits to be removed from `/sync` before it stops anyway (Patroni waits up to twice `loop_wait`;
+/// commits hang no longer than this).
 const LEAVE_SYNC_LIMIT: Duration = Duration::from_secs(4);
 
-/// The agent ends: PostgreSQL is stopped in order, the lock goes to whoever has everything. In pause both
-/// stay as they are.
+/// Stops PostgreSQL cleanly and releases the lock. During a pause both are left as they are.
 pub fn shutdown(cx: &mut Context) -> Reason {
     cx.probe(Duration::from_millis(100));
     let stopping = |job: &RunningJob| matches!(job.job, Job::Stop { .. });
     let stopping = cx.seen.job.as_ref().is_some_and(stopping);
-    // S2: a stop under way is carried out. What shows a pause now may be old news that comes late, and a primary would
-    // be left behind without a deadline.
+    // S2: a running stop is completed. The pause flag may be outdated, and exiting would leave a primary without a
+    // deadline.
     if cx.paused() && !stopping {
         let stays = hold::delays_exit(cx);
         if !stays || cx.seen.guardian.armed.is_some() {
@@ -93,7 +92,7 @@ fn hold_clients(cx: &mut Context) -> Option<Reason> {
     })
 }
 
-/// PostgreSQL is down.
+/// Releases the lock and exits, once PostgreSQL is down.
 fn release_and_exit(cx: &mut Context) -> Reason {
     let down = cx
         .memory

@@ -1,5 +1,5 @@
-//! Long work on the local PostgreSQL: one at a time, cancellable, its end a fact of the next
-//! observation.
+//! Jobs: long, cancellable operations on the local PostgreSQL. One runs at a time, and the next observation has its
+//! result.
 
 use crate::ids::{Epoch, JobId, MemberName, SystemId};
 use crate::time::MonoTime;
@@ -32,8 +32,7 @@ pub enum Upstream {
 }
 
 impl Upstream {
-    /// Where a server streams from that is to follow this: a stored promise wins over every order, until it is
-    /// withdrawn (S19).
+    /// The upstream that may actually be configured. A stored cut-off forbids streaming until it is withdrawn (S19).
     pub fn allowed(&self, standby: bool, promised: bool) -> Self {
         match standby && !promised {
             true => self.clone(),
@@ -66,60 +65,60 @@ pub enum StopMode {
     Immediate,
 }
 
-/// Long work.
+/// A long operation on the local PostgreSQL.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Job {
-    /// `initdb` or a custom method, first start, roles, `post_bootstrap`. The new cluster is a primary at the
-    /// end, and its directory still carries the mark of unfinished work: nobody else knows of it, so an agent
-    /// that finds it so begins again.
+    /// `initdb` or a custom method, first start, roles, `post_bootstrap`. The new cluster is a primary at the end, and
+    /// its directory still carries the mark of unfinished work: it is not published yet, so a restarted agent that
+    /// finds the mark bootstraps again.
     Bootstrap,
     /// Fill an empty data directory from a source (`None`: by a method that needs none), and start it
     /// as a standby that follows it.
     Clone {
-        /// From whom.
+        /// The server to clone.
         source: Option<Upstream>,
-        /// Whom to follow afterwards.
+        /// The upstream to stream from afterwards.
         follow: Upstream,
-        /// Only by `pg_basebackup`.
+        /// Use only `pg_basebackup`, no other replica method.
         basebackup_only: bool,
     },
-    /// The same over an existing data directory, which must have passed every check of S7.
+    /// Clone over an existing data directory, which must have passed every check of S7.
     Reinitialize {
-        /// From whom.
+        /// The server to clone.
         source: Upstream,
-        /// Whom to follow afterwards.
+        /// The upstream to stream from afterwards.
         follow: Upstream,
-        /// Only by `pg_basebackup`.
+        /// Use only `pg_basebackup`, no other replica method.
         basebackup_only: bool,
-        /// The wish that it answers.
+        /// The id of the operator's request, if there is one.
         wish: Option<u64>,
     },
     /// Start without signal files: crash recovery on the same timeline. The guardian is armed first.
     StartPrimary {
-        /// Limit.
+        /// The time limit for the start.
         timeout: Duration,
     },
     /// Start in recovery.
     StartStandby {
-        /// Whom to follow.
+        /// The upstream from which the standby streams.
         follow: Upstream,
-        /// Limit; after it the start goes on, but the job ends.
+        /// After this time the job ends, but PostgreSQL continues to start.
         timeout: Duration,
     },
     /// Stop; ends when no process is left (S10).
     Stop {
-        /// How.
+        /// The shutdown mode.
         mode: StopMode,
         /// `CHECKPOINT` first, while clients are still served.
         checkpoint_first: bool,
-        /// After it: SIGQUIT, then every process is killed. `None`: no limit.
+        /// After this time: SIGQUIT, then every process is killed. `None`: no limit.
         timeout: Option<Duration>,
-        /// Why, for people; part of the operation's name in REST.
+        /// The reason, which is part of the operation's name in the REST API.
         why: StopReason,
     },
     /// `pre_promote`, then promotion; ends when PostgreSQL is out of recovery.
     Promote {
-        /// Our tenure; zero under a compatible lease.
+        /// The epoch of our leadership; zero in compatible mode.
         epoch: Epoch,
         /// The new timeline must be higher: up to here every number is taken
         /// ([`crate::core::judge::history::claim`]).
@@ -127,28 +126,28 @@ pub enum Job {
     },
     /// Stop fast and start again in the same role.
     Restart {
-        /// For the start.
+        /// The time limit for the start.
         timeout: Duration,
-        /// The wish that it answers.
+        /// The id of the operator's request, if there is one.
         wish: Option<u64>,
-        /// Whom a standby follows.
+        /// The upstream from which the standby streams.
         follow: Upstream,
     },
     /// Change where a standby streams from: a reload where the version allows, else a restart.
     Follow {
-        /// Whom to follow.
+        /// The upstream from which the standby streams.
         follow: Upstream,
     },
-    /// Read logical slots from the leader, stop, lay them down, and start again in recovery: PostgreSQL
-    /// reads slots only when it starts. Without a restart when the leader has none that could be used here.
+    /// Read logical slots from the leader, stop, write their files, and start again in recovery: PostgreSQL reads slots
+    /// only when it starts. Without a restart when the leader has none that could be used here.
     CopySlots {
-        /// Their names.
+        /// The names of the slots.
         slots: Vec<String>,
         /// The leader.
         leader: Upstream,
-        /// Whom to follow afterwards.
+        /// The upstream to stream from afterwards.
         follow: Upstream,
-        /// For the start.
+        /// The time limit for the start.
         timeout: Duration,
     },
     /// Stop if needed, then `pg_rewind` from the leader.
@@ -160,10 +159,10 @@ pub enum Job {
     CrashRecovery,
     /// Remove the data directory, which must have passed every check of S7; the next decision clones.
     RemoveData,
-    /// Stop what a bootstrap of our own has made, which never was in etcd, and keep its directory aside, as
-    /// that of one that failed.
+    /// Stop a cluster that we bootstrapped but never published, and move its directory aside as after a failed
+    /// bootstrap.
     SetAside {
-        /// What it made; anything else is not touched. `None`: it must carry the mark.
+        /// The system identifier that the directory must have. With `None`, it must carry the bootstrap marker.
         system: Option<SystemId>,
     },
 }
@@ -181,7 +180,7 @@ pub enum StopReason {
     Offline,
     /// A start or a recovery took too long.
     TooSlow,
-    /// The agent ends.
+    /// The agent is shutting down.
     Shutdown,
     /// The data directory is gone under a running server.
     DataDirGone,
@@ -243,22 +242,22 @@ impl Job {
 /// A job that ended.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Finished {
-    /// Its id.
+    /// The id of the job.
     pub id: JobId,
-    /// What it was.
+    /// The operation.
     pub job: Job,
     /// When it ended.
     pub at: MonoTime,
-    /// How.
+    /// The result.
     pub end: JobEnd,
 }
 
 /// How a job ended.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum JobEnd {
-    /// As ordered.
+    /// The job succeeded.
     Done,
-    /// A stop ended; this is where the WAL ends, when it ended in order.
+    /// PostgreSQL has stopped. After a clean shutdown, the end of WAL is known.
     Stopped {
         /// End of the shutdown checkpoint and its timeline.
         shutdown: Option<(Timeline, Lsn)>,
@@ -267,14 +266,14 @@ pub enum JobEnd {
     StillStarting,
     /// Cancelled before it changed anything that matters.
     Cancelled,
-    /// It failed.
+    /// The job failed.
     Failed(Failure),
 }
 
 /// Why a job failed.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Failure {
-    /// `pre_promote` said no.
+    /// The `pre_promote` script failed.
     PrePromote(String),
     /// The source could not be reached or was no primary; nothing was changed.
     SourceUnavailable(String),

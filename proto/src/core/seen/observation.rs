@@ -14,14 +14,14 @@ use serde_json::{Map, Value};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// One member's picture of the world.
+/// All facts on which one decision is based.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Observation {
     /// Now, on this machine's boot clock.
     pub now: MonoTime,
-    /// Now, for schedules and people.
+    /// The wall-clock time, for schedules and display.
     pub wall: WallTime,
-    /// A random number, drawn anew for every observation.
+    /// A new random number for every observation.
     pub dice: u64,
     /// What etcd says.
     pub dcs: Dcs,
@@ -32,13 +32,13 @@ pub struct Observation {
     pub health: Health,
     /// What the guardian says.
     pub guardian: Guardian,
-    /// The long work under way.
+    /// The running job.
     pub job: Option<RunningJob>,
-    /// The last long work that ended, until the next one ends.
+    /// The last job that finished.
     pub finished: Option<Finished>,
-    /// Short work under way: never ordered twice.
+    /// The running tasks, which are not ordered again.
     pub in_flight: BTreeSet<Task>,
-    /// How the last short work of each kind ended.
+    /// The result of the last task of each kind.
     pub outcomes: BTreeMap<Task, Outcome>,
     /// What the peers answered when they were last asked.
     pub peers: BTreeMap<MemberName, PeerAnswer>,
@@ -49,7 +49,7 @@ pub struct Observation {
     pub lineage: Option<Lineage>,
     /// What operators asked this member for.
     pub wishes: OperatorRequests,
-    /// Who called `POST /failsafe` here.
+    /// The leader that last received a failsafe grant from this member.
     pub failsafe_caller: Option<FailsafeCaller>,
     /// A watchdog is required and cannot be used.
     pub watchdog_failed: bool,
@@ -58,13 +58,13 @@ pub struct Observation {
     pub no_stored_config: bool,
 }
 
-/// etcd.
+/// The state of etcd as this member sees it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Dcs {
-    /// The records as last known; `None` before the first read and after the world changed.
+    /// The records as last known; `None` before the first read and after etcd was replaced or restored.
     pub view: Option<ClusterView>,
-    /// Whether `view` is complete up to now as far as we can tell: the watch is alive and has shown a
-    /// sign of life lately. Without it the view is history, and "no leader" in it means nothing.
+    /// Whether `view` is complete up to now as far as we can tell: the watch is alive and has shown a sign of life
+    /// lately. Without it the view may be outdated, and "no leader" in it means nothing.
     pub confirmed: bool,
     /// When the view was last confirmed.
     pub confirmed_at: MonoTime,
@@ -72,9 +72,9 @@ pub struct Dcs {
     pub session: Option<Session>,
     /// Our record, when we hold one.
     pub held: Option<HeldRecord>,
-    /// The record of whoever holds it, and since when it has stood still in our eyes.
+    /// The revision of the lease record, and since when we have seen it unchanged.
     pub record_seen: Option<RecordSeen>,
-    /// Since when we have watched without a gap. A newcomer waits `W` from here (S21).
+    /// Since when the watch has run without interruption. A new member counts the takeover wait from here (S21).
     pub watching_since: Option<MonoTime>,
     /// A cluster of this name in etcd's v2 store.
     #[serde(default)]
@@ -85,14 +85,14 @@ pub struct Dcs {
 /// uses v3 sees it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OldStore {
-    /// Nothing, or nobody needs to look: the section is `etcd3`.
+    /// There is no such cluster, or the configuration uses `etcd3`.
     #[default]
     Empty,
-    /// It was not read yet, or cannot be.
+    /// The v2 store has not been read yet, or cannot be read.
     Unread,
-    /// A cluster lives there, or did.
+    /// The v2 store has keys of this cluster.
     Cluster {
-        /// Who holds its leader key.
+        /// The holder of the leader key in the v2 store.
         leader: Option<MemberName>,
     },
 }
@@ -111,22 +111,22 @@ pub struct Session {
 /// The record lease that we hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HeldRecord {
-    /// Our tenure.
+    /// The epoch of our leadership.
     pub epoch: Epoch,
     /// When the first attempt of the last committed renewal was sent.
     pub sent_at: MonoTime,
     /// Length of the lease that this renewal wrote.
     pub length: Duration,
-    /// Revision of the record after it.
+    /// Revision of the record after that renewal.
     pub modified: Revision,
     /// Counter of the last committed renewal.
     pub seq: u64,
 }
 
-/// A record standing still.
+/// The revision of the lease record, and since when we have seen it unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordSeen {
-    /// The revision that stands.
+    /// The current revision of the record.
     pub modified: Revision,
     /// When we first received it.
     pub since: MonoTime,
@@ -135,18 +135,18 @@ pub struct RecordSeen {
 /// The guardian.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Guardian {
-    /// The connection to it is up and it has answered lately.
+    /// The guardian is connected and has responded recently.
     pub alive: bool,
-    /// Its test of the fencing bound passed; without it this member may not lead.
+    /// The guardian's self-test of the fencing time passed. Otherwise this member must not lead.
     pub fit: bool,
     /// The deadline that it confirmed: no process of PostgreSQL survives it. `None` while disarmed.
     pub armed: Option<Armed>,
-    /// Which life of the guardian this is: the `session` of a record.
+    /// The random id of the guardian process, stored as `session` in the lease record.
     pub session: String,
-    /// The highest epoch that it knows of, from us or from an agent before us: it takes no lower one.
+    /// The highest epoch that the guardian knows, also from before a restart of the agent. It refuses lower epochs.
     #[serde(default)]
     pub epoch: Epoch,
-    /// When it confirmed an order to kill every process, until none is left. It cannot be taken back.
+    /// When the guardian confirmed an irrevocable order to kill PostgreSQL. Cleared when no process is left.
     #[serde(default)]
     pub killing_since: Option<MonoTime>,
 }
@@ -154,22 +154,22 @@ pub struct Guardian {
 /// A deadline that the guardian confirmed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Armed {
-    /// The tenure that it belongs to; zero under a compatible lease.
+    /// The epoch of our leadership; zero in compatible mode.
     pub epoch: Epoch,
-    /// When it fences.
+    /// When the guardian fences PostgreSQL.
     pub deadline: MonoTime,
 }
 
 /// A job under way.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct RunningJob {
-    /// Its id.
+    /// The id of the job.
     pub id: JobId,
-    /// What it does.
+    /// The operation.
     pub job: Job,
-    /// Since when.
+    /// When the job started.
     pub started: MonoTime,
-    /// How far it is, in the job's own words: `pre_promote`, `stopping`, `promoting`, …
+    /// The current phase: `pre_promote`, `stopping`, `promoting`, …
     pub phase: String,
     /// Cancelling was ordered.
     pub cancelled: bool,
@@ -181,14 +181,14 @@ pub struct RunningJob {
 }
 
 impl RunningJob {
-    /// Whether PostgreSQL was told to end: it takes no client any more.
+    /// Whether PostgreSQL was signalled to stop, and accepts no more clients.
     pub fn goes_down(&self) -> bool {
         matches!(self.job, Job::Stop { .. })
             && (self.ended.is_some() || self.phase.starts_with(STOPPING))
     }
 }
 
-/// How the phases of a stop begin from the signal on.
+/// The prefix of a stop job's phases after the postmaster was signalled.
 pub const STOPPING: &str = "stopping";
 
 /// The phase of a stop in which the guardian kills the remaining processes.
@@ -197,10 +197,10 @@ pub const FENCING: &str = "fencing";
 /// The phase of a job in which PostgreSQL starts.
 pub const STARTING: &str = "starting";
 
-/// How the phases of a promotion begin once PostgreSQL was told to leave recovery; what it waits for follows.
+/// The prefix of a promotion's phases after PostgreSQL was signalled. The rest says what it waits for.
 pub const PROMOTING: &str = "promoting";
 
-/// Short work, at most one of a kind at a time.
+/// A short operation. At most one of each kind runs at a time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Task {
     /// Take or hand over the lock.
@@ -223,7 +223,7 @@ pub enum Task {
     Failsafe,
     /// `/record`, to challenge its owner.
     Challenge,
-    /// `/fence/<me>`, and the promise on disk before it. Journals call it `Fence`.
+    /// `/fence/<me>`, and the cut-off on disk before it. Journals call it `Fence`.
     #[serde(rename = "Fence")]
     Promise,
     /// Rewriting the PostgreSQL configuration and reloading.
@@ -238,7 +238,7 @@ pub enum Task {
     ClearMark,
     /// Asking the leader for its lineage.
     Lineage,
-    /// Asking the members whether we may go on without etcd.
+    /// Requesting failsafe grants from the members.
     AskFailsafe,
     /// `/hold`.
     ClientHold,
@@ -246,16 +246,16 @@ pub enum Task {
     Poolers,
 }
 
-/// How short work ended.
+/// The result of a task, with its time.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Outcome {
-    /// When.
+    /// When the task ended.
     pub at: MonoTime,
-    /// How.
+    /// The result.
     pub result: TaskResult,
 }
 
-/// How short work ended.
+/// The result of a task.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum TaskResult {
     /// A transaction.
@@ -264,15 +264,15 @@ pub enum TaskResult {
     Done,
     /// Other work that failed.
     Failed(String),
-    /// Another server is there and does not let us in: a password, a missing line in `pg_hba.conf`, a certificate.
+    /// The remote server refused the login: a wrong password, no entry in `pg_hba.conf`, or a certificate problem.
     Refused(String),
-    /// The promise is on disk, the stream is cut, and this is what it cut off.
+    /// The cut-off is on disk and streaming has stopped, at this position.
     Promised(FencePromise),
     /// What the poolers responded.
     Poolers(super::PoolerReport),
-    /// All members agreed, or not.
+    /// The result of a round of failsafe requests.
     Failsafe {
-        /// Every one accepted.
+        /// Every member accepted.
         accepted: bool,
         /// When the first request was sent.
         sent_at: MonoTime,
@@ -282,9 +282,9 @@ pub enum TaskResult {
 /// A heartbeat of a leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HeartbeatSeen {
-    /// When it came.
+    /// When the heartbeat arrived.
     pub at: MonoTime,
-    /// After this long the next one is due.
+    /// The interval until the next heartbeat.
     pub next: Duration,
     /// For how long its sender could still lead without another renewal.
     pub lease_left: Duration,
@@ -293,7 +293,7 @@ pub struct HeartbeatSeen {
 /// What a peer answered to `GET <api_url>`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct PeerAnswer {
-    /// When the question was sent.
+    /// When the request was sent.
     pub asked_at: MonoTime,
     /// The answer; `None` when there was none in time.
     pub status: Option<PeerStatus>,
@@ -318,14 +318,14 @@ pub enum Host {
 /// means no [`PeerStatus`]: the peer counts as unreachable.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct PeerStatus {
-    /// It runs as a primary.
+    /// The peer runs as a primary.
     pub is_primary: bool,
-    /// Its position.
+    /// The peer's WAL position.
     pub position: Lsn,
-    /// It holds more WAL than `position` says, `SqlSample::lower_bound`. Patroni does not tell.
+    /// The peer has more WAL than `position` (see `SqlSample::lower_bound`). Patroni does not report this.
     #[serde(default)]
     pub lower_bound: bool,
-    /// Its timeline.
+    /// The peer's timeline.
     pub timeline: Option<Timeline>,
     /// Its tags.
     pub tags: Map<String, Value>,
@@ -333,63 +333,63 @@ pub struct PeerStatus {
     pub watchdog_failed: bool,
     /// It receives WAL from its primary right now.
     pub streaming: bool,
-    /// For how long it may still lead if its lease is not renewed. Only leaders of our kind tell.
+    /// The remaining time of the peer's lease. Only a garden-agent leader reports it.
     #[serde(default)]
     pub lease_left: Option<Duration>,
     /// The agent answered, but its PostgreSQL did not: it cannot vote, but the node is not dead.
     pub agent_only: bool,
-    /// How old the position was when it was told. Patroni looks when it is asked: zero.
+    /// The age of the position when it was reported. Zero for Patroni, which queries PostgreSQL for each request.
     #[serde(default)]
     pub age: Duration,
-    /// The highest epoch that it knows of. A Patroni knows of none: zero.
+    /// The highest epoch that the peer knows. Zero for Patroni.
     #[serde(default)]
     pub epoch: Epoch,
 }
 
 impl PeerAnswer {
-    /// Whether the answer tells of a moment after this one: a position from before the lock was free may
-    /// lack what the old primary acknowledged last (S3).
+    /// Whether the position was sampled after `since`: a position from before the lock was free may lack what the old
+    /// primary acknowledged last (S3).
     pub fn tells_since(&self, since: MonoTime) -> bool {
         let age = self.status.as_ref().map_or(Duration::ZERO, |s| s.age);
         self.asked_at >= since + age
     }
 }
 
-/// Where the leader stands in the tree of timelines, asked of itself.
+/// The system identifier and timeline history, read from the leader's PostgreSQL.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Lineage {
-    /// Who was asked.
+    /// The member that is queried.
     pub leader: MemberName,
-    /// When.
+    /// When the server was queried.
     pub at: MonoTime,
     /// Out of recovery.
     pub is_primary: bool,
-    /// Its identifier.
+    /// The system identifier.
     pub system_id: SystemId,
     /// Its timeline and ancestors.
     pub history: TimelineHistory,
 }
 
-/// A primary that lost etcd and asked this member.
+/// A primary that cannot reach etcd and has requested a failsafe grant from this member.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct FailsafeCaller {
-    /// Who.
+    /// The name of the leader.
     pub name: MemberName,
-    /// When the question arrived.
+    /// When the request arrived.
     pub at: MonoTime,
-    /// Its addresses and slots.
+    /// The address of its PostgreSQL.
     pub conn_url: String,
     /// Its REST URL.
     pub api_url: String,
     /// Its slots.
     pub slots: BTreeMap<String, u64>,
-    /// For how long nobody else may lead; `None`: for `ttl`.
+    /// For how long the granting member must not take over; `None` means `ttl`.
     #[serde(default)]
     pub hold: Option<Duration>,
 }
 
 impl FailsafeCaller {
-    /// When the promise to it is over.
+    /// When the failsafe grant expires.
     pub fn until(&self, ttl: Duration) -> MonoTime {
         self.at + self.hold.unwrap_or(ttl)
     }

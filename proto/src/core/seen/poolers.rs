@@ -15,14 +15,14 @@ pub enum PoolerOrder {
     Survey(Vec<Pooler>),
     /// `PAUSE` these databases, and wait [`DRAIN_LIMIT`] for their transactions.
     Pause {
-        /// Which.
+        /// The poolers, each with its databases.
         poolers: Vec<Pooler>,
         /// No `PAUSE` is sent after this time, because another member may have resumed the pooler by then.
         not_after: MonoTime,
     },
     /// `RESUME` these databases.
     Resume {
-        /// Which.
+        /// The poolers, each with its databases.
         poolers: Vec<Pooler>,
         /// How long to wait first until each pooler's route leads to the primary alone.
         wait: Duration,

@@ -11,33 +11,33 @@ use std::time::Duration;
 /// The data directory.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DataDir {
-    /// Not looked at yet.
+    /// Not checked yet.
     #[default]
     Unknown,
     /// Missing, or without a cluster in it.
     Empty,
-    /// There, but it cannot be read; the text says why.
+    /// The directory exists but cannot be read; the text says why.
     Unreadable(String),
     /// Left behind by work that did not end (a rewind, a clone): never to be started (S18).
     Unfinished(String),
-    /// A cluster.
+    /// The directory holds a complete database cluster.
     Initialised,
 }
 
 impl DataDir {
-    /// What is there was begun by a bootstrap or a copy of ours that did not end: nothing in it is not
-    /// elsewhere. A rewind that did not end may have left the last copy, and so may a lost control file.
+    /// Whether the directory is left from our own interrupted bootstrap or clone, and so holds no unique data. After an
+    /// interrupted rewind or the loss of the control file, it may be the last copy.
     pub fn abandoned(&self) -> bool {
         matches!(self, Self::Unfinished(what) if what != NO_CONTROL_FILE && !what.starts_with(CHANGED_MARK))
             && !self.half_rewound()
     }
 
-    /// A rewind did not end.
+    /// Whether a rewind was interrupted.
     pub fn half_rewound(&self) -> bool {
         matches!(self, Self::Unfinished(what) if what.starts_with(REWIND_MARK))
     }
 
-    /// What is there was made by a bootstrap of this member, and never was in etcd.
+    /// Whether this member bootstrapped the directory and never published it in etcd.
     pub fn never_presented(&self) -> bool {
         matches!(self, Self::Unfinished(what) if what.starts_with(BOOTSTRAP_MARK))
     }
@@ -49,23 +49,24 @@ pub const DISK_SILENT: &str = "the disk does not answer";
 /// The beginning of the text of [`DataDir::Unfinished`] that a rewind leaves.
 pub const REWIND_MARK: &str = "rewind";
 
-/// The text of [`DataDir::Unfinished`] for parts of a cluster that carry no mark: whoever left them so was not us.
+/// The text of [`DataDir::Unfinished`] for parts of a cluster that carry no mark: the agent did not leave them in this
+/// state.
 pub const NO_CONTROL_FILE: &str = "no global/pg_control";
 
 /// The beginning of the text for data that has changed since the agent last watched an operator's script fill it. It may
 /// be incomplete, or an operator may have restored it.
 pub const CHANGED_MARK: &str = "changed after an interrupted";
 
-/// The beginning of the text for a bootstrap, until its cluster is presented.
+/// The beginning of the text for a bootstrap, until its cluster is published in etcd.
 pub const BOOTSTRAP_MARK: &str = "bootstrap";
 
 /// The postmaster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Process {
-    /// Not looked at yet.
+    /// Not checked yet.
     #[default]
     Unknown,
-    /// None, and no descendant of one is left.
+    /// Neither a postmaster nor any of its child processes is running.
     Gone,
     /// The postmaster is gone, but some of its children are not: they can still commit.
     Orphans,
@@ -76,20 +77,20 @@ pub enum Process {
     },
 }
 
-/// What a session to the local PostgreSQL says. Three verdicts, not one: the process lives
-/// ([`Process`]), it accepts connections, it answers queries.
+/// The result of querying the local PostgreSQL. Three things are distinguished: whether it runs ([`Process`]), accepts
+/// connections, and responds to queries.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub enum Sql {
-    /// Nobody asked, since no process lives.
+    /// No query was sent, because PostgreSQL is not running.
     #[default]
     None,
-    /// The port refuses.
+    /// The connection was refused.
     Refused,
-    /// It accepts a connection and says that it is starting up or shutting down.
+    /// The server accepts a connection and says that it is starting up or shutting down.
     Rejecting,
-    /// It accepted, but did not answer in time or has no connection left. Counts as alive.
+    /// The server accepted the connection, but did not answer in time or has no connection left. Counts as alive.
     Silent,
-    /// It answered.
+    /// The monitoring query succeeded.
     Sample(Box<SqlSample>),
 }
 
@@ -116,7 +117,7 @@ pub struct SqlSample {
     pub replayed_timestamp: Option<String>,
     /// Standby: a WAL receiver is streaming.
     pub receiver: Option<Receiver>,
-    /// Standby: so long a WAL receiver has been waiting for the first answer of its source.
+    /// Standby: how long a WAL receiver has been waiting for the first answer of its source.
     #[serde(default)]
     pub connecting: Option<Duration>,
     /// Standby: a `restore_command` is set.
@@ -191,9 +192,9 @@ pub struct SlotRow {
     pub database: Option<String>,
     /// Plugin of a logical slot.
     pub plugin: Option<String>,
-    /// Somebody uses it.
+    /// The slot is in use.
     pub active: bool,
-    /// It holds back vacuum.
+    /// The slot holds back vacuum.
     pub has_xmin: bool,
     /// `restart_lsn`.
     pub restart_lsn: Lsn,
@@ -205,7 +206,7 @@ pub struct SlotRow {
     pub failover: bool,
     /// Kept up by PostgreSQL's own slot synchronisation.
     pub synced: bool,
-    /// It ends with its session.
+    /// The slot is dropped when its session ends.
     #[serde(default)]
     pub temporary: bool,
 }
@@ -267,7 +268,7 @@ pub struct LocalPostgres {
     pub data_dir: DataDir,
     /// The postmaster.
     pub process: Process,
-    /// What it says.
+    /// The result of the last monitoring query.
     pub sql: Sql,
     /// When `sql` was taken.
     pub sql_at: MonoTime,
@@ -281,14 +282,14 @@ pub struct LocalPostgres {
     pub conf: AppliedConf,
     /// `<timeline>.history` files that exist locally: the newest one, parsed, and its time as ISO text.
     pub history: Option<(TimelineHistory, String)>,
-    /// What a promise on disk says: follow no epoch at or below this one (S19).
+    /// The cut-off on disk: do not stream from the leader of this or an earlier epoch (S19).
     pub promised: Option<Epoch>,
     /// The epoch of the newest WAL that was received, kept on disk.
     pub wal_epoch: Epoch,
-    /// The tenure in which this data was written by its primary last, kept on disk.
+    /// The last tenure in which this server was the primary, stored on disk.
     #[serde(default)]
     pub led: Option<Led>,
-    /// What was promised to a primary without etcd, kept on disk.
+    /// The last failsafe grant, stored on disk.
     #[serde(default)]
     pub time_promised: TimePromised,
     /// A job has found commits that the leader lacks, and the owner has yet to allow that they are discarded.
@@ -309,15 +310,15 @@ pub struct Health {
     pub nearly_full_since: Option<MonoTime>,
 }
 
-/// What the disk knows of time that was promised to a primary without etcd (S20).
+/// The last failsafe grant according to the disk (S20).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TimePromised {
-    /// Nothing was ever kept, or it was promised before this machine was started: nobody can tell how long ago.
+    /// Nothing is stored, or the grant predates the last reboot, so its age is unknown.
     #[default]
     Unknown,
-    /// None stands.
+    /// No grant is in force.
     Nothing,
-    /// At this moment, last.
+    /// The last grant was given at this time.
     At(MonoTime),
 }
 
@@ -325,9 +326,9 @@ pub enum TimePromised {
 /// who it was, this tells the last primary from a standby that somebody promoted by hand (S23).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Led {
-    /// Which one.
+    /// The epoch of the tenure.
     pub epoch: Epoch,
-    /// By record. Under `/leader` alone others may have led in the same epoch since.
+    /// The tenure was in native mode. In compatible mode, other members may have led in the same epoch since.
     pub native: bool,
 }
 

@@ -7,11 +7,11 @@ use serde_json::{Map, Value};
 /// What operators asked of this member, through REST or a signal.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct OperatorRequests {
-    /// Stop PostgreSQL cleanly, hand over, end.
+    /// Stop PostgreSQL cleanly, release the lock and exit.
     pub shutdown: bool,
     /// Restart PostgreSQL now.
     pub restart: Option<RequestedRestart>,
-    /// Restart PostgreSQL at a time.
+    /// Restart PostgreSQL at a scheduled time.
     pub scheduled_restart: Option<ScheduledRestart>,
     /// Throw the data directory away and clone.
     pub reinitialize: Option<RequestedReinit>,
@@ -20,7 +20,7 @@ pub struct OperatorRequests {
 /// An accepted `POST /restart`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct RequestedRestart {
-    /// Grows with each wish, so that its end can be told to whoever asked.
+    /// Increases with each request, so that the result can be matched to its caller.
     pub id: u64,
     /// Limit in seconds; none means `primary_start_timeout`.
     pub timeout: Option<u64>,
@@ -29,12 +29,12 @@ pub struct RequestedRestart {
     pub now: bool,
 }
 
-/// A restart at a time, with its conditions.
+/// A scheduled restart, with its conditions.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ScheduledRestart {
-    /// As written.
+    /// The scheduled time as the operator wrote it.
     pub schedule: String,
-    /// What it means.
+    /// The parsed time.
     pub at: WallTime,
     /// Cancelled when PostgreSQL was restarted meanwhile.
     pub postmaster_start_time: Option<String>,
@@ -53,7 +53,7 @@ pub struct ScheduledRestart {
 /// An accepted `POST /reinitialize`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct RequestedReinit {
-    /// Grows with each wish.
+    /// Increases with each request, so that the result can be matched to its caller.
     pub id: u64,
     /// Copy from the leader, not from a `clonefrom` member.
     pub from_leader: bool,

@@ -1,4 +1,4 @@
-//! What the cluster as a whole is: `/initialize`, `/config`, `/status`.
+//! The cluster-wide keys: `/initialize`, `/config`, `/status`.
 
 use super::{lsn, object};
 use crate::ids::{LeaseId, Revision, SystemId};
@@ -10,10 +10,9 @@ use std::collections::BTreeMap;
 /// The value of `/initialize`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Initialize {
-    /// Empty: somebody is bootstrapping, or died while doing so. The lease that the key hangs on, whose owner
-    /// that is.
+    /// The value is empty: a member is bootstrapping, or died while doing so. The key's lease identifies that member.
     Bootstrapping(LeaseId),
-    /// The cluster's identifier.
+    /// The system identifier.
     System(SystemId),
     /// Anything else.
     Invalid(String),
@@ -48,14 +47,14 @@ pub enum ConfigRecord {
     Document {
         /// The JSON object as it is stored.
         document: Map<String, Value>,
-        /// For compare-and-set.
+        /// The key's revision, for compare-and-set.
         modified: Revision,
     },
     /// Not an object: the last good document stays in force (S12).
     Garbled {
-        /// What was expected.
+        /// The parse error.
         problem: String,
-        /// When it was written.
+        /// The revision of the key's last change.
         modified: Revision,
     },
 }

@@ -21,21 +21,21 @@ pub struct HistoryLine {
     pub new_leader: Option<String>,
 }
 
-/// `/timeline`: a member takes a number before its PostgreSQL makes a timeline of it, so that two promotions never use
-/// the same (S4). Whether anything became of it, `/history` tells.
+/// `/timeline`: a member reserves a timeline number before its promotion, so that no number is used twice (S4).
+/// `/history` shows whether the promotion succeeded.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TimelineClaim {
     /// The number; all below it are taken, too.
     pub timeline: Timeline,
-    /// By whom.
+    /// The member that reserved the number.
     pub member: MemberName,
-    /// Where its WAL ended then.
+    /// The member's WAL position before the promotion.
     pub lsn: Lsn,
     /// ISO 8601.
     pub time: String,
     /// The cluster's identifier: another cluster under the same name begins with 1 again.
     pub system: Option<String>,
-    /// For compare-and-set.
+    /// The key's revision, for compare-and-set.
     #[serde(default)]
     pub modified: Revision,
 }
@@ -108,7 +108,7 @@ impl HistoryRecord {
             .iter()
             .map(|l| {
                 let mut row = vec![json!(l.timeline.0), json!(l.lsn.0), json!(l.reason)];
-                // By its place in the line a leader needs a moment before it, be it null.
+                // The fields are positional, so a leader must be preceded by a timestamp, even a null one.
                 if l.timestamp.is_some() || l.new_leader.is_some() {
                     row.push(json!(l.timestamp));
                     row.extend(l.new_leader.as_ref().map(|n| json!(n)));

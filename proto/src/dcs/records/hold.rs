@@ -23,7 +23,7 @@ pub enum PlannedChange {
 pub struct HoldRecord {
     /// The member that pauses.
     pub by: MemberName,
-    /// Why it does so.
+    /// The planned change that needs the hold.
     pub change: PlannedChange,
     /// When, in ISO 8601. This text identifies the hold, and is never compared with a clock.
     pub started_at: String,
@@ -75,7 +75,7 @@ impl fmt::Display for HoldRecord {
 pub struct HoldEntry {
     /// Its value.
     pub record: HoldRecord,
-    /// For compare-and-set.
+    /// The key's revision, for compare-and-set.
     pub modified: Revision,
 }
 

@@ -1,4 +1,4 @@
-//! `/leader`, `/record` and `/fence/*`: who leads, the lease of a native cluster, and the promises of its standbys.
+//! `/leader`, `/record` and `/fence/*`: who leads, the lease of a native cluster, and the cut-offs of its standbys.
 
 use super::problem;
 use crate::ids::{Epoch, LeaseId, MemberName, Revision};
@@ -6,7 +6,7 @@ use crate::wal::{Lsn, Timeline};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-/// `/leader`: who leads, and on which etcd lease the key hangs.
+/// `/leader`: the leader's name, and the etcd lease to which the key is attached.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaderRecord {
     /// The member.
@@ -15,38 +15,38 @@ pub struct LeaderRecord {
     pub lease: LeaseId,
     /// When the key was created.
     pub created: Revision,
-    /// When it was last written.
+    /// The revision of the key's last change.
     pub modified: Revision,
 }
 
-/// Whether the epoch in a record is still led.
+/// The state of the lease record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum RecordState {
-    /// Somebody leads in this epoch.
+    /// The owner holds the leader lock.
     Held,
-    /// Nobody does any more, and no process of the owner's PostgreSQL could write (S10).
+    /// The owner has released the lock, and its PostgreSQL can no longer write (S10).
     Released,
-    /// The cluster leads by `/leader`, since a member is Patroni. The record only keeps the epoch, so
-    /// that epochs go on increasing when the cluster is native again (S4).
+    /// `/leader` is the lock, since a member is Patroni. The record only keeps the epoch, so that epochs go on
+    /// increasing when the cluster is native again (S4).
     Compatible,
 }
 
-/// `/record`: the lease of a native cluster. It hangs on no etcd lease; its owner renews it by
-/// compare-and-set, and another may take it only after having watched it stand still.
+/// `/record`: the lease of a native cluster. It is not attached to an etcd lease; its owner renews it by
+/// compare-and-set, and another may take it only after seeing it unchanged for the takeover wait.
 ///
-/// With `challenge_ms` it is *quiet*: its owner writes it only when somebody asks, and checks meanwhile that it stands as
-/// it was written. A member that doubts the owner challenges it: it writes the same record with its own name and the
-/// shorter wait. The owner answers by renewing the record.
+/// With `challenge_ms` it is *quiet*: its owner writes it only on demand, and checks meanwhile that it is unchanged. A
+/// member that suspects the owner challenges it: it writes the same record with its own name and the shorter wait. The
+/// owner answers by renewing the record.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaseRecord {
-    /// Version of the form.
+    /// The format version.
     pub v: u32,
     /// The tenure. Grows with every change of owner, never otherwise.
     pub epoch: Epoch,
-    /// Who leads.
+    /// The name of the leader.
     pub owner: MemberName,
-    /// Which life of the owner's guardian: a restarted machine is somebody else.
+    /// The id of the owner's guardian process, so that a rebooted machine counts as a different owner.
     pub session: String,
     /// The REST URL of the owner, which tells a restarted machine from a copy of it. Older versions do not write it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -57,12 +57,13 @@ pub struct LeaseRecord {
     pub state: RecordState,
     /// The owner's lease length in milliseconds.
     pub l_ms: u64,
-    /// How long a candidate must see it stand still, in milliseconds.
+    /// The takeover wait: how long a candidate must see the record unchanged, in milliseconds.
     pub w_ms: u64,
-    /// Of a quiet record: how long a candidate must see it stand still once it was challenged, in milliseconds.
+    /// For a quiet record: the takeover wait after a challenge, in milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub challenge_ms: Option<u64>,
-    /// Of a quiet record: for how long after a check the word of all `members` extends the owner's lease, in milliseconds.
+    /// Of a quiet record: for how long after a check a confirmation from all `members` extends the owner's lease, in
+    /// milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub vouch_ms: Option<u64>,
     /// Who has challenged the owner, which has not answered yet.
@@ -70,17 +71,17 @@ pub struct LeaseRecord {
     pub challenger: Option<MemberName>,
     /// Who may take over: all members that speak this protocol.
     pub members: Vec<MemberName>,
-    /// Timeline and end of WAL of the epoch that is over, when it was left in order.
+    /// Timeline and end of WAL of the epoch that is over, after a clean shutdown.
     #[serde(rename = "final", default, skip_serializing_if = "Option::is_none")]
     pub final_position: Option<(Timeline, Lsn)>,
 }
 
-/// [`LeaseRecord`] with its place in etcd.
+/// [`LeaseRecord`] with its etcd metadata.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordEntry {
     /// The value.
     pub record: LeaseRecord,
-    /// Its revision: what a candidate watches standing still.
+    /// The revision, which must remain unchanged during the takeover wait.
     pub modified: Revision,
 }
 
@@ -88,7 +89,7 @@ pub struct RecordEntry {
 pub const RECORD_VERSION: u32 = 1;
 
 impl RecordEntry {
-    /// Reads a value. A newer form is refused: a stop sign, not an absence.
+    /// Parses a value. An unknown format version is an error and must not be treated as a missing record.
     pub fn parse(value: &str, modified: Revision) -> Result<Self, String> {
         let record: LeaseRecord =
             serde_json::from_str(value).map_err(|err| problem("expected a lease record", err))?;
@@ -118,8 +119,8 @@ impl LeaseRecord {
         })
     }
 
-    /// How long `member` must see this revision stand still before it takes over, in milliseconds. One that the record
-    /// names has stopped to vouch for the owner when it saw the challenge.
+    /// How long `member` must see this revision unchanged before it takes over, in milliseconds. A member that the
+    /// record lists stopped vouching for the owner when it saw the challenge.
     pub fn stands_ms(&self, member: &MemberName) -> u64 {
         let vouches = self.challenger.is_some() && self.members.contains(member);
         match self.vouch_ms {
@@ -139,13 +140,13 @@ impl LeaseRecord {
     }
 }
 
-/// `/fence/<member>`: the member has stored on disk that it follows no epoch below `epoch` any more,
-/// has cut its stream, and its flushed WAL ends here for good.
+/// `/fence/<member>`: a cut-off. The member has stored on disk that it no longer follows the leader of `epoch`, and has
+/// stopped streaming, so its WAL position is final.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FencePromise {
-    /// Version of the form.
+    /// The format version.
     pub v: u32,
-    /// The epoch that the promise cuts off: its primary gets no acknowledgement from here any more.
+    /// The epoch whose primary gets no further acknowledgement from this member.
     pub epoch: Epoch,
     /// The newest epoch whose WAL this member holds. Positions order by it first.
     pub wal_epoch: Epoch,
@@ -155,7 +156,7 @@ pub struct FencePromise {
     pub lsn: Lsn,
 }
 
-/// [`FencePromise`] with its place in etcd.
+/// [`FencePromise`] with its etcd metadata.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FenceEntry {
     /// The value.

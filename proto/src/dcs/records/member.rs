@@ -1,4 +1,4 @@
-//! `/members/*`: what each member says of itself.
+//! `/members/*`: the state that each member publishes.
 
 use super::{PgState, lsn, number, object, text};
 use crate::config::parse_bool;
@@ -7,25 +7,25 @@ use crate::wal::{Lsn, Timeline};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
-/// `/members/<name>` with its place in etcd.
+/// `/members/<name>` with its etcd metadata.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct MemberEntry {
     /// What the member says of itself.
     pub record: MemberRecord,
     /// The lease of the key: the member's session.
     pub lease: LeaseId,
-    /// When it was last written.
+    /// The revision of the key's last change.
     pub modified: Revision,
 }
 
-/// What a member of ours can do beyond Patroni. Absent for a Patroni member.
+/// What a garden-agent member can do beyond Patroni. Absent for a Patroni member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Capabilities {
-    /// Version of our protocol between members; members of another one lead compatibly.
+    /// The version of the protocol between members. With differing versions the cluster uses compatible mode.
     pub protocol: u32,
     /// Holds and honours the record lease.
     pub record: bool,
-    /// Takes part in quorum-fenced failover.
+    /// Takes part in quorum failover.
     pub fence: bool,
     /// Challenges a leader that it doubts, so that the leader's record can be quiet.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -52,7 +52,7 @@ impl Trouble {
         self != Self::DiskNearlyFull
     }
 
-    /// Whether PostgreSQL cannot even stop in order.
+    /// Whether PostgreSQL cannot even shut down cleanly.
     pub fn hangs(self) -> bool {
         matches!(self, Self::CannotWrite | Self::NoSessions)
     }
@@ -95,7 +95,7 @@ pub struct MemberRecord {
     pub version: Option<String>,
     /// Address of a pooler beside PostgreSQL.
     pub proxy_url: Option<String>,
-    /// Where it stands, such as a data centre.
+    /// The member's site, such as a data centre.
     pub site: Option<String>,
     /// `false` while no checkpoint on the current timeline is known.
     pub checkpoint_after_promote: Option<bool>,
@@ -107,9 +107,9 @@ pub struct MemberRecord {
     pub pending_restart_reason: Option<Value>,
     /// Primary: flushed; standby: received or replayed, whichever is larger.
     pub xlog_location: Option<Lsn>,
-    /// Standbys only.
+    /// The replayed WAL position; standbys only.
     pub replay_lsn: Option<Lsn>,
-    /// Standbys only.
+    /// The received WAL position; standbys only.
     pub receive_lsn: Option<Lsn>,
     /// `streaming` or `in archive recovery`.
     pub replication_state: Option<String>,
@@ -119,9 +119,9 @@ pub struct MemberRecord {
     pub scheduled_restart: Option<Value>,
     /// The agent sees the cluster paused.
     pub pause: bool,
-    /// Ours only.
+    /// The supported protocol features. Patroni does not publish them.
     pub capabilities: Option<Capabilities>,
-    /// What is wrong with its machine; ours only.
+    /// A problem of the member's machine. Patroni does not publish this.
     #[serde(default)]
     pub trouble: Option<Trouble>,
 }

@@ -1,9 +1,8 @@
 //! What the values in etcd mean.
 //!
-//! Readers forgive: other members may be another version, another program, or an operator with an
-//! editor. A value that cannot be read gives an error text, never a panic; the caller decides whether
-//! it counts as absent or as a stop sign. Writers write exactly Patroni's form: no blanks, the same
-//! order of fields.
+//! Parsing is lenient, because a value may come from another version, another program, or an operator with an editor. A
+//! value that cannot be read gives an error text, never a panic; the caller decides whether it counts as absent or
+//! blocks further action. Writers write exactly Patroni's form: no blanks, the same order of fields.
 
 mod cluster;
 mod history;
@@ -93,7 +92,7 @@ wire_words! {
         InitdbFailed = "initdb failed",
         /// A custom bootstrap command is running.
         CustomBootstrap = "running custom bootstrap script",
-        /// It failed.
+        /// The custom bootstrap command failed.
         CustomBootstrapFailed = "custom bootstrap failed",
         /// A base backup or another replica method is running.
         CreatingReplica = "creating replica",
@@ -101,7 +100,7 @@ wire_words! {
         Running = "running",
         /// The postmaster lives but does not accept connections yet.
         Starting = "starting",
-        /// The same, for the first time after a custom bootstrap.
+        /// Starting for the first time after a custom bootstrap.
         BootstrapStarting = "starting after custom bootstrap",
         /// The postmaster did not come up.
         StartFailed = "start failed",

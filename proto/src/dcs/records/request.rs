@@ -19,7 +19,7 @@ pub struct FailoverRecord {
     pub leader: Option<MemberName>,
     /// Who shall take over. Stored as `member`, called `candidate` in REST.
     pub candidate: Option<MemberName>,
-    /// When; switchovers only.
+    /// The scheduled time; switchovers only.
     pub scheduled_at: Option<Schedule>,
     /// The operator has made sure that the last leader takes no writes, where the members cannot know that.
     #[serde(default)]
@@ -27,16 +27,16 @@ pub struct FailoverRecord {
     /// The switchover goes ahead even if clients cannot be held in the poolers.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub now: bool,
-    /// For compare-and-set.
+    /// The key's revision, for compare-and-set.
     pub modified: Revision,
 }
 
-/// A moment that somebody wrote down.
+/// The scheduled time of a request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Schedule {
-    /// As it was written, shown to people unchanged.
+    /// The scheduled time as the operator wrote it.
     pub text: String,
-    /// What it means; `None` when it is no moment, which clears the request.
+    /// The parsed time; `None` if the text is invalid, in which case the request is cleared.
     pub at: Option<WallTime>,
 }
 
@@ -90,7 +90,7 @@ impl FailoverRecord {
         Self::value_with(leader, candidate, scheduled_at, false)
     }
 
-    /// The same with the field [`Self::now`].
+    /// Like [`Self::value`], with the field [`Self::now`].
     pub fn value_with(
         leader: Option<&MemberName>,
         candidate: Option<&MemberName>,

@@ -1,4 +1,4 @@
-//! `/sync` and `/failsafe`: who may be promoted, and who has to agree while etcd is away.
+//! `/sync` and `/failsafe`: who may be promoted, and who has to agree while etcd is unavailable.
 
 use super::{number, object, text};
 use crate::ids::{MemberName, Revision};
@@ -74,9 +74,9 @@ impl SyncRecord {
 /// `/failsafe`: member and its REST URL.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FailsafeRecord {
-    /// In the order in which they were written.
+    /// The REST URL of each member.
     pub members: BTreeMap<MemberName, String>,
-    /// For compare-and-set.
+    /// The key's revision, for compare-and-set.
     #[serde(default)]
     pub modified: Revision,
 }

@@ -6,7 +6,7 @@ use crate::ids::Epoch;
 use crate::time::MonoTime;
 use std::time::Duration;
 
-/// Most arguments or variables in one list.
+/// The maximum number of arguments or variables in one list.
 const MAX_ITEMS: usize = 4096;
 
 /// Appends a message to `out`.

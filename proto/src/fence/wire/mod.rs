@@ -17,7 +17,7 @@ pub const VERSION: u16 = 1;
 /// Longest message: an argument list and an environment fit, and a socket buffer holds it.
 pub const MAX_MESSAGE: usize = 64 * 1024;
 
-/// What a message could not be read for.
+/// A message could not be encoded or decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("malformed guardian message")]
 pub struct Malformed;
@@ -33,12 +33,12 @@ pub struct Start {
     pub cwd: Vec<u8>,
     /// File that both output streams are appended to; empty: the guardian's own streams.
     pub log: Vec<u8>,
-    /// Only while a deadline stands: see [`super::FenceClock::may_start`]. An agent that does not know of this
-    /// asks for nothing of the kind.
+    /// Start only while a deadline is armed: see [`super::FenceClock::may_start`]. False for older agents, which omit
+    /// the field.
     pub bounded: bool,
 }
 
-/// What an agent leaves with the guardian for the agent after it.
+/// State that the guardian keeps across a restart of the agent.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Kept {
     /// The agent's session.
@@ -47,7 +47,7 @@ pub struct Kept {
     pub blob: Vec<u8>,
 }
 
-/// What the agent asks.
+/// A request from the agent to the guardian.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Request {
     /// First message of a connection.
@@ -66,37 +66,37 @@ pub enum Request {
     },
     /// Send a signal to the postmaster.
     Signal {
-        /// Number.
+        /// The signal number.
         signal: i32,
     },
     /// See [`super::FenceClock::arm`].
     Arm(Armed),
     /// See [`super::FenceClock::disarm`].
     Disarm {
-        /// The tenure.
+        /// The epoch of the tenure.
         epoch: Epoch,
         /// What is known about PostgreSQL.
         basis: Basis,
     },
-    /// End every process now.
+    /// Kill all PostgreSQL processes now.
     Fence,
     /// Remember this for the next agent.
     Keep(Kept),
-    /// End, unless something is left to guard.
+    /// Exit, unless there is still a server to guard.
     Leave,
-    /// The guardian's own lines look so, in the agent's form of its section `log`. A guardian that does not know of this
-    /// keeps the usual form.
+    /// The agent's serialized `log` settings, for the guardian's own log lines. An older guardian keeps its default
+    /// format.
     Log(Vec<u8>),
 }
 
-/// What the guardian is like when an agent meets it.
+/// The guardian's state, sent when an agent connects.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Greeting {
     /// [`VERSION`] of the guardian.
     pub version: u16,
     /// Its pid.
     pub pid: i32,
-    /// Which life of the guardian this is: random.
+    /// The random id of the guardian process, stored as `session` in the lease record.
     pub session: String,
     /// The postmaster, if there is one.
     pub postmaster: Option<i32>,
@@ -104,17 +104,17 @@ pub struct Greeting {
     pub is_parent: bool,
     /// The deadline.
     pub armed: Option<Armed>,
-    /// The test of the fencing bound passed.
+    /// The guardian's self-test of the fencing time passed. Otherwise this member must not lead.
     pub fit: bool,
-    /// What that test measured.
+    /// The fencing time that the self-test measured.
     pub measured: Duration,
-    /// How processes are ended, for people: `scan`, `cgroup`, `namespace`.
+    /// How processes are killed, for display: `scan`, `cgroup`, `namespace`.
     pub method: String,
-    /// What the agent before left.
+    /// State that the guardian keeps across a restart of the agent.
     pub kept: Option<Kept>,
 }
 
-/// What the guardian says. `id` of an answer is that of the request, zero for news.
+/// A message from the guardian. A response has the `id` of its request; a notification has zero.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Message {
     /// Answer to [`Request::Hello`].
@@ -130,23 +130,23 @@ pub enum Message {
     Done,
     /// A request was refused.
     Refused {
-        /// Why, for people.
+        /// The reason, for the log.
         why: String,
     },
-    /// This deadline counts now.
+    /// This deadline is now in force.
     Armed(Armed),
-    /// None counts.
+    /// No deadline is in force.
     Disarmed,
     /// The postmaster ended.
     Exited {
         /// Its pid.
         pid: i32,
-        /// As of `wait`; `None` when the guardian was not its parent.
+        /// The status from `wait`; `None` when the guardian was not its parent.
         status: Option<i32>,
     },
-    /// So many processes outlived the postmaster and are being ended.
+    /// Child processes have outlived the postmaster and are being killed.
     Orphans {
-        /// How many.
+        /// The number of processes.
         count: u32,
     },
     /// No process of the cluster is left.
@@ -155,12 +155,12 @@ pub enum Message {
     Fenced {
         /// From the deadline or the order to the end of the last process.
         took: Duration,
-        /// How many were ended.
+        /// The number of killed processes.
         count: u32,
     },
     /// Another agent has taken over this connection.
     Replaced,
-    /// Another agent, alive, holds the guardian.
+    /// Another running agent is connected to the guardian.
     Busy {
         /// Its pid.
         pid: i32,
@@ -242,7 +242,7 @@ impl Request {
     /// Reads a message and its id.
     ///
     /// # Errors
-    /// [`Malformed`] for anything that is not one.
+    /// [`Malformed`] if the bytes are not a valid message.
     pub fn decode(bytes: &[u8]) -> Result<(u32, Self), Malformed> {
         let mut r = Reader(bytes);
         let tag = r.u8()?;
@@ -267,7 +267,7 @@ impl Request {
                 basis: match r.u8()? {
                     1 => Basis::InRecovery,
                     2 => Basis::Paused,
-                    // What a newer agent knows that we do not: as if it knew nothing.
+                    // A value from a newer agent is treated as unknown.
                     _ => Basis::Unknown,
                 },
             },
@@ -342,7 +342,7 @@ impl Message {
     /// Reads a message and its id.
     ///
     /// # Errors
-    /// [`Malformed`] for anything that is not one.
+    /// [`Malformed`] if the bytes are not a valid message.
     pub fn decode(bytes: &[u8]) -> Result<(u32, Self), Malformed> {
         let mut r = Reader(bytes);
         let tag = r.u8()?;

@@ -12,10 +12,10 @@
 //! | the condition failed, and another member has challenged the record that we know | renew it, which answers the challenge |
 //! | the condition failed, and the record is another one | this member is not the leader any more |
 //!
-//! If all members challenge a leader that they doubt, the record is quiet: it is written when somebody asks. Between that, a
-//! *check* extends the lease: a transaction that etcd commits, which writes nothing, and which fails if the
-//! record is not as we wrote it. A check that was not answered is forgotten, since nothing depends on it. For a while after a
-//! check, the other members may [vouch](crate::core::judge::vouching) in its place.
+//! If all members support challenges, the record is quiet: it is written only on demand. In between, a *check* extends
+//! the lease: a transaction that etcd commits, which writes nothing, and which fails if the record is not as we wrote
+//! it. A check that was not answered is forgotten, since nothing depends on it. For a while after a check, the other
+//! members may [vouch](crate::core::judge::vouching) in its place.
 //!
 //! Checks also continue while a renewal fails, as it does in a full etcd. They fail as soon as that renewal has arrived.
 
@@ -51,9 +51,9 @@ pub struct Terms {
     pub vouched: Duration,
 }
 
-/// A quiet record may be taken over without a challenge after so many milliseconds: a week. Only a member of version 0.1.0
-/// does that, which knows no challenges. While the leader sees one, the record is not quiet, so it must wait only where it
-/// came when the leader could not see it any more.
+/// The takeover wait of an unchallenged quiet record: a week, in milliseconds. Only version 0.1.0, which has no
+/// challenges, waits for it. The record is not quiet while the leader sees such a member, so this affects only one that
+/// joined unnoticed.
 const QUIET_WAIT_MS: u64 = 7 * 24 * 3600 * 1000;
 
 impl Terms {
@@ -118,7 +118,7 @@ pub enum Resolved {
     Renewed(HeldRecord),
     /// The record is ours, but not as we thought. Send the renewal again.
     Again,
-    /// Another member doubts us. Renew the record at once.
+    /// Another member has challenged the record. Renew the record at once.
     Challenged,
     /// The record is not ours any more, with the reason.
     Lost(String),
@@ -221,7 +221,7 @@ impl Renewal {
         self.held.sent_at + self.held.length
     }
 
-    /// Whether the word of [`Self::others`] is enough, that they see what we do: `sight`, at `now`.
+    /// Whether the lease may be extended at `now` by [`Self::others`] confirming `sight`, without a request to etcd.
     pub fn may_ask_members(&self, terms: &Terms, now: MonoTime, sight: &Sight) -> bool {
         let vouched = Duration::from_millis(self.base.vouch_ms.unwrap_or(0));
         self.may_check(terms, now)
@@ -235,8 +235,8 @@ impl Renewal {
         now >= self.checked_at + vouched / 4 * 3
     }
 
-    /// By `now`, all others have vouched in answer to a question of this moment. That brings back no lease that has ended:
-    /// a member may have sent its takeover since, and its next agent may not see that yet.
+    /// Extends the lease from `asked_at` after all other members have vouched. An expired lease is not revived: a
+    /// member may have sent its takeover since, and not know of it after a restart.
     pub fn vouched(&mut self, asked_at: MonoTime, now: MonoTime) -> Option<HeldRecord> {
         (now < self.deadline()).then(|| self.extend(asked_at))
     }

@@ -21,7 +21,7 @@ pub enum Step {
     Stalled(Duration),
     /// Nothing is due for this long.
     Wait(Duration),
-    /// Ask the members whether they see this, wait at most so long, and call [`Renewer::asked`].
+    /// Ask the members to confirm this fingerprint, wait at most this long, and call [`Renewer::asked`].
     Ask(Sight, Duration),
     /// Send this to etcd, and call [`Renewer::answered`]. Abandon it if the goal changes to another epoch.
     Send(Box<Request>),
@@ -57,11 +57,11 @@ pub enum Limit {
         /// After this long, all attempts are abandoned.
         total: Duration,
     },
-    /// For this long. The server is kept even if it is late, since it may just be collecting its garbage.
+    /// Wait for this long. The server is kept even if it is late, since it may just be collecting its garbage.
     Lenient(Duration),
-    /// For this long.
+    /// Wait for this long.
     Fixed(Duration),
-    /// For this long, or [longer](super::timeouts::Patience::stretch) while all servers are slow.
+    /// Wait for this long, or [longer](super::timeouts::Patience::stretch) while all servers are slow.
     Patient(Duration),
 }
 

@@ -27,7 +27,7 @@ pub const SHORTEN_EVERY: Duration = Duration::from_millis(20);
 /// What the driver has to do next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Nothing, for this long.
+    /// Do nothing for this long.
     Wait(Duration),
     /// Ask etcd for a lease of this length. Report [`Reply::Granted`].
     Grant(Duration),
@@ -73,7 +73,8 @@ pub enum Reply {
 pub enum News {
     /// The session was granted or kept alive. Transactions use it from now on.
     Session(Session),
-    /// The same, and `/leader` is on it. The guardian first gets this deadline, if the goal is still to lead by that key.
+    /// The session was kept alive, and `/leader` is on it. The guardian first gets this deadline, if the goal is still
+    /// to lead by that key.
     Leading(Session, MonoTime),
     /// This session must not be used any more.
     Lost(LeaseId),
@@ -89,7 +90,7 @@ enum Phase {
     /// The lease is new, and the member loop does not know it yet. `/leader` may be on the previous one.
     New(Option<LeaseId>),
     Kept,
-    /// A keepalive was answered, and counts only with a proof.
+    /// A keepalive was answered, and counts only with a successful [`Step::Prove`].
     Unproven,
 }
 
@@ -108,7 +109,7 @@ pub struct Sessions {
     leads: bool,
     /// The member loop may believe that `/leader` is on this lease.
     led: bool,
-    /// Since when each proof has failed.
+    /// Since when every check has found `/leader` missing from our lease.
     doubted_since: Option<MonoTime>,
 }
 

@@ -1,4 +1,4 @@
-//! The promises of standbys to follow the leader of an epoch no more, and whether enough of them are there for a takeover.
+//! Counts the standbys that have cut off the leader of an epoch, and decides whether they suffice for a takeover.
 
 use super::election::{self, Verdict, is_near, preference, site_of};
 use super::tenure;
@@ -8,7 +8,7 @@ use crate::dcs::ClusterView;
 use crate::ids::{Epoch, MemberName};
 use crate::wal::{Lsn, Timeline};
 
-/// Why fenced failover does not apply here; the lease rules hold then.
+/// Why quorum failover does not apply. A failover then waits for the lease to expire.
 pub fn not_applicable(view: &ClusterView, s: &Settings) -> Option<&'static str> {
     if !s.cluster.is_synchronous() || !view.sync.is_active() {
         return Some("commits are asynchronous");
@@ -16,7 +16,7 @@ pub fn not_applicable(view: &ClusterView, s: &Settings) -> Option<&'static str> 
     impossible(view, &s.cluster)
 }
 
-/// Why it would not apply even if commits were synchronous.
+/// Why quorum failover would not apply even if commits were synchronous.
 pub fn impossible(view: &ClusterView, config: &ClusterConfig) -> Option<&'static str> {
     if !config.native.quorum_failover {
         return Some("garden.quorum_failover is off");
@@ -34,13 +34,14 @@ pub fn impossible(view: &ClusterView, config: &ClusterConfig) -> Option<&'static
     (!all).then_some("a member does not take part in fenced failover")
 }
 
-/// A standby that was promoted by hand, and stopped again, has left the leader's line of WAL (S3, S18).
+/// Whether a leader created this timeline. A standby that was promoted manually has left the leader's history (S3,
+/// S18).
 pub fn of_a_leader(view: &ClusterView, timeline: Timeline) -> bool {
     crate::core::judge::election::claimed_timeline(view, &LastLocked::default())
         .is_none_or(|claimed| timeline <= claimed)
 }
 
-/// A member that has promised to follow the leader of an epoch no more.
+/// A standby that has recorded a cut-off.
 struct Promiser {
     name: MemberName,
     end: (Timeline, Lsn),
@@ -48,7 +49,7 @@ struct Promiser {
     preference: (i64, bool),
 }
 
-/// Members of `/sync` whose promise against `epoch` stands, best first.
+/// Members of `/sync` with a cut-off for `epoch`, best first.
 fn promised(view: &ClusterView, config: &ClusterConfig, epoch: Epoch) -> Vec<Promiser> {
     let leader = view.record.as_ref().map(|entry| &entry.record.owner);
     let site = leader.and_then(|leader| site_of(view, leader));
@@ -82,12 +83,11 @@ pub fn needed(view: &ClusterView) -> usize {
         .saturating_add(1)
 }
 
-/// The promises that a takeover of `epoch` counts, its winner first, or how many there are when they
-/// are too few. Whoever may not lead is passed over, and so are `skip` of the others, as long as enough remain: any
-/// sufficient set has a most advanced member of its own, and that one is as safe.
+/// The members whose cut-offs a takeover of `epoch` counts, the winner first. Members that may not lead are skipped,
+/// and so are `skip` others, as long as enough remain: the most advanced member of any sufficient set is a safe choice.
 ///
 /// # Errors
-/// The number of promises that stand.
+/// The number of cut-offs, if there are too few.
 pub fn takeover_set(
     view: &ClusterView,
     config: &ClusterConfig,

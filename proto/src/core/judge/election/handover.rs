@@ -13,17 +13,17 @@ use std::collections::BTreeMap;
 /// What a leader knows when it considers stepping down.
 #[derive(Clone, Copy, Debug)]
 pub struct Handover<'a> {
-    /// Who asks.
+    /// The local member.
     pub me: &'a MemberName,
-    /// The cluster now.
+    /// The current view of etcd.
     pub view: &'a ClusterView,
     /// What the peers said.
     pub answers: &'a BTreeMap<MemberName, PeerAnswer>,
     /// The dynamic configuration.
     pub config: &'a ClusterConfig,
-    /// Only this member will do.
+    /// If set, the only acceptable successor.
     pub candidate: Option<&'a MemberName>,
-    /// This member will not do.
+    /// A member that must not be the successor.
     pub excluded: Option<&'a MemberName>,
     /// A failover that somebody asked for without naming the leader: any member will do, also one
     /// that is not in `/sync`.
@@ -31,28 +31,28 @@ pub struct Handover<'a> {
     /// A successor must have this position, the end of the shutdown checkpoint. Without it, it must
     /// not be lagging.
     pub at_least: Option<Lsn>,
-    /// How far the leader itself had written when it was asked. What it has published may be as old as a cycle.
+    /// The leader's WAL position when the request arrived. Its published position may be `loop_wait` old.
     pub written: Lsn,
 }
 
 /// Why a member cannot take over from a leader.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Unfit {
-    /// Its tags forbid it.
+    /// The member's tags forbid its promotion.
     NoFailover,
-    /// It has no REST URL.
+    /// The member has no REST URL.
     NoAddress,
-    /// It is not in `/sync`.
+    /// The member is not in `/sync`.
     NotSynchronous,
-    /// It did not answer, or its PostgreSQL did not.
+    /// The member did not answer, or its PostgreSQL did not.
     Unreachable,
     /// Its watchdog is required and unusable.
     Watchdog,
-    /// It is behind by this many bytes.
+    /// The member is behind by this many bytes.
     Behind(u64),
-    /// It is on an older timeline than the cluster.
+    /// The member is on an older timeline than the cluster.
     OldTimeline(Option<Timeline>),
-    /// It could take no writes.
+    /// The member reports a problem that would prevent writes.
     Troubled(Trouble),
 }
 
@@ -80,16 +80,16 @@ impl std::fmt::Display for Unfit {
 pub struct Successors {
     /// Enough members are fit.
     pub possible: bool,
-    /// How many must be.
+    /// How many fit members are required.
     pub needed: usize,
-    /// Who is, by name.
+    /// The fit members, sorted by name.
     pub fit: Vec<MemberName>,
-    /// Who is not, and why.
+    /// The unfit members, each with the reason.
     pub unfit: Vec<(MemberName, Unfit)>,
 }
 
 impl Successors {
-    /// Why nobody can.
+    /// The message that explains why no member can take over.
     pub fn refusal(&self) -> String {
         let unfit = self.unfit.iter().map(|(name, why)| format!("{name} {why}"));
         let unfit: Vec<String> = unfit.collect();
@@ -99,7 +99,7 @@ impl Successors {
         }
     }
 
-    /// Whether somebody lacks nothing but WAL.
+    /// Whether a member is unfit only because it lags.
     pub fn may_catch_up(&self) -> bool {
         let behind = |(_, why): &(MemberName, Unfit)| matches!(why, Unfit::Behind(_));
         self.unfit.iter().any(behind)

@@ -1,9 +1,8 @@
 //! Who takes over: the race for a free lock, and whether a leader may hand over.
 //!
-//! The rules are Patroni's, since members of both kinds race for the same lock and must come to
-//! compatible answers. One is added among members of ours: a server on an older timeline never
-//! outranks one on a newer timeline, whatever the numbers say, because positions on different
-//! timelines have no order.
+//! The rules are Patroni's, since Patroni and garden-agent members race for the same lock and must come to compatible
+//! answers. One rule is added between garden-agent members: a server on an older timeline never outranks one on a newer
+//! timeline, whatever the numbers say, because positions on different timelines have no order.
 
 mod handover;
 mod preference;
@@ -27,7 +26,7 @@ use std::time::Duration;
 /// What a member knows when it considers taking the lock.
 #[derive(Clone, Copy, Debug)]
 pub struct Race<'a> {
-    /// Who asks.
+    /// The local member.
     pub me: &'a MemberName,
     /// Its tags.
     pub tags: &'a Tags,
@@ -96,8 +95,7 @@ pub fn initial_votes(view: &ClusterView, me: &MemberName) -> i64 {
     if view.sync.involves(me) { 0 } else { -1 }
 }
 
-/// What keeps a member from leading by itself, whatever the others have. The same rules hold after a lease and for a
-/// takeover by quorum.
+/// What disqualifies a member regardless of the others' positions, in both the leader race and quorum failover.
 pub fn barred(
     view: &ClusterView,
     config: &ClusterConfig,
@@ -113,7 +111,7 @@ pub fn barred(
         .or_else(|| old_timeline(view, config, Some(timeline)))
 }
 
-/// The last leader did not count on this member, so it may lack what was acknowledged.
+/// Disqualifies a member that the last leader did not list in `/failsafe` or `/sync`.
 fn not_counted_on(
     view: &ClusterView,
     config: &ClusterConfig,
@@ -132,7 +130,7 @@ fn lagging(view: &ClusterView, config: &ClusterConfig, position: Lsn) -> Option<
 }
 
 impl Race<'_> {
-    /// Everybody whose state matters, without this member.
+    /// The other members with which this member must compare itself.
     fn electorate(&self, ballot: Ballot) -> BTreeSet<MemberName> {
         let active = sync_active(self.view, self.config);
         let mut names: BTreeSet<MemberName> = self.view.members.keys().cloned().collect();
@@ -202,15 +200,15 @@ pub fn peers_to_ask(race: &Race<'_>) -> BTreeMap<MemberName, String> {
         .collect()
 }
 
-/// An answer of a member that could be promoted; `None` when there is no answer or it is limited.
+/// An answer of a member that could be promoted; `None` when there is no answer or the member cannot be promoted.
 fn unlimited(answer: Option<&PeerAnswer>) -> Option<&PeerStatus> {
     let status = answer?.status.as_ref()?;
     let barred = Tags(status.tags.clone()).nofailover();
     (!barred && !status.watchdog_failed && !status.agent_only).then_some(status)
 }
 
-/// Whether this member may take the free lock: its tags, the request that may stand, and
-/// the comparison with the others. What depends on the local server's state is the caller's.
+/// Whether this member may take the free lock: its tags, any request in `/failover`, and the comparison with the
+/// others. The caller checks the state of the local server.
 pub fn stand(race: &Race<'_>) -> Verdict {
     let Race {
         me, view, config, ..
@@ -232,16 +230,16 @@ pub fn stand(race: &Race<'_>) -> Verdict {
     not_counted_on(view, config, me).unwrap_or_else(|| compare(race, Ballot::Automatic))
 }
 
-/// The same while a request stands in `/failover`. A living candidate is left
-/// alone with the lock; how long, is the caller's decision.
+/// Like [`stand`], with a request in `/failover`. The lock is left to a reachable candidate; the caller limits for how
+/// long.
 pub fn stand_on_request(race: &Race<'_>, request: &FailoverRecord) -> Verdict {
     let Race {
         me, view, config, ..
     } = *race;
     if let Some(candidate) = &request.candidate {
         if candidate == me {
-            // Being a voter does not mean to have everything: a commit may be on any others. Only who
-            // asks for a failover without naming a leader takes that upon himself.
+            // A voter may lack commits that other voters acknowledged. Only a manual failover accepts that loss, a
+            // switchover does not.
             if request.is_switchover() && needs_votes(view, config) {
                 return compare(race, Ballot::Requested);
             }
@@ -319,7 +317,7 @@ pub fn compare(race: &Race<'_>, ballot: Ballot) -> Verdict {
             return Verdict::PeerIsPrimary { peer };
         }
         if !active && failsafe::may_continue_without(view, config, &peer) {
-            // It may not lead, so waiting for it would leave the cluster without a leader.
+            // This peer may not lead, so waiting for it would leave the cluster without a leader.
             continue;
         }
         let voter = voting && view.sync.lists(&peer);
@@ -331,7 +329,7 @@ pub fn compare(race: &Race<'_>, ballot: Ballot) -> Verdict {
             ahead = true;
         }
         if status.lower_bound {
-            // S3: what it holds beyond that may be what was acknowledged last.
+            // S3: the WAL that the peer has yet to replay may hold the last acknowledged commits.
             replays = replays.or(Some(peer));
             continue;
         }
@@ -359,7 +357,7 @@ pub fn compare(race: &Race<'_>, ballot: Ballot) -> Verdict {
     }
 }
 
-/// Whether this member has what was acknowledged, whoever else answers.
+/// Whether this member is known to have every acknowledged commit, without any votes.
 fn keeps_what_was_acknowledged(race: &Race<'_>) -> bool {
     let Race { me, view, .. } = *race;
     let was_leader = view
@@ -367,14 +365,14 @@ fn keeps_what_was_acknowledged(race: &Race<'_>) -> bool {
         .leader
         .as_ref()
         .is_some_and(|l| l.same_standby(me.as_str()));
-    // The keeper of the key has everything that it covers, unless somebody has been promoted since: a
-    // primary that died before it had written the key may have acknowledged by its own names.
+    // The leader named in `/sync` has every commit, unless another member was promoted since. That member may have
+    // acknowledged commits and died before it updated the key.
     let last = view.last_promotion();
     let superseded = last.is_some_and(|(timeline, by)| {
         let by_another = by.map(|by| !me.same_standby(by));
         by_another.unwrap_or(race.timeline.is_none_or(|mine| mine < timeline))
     });
-    // Nor does whoever was promoted last need anybody: what the key covers it had then.
+    // The member that was promoted last needs no votes either: it had every commit at its promotion.
     let promoted_last = claimed_timeline(view, race.last).is_some()
         && last.is_some_and(|(timeline, by)| {
             by.is_some_and(|by| me.same_standby(by)) && race.timeline == Some(timeline)
@@ -382,9 +380,8 @@ fn keeps_what_was_acknowledged(race: &Race<'_>) -> bool {
     was_leader && !superseded || promoted_last
 }
 
-/// A number that nobody has claimed in `/history` comes of a promotion by hand. What is on that timeline
-/// was never promised to anybody, and commits that were acknowledged meanwhile are not: whatever the
-/// number, a timeline of a leader outranks it (S3).
+/// Compares different timelines. One that is not recorded in etcd comes from a manual promotion. No guarantee covers
+/// its commits, and it lacks those acknowledged since, so a leader's timeline outranks it whatever the numbers (S3).
 fn newer_timeline(
     race: &Race<'_>,
     peer: &MemberName,
@@ -400,20 +397,19 @@ fn newer_timeline(
     }
 }
 
-/// Whether its position says what it has, beside ours. One that somebody has promoted went on from anywhere on a
-/// timeline of a leader, and may have got more of that than we (S3).
+/// Whether the peer's position can be compared with ours. A manually promoted peer left the leader's timeline at an
+/// unknown point, possibly beyond our position (S3).
 fn comparable(race: &Race<'_>, status: &PeerStatus) -> bool {
     let claimed = claimed_timeline(race.view, race.last);
     let by_hand = |timeline: Option<Timeline>| claimed.is_some() && timeline > claimed;
     !by_hand(status.timeline) || by_hand(race.timeline)
 }
 
-/// Up to where the numbers of timelines are known to be those of leaders: all that were promoted were
-/// members of ours, and these claim a number before they use it ([`super::history::claim`]). `None`
-/// where Patroni may have led since, which writes `/history` later.
+/// The highest timeline known to belong to a leader. garden-agent reserves each number before a promotion
+/// ([`super::history::claim`]). `None` if Patroni may have led since, because it writes `/history` only afterwards.
 ///
-/// Before the first promotion `/history` is empty, and the leader's own timeline counts. Its key forgets that when its
-/// server is gone.
+/// Before the first promotion `/history` is empty, and the leader's own timeline counts. The member key no longer shows
+/// it once the server has stopped.
 pub fn claimed_timeline(view: &ClusterView, last: &LastLocked) -> Option<Timeline> {
     let record = &view.record.as_ref()?.record;
     let native = super::tenure::is_native(view)

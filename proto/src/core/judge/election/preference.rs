@@ -1,4 +1,4 @@
-//! Who comes first of members that are equally far.
+//! Breaks ties between members with the same WAL position.
 
 use super::{Race, Verdict};
 use crate::config::Tags;
@@ -6,9 +6,9 @@ use crate::core::seen::PeerStatus;
 use crate::dcs::ClusterView;
 use crate::ids::MemberName;
 
-/// How much a member is preferred to others that are equally far: by its `failover_priority`, then because it is in the
-/// site of the last leader. The only place that says so: for a race, for a takeover by quorum, and for the successor
-/// that a leader chooses.
+/// How much a member is preferred to others with the same WAL position: by its `failover_priority`, then because it is
+/// in the site of the last leader. This is used for a race, for a takeover by quorum, and for the successor that a
+/// leader chooses.
 pub fn preference(tags: &Tags, is_near: bool) -> (i64, bool) {
     (tags.failover_priority(), is_near)
 }
@@ -18,18 +18,18 @@ pub fn site_of<'a>(view: &'a ClusterView, name: &MemberName) -> Option<&'a str> 
     view.member(name)?.site.as_deref()
 }
 
-/// Whether a member is in this site. Without one, nobody is near.
+/// Whether a member is in this site. False if `site` is `None`.
 pub fn is_near(view: &ClusterView, name: &MemberName, site: Option<&str>) -> bool {
     site.is_some() && site_of(view, name) == site
 }
 
-/// Why a peer that is equally far comes first.
+/// Why a peer with the same WAL position is preferred, if it is.
 pub(super) fn preferred(
     race: &Race<'_>,
     peer: &MemberName,
     status: &PeerStatus,
 ) -> Option<Verdict> {
-    // The leader's own key ends with its lease.
+    // The leader's member key expires with its lease, so fall back to the remembered site.
     let leader = race.last.leader.as_ref();
     let published = leader.and_then(|leader| site_of(race.view, leader));
     let site = published.or(race.last.site.as_deref());

@@ -11,80 +11,80 @@ pub enum Verdict {
     Best,
     /// Yes: the request names this member.
     Requested,
-    /// The tags say that it must never lead.
+    /// The member's tags forbid its promotion.
     NoFailover,
-    /// It is not named in `/failsafe`, so the last leader did not count on it.
+    /// The member is not named in `/failsafe`, so the last leader did not count on it.
     NotInFailsafe,
-    /// It is not named in `/sync`, so it may lack acknowledged commits.
+    /// The member is not named in `/sync`, so it may lack acknowledged commits.
     NotSynchronous,
     /// The cluster is paused.
     Paused,
-    /// It is too far behind what the last leader published.
+    /// The member is too far behind what the last leader published.
     Lagging {
-        /// By how many bytes.
+        /// The lag in bytes.
         behind: u64,
-        /// How many are allowed.
+        /// `maximum_lag_on_failover`, in bytes.
         limit: u64,
     },
     /// `check_timeline`: it is on an older timeline than the cluster was.
     OldTimeline {
-        /// Its own.
+        /// The local timeline.
         mine: Option<Timeline>,
-        /// The cluster's, from `/history`.
+        /// The cluster's timeline, from `/history`.
         cluster: Timeline,
     },
     /// A peer runs as a primary.
     PeerIsPrimary {
-        /// Who.
+        /// The name of the peer.
         peer: MemberName,
     },
     /// A peer has more WAL.
     PeerAhead {
-        /// Who.
+        /// The name of the peer.
         peer: MemberName,
-        /// Its position.
+        /// The peer's WAL position.
         its: Lsn,
-        /// Ours.
+        /// The local WAL position.
         mine: Lsn,
     },
     /// A peer is on a newer timeline.
     PeerOnNewerTimeline {
-        /// Who.
+        /// The name of the peer.
         peer: MemberName,
-        /// Its timeline.
+        /// The peer's timeline.
         its: Timeline,
-        /// Ours.
+        /// The local timeline.
         mine: Timeline,
     },
-    /// Our timeline comes of a promotion by hand, the peer's is one of a leader.
+    /// Our timeline comes from a manual promotion, and the peer's from a leader.
     PeerOnClaimedTimeline {
-        /// Who.
+        /// The name of the peer.
         peer: MemberName,
-        /// Its timeline.
+        /// The peer's timeline.
         its: Timeline,
-        /// Ours.
+        /// The local timeline.
         mine: Timeline,
     },
     /// A peer with the same position is preferred.
     HigherPriority {
-        /// Who.
+        /// The name of the peer.
         peer: MemberName,
         /// Its `failover_priority`.
         its: i64,
-        /// Ours.
+        /// The local `failover_priority`.
         mine: i64,
     },
-    /// A peer with the same position and `failover_priority` is in the site of the last leader: it is only given some
-    /// time.
+    /// A peer with the same position and `failover_priority` is in the site of the last leader. We wait for it for a
+    /// limited time.
     PeerInLeadersSite {
-        /// Who.
+        /// The name of the peer.
         peer: MemberName,
     },
     /// A peer was restarted and replays its own WAL: its final position is not known yet.
     PeerReplays {
-        /// Who.
+        /// The name of the peer.
         peer: MemberName,
-        /// Nothing that was acknowledged depends on it: it is only given some time.
+        /// No acknowledged commit depends on the peer, so the wait for it is limited.
         enough: bool,
     },
     /// Too few voters confirmed that they are not ahead.
@@ -96,12 +96,12 @@ pub enum Verdict {
     },
     /// The request names another member, which is alive.
     LeaveTo {
-        /// Who.
+        /// The requested candidate.
         candidate: MemberName,
     },
     /// The request wants this member to step down, and somebody can replace it.
     SteppingDown {
-        /// Who can.
+        /// The members that can take over.
         replaced_by: Vec<MemberName>,
     },
 }
@@ -153,7 +153,7 @@ impl std::fmt::Display for Verdict {
                 "{peer} was restarted and replays its own WAL: its final position is not known yet"
             ),
             Self::NotEnoughVotes { have, need } => {
-                // Who is no voter needs one vote more than a voter.
+                // A member that is not a voter needs one more vote.
                 let more = i64::from(*have < 0);
                 write!(
                     f,

@@ -5,16 +5,15 @@
 //! every `n` of `S` and every `q + 1` of `V` have a member in common, whatever combination of old and
 //! new settings is in force while they change.
 //!
-//! [`next_change`] finds the next single change from any state, so a sequence that was cut off goes on
-//! where it stood. What it may rely on is what is *known* of the past:
+//! [`next_change`] finds the next single change from any state, so an interrupted sequence resumes. What it may rely on
+//! is what is *known* of the past:
 //! - the present key: every commit that it covers is on at least `#V - q` of its voters;
 //! - proofs: a confirmed standby holds all that was acknowledged before the names last changed;
 //! - the names: what was acknowledged since is on `n` of `S`.
 //!
-//! Patroni assumes after a restart that as many standbys are confirmed as the key promises, also when
-//! it then removes those that the promise was about. Here a removed voter takes its share of the
-//! promise along, so that the quorum falls only when a living standby has proved that it holds
-//! everything.
+//! After a restart, Patroni assumes that as many standbys are confirmed as the key guarantees, even if it then removes
+//! the ones that hold the commits. Here each removed voter reduces that number, so the quorum falls only when a running
+//! standby has proved that it holds everything.
 
 use super::standby_names::{Form, placeholder};
 use super::sync::{
@@ -51,14 +50,14 @@ pub struct QuorumState {
     pub wanted: u32,
 }
 
-/// One change, which keeps the intersection.
+/// One change that keeps the acknowledging standbys and the election quorum overlapping.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Change {
     /// `synchronous_standby_names`.
     Names {
-        /// How many PostgreSQL waits for.
+        /// How many standbys a commit waits for.
         count: u32,
-        /// Of whom.
+        /// The standbys that may acknowledge.
         names: Names,
     },
     /// `/sync`.
@@ -71,8 +70,8 @@ pub enum Change {
 }
 
 impl QuorumState {
-    /// Whether every `n` of `S` meet every `q + 1` of `V`, and one of the sets contains the other, as
-    /// all sequences keep it. Without voters there is nobody to meet.
+    /// Whether every `n` of `S` overlap with every `q + 1` of `V`, and one of the sets contains the other, as all
+    /// sequences keep it. True without voters.
     pub fn is_sound(&self) -> bool {
         let nested = self.names.is_subset(&self.voters) || self.voters.is_subset(&self.names);
         let everybody = size(&(&self.voters | &self.names));
@@ -98,9 +97,8 @@ impl QuorumState {
         Change::Key { quorum, voters }
     }
 
-    /// A key without voters that are gone, unless nobody could be elected by it: what a voter that is
-    /// removed has promised is gone with it until another one has proved the same. Waiting for that proof
-    /// costs no commit, and meanwhile the one that is gone may come back and vote.
+    /// Removes lost voters from the key, unless no member could then be elected because no remaining voter has proved
+    /// that it holds all commits. Waiting for that proof delays no commit, and the lost voter may return meanwhile.
     fn key_without(&self, gone: &Names) -> Option<Change> {
         let change = self.key(&self.voters - gone, self.count);
         let nobody = |quorum: u32, voters: &Names| !voters.is_empty() && quorum >= size(voters);
@@ -110,7 +108,7 @@ impl QuorumState {
         (!worse || !may_prove).then_some(change)
     }
 
-    /// Takes a change over, to look further.
+    /// Applies a change to this state.
     pub fn apply(&mut self, change: &Change) {
         match change.clone() {
             Change::Names { count, names } => (self.count, self.names) = (count, names),
@@ -146,7 +144,7 @@ pub fn next_change(state: &QuorumState) -> Option<Change> {
         .or_else(|| now.recount())
 }
 
-/// `S` is a part of `V`: a removal or an addition was begun.
+/// `S` is a subset of `V`: a removal or an addition was begun.
 fn fewer_names_than_voters(now: &QuorumState) -> Option<Change> {
     let abandoned = &(&now.voters - &now.names) - &now.active;
     if !abandoned.is_empty() {
@@ -158,10 +156,11 @@ fn fewer_names_than_voters(now: &QuorumState) -> Option<Change> {
     })
 }
 
-/// `V` is a part of `S`: the other way round, or the first names were set.
+/// `V` is a subset of `S`: a change was begun in the opposite order, or the first standbys were just configured.
 fn more_names_than_voters(now: &QuorumState) -> Option<Change> {
     if now.voters.is_empty() {
-        // No voter, no promise: the names are free to change. Who is listed must have proved itself.
+        // Without voters the key guarantees nothing, so the names may change freely. The key is filled only after a
+        // standby has caught up.
         let listed = || Some(now.key(now.names.clone(), now.count));
         return now
             .take_all_active()
@@ -177,7 +176,7 @@ fn more_names_than_voters(now: &QuorumState) -> Option<Change> {
 }
 
 impl QuorumState {
-    /// Nobody is in the key: commits wait for those who are there, or go on without anybody.
+    /// `/sync` is empty: commits wait for the active standbys, or for none if there are none.
     fn take_all_active(&self) -> Option<Change> {
         let count = self.wanted.min(size(&self.active));
         (self.names != self.active).then(|| Change::Names {
@@ -186,8 +185,8 @@ impl QuorumState {
         })
     }
 
-    /// More than the intersection needs: PostgreSQL waits for too many, or an election asks for more
-    /// votes than it has to.
+    /// Relaxes a state that is stricter than safety requires: PostgreSQL waits for too many, or an election asks for
+    /// more votes than it has to.
     fn too_strict(&self) -> Option<Change> {
         let proved = self.quorum.saturating_add(self.count.min(self.confirmed));
         if self.names.is_empty() || proved <= size(&self.names) {
@@ -228,8 +227,8 @@ impl QuorumState {
         self.key_without(&gone)
     }
 
-    /// New standbys: those by which more acknowledgements come within reach are waited for first, the
-    /// others get a vote first.
+    /// Adds new standbys: to `synchronous_standby_names` first if more acknowledgements are wanted, otherwise to
+    /// `/sync` first.
     fn add_new(&self) -> Option<Change> {
         let new = &self.active - &self.names;
         if new.is_empty() {
@@ -253,7 +252,7 @@ impl QuorumState {
         Some(self.key(&self.voters | &new, self.count))
     }
 
-    /// Another number is wanted: up in PostgreSQL first, down in the key first.
+    /// Applies a new `synchronous_node_count`: an increase in PostgreSQL first, a decrease in `/sync` first.
     fn recount(&self) -> Option<Change> {
         let wanted = self.wanted.min(size(&self.names));
         if self.count < wanted {
@@ -340,7 +339,7 @@ pub fn step_quorum(input: &SyncInput<'_>, memory: &mut SyncMemory) -> SyncStep {
     }
 }
 
-/// In strict mode PostgreSQL is never without a name.
+/// Renders `synchronous_standby_names`, which is never empty in strict mode.
 fn text(input: &SyncInput<'_>, names: &Names, count: u32) -> String {
     if names.is_empty() && input.config.synchronous_mode_strict {
         return placeholder();
@@ -348,9 +347,8 @@ fn text(input: &SyncInput<'_>, names: &Names, count: u32) -> String {
     render(names, count, Form::Any)
 }
 
-/// A new primary puts itself in the place of the old one, which becomes a voter like the others
-/// (17.3, phase 1). What the key promises stays as it is: the new primary holds everything, and so
-/// does the old one.
+/// A new primary names itself as leader in `/sync`, and the old leader becomes a voter. The key's guarantee still
+/// holds, because both have every acknowledged commit.
 fn take_key(view: &ClusterView, me: &MemberName, in_force: &InForce) -> SyncStep {
     let voters = electors(view, me);
     if in_force.names.is_empty() && !voters.is_empty() && !in_force.blocked {
@@ -368,8 +366,8 @@ fn electors(view: &ClusterView, me: &MemberName) -> Names {
     names
 }
 
-/// The `synchronous_standby_names` that a candidate sets before it promotes (17.4). The key is not
-/// touched: it goes on saying who holds what was acknowledged, until the new primary is one.
+/// The `synchronous_standby_names` that a candidate sets before its promotion. `/sync` is unchanged until afterwards,
+/// so that it still shows which members hold the acknowledged commits.
 pub fn pre_promotion(view: &ClusterView, me: &MemberName, strict: bool) -> String {
     let names = electors(view, me);
     if names.is_empty() {

@@ -1,6 +1,6 @@
-//! How a member comes back to a leader: it streams on, waits, asks first, is rewound, is thrown away and copied anew, or
-//! is left alone. [`remedy`] alone says which. The rules carry it out, and the driver that removes the files asks
-//! [`Allowed`], too.
+//! Decides how a member rejoins a leader: it streams, waits, compares timelines, is rewound, is reinitialized, or is
+//! left to the operator. Only [`remedy`] chooses. The rules carry the choice out, and the driver checks [`Allowed`]
+//! again before it removes files.
 
 pub mod divergence;
 
@@ -12,31 +12,32 @@ use crate::time::MonoTime;
 use divergence::{Divergence, can_rewind};
 use std::time::Duration;
 
-/// After a rewind that failed; doubled with each, up to some ten minutes.
+/// The delay after a failed rewind. It doubles each time, up to about ten minutes.
 const REWIND_PAUSE: Duration = Duration::from_secs(10);
 
 /// What is to be done with the local data directory, and why.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Remedy {
-    /// Nothing speaks against it: it streams.
+    /// No divergence is known, so the standby streams.
     Stream,
     /// The leader must be asked for its timelines first.
     Ask,
-    /// It cannot be told yet: a server that is down is started without a source, to find out.
+    /// Divergence cannot be determined yet: a server that is down is started without a source, to find out.
     Undecided,
     /// `pg_rewind`.
     Rewind {
         /// What has diverged.
         why: String,
     },
-    /// It is thrown away; every check of S7 still stands before that.
+    /// The data directory is reinitialized, subject to the checks of S7.
     CopyAnew {
-        /// What is the matter, and what allows it.
+        /// The problem, and the setting that allows the removal.
         why: String,
     },
-    /// It is neither removed nor rewound, since its owner has not allowed it (the rules `diverged` and `left-alone`).
+    /// The data directory is neither removed nor rewound, since the settings do not allow it (the rules `diverged` and
+    /// `left-alone`).
     LeaveAlone {
-        /// What is the matter, and what forbids the rest.
+        /// The problem, and why the directory may not be removed.
         why: String,
     },
 }
@@ -44,7 +45,7 @@ pub enum Remedy {
 /// What a member that wants to follow a leader knows.
 #[derive(Clone, Copy, Debug)]
 pub struct RejoinFacts<'a> {
-    /// Now.
+    /// The current time.
     pub now: MonoTime,
     /// What the owner of the data directory allows, and whether `pg_rewind` may be used.
     pub settings: &'a Settings,
@@ -95,8 +96,8 @@ fn compared(facts: &RejoinFacts<'_>, rejoin: &mut Rejoin) -> Remedy {
             diverged(settings, local, why.to_string())
         }
         Divergence::Unknown { .. } => {
-            // Where the WAL of a stopped server ends cannot be told. That of a standby cluster is started as it is, and
-            // looked at again.
+            // The end of a stopped server's WAL is unknown. In a standby cluster the server is started anyway and
+            // checked again.
             let stopped = !matches!(local.process, Process::Alive { .. });
             if stopped && settings.cluster.standby_cluster.is_some() {
                 rejoin.state = RewindState::Initial;
@@ -113,8 +114,8 @@ fn diverged(s: &Settings, local: &LocalPostgres, why: String) -> Remedy {
     copy_or_keep(s, Trouble::Diverged, why)
 }
 
-/// Where nothing may be thrown away, `pg_rewind` is tried again after a while: it has changed nothing, and what kept it
-/// from its work may be over, such as an archive that was away.
+/// If the directory may not be removed, retries `pg_rewind` after a delay. It has changed nothing, and the cause may
+/// have been temporary, such as an unavailable archive.
 fn after_failure(facts: &RejoinFacts<'_>, rejoin: &mut Rejoin) -> Remedy {
     let why = "pg_rewind failed".to_owned();
     let found = copy_or_keep(facts.settings, Trouble::RewindFailed, why);
@@ -164,9 +165,9 @@ pub fn note_rewind(end: &JobEnd, now: MonoTime, rejoin: &mut Rejoin) {
 /// What is the matter with a data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Trouble {
-    /// A copy or a bootstrap of this agent did not end. All that is in it was fetched or made by that.
+    /// A clone or bootstrap by this agent was interrupted. The directory holds nothing else.
     OwnWork,
-    /// Parts of a cluster without a control file, and the agent has not left it so.
+    /// An incomplete data directory that the agent did not leave in this state.
     Damaged,
     /// `pg_rewind` failed on it, or did not end.
     RewindFailed,
@@ -175,8 +176,8 @@ pub enum Trouble {
 }
 
 impl Trouble {
-    /// What a directory tells by itself. One that is whole may be thrown away for either of the two reasons that the
-    /// settings name; the decision before knew which.
+    /// Classifies a directory by its state alone. A complete one counts as `RewindFailed`, for which either removal
+    /// setting suffices; the earlier decision has checked the specific one.
     pub fn of(dir: &DataDir) -> Self {
         match dir {
             DataDir::Unfinished(_) if dir.abandoned() => Self::OwnWork,
@@ -186,7 +187,7 @@ impl Trouble {
     }
 }
 
-/// What the owner allows to be thrown away without being asked.
+/// The settings that allow removing a data directory automatically.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Allowed {
     /// `remove_data_directory_on_rewind_failure`.
@@ -196,7 +197,7 @@ pub struct Allowed {
 }
 
 impl From<&Settings> for Allowed {
-    /// A standby cluster throws nothing away because it has diverged from its remote primary.
+    /// A standby cluster never removes data merely because it has diverged from its remote primary.
     fn from(s: &Settings) -> Self {
         Self {
             on_rewind_failure: s.wipe_on_rewind_failure,
@@ -206,7 +207,7 @@ impl From<&Settings> for Allowed {
 }
 
 impl Allowed {
-    /// Whether it may be thrown away: what allows it, or what forbids it.
+    /// Whether the data directory may be removed, with the reason in either case.
     pub fn removal(self, trouble: Trouble) -> Result<&'static str, &'static str> {
         match trouble {
             Trouble::OwnWork => Ok("it holds nothing but what this agent had begun to make"),

@@ -1,8 +1,8 @@
 //! Replication slots: which should exist on this member, how far they should be, and what has to be
 //! done about it.
 //!
-//! Every member keeps a slot for every other one, so that whoever is promoted has kept the WAL that
-//! the others still need. Slots that nobody uses here are moved along with what the leader publishes.
+//! Every member keeps a slot for every other one, so that whoever is promoted has kept the WAL that the others still
+//! need. Slots that nobody uses here are advanced to the positions that the leader publishes.
 
 mod owner;
 mod plan;
@@ -25,16 +25,16 @@ use crate::wal::Lsn;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// What a member knows when it looks after its slots.
+/// The input for slot maintenance.
 #[derive(Clone, Copy, Debug)]
 pub struct SlotInput<'a> {
-    /// Who asks.
+    /// The local member.
     pub me: &'a MemberName,
     /// Its tags.
     pub tags: &'a Tags,
-    /// The cluster now.
+    /// The current view of etcd.
     pub view: &'a ClusterView,
-    /// PostgreSQL now.
+    /// The latest sample of the local PostgreSQL.
     pub sample: &'a SqlSample,
     /// The dynamic configuration.
     pub config: &'a ClusterConfig,
@@ -47,19 +47,19 @@ pub enum SlotKind {
     Physical,
     /// For a consumer of decoded changes.
     Logical {
-        /// Which database.
+        /// The database of the slot.
         database: String,
         /// Output plugin.
         plugin: String,
     },
 }
 
-/// Whether somebody should be using a slot here.
+/// Whether the slot is expected to be in use on this member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Use {
     /// A standby streams through it, or will; it moves by itself.
     Active,
-    /// Kept in case this member is promoted; it has to be moved along.
+    /// Kept in case this member is promoted; the agent must advance it.
     Idle,
     /// Kept for a member that has vanished; it must stay where it is.
     Retained,
@@ -68,18 +68,18 @@ pub enum Use {
 /// A slot that should exist.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WantedSlot {
-    /// What it is for.
+    /// Whether the slot is physical or logical.
     pub kind: SlotKind,
-    /// Who should be using it.
+    /// Whether the slot is expected to be in use on this member.
     pub usage: Use,
-    /// How far it should be at least.
+    /// The position to which the slot should be advanced.
     pub target: Option<Lsn>,
 }
 
 /// The slots that should exist here.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WantedSlots {
-    /// By name.
+    /// The slots by name.
     pub slots: BTreeMap<String, WantedSlot>,
 }
 
@@ -208,9 +208,9 @@ fn member_slots(input: &SlotInput<'_>, wanted: &mut WantedSlots) {
     }
 }
 
-/// How far a member's slot may move: what the leader publishes for it. The leader has no active slot
-/// for a member that streams from another one, so there the member's own word counts, as it does
-/// under leaders that publish too little (Patroni before 4.0).
+/// How far a member's slot may move: what the leader publishes for it. The leader has no active slot for a member that
+/// streams from another one, so there the position in the member's key is used, as it does under leaders that publish
+/// too little (Patroni before 4.0).
 fn member_target(
     view: &ClusterView,
     slot: &str,

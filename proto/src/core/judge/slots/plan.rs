@@ -1,4 +1,4 @@
-//! From the slots that should exist to orders.
+//! Turns the wanted slots into operations that create, advance and drop slots.
 
 use super::{Owner, SlotInput, SlotKind, Use, WantedSlot, owner, wanted};
 use crate::core::seen::SlotRow;
@@ -28,8 +28,8 @@ impl SlotPlan {
     }
 }
 
-/// What has to be done about the slots that exist and those that should. The next plan goes on from what
-/// this one achieved: what is dropped to be created anew, is created then.
+/// Compares the existing slots with the wanted ones. A slot that must be recreated is dropped by this plan and created
+/// by the next.
 pub fn plan(input: &SlotInput<'_>) -> SlotPlan {
     let mut plan = SlotPlan::default();
     let wanted = match input.config.use_slots {
@@ -90,7 +90,7 @@ fn matches(row: &SlotRow, kind: &SlotKind) -> bool {
 /// Looks after a slot that exists and should; returns whether it must be dropped first.
 fn keep(input: &SlotInput<'_>, row: &SlotRow, want: &WantedSlot, plan: &mut SlotPlan) -> bool {
     if let SlotKind::Logical { database, .. } = &want.kind {
-        // On the primary an invalidated slot is the consumer's affair; a copy is simply copied anew.
+        // On the primary an invalidated slot is left to its consumer. A standby drops it and copies it again.
         if !input.leads() && row.lost {
             return true;
         }
@@ -109,7 +109,7 @@ fn keep(input: &SlotInput<'_>, row: &SlotRow, want: &WantedSlot, plan: &mut Slot
     }
     let other_leads = input.view.leader_name().is_some_and(|l| l != input.me);
     let is_primary = !input.sample.in_recovery && input.view.leader.is_some();
-    // Left from a time when it was used here: it holds back vacuum with what nobody updates.
+    // The slot's `xmin` is left from earlier use. It is no longer updated and holds back vacuum.
     if want.usage == Use::Idle && row.has_xmin && (other_leads || is_primary) {
         return true;
     }

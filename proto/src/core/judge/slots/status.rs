@@ -54,9 +54,8 @@ impl SlotMemory {
     }
 }
 
-/// `slots` for the next `/status`: how far each slot is that we look after, and under our own slot's
-/// name how far we are ourselves, so that the others can move the slots that they keep for us. With
-/// `member_slots_ttl: 0` only the permanent ones.
+/// `slots` for the next `/status`: the position of each managed slot, and our own WAL position under our slot name, so
+/// that the other members can advance the slots they keep for us. With `member_slots_ttl: 0`, only permanent slots.
 pub fn status_slots(input: &SlotInput<'_>) -> BTreeMap<String, u64> {
     let ours = wanted(input).slots;
     let keeps = !input.config.member_slots_ttl.is_zero();

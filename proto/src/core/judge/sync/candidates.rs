@@ -1,4 +1,4 @@
-//! Which standbys may be counted on, best first.
+//! The standbys that may become synchronous, best first.
 
 use crate::config::{ClusterConfig, Tags};
 use crate::core::judge::cascade;
@@ -22,7 +22,7 @@ pub struct Candidate {
     pub sync_state: String,
     /// `sync_priority` of its tags.
     pub priority: i64,
-    /// It may never be promoted, so it is taken only when nobody else is there.
+    /// The standby is never promoted, so it is chosen only if no other is available.
     pub nofailover: bool,
 }
 

@@ -1,4 +1,4 @@
-//! What PostgreSQL enforces, since when, and who has proved it.
+//! Tracks the `synchronous_standby_names` in force, and which standbys have caught up since they changed.
 
 use super::candidates::{Candidate, sender_of};
 use super::{Names, REWRITE_AFTER, SETTLE_TIME, SyncInput, SyncStep, SyncWait, spelled};
@@ -24,7 +24,7 @@ impl SyncMemory {
                 self.former.clear();
                 self.from_nothing = false;
             }
-            // The first look counts as a change from nothing: who knows when they were set.
+            // Treat the first sample as a change from an empty value, because the names may have been set just now.
             self.from_nothing |= before.names.is_empty();
             self.former.extend(before.names);
             self.names = Some(shown.clone());
@@ -38,7 +38,7 @@ impl SyncMemory {
         self.key_taken_at = Some(now);
     }
 
-    /// Whether that was less than `time` ago.
+    /// Whether we took over `/sync` less than `time` ago.
     pub(crate) fn took_key_within(&self, now: MonoTime, time: Duration) -> bool {
         self.key_taken_at.is_some_and(|at| now.since(at) < time)
     }
@@ -47,17 +47,17 @@ impl SyncMemory {
         now.since(self.set_at) >= SETTLE_TIME
     }
 
-    /// WAL written after the change has passed through this sender, so it has read the new names; or
-    /// it has had all the time in the world and no WAL was written.
+    /// Whether this WAL sender has reloaded the names: it has sent WAL written after the change, or there is no such
+    /// WAL and `SETTLE_TIME` has passed.
     fn passed(&self, flush: Lsn, now: MonoTime) -> bool {
         flush > self.names_set_lsn || (flush == self.names_set_lsn && self.settled(now))
     }
 
-    /// Whether commits wait for this standby, and it holds all that were acknowledged before they did.
+    /// Whether commits wait for this standby, and it has every commit acknowledged before that.
     ///
-    /// The senders of the names before must have read the new ones too: one that has not still
-    /// releases commits by the old rule. Going from no names at all to some, the checkpointer has to
-    /// switch waiting on, which no session can see, so that case waits in any case.
+    /// The WAL senders of the previous standbys must have reloaded too, or they still release commits by the old value.
+    /// After an empty value, the checkpointer must enable waiting, which no session can observe, so that case always
+    /// waits for `SETTLE_TIME`.
     pub(crate) fn proves(&self, input: &SyncInput<'_>, candidate: &Candidate) -> bool {
         let counted = matches!(candidate.sync_state.as_str(), "sync" | "quorum");
         let waited_for = !self.from_nothing || self.settled(input.now);
@@ -89,7 +89,7 @@ impl SyncMemory {
     }
 }
 
-/// For whom PostgreSQL waits, names spelled as in the member keys.
+/// The standbys for which PostgreSQL waits, names spelled as in the member keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct InForce {
     pub form: Form,
@@ -97,7 +97,7 @@ pub(crate) struct InForce {
     pub names: Names,
     /// Only the placeholder is named: nothing is acknowledged at all.
     pub blocked: bool,
-    /// A star lets anybody acknowledge, which no key can express: worth as little as no names.
+    /// The list contains `*`. `/sync` cannot express that, so it is treated like an empty list.
     pub anybody: bool,
 }
 
@@ -130,7 +130,7 @@ impl InForce {
         }
     }
 
-    /// Whether these names are already in force just so. No names have neither count nor form.
+    /// Whether exactly this value is in force. Count and form are ignored for an empty list.
     pub(crate) fn is(&self, names: &Names, count: u32, form: Form) -> bool {
         let as_counted = names.is_empty() || (self.count == count && self.form == form);
         self.names == *names && as_counted && !self.blocked && !self.anybody

@@ -1,13 +1,12 @@
 //! Synchronous mode `on`, and what both synchronous modes share.
 //!
-//! Two things must agree at every moment: `synchronous_standby_names`, which says for whom PostgreSQL
-//! waits before it acknowledges a commit, and `/sync`, which says who may be promoted without losing
-//! one. The rule is one-sided: *who is in the key must be waited for*. So PostgreSQL is tightened
-//! before the key grows, and the key shrinks before PostgreSQL is loosened.
+//! Two things must agree at every moment: `synchronous_standby_names`, which says for which standbys PostgreSQL waits
+//! before it acknowledges a commit, and `/sync`, which says who may be promoted without losing one. The rule is
+//! one-sided: *commits must wait for every standby in the key*. So PostgreSQL is tightened before the key grows, and
+//! the key shrinks before PostgreSQL is loosened.
 //!
-//! [`step_on`] looks at both as they are and returns one next step that is safe from there. It keeps no
-//! plan: whatever was interrupted, by a crash, a failed write or another opinion about who is best,
-//! the next call goes on from what it finds.
+//! [`step_on`] reads both and returns one safe next step. It keeps no plan, so after a crash, a failed write or a
+//! change of candidates, the next call continues from the state that it finds.
 
 mod candidates;
 mod memory;
@@ -38,9 +37,9 @@ pub const SETTLE_TIME: Duration = Duration::from_secs(2);
 /// again.
 pub const REWRITE_AFTER: Duration = Duration::from_secs(3);
 
-/// The names of a standby, where they mean nothing until it is promoted. In synchronous mode they are never
-/// empty: that commits wait at all is a flag which the checkpointer sets when it has seen names, seconds later
-/// where it is busy, and whoever is promoted meanwhile would acknowledge what it has alone (S3).
+/// `synchronous_standby_names` for a standby, where it takes effect at a promotion. In synchronous mode it is never
+/// empty: commits wait only after the checkpointer has seen a nonempty value, which can take seconds, and a server
+/// promoted meanwhile would acknowledge unreplicated commits (S3).
 pub fn standby_names(config: &ClusterConfig) -> String {
     if config.is_synchronous() {
         placeholder()
@@ -60,17 +59,17 @@ pub fn commits_alone(config: &ClusterConfig, sample: &SqlSample) -> bool {
 /// What a primary knows when it looks after synchronous replication.
 #[derive(Clone, Copy, Debug)]
 pub struct SyncInput<'a> {
-    /// Now.
+    /// The current time.
     pub now: MonoTime,
-    /// Who asks; it holds the lock and runs as a primary.
+    /// The local member, which holds the lock and runs as a primary.
     pub me: &'a MemberName,
-    /// The cluster now.
+    /// The current view of etcd.
     pub view: &'a ClusterView,
-    /// PostgreSQL now.
+    /// The latest sample of the local PostgreSQL.
     pub sample: &'a SqlSample,
     /// The names that were written last, [`crate::core::seen::AppliedConf::sync_names`].
     pub written: &'a str,
-    /// Short work under way.
+    /// The running tasks.
     pub in_flight: &'a BTreeSet<Task>,
     /// What the other members have answered.
     pub peers: &'a BTreeMap<MemberName, PeerAnswer>,
@@ -95,7 +94,7 @@ pub enum SyncStep {
     Wait(SyncWait),
     /// Delete `/sync`, by compare-and-set.
     DeleteKey,
-    /// As it should be.
+    /// `/sync` and PostgreSQL need no change.
     Settled,
 }
 
@@ -170,8 +169,8 @@ pub fn step_on(input: &SyncInput<'_>, memory: &mut SyncMemory) -> SyncStep {
         return step;
     }
     if view.sync.quorum > 0 {
-        // Left by quorum mode. In this mode any name in the key may be promoted without votes, so it
-        // has to be built up anew from names that are all waited for.
+        // The key is left from quorum mode. In mode `on` any listed standby may be promoted without votes, so the key
+        // is emptied and rebuilt.
         return write_key(Names::new(), 0);
     }
 
@@ -212,8 +211,8 @@ pub(crate) fn render(names: &Names, count: u32, form: Form) -> String {
     render_names(&list, count, form)
 }
 
-/// Strict mode without any standby to count on: commits wait for those in the
-/// key, or for nobody who exists. `None` when the mode is not strict.
+/// Strict mode without a usable standby: commits wait for the standbys in `/sync`, or for the placeholder. `None` if
+/// the mode is not strict.
 pub(crate) fn hold_strictly(input: &SyncInput<'_>, in_force: &InForce) -> Option<SyncStep> {
     if !input.config.synchronous_mode_strict {
         return None;
@@ -221,7 +220,7 @@ pub(crate) fn hold_strictly(input: &SyncInput<'_>, in_force: &InForce) -> Option
     let key = key_names(input.view);
     let quorum = input.view.sync.quorum;
     if quorum == 0 && !key.iter().all(|name| in_force.waits_for(name)) {
-        // Something was acknowledged that they may lack, so they may not be promoted.
+        // These standbys may lack an acknowledged commit, so they must not be promoted.
         let still = key
             .into_iter()
             .filter(|name| in_force.waits_for(name))
@@ -240,9 +239,9 @@ pub(crate) fn hold_strictly(input: &SyncInput<'_>, in_force: &InForce) -> Option
     Some(SyncStep::SetNames(names_of_key(&input.view.sync, true)))
 }
 
-/// While a write of the key is in doubt, PostgreSQL keeps its names: an attempt that is committed late would
-/// promise what the names no longer enforce. The key is written once more instead, as it stands; whatever
-/// comes of that, the earlier attempt cannot succeed after it.
+/// Keeps `synchronous_standby_names` unchanged while the outcome of a write of `/sync` is unknown: a late commit could
+/// list standbys that PostgreSQL no longer waits for. The key is rewritten unchanged instead, after which the earlier
+/// write cannot succeed.
 pub fn unless_in_doubt(step: SyncStep, key: &SyncRecord, me: &MemberName, known: bool) -> SyncStep {
     if known || !keeps_key(key, me) || !matches!(step, SyncStep::SetNames(_)) {
         return step;
@@ -253,8 +252,8 @@ pub fn unless_in_doubt(step: SyncStep, key: &SyncRecord, me: &MemberName, known:
     }
 }
 
-/// The names that a key promises: what a primary must start with, so that no commit is acknowledged
-/// that those who may be promoted do not have (S9). Strict mode is never without a name.
+/// The `synchronous_standby_names` that match `/sync`. A primary starts with them, so that the listed standbys get
+/// every acknowledged commit (S9). Never empty in strict mode.
 pub fn names_of_key(sync: &SyncRecord, strict: bool) -> String {
     let count = u32::try_from(sync.standbys.len()).unwrap_or(u32::MAX);
     match (count, strict) {
@@ -285,7 +284,7 @@ pub struct PrePromotion {
     pub names: String,
 }
 
-/// The new primary starts alone; in strict mode it waits for those who were synchronous before.
+/// The new primary starts without synchronous standbys. In strict mode it waits for the previous ones.
 pub fn pre_promotion(view: &ClusterView, me: &MemberName, strict: bool) -> PrePromotion {
     let mut standbys = Names::new();
     if strict {
@@ -304,8 +303,8 @@ pub fn pre_promotion(view: &ClusterView, me: &MemberName, strict: bool) -> PrePr
     }
 }
 
-/// The next step when synchronous mode was switched off: the key goes first.
-/// Settled means that PostgreSQL may have the operator's own names.
+/// The next step when synchronous mode was switched off: `/sync` is deleted first. Settled means that PostgreSQL may
+/// have the operator's own names.
 pub fn switch_off(sync: &SyncRecord) -> SyncStep {
     if sync.modified.is_some() {
         SyncStep::DeleteKey

@@ -10,7 +10,7 @@ use crate::core::seen::{Host, Progress, SyncMemory};
 use crate::ids::MemberName;
 use std::time::Duration;
 
-/// A longer time between two looks means that the primary itself has stalled, which is not the standby's fault.
+/// A longer time between two samples means that the primary itself has stalled, which is not the standby's fault.
 const LOOKS_EVERY: Duration = Duration::from_secs(1);
 
 impl SyncMemory {
@@ -87,7 +87,8 @@ impl SyncMemory {
                 && (self.key_taken_at.is_none() || self.served.contains_key(name.as_str()))
                 && may_be_synchronous(&entry.record)
                 && !Tags(entry.record.tags.clone()).nostream()
-                // One that streams has stalled for `ttl` already, or is left out by a setting of the owner.
+                // A standby that streams and is not a candidate has stalled for `ttl` already, or is left out by a
+                // setting of the owner.
                 && !has_reported(input.sample, name.as_str())
                 && !is_dead(name)
         });

@@ -1,4 +1,4 @@
-//! A small world in which the steps of both synchronous modes are tried.
+//! A small model of a primary and its standbys, for the tests of both synchronous modes.
 
 use super::*;
 use crate::config::SyncMode;
@@ -184,7 +184,7 @@ impl World {
         }
     }
 
-    /// The invariant of the module: who is in the key is waited for.
+    /// The invariant of the module: commits wait for every standby in `/sync`.
     pub(crate) fn assert_key_is_waited_for(&self) {
         let names = parse_names(&self.sample.synchronous_standby_names).expect("our own");
         for standby in &self.view.sync.standbys {

@@ -14,12 +14,12 @@ use crate::dcs::PgRole;
 use crate::ids::MemberName;
 use std::time::Duration;
 
-/// After so many failed starts a leader steps aside ("3 starts, step aside, never wipe").
+/// After this many failed starts a leader releases the lock. Its data is not removed.
 const STARTS_BEFORE_STEPPING_ASIDE: u32 = 3;
 
 pub fn decide(cx: &mut Context) -> Reason {
     if cx.memory.role.is_none() {
-        // First look of this agent. Without a signal file it may have been a primary, and comes up in
+        // The agent has just started. Without a signal file the server may have been a primary; it is started in
         // recovery first.
         let replica = cx.seen.postgres.signal_file;
         cx.memory.role = Some(if replica {
@@ -48,7 +48,7 @@ pub fn decide(cx: &mut Context) -> Reason {
 
 fn paused(cx: &mut Context) -> Reason {
     if let Lock::Mine(tenure) = cx.lock {
-        // What we stopped ourselves to hand over is handed over, or started again, as without a pause.
+        // If we stopped PostgreSQL for a handover, complete the handover or start it again, as without a pause.
         let by_us = cx.seen.finished.as_ref().is_some_and(|finished| {
             matches!(
                 finished.job,
@@ -71,8 +71,7 @@ fn paused(cx: &mut Context) -> Reason {
         if let Some(reason) = requests::reinit_wish(cx, &leader) {
             return reason;
         }
-        // The only PostgreSQL that is started in pause without having been asked: the one that we
-        // stopped ourselves, for a switchover or for a rewind.
+        // During a pause, PostgreSQL is started automatically only if we stopped it for a switchover or a rewind.
         let demoted = cx.memory.role == Some(PgRole::Demoted) && cx.memory.seen_job.is_some();
         let rewinds = matches!(
             cx.memory.rejoin.state,
@@ -85,15 +84,15 @@ fn paused(cx: &mut Context) -> Reason {
     Reason::PausedDown
 }
 
-/// A PostgreSQL that is down in pause is started when an operator says so, in the role that it had. Not
-/// as a primary beside another leader, or beside who may take the free lock at any moment because a request
-/// names it: nobody would stop either of them before the pause ends (S2, S3).
+/// During a pause, starts a stopped PostgreSQL in its previous role if an operator requests it. A start as primary is
+/// refused if another member leads or is about to, because nothing would stop either primary before the pause ends (S2,
+/// S3).
 fn restart_wish(cx: &mut Context) -> Option<Reason> {
     let wish = cx.seen.wishes.restart.as_ref()?;
     if cx.memory.requests.restart_done == Some(wish.id) {
         return None;
     }
-    // Another source than before is told to it when it runs and was compared (S3).
+    // The upstream is changed only after the server is running and its WAL has been compared with the leader's (S3).
     let follow = cx.seen.postgres.conf.upstream.clone();
     let request = cx.view().and_then(|view| view.failover.as_ref());
     let promised = request.is_some_and(|request| request.scheduled_at.is_none());
@@ -111,7 +110,7 @@ fn restart_wish(cx: &mut Context) -> Option<Reason> {
     None
 }
 
-/// Scripts that move an address with the primary are told that it is gone, whatever becomes of its PostgreSQL.
+/// Reports the demotion to callbacks, which may move a virtual IP address, whatever happens to PostgreSQL next.
 fn leads_no_more(cx: &mut Context) {
     if matches!(cx.memory.role, Some(PgRole::Primary | PgRole::Promoted)) {
         cx.memory.role = Some(PgRole::Demoted);
@@ -122,7 +121,7 @@ fn leads_no_more(cx: &mut Context) {
 
 fn too_early(cx: &mut Context) -> Option<Reason> {
     if cx.memory.requests.restart.is_some() {
-        // Somebody has mended it, and does not wait for the next attempt.
+        // A requested restart skips the delay: the operator has presumably fixed the cause.
         return None;
     }
     let at = cx.memory.starts.not_before.filter(|at| cx.seen.now < *at)?;
@@ -159,7 +158,7 @@ fn leader_down(cx: &mut Context, tenure: Tenure) -> Reason {
     if let Some(reason) = too_early(cx) {
         return reason;
     }
-    // What is started now is stopped again at once since the lease runs out, over and over.
+    // The lease is about to expire, so a start would be followed by an immediate stop, in a loop.
     if cx.seen.now >= tenure.soft_deadline && !cx.paused() {
         cx.wake(tenure.deadline);
         return Reason::LeaseSpent;
@@ -167,7 +166,7 @@ fn leader_down(cx: &mut Context, tenure: Tenure) -> Reason {
     start_leader(cx, &tenure)
 }
 
-/// As a primary at once, if it was one; else in recovery, to be promoted.
+/// Starts a former primary directly as the primary. Any other server starts in recovery and is promoted.
 fn start_leader(cx: &mut Context, tenure: &Tenure) -> Reason {
     let state = cx
         .seen
@@ -203,12 +202,12 @@ fn start_leader(cx: &mut Context, tenure: &Tenure) -> Reason {
         });
         return Reason::StartForPromotion;
     }
-    // As before a promotion. In pause the watchdog is not used.
+    // The watchdog is checked as before a promotion. In pause the watchdog is not used.
     if cx.seen.watchdog_failed && !cx.paused() {
         leads_no_more(cx);
         return release::begin(cx, None, Reason::ReleasedForWatchdog);
     }
-    // S2: the deadline stands before the server can be writable again.
+    // S2: the guardian must have a deadline before the server can accept writes again.
     if !guard::armed(cx, tenure) {
         return Reason::ArmFirst;
     }
@@ -225,9 +224,9 @@ fn start_leader(cx: &mut Context, tenure: &Tenure) -> Reason {
     Reason::RecoverPrimary
 }
 
-/// Without a wait for others to see the lease run out, a ready synchronous standby is
-/// writable again before crash recovery here could be over. Only once: if nobody takes the lock, or
-/// somebody has chosen how long to try, PostgreSQL is started in place.
+/// Whether to fail over after a crash. If we release the lock, a synchronous standby is writable sooner than crash
+/// recovery could finish. This is tried once: if no member takes the lock, or a nonzero `primary_start_timeout` is
+/// configured, PostgreSQL is restarted locally.
 fn hands_over_after_crash(cx: &Context) -> bool {
     let cluster = &cx.settings.cluster;
     let crashed = matches!(cx.memory.role, Some(PgRole::Primary | PgRole::Promoted));
@@ -238,7 +237,7 @@ fn hands_over_after_crash(cx: &Context) -> bool {
     cluster.primary_start_timeout.is_zero() || fast
 }
 
-/// Somebody else leads: come back as its standby, on its branch.
+/// Rejoins the leader as a standby, after checking for diverged WAL.
 fn rejoin(cx: &mut Context, leader: &MemberName) -> Reason {
     if let Some(view) = cx.view() {
         cx.memory.another_leads(cx.seen.now, view, leader);
@@ -257,7 +256,7 @@ fn rejoin(cx: &mut Context, leader: &MemberName) -> Reason {
     if let Some(reason) = too_early(cx) {
         return reason;
     }
-    // S3: what cannot be told yet is compared before it streams.
+    // S3: if divergence cannot be ruled out yet, start without an upstream and compare first.
     let unsettled = cx.memory.rejoin.state == RewindState::Check
         && cx.settings.cluster.standby_cluster.is_none();
     let target = if unsettled { Upstream::None } else { target };
@@ -270,7 +269,7 @@ fn rejoin(cx: &mut Context, leader: &MemberName) -> Reason {
     }
 }
 
-/// Nobody leads: come up in recovery, so that our position can be compared with the others'.
+/// There is no leader: start in recovery, so that our WAL position can be compared with those of the other members.
 fn nobody_leads(cx: &mut Context) -> Reason {
     let first = handover::waits_for_successor(cx).or_else(|| upgraded::claim_before_start(cx));
     first.unwrap_or_else(|| start_alone(cx))
@@ -287,8 +286,8 @@ fn start_alone(cx: &mut Context) -> Reason {
         Some(remote) => upstream::remote(remote),
         None => Upstream::None,
     };
-    // What was rewound takes connections only when it has replayed up to where its source was (PostgreSQL
-    // documentation, pg_rewind, "How It Works"): alone it would be starting until the limit of the job.
+    // A rewound server accepts connections only when it has replayed up to where its source was (PostgreSQL
+    // documentation, pg_rewind, "How It Works"): without an upstream the start would time out.
     if cx.memory.rejoin.state == RewindState::Done && follow == Upstream::None {
         cx.wake_in(Duration::from_secs(1));
         return Reason::WaitSource;
@@ -300,8 +299,8 @@ fn start_alone(cx: &mut Context) -> Reason {
     Reason::StartAlone
 }
 
-/// Names that a crashed or upgraded primary must have in force before it is started. An upgraded directory has none,
-/// and in strict mode it must not acknowledge commits alone (S9).
+/// The `synchronous_standby_names` that a crashed or upgraded primary must have in force before it is started. An
+/// upgraded directory has none, and in strict mode it must not acknowledge commits alone (S9).
 fn names_for_start(cx: &Context) -> Option<String> {
     let (cluster, conf) = (&cx.settings.cluster, &cx.seen.postgres.conf);
     (cluster.is_synchronous() && !conf.as_primary).then(|| {

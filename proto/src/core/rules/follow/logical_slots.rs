@@ -11,18 +11,18 @@ use crate::ids::MemberName;
 use crate::time::MonoTime;
 use std::time::Duration;
 
-/// Members lack a new slot at the same moment, and their keys say a moment later that they restart. Each
-/// waits this long for every member before it in the alphabet.
+/// All standbys miss a new slot at the same time, and their keys show a restart only later. So each waits this long for
+/// every member whose name sorts before its own.
 const TURN: Duration = Duration::from_secs(4);
 
-/// A member that is down for good does not keep the others from having the slot.
+/// How long to wait for a standby that is down before copying the slot anyway.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// After a copy, before another on the same member; doubled with each, up to half an hour. What could not
-/// be used after a restart will not be a second later.
+/// The delay between two copies on the same member. It doubles each time, up to half an hour, because an immediate
+/// retry would fail in the same way.
 const PAUSE: Duration = Duration::from_secs(30);
 
-/// Without a copy for this long, the next one is the first again.
+/// The delay is reset after this long without a copy.
 const FORGET: Duration = Duration::from_secs(3600);
 
 /// Orders a copy when slots are missing and it is our turn.
@@ -81,17 +81,17 @@ pub fn decide(cx: &mut Context, leader: &MemberName, sample: &SqlSample) -> Opti
     Some(reason)
 }
 
-/// A standby that could take over now. One that is fed by an archive streams from nobody.
+/// Whether the member is a standby that could take over now. Replaying from an archive counts too.
 fn serves(member: &MemberRecord) -> bool {
     match member.state.as_deref() {
         Some("running") => member.replication_state.is_some(),
-        // As Patroni before 3.0.4 says it.
+        // The states that Patroni before 3.0.4 publishes.
         Some("streaming" | "in archive recovery") => true,
         _ => false,
     }
 }
 
-/// After a copy, however it ended.
+/// Starts the delay after a copy, whatever its result.
 pub fn pause(cx: &mut Context) {
     let lately = |at: MonoTime| cx.seen.now.since(at) < FORGET;
     let copies = match cx.memory.logical_slots.no_copy_before {

@@ -1,4 +1,4 @@
-//! Somebody else leads: follow it, on its branch of the WAL.
+//! Rules for a running server while another member is the leader.
 
 pub mod logical_slots;
 mod quorum_failover;
@@ -15,8 +15,8 @@ use crate::dcs::PgRole;
 use crate::ids::MemberName;
 use std::time::Duration;
 
-/// A WAL receiver that waits longer for the first answer of its source waits for a connection that is gone, or for
-/// packets that are sent again ever more rarely.
+/// How long a WAL receiver may wait for its upstream's first response. After that, the connection is probably dead or
+/// in TCP retransmission backoff.
 const CONNECT_LIMIT: Duration = Duration::from_secs(10);
 
 pub fn decide(cx: &mut Context, leader: &MemberName) -> Reason {
@@ -45,7 +45,8 @@ pub fn decide(cx: &mut Context, leader: &MemberName) -> Reason {
         };
     }
     if cx.memory.role == Some(PgRole::StandbyLeader) {
-        // It was replaced while this agent stood still, and scripts must move its address away.
+        // We were replaced as standby leader while the agent was stalled. Callbacks may have to move a virtual IP
+        // address.
         cx.callback("on_role_change", PgRole::Replica);
     }
     cx.memory.role = Some(PgRole::Replica);
@@ -56,7 +57,7 @@ pub fn decide(cx: &mut Context, leader: &MemberName) -> Reason {
         return reason;
     }
     if cx.is_named() {
-        // The leader hands over as soon as we are known to have everything: be quick to say so.
+        // The leader hands over as soon as we report having all its WAL, so sample often.
         cx.probe(Duration::from_millis(20));
     }
     if let Some(reason) = quorum_failover::consider(cx, leader, sample) {
@@ -70,7 +71,7 @@ pub fn decide(cx: &mut Context, leader: &MemberName) -> Reason {
 
 fn stream(cx: &mut Context, leader: &MemberName, sample: &SqlSample) -> Reason {
     let source = upstream::target(cx, leader);
-    // A leader whose address is not known yet is no reason to let go of the source that there is.
+    // Keep the current upstream while the leader's address is unknown.
     let known = source != Upstream::None || cx.settings.tags.nostream();
     let bound = is_bound_to_an_old_timeline(cx, leader, sample);
     if (cx.seen.postgres.conf.upstream != source || bound) && known && !cx.too_early() {
@@ -127,10 +128,9 @@ fn is_bound_to_an_old_timeline(cx: &Context, leader: &MemberName, sample: &SqlSa
             .is_some_and(|ours| Some(ours) < theirs)
 }
 
-/// Before it streams no setting of PostgreSQL bounds a WAL receiver: `wal_receiver_timeout` counts from the first
-/// answer, `connect_timeout` is not for it, and TCP gives a connection up after two hours whose other end has vanished.
-/// Commits may wait for this standby, so another attempt is made: at the same source, which is why nothing has to be
-/// known about who leads.
+/// Terminates a WAL receiver that is stuck connecting, because commits may wait for this standby. No setting limits
+/// that phase: `wal_receiver_timeout` counts from the first response, `connect_timeout` does not apply, and TCP
+/// keepalives take two hours. The retry uses the same upstream, so the leader need not be known.
 pub fn do_not_connect_for_ever(cx: &mut Context) {
     let waited = cx.sample().and_then(|sample| sample.connecting);
     if waited.is_some_and(|waited| waited >= CONNECT_LIMIT) && cx.seen.job.is_none() {

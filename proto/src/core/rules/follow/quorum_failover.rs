@@ -1,5 +1,5 @@
-//! Quorum-fenced failover: the standbys of a synchronous primary cut it off
-//! themselves, so that its successor need not wait for a lease to run out.
+//! Quorum failover: the standbys of a synchronous primary cut it off themselves, so that its successor need not wait
+//! for a lease to run out.
 //!
 //! ```text
 //! streaming ──suspicion──▶ promise stored, stream cut, key written ──▶ promises of F counted
@@ -8,11 +8,11 @@
 //!                                                       one transaction: record, /sync, each promise
 //! ```
 //!
-//! Why it is safe: a commit that was acknowledged is flushed on at least `k` of the synchronous set
-//! `S`; `F` has at least `|S| - k + 1` of it, so some member of `F` holds the commit, and the most
-//! advanced one holds all of them, since `S` only ever received one line of WAL in this epoch: a
-//! member that has not streamed in this epoch has no vote. After `F` has promised, fewer than `k` of
-//! `S` can still acknowledge. Clocks play no part (S3).
+//! Why it is safe: an acknowledged commit is flushed on at least `k` members of the synchronous set `S`. The set `F` of
+//! standbys with a cut-off has at least `|S| - k + 1` of them, so some member of `F` holds the commit. The most
+//! advanced member of `F` holds all such commits, because `S` received a single WAL history in this epoch: a member
+//! that has not streamed in this epoch has no vote. After the cut-offs, fewer than `k` of `S` can still acknowledge.
+//! Clocks play no part (S3).
 
 use super::suspicion;
 use crate::core::decision::Action;
@@ -27,10 +27,10 @@ use crate::ids::{Epoch, MemberName};
 use crate::time::MonoTime;
 use std::time::Duration;
 
-/// How long the most advanced promiser is left alone before another set of promises is looked for.
+/// How long the most advanced standby has to take over before another set of cut-offs is tried.
 const BEST_GRACE: Duration = Duration::from_secs(1);
 
-/// How long promises are waited for before they are withdrawn, if the old leader came back.
+/// How long a cut-off is kept before it is withdrawn, if the old leader responds again.
 const QUORUM_GRACE: Duration = Duration::from_secs(3);
 
 /// Called by a standby whose cluster has a leader other than itself.
@@ -64,7 +64,7 @@ pub fn consider(cx: &mut Context, leader: &MemberName, sample: &SqlSample) -> Op
 
 fn note_epoch(cx: &mut Context, entry: &RecordEntry, leader: &MemberName, sample: &SqlSample) {
     let epoch = entry.record.epoch;
-    // A record that was deleted by hand may begin with a lower one: what is on disk stays.
+    // After a manual deletion the record may restart at a lower epoch. The epoch on disk never decreases.
     if cx.seen.postgres.wal_epoch >= epoch || entry.record.owner != *leader {
         return;
     }
@@ -81,7 +81,7 @@ fn note_epoch(cx: &mut Context, entry: &RecordEntry, leader: &MemberName, sample
     }
 }
 
-/// Our promise is on disk. Whether its key is in etcd yet, the view tells.
+/// Continues after our cut-off is stored on disk. The view shows whether it is in etcd yet.
 fn promised_state(
     cx: &mut Context,
     entry: &RecordEntry,
@@ -96,7 +96,7 @@ fn promised_state(
     cx.probe(Duration::from_millis(200));
     cx.wake_in(Duration::from_millis(200));
     let promised_at = *cx.memory.suspicion.promised_at.get_or_insert(cx.seen.now);
-    // However many promises there are: their members may all be unable to lead, and commits wait for us.
+    // Withdraw even if there are enough cut-offs: perhaps none of these standbys may lead, and commits wait for us.
     if heard_at(cx, entry, leader) > Some(promised_at)
         && cx.seen.now.since(promised_at) >= QUORUM_GRACE
         && cx.may(Task::Promise)
@@ -109,8 +109,8 @@ fn promised_state(
         .get(&cx.settings.me)
         .is_none_or(|f| f.promise.epoch != epoch)
     {
-        // An earlier life stored it and did not publish it, or the write is under way. It says how much WAL we hold,
-        // which a server that replays its own does not know yet (S3).
+        // The cut-off was stored before a restart of the agent, or its write is in flight. It includes our final WAL
+        // position, which is unknown while the server replays its local WAL (S3).
         if !sample.lower_bound && cx.may(Task::Promise) {
             cx.push(Action::Promise(epoch));
         }
@@ -125,7 +125,7 @@ fn promised_state(
         };
     }
     let quorum_since = *cx.memory.suspicion.quorum_since.get_or_insert(cx.seen.now);
-    // The most advanced of all promises takes over. If it does not, the next set is asked.
+    // The most advanced standby with a cut-off takes over. If it does not, the next sufficient set is tried.
     let skip =
         usize::try_from(cx.seen.now.since(quorum_since).as_millis() / BEST_GRACE.as_millis())
             .unwrap_or(usize::MAX);

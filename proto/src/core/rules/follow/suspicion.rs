@@ -20,10 +20,10 @@ use crate::ids::MemberName;
 use crate::time::MonoTime;
 use std::time::Duration;
 
-/// The shortest time between two questions, since a question may fail at once.
+/// The minimum interval between two requests to the leader, because a request may fail immediately.
 const ASK_PAUSE: Duration = Duration::from_millis(100);
 
-/// Orders a promise against a leader that is dead, or has been silent for long enough.
+/// Orders a cut-off from a leader that is dead, or has been silent for long enough.
 pub fn suspect(
     cx: &mut Context,
     entry: &RecordEntry,
@@ -52,7 +52,7 @@ pub fn suspect(
         Host::Refuses if !streams => "its machine refuses connections",
         Host::Silent if answer.status.is_none() && answer.asked_at >= due => "it does not respond",
         Host::Silent if answer.status.is_none() => {
-            // The question that decides must not wait behind another one.
+            // The decisive request, at `due`, must not be delayed by an earlier one.
             let fits = now + ask::ASK_LIMIT + ASK_PAUSE < due;
             let next = if fits {
                 answer.asked_at + ASK_PAUSE
@@ -95,7 +95,7 @@ fn last_sign(
     leader: &MemberName,
     sample: &SqlSample,
 ) -> MonoTime {
-    // A challenge is written by another member.
+    // A challenge is written by another member, so it is no sign of life from the leader.
     let renewed = entry.record.challenger.is_none().then_some(seen);
     let heartbeat = cx.seen.heartbeats.get(leader).map(|heartbeat| heartbeat.at);
     let asked = cx.leader_without_key(leader).map(|caller| caller.at);
@@ -117,7 +117,7 @@ fn last_sign(
         .insert(signs.into_iter().flatten().max().unwrap_or(seen))
 }
 
-/// How long the record may remain unchanged before we look at the leader. `None` for one that is not written while all is well.
+/// How long the record may remain unchanged before we check the leader. `None` for a quiet record without a challenge.
 fn renewal_limit(cx: &Context, entry: &RecordEntry) -> Option<Duration> {
     let limit = cx.settings.cluster.native.doubt();
     match (entry.record.challenge_ms, &entry.record.challenger) {

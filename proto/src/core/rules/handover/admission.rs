@@ -1,4 +1,4 @@
-//! Whether the leader may act on a request for another leader.
+//! Whether the leader may act on a switchover or failover request.
 
 use crate::core::judge::election;
 use crate::core::rules::context::Context;
@@ -10,7 +10,7 @@ fn lets_nobody_in(cx: &Context) -> bool {
     cx.alive() && cx.seen.postgres.sql == Sql::Silent
 }
 
-/// Whether the request is carried out in order or not at all. Otherwise it is a failover, which needs nothing from the server.
+/// Whether the request requires a clean shutdown. Otherwise it is a failover, which works even if PostgreSQL hangs.
 pub fn is_planned(cx: &Context, record: &FailoverRecord) -> bool {
     record.is_switchover() && !cx.has_stalled_too_long()
 }

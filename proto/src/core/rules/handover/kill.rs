@@ -1,7 +1,8 @@
 //! A failover that needs nothing from the old primary: its processes are killed, and the lock is released.
 //!
-//! A killed process that waits for a disk stays in the kernel, but never runs again. So the lock may go when F has passed
-//! since the guardian confirmed the order, for the same reason as after a deadline (S2, S10).
+//! A killed process that waits for a disk stays in the kernel, but never runs again. So the lock may be released when
+//! the fencing time has passed since the guardian confirmed the order, for the same reason as after a deadline (S2,
+//! S10).
 
 use crate::core::decision::{Action, LogLevel};
 use crate::core::judge::{health, transactions};
@@ -47,7 +48,7 @@ pub fn during_stop(cx: &mut Context) -> Option<Reason> {
     Some(begin(cx))
 }
 
-/// The job has ended, whatever has become of the processes.
+/// Continues a handover by kill after the stop job has ended, whether or not processes remain.
 pub fn after_kill(cx: &mut Context) -> Option<Reason> {
     (is_ordered(cx) && cx.tenure().is_some()).then(|| begin(cx))
 }
@@ -94,7 +95,7 @@ pub fn begin(cx: &mut Context) -> Reason {
         cx.callback("on_role_change", PgRole::Demoted);
     }
     cx.memory.handover = None;
-    // A request that is gone while we still lead would look refused to whoever waits for its result.
+    // If the request disappeared while we still lead, the caller would take it as refused.
     cx.memory.stepping_down = Some(SteppingDown {
         election: lacking.is_some(),
         ..SteppingDown::at(now)
@@ -122,7 +123,7 @@ fn has_everything(cx: &Context, candidate: &MemberName, ended: MonoTime) -> bool
     let Some(sync) = cx.view().map(|view| &view.sync) else {
         return false;
     };
-    // Without a quorum every commit has waited for each of them.
+    // Without a quorum every commit has waited for each synchronous standby.
     if sync.quorum == 0 && sync.lists(candidate) {
         return true;
     }

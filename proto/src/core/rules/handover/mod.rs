@@ -6,9 +6,9 @@
 //!                                          └─no, in time─▶ start again in place, clear the request
 //! ```
 //!
-//! The end of WAL is known as soon as the shutdown checkpoint is written. The archiver may go on for long after it, and
-//! nobody waits for that. A request that cannot be begun soon is refused, with the reason; none is carried out later,
-//! when nobody expects it.
+//! The end of WAL is known as soon as the shutdown checkpoint is written. The handover does not wait for the archiver,
+//! which may run much longer. A request that cannot be started soon is refused with the reason, so that it never runs
+//! unexpectedly later.
 
 mod admission;
 mod kill;
@@ -30,36 +30,36 @@ use crate::time::MonoTime;
 use crate::wal::Lsn;
 use std::time::Duration;
 
-/// How long the stopped leader waits for the candidate to have everything, before it starts again
-/// itself (L4: old primary back in 5 s).
+/// How long the stopped leader waits for the candidate to receive all WAL, before it starts again itself (L4: old
+/// primary back in 5 s).
 const END_OF_WAL_LIMIT: Duration = Duration::from_secs(2);
 
-/// The same while PostgreSQL still sends what is left.
+/// Replaces [`END_OF_WAL_LIMIT`] while PostgreSQL is still sending the remaining WAL.
 const SEND_LIMIT: Duration = Duration::from_secs(5);
 
-/// How long the stop of a switchover may take before the processes are ended.
+/// The minimum time that the stop of a switchover gets before the processes are terminated.
 const STOP_LIMIT_MIN: Duration = Duration::from_secs(5);
 
-/// The same for a server that answers nobody, where no other limit is set: it may hang for ever.
+/// The stop timeout for an unresponsive server if `primary_stop_timeout` is not set, since it could hang forever.
 const SILENT_STOP_LIMIT: Duration = Duration::from_secs(60);
 
-/// Crash recovery is mostly over within this time, and then nothing is lost; what takes longer is handed over as it is.
+/// How long a handover waits for crash recovery, after which no commit is lost. A longer recovery is abandoned.
 const RECOVERY_GRACE: Duration = Duration::from_secs(3);
 
-/// A standby that has not received within this time what was written before the request is behind, and not only busy.
+/// How long a standby has to receive the WAL written before the request. After that it counts as lagging.
 const CATCH_UP_LIMIT: Duration = Duration::from_millis(1500);
 
-/// What could not be begun within this time is refused. Whoever asked over REST still waits for the answer then.
+/// A request that cannot be started within this time is refused, while the REST caller is still waiting.
 const PATIENCE: Duration = Duration::from_secs(10);
 
 /// How long an old leader waits, stopped, for its successor to appear.
 const SUCCESSOR_GRACE: Duration = Duration::from_secs(3);
 
-/// So long a stopped leader whose archiver still works leaves the free lock to others, before it ends the archiver and
-/// stands for election itself.
+/// How long a stopped leader that is still archiving leaves the free lock to others. Then it terminates the archiver
+/// and joins the election.
 const SUCCESSOR_LIMIT: Duration = Duration::from_secs(15);
 
-/// Looks at `/failover`. `None`: nothing to do.
+/// Processes the request in `/failover`. Returns `None` if there is nothing to do.
 pub fn decide(cx: &mut Context) -> Option<Reason> {
     let Some(record) = cx.view().and_then(|v| v.failover.as_ref()) else {
         cx.memory.handover = None;
@@ -81,7 +81,7 @@ pub fn decide(cx: &mut Context) -> Option<Reason> {
     }
 }
 
-/// Takes the request out of etcd, and keeps the reason for whoever asked.
+/// Removes the request from etcd, and keeps the reason for the caller.
 pub fn refuse(cx: &mut Context, record: &FailoverRecord, why: String) -> Reason {
     cx.memory.handover = None;
     cx.memory.leader_request.refused = Some(Refusal {
@@ -102,7 +102,7 @@ pub fn is_refused(cx: &Context, record: &FailoverRecord) -> bool {
     refused == Some(record.modified)
 }
 
-/// Whatever keeps the leader from looking at a request for now: it does not wait for a better day.
+/// Refuses a request that the leader could not start within [`PATIENCE`], for whatever reason.
 pub fn refuse_what_waits(cx: &mut Context) {
     let Some(record) = cx.view().and_then(|view| view.failover.as_ref()) else {
         cx.memory.leader_request.seen = None;
@@ -122,7 +122,7 @@ pub fn refuse_what_waits(cx: &mut Context) {
     if is_refused(cx, record) {
         cx.write(Task::Failover, transactions::clear_failover(record));
     } else if record.scheduled_at.is_some() {
-        // Its time has a limit of its own.
+        // A scheduled request has its own limit for lateness.
     } else if cx.seen.now.since(since) < PATIENCE {
         cx.wake(since + PATIENCE);
     } else {
@@ -244,7 +244,7 @@ fn stop(
     checkpointed: bool,
 ) -> Reason {
     if let Some(running) = &cx.seen.job {
-        // Only the start of a primary that recovers is looked at here. Its end is not waited for any more.
+        // The only possible job here is the start of a primary in crash recovery. Stop waiting for it.
         if !running.cancelled {
             cx.push(Action::Cancel(running.id));
         }
@@ -255,7 +255,7 @@ fn stop(
             what: "its recovery takes long and is ended".into(),
         };
     }
-    // It may be too busy with its recovery to say so.
+    // A server in crash recovery may be too busy to report that it is starting up.
     let recovered = cx.memory.handover.as_ref().is_none_or(|h| !h.recovering);
     let recovering = cx.sample().is_none() && (!recovered || recovering_since(cx).is_some());
     if let Some(handover) = &mut cx.memory.handover {
@@ -297,7 +297,7 @@ fn stop(
     }
 }
 
-/// A stop for a hand-over has written the end of its WAL; what is left of PostgreSQL archives and sends.
+/// Continues a handover while the stop job runs. After the shutdown checkpoint, PostgreSQL only archives and sends WAL.
 pub fn during_stop(cx: &mut Context, running: &RunningJob) -> Option<Reason> {
     let Some(end) = running.ended.filter(|_| !kill::is_ordered(cx)) else {
         return kill::during_stop(cx);
@@ -312,7 +312,7 @@ pub fn during_stop(cx: &mut Context, running: &RunningJob) -> Option<Reason> {
     (!handover.given_up).then(|| after_stop(cx))
 }
 
-/// The lock was let go, and nobody takes it while our archiver works: we may be the only one left.
+/// Gives the handover up if no member takes the released lock while our archiver runs: we may be the only member left.
 fn nobody_comes(cx: &mut Context, running: &RunningJob) -> Option<Reason> {
     if cx.lock != Lock::Free || running.cancelled || cx.paused() {
         return None;
@@ -330,7 +330,7 @@ fn nobody_comes(cx: &mut Context, running: &RunningJob) -> Option<Reason> {
     })
 }
 
-/// A stop that is given up leaves a server that only archives and sends: it is ended, so that it can be started again.
+/// After an abandoned handover, terminates the remaining archiver and WAL senders, so that PostgreSQL can start again.
 pub fn end_the_rest(cx: &mut Context) -> Option<Reason> {
     let given_up = cx.memory.handover.as_ref().filter(|h| h.given_up)?;
     if cx.sample().is_some() {
@@ -352,8 +352,8 @@ pub fn end_the_rest(cx: &mut Context) -> Option<Reason> {
     })
 }
 
-/// PostgreSQL is down, and the lock is ours. One that crashed before we stopped it recovers first, and the request can
-/// wait.
+/// PostgreSQL is down, and the lock is ours. A server that crashed before we stopped it recovers first, and the request
+/// can wait.
 pub fn after_stop_or_crash(cx: &mut Context) -> Option<Reason> {
     let stopped = |handover: &Handover| handover.stop_ordered.is_some();
     if cx.memory.handover.as_ref().is_some_and(stopped) {
@@ -363,7 +363,7 @@ pub fn after_stop_or_crash(cx: &mut Context) -> Option<Reason> {
     None
 }
 
-/// The lock was let go, and the candidate has a moment to take it before we spend time on a start without a leader.
+/// After the release, gives the candidate time to take the lock before we start PostgreSQL without a leader.
 pub fn waits_for_successor(cx: &mut Context) -> Option<Reason> {
     cx.memory.handover.as_ref()?;
     let since = *cx.memory.race.free_since.get_or_insert(cx.seen.now);
@@ -386,13 +386,12 @@ fn after_stop(cx: &mut Context) -> Reason {
     if cx.settings.cluster.standby_cluster.is_some()
         || (handover.recovering && handover.switchover && handover.shutdown.is_none())
     {
-        // A standby's stop has no end of WAL, and what it has, its remote primary has. Where that
-        // of a server ends which did not recover, nobody knows: the candidate was compared with
-        // what was last told.
+        // A standby leader has no end of WAL, and the remote primary has all its data. After an unfinished recovery the
+        // end of WAL is unknown; the candidate was compared with the last published position.
         return release::begin(cx, None, Reason::Releasing);
     }
     let (Some((_, end)), Some(ended)) = (handover.shutdown, handover.ended_at) else {
-        // It did not stop in order. A switchover must lose nothing, so the server recovers first.
+        // PostgreSQL did not shut down cleanly. A switchover must lose nothing, so the server recovers first.
         return match handover.switchover {
             true => back(cx, &candidate),
             false => kill::begin(cx),
@@ -410,7 +409,7 @@ fn after_stop(cx: &mut Context) -> Reason {
         .and_then(|a| a.status.as_ref())
         .is_some_and(|status| status.position >= end)
     {
-        // Everything is there: nothing acknowledged can be lost by letting go.
+        // The candidate has all WAL, so the release cannot lose an acknowledged commit.
         return release::begin(cx, handover.shutdown, Reason::Releasing);
     }
     let limit = match cx.seen.job {

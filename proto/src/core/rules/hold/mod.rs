@@ -23,7 +23,7 @@ use std::time::Duration;
 /// After this time the change continues although its checkpoint still runs.
 const CHECKPOINT_LIMIT: Duration = Duration::from_secs(60);
 
-/// The same when the agent stops, which a service manager does not wait for as long.
+/// The checkpoint limit when the agent shuts down, which is shorter because a service manager is waiting.
 const STOP_CHECKPOINT_LIMIT: Duration = Duration::from_secs(5);
 
 /// Limit of each later step. It is well below [`resume::LIMIT`], so a `PAUSE` that ends in time is still in force.
@@ -34,11 +34,11 @@ const PEERS_LIMIT: Duration = Duration::from_secs(1);
 
 /// Whether a planned change may begin.
 pub enum Gate {
-    /// Yes. `checkpointed`: a checkpoint has just been run for it.
+    /// The change may begin. `checkpointed`: a checkpoint has just been run for it.
     Open { checkpointed: bool },
     /// Not yet; the text says what is being done. The caller must ask again in every decision, or the attempt ends.
     Wait(&'static str),
-    /// No, for this reason.
+    /// The change is refused, for this reason.
     Refused(String),
 }
 

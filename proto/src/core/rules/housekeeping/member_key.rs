@@ -1,4 +1,4 @@
-//! Our own key: what the others and their tools read of us.
+//! The local member key, which other members and tools read.
 
 use crate::core::decision::Action;
 use crate::core::judge::tenure::Lock;
@@ -59,7 +59,7 @@ fn same_but_for_positions(published: &MemberRecord, wanted: &MemberRecord) -> bo
 fn member_record(cx: &Context) -> MemberRecord {
     let sample = cx.sample();
     let replica = sample.filter(|sample| sample.in_recovery);
-    // No positions while something long goes on, but for a promotion.
+    // WAL positions are not published during a job, except a promotion.
     let quiet = cx
         .seen
         .job

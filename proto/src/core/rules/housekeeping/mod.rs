@@ -76,12 +76,12 @@ fn leader_keys(cx: &mut Context) {
     }
 }
 
-/// Our own WAL belongs to our own epoch, and we are who led in it; the note outlives the record, should it be lost.
+/// Stores on disk that we lead in this epoch, and that our WAL belongs to it. This survives a loss of the lease record.
 fn note_own_epoch(cx: &mut Context) {
     let (Some(tenure), Some(view)) = (cx.tenure(), cx.view()) else {
         return;
     };
-    // By `/leader` there is no epoch. Who led in one before, and leads, has still led in it last.
+    // Compatible mode has no epochs, so keep the last epoch in which we led.
     let before = cx
         .memory
         .leading
@@ -98,15 +98,15 @@ fn note_own_epoch(cx: &mut Context) {
     }
 }
 
-/// Native while every member is ours.
+/// Whether native mode is enabled and every member runs garden-agent.
 fn wants_native(cx: &Context, view: &ClusterView) -> bool {
-    // Our own key may be gone with its lease; that makes nobody else a Patroni.
+    // Our member key may have expired. That is no reason to leave native mode.
     let known = tenure::is_native(view) || view.members.contains_key(&cx.settings.me);
     let ours = |m: &MemberEntry| protocol::speaks_our_protocol(m.record.capabilities);
     cx.settings.cluster.native.record_lease && known && view.members.values().all(ours)
 }
 
-/// Native while every member is ours, compatible as soon as one is not.
+/// Switches to native mode when every member runs garden-agent, and to compatible mode as soon as one does not.
 fn switch_mode(cx: &mut Context) {
     let Some(view) = cx.view() else { return };
     let native = tenure::is_native(view);
@@ -132,7 +132,7 @@ fn switch_mode(cx: &mut Context) {
         );
     } else if let (Some(session), Some(tenure)) = (&shortest, cx.tenure())
         && tenure.ends_before(session, cx.settings)
-        // The disk says first that others may lead in this epoch from now on.
+        // First record on disk that other members may lead in this epoch from now on.
         && cx.seen.postgres.led.is_none_or(|led| !led.native || led.epoch != tenure.epoch)
         && let Some(txn) = transactions::go_compatible(view, cx.settings)
         && guard::within(cx, session)
@@ -141,7 +141,7 @@ fn switch_mode(cx: &mut Context) {
     }
 }
 
-/// The leader restores the identifier after a wipe.
+/// The leader rewrites `/initialize` after etcd has lost it.
 fn restore_initialize(cx: &mut Context) {
     let Some(view) = cx.view() else { return };
     let Some(system) = cx
@@ -255,7 +255,8 @@ fn still_leader(cx: &Context) -> Vec<Compare> {
     )]
 }
 
-/// Also while failsafe mode is off: it comes on by itself when the last Patroni has left, which may return.
+/// Maintains `/failsafe` even while failsafe mode is off. The mode turns on automatically when the last Patroni member
+/// has left, and that member may return.
 fn list_members(cx: &mut Context) {
     let Some(view) = cx.view() else { return };
     let last_read = &cx.memory.housekeeping.failsafe_members;
@@ -282,7 +283,8 @@ fn write_history(cx: &mut Context, sample: &SqlSample) {
     }
 }
 
-/// Keeps on disk that no promise stands any more, so that nobody waits for one after the next power cut.
+/// Records on disk that all failsafe grants have expired, so that this member need not wait for one after a power
+/// failure.
 pub fn forget_what_is_over(cx: &mut Context) {
     let postgres = &cx.seen.postgres;
     let known = postgres.time_promised == TimePromised::Nothing;
@@ -291,7 +293,7 @@ pub fn forget_what_is_over(cx: &mut Context) {
         return;
     }
     let ttl = cx.settings.cluster.timing.ttl();
-    // A disk that takes nothing is not asked again at once.
+    // Do not retry at once if the write to disk has failed.
     let lately = cx
         .memory
         .housekeeping

@@ -1,4 +1,4 @@
-//! Replication slots, as [`slots::plan`] has them.
+//! Maintains the local replication slots according to [`slots::plan`].
 
 use crate::core::decision::{Action, LogLevel};
 use crate::core::judge::slots;
@@ -31,8 +31,8 @@ pub fn look_after(cx: &mut Context) {
     order_slots(cx, plan);
 }
 
-/// While a primary leads by our promise, `/status` stands still, but its question says where its slots
-/// are: idle ones move on, so that no WAL piles up. None is created or dropped.
+/// In failsafe mode `/status` is not updated, but the primary's failsafe request carries its slot positions. Idle slots
+/// are advanced to them, so that WAL does not accumulate. No slot is created or dropped.
 pub fn move_without_etcd(cx: &mut Context) {
     cx.memory.housekeeping.slot_history.interrupt();
     if !cx.settings.cluster.use_slots || cx.seen.job.is_some() {
@@ -42,7 +42,7 @@ pub fn move_without_etcd(cx: &mut Context) {
         return;
     };
     let mut view = view.clone();
-    // The primary itself knows where members are that stream from another one: they say so in their answers.
+    // The primary learns the positions of cascading standbys from their responses.
     if sample.in_recovery {
         let ttl = cx.settings.cluster.timing.ttl();
         let caller = cx.seen.failsafe_caller.as_ref();

@@ -1,4 +1,4 @@
-//! Leading on without etcd, by the word of all members.
+//! Failsafe mode on the leader: it continues without etcd while all members agree.
 
 use crate::core::decision::Action;
 use crate::core::judge::tenure::Tenure;
@@ -9,19 +9,19 @@ use crate::core::seen::{Task, TaskResult};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The longest pause between two questions.
+/// The longest interval between two failsafe requests.
 const PAUSE_MAX: Duration = Duration::from_secs(3);
 
-/// So many questions fit into the time that an answer is good for.
+/// The number of requests within the duration of one grant.
 const PAUSE_PARTS: u32 = 8;
 
-/// S20: while etcd is out of reach, the promise of every member not to lead moves our deadline on.
+/// S20: while etcd is unreachable, a failsafe grant from every member extends our deadline.
 pub fn go_on(cx: &mut Context, tenure: &Tenure) -> Option<Reason> {
     let view = cx.view()?;
     let peers = failsafe::members_to_ask(view, cx.settings)?;
     let terms = failsafe::terms(cx.seen, cx.settings);
     let outcome = cx.outcome(Task::AskFailsafe);
-    // After a request that has waited in vain, the next one may be the last before the lease ends.
+    // Count from when the last request was sent: after a timeout, only one more attempt may fit into the lease.
     let since_last = outcome.map_or(Duration::MAX, |outcome| match outcome.result {
         TaskResult::Failsafe { sent_at, .. } => cx.seen.now.since(sent_at),
         _ => cx.seen.now.since(outcome.at),
@@ -45,7 +45,7 @@ pub fn go_on(cx: &mut Context, tenure: &Tenure) -> Option<Reason> {
     let refused = outcome.is_some_and(|outcome| {
         !matches!(outcome.result, TaskResult::Failsafe { accepted: true, .. })
     });
-    // A member whose agent restarts has to be asked again as soon as that answers.
+    // Retry sooner after a failure, so that a restarting agent is reached as soon as it is up.
     let often = if refused {
         PAUSE_PARTS * 2
     } else {
@@ -54,7 +54,7 @@ pub fn go_on(cx: &mut Context, tenure: &Tenure) -> Option<Reason> {
     let pause = cx.settings.cluster.timing.loop_wait().min(PAUSE_MAX);
     let pause = pause.min(terms.length / often);
     if since_last >= pause && cx.may(Task::AskFailsafe) && !peers.is_empty() {
-        // As `/status` would have them, so that the others can move theirs along.
+        // Send the slot positions that `/status` would hold, so that the standbys can advance their slots.
         let slots = match cx.sample() {
             Some(sample) => slots::status_slots(&cx.slot_input(view, sample)),
             None => BTreeMap::new(),

@@ -1,4 +1,4 @@
-//! We hold the lock.
+//! Rules for a running server while this member holds the leader lock.
 
 mod failsafe;
 pub mod promotion;
@@ -38,7 +38,7 @@ pub fn decide(cx: &mut Context, tenure: Tenure) -> Reason {
         guard::order_arm(cx, tenure.epoch, until);
     }
     let Some(sample) = cx.sample() else {
-        // Nobody need be able to log in for another to lead.
+        // A handover must be possible even if the agent cannot log in to PostgreSQL.
         let asked = handover::decide(cx);
         return asked.unwrap_or_else(|| leading(cx, tenure));
     };
@@ -57,7 +57,7 @@ pub fn decide(cx: &mut Context, tenure: Tenure) -> Reason {
         return reason;
     }
     if recovered::hold_back_after_crash(cx, sample) {
-        // The standbys are coming back; to drop them now would acknowledge commits alone.
+        // The standbys are reconnecting. Removing them now would acknowledge commits without replication.
         return leading(cx, tenure);
     }
     synchronous::replicate_synchronously(cx, sample);
@@ -94,7 +94,7 @@ fn leading(cx: &mut Context, tenure: Tenure) -> Reason {
 
 fn paused(cx: &mut Context) -> Reason {
     if cx.seen.guardian.armed.is_some() {
-        // S13: in pause nothing is demoted, so no deadline may end it either.
+        // S13: the primary is not demoted during a pause, so the guardian must not fence it either.
         cx.push(Action::Disarm);
     }
     if !cx.is_primary() && cx.sample().is_some() && cx.settings.cluster.standby_cluster.is_none() {
@@ -133,8 +133,8 @@ fn paused(cx: &mut Context) -> Reason {
     }
 }
 
-/// A short record lease runs out before the view counts as old: whoever may go on without etcd asks when half
-/// of it has passed.
+/// Whether half of the lease has passed without a renewal, so that failsafe requests must begin. A short lease would
+/// expire before the view counts as outdated.
 fn renewal_fails(cx: &mut Context, tenure: &Tenure) -> bool {
     if !judge::failsafe::is_on(&cx.settings.cluster, cx.view()) || !cx.is_native() {
         return false;

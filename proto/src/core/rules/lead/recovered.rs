@@ -7,10 +7,10 @@ use crate::dcs::PgRole;
 use crate::wal::Lsn;
 use std::time::Duration;
 
-/// S9: recovery makes commits visible that no standby may have, also those whose sessions a restart has
-/// ended while they waited. PostgreSQL takes connections before the job that started it has ended, so
-/// clients are held back from its beginning. It may also restart itself; and a new agent does not know
-/// what the primary that it finds has been through.
+/// S9: recovery makes commits visible that may be on no standby, including those that were waiting when a restart
+/// terminated their sessions. PostgreSQL accepts connections before the start job ends, so clients are held back from
+/// the beginning of the job. The same applies when PostgreSQL restarts itself, and when a new agent finds a running
+/// primary.
 pub fn hold_back_while_recovering(cx: &mut Context) {
     if cx.sample().is_some_and(|sample| sample.in_recovery) {
         cx.memory.recovered = Recovered::default();
@@ -37,7 +37,7 @@ pub fn hold_back_while_recovering(cx: &mut Context) {
             recovers
         }
     };
-    // Until [`lead`] has seen that a quorum has it, whatever else is decided meanwhile: also a stop takes a moment.
+    // Hold clients back until the leader's rules have seen the recovered WAL on a quorum, even during a stop.
     if recovers || cx.memory.recovered.hold_until.is_some() {
         cx.hold_back = Some("recovered WAL may not be on a quorum yet".to_owned());
     }

@@ -10,8 +10,8 @@ use crate::dcs::PgRole;
 
 pub fn decide(cx: &mut Context, sample: &SqlSample) -> Reason {
     if !sample.in_recovery {
-        // The lock is kept and renewed meanwhile. The remote side may follow by the archive alone,
-        // so it gets all of it.
+        // The lock is kept and renewed meanwhile. The remote side may follow by the archive alone, so the stop waits
+        // until all WAL is archived.
         cx.memory.rejoin.doubt();
         cx.start(Job::Stop {
             mode: StopMode::Fast,
@@ -47,7 +47,7 @@ pub fn decide(cx: &mut Context, sample: &SqlSample) -> Reason {
             leader: "the remote primary".into(),
         };
     }
-    // The lock is kept meanwhile: nobody here is writable, and the others have the same to do.
+    // Keep the lock during a rewind: no member is writable, and the others would need the same rewind.
     let me = cx.settings.me.clone();
     rejoin::watch_the_stream(cx, &me, sample);
     if let Some(reason) = rejoin::on_the_right_branch(cx, &me) {

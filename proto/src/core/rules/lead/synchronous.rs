@@ -45,7 +45,7 @@ pub fn replicate_synchronously(cx: &mut Context, sample: &SqlSample) {
     carry_out(cx, step, sample);
 }
 
-/// Logs for whom commits wait, when PostgreSQL shows a change.
+/// Logs for which standbys commits wait, when PostgreSQL shows a change.
 fn log_changes(cx: &mut Context, sample: &SqlSample) {
     let (names, config) = (&sample.synchronous_standby_names, &cx.settings.cluster);
     if !config.is_synchronous() || cx.memory.sync.logged.as_ref() == Some(names) {
@@ -136,7 +136,7 @@ fn carry_out(cx: &mut Context, step: SyncStep, sample: &SqlSample) {
     }
 }
 
-/// No change of the names is under way: keep them, and apply whatever else has changed.
+/// Keeps `synchronous_standby_names` as it is, and applies any other changed settings.
 fn configure_steady(cx: &mut Context, sample: &SqlSample) {
     let managed = cx.settings.cluster.is_synchronous();
     let names = managed.then(|| sample.synchronous_standby_names.clone());

@@ -1,4 +1,4 @@
-//! Answers of the other members that are young enough to count.
+//! Collects responses from the other members that are recent enough for an election.
 
 use crate::core::reason::Reason;
 use crate::core::rules::context::Context;
@@ -9,16 +9,16 @@ use crate::time::MonoTime;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// A verdict against us is looked at again after this: positions and peers change.
+/// How soon a lost comparison is repeated, since positions and members change.
 pub const ASK_AGAIN: Duration = Duration::from_millis(700);
 
-/// A peer whose position was of the time before is asked again after this, for so long.
+/// How often, and for how long, a member is queried again whose position predates the free lock.
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
 
 const LOOK_LIMIT: Duration = Duration::from_millis(1500);
 
-/// The moment since which all of `peers` were asked, not before the lock was free and not long ago; asks them if
-/// they were not.
+/// Returns the start of the current round of requests once all `peers` have been queried in it; otherwise queries them.
+/// A round is recent and begins after the lock became free.
 pub fn asked(
     cx: &mut Context,
     peers: BTreeMap<MemberName, String>,
@@ -43,10 +43,8 @@ pub fn asked(
     None
 }
 
-/// S3: a lock that is released at once is free before anybody has looked at PostgreSQL again, and what was
-/// acknowledged between the last look and the release would be missing from every position. So positions
-/// from before the lock was free do not count, neither our own nor others'. Others look again as soon as
-/// they see it free; one that does not counts as silent after a while.
+/// S3: waits for positions sampled after the lock became free, ours and the other members'. Earlier samples may lack
+/// commits acknowledged just before the release. A member that delivers no new sample in time counts as unreachable.
 pub fn looks_too_old(cx: &mut Context, since: MonoTime, asked: MonoTime) -> Option<Reason> {
     if cx.seen.postgres.sql_at < since {
         cx.probe(Duration::from_millis(1));

@@ -1,4 +1,4 @@
-//! Nobody leads: may we take the lock?
+//! The leader race: whether this member may take the free lock.
 
 mod answers;
 mod unattended;
@@ -20,18 +20,17 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// How long the named candidate of a request is left alone with the free lock before all others may
-/// race for it (a candidate that cannot be promoted must not stall the cluster for ever), and
-/// how long a leader that was asked to leave waits for anybody at all. A Patroni has a cycle more: it looks around
-/// once in each.
+/// How long the free lock is reserved for the named candidate, and how long a leader that stepped down waits for any
+/// successor. The limit keeps an unfit candidate from blocking the cluster. A Patroni candidate gets `loop_wait` more,
+/// because it checks once per cycle.
 const CANDIDATE_GRACE: Duration = Duration::from_secs(5);
 
 /// How long a peer that replays its own WAL is waited for where no acknowledged commit depends on it. A
 /// promotion has to wait for the end of replay just as long.
 const REPLAY_GRACE: Duration = Duration::from_secs(10);
 
-/// How long a member of another site leaves the lock to one in the site of the last leader. That one needs a fraction of
-/// it, or does not take part.
+/// How long a member of another site leaves the lock to one in the site of the last leader. A member there that takes
+/// part in the race needs only a fraction of this time.
 const SITE_GRACE: Duration = Duration::from_secs(2);
 
 /// A stream from a primary that has stopped for a switchover is seen to have ended within this time.
@@ -41,7 +40,7 @@ pub fn decide(cx: &mut Context) -> Reason {
     cx.probe(Duration::from_millis(100));
     let since = *cx.memory.race.free_since.get_or_insert(cx.seen.now);
     let Some(sample) = cx.sample() else {
-        // No position, no candidacy; a silent server is no reason to demote it either.
+        // Without a WAL position this member cannot be a candidate. An unresponsive standby keeps running.
         return if cx.memory.role == Some(PgRole::Primary) {
             blocked_primary(cx)
         } else {
@@ -52,7 +51,7 @@ pub fn decide(cx: &mut Context) -> Reason {
         return unguarded(cx, since).unwrap_or_else(|| primary(cx, sample));
     }
     if cx.seen.guardian.armed.is_some() && stays_in_recovery(cx) {
-        // It was armed for a promotion that does not take place: nobody has to end a standby.
+        // The guardian was armed for a promotion that will not happen, and a standby needs no fencing.
         cx.push(Action::Disarm);
     }
     if let Some(reason) = refuse_a_second_primary(cx, sample, since) {
@@ -79,7 +78,7 @@ pub fn decide(cx: &mut Context) -> Reason {
     contest(cx, sample, since)
 }
 
-/// Whether no promotion can be under way: one that was ordered may end long after its job, and none may be ordered now.
+/// Whether no promotion can be pending or imminent. PostgreSQL may complete one long after its job has ended.
 fn stays_in_recovery(cx: &Context) -> bool {
     let last = cx.seen.finished.as_ref().map(|job| (&job.job, &job.end));
     let ordered = match last {
@@ -89,7 +88,7 @@ fn stays_in_recovery(cx: &Context) -> bool {
     !ordered && cx.memory.role == Some(PgRole::Replica) && !cx.seen.in_flight.contains(&Task::Lock)
 }
 
-/// A silent primary whose lock is gone: it may come back to writing at any moment, so it goes.
+/// Stops an unresponsive primary that has lost the lock, because it could resume writing at any time.
 fn blocked_primary(cx: &mut Context) -> Reason {
     if cx.paused() {
         return Reason::PausedFree;
@@ -97,7 +96,7 @@ fn blocked_primary(cx: &mut Context) -> Reason {
     stop::deposed(cx)
 }
 
-/// S2: a primary from a pause has no deadline until it has the lock again. It may try for `retry_timeout`.
+/// S2: after a pause, a primary has no deadline until it has the lock again. It may try for `retry_timeout`.
 fn unguarded(cx: &mut Context, since: MonoTime) -> Option<Reason> {
     if cx.paused() || cx.seen.guardian.armed.is_some() {
         return None;
@@ -111,7 +110,7 @@ fn unguarded(cx: &mut Context, since: MonoTime) -> Option<Reason> {
     Some(stop::deposed(cx))
 }
 
-/// A running primary takes a free lock if no newer timeline than its own is known (rules 4 and 5).
+/// A running primary takes a free lock if no newer timeline than its own is known.
 fn primary(cx: &mut Context, sample: &SqlSample) -> Reason {
     let Some(view) = cx.view() else {
         return Reason::EtcdNeverRead;
@@ -127,8 +126,8 @@ fn primary(cx: &mut Context, sample: &SqlSample) -> Reason {
         (_, None) => true,
         (None, Some(_)) => false,
     };
-    // Somebody has promoted it by hand, outside of pause: it may lack what was acknowledged (S3), and may have
-    // promised time (S20).
+    // A server that was promoted manually outside a pause may lack acknowledged commits (S3), and may have given a
+    // failsafe grant (S20).
     let by_hand = !epochs::led_last(cx);
     if same_cluster && ((up_to_date && !by_hand) || cx.paused()) {
         if let Some(reason) = unknown_etcd::led_on_elsewhere(cx) {
@@ -179,7 +178,7 @@ fn paused(cx: &mut Context, sample: &SqlSample, since: MonoTime) -> Reason {
         // for another candidate (S3).
         return contest(cx, sample, since);
     }
-    // The request goes with our claim, whose outcome may come later than what the watch shows.
+    // Our claim clears the request, and the watch may show that before the claim's result arrives.
     if !cx.seen.in_flight.contains(&Task::Lock) {
         cx.memory.leading.by_request = false;
     }
@@ -246,7 +245,7 @@ fn contest(cx: &mut Context, sample: &SqlSample, since: MonoTime) -> Reason {
         && let Some((_, epoch)) = unknown_etcd::later_epoch(cx, since)
     {
         outdated::remember(cx, epoch);
-        // S23: the last primary only as far as we knew.
+        // S23: we were not the last primary after all.
         cx.memory.leading = Leading::default();
         return claim::not_allowed(cx, "others have led after us in the etcd that was lost");
     }
@@ -342,8 +341,7 @@ fn settle(cx: &mut Context, since: MonoTime, verdict: Verdict) -> Reason {
     Reason::NotBest { verdict }
 }
 
-/// When we first saw the request that stands now. One for a cluster that has no leader comes long after the lock
-/// became free.
+/// When we first saw the current request. It may arrive long after the lock became free.
 fn requested_at(cx: &mut Context) -> MonoTime {
     let request = cx.view().and_then(|view| view.failover.as_ref());
     let Some(revision) = request.map(|request| request.modified) else {

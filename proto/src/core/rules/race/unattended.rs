@@ -1,4 +1,4 @@
-//! A primary that runs on without its agent, and without a deadline.
+//! Handling of a primary that keeps running without its agent, and without a deadline.
 
 use crate::core::decision::Action;
 use crate::core::reason::Reason;
@@ -10,8 +10,8 @@ use std::time::Duration;
 
 const ASK_SERVER_EVERY: Duration = Duration::from_secs(2);
 
-/// S13: a pause leaves a primary running whose agent has ended, and nothing ends that primary when the pause does. As long
-/// as it sends us WAL, nobody takes its place, unless an operator insists.
+/// S13: a primary whose agent exited during a pause keeps running after the pause. While it sends us WAL there is no
+/// failover, unless an operator forces one.
 pub fn unattended(cx: &mut Context, sample: &SqlSample, since: MonoTime) -> Option<Reason> {
     let leader = unattended_primary(cx, sample, since).filter(|_| !cx.is_named())?;
     Some(Reason::Unattended { leader })
@@ -25,7 +25,7 @@ pub fn unattended_primary(
     let record = cx.view().and_then(|view| view.record.as_ref());
     let wait = record.map_or(0, |entry| entry.record.wait_ms());
     let wait = wait.max(cx.settings.cluster.native.wait_ms);
-    // A lock that nobody released becomes free so long after the pause.
+    // An unreleased lock becomes free this long after the pause.
     let freed = Duration::from_millis(wait) + Duration::from_secs(1);
     let in_pause = cx.paused() || cx.memory.paused_at.is_some_and(|at| since <= at + freed);
     let leader = streams_from_last_leader(cx, sample)?;
@@ -34,13 +34,14 @@ pub fn unattended_primary(
     }
     // A firewall may refuse connections to the agent, too, and leave a stream that only looks alive.
     let responds = server_responds(cx, &leader, since);
-    // It may have been restarted as a standby, which sends WAL as well.
+    // The last leader may have been restarted as a standby, which sends WAL as well.
     let lineage = cx.seen.lineage.as_ref();
     let is_standby = lineage.is_some_and(|l| l.leader == leader && l.at >= since && !l.is_primary);
     ((in_pause || responds) && !is_standby).then_some(leader)
 }
 
-/// For a standby that has lost sight of the pause. The machine refuses connections to the agent, so it runs.
+/// Whether the leader's machine is up but refuses connections to its agent. This covers a standby that no longer
+/// remembers the pause.
 fn has_no_agent(cx: &Context, leader: &MemberName, since: MonoTime) -> bool {
     let refuses = |answer: &PeerAnswer| answer.host == Host::Refuses && answer.asked_at >= since;
     cx.is_native() && cx.seen.peers.get(leader).is_some_and(refuses)

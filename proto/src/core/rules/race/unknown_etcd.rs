@@ -15,9 +15,8 @@ use std::time::Duration;
 /// Members that were running when etcd lost its data get this long to appear, before a new standby cluster begins.
 const SEED_WAIT: Duration = Duration::from_secs(3);
 
-/// S23: etcd was wiped or replaced, and knows nothing of this cluster. Who may lead without losing
-/// commits was written there and is gone; so only the last primary leads on, or whom an operator names.
-/// Each of them waits until a lease that was given out in the lost etcd must have ended.
+/// S23: etcd was wiped or replaced, so it no longer says which members have all commits. Only the last primary, or a
+/// member that an operator names, may lead. It first waits until any lease from the lost etcd must have expired.
 pub fn unknown_cluster(cx: &mut Context) -> Option<Reason> {
     let view = cx.view()?;
     if knows_cluster(cx) {
@@ -66,10 +65,10 @@ pub fn unknown_cluster(cx: &mut Context) -> Option<Reason> {
     Some(claim::not_allowed(cx, &why))
 }
 
-/// Whether this is a new standby cluster that begins with an existing data directory. Its leader takes no writes, but it
-/// writes `standby_cluster` to `/config`, which would demote a real primary. The file alone may be left from before a
-/// promotion of the cluster, so nothing else may point to an earlier life: a stored configuration, a leader that this
-/// agent has seen, or a trace in etcd.
+/// Whether this is a new standby cluster that begins with an existing data directory. Its leader takes no writes, but
+/// it writes `standby_cluster` to `/config`, which would demote a real primary. The file alone may be left from before
+/// a promotion of the cluster, so nothing else may point to an existing cluster: a stored configuration, a leader that
+/// this agent has seen, or a trace in etcd.
 fn seeds_standby_cluster(cx: &Context, view: &ClusterView) -> bool {
     cx.settings.cluster.standby_cluster.is_some()
         && cx.seen.no_stored_config
@@ -94,11 +93,10 @@ pub fn is_named(cx: &Context) -> bool {
     cx.is_named() && request(cx).is_some()
 }
 
-/// S23: before a running primary leads on in an etcd that knows nothing. While it stood still, a quorum of its
-/// standbys may have cut it off and another may lead on in a new line of WAL, and what they wrote about that is gone
-/// with the old etcd. So everybody whom it knew is asked. One silent member hides no acknowledged commit: that is on
-/// the new primary and on a standby of it. With more of them silent the lease decides, and then
-/// [`unknown_cluster`].
+/// S23: checks for a newer leader before a running primary reclaims the lock in an empty etcd. While the primary was
+/// stalled, its standbys may have completed a quorum failover whose records are lost. So all known members are queried.
+/// One unreachable member cannot hide an acknowledged commit, which is on both the new primary and a standby. If more
+/// are unreachable, the lease expires and [`unknown_cluster`] applies.
 pub fn led_on_elsewhere(cx: &mut Context) -> Option<Reason> {
     let native = &cx.settings.cluster.native;
     let fenced =
@@ -109,7 +107,7 @@ pub fn led_on_elsewhere(cx: &mut Context) -> Option<Reason> {
     let since = cx.memory.race.free_since?;
     let armed = cx.seen.guardian.armed.map(|armed| armed.deadline);
     let wait = Duration::from_millis(native.wait_ms);
-    // S2: nothing of ours is writable for longer than we have promised.
+    // S2: PostgreSQL must not accept writes beyond our lease.
     let reserve = native.reserve(Duration::from_millis(native.lease_ms));
     let until = armed.unwrap_or(since + wait) - reserve;
     cx.wake(until);
@@ -141,7 +139,7 @@ pub fn led_on_elsewhere(cx: &mut Context) -> Option<Reason> {
     (silent > 1).then_some(Reason::AskPeers)
 }
 
-/// Who has told us, since this moment, of an epoch after all that we know of.
+/// A member that has reported, after `since`, a later epoch than any we know.
 pub fn later_epoch(cx: &Context, since: MonoTime) -> Option<(MemberName, Epoch)> {
     let mine = epochs::highest_epoch(cx);
     let told = cx.seen.peers.iter().filter(|(_, a)| a.asked_at >= since);
@@ -150,9 +148,8 @@ pub fn later_epoch(cx: &Context, since: MonoTime) -> Option<(MemberName, Epoch)>
     (epoch > mine).then(|| (name.clone(), epoch))
 }
 
-/// S3, S23: in an etcd that knows nothing, or whose record somebody has deleted, who led in the last epoch has all that
-/// was acknowledged. A member on a newer timeline that knows of no later epoch was promoted by somebody
-/// who asked nobody, and its timeline counts for nothing.
+/// S3, S23: after etcd or the lease record was lost, the leader of the last epoch has every acknowledged commit. A
+/// member on a newer timeline that knows no later epoch was promoted manually, so its timeline is ignored.
 pub fn promoted_by_hand(cx: &Context, sample: &SqlSample, answer: &PeerAnswer) -> bool {
     let led = cx
         .memory
@@ -169,7 +166,8 @@ pub fn promoted_by_hand(cx: &Context, sample: &SqlSample, answer: &PeerAnswer) -
     newer && ours && cx.view().is_some_and(unknown) && epochs::led_last(cx)
 }
 
-/// Nobody has been promoted since we led, as far as `/history` knows, and all are ours, who write it before they are.
+/// Whether etcd shows no promotion since we led. This is reliable if all members run garden-agent, which records a
+/// promotion in advance.
 fn led_in_the_deleted_record(view: &ClusterView, sample: &SqlSample) -> bool {
     let promoted = view.highest_timeline();
     view.record.is_none()

@@ -1,4 +1,4 @@
-//! Asking the other members, and who of them could take over.
+//! Queries the other members, and determines which of them could take over.
 
 use crate::core::decision::Action;
 use crate::core::judge::election;
@@ -15,13 +15,13 @@ use std::time::Duration;
 /// a dead node's silence changes nothing.
 pub const ASK_LIMIT: Duration = Duration::from_millis(300);
 
-/// Answers older than this are asked for anew.
+/// Older responses are fetched again.
 pub const ANSWERS_FRESH: Duration = Duration::from_millis(1500);
 
-/// How often the candidate is asked meanwhile; it looks at itself as often (L10).
+/// How often the candidate is queried during a handover. It samples its position at the same rate (L10).
 pub const ASK_EVERY: Duration = Duration::from_millis(20);
 
-/// Everybody but us who has a REST URL.
+/// All other members that have a REST URL.
 pub fn peers(cx: &Context) -> BTreeMap<MemberName, String> {
     let Some(view) = cx.view() else {
         return BTreeMap::new();
@@ -49,21 +49,21 @@ pub fn asked_since(
     fresh
 }
 
-/// What is asked of the leader.
+/// A switchover or failover request, as the leader evaluates it.
 pub struct Request {
     pub switchover: bool,
     pub candidate: Option<MemberName>,
-    /// How far our WAL went when it was asked.
+    /// Our WAL position when the request arrived.
     pub written: Lsn,
 }
 
 /// The answer to "could somebody else lead?".
 pub enum Takeover {
-    /// The question is on its way.
+    /// The requests to the other members are in flight.
     Asking,
-    /// This member could.
+    /// The given member could take over.
     By(MemberName),
-    /// Nobody could.
+    /// No member could take over.
     Nobody,
 }
 
@@ -82,7 +82,7 @@ pub fn takeover_candidate(cx: &mut Context) -> Takeover {
     }
 }
 
-/// Whom the answers at hand allow to take over.
+/// The best successor according to the responses received so far.
 pub fn somebody_can_take_over(cx: &Context) -> Option<MemberName> {
     chosen(&question(cx, cx.view()?, &cx.seen.peers)).ok()
 }
@@ -113,7 +113,7 @@ fn chosen(question: &election::Handover<'_>) -> Result<MemberName, election::Suc
     best.flatten().ok_or(successors)
 }
 
-/// Who can take over as somebody has asked for it; else who could not, and why.
+/// The successor for this request, or the reason why each member is unfit.
 pub fn successor(cx: &Context, request: &Request) -> Result<MemberName, election::Successors> {
     let Some(view) = cx.view() else {
         return Err(election::Successors::default());
@@ -121,7 +121,7 @@ pub fn successor(cx: &Context, request: &Request) -> Result<MemberName, election
     let mut answers = cx.seen.peers.clone();
     let senders = cx.sample().map(|sample| &sample.wal_senders);
     for sender in senders.into_iter().flatten() {
-        // Where they stream from us, we know that sooner than they tell.
+        // For standbys that stream from us, `pg_stat_replication` is more recent than their responses.
         for (name, answer) in &mut answers {
             if name.same_standby(&sender.application_name)
                 && let Some(status) = &mut answer.status
@@ -138,7 +138,7 @@ pub fn successor(cx: &Context, request: &Request) -> Result<MemberName, election
     })
 }
 
-/// Members that have as much WAL as this, also such as `/sync` does not name.
+/// Members that have WAL up to this position, including those that `/sync` does not list.
 pub fn heirs(cx: &Context, (timeline, end): (Timeline, Lsn)) -> Vec<MemberName> {
     let Some(view) = cx.view() else {
         return Vec::new();
@@ -155,8 +155,8 @@ pub fn heirs(cx: &Context, (timeline, end): (Timeline, Lsn)) -> Vec<MemberName> 
     successors.fit.into_iter().filter(on_it).collect()
 }
 
-/// The agent ends, and its PostgreSQL does nothing more than to archive: whether the lock may go already, since another
-/// member has everything.
+/// Whether another member has all our WAL, so that a stopping agent may release the lock while PostgreSQL still
+/// archives.
 pub fn successor_has(cx: &mut Context, (_, end): (Timeline, Lsn)) -> bool {
     let peers = peers(cx);
     let _ = asked_since(cx, peers, cx.seen.now - ASK_EVERY, ASK_LIMIT);

@@ -1,4 +1,4 @@
-//! Taking the lock, and what keeps us from it that the others cannot see.
+//! Taking the leader lock, and the local conditions that forbid it.
 
 use super::{epochs, outdated};
 use crate::config::SyncMode;
@@ -9,7 +9,7 @@ use crate::core::seen::{Task, TimePromised};
 use crate::dcs::{Key, Op, RecordState, SyncRecord};
 use crate::time::MonoTime;
 
-/// What keeps us from leading now that the others cannot see, after a lease as well as by quorum.
+/// A local condition that forbids taking the lock now. It applies to both the leader race and quorum failover.
 pub fn held_back(cx: &mut Context) -> Option<Reason> {
     if let Some(reason) = failed_lately(cx) {
         return Some(reason);
@@ -54,10 +54,9 @@ pub fn forbidden(cx: &mut Context, cause: Option<Cause>, why: &str) -> Reason {
     }
 }
 
-/// S20: a primary without etcd goes on because we have promised it not to lead. A record that was released ends all of
-/// it: only its holder can have been promised time, and it lets go when nothing of it is left (S10).
-/// `/leader` alone may as well have run out, and a record older than the WAL that we have received comes from a
-/// backup of etcd.
+/// S20: forbids taking the lock while our failsafe grant runs. A released record ends the grant: only its holder can
+/// have received one, and it releases only when PostgreSQL cannot write (S10). A missing `/leader` does not count,
+/// since it may have expired. Nor does a record older than our WAL, which comes from a backup of etcd.
 pub fn promised_time(cx: &mut Context) -> Option<Reason> {
     let record = cx.view()?.record.as_ref().map(|entry| &entry.record);
     let known = cx.seen.postgres.wal_epoch;
@@ -75,9 +74,9 @@ pub fn promised_time(cx: &mut Context) -> Option<Reason> {
     ))
 }
 
-/// Until when we have promised not to lead, as far as we may believe. Where the disk cannot tell what the agent before this
-/// one has promised, it may have been a moment ago, unless PostgreSQL was the primary itself then. Where the owner has not
-/// chosen `failsafe_mode`, no promise is on disk, and none needs to be: see [`failsafe::terms`](crate::core::judge::failsafe::terms).
+/// When our last failsafe grant expires. If the disk does not show what was granted before the agent's restart, assume
+/// a grant at the restart, unless this server was the primary. If `failsafe_mode` is not set, grants need not be
+/// stored: see [`failsafe::terms`](crate::core::judge::failsafe::terms).
 pub fn promised_until(cx: &Context) -> Option<MonoTime> {
     let ttl = cx.settings.cluster.timing.ttl();
     let asked = cx.seen.failsafe_caller.as_ref();

@@ -1,4 +1,5 @@
-//! Watching the leader while its record is quiet: as long as it says that it leads, nobody needs to see renewals.
+//! Monitors a leader that rarely rewrites its lease record. While it confirms directly that it leads, standbys need not
+//! see renewals.
 //!
 //! ```text
 //! standby: no heartbeat ──▶ asks the leader ── it leads ──▶ asks again
@@ -17,12 +18,12 @@ use crate::time::MonoTime;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// A leader whom we cannot reach, and who answers each challenge, is challenged ever more rarely: up to so many times the
-/// ordinary pause.
+/// The interval between challenges grows up to this factor for a leader that we cannot reach but that answers each
+/// challenge.
 const PAUSE_FACTOR_MAX: u32 = 4;
 
-/// Listens whether the leader says that it leads, and challenges it when it does not. Every member does, whatever it is doing,
-/// also in pause: who may take over is another question, and a person may name somebody.
+/// Challenges the leader when it stops confirming its leadership. Every member does this in every state, even during a
+/// pause, when an operator may request a failover.
 pub fn watch_leader(cx: &mut Context) {
     let Lock::Other(leader) = cx.lock.clone() else {
         cx.memory.doubt = Default::default();
@@ -37,7 +38,8 @@ pub fn watch_leader(cx: &mut Context) {
     }
     let seen = cx.seen.dcs.record_seen.map(|seen| seen.since);
     if entry.record.challenger.is_some() {
-        // The lock is free as soon as the record has stood for so long, after a pause from its end on.
+        // The lock is free once the record has been unchanged for the takeover wait. Time during a pause does not
+        // count.
         let wait = entry.record.stands_ms(&cx.settings.me);
         let wait = wait.max(cx.settings.cluster.native.wait_ms);
         let since = seen.max(cx.memory.paused_at).unwrap_or(cx.seen.now);
@@ -56,14 +58,15 @@ pub fn watch_leader(cx: &mut Context) {
     }
     let heard = told.max(seen).max(cx.memory.doubt.heard);
     let heard = *cx.memory.doubt.heard.insert(heard.unwrap_or(cx.seen.now));
-    // The first half of the time of doubt is for the agent, which is asked twice in it, the second for the challenge.
+    // The first half of the detection time allows two requests to the leader's agent; the second half is for the
+    // challenge.
     let patience = cx.settings.cluster.native.doubt() / 2;
     let challenges = cx.memory.doubt.challenges;
     let asked = cx.seen.peers.get(&leader).map(|answer| answer.asked_at);
     let heartbeat = heartbeat(cx, &leader, &entry.record);
     let due = heartbeat.map(|heartbeat| heartbeat.at + heartbeat.next.min(patience));
     let until = if challenges == 0 && asked > Some(heard) {
-        // It was asked since then, and did not say that it leads.
+        // The leader was queried since then, and did not confirm its leadership.
         heard
     } else {
         let until = heard + patience * (challenges + 1).min(PAUSE_FACTOR_MAX);

@@ -1,11 +1,11 @@
-//! Epochs: which ones we know of, in which we have led, and asking for the next.
+//! Tracks the known epochs, and prepares the claim of the next one.
 
 use crate::core::judge::{protocol, transactions};
 use crate::core::rules::context::Context;
 use crate::ids::{Epoch, MemberName};
 
-/// Epochs only grow (S4), also past a record that somebody has deleted: a promise of before would else count
-/// against a primary that it was not made against.
+/// Epochs only grow (S4), even after the record is deleted. Otherwise an old cut-off could count against a later
+/// primary.
 pub fn note_epoch(cx: &mut Context) {
     let Some(view) = cx.view() else { return };
     let record = view.record.iter().map(|entry| entry.record.epoch);
@@ -66,14 +66,13 @@ pub fn record_members(cx: &Context) -> Vec<MemberName> {
     names
 }
 
-/// We, asking for a tenure.
+/// This member's data for a claim of the leader lock.
 pub fn claimant<'a>(cx: &Context<'a>) -> transactions::Claimant<'a> {
     transactions::Claimant {
         s: cx.settings,
         session: &cx.seen.guardian.session,
         members: record_members(cx),
-        // What peers told counts whenever they did: epochs only grow, and this may be all that is left of a
-        // record that somebody has deleted.
+        // Epochs reported by peers count at any age: they only grow, and may be the only trace of a deleted record.
         highest: highest_epoch(cx).max(told_epoch(cx)),
     }
 }

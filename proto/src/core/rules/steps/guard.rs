@@ -1,4 +1,4 @@
-//! The deadline that the guardian has to know before anything of ours may be writable.
+//! Arms the guardian with a deadline before PostgreSQL may accept writes.
 
 use crate::core::decision::Action;
 use crate::core::judge::tenure::Tenure;
@@ -8,7 +8,7 @@ use crate::ids::Epoch;
 use crate::time::MonoTime;
 use std::time::Duration;
 
-/// The guardian confirms within a millisecond or not at all.
+/// The retry interval for arming. A working guardian confirms within a millisecond.
 const ARM_AGAIN: Duration = Duration::from_millis(20);
 
 /// Whether the guardian has confirmed the deadline of this tenure; orders it if not (S2).
@@ -57,8 +57,7 @@ pub fn within(cx: &mut Context, session: &Session) -> bool {
     false
 }
 
-/// Tells the guardian a deadline. A refusal wakes us as an answer does, so the same is not asked again
-/// at once.
+/// Sends a deadline to the guardian, at a limited rate: a refusal triggers a new decision and would cause a busy loop.
 pub fn order_arm(cx: &mut Context, epoch: Epoch, deadline: MonoTime) {
     let again = cx.memory.housekeeping.arm_ordered.map(|at| at + ARM_AGAIN);
     if let Some(again) = again.filter(|again| cx.seen.now < *again) {

@@ -8,7 +8,7 @@ use crate::dcs::ClusterView;
 use crate::ids::Epoch;
 use crate::wal::Timeline;
 
-/// Keeps the newest state of etcd that this agent has seen, and the record with which etcd went back behind it.
+/// Tracks the newest state seen in etcd, and remembers the record if etcd falls back to an older state.
 pub fn take_note(cx: &mut Context) {
     let Some(view) = cx.view() else { return };
     let progress = &mut cx.memory.etcd;
@@ -20,7 +20,7 @@ pub fn take_note(cx: &mut Context) {
     // A `/sync` that is absent, because commits are asynchronous, says nothing.
     let sync = view.sync.modified.unwrap_or(progress.newest.1);
     let went_back = (epoch, sync) < progress.newest;
-    // A record that changes has a living owner, whose state is the present again.
+    // A record that changes again has a running owner, so etcd is current again.
     if went_back && *progress.outdated.get_or_insert((epoch, seq)) == (epoch, seq) {
         return;
     }

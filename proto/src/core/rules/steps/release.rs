@@ -22,7 +22,7 @@ pub fn begin(cx: &mut Context, shutdown: Option<(Timeline, Lsn)>, reason: Reason
     reason
 }
 
-/// Goes on giving the lock up until it is not ours any more.
+/// Continues stepping down until we no longer hold the lock.
 pub fn step_down(cx: &mut Context) -> Reason {
     cx.keep_leading = false;
     let Some(down) = cx.memory.stepping_down else {
@@ -38,20 +38,21 @@ pub fn step_down(cx: &mut Context) -> Reason {
         _ if cx.only_archives().is_some() || cx.is_killed() => true,
         Process::Gone => true,
         Process::Alive { .. } => {
-            // One that is being promoted may write in the next moment.
+            // A server that is being promoted may write in the next moment.
             let recovers = cx.sample().is_some_and(|sample| sample.in_recovery);
             (paused_standby || recovers) && !cx.being_promoted()
         }
         Process::Unknown | Process::Orphans => false,
     };
     if !harmless && cx.paused() {
-        // S10 and S13: nothing that may write is let go of, and in pause nothing is stopped.
+        // S10 and S13: the lock is not released while PostgreSQL may write, and PostgreSQL is not stopped during a
+        // pause.
         cx.memory.stepping_down = None;
         cx.wake_in(Duration::from_millis(1));
         return Reason::Releasing;
     }
     if !harmless {
-        // S10: PostgreSQL goes first, the key after.
+        // S10: stop PostgreSQL before releasing the lock.
         if cx.seen.job.is_none() && cx.alive() {
             let timeout = cx.tenure().map(|t| cx.seen.now.until(t.deadline));
             cx.start(Job::Stop {
@@ -67,9 +68,9 @@ pub fn step_down(cx: &mut Context) -> Reason {
     Reason::Releasing
 }
 
-/// In pause a primary whose cluster has another identifier in etcd goes on, and leads no more:
-/// `/leader` goes, and nobody is sent here. The record stays held, since the server may write (S10): after the pause
-/// it stands still for as long as a lease before anybody takes over (S3, S13).
+/// Handles a system ID mismatch on the primary during a pause. The server keeps running, but `/leader` is deleted, so
+/// that no clients are routed here. The record stays held because the server may write (S10); other members must wait
+/// out the lease after the pause (S3, S13).
 pub fn stand_back(cx: &mut Context, reason: Reason) -> Reason {
     cx.keep_leading = false;
     let view = cx.view().filter(|_| cx.seen.dcs.confirmed);
@@ -80,8 +81,8 @@ pub fn stand_back(cx: &mut Context, reason: Reason) -> Reason {
     reason
 }
 
-/// What is left of a server that has ended its WAL may take as long as its archive does. While it is the leader's, a
-/// deadline stands for it as for any other; once the lock is gone nobody waits for it, and it is not killed over that.
+/// Disarms the guardian after the lock is released, so that a server that only archives WAL is not killed at the
+/// deadline.
 pub fn let_it_archive(cx: &mut Context) {
     let ours = matches!(cx.lock, Lock::Mine(_) | Lock::Inherited);
     if cx.only_archives().is_some() && !ours && cx.seen.guardian.armed.is_some() {
@@ -89,8 +90,8 @@ pub fn let_it_archive(cx: &mut Context) {
     }
 }
 
-/// Whom `/sync` has to name besides us after a promotion that was given up, or nobody else could lead (S3): those that
-/// have all that we had. Only where PostgreSQL has never left recovery, so that nothing was written since.
+/// The members with all our WAL, which `/sync` must list after an abandoned promotion so that one of them can lead
+/// (S3). Applies only if PostgreSQL never left recovery, and so wrote nothing.
 fn heirs(cx: &Context) -> Vec<String> {
     let control = cx.seen.postgres.control.as_ref();
     let recovered = control.is_none_or(|control| {

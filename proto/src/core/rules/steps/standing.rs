@@ -1,4 +1,4 @@
-//! What members and clients are told of us: state, role, and until when we lead.
+//! What this member publishes: its state, its role, and until when it leads.
 
 use crate::core::judge::election;
 use crate::core::judge::tenure::Lock;
@@ -20,7 +20,7 @@ pub fn state(cx: &Context) -> PgState {
             Job::Clone { .. } | Job::Reinitialize { .. } => PgState::CreatingReplica,
             Job::StartPrimary { .. } | Job::StartStandby { .. } => PgState::Starting,
             Job::Restart { .. } => PgState::Restarting,
-            // Only a part of it: before and after it, the standby serves.
+            // The restart is only part of the job; the standby serves clients before and after it.
             Job::CopySlots { .. } if !matches!(cx.seen.postgres.sql, Sql::Sample(_)) => {
                 PgState::Restarting
             }
@@ -36,7 +36,7 @@ pub fn state(cx: &Context) -> PgState {
     settled(cx)
 }
 
-/// The last phase of a copy.
+/// Whether a clone job has reached its last phase, the start of PostgreSQL.
 fn starts(job: &RunningJob) -> bool {
     job.phase == STARTING
 }
@@ -46,7 +46,7 @@ fn settled(cx: &Context) -> PgState {
         (Process::Alive { .. }, Sql::Sample(_) | Sql::Silent) => PgState::Running,
         (Process::Alive { .. }, _) => PgState::Starting,
         (Process::Orphans, _) => PgState::Crashed,
-        // In pause whoever ended it may have meant to.
+        // During a pause, PostgreSQL may have been stopped deliberately.
         (Process::Gone | Process::Unknown, _) if cx.memory.server.was_running && !cx.paused() => {
             PgState::Crashed
         }
@@ -83,8 +83,8 @@ pub fn role(cx: &Context) -> PgRole {
     cx.memory.role.unwrap_or(PgRole::Uninitialized)
 }
 
-/// Whether PostgreSQL takes writes, as far as is known: it is out of recovery, and nobody has told it to stop. Silence
-/// alone closes nothing: a server without a free connection serves those who have one.
+/// Whether PostgreSQL is out of recovery and has not been signalled to stop, as far as is known. An unresponsive
+/// primary still counts: a server without free connections serves its existing sessions.
 pub fn writable(cx: &Context) -> bool {
     let out_of_recovery = match &cx.seen.postgres.sql {
         Sql::Sample(sample) => !sample.in_recovery,
@@ -101,7 +101,8 @@ pub fn writable(cx: &Context) -> bool {
     cx.alive() && out_of_recovery && !stops
 }
 
-/// Nobody is sent to a server that has been told to end, however long that takes.
+/// Until when we report being the leader. `None` once PostgreSQL is signalled to stop, so that no clients are routed
+/// here.
 pub fn leader_until(cx: &Context) -> Option<MonoTime> {
     if cx.seen.job.as_ref().is_some_and(RunningJob::goes_down)
         || cx.seen.guardian.killing_since.is_some()
@@ -130,7 +131,7 @@ pub fn leaders_timeline(cx: &Context) -> Option<Timeline> {
         let claimed = election::claimed_timeline(view, last);
         claimed.or_else(|| view.highest_timeline().max(last.timeline))
     });
-    // Nobody was ever promoted: then it is the one on which this server has led.
+    // If there has never been a promotion, use the timeline on which this server has led.
     let led_here = matches!(cx.lock, Lock::Mine(_)) || cx.seen.postgres.led.is_some();
     let own = cx.seen.postgres.control.as_ref().filter(|_| led_here);
     known.or_else(|| own.map(|control| control.timeline))

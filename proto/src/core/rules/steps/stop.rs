@@ -1,4 +1,4 @@
-//! Ending a PostgreSQL that must not go on.
+//! Stops a PostgreSQL server that must not keep running.
 
 use crate::core::decision::Action;
 use crate::core::reason::Reason;
@@ -6,7 +6,7 @@ use crate::core::rules::context::Context;
 use crate::core::seen::{Job, StopMode, StopReason};
 use std::time::Duration;
 
-/// Stops a PostgreSQL that must not go on, cancelling whatever runs.
+/// Stops PostgreSQL, after cancelling any other running job.
 pub fn stop_for(cx: &mut Context, why: StopReason, mode: StopMode, reason: Reason) -> Reason {
     if let Some(job) = &cx.seen.job {
         if !job.cancelled && !matches!(job.job, Job::Stop { .. }) {

@@ -1,4 +1,4 @@
-//! Whom a standby streams from, and whose history counts.
+//! Chooses the servers from which a standby streams, rewinds and clones.
 
 use crate::config::{StandbyCluster, Tags};
 use crate::core::judge::cascade;
@@ -19,8 +19,8 @@ pub fn remote(remote: &StandbyCluster) -> Upstream {
     }
 }
 
-/// Whose history decides whether our WAL has diverged, and where a rewind copies from: the leader's, or
-/// in a standby cluster, whose leader follows somebody itself, the remote primary's.
+/// The server against which divergence is checked, and the source of a rewind: the leader, or in a standby cluster the
+/// remote primary.
 pub fn trunk(cx: &Context, leader: &MemberName) -> Option<(MemberName, Upstream)> {
     match &cx.settings.cluster.standby_cluster {
         Some(cluster) => Some((REMOTE.into(), remote(cluster))).filter(|(_, to)| to.streams()),
@@ -28,7 +28,7 @@ pub fn trunk(cx: &Context, leader: &MemberName) -> Option<(MemberName, Upstream)
     }
 }
 
-/// Whom to stream from.
+/// The upstream from which the standby streams.
 pub fn target(cx: &Context, leader: &MemberName) -> Upstream {
     if cx.settings.tags.nostream() {
         return Upstream::None;
@@ -42,8 +42,8 @@ pub fn target(cx: &Context, leader: &MemberName) -> Upstream {
     cx.upstream_of(&source).unwrap_or_default()
 }
 
-/// Whom a new copy comes from: a member that offers itself for copies (tag `clonefrom`), else the leader, and those of
-/// our own site before all others.
+/// The source of a clone: a member with the tag `clonefrom`, otherwise the leader. Members of our own site are
+/// preferred.
 pub fn offers_copy(cx: &Context, leader: &MemberName) -> Option<MemberName> {
     let view = cx.view()?;
     let offers = view.members.iter().filter(|(name, entry)| {

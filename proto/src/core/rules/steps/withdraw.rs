@@ -1,4 +1,4 @@
-//! Taking back a promise to follow a leader no more.
+//! Withdraws a cut-off, so that the standby may stream again.
 
 use crate::core::decision::Action;
 use crate::core::reason::Reason;
@@ -7,7 +7,7 @@ use crate::core::seen::{Suspicion, Task};
 use crate::dcs::RecordEntry;
 use crate::ids::Epoch;
 
-/// A newer epoch leads, or we do: the promise has served. The key goes first, the disk after.
+/// Withdraws the cut-off once a newer epoch has begun, first in etcd and then on disk.
 pub fn withdraw_if_over(cx: &mut Context, entry: &RecordEntry) -> Option<Reason> {
     let promised = cx.seen.postgres.promised?;
     if promised >= entry.record.epoch {
@@ -17,7 +17,7 @@ pub fn withdraw_if_over(cx: &mut Context, entry: &RecordEntry) -> Option<Reason>
     Some(withdraw(cx, promised, why))
 }
 
-/// Safe at any time: the transaction fails if a takeover has counted the promise.
+/// Withdrawing is always safe: the transaction fails if a takeover has already counted the cut-off.
 pub fn withdraw(cx: &mut Context, promised: Epoch, why: String) -> Reason {
     cx.memory.suspicion = Suspicion::default();
     if cx.may(Task::Promise) {

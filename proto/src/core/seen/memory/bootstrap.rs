@@ -1,4 +1,4 @@
-//! Making a new cluster.
+//! The state of a bootstrap.
 
 use crate::time::MonoTime;
 use serde::{Deserialize, Serialize};
@@ -13,7 +13,7 @@ pub struct Bootstrap {
     /// The new cluster is up and waits for its keys.
     #[serde(rename = "bootstrapped")]
     pub made: bool,
-    /// It failed: why, and when. The agent ends over it.
+    /// The cause and time of a failed bootstrap, after which the agent exits.
     #[serde(rename = "bootstrap_failed")]
     pub failed: Option<(String, MonoTime)>,
 }

@@ -1,4 +1,4 @@
-//! Whether the leader is there, while its record is quiet.
+//! Signs of life from a leader that rarely rewrites its lease record.
 
 use crate::time::MonoTime;
 use crate::wal::Lsn;
@@ -7,14 +7,14 @@ use serde::{Deserialize, Serialize};
 /// What is remembered of a leader that need not renew its record all the time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Doubt {
-    /// When it was last known to lead: it has told us, or has written its record.
+    /// When the leader last confirmed its leadership, directly or by writing its record.
     pub heard: Option<MonoTime>,
-    /// How often it was challenged without having told us anything between.
+    /// The number of challenges since the leader's last direct confirmation.
     pub challenges: u32,
-    /// Its last sign of life of any kind, also one that does not say that it leads.
+    /// The leader's last sign of life of any kind, also one that does not say that it leads.
     #[serde(default)]
     pub alive: Option<MonoTime>,
-    /// How much WAL had arrived at the last look.
+    /// The received WAL position at the last sample.
     #[serde(default)]
     pub received: Lsn,
 }

@@ -1,4 +1,4 @@
-//! How far etcd has been seen to get.
+//! The newest state seen in etcd.
 
 use crate::ids::{Epoch, Revision};
 use serde::{Deserialize, Serialize};
@@ -9,6 +9,6 @@ use serde::{Deserialize, Serialize};
 pub struct EtcdProgress {
     /// The newest epoch of the record, and in that epoch the newest revision of `/sync`.
     pub newest: (Epoch, Revision),
-    /// Epoch and `seq` of the record, while etcd is behind that.
+    /// Epoch and `seq` of the record, while etcd is behind `newest`.
     pub outdated: Option<(Epoch, u64)>,
 }

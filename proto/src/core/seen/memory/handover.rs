@@ -1,4 +1,4 @@
-//! Handing leadership over, because somebody has asked for it.
+//! The state of a requested switchover or failover.
 
 use crate::ids::{MemberName, Revision};
 use crate::time::MonoTime;
@@ -14,25 +14,25 @@ pub struct Handover {
     pub switchover: bool,
     /// Who shall take over; named by the request, or chosen by us.
     pub candidate: Option<MemberName>,
-    /// When we began.
+    /// When the handover began.
     pub since: MonoTime,
-    /// How far our WAL went then.
+    /// Our WAL position when the request arrived.
     #[serde(default)]
     pub written: Lsn,
     /// The stop was ordered at this moment.
     pub stop_ordered: Option<MonoTime>,
     /// Where our WAL ended.
     pub shutdown: Option<(Timeline, Lsn)>,
-    /// When that was known.
+    /// When the end of WAL became known.
     #[serde(default)]
     pub ended_at: Option<MonoTime>,
     /// PostgreSQL was stopped in the middle of its crash recovery.
     #[serde(default)]
     pub recovering: bool,
-    /// Nobody takes over: what is left of PostgreSQL is ended, and it is started again.
+    /// No member takes over, so the remaining processes are terminated and PostgreSQL is started again.
     #[serde(default)]
     pub given_up: bool,
-    /// PostgreSQL has not stopped in order, and the lock is released without the end of its WAL.
+    /// PostgreSQL has not shut down cleanly, and the lock is released without the end of its WAL.
     #[serde(default)]
     pub killed: bool,
 }
@@ -41,10 +41,10 @@ pub struct Handover {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct LeaderRequest {
-    /// The one that stands, by its revision, and when we first saw it.
+    /// The revision of the current request, and when we first saw it.
     #[serde(rename = "request_seen")]
     pub seen: Option<(Revision, MonoTime)>,
-    /// The last one that we refused.
+    /// The last request that we refused.
     pub refused: Option<Refusal>,
 }
 
@@ -57,11 +57,11 @@ impl LeaderRequest {
     }
 }
 
-/// A request for another leader that this one has refused.
+/// A switchover or failover request that this leader has refused.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Refusal {
     /// The revision of `/failover`.
     pub request: Revision,
-    /// Why, for whoever asked.
+    /// The reason, for the caller.
     pub why: String,
 }

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 pub struct ClientHold {
     /// The hold that this leader is preparing.
     pub attempt: Option<HoldAttempt>,
-    /// The hold that somebody has to end.
+    /// The active hold, whose poolers must still be resumed.
     pub open: Option<OpenHold>,
 }
 
@@ -29,15 +29,15 @@ impl ClientHold {
 /// A hold before the change begins.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HoldAttempt {
-    /// What it is for.
+    /// The planned change that needs the hold.
     pub change: PlannedChange,
-    /// How far it is.
+    /// The current step.
     pub step: HoldStep,
     /// When this step began.
     pub since: MonoTime,
     /// The work of this step has been ordered.
     pub ordered: bool,
-    /// A rule has asked for it in this decision. Otherwise the request is gone, and the attempt ends.
+    /// A rule has requested the hold in this decision. Otherwise the request is gone, and the attempt ends.
     pub wanted: bool,
 }
 
@@ -71,9 +71,9 @@ pub struct OpenHold {
     pub unused: bool,
     /// A `RESUME` has been ordered, and its result is not noted yet.
     pub resuming: bool,
-    /// How often it has failed.
+    /// How often `RESUME` has failed.
     pub failures: u32,
-    /// When it may be tried again.
+    /// When `RESUME` may be retried.
     pub not_before: MonoTime,
     /// Since when another member has been seen as the primary.
     pub replaced_at: Option<MonoTime>,

@@ -1,4 +1,4 @@
-//! When keys, slots and checkpoints were last looked after.
+//! When keys, slots and checkpoints were last maintained.
 
 use super::{SlotHistory, SlotMemory};
 use crate::ids::{MemberName, Revision};
@@ -17,7 +17,7 @@ pub struct Housekeeping {
     pub member_written: Option<MonoTime>,
     /// When `/status` was last written.
     pub status_written: Option<MonoTime>,
-    /// When slots were last looked after.
+    /// When slots were last maintained.
     pub slots_done: Option<MonoTime>,
     /// When each member slot was last needed.
     pub retained: SlotMemory,
@@ -27,23 +27,23 @@ pub struct Housekeeping {
     pub logged_garbled: BTreeMap<String, Revision>,
     /// The member list of `/failsafe` as last read, for an etcd that has lost it.
     pub failsafe_members: Arc<BTreeMap<MemberName, String>>,
-    /// When the disk was last told that no time is promised to a primary without etcd.
+    /// When the expiry of all failsafe grants was last written to disk.
     pub time_forgotten: Option<MonoTime>,
     /// When the guardian was last told a deadline by a decision.
     pub arm_ordered: Option<MonoTime>,
 }
 
-/// The checkpoint after a promotion, without which nobody can be rewound from us.
+/// The checkpoint after a promotion, which `pg_rewind` needs on its source.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Checkpoint {
-    /// The timeline on which one is known to exist.
+    /// The timeline on which a checkpoint is known to exist.
     #[serde(rename = "checkpointed")]
     pub done: Option<Timeline>,
-    /// The timeline for which one was ordered.
+    /// The timeline for which a checkpoint was ordered.
     #[serde(rename = "checkpoint_for")]
     pub ordered_for: Option<Timeline>,
-    /// When it was ordered.
+    /// When the checkpoint was ordered.
     #[serde(rename = "checkpoint_at")]
     pub ordered_at: Option<MonoTime>,
 }

@@ -14,9 +14,9 @@ pub struct Leading {
     pub last_primary: bool,
     /// The tenure in which our own PostgreSQL led last.
     pub led: Option<Led>,
-    /// All members have promised to wait until this moment (S20).
+    /// The failsafe grants of all members last until this time (S20).
     pub failsafe_until: Option<MonoTime>,
-    /// The length of the lease for which they were last asked.
+    /// The lease length in the last failsafe request.
     pub asked_for: Option<Duration>,
     /// In pause: we took the lock because a request names us, and are to be promoted. The request itself
     /// is gone with the claim.
@@ -28,7 +28,7 @@ pub struct Leading {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Recovered {
-    /// What a quorum must have; [`Lsn::NONE`] while the end of it is not known.
+    /// The WAL position that a quorum must reach; [`Lsn::NONE`] while it is not known.
     pub hold_until: Option<Lsn>,
     /// Since when standbys are waited for.
     pub hold_since: Option<MonoTime>,
@@ -37,9 +37,9 @@ pub struct Recovered {
 /// Giving up leadership.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SteppingDown {
-    /// Since when.
+    /// When stepping down began.
     pub since: MonoTime,
-    /// Where the WAL ended in order, for `/status`.
+    /// The end of WAL after a clean shutdown, for `/status`.
     pub shutdown: Option<(Timeline, Lsn)>,
     /// How much WAL we had when a promotion was given up.
     #[serde(default)]
@@ -50,7 +50,7 @@ pub struct SteppingDown {
 }
 
 impl SteppingDown {
-    /// It begins now.
+    /// Begins stepping down at `now`.
     pub fn at(now: MonoTime) -> Self {
         Self {
             since: now,

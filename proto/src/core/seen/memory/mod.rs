@@ -1,8 +1,8 @@
-//! The little that cannot be observed: what began when, and what was tried. Plain data, part of the
-//! journal; losing it (an agent restart) may cost time, never safety.
+//! State that cannot be observed: what began when, and what was tried. Plain data, part of the journal; losing it (an
+//! agent restart) may cost time, never safety.
 //!
-//! Each concern is a value of its own, in the file of its name. It is forgotten as a whole when its phase is over, and
-//! the functions here say when that is: when we lead, when another member leads, when PostgreSQL is up.
+//! Each subject has its own struct and file, and is reset as a whole. The methods here reset them when we become the
+//! leader, when another member does, and when PostgreSQL has started.
 
 mod bootstrap;
 mod doubt;
@@ -50,17 +50,17 @@ use std::sync::Arc;
 /// What a member remembers from one decision to the next. Each decision copies it, so what is large and
 /// seldom changes is shared.
 ///
-/// A journal has the fields of all concerns side by side, under names that no version changes: so each version
-/// reads the journals of all others.
+/// The journal stores all fields in one flat object under stable names, so every version can read the journals of the
+/// others.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Memory {
     /// When this agent took its first decision.
     pub began: Option<MonoTime>,
     /// Reason of the last decision that was logged, to tell changes from repeats.
     pub last_rule: Cow<'static, str>,
-    /// The role as members are told; `None` before PostgreSQL was looked at.
+    /// The published role; `None` before the first check of PostgreSQL.
     pub role: Option<PgRole>,
-    /// The job whose end has been taken note of.
+    /// The last job whose result has been processed.
     pub seen_job: Option<JobId>,
     /// Members and leader of the last view in which somebody led.
     pub last_locked: Option<Arc<LastLocked>>,
@@ -76,7 +76,7 @@ pub struct Memory {
     /// The cluster was paused at the last decision. That may be long ago, since little happens in pause.
     #[serde(default)]
     pub was_paused: bool,
-    /// Since when we ask to be let out of synchronous duty, because the agent ends.
+    /// Since when we have been waiting to be removed from `/sync`, before a shutdown of the agent.
     pub leaving_sync: Option<MonoTime>,
     /// Stalls that this member has survived.
     #[serde(default)]
@@ -88,17 +88,17 @@ pub struct Memory {
     /// Our PostgreSQL as a process.
     #[serde(flatten)]
     pub server: Server,
-    /// Starts of it that failed.
+    /// Failed starts of PostgreSQL since it last ran.
     #[serde(flatten)]
     pub starts: Starts,
-    /// Making a new cluster.
+    /// The state of a bootstrap.
     #[serde(flatten)]
     pub bootstrap: Bootstrap,
 
     /// The race for a free lock.
     #[serde(flatten)]
     pub race: Race,
-    /// What keeps us from standing for election.
+    /// Failed promotions, which keep this member out of elections for a time.
     #[serde(flatten)]
     pub candidacy: Candidacy,
     /// The lock is ours, and PostgreSQL is in recovery still.
@@ -126,13 +126,13 @@ pub struct Memory {
     /// We have given up leadership and must not take it back until the key is gone.
     pub stepping_down: Option<SteppingDown>,
 
-    /// Coming back to the leader's line of WAL.
+    /// The state of the divergence check and of rewinds.
     #[serde(flatten)]
     pub rejoin: Rejoin,
-    /// Whether the leader is there.
+    /// Signs of life from a leader that rarely rewrites its lease record.
     #[serde(default)]
     pub doubt: Doubt,
-    /// Quorum-fenced failover.
+    /// The state of a quorum failover from a leader that is suspected to be down.
     pub suspicion: Suspicion,
     /// Logical slots that are copied from the leader.
     #[serde(flatten)]
@@ -141,24 +141,24 @@ pub struct Memory {
     /// What operators have asked this member for.
     #[serde(flatten)]
     pub requests: Requests,
-    /// When keys and slots were last looked after.
+    /// When keys, slots and checkpoints were last maintained.
     #[serde(flatten)]
     pub housekeeping: Housekeeping,
 }
 
-/// The last view in which somebody led.
+/// The cluster as last seen with a leader.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct LastLocked {
-    /// Who.
+    /// The name of the leader.
     pub leader: Option<MemberName>,
-    /// Since when, in our eyes.
+    /// When we first saw this leader.
     pub since: MonoTime,
-    /// Name and REST URL of everybody.
+    /// The name and REST URL of each member.
     pub members: BTreeMap<MemberName, String>,
-    /// The timeline that it has published; its key forgets it when its server is gone.
+    /// The leader's published timeline, which disappears from its key when its server stops.
     #[serde(default)]
     pub timeline: Option<Timeline>,
-    /// The site that it has published.
+    /// The leader's published site.
     #[serde(default)]
     pub site: Option<String>,
 }
@@ -167,7 +167,7 @@ impl Memory {
     /// We lead: the race is over.
     pub fn we_lead(&mut self, now: MonoTime, view: &ClusterView, me: &MemberName) {
         self.race = Race {
-            // Whether more WAL has come since is asked in the next race, too.
+            // The next race also checks whether WAL has arrived since this position.
             position: self.race.position,
             ..Race::default()
         };
@@ -190,7 +190,7 @@ impl Memory {
         self.rejoin.connects_anew();
     }
 
-    /// Remembers the members of a locked view.
+    /// Remembers the leader and the members while the cluster has a leader.
     fn note_locked(&mut self, now: MonoTime, view: &ClusterView, leader: &MemberName) {
         let since = self
             .last_locked

@@ -9,20 +9,20 @@ use serde::{Deserialize, Serialize};
 pub struct Promotion {
     /// Since when we have held the lock over a server in recovery.
     pub since: MonoTime,
-    /// Up to where it has replayed.
+    /// The replayed WAL position.
     pub replayed: Lsn,
-    /// When that moved last.
+    /// When replay last advanced.
     pub moved_at: MonoTime,
 }
 
-/// What keeps us from standing for election.
+/// Failed promotions, which keep this member out of elections for a time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Candidacy {
-    /// Promotions that failed since one succeeded, or since the lock was given up over them. Apart from
-    /// [`super::Starts::failed`], since the standby that is started after each of them may well come up.
+    /// Failed promotions since the last success or release of the lock. Separate from [`super::Starts::failed`], which
+    /// every successful start as a standby resets.
     pub failed_promotions: u32,
-    /// No promotion before this: `pre_promote` said no, or others are to try first.
+    /// No promotion before this time: `pre_promote` failed, or other members should try first.
     #[serde(rename = "not_leading_before")]
     pub not_before: Option<MonoTime>,
 }

@@ -9,14 +9,14 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Race {
-    /// Since when the lock has been free in our eyes.
+    /// When we first saw the lock free.
     pub free_since: Option<MonoTime>,
-    /// The revision of the record with which it was free.
+    /// The revision of the lease record when the lock became free.
     pub free_of: Option<Revision>,
-    /// When the peers were last asked because of it.
+    /// When the other members were last queried in this race.
     #[serde(rename = "race_asked")]
     pub asked: Option<MonoTime>,
-    /// Our position at the last look, for `primary_race_backoff`.
+    /// Our position at the last sample, for `primary_race_backoff`.
     #[serde(rename = "race_position")]
     pub position: Option<Lsn>,
     /// Since when `primary_race_backoff` runs.
@@ -25,9 +25,8 @@ pub struct Race {
 }
 
 impl Race {
-    /// S3: what was told since the lock was free counts in a race, so the moment is that of this race.
-    /// Somebody may have led in between, also for so short a time that only the record shows it, or while we were down
-    /// or could not see.
+    /// S3: resets `free_since` for each new race, because only positions reported after it count. Another member may
+    /// have led in between, so briefly or unobserved that only the record's revision shows it.
     pub fn look(&mut self, free: bool, record: Option<Revision>) {
         if !free || self.free_of != record {
             self.free_since = None;

@@ -1,4 +1,4 @@
-//! Coming back to the leader's line of WAL.
+//! The state of the divergence check and of rewinds.
 
 use crate::time::MonoTime;
 use serde::{Deserialize, Serialize};
@@ -7,12 +7,12 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Rejoin {
-    /// How far the question has come.
+    /// The state of the divergence check.
     #[serde(rename = "rewind")]
     pub state: RewindState,
     /// Rewinds that failed, one after the other.
     pub failed_rewinds: u32,
-    /// When the next one is tried, where the data directory may not be thrown away instead.
+    /// When a failed rewind is retried, if the data directory may not be removed instead.
     pub rewind_again: Option<MonoTime>,
     /// Since when a standby that should stream does not.
     pub not_streaming_since: Option<MonoTime>,
@@ -30,7 +30,7 @@ impl Rejoin {
         self.rewind_again.filter(|_| failed)
     }
 
-    /// It streams, so there is nothing to compare, unless somebody has asked for it since.
+    /// Notes that the standby streams, so no divergence check is needed unless one is already requested.
     pub fn streams(&mut self) {
         self.connects_anew();
         if self.state != RewindState::Check {
@@ -38,19 +38,19 @@ impl Rejoin {
         }
     }
 
-    /// The stream begins anew, and gets its time to come up.
+    /// Restarts the time that the standby has to begin streaming.
     pub fn connects_anew(&mut self) {
         self.not_streaming_since = None;
     }
 }
 
-/// How far the question of divergence has come.
+/// The state of the divergence check.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RewindState {
-    /// Nobody asked.
+    /// No check is requested.
     #[default]
     Initial,
-    /// To be found out as soon as a leader can be asked.
+    /// Check for divergence as soon as a leader can be queried.
     Check,
     /// Diverged.
     Need,
@@ -58,8 +58,7 @@ pub enum RewindState {
     NotNeeded,
     /// Rewound; started next.
     Done,
-    /// A rewind failed while the leader was in order: the data directory is not to be started as it
-    /// is (S18).
+    /// A rewind failed while the leader was healthy: the data directory is not to be started as it is (S18).
     Failed,
 }
 

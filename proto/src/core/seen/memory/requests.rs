@@ -4,20 +4,20 @@ use crate::ids::JobId;
 use crate::time::MonoTime;
 use serde::{Deserialize, Serialize};
 
-/// Restarts and new copies that were asked for.
+/// Requests to restart or reinitialize this member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Requests {
-    /// The restart that somebody waits for.
+    /// The pending restart request.
     #[serde(rename = "restart_asked")]
     pub restart: Option<Asked>,
-    /// The last restart that was carried out for a wish.
+    /// The id of the last completed restart request.
     #[serde(rename = "restart_wish_done")]
     pub restart_done: Option<u64>,
-    /// The new copy that somebody waits for.
+    /// The pending reinitialize request.
     #[serde(rename = "reinit_asked")]
     pub copy: Option<Asked>,
-    /// The last new copy that was made for a wish.
+    /// The id of the last completed reinitialize request.
     #[serde(rename = "reinit_wish_done")]
     pub copy_done: Option<u64>,
 }
@@ -25,10 +25,10 @@ pub struct Requests {
 /// Something that an operator asked this member for, and that is not done yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Asked {
-    /// Number of the wish.
+    /// The id of the request.
     pub id: u64,
-    /// Since when it has been waiting.
+    /// When the request was first seen.
     pub since: MonoTime,
-    /// PostgreSQL was down, and this start of it is the restart.
+    /// The start job that counts as the restart, if PostgreSQL was down.
     pub start: Option<JobId>,
 }

@@ -17,29 +17,29 @@ pub struct Server {
     pub unreadable_since: Option<MonoTime>,
     /// Since when processes of PostgreSQL have remained without a postmaster.
     pub orphans_since: Option<MonoTime>,
-    /// The postmaster that was told to leave recovery, until it has.
+    /// The pid of the postmaster whose promotion is pending.
     pub told_to_promote: Option<i32>,
-    /// A job of this agent has said where PostgreSQL streams from; what an agent before it has said is not known.
+    /// A job has set the upstream since the agent started. Until then the configured upstream is unknown.
     pub source_set: bool,
 }
 
-/// Starts that failed, until PostgreSQL is up.
+/// Failed starts of PostgreSQL since it last ran.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Starts {
     /// The last state was a failed start.
     #[serde(rename = "start_failed")]
     pub last_failed: bool,
-    /// How many have failed, one after the other.
+    /// The number of consecutive failed starts.
     #[serde(rename = "failed_starts")]
     pub failed: u32,
-    /// No start before this.
+    /// The earliest time of the next start.
     #[serde(rename = "start_not_before")]
     pub not_before: Option<MonoTime>,
 }
 
 impl Starts {
-    /// Others may lead meanwhile: what has failed so far does not count against the next attempt to lead.
+    /// Resets the count, so that earlier failures do not count against the next attempt to lead.
     pub fn count_anew(&mut self) {
         self.failed = 0;
     }

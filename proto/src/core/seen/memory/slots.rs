@@ -10,13 +10,13 @@ use std::collections::BTreeMap;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct LogicalSlots {
-    /// Since when this standby lacks some that the leader has.
+    /// Since when this standby lacks logical slots that the leader has.
     #[serde(rename = "slots_missing_since")]
     pub missing_since: Option<MonoTime>,
-    /// Copies that ended lately.
+    /// The number of recent slot copies.
     #[serde(rename = "slot_copies")]
     pub copies: u32,
-    /// No copy before this: each may cost a restart.
+    /// The earliest time of the next copy, which may need a restart.
     #[serde(rename = "no_slot_copy_before")]
     pub no_copy_before: Option<MonoTime>,
 }
@@ -25,9 +25,9 @@ pub struct LogicalSlots {
 /// the agent; each tenure begins with the names that the key holds and fresh periods.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SlotMemory {
-    /// When the lock was created that we held at the last look.
+    /// The creation revision of the leader key that we held at the last update.
     pub(in crate::core) tenure: Option<Revision>,
-    /// Slot, and when its member was last there.
+    /// For each slot, when its member was last seen.
     pub(in crate::core) seen: BTreeMap<String, MonoTime>,
 }
 
@@ -39,12 +39,12 @@ pub struct SlotHistory(pub(in crate::core) BTreeMap<String, SlotUse>);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SlotUse {
-    /// It belonged to the cluster, and nobody has used it since.
+    /// The agents managed this slot, and no consumer has used it since.
     pub managed: bool,
-    /// Since when it has been unused, and its position.
+    /// Since when the slot has been unused, and its position.
     pub unused: Option<(MonoTime, Lsn)>,
-    /// The log has said that it does not survive a failover.
+    /// The warning that the slot does not survive a failover was logged.
     pub warned_unknown: bool,
-    /// The log has said that it is unused.
+    /// The warning that the slot is unused was logged.
     pub warned_unused: bool,
 }

@@ -5,13 +5,13 @@ use crate::time::MonoTime;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// Remembered for as long as the agent runs.
+/// Stalls since the agent started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Stalls {
     /// The longest stall.
     pub longest: Duration,
-    /// When the last one was noticed.
+    /// When the last stall was noticed.
     pub last_at: Option<MonoTime>,
     /// When the last decision was taken.
     pub decided_at: Option<MonoTime>,

@@ -1,15 +1,15 @@
-//! A leader that may be gone.
+//! The state of a quorum failover from a leader that is suspected to be down.
 
 use crate::time::MonoTime;
 use serde::{Deserialize, Serialize};
 
-/// What is remembered of a suspicion.
+/// The state of a quorum failover from a leader that is suspected to be down.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Suspicion {
     /// Since when the leader has been suspected without a break.
     pub since: Option<MonoTime>,
-    /// When the promise of this epoch was ordered.
+    /// When the cut-off of this epoch was ordered.
     pub promised_at: Option<MonoTime>,
-    /// Since when enough promises have been there.
+    /// Since when there have been enough cut-offs.
     pub quorum_since: Option<MonoTime>,
 }

@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// What is remembered between two looks. Forgotten (reset to the default) when the member is not a
-/// running primary; forgetting it costs time, not safety.
+/// The state kept between two samples. Forgotten (reset to the default) when the member is not a running primary;
+/// forgetting it costs time, not safety.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SyncMemory {
     pub(in crate::core) names: Option<String>,
@@ -23,7 +23,7 @@ pub struct SyncMemory {
     /// Since when no standby has streamed.
     #[serde(default)]
     pub(in crate::core) none_since: Option<MonoTime>,
-    /// The names that were logged last.
+    /// The `synchronous_standby_names` that were logged last.
     #[serde(default)]
     pub(in crate::core) logged: Option<String>,
     /// Since when a new primary has had no synchronous standby.
@@ -37,10 +37,10 @@ pub struct SyncMemory {
 /// How a standby keeps up.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Progress {
-    /// What it had acknowledged at the last look.
+    /// The position that the standby had acknowledged at the last sample.
     pub lsn: Lsn,
-    /// The time of that look, if more WAL was waiting for it.
+    /// The time of that sample, if the standby was behind.
     pub behind_at: Option<MonoTime>,
-    /// For how long it has acknowledged nothing although WAL was waiting.
+    /// For how long the standby has acknowledged nothing although WAL was waiting.
     pub stalled: Duration,
 }

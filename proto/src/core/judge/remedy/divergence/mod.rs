@@ -10,14 +10,14 @@ use serde::{Deserialize, Serialize};
 /// Whether the local WAL is part of the leader's past.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Divergence {
-    /// It is: the server can go on by streaming.
+    /// The local WAL has not diverged, so the server can stream.
     Same,
-    /// It is not: bytes of it are on no timeline of the leader.
+    /// The local WAL has diverged: part of it is on no timeline of the leader.
     Need {
         /// What was found.
         why: Diverged,
     },
-    /// Cannot be told now; ask again.
+    /// Divergence cannot be determined yet.
     Unknown {
         /// What is missing.
         why: Unclear,
@@ -29,39 +29,39 @@ pub enum Divergence {
 pub enum Diverged {
     /// The local timeline is newer than the leader's.
     NewerTimeline {
-        /// Local.
+        /// The local timeline.
         mine: Timeline,
-        /// The leader's.
+        /// The leader's timeline.
         leader: Timeline,
     },
     /// The leader's history does not know the local timeline.
     ForeignTimeline {
-        /// Local.
+        /// The local timeline.
         mine: Timeline,
-        /// The leader's.
+        /// The leader's timeline.
         leader: Timeline,
     },
     /// The same number, but another branch: two members made it independently.
     SameNumber {
-        /// Both.
+        /// The number that both timelines have.
         timeline: Timeline,
     },
-    /// The local WAL goes on after the timeline had ended for the leader.
+    /// The local WAL continues past the point at which the leader left this timeline.
     BeyondSwitch {
-        /// Local.
+        /// The local timeline.
         timeline: Timeline,
-        /// How far it goes.
+        /// The end of the local WAL.
         lsn: Lsn,
-        /// Where it ended.
+        /// The position at which the leader left this timeline.
         switch: Lsn,
     },
     /// A shut down primary whose WAL does not end exactly where the timeline ended.
     ShutdownElsewhere {
-        /// Local.
+        /// The local timeline.
         timeline: Timeline,
         /// End of its shutdown checkpoint.
         end: Lsn,
-        /// Where the timeline ended.
+        /// The position at which the leader left this timeline.
         switch: Lsn,
     },
 }
@@ -104,7 +104,7 @@ impl std::fmt::Display for Diverged {
     }
 }
 
-/// Why it cannot be told.
+/// Why divergence cannot be determined.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Unclear {
     /// The leader is in recovery.
@@ -115,7 +115,7 @@ pub enum Unclear {
     StillPrimary,
     /// Timeline or position of the local server are not known.
     NoLocalPosition,
-    /// The server was not shut down in order; where its WAL ends is known after crash recovery.
+    /// The server was not shut down cleanly; where its WAL ends is known after crash recovery.
     Unclean,
     /// The end of the shutdown checkpoint could not be read.
     NoCheckpointEnd,
@@ -178,8 +178,8 @@ pub fn check(local: &LocalPostgres, lineage: &Lineage) -> Divergence {
     found
 }
 
-/// What `/history` tells of a leader that cannot be asked: the cluster went on without some of the local WAL. `None` says
-/// nothing, since the last line may not be written yet.
+/// Detects divergence from `/history` when the leader cannot be queried. `None` proves nothing, because the last line
+/// may not be written yet.
 pub fn noted(local: &LocalPostgres, history: &HistoryRecord) -> Option<Diverged> {
     let end = local_end(local).ok()?;
     // A promotion may have skipped numbers, so the first line that is not older counts.
@@ -251,7 +251,7 @@ fn ends_at_minimum(local: &LocalPostgres) -> bool {
     local.process == Process::Gone && control.is_some_and(|c| c.wal_ends_at_minimum)
 }
 
-/// The part of a history that two copies of it must share; reasons are words for people.
+/// The switch points of a history, without the free-text reasons, for comparison.
 fn points(history: &crate::wal::TimelineHistory) -> Vec<(Timeline, Lsn)> {
     history
         .switches
@@ -260,7 +260,7 @@ fn points(history: &crate::wal::TimelineHistory) -> Vec<(Timeline, Lsn)> {
         .collect()
 }
 
-/// Whether an end on an older timeline is beside the point at which that timeline ended.
+/// Compares the end of the local WAL, on an older timeline, with that timeline's switch point.
 fn beside(end: &LocalEnd, switch: Lsn) -> Divergence {
     let beyond = |timeline, lsn| Divergence::Need {
         why: Diverged::BeyondSwitch {
@@ -359,7 +359,7 @@ fn crashed(control: &ControlData) -> LocalEnd {
     }
     LocalEnd::Crashed {
         timeline: control.timeline,
-        // A record begins here.
+        // The checkpoint record begins here, so the WAL extends beyond this position.
         at_least: Lsn(control.checkpoint.0.saturating_add(1)),
     }
 }

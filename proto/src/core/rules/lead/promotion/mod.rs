@@ -19,16 +19,16 @@ use crate::wal::{Lsn, Timeline};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// Promotions that fail before others may try.
+/// The number of failed promotions after which the leader lock is released.
 const PROMOTIONS_BEFORE_STEPPING_ASIDE: u32 = 3;
 
 /// How long a member whose promotions fail leaves the lock to others.
 const STEP_ASIDE: Duration = Duration::from_secs(10);
 
-/// A promotion takes a moment: a request for another leader ends only one that has stood still for so long.
+/// A failover request aborts a promotion only after it has made no progress for this long.
 const PROMOTION_GRACE: Duration = Duration::from_secs(2);
 
-/// Keeps account of a promotion: how long it has stood still, and whom it may make a primary.
+/// Tracks a promotion: when it last made progress, and which postmaster was signalled.
 pub fn watch(cx: &mut Context) {
     let promoting = |job: &RunningJob| matches!(job.job, Job::Promote { .. });
     let told = |job: &RunningJob| promoting(job) && job.phase.starts_with(PROMOTING);
@@ -53,7 +53,7 @@ pub fn watch(cx: &mut Context) {
         cx.memory.promotion = None;
         return;
     };
-    // The operator's script has a limit of its own.
+    // The `pre_promote` script has its own timeout.
     let script = cx
         .seen
         .job
@@ -70,10 +70,10 @@ pub fn watch(cx: &mut Context) {
     }
 }
 
-/// A promotion that stands still is a leader that does nothing: after `ttl` somebody else may lead, if anybody can. One
-/// that replays WAL is given time, since the others have the same to replay.
+/// Steps down if the promotion has made no progress for `ttl` and another member can take over. WAL replay counts as
+/// progress, because the other members would have to replay the same WAL.
 ///
-/// PostgreSQL is stopped first: it was told to leave recovery, and would do so under another's lock (S10).
+/// PostgreSQL is stopped first, or it could finish the promotion while another member leads (S10).
 pub fn hand_on(cx: &mut Context) -> Option<Reason> {
     let moved_at = cx.memory.promotion.as_ref()?.moved_at;
     let limit = cx.settings.cluster.timing.ttl();
@@ -112,8 +112,8 @@ pub fn hand_on(cx: &mut Context) -> Option<Reason> {
     ))
 }
 
-/// With synchronous commits `/sync` may name nobody but us until we have been promoted, or too few. Nothing was written
-/// since we took the lock, so whoever has as much WAL has everything that was acknowledged.
+/// A member with as much WAL as ours. Before the promotion, `/sync` may list too few standbys for an election. Nothing
+/// was written since we took the lock, so such a member has every acknowledged commit.
 fn heir(cx: &Context) -> Option<MemberName> {
     let synchronous = cx.settings.cluster.is_synchronous();
     let end = unpromoted(cx).filter(|_| synchronous)?;
@@ -125,8 +125,8 @@ fn unpromoted(cx: &Context) -> Option<(Timeline, Lsn)> {
     Some((sample.timeline?, lag::position(sample)))
 }
 
-/// Somebody names another member while our promotion has stood still since `moved_at`: that one, if it can lead. The
-/// request stays, so that the lock is left to it.
+/// The candidate of a failover request, if it can lead and our promotion has stalled since `moved_at`. The request
+/// stays in etcd, so that the other members leave the lock to that candidate.
 fn instead(cx: &mut Context, moved_at: MonoTime) -> Option<MemberName> {
     let record = cx.view()?.failover.as_ref()?;
     let named = record.candidate.as_ref()?;
@@ -214,8 +214,8 @@ pub fn promote(cx: &mut Context, tenure: Tenure, armed: bool) -> Reason {
     Reason::Promote
 }
 
-/// The highest number that is in use anywhere, as far as we know. A promotion by hand claims none, and a
-/// second timeline of the same number could not be told from the first.
+/// The highest timeline known to be in use anywhere. A manual promotion does not reserve its number, and two timelines
+/// with the same number would be indistinguishable.
 pub fn highest_timeline(cx: &Context, mine: Timeline) -> Timeline {
     let files = cx
         .seen
@@ -254,14 +254,14 @@ fn claim_timeline(cx: &mut Context) -> Option<Timeline> {
     }
 }
 
-/// S9: before the promotion PostgreSQL already waits for those whom the key names, so that no commit is
-/// acknowledged that the next election would not find.
+/// S9: sets `synchronous_standby_names` to match `/sync` before the promotion, so that the next election finds every
+/// acknowledged commit.
 fn prepare_sync(cx: &mut Context) -> Option<Reason> {
     let view = cx.view()?;
     let strict = cx.settings.cluster.synchronous_mode_strict;
     let names = match cx.settings.cluster.synchronous_mode {
         SyncMode::Off => {
-            // No commit waits for a name here, so a configuration that PostgreSQL refuses keeps nobody from leading.
+            // Commits are asynchronous, so a configuration that PostgreSQL rejects need not block the promotion.
             let settled = cx.configured(None, true) || refuses_configuration(cx);
             return (!settled).then(|| Reason::PreparePromotion {
                 what: "configuration".into(),
@@ -269,8 +269,8 @@ fn prepare_sync(cx: &mut Context) -> Option<Reason> {
         }
         SyncMode::On => {
             let prepared = sync::pre_promotion(view, &cx.settings.me, strict);
-            // A key of our own, too, which names standbys that we are about to wait for no more (S3): we were
-            // the leader, and are promoted again.
+            // If we are promoted again, `/sync` already names us as leader. It must still be rewritten if it lists
+            // standbys that commits will no longer wait for (S3).
             let named: BTreeSet<&String> = view.sync.standbys.iter().collect();
             let same = view.sync.leader.as_ref() == Some(&cx.settings.me)
                 && named == prepared.standbys.iter().collect();
@@ -285,8 +285,8 @@ fn prepare_sync(cx: &mut Context) -> Option<Reason> {
         }
         SyncMode::Quorum => {
             if view.sync.leader.as_ref() == Some(&cx.settings.me) && !cx.sync_key_is_known() {
-                // Ours from an earlier life, which may have left a write under way that compares with
-                // nothing else than this name: written once more, it stays as it is.
+                // A write of `/sync` from before the agent's restart may still be in flight, and its condition on the
+                // leader's name holds again. Rewriting the key unchanged makes that write fail.
                 let SyncRecord {
                     standbys, quorum, ..
                 } = &view.sync;
