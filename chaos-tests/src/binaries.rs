@@ -11,7 +11,7 @@ use std::time::Duration;
 
 /// The user that runs the servers if the tests run as root, because PostgreSQL refuses to run as root.
 pub const SERVER_USER: &str = "postgres";
-/// Limit for copying an installation of PostgreSQL, which has about 100 MB.
+/// Time limit for copying an installation of PostgreSQL, which has about 100 MB.
 const COPY_LIMIT: Duration = Duration::from_secs(120);
 
 /// The paths of all programs.
@@ -65,7 +65,7 @@ impl Binaries {
         found.checked()
     }
 
-    /// The same with other PostgreSQL binaries.
+    /// Uses the PostgreSQL binaries in this directory.
     ///
     /// # Errors
     /// When there is no `postgres` in the directory.
@@ -76,16 +76,16 @@ impl Binaries {
         self.checked()
     }
 
-    /// The same, with a released Patroni for members that are to run it.
+    /// Adds the released Patroni, for the members that are to run it.
     pub fn with_patroni(mut self, program: PathBuf) -> Self {
         self.patroni = Some(program);
         self
     }
 
-    /// The same, but all members run the released Patroni; see [`patroni`].
+    /// Makes all members run the released Patroni; see [`patroni`].
     ///
     /// # Errors
-    /// When it is not installed.
+    /// When Patroni is not installed.
     pub fn all_patroni(mut self) -> Result<Self> {
         self.agent = patroni()?;
         self.ctl = self.agent.with_file_name("patronictl");
@@ -103,7 +103,7 @@ impl Binaries {
         Self::libraries_beside(&self.postgres)
     }
 
-    /// The same, for the programs in this directory.
+    /// The library directory for the PostgreSQL programs in this directory.
     pub(crate) fn libraries_beside(postgres: &Path) -> Option<PathBuf> {
         let libraries = postgres.parent()?.join("lib");
         libraries.join("libpq.so.5").is_file().then_some(libraries)
@@ -113,7 +113,7 @@ impl Binaries {
         let postgres = self.postgres.join("postgres");
         for program in [&self.agent, &self.ctl, &postgres, &self.etcd, &self.haproxy] {
             if !program.is_file() {
-                bail!("{} is not there", program.display());
+                bail!("{} does not exist", program.display());
             }
         }
         Ok(self)
@@ -261,7 +261,7 @@ fn tool(program: &str, args: Vec<OsString>, beside: &Path) -> Result<()> {
     };
     let (status, output) = crate::process::run(&launch, COPY_LIMIT)?;
     if !status.success() {
-        bail!("{} ended with {status}: {output}", program.display());
+        bail!("{} exited with {status}: {output}", program.display());
     }
     Ok(())
 }

@@ -51,10 +51,10 @@ impl Builder {
         }
     }
 
-    /// The same, with the programs that [`Binaries::find`] finds.
+    /// The default cluster, with the programs that [`Binaries::find`] finds.
     ///
     /// # Errors
-    /// When one is missing.
+    /// When a program is missing.
     pub fn from_environment() -> Result<Self> {
         Ok(Self::new(Binaries::find()?))
     }
@@ -257,7 +257,10 @@ fn new_directory(prefix: &str) -> Result<PathBuf> {
             }
         }
     }
-    bail!("no free name in {}", base.display())
+    bail!(
+        "could not find an unused directory name in {}",
+        base.display()
+    )
 }
 
 fn directory(dir: &Path, name: &str, user: Option<&User>) -> Result<PathBuf> {
@@ -273,5 +276,5 @@ fn give(path: &Path, user: Option<&User>) -> Result<()> {
         return Ok(());
     };
     chown(path, Some(user.uid), Some(user.gid))
-        .with_context(|| format!("give {} to {}", path.display(), user.name))
+        .with_context(|| format!("change the owner of {} to {}", path.display(), user.name))
 }

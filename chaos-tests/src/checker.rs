@@ -9,9 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
-/// Limit for reading the table.
+/// Time limit for reading the table.
 const READ_LIMIT: Duration = Duration::from_secs(60);
-/// Limit for a standby to receive everything that the leader has.
+/// Time limit for a standby to receive everything that the leader has.
 const CATCH_UP_LIMIT: Duration = Duration::from_secs(60);
 
 /// The result of a check.
@@ -27,7 +27,7 @@ pub struct Verdict {
     pub invented: BTreeSet<(i32, i64)>,
     /// Number of rows with an unknown outcome.
     pub unknown: usize,
-    /// Number of these that exist.
+    /// Number of rows with an unknown outcome that exist.
     pub unknown_present: usize,
     /// Members whose table differs from the leader's.
     pub differing: Vec<String>,
@@ -88,7 +88,7 @@ pub async fn check(cluster: &Cluster, leader: usize, ledgers: &[Ledger]) -> Resu
 /// Compares all tables of the tests on every standby with those of the leader.
 ///
 /// # Errors
-/// When one differs, or cannot be read.
+/// When a table differs, or cannot be read.
 pub async fn same_everywhere(cluster: &Cluster, leader: usize) -> Result<String> {
     let tables = [
         TABLE,
@@ -118,7 +118,7 @@ pub async fn same_everywhere(cluster: &Cluster, leader: usize) -> Result<String>
                 };
                 match read.await {
                     Ok(found) if found == expected => Ok(()),
-                    Ok(found) => Err(format!("it has {found} instead of {expected}")),
+                    Ok(found) => Err(format!("the standby has {found} instead of {expected}")),
                     Err(error) => Err(format!("{error:#}")),
                 }
             },
@@ -128,7 +128,7 @@ pub async fn same_everywhere(cluster: &Cluster, leader: usize) -> Result<String>
     Ok(format!("{} members", cluster.members().len()))
 }
 
-/// Counts the acknowledged rows that are missing at this moment, while the writers go on.
+/// Counts the acknowledged rows that are missing at this moment, while the writers continue.
 ///
 /// # Errors
 /// When the server cannot be read.

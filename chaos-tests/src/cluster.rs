@@ -19,11 +19,11 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
-/// Limit for etcd to elect a leader.
+/// Time limit for etcd to elect a leader.
 const ETCD_LIMIT: Duration = Duration::from_secs(30);
-/// Limit for HAProxy to notice a change: two health checks, and their timeout.
+/// Time limit for HAProxy to notice a change: two health checks, and their timeout.
 const VIEW_LIMIT: Duration = Duration::from_secs(15);
-/// Limit for a command of the control tool.
+/// Time limit for a command of the control tool.
 const CTL_LIMIT: Duration = Duration::from_secs(120);
 /// If this variable is set, the directories of failed tests are kept.
 pub const KEEP_VARIABLE: &str = "GARDEN_CHAOS_KEEP";
@@ -41,7 +41,7 @@ pub struct Settled {
     pub timeline: u64,
 }
 
-/// A running cluster. When it is dropped, all its processes are ended and its directory is removed.
+/// A running cluster. When it is dropped, all its processes are killed and its directory is removed.
 #[derive(Debug)]
 pub struct Cluster {
     pub(crate) dir: PathBuf,
@@ -127,7 +127,7 @@ impl Cluster {
     /// # Errors
     /// When that does not happen within `limit`; says what is missing.
     pub async fn settle(&self, limit: Duration) -> Result<Settled> {
-        wait::until("a settled cluster", limit, || self.look()).await
+        wait::until("a healthy cluster", limit, || self.look()).await
     }
 
     /// Waits until the cluster has been in the same healthy state for the time `rest`.
@@ -150,7 +150,7 @@ impl Cluster {
         Ok(settled)
     }
 
-    /// Looks once whether the cluster is healthy.
+    /// Checks once whether the cluster is healthy.
     ///
     /// # Errors
     /// A sentence that says what is missing.
@@ -173,11 +173,11 @@ impl Cluster {
             let status = member.status().await;
             states.insert(
                 *index,
-                status.ok_or(format!("{} does not answer", member.name))?,
+                status.ok_or(format!("{} does not respond", member.name))?,
             );
         }
         let [leader] = leaders.as_slice() else {
-            return Err(format!("{} members answer as primary", leaders.len()));
+            return Err(format!("{} members report the role primary", leaders.len()));
         };
         let timeline = states.get(leader).and_then(|state: &Status| state.timeline);
         let timeline = timeline.ok_or("the leader has no timeline yet")?;
@@ -188,7 +188,8 @@ impl Cluster {
             if !streams {
                 let name = format!("node{}", index + 1);
                 return Err(format!(
-                    "{name} does not stream timeline {timeline}: {state:?}"
+                    "{name} does not stream on timeline {timeline} (state: {})",
+                    state.state
                 ));
             }
         }
@@ -254,7 +255,7 @@ impl Cluster {
             if view == wanted {
                 Ok(view)
             } else {
-                Err(format!("it {view} instead of {wanted}"))
+                Err(format!("HAProxy {view} instead of {wanted}"))
             }
         })
         .await
@@ -298,22 +299,22 @@ impl Cluster {
         task.await.context("run the control tool")?
     }
 
-    /// The same, but a failure is an error.
+    /// Runs the control tool, and returns its output if it succeeds.
     ///
     /// # Errors
-    /// When it ends with a status other than zero; its output is in the message.
+    /// When the tool exits with a status other than zero; its output is in the message.
     pub async fn ctl_ok(&self, args: &[&str]) -> Result<String> {
         let (status, output) = self.ctl(args).await?;
         if !status.success() {
-            bail!("{} ended with {status}:\n{output}", args.join(" "));
+            bail!("{} exited with {status}:\n{output}", args.join(" "));
         }
         Ok(output)
     }
 
-    /// `GET /config` of any member that answers.
+    /// `GET /config` of any member that responds.
     ///
     /// # Errors
-    /// When none does.
+    /// When no member responds.
     pub async fn dynamic(&self) -> Result<Value> {
         for member in &self.members {
             let answer = http::get(member.rest_port, "/config", Duration::from_secs(2)).await;
@@ -331,7 +332,8 @@ impl Cluster {
     /// # Errors
     /// When the file cannot be written.
     pub fn keep(mut self, note: &str) -> Result<()> {
-        std::fs::write(self.dir.join(KEPT), note).context("write the note of what runs")?;
+        std::fs::write(self.dir.join(KEPT), note)
+            .context("write the marker file of the running cluster")?;
         self.kept = true;
         Ok(())
     }
@@ -382,7 +384,7 @@ impl Drop for Cluster {
         if !self.kept {
             let left = process::sweep(&self.dir);
             if !left.is_empty() {
-                eprintln!("processes {left:?} of {} did not end", self.dir.display());
+                eprintln!("processes {left:?} of {} did not exit", self.dir.display());
             }
             for disk in self.members.iter().filter_map(Member::disk) {
                 crate::disks::remove(&disk);
@@ -396,7 +398,7 @@ impl Drop for Cluster {
     }
 }
 
-/// Ends every cluster that [`Cluster::keep`] left running under this prefix.
+/// Stops every cluster that [`Cluster::keep`] left running under this prefix.
 ///
 /// # Errors
 /// When a directory cannot be removed.
@@ -413,7 +415,7 @@ pub fn stop_kept(prefix: &str) -> Result<usize> {
         if named && dir.join(KEPT).is_file() {
             let left = process::sweep(&dir);
             if !left.is_empty() {
-                bail!("processes {left:?} of {} did not end", dir.display());
+                bail!("processes {left:?} of {} did not exit", dir.display());
             }
             std::fs::remove_dir_all(&dir).with_context(|| format!("remove {}", dir.display()))?;
             stopped += 1;

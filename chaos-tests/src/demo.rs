@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 /// The beginning of the names of the demo's directories.
 pub const PREFIX: &str = "garden-demo-";
-/// How often the demo says that something still takes time.
+/// How often the demo prints progress while it waits.
 const STILL: Duration = Duration::from_secs(5);
 /// How many lines of `gardenctl timeline` are shown for an event.
 const PHASE_LINES_MAX: usize = 14;
@@ -31,7 +31,7 @@ impl Default for Progress {
 }
 
 impl Progress {
-    /// One line.
+    /// Prints one line with the elapsed time.
     pub fn say(self, text: &str) {
         println!("[{:6.1} s] {text}", self.0.elapsed().as_secs_f64());
     }
@@ -43,7 +43,7 @@ impl Progress {
             tokio::select! {
                 result = &mut work => return result,
                 () = tokio::time::sleep(STILL) => {
-                    let missing = cluster.look().await.err().unwrap_or("nearly there".to_owned());
+                    let missing = cluster.look().await.err().unwrap_or("the cluster is healthy; waiting for this step to finish".to_owned());
                     self.say(&format!("  ... {missing}"));
                 }
             }
@@ -90,8 +90,8 @@ impl Demo {
     async fn start(builder: Builder) -> Result<Self> {
         let progress = Progress::default();
         let cluster = builder.prepare()?;
-        progress.say(&format!("a cluster in {}", cluster.dir().display()));
-        progress.say("starting three etcd, HAProxy and three nodes");
+        progress.say(&format!("cluster directory: {}", cluster.dir().display()));
+        progress.say("starting three etcd servers, HAProxy and three nodes");
         cluster.start_etcd().await?;
         for member in cluster.members() {
             member.start()?;
@@ -287,7 +287,7 @@ impl Demo {
         } = self;
         let ledger = writer.stop().await;
         progress
-            .say("the writer has stopped; comparing all three nodes with what was acknowledged");
+            .say("the writer has stopped; comparing all three nodes with the acknowledged rows");
         let verdict = checker::check(&cluster, settled.leader, &[ledger]).await?;
         println!("\n{report}\n{verdict}\n");
         let (_, list) = cluster.ctl(&["list"]).await?;

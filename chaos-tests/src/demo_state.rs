@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 
 /// The file in the cluster's directory that a shell reads.
 const ENVIRONMENT: &str = "env";
-/// Limit for asking an agent whether it leads.
+/// Time limit for asking an agent whether it leads.
 const REST_LIMIT: Duration = Duration::from_secs(1);
 
 /// The variables for the commands of the tutorial: `gardenctl` in the path with its configuration, and the addresses of
@@ -47,17 +47,17 @@ pub fn leave(cluster: Cluster) -> Result<String> {
     let file = cluster.dir().join(ENVIRONMENT);
     std::fs::write(&file, environment(&cluster)).context("write the environment for shells")?;
     let text = format!(
-        "The cluster goes on running. In each terminal, first:\n\n    \
+        "The cluster keeps running. In each terminal, first run:\n\n    \
              . {}\n\n\
          then, for example:\n\n    \
-             gardenctl list                 who leads, who follows\n    \
-             gardenctl switchover --force   another node leads\n    \
+             gardenctl list                 show the members and their roles\n    \
+             gardenctl switchover --force   make another node the leader\n    \
              psql \"$WRITES\"                 a session on the primary; \"$READS\": on a standby\n    \
-             ./deploy/demo --crash          the leader's node is gone, as after a power cut\n    \
-             ./deploy/demo --start          it comes back\n    \
-             ./deploy/demo --stop           the end\n\n\
+             ./deploy/demo --crash          kill the leader's node, as in a power failure\n    \
+             ./deploy/demo --start          start the killed node again\n    \
+             ./deploy/demo --stop           stop and remove the cluster\n\n\
          The status page is at http://127.0.0.1:{}/garden/ui.\n\
-         HAProxy shows its view at http://127.0.0.1:{}/; the agents' logs are $DIR/node*/agent.log.\n",
+         HAProxy's statistics are at http://127.0.0.1:{}/; the agents' logs are $DIR/node*/agent.log.\n",
         file.display(),
         cluster.ports().rest,
         cluster.ports().statistics
@@ -85,7 +85,7 @@ impl DemoState {
     /// Finds the cluster whose directory begins with `prefix`.
     ///
     /// # Errors
-    /// When there is none, or more than one.
+    /// When there is no such cluster, or more than one.
     pub fn find(prefix: &str) -> Result<Self> {
         let entries =
             std::fs::read_dir(std::env::temp_dir()).context("read the temporary directory")?;
@@ -97,15 +97,17 @@ impl DemoState {
         found.retain(|dir| dir.join(KEPT).is_file());
         match found.as_slice() {
             [dir] => Ok(Self { dir: dir.clone() }),
-            [] => bail!("no cluster runs; ./deploy/demo --keep starts one and leaves it running"),
+            [] => bail!(
+                "no cluster is running; ./deploy/demo --keep starts one and leaves it running"
+            ),
             [..] => bail!(
-                "{} clusters run; ./deploy/demo --stop stops them all",
+                "{} clusters are running; ./deploy/demo --stop stops them all",
                 found.len()
             ),
         }
     }
 
-    /// Waits until the cluster is healthy, ends every process of a node at once, and waits until HAProxy has a primary
+    /// Waits until the cluster is healthy, kills every process of a node at once, and waits until HAProxy has a primary
     /// again. Returns what happened.
     ///
     /// # Errors
@@ -114,7 +116,7 @@ impl DemoState {
         // If the cluster does not become healthy, the node is killed all the same.
         let _ = self.settled().await;
         let node = self.node(node).await?;
-        // The agent first, then its guardian, so that neither can react to the end of the other processes.
+        // Kill the agent first, then its guardian, so that neither can react to the end of the other processes.
         for pid in node.agents(false).into_iter().chain(node.agents(true)) {
             // The process may have ended with the one before it.
             let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
@@ -123,7 +125,7 @@ impl DemoState {
         let left = process::sweep(&node.dir);
         ensure!(
             left.is_empty(),
-            "processes {left:?} of {} did not end",
+            "processes {left:?} of {} did not exit",
             node.name
         );
         let port = self.writes()?;
@@ -143,19 +145,23 @@ impl DemoState {
         ))
     }
 
-    /// Ends only the agent of a node. Returns what happened.
+    /// Kills only the agent of a node. Returns what happened.
     ///
     /// # Errors
     /// When there is no such node, or it has no agent.
     pub async fn kill_agent(&self, node: &str) -> Result<String> {
         let node = self.node(node).await?;
         let agents = node.agents(false);
-        ensure!(!agents.is_empty(), "no agent of {} runs", node.name);
+        ensure!(
+            !agents.is_empty(),
+            "the agent of {} is not running",
+            node.name
+        );
         for pid in agents {
             kill(Pid::from_raw(pid), Signal::SIGKILL).with_context(|| format!("end {pid}"))?;
         }
         Ok(format!(
-            "the agent of {} was killed; its PostgreSQL runs on",
+            "the agent of {} was killed; its PostgreSQL keeps running",
             node.name
         ))
     }
@@ -164,7 +170,7 @@ impl DemoState {
     /// that were started.
     ///
     /// # Errors
-    /// When one cannot be started, or does not come back.
+    /// When an agent cannot be started, or its member does not rejoin.
     pub async fn start(&self) -> Result<Vec<String>> {
         let mut nodes = self.nodes()?;
         nodes.retain(|node| node.agents(false).is_empty());
@@ -179,9 +185,9 @@ impl DemoState {
     async fn settled(&self) -> Result<()> {
         let mut nodes = self.nodes()?;
         nodes.retain(|node| !node.agents(false).is_empty());
-        wait::until("the members to take their places", SETTLE_LIMIT, || async {
+        wait::until("a leader with streaming standbys", SETTLE_LIMIT, || async {
             let Some(leader) = leader_of(&nodes).await else {
-                return Err("nobody leads".to_owned());
+                return Err("there is no leader".to_owned());
             };
             let answer = http::get(leader.rest_port, "/cluster", REST_LIMIT).await;
             let document = answer.and_then(|answer| answer.json());
@@ -240,7 +246,7 @@ impl DemoState {
         let name = match name {
             "leader" => match leader_of(&nodes).await {
                 Some(leader) => leader.name.clone(),
-                None => bail!("nobody leads; name a node, for example node1"),
+                None => bail!("there is no leader; name a node, for example node1"),
             },
             name => name.to_owned(),
         };

@@ -19,7 +19,7 @@ const MEGABYTES: u64 = 4096;
 /// When the process is not root.
 pub fn enter() -> Result<()> {
     unshare(CloneFlags::CLONE_NEWNS).context("make a mount namespace (needs root)")?;
-    run("mount", &["--make-rprivate".as_ref(), "/".as_ref()]).context("keep mounts to ourselves")
+    run("mount", &["--make-rprivate".as_ref(), "/".as_ref()]).context("make the mounts private")
 }
 
 /// Creates a file system and mounts it on this empty directory.
@@ -38,7 +38,7 @@ pub fn make(at: &Path) -> Result<()> {
     )
 }
 
-/// Unmounts it, even if a process still uses it.
+/// Unmounts the file system, even if a process still uses it.
 pub fn remove(at: &Path) {
     // An error means that it is not mounted, so there is nothing to do.
     let _ = run("umount", &["-l".as_ref(), at.as_ref()]);
@@ -52,7 +52,7 @@ pub fn freeze(at: &Path) -> Result<()> {
     run("fsfreeze", &["-f".as_ref(), at.as_ref()])
 }
 
-/// Lets them continue.
+/// Lets the writes to the file system continue.
 ///
 /// # Errors
 /// When the kernel refuses.

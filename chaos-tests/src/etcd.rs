@@ -31,7 +31,7 @@ pub struct Etcd {
     user: Option<User>,
     network: Option<Arc<File>>,
     process: Mutex<Option<Process>>,
-    /// Whether it was removed from the etcd cluster, and must join as a new member when it starts.
+    /// Whether the server was removed from the etcd cluster, and must join as a new member when it starts.
     joins: AtomicBool,
 }
 
@@ -88,8 +88,8 @@ impl Etcd {
         }
     }
 
-    /// Removes its data. It must not be running. With `joins` it comes back as a new member of the etcd cluster,
-    /// otherwise as at the beginning.
+    /// Removes the server's data. The server must not be running. With `joins` it restarts as a new member of the etcd
+    /// cluster, otherwise as an initial member.
     ///
     /// # Errors
     /// When the directory cannot be removed.
@@ -104,7 +104,7 @@ impl Etcd {
         self.process.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Starts it with its old data.
+    /// Starts the server with its old data.
     ///
     /// # Errors
     /// When it cannot be started.
@@ -148,7 +148,7 @@ impl Etcd {
             .is_some_and(|process| process.ended().is_none())
     }
 
-    /// Stops it.
+    /// Stops the server.
     ///
     /// # Errors
     /// When the kernel refuses.
@@ -164,7 +164,7 @@ impl Etcd {
         Ok(())
     }
 
-    /// Whether it reports that it is healthy, which means that it also has a leader.
+    /// Whether the server reports that it is healthy, which means that it also has a leader.
     pub async fn healthy(&self) -> bool {
         let answer = http::get(self.client_port, "/health", Duration::from_secs(2)).await;
         answer.is_ok_and(|answer| answer.status == 200 && answer.body.contains("true"))

@@ -7,7 +7,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::{Value, json};
 use std::time::Duration;
 
-/// After this time without an answer, the next etcd server is asked.
+/// After this time without a response, the next etcd server is asked.
 const LIMIT: Duration = Duration::from_secs(3);
 
 /// One key.
@@ -24,7 +24,7 @@ pub struct Entry {
 /// Sends a request to the first etcd server that accepts it.
 ///
 /// # Errors
-/// When none does.
+/// When no server accepts the request.
 pub async fn call(ports: &[u16], path: &str, body: &Value) -> Result<Value> {
     let body = body.to_string();
     let mut last = None;
@@ -41,7 +41,7 @@ pub async fn call(ports: &[u16], path: &str, body: &Value) -> Result<Value> {
 /// Reads a key.
 ///
 /// # Errors
-/// When no etcd answers, or the key is not there.
+/// When no etcd server responds, or the key does not exist.
 pub async fn get(ports: &[u16], key: &str) -> Result<Entry> {
     let found = call(ports, "/v3/kv/range", &json!({ "key": BASE64.encode(key) })).await?;
     let entry = found.pointer("/kvs/0");
@@ -58,7 +58,7 @@ pub async fn get(ports: &[u16], key: &str) -> Result<Entry> {
 /// Writes a key, unconditionally.
 ///
 /// # Errors
-/// When no etcd takes it.
+/// When no etcd server accepts the request.
 pub async fn put(ports: &[u16], key: &str, value: &[u8]) -> Result<()> {
     let body = json!({ "key": BASE64.encode(key), "value": BASE64.encode(value) });
     call(ports, "/v3/kv/put", &body).await.map(|_| ())
@@ -67,7 +67,7 @@ pub async fn put(ports: &[u16], key: &str, value: &[u8]) -> Result<()> {
 /// Deletes a key, which must exist.
 ///
 /// # Errors
-/// When no etcd takes it, or nothing was there.
+/// When no etcd server accepts the request, or the key does not exist.
 pub async fn delete(ports: &[u16], key: &str) -> Result<()> {
     let body = json!({ "key": BASE64.encode(key) });
     let answer = call(ports, "/v3/kv/deleterange", &body).await?;
@@ -78,10 +78,10 @@ pub async fn delete(ports: &[u16], key: &str) -> Result<()> {
 /// Revokes the lease of a key.
 ///
 /// # Errors
-/// When the key has none, or no etcd takes it.
+/// When the key has no lease, or no etcd server accepts the request.
 pub async fn revoke_lease_of(ports: &[u16], key: &str) -> Result<()> {
     let entry = get(ports, key).await?;
-    ensure!(entry.lease != "0", "{key} is on no lease");
+    ensure!(entry.lease != "0", "{key} has no lease");
     let body = json!({ "ID": entry.lease });
     call(ports, "/v3/lease/revoke", &body).await.map(|_| ())
 }
@@ -89,7 +89,7 @@ pub async fn revoke_lease_of(ports: &[u16], key: &str) -> Result<()> {
 /// Removes all revisions except the newest.
 ///
 /// # Errors
-/// When no etcd takes it.
+/// When no etcd server accepts the request.
 pub async fn compact(ports: &[u16]) -> Result<()> {
     let status = call(ports, "/v3/kv/range", &json!({ "key": BASE64.encode("/") })).await?;
     let revision = status.pointer("/header/revision");
@@ -98,10 +98,10 @@ pub async fn compact(ports: &[u16]) -> Result<()> {
     call(ports, "/v3/kv/compaction", &body).await.map(|_| ())
 }
 
-/// Position of the etcd that leads.
+/// The index of etcd's leader in `ports`.
 ///
 /// # Errors
-/// When none says so.
+/// When no server reports that it is the leader.
 pub async fn leader(ports: &[u16]) -> Result<usize> {
     for (index, port) in ports.iter().enumerate() {
         let status = call(&[*port], "/v3/maintenance/status", &json!({})).await;
@@ -113,20 +113,20 @@ pub async fn leader(ports: &[u16]) -> Result<usize> {
             return Ok(index);
         }
     }
-    bail!("no etcd leads")
+    bail!("etcd has no leader")
 }
 
-/// Takes a member out of the cluster and enters one with the same peer address in its place.
+/// Removes an etcd member, and adds a new member with the same peer address.
 ///
 /// # Errors
-/// When the others do not agree.
+/// When the other etcd servers refuse the change.
 pub async fn replace_member(others: &[u16], name: &str) -> Result<()> {
     let list = call(others, "/v3/cluster/member/list", &json!({})).await?;
     let members = list.get("members").and_then(Value::as_array);
     let mut members = members.into_iter().flatten();
     let member = members
         .find(|member| member.get("name").and_then(Value::as_str) == Some(name))
-        .with_context(|| format!("{name} is no member"))?;
+        .with_context(|| format!("{name} is not a member of etcd"))?;
     let (id, peers) = (member.get("ID"), member.get("peerURLs"));
     call(others, "/v3/cluster/member/remove", &json!({ "ID": id })).await?;
     let add = json!({ "peerURLs": peers });

@@ -20,12 +20,12 @@ use tokio::task::JoinHandle;
 const SESSIONS: u16 = 2;
 /// How often each member gets a row, from any of its sessions.
 pub const EVERY: Duration = Duration::from_millis(20);
-/// Limit for opening a session.
+/// Time limit for opening a session.
 const CONNECT_LIMIT: Duration = Duration::from_millis(400);
-/// Limit of a statement. It is long, because late acknowledgements are what we look for.
+/// Time limit for a statement. It is long, because late acknowledgements are what we look for.
 const STATEMENT_LIMIT: Duration = Duration::from_secs(40);
 
-/// The current time of a clock that goes on while the machine is suspended and is never set.
+/// The current time of a clock that continues while the machine is suspended and is never set.
 pub fn boot_time() -> Duration {
     let now = clock_gettime(ClockId::CLOCK_BOOTTIME);
     // Linux has this clock since 2.6.39.
@@ -35,7 +35,7 @@ pub fn boot_time() -> Duration {
 /// An acknowledgement that came directly from a member.
 #[derive(Clone, Copy, Debug)]
 pub struct DirectAck {
-    /// Which member.
+    /// The index of the member.
     pub member: usize,
     /// The timeline on which the row was written. Each new primary begins a new one.
     pub timeline: u32,
@@ -103,7 +103,7 @@ impl Probes {
     /// statements that still wait is unknown.
     pub async fn stop(mut self) -> (Vec<DirectAck>, Vec<Ledger>) {
         self.stop.store(true, Ordering::Relaxed);
-        // Give the servers time to answer the last statements.
+        // Give the servers time to respond to the last statements.
         tokio::time::sleep(2 * EVERY * u32::from(SESSIONS)).await;
         let (mut acks, mut ledgers) = (Vec::new(), Vec::new());
         for (shared, task) in &mut self.sessions {
@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn overlap_is_from_the_first_of_the_new_to_the_last_of_the_old() {
+    fn overlap_lasts_from_the_new_primarys_first_ack_to_the_old_primarys_last() {
         let clean = [ack(0, 1, 10), ack(0, 1, 20), ack(1, 2, 30)];
         let prompt = |acks: &[DirectAck]| overlap(acks, Delivery::Prompt);
         assert_eq!(prompt(&clean), Duration::ZERO);

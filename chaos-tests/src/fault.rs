@@ -7,13 +7,13 @@ use nix::unistd::Pid;
 use std::fmt;
 use std::time::Duration;
 
-/// Limit for a killed agent to end.
+/// Time limit for a killed agent to end.
 const KILL_LIMIT: Duration = Duration::from_secs(5);
 
 /// A fault, or its end. Members are counted from zero.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// SIGKILL of the postmaster. Its agent goes on.
+    /// SIGKILL of the postmaster. Its agent keeps running.
     KillPostmaster(usize),
     /// SIGKILL of the agent, the guardian and all processes of PostgreSQL, as in the loss of a machine.
     LoseNode(usize),
@@ -25,7 +25,7 @@ pub enum Fault {
     StopAgent(usize),
     /// SIGCONT of the agent.
     ContinueAgent(usize),
-    /// SIGSTOP of all etcd servers. They do not answer, but the connections stay open.
+    /// SIGSTOP of all etcd servers. They do not respond, but the connections stay open.
     FreezeEtcd,
     /// SIGCONT of all etcd servers.
     ThawEtcd,
@@ -54,7 +54,10 @@ impl Fault {
             Self::KillAgent(index) => {
                 let member = cluster.member(index)?;
                 member.signal_agent(Signal::SIGKILL)?;
-                anyhow::ensure!(member.wait_agent(KILL_LIMIT), "it survives SIGKILL");
+                anyhow::ensure!(
+                    member.wait_agent(KILL_LIMIT),
+                    "the agent still runs after SIGKILL"
+                );
                 Ok(())
             }
             Self::StopAgent(index) => cluster.member(index)?.signal_agent(Signal::SIGSTOP),

@@ -22,7 +22,7 @@ const SHIPPED_MEMBERS: u16 = 3;
 pub struct View {
     /// For new connections to the port for writes.
     pub writes: BTreeSet<String>,
-    /// For reads.
+    /// For connections to the port for reads.
     pub reads: BTreeSet<String>,
 }
 
@@ -89,7 +89,7 @@ impl Haproxy {
         })
     }
 
-    /// Sends it a signal.
+    /// Sends a signal to HAProxy.
     ///
     /// # Errors
     /// When the kernel refuses.
@@ -106,7 +106,7 @@ impl Haproxy {
     /// Reads from the statistics which servers are in use.
     ///
     /// # Errors
-    /// When the statistics do not answer, or a column is missing.
+    /// When the statistics do not respond, or a column is missing.
     pub async fn view(&self) -> Result<View> {
         let answer = http::get(self.statistics, "/;csv", Duration::from_secs(2)).await?;
         let mut lines = answer.body.lines();

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// An answer.
+/// A response.
 #[derive(Clone, Debug)]
 pub struct Answer {
     /// Status code.
@@ -21,19 +21,19 @@ impl Answer {
     /// The body as JSON.
     ///
     /// # Errors
-    /// When it is not.
+    /// When the body is not JSON.
     pub fn json(&self) -> Result<serde_json::Value> {
         serde_json::from_str(&self.body).with_context(|| format!("not JSON: {}", self.body))
     }
 }
 
-/// The largest answer that is accepted.
+/// The largest response that is accepted.
 const ANSWER_BYTES_MAX: u64 = 4 << 20;
 
 /// Sends one request to a port of this machine.
 ///
 /// # Errors
-/// When nothing answers with HTTP within `limit`.
+/// When nothing responds with HTTP within `limit`.
 pub async fn request(
     port: u16,
     method: &str,
@@ -55,7 +55,7 @@ pub async fn request(
 /// Sends these bytes to a port of this machine, and reads until the other side closes.
 ///
 /// # Errors
-/// When nothing answers with HTTP within `limit`.
+/// When nothing responds with HTTP within `limit`.
 pub async fn exchange(port: u16, text: &str, limit: Duration) -> Result<Answer> {
     let exchange = async {
         let mut stream = TcpStream::connect((ports::host(port), port)).await?;

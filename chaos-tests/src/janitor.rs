@@ -2,7 +2,7 @@
 //!
 //! After a panic, the cluster's destructor still runs, but not after SIGKILL or Ctrl-C. So each cluster has a janitor:
 //! a shell that reads from a pipe. When the test program has ended without dismissing it, the pipe closes. The janitor
-//! then ends the cluster's processes (found as in [`crate::process`]) and removes its directory.
+//! then kills the cluster's processes (found as in [`crate::process`]) and removes its directory.
 
 use anyhow::{Context, Result};
 use std::io::Write;
@@ -38,7 +38,7 @@ rm -rf -- "$GARDEN_JANITOR_DIR"
 pub struct Janitor(Option<Child>);
 
 impl Janitor {
-    /// Starts it for this directory.
+    /// Starts the janitor for this directory.
     ///
     /// # Errors
     /// When there is no shell.
@@ -63,7 +63,7 @@ impl Janitor {
         Ok(Self(Some(command.spawn().context("start the janitor")?)))
     }
 
-    /// Ends the janitor, because the cluster was cleaned up or is to stay.
+    /// Stops the janitor, because the cluster was cleaned up or is to stay.
     pub fn dismiss(&mut self) {
         if let Some(mut child) = self.0.take() {
             if let Some(mut pipe) = child.stdin.take() {

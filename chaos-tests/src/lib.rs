@@ -7,10 +7,10 @@
 //! An example of a test:
 //!
 //! ```no_run
-//! use chaos_tests::{Builder, Fault, Writer, story};
+//! use chaos_tests::{Builder, Fault, Writer, cluster_test};
 //! use std::time::{Duration, Instant};
 //!
-//! story("postmaster_killed", async {
+//! cluster_test("postmaster_killed", async {
 //!     let cluster = Builder::from_environment()?.start().await?;
 //!     let settled = cluster.settle(Duration::from_secs(60)).await?;
 //!     let writer = Writer::through_haproxy(&cluster).await?;
@@ -105,7 +105,7 @@ pub fn turn() -> anyhow::Result<Flock<std::fs::File>> {
         .context("wait for the other measurements on this machine")
 }
 
-/// The runtime for the tests. It has two threads, so that a writer goes on while the test waits.
+/// The runtime for the tests. It has two threads, so that a writer continues while the test waits.
 ///
 /// # Errors
 /// When the threads cannot be started.

@@ -12,9 +12,9 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-/// An agent that does not answer within this time counts as dead.
+/// An agent that does not respond within this time counts as dead.
 const REST_LIMIT: Duration = Duration::from_secs(1);
-/// Limit for all processes of a killed node to end.
+/// Time limit for all processes of a killed node to end.
 const LOSS_LIMIT: Duration = Duration::from_secs(10);
 
 /// The state of a member, from `GET /patroni`.
@@ -59,7 +59,7 @@ pub struct Member {
     pub rest_port: u16,
     /// The directory with all its files.
     pub dir: PathBuf,
-    /// Its YAML.
+    /// The member's configuration file.
     pub config: PathBuf,
     pub(crate) programs: Programs,
     pub(crate) software: Mutex<Software>,
@@ -212,18 +212,18 @@ impl Member {
         let until = Instant::now() + LOSS_LIMIT;
         let left = process::sweep(&self.dir);
         if !left.is_empty() || Instant::now() > until {
-            bail!("{}: processes {left:?} did not end", self.name);
+            bail!("{}: processes {left:?} did not exit", self.name);
         }
         Ok(())
     }
 
-    /// The status code of a health check; `None` if nothing answers.
+    /// The status code of a health check; `None` if nothing responds.
     pub async fn check(&self, path: &str) -> Option<u16> {
         let answer = http::request(self.rest_port, "HEAD", path, None, REST_LIMIT).await;
         answer.ok().map(|answer| answer.status)
     }
 
-    /// The answer of `GET /patroni`; `None` if nothing answers.
+    /// The response of `GET /patroni`; `None` if nothing responds.
     pub async fn status(&self) -> Option<Status> {
         let answer = http::get(self.rest_port, "/patroni", REST_LIMIT)
             .await

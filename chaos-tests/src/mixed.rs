@@ -18,7 +18,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::task::JoinHandle;
 
-/// Limit for an agent to end.
+/// Time limit for an agent to end.
 const END_LIMIT: Duration = Duration::from_secs(60);
 /// How often we look for postmasters. One that runs for a shorter time is not counted.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
@@ -45,7 +45,7 @@ impl Released {
     /// Finds both programs.
     ///
     /// # Errors
-    /// When one is not installed.
+    /// When a program is not installed.
     pub fn find() -> Result<Self> {
         let (patroni, patronictl) = (binaries::patroni()?, binaries::patronictl()?);
         Ok(Self {
@@ -84,7 +84,7 @@ impl Released {
     /// Makes `candidate` the leader with this tool, and waits until all others follow it and it acknowledges writes.
     ///
     /// # Errors
-    /// When that does not happen.
+    /// When the switchover fails or times out.
     pub async fn switchover(
         &self,
         cluster: &Cluster,
@@ -135,7 +135,7 @@ impl Released {
 /// # Errors
 /// When that does not happen within `limit`.
 pub async fn held(cluster: &Cluster, way: Way, limit: Duration) -> Result<()> {
-    wait::until("the way of holding the lock", limit, || async {
+    wait::until("the expected kind of leader lock", limit, || async {
         match store::way(cluster).await {
             Ok(Some(now)) if now == way => Ok(()),
             Ok(now) => Err(format!("it is {now:?}, not {way:?}")),
@@ -148,10 +148,10 @@ pub async fn held(cluster: &Cluster, way: Way, limit: Duration) -> Result<()> {
 /// Stops the agent and waits until it has ended. PostgreSQL ends with it, except in pause.
 ///
 /// # Errors
-/// When it does not end.
+/// When the agent does not exit.
 pub async fn end_agent(member: &Member) -> Result<()> {
     member.signal_agent(Signal::SIGTERM)?;
-    wait::until("the end of an agent", END_LIMIT, || async {
+    wait::until("an agent to exit", END_LIMIT, || async {
         match member.agent() {
             None => Ok(()),
             Some(pid) => Err(format!("{} still runs as {pid}", member.name)),
@@ -200,7 +200,7 @@ impl Lives {
         Self { seen, task }
     }
 
-    /// How often this member's PostgreSQL was restarted since then.
+    /// How often this member's PostgreSQL was restarted since counting began.
     pub fn restarts(&self, member: &str) -> usize {
         let seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
         seen.get(member)

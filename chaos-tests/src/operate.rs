@@ -19,20 +19,20 @@ use std::process::ExitStatus;
 use std::time::Duration;
 use tokio_postgres::SimpleQueryMessage;
 
-/// Limit of a request that the agent answers only after it has carried it out, such as a restart or a switchover.
+/// Time limit for a request that the agent answers only after it has carried it out, such as a restart or a switchover.
 const REQUEST_LIMIT: Duration = Duration::from_secs(60);
-/// Limit of an SQL statement.
+/// Time limit for an SQL statement.
 const SQL_LIMIT: Duration = Duration::from_secs(10);
-/// Limit for a change to take effect. That needs one or two cycles of the agents (`loop_wait`), on a busy machine.
+/// Time limit for a change to take effect. That needs one or two cycles of the agents (`loop_wait`), on a busy machine.
 pub const NOTICED: Duration = Duration::from_secs(40);
-/// Limit for one of PostgreSQL's programs.
+/// Time limit for one of PostgreSQL's programs.
 const PROGRAM_LIMIT: Duration = Duration::from_secs(60);
 
 impl Member {
     /// Sends a request to its REST API.
     ///
     /// # Errors
-    /// When nothing answers.
+    /// When nothing responds.
     pub async fn ask(&self, method: &str, path: &str, body: Option<&Value>) -> Result<Answer> {
         let body = body.map(Value::to_string);
         http::request(self.rest_port, method, path, body.as_deref(), REQUEST_LIMIT).await
@@ -41,7 +41,7 @@ impl Member {
     /// Reads a document from its REST API.
     ///
     /// # Errors
-    /// When the answer is not JSON.
+    /// When the response is not JSON.
     pub async fn document(&self, path: &str) -> Result<Value> {
         self.ask("GET", path, None).await?.json()
     }
@@ -49,7 +49,7 @@ impl Member {
     /// Runs a query and returns the first column of the first row; an empty text if there is none.
     ///
     /// # Errors
-    /// When the server refuses the statement or does not answer.
+    /// When the server refuses the statement or does not respond.
     pub async fn sql(&self, sql: &str) -> Result<String> {
         let work = async {
             let client = session::client(self.postgres_port).await?;
@@ -68,7 +68,7 @@ impl Member {
     /// Waits until a query has this result.
     ///
     /// # Errors
-    /// When it does not.
+    /// When the wait times out.
     pub async fn sql_until(&self, sql: &str, wanted: &str) -> Result<()> {
         let what = format!("{}: {sql} = {wanted:?}", self.name);
         wait::until(&what, NOTICED, || async {
@@ -84,7 +84,7 @@ impl Member {
     /// Waits until the agent's log contains this text.
     ///
     /// # Errors
-    /// When it does not.
+    /// When the wait times out.
     pub async fn logs(&self, text: &str) -> Result<()> {
         let what = format!("{text:?} in the log of {}", self.name);
         wait::until(&what, NOTICED, || async {
@@ -97,7 +97,7 @@ impl Member {
     /// Waits until a health check has this status.
     ///
     /// # Errors
-    /// When it does not.
+    /// When the wait times out.
     pub async fn check_until(&self, path: &str, wanted: u16) -> Result<()> {
         let what = format!("{wanted} on {path} of {}", self.name);
         wait::until(&what, NOTICED, || async {
@@ -112,7 +112,7 @@ impl Member {
     /// Waits until a document of its REST API satisfies the condition.
     ///
     /// # Errors
-    /// When it does not. The message contains the last document.
+    /// When the wait times out. The message contains the last document.
     pub async fn shows(
         &self,
         path: &str,
@@ -132,10 +132,10 @@ impl Member {
         .await
     }
 
-    /// Waits until it streams from the member on this port of PostgreSQL.
+    /// Waits until this member streams from the member on this port of PostgreSQL.
     ///
     /// # Errors
-    /// When it does not.
+    /// When the wait times out.
     pub async fn streams_from(&self, port: u16) -> Result<()> {
         let sender = "SELECT sender_port FROM pg_stat_wal_receiver WHERE status = 'streaming'";
         self.sql_until(sender, &port.to_string()).await
@@ -153,7 +153,7 @@ impl Member {
         std::fs::write(&self.config, text).context("write the node's file")
     }
 
-    /// The same, and lets the agent read the file again.
+    /// Changes the member's configuration file, and reloads the agent.
     ///
     /// # Errors
     /// When the agent refuses the request.
@@ -167,7 +167,7 @@ impl Member {
     /// Stops its agent and waits until it has ended.
     ///
     /// # Errors
-    /// When it does not end.
+    /// When the agent does not exit.
     pub fn stop_agent(&self) -> Result<()> {
         self.signal_agent(nix::sys::signal::Signal::SIGTERM)?;
         ensure!(self.wait_agent(REQUEST_LIMIT), "{} stops", self.name);
@@ -195,7 +195,7 @@ impl Cluster {
     /// The value of one of the cluster's keys in etcd, as text.
     ///
     /// # Errors
-    /// When etcd does not answer.
+    /// When etcd does not respond.
     pub async fn key(&self, name: &str) -> Result<Option<String>> {
         let etcd = self.etcds().first().context("there is no etcd")?;
         let key = BASE64.encode(format!("/service/{SCOPE}/{name}"));
@@ -214,7 +214,7 @@ impl Cluster {
     /// JSON is a text.
     ///
     /// # Errors
-    /// When it does not.
+    /// When the wait times out.
     pub async fn key_until(
         &self,
         name: &str,
@@ -283,7 +283,7 @@ impl Cluster {
     /// Waits until this member is the leader, and all other running members stream on its timeline.
     ///
     /// # Errors
-    /// When it does not.
+    /// When the wait times out.
     pub async fn led_by(&self, leader: usize) -> Result<crate::Settled> {
         let what = format!("node{} to lead", leader + 1);
         wait::until(&what, crate::steps::SETTLE_LIMIT, || async {

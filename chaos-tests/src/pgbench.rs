@@ -37,10 +37,10 @@ pub struct Pgbench {
 }
 
 impl Pgbench {
-    /// Creates the table through this port. The cluster must take writes.
+    /// Creates the table through this port. The cluster must accept writes.
     ///
     /// # Errors
-    /// When it does not.
+    /// When the table cannot be created.
     pub async fn new(cluster: &Cluster, port: u16) -> Result<Self> {
         let create = "CREATE TABLE IF NOT EXISTS pgbench_load (client integer)";
         session::client(port).await?.batch_execute(create).await?;

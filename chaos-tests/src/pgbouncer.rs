@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-/// Where Debian installs it.
+/// Where Debian installs PgBouncer.
 const PROGRAM: &str = "/usr/sbin/pgbouncer";
 
 /// The pooled database.
@@ -42,7 +42,7 @@ impl PgBouncer {
         Self::start_with(cluster, index, "server_login_retry = 1").await
     }
 
-    /// The same with these lines of `[pgbouncer]` instead of the recommended ones.
+    /// Starts PgBouncer with these lines of `[pgbouncer]` instead of the recommended ones.
     ///
     /// # Errors
     /// As [`PgBouncer::start`].

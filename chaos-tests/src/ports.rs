@@ -67,7 +67,7 @@ impl Ports {
     /// Several blocks that are free right now.
     ///
     /// # Errors
-    /// When there are not so many.
+    /// When too few blocks are free.
     pub fn free_blocks<const N: usize>() -> Result<[Self; N]> {
         let blocks = (0..BLOCKS).map(|step| Self::block(FIRST_BLOCK + step * BLOCK));
         let free: Vec<Self> = blocks

@@ -1,4 +1,4 @@
-//! Starts and ends the processes of a cluster.
+//! Starts and terminates the processes of a cluster.
 //!
 //! PostgreSQL and the guardian outlive the agent intentionally, so it is not enough to end the processes that the tests
 //! have started. A process belongs to a cluster if its working directory or one of its arguments is below the cluster's
@@ -21,11 +21,11 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::{Mutex, MutexGuard, Once, PoisonError};
 use std::time::{Duration, Instant};
 
-/// How often a wait looks again.
+/// The polling interval of waits.
 const POLL: Duration = Duration::from_millis(10);
 /// How often the test program collects orphans that have ended.
 const REAP: Duration = Duration::from_millis(50);
-/// Limit for stopping or ending processes. Only a process that hangs in the kernel takes longer.
+/// Time limit for stopping or ending processes. Only a process that hangs in the kernel takes longer.
 const SWEEP_LIMIT: Duration = Duration::from_secs(15);
 
 /// Length of the ticks in `/proc/PID/stat`; Linux has had 100 per second everywhere for decades.
@@ -66,7 +66,7 @@ pub struct Process {
 }
 
 impl Process {
-    /// Starts it.
+    /// Starts the program.
     ///
     /// # Errors
     /// When the log cannot be opened or the program cannot be executed.
@@ -135,7 +135,7 @@ impl Process {
         self.status
     }
 
-    /// Sends a signal, unless it has ended. After `SIGSTOP` it has stopped when this returns.
+    /// Sends a signal, unless the process has exited. After `SIGSTOP` it has stopped when this returns.
     ///
     /// # Errors
     /// When the kernel refuses, or the process does not stop.
@@ -151,7 +151,7 @@ impl Process {
         }
     }
 
-    /// Waits until it has ended.
+    /// Waits until the process has exited.
     pub fn wait(&mut self, limit: Duration) -> Option<ExitStatus> {
         let until = Instant::now() + limit;
         while self.ended().is_none() && Instant::now() < until {
@@ -277,7 +277,7 @@ pub fn alive(pid: i32) -> bool {
     stat(pid).is_some_and(|(state, _)| state != 'Z')
 }
 
-/// Waits until a process has stopped or ended. One thread gets `SIGSTOP`, and the others go on working until that one has
+/// Waits until a process has stopped or ended. One thread gets `SIGSTOP`, and the others continue working until that one has
 /// had a processor.
 ///
 /// # Errors
@@ -352,7 +352,7 @@ pub fn sweep(dir: &Path) -> Vec<i32> {
             return left;
         }
         for pid in left {
-            // An error means that it has ended already.
+            // An error means that the process has exited already.
             let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
         }
         std::thread::sleep(POLL);

@@ -7,9 +7,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio_postgres::{AsyncMessage, Client, Config, NoTls};
 
-/// Limit for connecting.
+/// Time limit for connecting.
 pub const CONNECT_LIMIT: Duration = Duration::from_millis(2400);
-/// Limit for a query about the state of the server.
+/// Time limit for a query about the state of the server.
 pub const STATEMENT_LIMIT: Duration = Duration::from_millis(1500);
 
 /// Connects as the superuser. The flag is set when the server warns that a commit did not wait for a standby.
@@ -31,7 +31,7 @@ pub(crate) async fn connect(port: u16, limit: Duration) -> Result<(Client, Arc<A
     let warned = Arc::new(AtomicBool::new(false));
     let flag = warned.clone();
     tokio::spawn(async move {
-        // The server sends this notice before its answer, so it is also handled first.
+        // The server sends this notice before its response, so it is also handled first.
         while let Some(message) = std::future::poll_fn(|cx| connection.poll_message(cx)).await {
             match message {
                 Ok(AsyncMessage::Notice(notice)) if notice.severity() == "WARNING" => {
@@ -56,7 +56,7 @@ pub async fn client(port: u16) -> Result<Client> {
 /// The timeline on which this server writes.
 ///
 /// # Errors
-/// When it does not answer, or is a standby.
+/// When it does not respond, or is a standby.
 pub async fn timeline(client: &Client) -> Result<u32> {
     let query = "SELECT substr(pg_walfile_name(pg_current_wal_insert_lsn()), 1, 8)";
     let row = tokio::time::timeout(STATEMENT_LIMIT, client.query_one(query, &[])).await;
@@ -69,7 +69,7 @@ pub async fn timeline(client: &Client) -> Result<u32> {
 /// The standbys that stream from this server, each with its name and whether commits wait for it.
 ///
 /// # Errors
-/// When the server does not answer.
+/// When the server does not respond.
 pub async fn replication(port: u16) -> Result<Vec<(String, bool)>> {
     let (client, _) = connect(port, CONNECT_LIMIT).await?;
     let query = "SELECT application_name, state = 'streaming' AND sync_state IN ('sync', 'quorum') \

@@ -8,10 +8,11 @@ use crate::{store, wait};
 use anyhow::{Context, Result, bail};
 use std::time::{Duration, Instant};
 
-/// Limit for a new cluster to become healthy.
+/// Time limit for a new cluster to become healthy.
 pub const BOOTSTRAP_LIMIT: Duration = Duration::from_secs(180);
-/// Limit for a cluster to become healthy again after a fault. That may take a lease of 30 s, an election, and a rewind
-/// or a new copy, on a busy machine.
+/// Time limit for a cluster to become healthy again after a fault. That may take a lease of 30 s, an
+/// election, and a rewind
+/// or a reinitialization, on a busy machine.
 pub const SETTLE_LIMIT: Duration = Duration::from_secs(180);
 
 /// A cluster must have been unchanged for this long before the next event. Right after a crash recovery, for example,
@@ -109,7 +110,7 @@ pub async fn lose_leader(cluster: &Cluster, writer: &Writer, before: &Settled) -
 /// has certainly diverged. The rows go into a table of their own ([`DOOMED`]), because they are meant to be lost.
 ///
 /// # Errors
-/// When the leader does not answer.
+/// When the leader does not respond.
 pub async fn diverge(cluster: &Cluster, leader: usize) -> Result<()> {
     let member = cluster.member(leader)?;
     let client = crate::session::client(member.postgres_port).await?;
@@ -134,19 +135,19 @@ pub async fn diverge(cluster: &Cluster, leader: usize) -> Result<()> {
 /// The table with rows that only the diverged leader has.
 pub const DOOMED: &str = "doomed";
 
-/// How a node that was lost came back.
+/// How a node that was lost rejoined.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rejoin {
     /// Its WAL had diverged and was rewound.
     Rewound,
-    /// Its data was copied again.
+    /// The node was reinitialized.
     Cloned,
     /// It had not diverged, and just follows the new leader.
     Followed,
 }
 
 impl Rejoin {
-    /// Finds it in the agent's log, ours or Patroni's. A copy may follow a rewind that failed.
+    /// Reads the method from the log of garden-agent or Patroni. A reinitialization may follow a failed rewind.
     fn read(log: &str) -> Self {
         let said = |phrase: &str| log.contains(phrase);
         if said("pg_basebackup done") || said("replica has been created using") {
@@ -202,7 +203,7 @@ pub async fn measure(
         if done(&settled) {
             Ok(settled)
         } else {
-            Err("it is as it was before".to_owned())
+            Err("the expected change has not happened".to_owned())
         }
     });
     let settled = settled.await?;

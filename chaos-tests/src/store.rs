@@ -9,7 +9,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::{Value, json};
 use std::time::Duration;
 
-/// Limit of a request.
+/// Time limit for a request.
 const LIMIT: Duration = Duration::from_secs(3);
 
 /// One key.
@@ -48,10 +48,10 @@ async fn post(cluster: &Cluster, what: &str, body: &Value) -> Result<Value> {
     bail!("{what}: no etcd answers")
 }
 
-/// The revision of etcd, which grows with each write of anybody.
+/// The revision of etcd, which grows with every write.
 ///
 /// # Errors
-/// When no etcd answers.
+/// When no etcd responds.
 pub async fn revision(cluster: &Cluster) -> Result<i64> {
     let answer = post(cluster, "range", &json!({ "key": BASE64.encode("/") })).await?;
     let revision = answer.pointer("/header/revision").and_then(Value::as_str);
@@ -61,7 +61,7 @@ pub async fn revision(cluster: &Cluster) -> Result<i64> {
 /// Reads one key of the cluster; `None` if it does not exist.
 ///
 /// # Errors
-/// When no etcd answers.
+/// When no etcd responds.
 pub async fn get(cluster: &Cluster, key: &str) -> Result<Option<Entry>> {
     let answer = post(
         cluster,
@@ -80,10 +80,10 @@ pub async fn get(cluster: &Cluster, key: &str) -> Result<Option<Entry>> {
     }))
 }
 
-/// The same as JSON; null if it does not exist or is not JSON.
+/// Reads one key as JSON; null if it does not exist or is not JSON.
 ///
 /// # Errors
-/// When no etcd answers.
+/// When no etcd responds.
 pub async fn document(cluster: &Cluster, key: &str) -> Result<Value> {
     let found = get(cluster, key).await?;
     Ok(found.map_or(Value::Null, |entry| {
@@ -94,7 +94,7 @@ pub async fn document(cluster: &Cluster, key: &str) -> Result<Value> {
 /// Deletes all keys of the cluster and returns their number.
 ///
 /// # Errors
-/// When no etcd answers.
+/// When no etcd responds.
 pub async fn wipe(cluster: &Cluster) -> Result<u64> {
     let (from, to) = (
         path(""),
@@ -112,7 +112,7 @@ pub async fn wipe(cluster: &Cluster) -> Result<u64> {
 /// Which key is the lock right now; `None` while there is no leader.
 ///
 /// # Errors
-/// When no etcd answers.
+/// When no etcd responds.
 pub async fn way(cluster: &Cluster) -> Result<Option<Way>> {
     let record = document(cluster, "record").await?;
     if record.get("state") == Some(&json!("held")) {
@@ -127,7 +127,7 @@ pub async fn way(cluster: &Cluster) -> Result<Option<Way>> {
 /// A metric without labels of the first etcd server.
 ///
 /// # Errors
-/// When it does not answer, or has no such metric.
+/// When it does not respond, or has no such metric.
 pub async fn metric(cluster: &Cluster, series: &str) -> Result<f64> {
     let limit = std::time::Duration::from_secs(5);
     let page = crate::http::get(cluster.ports().etcd, "/metrics", limit).await?;

@@ -10,12 +10,13 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Limit of one run of the script. It makes a switchover, stops and starts an agent, and waits for all members twice.
+/// Time limit for one run of the script. It makes a switchover, stops and starts an agent, and waits for all
+/// members twice.
 const SCRIPT_LIMIT: Duration = Duration::from_secs(240);
 /// How often we look for a request of the script.
 const LOOK: Duration = Duration::from_millis(50);
 
-/// Writes its arguments into a file and waits for the file with the answer.
+/// Writes its arguments into a file and waits for the file with the response.
 const SYSTEMCTL: &str = "#!/bin/sh
 request=$(dirname \"$0\")/requests/$$
 echo \"$*\" > \"$request.new\" && mv \"$request.new\" \"$request\"
@@ -55,7 +56,7 @@ impl Systemd {
             if let Err(error) = done {
                 println!("systemctl {}: {error:#}", words.trim());
             }
-            // Write another file first and rename it, so that the script never reads an unfinished answer.
+            // Write another file first and rename it, so that the script never reads an unfinished response.
             let answer = path.with_extension("answer");
             std::fs::write(&answer, status)?;
             std::fs::rename(&answer, path.with_extension("done"))?;

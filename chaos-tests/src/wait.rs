@@ -23,7 +23,7 @@ where
             Err(missing) => missing,
         };
         if Instant::now() > end {
-            bail!("waited {limit:?} for {what}: {missing}");
+            bail!("waited {} for {what}: {missing}", proto::time::human(limit));
         }
         tokio::time::sleep(POLL).await;
     }

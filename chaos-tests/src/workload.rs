@@ -2,7 +2,8 @@
 //!
 //! It inserts rows `(writer, seq)` and uses each number only once. There are three outcomes. **Acknowledged**: the
 //! server has confirmed the row, without a warning that it did not wait for a standby. **Unknown**: the row was sent,
-//! but there was no clear answer, so it may exist or not. **Not sent**: there was no connection. Only acknowledged rows
+//! but there was no clear response, so it may exist or not. **Not sent**: there was no connection. Only
+//! acknowledged rows
 //! must never be lost.
 
 use crate::cluster::Cluster;
@@ -19,7 +20,7 @@ use tokio_postgres::Client;
 
 /// The table of the writers. It has no unique index, so that a doubled row can be noticed.
 pub const TABLE: &str = "chaos_ledger";
-/// Limit for connecting.
+/// Time limit for connecting.
 const CONNECT_LIMIT: Duration = Duration::from_millis(300);
 /// If that is not enough because the machine is busy, the limit is doubled up to this value.
 const CONNECT_LIMIT_MAX: Duration = Duration::from_millis(2400);
@@ -130,7 +131,7 @@ impl Writer {
         Self::start_paced(number, port, PACE)
     }
 
-    /// The same with a pause of this length after each acknowledgement.
+    /// Starts a writer with a pause of this length after each acknowledgement.
     pub fn start_paced(number: i32, port: u16, pace: Duration) -> Self {
         Self::start_on(number, vec![port], pace)
     }
@@ -216,7 +217,7 @@ impl Writer {
     /// Waits until this server acknowledges a row sent after `moment`.
     ///
     /// # Errors
-    /// When it did not within `limit`.
+    /// When there is no such acknowledgement within `limit`.
     pub async fn wait_ack_by(&self, server: u16, moment: Instant, limit: Duration) -> Result<Ack> {
         wait::until("an acknowledged row of one server", limit, || async {
             let ledger = lock(&self.ledger);
@@ -271,7 +272,7 @@ pub async fn create_table(port: u16) -> Result<()> {
 
 struct Session {
     number: i32,
-    /// The first one is in use.
+    /// The ports to try. The first one is in use.
     ports: Vec<u16>,
     pace: Duration,
     ledger: Arc<Mutex<Ledger>>,
@@ -319,7 +320,7 @@ impl Session {
         Ok(())
     }
 
-    /// Records the outcome of a statement. `answer` contains whether the server has sent a warning before its answer.
+    /// Records the outcome of a statement. `answer` contains whether the server has sent a warning before its response.
     /// An error ends the session.
     fn record(
         &self,
@@ -345,7 +346,10 @@ impl Session {
             // An error usually means that the row was not committed, but not if the session was ended while it waited
             // for a standby. So both count as unknown.
             Ok(Err(error)) => Err(error).context("insert"),
-            Err(_) => bail!("insert: no answer within {STATEMENT_LIMIT:?}"),
+            Err(_) => bail!(
+                "insert: no response within {}",
+                proto::time::human(STATEMENT_LIMIT)
+            ),
         }
     }
 

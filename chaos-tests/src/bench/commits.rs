@@ -1,5 +1,5 @@
-//! How long a commit takes: asynchronously, with one synchronous standby, and with a quorum of them. All of it in one run
-//! and in turns, because only the ratios say something about another machine.
+//! How long a commit takes: asynchronously, with one synchronous standby, and with a quorum of them. The modes
+//! alternate within one run, because only the ratios carry over to another machine.
 
 use crate::builder::Builder;
 use crate::cluster::Cluster;
@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use std::time::Instant;
 use tokio_postgres::Client;
 
-/// Commits in one turn that are not counted, and those that are.
+/// The numbers of warm-up commits and of measured commits in one round.
 const COMMITS: (usize, usize) = (50, 500);
 
 /// The modes: `synchronous_mode`, its description, and a condition for `pg_stat_replication` that holds when it is in
@@ -34,14 +34,14 @@ const MODES: [(&str, &str, &str); 3] = [
 /// The times of one mode.
 #[derive(Clone, Debug)]
 pub struct Times {
-    /// Its description.
+    /// The description of the mode.
     pub mode: &'static str,
     /// Milliseconds of each commit.
     pub values: Vec<f64>,
 }
 
 impl Times {
-    /// The time that this part of the commits does not exceed.
+    /// The time that this fraction of the commits does not exceed.
     pub fn part(&self, part: f64) -> Option<f64> {
         let mut values = self.values.clone();
         values.sort_by(f64::total_cmp);
@@ -50,13 +50,13 @@ impl Times {
         values.get((last as f64 * part) as usize).copied()
     }
 
-    /// How many times as long as in another mode a commit takes, by the medians.
+    /// The ratio of this mode's median commit time to that of another mode.
     pub fn ratio(&self, other: &Self) -> Option<f64> {
         Some(median(&self.values)? / median(&other.values)?)
     }
 }
 
-/// Starts a cluster of three members and measures all modes, in `rounds` turns. The first one is asynchronous.
+/// Starts a cluster of three members and measures all modes, in `rounds` rounds. The first mode is asynchronous.
 ///
 /// # Errors
 /// When the cluster does not start, or a mode does not come into force.

@@ -1,4 +1,4 @@
-//! What a cluster costs while nothing goes wrong.
+//! Measures the resource use of a healthy cluster.
 
 use super::Figures;
 use crate::cluster::Cluster;
@@ -19,7 +19,7 @@ const CALM_DOWN: Duration = Duration::from_secs(15);
 
 pub(super) async fn measure(cluster: &Cluster, figures: &mut Figures) -> Result<()> {
     let leader = cluster.member(cluster.settle(SETTLE_LIMIT).await?.leader)?;
-    // What health checks cost depends on how often the owner sends them.
+    // What health checks cost depends on how often the load balancer sends them.
     cluster.haproxy().signal(Signal::SIGSTOP)?;
     let measured = idle(leader, figures).await;
     cluster.haproxy().signal(Signal::SIGCONT)?;

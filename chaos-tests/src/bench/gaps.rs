@@ -1,4 +1,4 @@
-//! For how long writes stop.
+//! Measures for how long writes are interrupted.
 
 use super::Figures;
 use crate::cluster::{Cluster, Settled};
@@ -8,7 +8,7 @@ use crate::workload::Writer;
 use anyhow::Result;
 use std::time::{Duration, Instant};
 
-/// How long etcd is away.
+/// The length of the etcd outage.
 const OUTAGE: Duration = Duration::from_secs(15);
 
 /// Outages of etcd take long and hardly differ.
@@ -60,18 +60,19 @@ pub(super) async fn asynchronous(
         Fault::ThawEtcd.inject(cluster)?;
         at_rest(cluster).await?;
         let done = steps::measure(cluster, &writer, from, |_| true).await?;
-        figures.note("etcd away for 15 s, s", done.gap.as_secs_f64());
+        figures.note("etcd unavailable for 15 s, s", done.gap.as_secs_f64());
     }
     Ok(())
 }
 
-/// Waits for a random time besides, so that events do not always meet the agents' timers in the same phase.
+/// Waits until the cluster is stable, and then for a random time, so that events do not always meet the agents' timers
+/// in the same phase.
 async fn at_rest(cluster: &Cluster) -> Result<Settled> {
     tokio::time::sleep(Duration::from_millis(fastrand::u64(..500))).await;
     cluster.steady(REST, SETTLE_LIMIT).await
 }
 
-/// The write gap in seconds. The node is back afterwards.
+/// Kills the leader's node, and returns the write gap in seconds. The node has rejoined afterwards.
 async fn lose_node(cluster: &Cluster, writer: &Writer) -> Result<f64> {
     let before = at_rest(cluster).await?;
     let done = steps::lose_leader(cluster, writer, &before).await?;

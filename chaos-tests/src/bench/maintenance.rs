@@ -72,7 +72,7 @@ fn sum_up(figures: &mut Figures, [_, longest, errors]: Rows, all: &[Noticed]) {
 }
 
 async fn switchover(cluster: &Cluster) -> Result<()> {
-    // So that the switchover does not always meet HAProxy's checks in the same phase.
+    // A random delay, so that the switchover does not always meet HAProxy's checks in the same phase.
     tokio::time::sleep(Duration::from_millis(fastrand::u64(..350))).await;
     let before = cluster.settle(SETTLE_LIMIT).await?;
     let next = fastrand::choice(&before.replicas).context("a standby")?;

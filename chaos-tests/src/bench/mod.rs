@@ -17,9 +17,9 @@ use serde_json::{Value, json};
 pub enum Part {
     /// Write gaps with quorum commits: switchover, a killed postmaster, a lost node.
     Quorum,
-    /// Write gaps with asynchronous commits: a lost node, an etcd that is away.
+    /// Write gaps with asynchronous commits: a lost node, an etcd outage.
     Asynchronous,
-    /// What a quiet asynchronous cluster costs its machines, PostgreSQL and etcd.
+    /// Resource use of an idle asynchronous cluster: on its hosts, in PostgreSQL and in etcd.
     Costs,
     /// Errors and pauses of pgbench behind PgBouncer: switchovers, and one `gardenctl roll` for every ten of them.
     Maintenance,
@@ -52,7 +52,7 @@ impl Figures {
 /// Measures each part on a new cluster.
 ///
 /// # Errors
-/// When a cluster does not start or does not come to rest after an event.
+/// When a cluster does not start or does not recover after an event.
 pub async fn run(builder: Builder, parts: &[Part], rounds: usize) -> Result<Figures> {
     let mut figures = Figures::default();
     for part in parts {
@@ -74,7 +74,7 @@ async fn start(builder: Builder, part: Part, progress: Progress) -> Result<Clust
             Part::Asynchronous | Part::Costs => Value::Bool(false),
         };
         if part == Part::Costs {
-            // Its transactions would be counted as the agent's.
+            // Autovacuum's transactions would be counted as the agent's.
             settings.local = json!({"postgresql": {"parameters": {"autovacuum": "off"}}});
         }
     });
@@ -84,7 +84,7 @@ async fn start(builder: Builder, part: Part, progress: Progress) -> Result<Clust
     };
     let cluster = builder.start().await?;
     let agent = cluster.binaries().agent.display();
-    progress.say(&format!("a cluster of {agent}"));
+    progress.say(&format!("starting a cluster of {agent}"));
     let settled = cluster.settle(BOOTSTRAP_LIMIT);
     progress.during(&cluster, settled).await?;
     Ok(cluster)

@@ -12,14 +12,14 @@ use clap::Parser;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-/// Write gaps and running costs of a three-node cluster behind the shipped HAProxy file.
+/// Measures write gaps and resource use of a three-node cluster behind the shipped HAProxy configuration.
 #[derive(Debug, Parser)]
 #[command(version)]
 struct Args {
     /// Rounds of each event.
     #[arg(long, default_value_t = 5)]
     rounds: usize,
-    /// Path of the released `patroni` to compare with; `patronictl` must lie beside it.
+    /// Path of the released `patroni` to compare with; `patronictl` must be in the same directory.
     #[arg(long, value_name = "FILE")]
     patroni: Option<PathBuf>,
     /// Rounds of each event with Patroni, whose failovers take half a minute each [default: --rounds].
@@ -38,7 +38,7 @@ struct Args {
     /// First port of a free block of 100.
     #[arg(long, value_name = "FIRST")]
     ports: Option<u16>,
-    /// Measure how long commits take instead: asynchronous ones, synchronous ones, and those of a quorum.
+    /// Measure commit latency instead: with asynchronous, synchronous and quorum replication.
     #[arg(long, conflicts_with = "patroni")]
     commits: bool,
 }

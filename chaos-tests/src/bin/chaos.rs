@@ -17,8 +17,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-/// Breaks a cluster under load, in every way that one machine can, and checks what its
-/// clients saw.
+/// Injects faults into a local cluster under load, and checks the results that its clients got.
 #[derive(Debug, Parser)]
 #[command(version)]
 struct Args {
@@ -33,7 +32,7 @@ struct Args {
     /// Length of a random schedule.
     #[arg(long, default_value_t = 10.0)]
     minutes: f64,
-    /// Repeats the schedule of an earlier run.
+    /// Seed of the random schedule, to repeat an earlier run.
     #[arg(long)]
     seed: Option<u64>,
     /// How commits are replicated.
@@ -45,29 +44,29 @@ struct Args {
     /// Set `ttl` to 20 s, and let random faults last 1.5 to 3 times as long (those of `--row`: twice).
     #[arg(long)]
     long_faults: bool,
-    /// Wait before each fault until the leader has its usual lease. It has a longer one for a while after a failover
-    /// or a stall.
+    /// Wait before each fault until the leader has its usual lease. The lease is longer for a while after a failover or
+    /// a stall.
     #[arg(long)]
     rested: bool,
     /// Directory of PostgreSQL's programs.
     #[arg(long, value_name = "DIR")]
     postgres: Option<PathBuf>,
-    /// etcd's server.
+    /// Path of the etcd server program.
     #[arg(long, value_name = "FILE")]
     etcd: Option<PathBuf>,
     /// Use the released Patroni as the agent (GARDEN_PATRONI, or what `./deploy/test` has installed).
     #[arg(long)]
     patroni: bool,
-    /// Give each data directory a small disk of its own, for faults of disks.
+    /// Put each data directory on a small separate file system, as the disk faults require.
     #[arg(long)]
     disks: bool,
-    /// Write the results to this file as JSON, again and again during the run.
+    /// Write the results to this file as JSON, and update it during the run.
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
     /// Write an HTML page with the throughput over time and the faults.
     #[arg(long, value_name = "FILE")]
     html: Option<PathBuf>,
-    /// Copy the agents' logs into this directory when something went wrong.
+    /// Copy the agents' logs into this directory when a check fails.
     #[arg(long, value_name = "DIR")]
     logs: Option<PathBuf>,
     /// First port of a free block of 100.
@@ -84,7 +83,7 @@ enum Sub {
     Report {
         /// Files that `--json` has written.
         files: Vec<PathBuf>,
-        /// Write an HTML page for all of them.
+        /// Write an HTML page with the throughput and faults of all runs.
         #[arg(long, value_name = "FILE")]
         html: Option<PathBuf>,
     },
@@ -160,7 +159,9 @@ fn run(args: &Args) -> Result<bool> {
             ETCDS,
         )?),
         Err(error) => {
-            println!("no network of its own, rows that need one are left out: {error:#}");
+            println!(
+                "could not create a network namespace, so network faults are skipped: {error:#}"
+            );
             None
         }
     };
@@ -196,7 +197,7 @@ async fn session(
     chaos.finish().await
 }
 
-/// The rows with these names, or all rows. Those that the options do not allow are reported and left out.
+/// The faults with these names, or all faults. Those that the options do not allow are reported and left out.
 fn chosen(names: &[String], options: &Options, network: bool) -> Result<Vec<Row>> {
     let known = chaos::all(options.lease());
     let names: Vec<&str> = match names.is_empty() || names.iter().any(|name| name == "all") {

@@ -11,17 +11,17 @@ use clap::{Args, Parser};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-/// A three-node PostgreSQL cluster behind HAProxy, killed in several ways while a writer writes.
+/// Runs a three-node PostgreSQL cluster behind HAProxy, and injects failures while a client writes.
 #[derive(Debug, Parser)]
 #[command(version)]
 struct Cli {
-    /// Leave the cluster running, and say how to use it.
+    /// Leave the cluster running, and print how to use it.
     #[arg(long)]
     keep: bool,
     /// Directory of the PostgreSQL binaries.
     #[arg(long, value_name = "DIR")]
     postgres: Option<PathBuf>,
-    /// Use the ports from here on instead of 5000, 5001, 7000 and those of the nodes.
+    /// Use a block of ports that begins at this port, instead of 5000, 5001, 7000 and the nodes' default ports.
     #[arg(long, value_name = "FIRST")]
     ports: Option<u16>,
     #[command(flatten)]
@@ -32,10 +32,10 @@ struct Cli {
 #[derive(Debug, Args)]
 #[group(multiple = false, conflicts_with_all = ["keep", "postgres", "ports"])]
 struct Left {
-    /// End every process of a node, as in a power failure. Without a name: of the leader's node.
+    /// Kill every process of a node, as in a power failure. The default is the leader's node.
     #[arg(long, value_name = "NODE", num_args = 0..=1, default_missing_value = "leader")]
     crash: Option<String>,
-    /// End only the agent of a node. Without a name: of the leader's node.
+    /// Kill only the agent of a node. The default is the leader's node.
     #[arg(long, value_name = "NODE", num_args = 0..=1, default_missing_value = "leader")]
     kill_agent: Option<String>,
     /// Start the agents that are not running.
@@ -89,7 +89,7 @@ async fn later(left: &Left) -> Result<Option<String>> {
         DemoState::find(PREFIX)?.kill_agent(node).await?
     } else if left.start {
         match DemoState::find(PREFIX)?.start().await?.as_slice() {
-            [] => "all agents run already".to_owned(),
+            [] => "all agents are already running".to_owned(),
             names => format!("back again: {}", names.join(", ")),
         }
     } else if left.stop {

@@ -1,4 +1,4 @@
-//! Checks everything that the clients saw during a chapter, after the load was stopped.
+//! Checks everything that the clients saw during a chapter (a period of continuous load), after the load was stopped.
 
 use super::load::Seen;
 use super::record::{Chapter, Run};
@@ -28,7 +28,7 @@ pub(super) struct Closing<'a> {
     pub(super) session: Instant,
     /// Replication is asynchronous. A failover may lose commits, and the consequences of that are no anomalies.
     pub(super) is_async: bool,
-    /// A fault stood for an operator who takes the cluster's guarantees away.
+    /// A fault simulated an operator's action that voids the cluster's guarantees.
     pub(super) by_hand: bool,
     /// Whether packets may have been delayed in the kernel, so that answers came late.
     pub(super) delivery: Delivery,
@@ -36,7 +36,7 @@ pub(super) struct Closing<'a> {
 }
 
 impl Closing<'_> {
-    /// Checks everything. Results that belong to one run are stored there.
+    /// Checks everything. Results that belong to one run are stored in that run.
     ///
     /// # Errors
     /// When the leader cannot be read.
@@ -117,7 +117,7 @@ impl Closing<'_> {
             }
         }
         for (row, run) in verdict.doubled.iter().zip(runs.iter_mut()) {
-            println!("  {row:?} is there more than once");
+            println!("  {row:?} exists more than once");
             run.doubled += 1;
         }
         if !verdict.lost.is_empty() || !verdict.invented.is_empty() {
@@ -140,7 +140,9 @@ impl Closing<'_> {
         }
         let overlap = exclusivity::overlap(acks, self.delivery);
         if !overlap.is_zero() {
-            chapter.wrong.push(format!("two primaries for {overlap:?}"));
+            chapter
+                .wrong
+                .push(format!("two primaries for {}", proto::time::human(overlap)));
         }
         for timeline in exclusivity::shared_timelines(acks) {
             let text = format!("two members wrote on timeline {timeline}");
@@ -181,7 +183,7 @@ impl Closing<'_> {
     }
 
     /// The time in which an old primary may serve stale reads. In a failover without waiting for the lease, the new
-    /// primary begins before the old one's deadline.
+    /// primary begins before the old primary's deadline.
     fn deposed(&self, timeline: u32) -> Option<(Duration, Duration)> {
         let newer = self.seen.acks.iter().filter(|ack| ack.timeline > timeline);
         let from = newer.map(|ack| ack.sent).min()?;
@@ -197,7 +199,7 @@ impl Closing<'_> {
         chapter.stale += judgement.stale;
         for key in judgement.impossible.iter().take(SHOWN) {
             let calls = self.seen.registers.of(*key).len();
-            let text = format!("register {key}: no order explains its {calls} calls");
+            let text = format!("register {key}: its {calls} calls are not linearizable");
             chapter.wrong.push(text);
             for operation in self.seen.registers.of(*key) {
                 println!("    {operation:?}");
@@ -209,7 +211,7 @@ impl Closing<'_> {
 /// Prints what was found so far, without counting it as an error.
 fn excuse(chapter: &mut Chapter) {
     for text in std::mem::take(&mut chapter.wrong) {
-        println!("  (not held against anybody: {text})");
+        println!("  (not counted as a failure: {text})");
     }
 }
 

@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 const REST: Duration = Duration::from_secs(2);
 /// The time in which the cluster adapts to [`Row::before`].
 const ADAPTING: Duration = Duration::from_secs(12);
-/// A restarted agent must answer within this time.
+/// A restarted agent must respond within this time.
 const BACK_LIMIT: Duration = Duration::from_secs(20);
 
 /// The faults of one episode.
@@ -26,9 +26,9 @@ const BACK_LIMIT: Duration = Duration::from_secs(20);
 pub(super) struct Episode {
     /// The faults, each with the pause before it.
     pub(super) rows: Vec<(Duration, Row)>,
-    /// How long they last, from the first one on.
+    /// How long the faults last, from the first one on.
     pub(super) hold: Hold,
-    /// They last at least this long after the last one was injected.
+    /// The faults last at least this long after the last one was injected.
     pub(super) at_least: Duration,
     pub(super) random: bool,
 }
@@ -101,7 +101,7 @@ impl Episode {
         self.judge(&before, &after, &mut run);
         let moved = after.leader != before.leader;
         if fenced && moved && died.is_none() && !self.stops_backends() {
-            run.wrong.push("the old primary was never dead".to_owned());
+            run.wrong.push("the old primary did not stop".to_owned());
         }
         Ok(run)
     }
@@ -182,7 +182,7 @@ impl Episode {
                 held,
             };
             if let Err(error) = row.trouble.inject(&mut scene).await {
-                let text = format!("{} did not bite: {error:#}", row.name);
+                let text = format!("{} had no effect: {error:#}", row.name);
                 println!("    {}", text.lines().next().unwrap_or_default());
                 if number == 0 {
                     run.inconclusive.get_or_insert(text);
@@ -218,14 +218,14 @@ impl Episode {
         };
         match row.expect {
             Expect::Failover if !moved => {
-                run.inconclusive = Some("no failover, where one was due".to_owned());
+                run.inconclusive = Some("the expected failover did not happen".to_owned());
             }
             Expect::Nothing if moved || run.promotions > 0 => {
-                run.wrong.push("a needless failover".to_owned());
+                run.wrong.push("an unnecessary failover".to_owned());
             }
             _ => {}
         }
-        // These rows contain several crashes, and each of them may cause a promotion.
+        // Faults with `Expect::Either` may contain several crashes, and each of them may cause a promotion.
         if run.promotions > 1 && row.expect != Expect::Either {
             run.wrong
                 .push(format!("{} promotions for one fault", run.promotions));
@@ -265,13 +265,13 @@ async fn roles(stage: &Stage<'_>, before: &Settled) -> Settled {
     now
 }
 
-/// Measures how long the agent takes to answer.
+/// Measures how long the agent takes to respond.
 async fn answers(cluster: &Cluster, member: usize) -> Result<Duration> {
     let from = Instant::now();
     let member = cluster.member(member)?;
-    wait::until("the restarted agent to answer", BACK_LIMIT, || async {
+    wait::until("the restarted agent to respond", BACK_LIMIT, || async {
         let status = member.status().await;
-        status.map(|_| ()).ok_or("it does not".to_owned())
+        status.map(|_| ()).ok_or("no response".to_owned())
     })
     .await
     .context("agent-kill")?;

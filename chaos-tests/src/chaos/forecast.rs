@@ -14,9 +14,9 @@ pub(super) const DECIDED_AFTER: Duration = Duration::from_secs(25);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Said {
-    /// One will.
+    /// A member will take over.
     Ready,
-    /// None will.
+    /// No member will take over.
     None,
     /// The program does not know.
     Unknown,
@@ -25,9 +25,9 @@ pub enum Said {
 /// The forecasts before one fault, and the outcome.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Forecast {
-    /// By `gardenctl explain`.
+    /// The forecast of `gardenctl explain`.
     pub explain: Said,
-    /// By `garden_failover_ready` of the leader.
+    /// The forecast in the metric `garden_failover_ready` of the leader.
     pub metric: Said,
     /// Whether a member took over while the fault lasted; `None` if the fault was too short to show that none does.
     pub took_over: Option<bool>,

@@ -125,7 +125,7 @@ impl Load {
         all.gap(from, to)
     }
 
-    /// The number of acknowledged rows that are missing at this moment, while the writers go on.
+    /// The number of acknowledged rows that are missing at this moment, while the writers continue.
     pub(super) async fn missing(&self, port: u16) -> Result<usize> {
         let ledgers: Vec<Ledger> = self.writers.iter().map(Writer::ledger).collect();
         checker::missing(port, &ledgers).await

@@ -3,8 +3,8 @@
 //!
 //! ```text
 //!   session ── chapter ── load starts ── episode ── at rest, fault(s), end, at rest ── episode … ── load
-//!              stops, every acknowledged row is looked for, histories are checked ── chapter … ── all is
-//!              stopped, and what is on disk is looked at
+//!              stops, every acknowledged row is verified, histories are checked ── chapter … ── all is
+//!              stopped, and what is on disk is checked
 //! ```
 //!
 //! A run proves something only if there was load and the fault had an effect. Otherwise it is inconclusive, which does
@@ -50,8 +50,8 @@ use watch::LeaseWatch;
 
 /// The beginning of the directories' names.
 const PREFIX: &str = "garden-row-";
-/// The length of a chapter in a random session. It is long enough for several faults, and short enough to read all its
-/// rows at the end.
+/// The length of a chapter (a period of continuous load) in a random session. It is long enough for several faults, and
+/// short enough to read all its rows at the end.
 const CHAPTER: Duration = Duration::from_secs(300);
 
 /// A running session.
@@ -73,7 +73,7 @@ impl Chaos {
     /// file `save`.
     ///
     /// # Errors
-    /// When it does not start.
+    /// When the cluster does not start.
     pub async fn start(
         options: Options,
         network: Option<Network>,
@@ -117,10 +117,10 @@ impl Chaos {
         Ports::block(options.ports)
     }
 
-    /// Runs one row several times, as one chapter.
+    /// Runs one fault several times, as one chapter.
     ///
     /// # Errors
-    /// When a cluster cannot be used any more, and a new one neither.
+    /// When the cluster has become unusable, and its replacement fails too.
     pub async fn row(&mut self, row: &Row, runs: usize) -> Result<()> {
         let episode = Episode {
             rows: vec![(Duration::ZERO, *row)],
@@ -145,7 +145,7 @@ impl Chaos {
     /// Runs random faults for this time.
     ///
     /// # Errors
-    /// When a cluster cannot be used any more, and a new one neither.
+    /// When the cluster has become unusable, and its replacement fails too.
     pub async fn random(&mut self, rows: &[Row], time: Duration) -> Result<()> {
         let outlast = self.options.long_faults.then(|| self.options.ttl());
         let mut plan = Plan::new(self.session.seed, rows, outlast);

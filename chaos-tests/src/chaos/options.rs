@@ -50,19 +50,19 @@ impl Options {
         }
     }
 
-    /// The longest lease that a leader may have: one that has run late asks for more than [`Self::lease`].
+    /// The longest lease that a leader may have: a leader that has stalled requests more than [`Self::lease`].
     pub fn longest_lease(&self) -> Duration {
         self.lease().max(self.ttl() * 2 / 3)
     }
 
-    /// The rows that are possible with these options.
+    /// The faults that are possible with these options.
     pub fn rows(&self, network: bool) -> Vec<Row> {
         let all = all(self.lease()).into_iter();
         let possible = all.filter(|row| self.obstacle(row, network).is_none());
         possible.map(|row| self.adapted(row)).collect()
     }
 
-    /// Why a row is impossible with these options, if it is.
+    /// Why a fault is impossible with these options, if it is.
     pub fn obstacle(&self, row: &Row, network: bool) -> Option<&'static str> {
         let trouble = row.trouble;
         let obstacles = [

@@ -9,7 +9,7 @@ const HOLD_MAX_MS: u64 = 20_000;
 /// The longest pause between two faults of one episode.
 const PAUSE_MAX_MS: u64 = 6_000;
 
-/// The random numbers, and the rows to choose from.
+/// The random numbers, and the faults to choose from.
 pub(super) struct Plan {
     dice: fastrand::Rng,
     rows: Vec<Row>,
@@ -21,7 +21,7 @@ pub(super) struct Plan {
 }
 
 impl Plan {
-    /// Uses only the rows that can be combined with any other one. Faults that stand for an operator's mistakes are
+    /// Uses only the faults that can be combined with any other one. Faults that simulate an operator's mistakes are
     /// measured alone.
     pub(super) fn new(seed: u64, rows: &[Row], outlast: Option<Duration>) -> Self {
         Self {
@@ -106,7 +106,7 @@ mod tests {
     use crate::chaos::faults;
 
     #[test]
-    fn same_seed_makes_the_same_schedule_and_another_one_another() {
+    fn the_schedule_depends_only_on_the_seed() {
         let rows = faults::all(Duration::from_secs(8));
         let schedule = |seed| {
             let mut plan = Plan::new(seed, &rows, None);
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn every_row_is_reached_and_none_that_a_person_breaks() {
+    fn random_schedules_include_every_fault_except_operator_mistakes() {
         let rows = faults::all(Duration::from_secs(8));
         let mut plan = Plan::new(7, &rows, None);
         let mut seen = std::collections::BTreeSet::new();

@@ -23,7 +23,7 @@ pub fn html(sessions: &[Session]) -> String {
         let _ = writeln!(
             text,
             "<h2>{}, {}, PostgreSQL {}, etcd {}, seed {}</h2>\n<p>Rows acknowledged per second through \
-             HAProxy. Red: from the fault to its end; orange: until the cluster is at rest.</p>",
+             HAProxy. Red: from the fault to its end; orange: until the cluster has recovered.</p>",
             escape(&session.agent),
             escape(&session.setup()),
             escape(&session.postgres),

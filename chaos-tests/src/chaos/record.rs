@@ -6,23 +6,23 @@ use serde::{Deserialize, Serialize};
 /// One fault, or several at a time, and the results.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Run {
-    /// Name of the row; several names are joined by ` + `.
+    /// Name of the fault; several names are joined by ` + `.
     pub row: String,
     /// A description.
     pub what: String,
     /// Number of faults.
     pub faults: usize,
-    /// Whether it was part of a random schedule.
+    /// Whether the run was part of a random schedule.
     pub random: bool,
     /// When the fault began, in seconds since the beginning of the session.
     pub at: f64,
-    /// When it ended.
+    /// When the fault ended.
     pub healed: f64,
     /// When the cluster had recovered.
     pub settled: f64,
     /// Longest time without an acknowledgement through HAProxy, in ms.
     pub gap_ms: f64,
-    /// The same for sessions that connect directly to every member, without HAProxy.
+    /// The write gap for sessions that connect directly to every member, without HAProxy.
     pub direct_gap_ms: Option<f64>,
     /// Number of rows that were acknowledged from this fault to the next one.
     pub acked: usize,
@@ -34,7 +34,7 @@ pub struct Run {
     pub overlap_ms: f64,
     /// How many milliseconds after the deadline the old primary's last process ended.
     pub fencing_ms: Option<f64>,
-    /// How long a restarted agent took to its first answer, in ms.
+    /// How long a restarted agent took to its first response, in ms.
     pub back_ms: Option<f64>,
     /// Number of promotions.
     pub promotions: u64,
@@ -53,7 +53,7 @@ pub struct Run {
 pub struct Chapter {
     /// When the load began, in seconds since the beginning of the session.
     pub at: f64,
-    /// How long it lasted.
+    /// How long the load lasted, in seconds.
     pub seconds: f64,
     /// Rows acknowledged through HAProxy in each half second.
     pub rates: Vec<u32>,
@@ -91,7 +91,7 @@ pub struct Session {
     pub long_faults: bool,
     /// Seed of the schedule.
     pub seed: u64,
-    /// How long it lasted.
+    /// How long the session lasted, in seconds.
     pub seconds: f64,
     /// All runs in their order.
     pub runs: Vec<Run>,
@@ -99,7 +99,7 @@ pub struct Session {
     pub chapters: Vec<Chapter>,
     /// The checks after everything was stopped.
     pub post_mortem: Vec<String>,
-    /// The problems that they found.
+    /// The problems that these checks found.
     pub post_mortem_wrong: Vec<String>,
 }
 

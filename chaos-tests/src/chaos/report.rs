@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn verdict_puts_what_is_wrong_before_what_proves_nothing_before_what_is_slow() {
+    fn verdict_ranks_failed_before_inconclusive_before_slow() {
         let mut runs = vec![run(100.0), run(2900.0), run(9000.0)];
         assert_eq!(verdict(&runs), "ok");
         runs = vec![run(3100.0), run(3200.0)];
@@ -314,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn sessions_of_both_agents_share_a_line_and_random_ones_do_not_join_the_rows() {
+    fn both_agents_share_a_report_line_and_random_runs_get_their_own() {
         let session = |agent: &str, runs: Vec<Run>| Session {
             agent: agent.to_owned(),
             mode: "quorum".to_owned(),

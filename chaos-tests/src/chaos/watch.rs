@@ -14,7 +14,7 @@ use tokio::task::JoinHandle;
 
 /// How often the record is read. The measured delay after a deadline may be too long by this time.
 const READ_EVERY: Duration = Duration::from_millis(50);
-/// Limit of a read.
+/// Time limit for a read.
 const READ_LIMIT: Duration = Duration::from_millis(400);
 /// How often we look for the processes of a server.
 const LOOK_EVERY: Duration = Duration::from_millis(5);
@@ -22,7 +22,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(5);
 /// The last renewal in one epoch.
 #[derive(Clone, Copy, Debug)]
 pub struct Renewal {
-    /// It was not committed before this time (`CLOCK_BOOTTIME`).
+    /// The renewal was not committed before this time (`CLOCK_BOOTTIME`).
     pub not_before: Duration,
     /// How long the lease lasts from then on. `None` if the leader extends it without writing the record.
     pub length: Option<Duration>,
@@ -87,7 +87,7 @@ async fn read(ports: Vec<u16>, key: String, seen: Arc<Mutex<BTreeMap<u64, Renewa
     }
 }
 
-/// The revision, the epoch and the length of the lease in an answer of etcd.
+/// The revision, the epoch and the length of the lease in a response of etcd.
 fn record(body: &str) -> Option<(String, u64, Option<Duration>)> {
     let answer: serde_json::Value = serde_json::from_str(body).ok()?;
     let entry = answer.pointer("/kvs/0")?;
@@ -127,11 +127,12 @@ impl DeathWatch {
                 first.retain(|pid| process::alive(*pid));
                 let now = boot_time();
                 if known.is_empty() {
-                    // Look for processes that have started since the last look.
+                    // Look for processes that have started since the last scan.
                     known = process::below(&data_dir);
                 }
-                // These may belong to the next server, which can follow between two looks. It puts its pid into the file
-                // only when no process uses the old shared memory (PostgreSQL source, `CreateLockFile`).
+                // These processes may belong to the next server, which can start between two scans. That server puts
+                // its pid into the file only when no process uses the old shared memory (PostgreSQL source,
+                // `CreateLockFile`).
                 let replaced = || postmaster_in(&data_dir).is_some_and(|pid| Some(pid) != old);
                 if known.is_empty() || (first.is_empty() && replaced()) {
                     *died.lock().unwrap_or_else(PoisonError::into_inner) = Some(now);
@@ -165,9 +166,9 @@ impl Drop for DeathWatch {
 mod tests {
     use super::*;
 
-    /// The agent starts a standby within milliseconds after the guardian has ended the primary.
+    /// The agent starts a standby within milliseconds after the guardian has fenced the primary.
     #[test]
-    fn a_server_is_dead_although_the_next_one_follows_without_a_pause() {
+    fn the_exit_of_a_server_is_detected_even_if_the_next_starts_at_once() {
         let dir = std::env::temp_dir().join(format!("garden-death-{}", std::process::id()));
         std::fs::create_dir_all(&dir).expect("a directory");
         let start = || {

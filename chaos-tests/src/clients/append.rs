@@ -55,7 +55,7 @@ impl Appenders {
         }
     }
 
-    /// Stops them.
+    /// Stops the sessions.
     pub async fn stop(self) -> Histories {
         let mut all = Vec::new();
         for (isolation, crowd) in self.crowds {
@@ -194,7 +194,8 @@ async fn connected(
 }
 
 impl Open {
-    /// Runs a transaction and stores the results of its reads. Returns how it ended, and whether the session can go on.
+    /// Runs a transaction and stores the results of its reads. Returns how it ended, and whether the session
+    /// can continue.
     async fn run(&self, ops: &mut [Op]) -> (Outcome, bool) {
         match self.until_commit(ops).await {
             Ok(Ok(())) => {}

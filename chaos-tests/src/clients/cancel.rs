@@ -73,7 +73,7 @@ async fn write(number: i32, port: u16, next: &AtomicI64, notes: &Arc<Notes<Entry
         let patience = PATIENCE.mul_f64(fastrand::f64());
         let cancel = async {
             tokio::time::sleep(patience).await;
-            // If the server does not accept the cancel request, the statement just goes on.
+            // If the server does not accept the cancel request, the statement just continues.
             let _ = tokio::time::timeout(STATEMENT_LIMIT, token.cancel_query(NoTls)).await;
         };
         let params: [&(dyn tokio_postgres::types::ToSql + Sync); 2] = [&number, &seq];

@@ -17,7 +17,7 @@ use tokio_postgres::Client;
 const PORTION: i32 = 500;
 /// Pause when there was nothing new.
 const IDLE: Duration = Duration::from_millis(50);
-/// Limit for decoding one portion, which may have to read much WAL again.
+/// Time limit for decoding one portion, which may have to read much WAL again.
 const DECODE_LIMIT: Duration = Duration::from_secs(20);
 
 /// What a consumer has seen.
@@ -49,15 +49,15 @@ impl Decoder {
         Self { seen, stop, task }
     }
 
-    /// What it has seen so far.
+    /// What the consumer has seen so far.
     pub fn seen(&self) -> Decoded {
         lock(&self.seen).clone()
     }
 
-    /// Waits until it has seen every row that was acknowledged to the writer.
+    /// Waits until the consumer has seen every row that was acknowledged to the writer.
     ///
     /// # Errors
-    /// When some are missing after `limit`; says which.
+    /// When rows are missing after `limit`. The error lists them.
     pub async fn has_all(&self, ledger: &Ledger, limit: Duration) -> Result<()> {
         let rows = ledger.acks.iter().map(|ack| (ledger.writer, ack.seq));
         let rows: BTreeSet<_> = rows.collect();
@@ -73,7 +73,7 @@ impl Decoder {
         .await
     }
 
-    /// Stops it and returns what it has seen.
+    /// Stops the consumer and returns what it has seen.
     pub async fn stop(mut self) -> Decoded {
         self.stop.store(true, Ordering::Relaxed);
         if let Err(error) = (&mut self.task).await {
@@ -147,7 +147,7 @@ fn read(change: &str) -> Result<Option<(i32, i64)>> {
     let row = (writer.parse(), seq.parse());
     ensure!(
         row.0.is_ok() && row.1.is_ok(),
-        "a row like no other: {change}"
+        "could not parse the decoded row: {change}"
     );
     Ok(row.0.ok().zip(row.1.ok()))
 }

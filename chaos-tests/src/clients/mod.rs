@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio_postgres::error::SqlState;
 
-/// Limit for opening a session.
+/// Time limit for opening a session.
 pub(crate) const CONNECT_LIMIT: Duration = Duration::from_millis(800);
 /// If a statement takes longer than this, its outcome is unknown.
 pub(crate) const STATEMENT_LIMIT: Duration = Duration::from_millis(1500);
@@ -104,7 +104,7 @@ pub async fn create_tables(port: u16) -> Result<()> {
     client.batch_execute(&ddl).await.context("create tables")
 }
 
-/// Empties them.
+/// Empties the tables of all clients.
 ///
 /// # Errors
 /// When the server refuses.

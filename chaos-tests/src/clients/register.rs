@@ -23,7 +23,8 @@ const SESSIONS: usize = 2;
 /// How many registers are used at a time, and after how many calls a new one replaces an old one.
 const REGISTERS: i64 = 3;
 const CALLS: u32 = 120;
-/// A register is replaced after this many calls without an answer, because each of them doubles the time for the check.
+/// A register is replaced after this many calls without a response, because each of them doubles the time
+/// for the check.
 const OPEN: u32 = 8;
 
 /// Running sessions.
@@ -52,7 +53,7 @@ impl Registers {
         Self(crowd)
     }
 
-    /// Stops them.
+    /// Stops the sessions.
     pub async fn stop(self) -> Histories {
         let mut all: BTreeMap<i64, Vec<Operation>> = BTreeMap::new();
         for (key, operation) in self.0.stop().await {
@@ -70,7 +71,7 @@ pub struct Histories(BTreeMap<i64, Vec<Operation>>);
 pub struct Judgement {
     /// Number of calls that were answered.
     pub answered: usize,
-    /// Registers whose answers contradict each other.
+    /// Registers whose responses contradict each other.
     pub impossible: Vec<i64>,
     /// Number of registers that could not be checked, because there were too many possibilities.
     pub given_up: usize,
@@ -79,7 +80,7 @@ pub struct Judgement {
 }
 
 impl Histories {
-    /// Checks every register. If its answers contradict each other, it is checked again without the reads that may be
+    /// Checks every register. If its responses contradict each other, it is checked again without the reads that may be
     /// stale. `deposed` returns the time in which an old primary may have served stale reads on a timeline.
     pub fn judge(&self, deposed: impl Fn(u32) -> Option<(Duration, Duration)>) -> Judgement {
         let mut judgement = Judgement::default();
@@ -249,11 +250,11 @@ impl Session {
 /// Whether a call took effect.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Known {
-    /// It took effect.
+    /// The call took effect.
     Yes,
-    /// It may have taken effect.
+    /// The call may have taken effect.
     Perhaps,
-    /// It did not take effect.
+    /// The call did not take effect.
     Nothing,
 }
 
@@ -280,7 +281,7 @@ impl Open {
         })
     }
 
-    /// The call with its answer.
+    /// The call with its response.
     async fn ask(&self, key: i64, call: Call) -> (Call, Known) {
         let client = &self.client;
         let answer = async {

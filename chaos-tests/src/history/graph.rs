@@ -8,11 +8,11 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 /// Why one transaction must come before another one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Edge {
-    /// It wrote the version before the other's.
+    /// The first transaction wrote a version that the second overwrote.
     WriteWrite,
-    /// It wrote what the other read.
+    /// The first transaction wrote a version that the second read.
     WriteRead,
-    /// It read the version before the other's.
+    /// The first transaction read a version that the second overwrote.
     ReadWrite,
 }
 
@@ -90,7 +90,7 @@ impl Graph {
             .or_else(|| within(&ALL, CycleKind::G2Item))
     }
 
-    /// A cycle with exactly one step from a read to the write that overtook it.
+    /// A cycle with exactly one read-write dependency.
     fn single(&self, knot: &BTreeSet<usize>) -> Option<Cycle> {
         for from in knot {
             for (to, edges) in self.after.get(from)? {
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn each_form_is_told_from_the_others() {
+    fn each_kind_of_cycle_is_classified() {
         assert_eq!(kinds(&[(1, 2, Ww), (2, 1, Ww)]), [CycleKind::G0]);
         assert_eq!(kinds(&[(1, 2, Ww), (2, 1, Wr)]), [CycleKind::G1c]);
         assert_eq!(kinds(&[(1, 2, Wr), (2, 1, Wr)]), [CycleKind::G1c]);
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn worst_form_of_a_knot_is_named_and_every_knot_has_one() {
+    fn the_worst_cycle_of_each_component_is_reported() {
         let knots = [
             (1, 2, Rw),
             (2, 1, Rw),

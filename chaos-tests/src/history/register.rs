@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// A call with its answer.
+/// A call with its response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Call {
     /// The value that was read; `None` if none was ever written.
@@ -31,9 +31,9 @@ pub enum Call {
 pub struct Operation {
     /// The call.
     pub call: Call,
-    /// When it was asked.
+    /// When the call was sent.
     pub began: Duration,
-    /// When it was answered. A call without an answer may take effect at any later time, or never.
+    /// When the response arrived. A call without a response may take effect at any later time, or never.
     pub ended: Option<Duration>,
     /// Timeline of the server that answered, 0 when unknown.
     pub timeline: u32,
@@ -42,9 +42,9 @@ pub struct Operation {
 /// The result for one register.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// There is an order that explains all answers.
+    /// There is an order that explains all responses.
     Linearizable,
-    /// No order explains all answers.
+    /// No order explains all responses.
     Impossible {
         /// How many answered calls the best order explains.
         explained: usize,
@@ -64,7 +64,7 @@ pub fn check(operations: &[Operation]) -> Answer {
 }
 
 fn check_bounded(operations: &[Operation], states_max: usize) -> Answer {
-    // A read without an answer proves nothing.
+    // A read without a response proves nothing.
     let useful = |op: &&Operation| op.ended.is_some() || !matches!(op.call, Call::Read(_));
     let mut all: Vec<Operation> = operations.iter().filter(useful).copied().collect();
     all.sort_by_key(|op| op.began);
@@ -145,7 +145,7 @@ impl Search<'_> {
     }
 }
 
-/// The value after the call, if its answer is possible with the value before.
+/// The value after the call, if its response is possible with the value before.
 fn effects(op: &Operation, value: Option<i64>) -> Option<Option<i64>> {
     match op.call {
         Call::Read(seen) => (seen == value).then_some(value),
@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn a_search_that_is_too_large_says_so() {
+    fn a_search_that_exceeds_its_limit_reports_that_it_gave_up() {
         let mut history: Vec<_> = (0..40).map(|i| open(Call::Write(i), 0)).collect();
         history.push(op(Call::Read(Some(99)), 1, 2));
         assert_eq!(check_bounded(&history, 1000), Answer::GaveUp);

@@ -1,6 +1,6 @@
 //! The intended differences between Patroni and garden-agent.
 
-/// A field of an answer that differs.
+/// A field of a response that differs.
 #[derive(Clone, Debug)]
 pub struct Difference {
     /// The state of both clusters.
@@ -9,7 +9,7 @@ pub struct Difference {
     pub member: String,
     /// The request.
     pub request: String,
-    /// The part of the answer.
+    /// The part of the response.
     pub field: String,
     /// Patroni's value.
     pub theirs: String,
@@ -42,24 +42,24 @@ const ANY: Rule = Rule {
 
 const LATER_SERIES: &str = "series that the documentation of Patroni has and this release has not";
 const ITS_NEXT_START: &str =
-    "a server that is down waits for no restart: its next start takes the setting over";
-const TAKEN_OVER: &str = "the restart as a standby leader has taken the waiting setting over";
-const LAST_VIEW: &str = "without etcd ours answers from the last view, Patroni closes the connection without \
-                         a word";
+    "a stopped server has no pending restart: its next start applies the setting";
+const TAKEN_OVER: &str = "the restart as a standby leader has applied the pending setting";
+const LAST_VIEW: &str = "without etcd garden-agent responds from the last view, Patroni closes the connection without \
+                         a response";
 
 const RULES: &[Rule] = &[
     Rule {
         state: "starting",
         member: "tool",
         ours: "*no answer*",
-        why: "a member whose agent does not answer is shown as such, not with what it said last",
+        why: "a member whose agent does not respond is shown as such, not with its last reported state",
         ..ANY
     },
     Rule {
         member: "tool",
         request: "version garden*",
         ours: "*(garden-agent *",
-        why: "behind each member stands which agent runs there",
+        why: "each member is followed by the name of its agent",
         ..ANY
     },
     Rule {
@@ -176,14 +176,14 @@ const RULES: &[Rule] = &[
         state: "failsafe mode is active",
         member: "node1",
         field: "*failsafe_mode_is_active",
-        why: "ours says so on the primary, too, which is the one that lives by it",
+        why: "garden-agent also reports failsafe mode on the primary, which depends on it",
         ..ANY
     },
     Rule {
         state: "failsafe mode is active",
         member: "node1",
         field: " keys",
-        why: "ours says so on the primary, too, which is the one that lives by it",
+        why: "garden-agent also reports failsafe mode on the primary, which depends on it",
         ..ANY
     },
 ];
@@ -223,7 +223,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_series_of_ours_is_explained_and_a_missing_one_of_theirs_is_not() {
+    fn an_additional_metric_is_accepted_and_a_missing_patroni_metric_is_not() {
         let difference = |field: &str, theirs: &str, ours: &str| Difference {
             state: "running".to_owned(),
             member: "node1".to_owned(),
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hint_is_meant_and_another_error_is_not() {
+    fn an_added_hint_is_accepted_and_a_different_error_is_not() {
         let difference = |theirs: &str, ours: &str| Difference {
             state: "running".to_owned(),
             member: "tool".to_owned(),

@@ -30,7 +30,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 use table::{Seen, Table};
 
-/// Two answers may differ because the clusters are not equally fast. Only differences that last this long count.
+/// Two responses may differ because the clusters are not equally fast. Only differences that last this long count.
 const AGREE_LIMIT: Duration = Duration::from_secs(25);
 /// The pause between two comparisons.
 const AGREE_PAUSE: Duration = Duration::from_secs(1);
@@ -38,7 +38,7 @@ const AGREE_PAUSE: Duration = Duration::from_secs(1);
 const BOOTSTRAP_LIMIT: Duration = Duration::from_secs(180);
 /// A new state is reached within this time. For some, a lease of 20 s has to expire.
 pub const STATE_LIMIT: Duration = Duration::from_secs(90);
-/// Limit of a request for a document.
+/// Time limit for a request for a document.
 const DOCUMENT_LIMIT: Duration = Duration::from_secs(15);
 
 /// The user of the REST API in both clusters.
@@ -51,12 +51,12 @@ pub const REST_PASSWORD: &str = "rest-secret";
 pub struct Pair {
     /// The released Patroni.
     pub theirs: Cluster,
-    /// Ours.
+    /// The cluster of garden-agent.
     pub ours: Cluster,
 }
 
 impl Pair {
-    /// Starts both, with `node1` first, so that it becomes the leader in both.
+    /// Starts both clusters, with `node1` first, so that it becomes the leader in both.
     ///
     /// # Errors
     /// When one of them does not start.
@@ -74,10 +74,10 @@ impl Pair {
         Ok(pair)
     }
 
-    /// Does the same to both at the same time.
+    /// Runs an action on both clusters concurrently.
     ///
     /// # Errors
-    /// When one fails.
+    /// When the action fails on either cluster.
     pub async fn each<'a, T, F>(&'a self, act: impl Fn(&'a Cluster) -> F) -> Result<(T, T)>
     where
         F: Future<Output = Result<T>>,
@@ -91,7 +91,7 @@ impl Pair {
     /// Waits until a document of a member satisfies the condition in both clusters.
     ///
     /// # Errors
-    /// When it does not in time.
+    /// When the wait times out.
     pub async fn until(
         &self,
         (index, path): (usize, &str),
@@ -123,7 +123,7 @@ impl Pair {
         Ok(())
     }
 
-    /// Sends a request to a member of both clusters, which must both answer with this status.
+    /// Sends a request to a member of both clusters, which must both respond with this status.
     ///
     /// # Errors
     /// When one of them answers with another status.
@@ -135,7 +135,7 @@ impl Pair {
         Ok(())
     }
 
-    /// Compares all answers in this state until they are equal or the time is over. Differences go into the table.
+    /// Compares all responses in this state until they are equal or the time is over. Differences go into the table.
     pub async fn compare(
         &self,
         state: &str,
@@ -147,7 +147,7 @@ impl Pair {
             .await;
     }
 
-    /// The same for a request that must not be sent twice.
+    /// Compares the responses to a request that must not be sent twice.
     pub async fn compare_once(&self, state: &str, member: usize, probe: Probe, table: &mut Table) {
         self.ask_both(state, (&[member], &[probe]), Duration::ZERO, table)
             .await;
@@ -192,8 +192,8 @@ impl Pair {
             for line in lines {
                 let words: Vec<&str> = line.split(' ').collect();
                 let what = format!("{state}: {line}, on {whose} cluster");
-                // Our tool asks the members for their positions. In etcd, where Patroni's reads them, they follow up to a
-                // `loop_wait` later.
+                // `gardenctl` queries the members for their positions. `patronictl` reads them from etcd, where they
+                // lag by up to `loop_wait`.
                 let until = Instant::now() + AGREE_LIMIT;
                 loop {
                     let theirs = cluster.control(released, &words).await?;
@@ -213,7 +213,7 @@ impl Pair {
     }
 }
 
-/// What our tool adds on standard error, about what is wrong and what to do, is no part of the table.
+/// Removes the diagnostics and advice that `gardenctl` prints on standard error, which are not part of the table.
 fn without_notes(output: &str) -> String {
     let lines = output.split_inclusive('\n');
     lines.filter(|line| !line.starts_with("Note: ")).collect()
@@ -238,7 +238,7 @@ fn prepare(binaries: Binaries, ports: Ports) -> Result<Cluster> {
         .prefix("garden-beside-");
     let builder = builder.configure(|settings| {
         settings.synchronous_mode = Value::Bool(false);
-        // As Patroni has it where nobody has chosen.
+        // This is Patroni's default.
         settings.dynamic = json!({"failsafe_mode": false});
         settings.local = json!({
             "restapi": {

@@ -1,4 +1,5 @@
-//! The normal form of an answer: its fields by name. Values that must differ between two clusters are replaced with the
+//! The normal form of a response: its fields by name. Values that must differ between two clusters are
+//! replaced with the
 //! same name in both.
 
 use super::probe::Reply;
@@ -123,7 +124,8 @@ fn document(path: &str, json: &Value, found: &mut BTreeMap<String, String>) {
     }
 }
 
-/// Whether this is the answer of `GET /failsafe`. Its members have the order in which the current leader has read them,
+/// Whether this is the response of `GET /failsafe`. Its members have the order in which the current leader
+/// has read them,
 /// which changes with the leader.
 fn members_by_address(map: &serde_json::Map<String, Value>) -> bool {
     let address = |value: &Value| value.as_str().is_some_and(|text| text.starts_with("http"));
@@ -190,7 +192,7 @@ fn scalar(path: &str, value: &Value) -> String {
     }
 }
 
-/// `YYYY-MM-DD hh:mm:ss[.ffffff]+hh:mm`, with this between date and time.
+/// `YYYY-MM-DD hh:mm:ss[.ffffff]+hh:mm`, with the given separator between date and time.
 fn moment(text: &str, between: char) -> bool {
     let shape = |text: &str, shape: &str| {
         text.len() == shape.len()
@@ -258,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn positions_and_moments_have_one_name_and_wrong_forms_of_them_do_not() {
+    fn only_well_formed_positions_and_timestamps_are_normalized() {
         let good = of(
             r#"{"xlog": {"location": 5}, "postmaster_start_time": "2026-01-02 03:04:05.000001+00:00"}"#,
         );
@@ -313,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn ports_are_named_by_whose_they_are() {
+    fn ports_are_replaced_by_the_names_of_their_servers() {
         let ports = Ports::block(26_000);
         let text = super::ports(
             r#"{"port": 26012, "api_url": "http://127.0.0.1:26021/patroni"}"#,

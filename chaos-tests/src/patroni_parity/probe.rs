@@ -1,4 +1,4 @@
-//! Requests to both programs, and their answers.
+//! Requests to both programs, and their responses.
 
 use super::normal;
 use super::{REST_PASSWORD, REST_USER};
@@ -56,7 +56,7 @@ impl Probe {
         Self { caller, ..self }
     }
 
-    /// Sends the request to a member. A missing answer is also a reply.
+    /// Sends the request to a member. A missing response is also a reply.
     pub async fn send(&self, cluster: &Cluster, member: usize) -> Reply {
         let Ok(member) = cluster.member(member) else {
             return Reply::Nothing;
@@ -103,14 +103,14 @@ impl fmt::Display for Probe {
 /// The reply to a request.
 #[derive(Clone, Debug)]
 pub enum Reply {
-    /// HTTP.
+    /// An HTTP response.
     Answer(http::Answer),
-    /// The connection was refused, or closed without an answer.
+    /// The connection was refused, or closed without a response.
     Nothing,
 }
 
 impl Reply {
-    /// Status; 0 when there was no answer.
+    /// Status; 0 when there was no response.
     pub fn status(&self) -> u16 {
         match self {
             Self::Answer(answer) => answer.status,

@@ -22,7 +22,7 @@ pub struct Situation {
     pub name: &'static str,
     /// Why garden-agent intentionally behaves differently; empty if it does not.
     pub differs: &'static str,
-    /// Whether it is part of every run. The others need `GARDEN_LONG`.
+    /// Whether the situation is part of every run. The others need `GARDEN_LONG`.
     pub always: bool,
     /// The steps.
     pub course: Course,
@@ -47,7 +47,7 @@ impl Seen {
         self.lines.push((what.to_owned(), found.to_string()));
     }
 
-    /// Notes a problem unless this holds. Everybody would call the cluster broken then.
+    /// Records a failure unless the condition holds. Only for conditions without which the cluster is clearly broken.
     pub fn demand(&mut self, holds: bool, otherwise: impl fmt::Display) {
         if !holds {
             self.broken.push(otherwise.to_string());
@@ -85,7 +85,7 @@ pub async fn play(binaries: &Binaries, chosen: &[&Situation]) -> Result<Vec<Seen
         let healed = now.heal().await;
         match healed.and(now.rest().await) {
             Ok(_) => stage = Some(now),
-            Err(error) => seen.demand(false, format!("it does not recover: {error:#}")),
+            Err(error) => seen.demand(false, format!("the cluster does not recover: {error:#}")),
         }
         println!("  {seen:?}");
         all.push(seen);
@@ -93,7 +93,7 @@ pub async fn play(binaries: &Binaries, chosen: &[&Situation]) -> Result<Vec<Seen
     Ok(all)
 }
 
-/// Looks at what is interesting in every situation.
+/// Records the observations that all situations share.
 async fn finish(stage: &Stage, from: Instant, seen: &mut Seen) -> Result<()> {
     let gap = stage.writer.ledger().gap(from, Instant::now());
     if gap > Duration::from_secs(1) {

@@ -54,9 +54,9 @@ pub struct Stage {
 /// The member that accepts writes after an event.
 #[derive(Clone, Copy, Debug)]
 pub struct Taken {
-    /// Which member.
+    /// The index of the member.
     pub member: usize,
-    /// How long after the event.
+    /// The time from the event until the member accepted writes.
     pub after: Duration,
 }
 
@@ -124,7 +124,7 @@ impl Stage {
         Fault::ThawEtcd.inject(&self.cluster)?;
         for member in self.cluster.members() {
             let data = member.data_dir();
-            // While a member is copied, it has no data directory for a moment.
+            // While a member is reinitialized, it has no data directory for a moment.
             let _ = std::fs::set_permissions(&data, PermissionsExt::from_mode(0o700));
             for file in [
                 member.dir.join("dead"),
@@ -184,7 +184,7 @@ impl Stage {
     /// The value of `/failover`.
     ///
     /// # Errors
-    /// When etcd does not answer.
+    /// When etcd does not respond.
     pub async fn request_left(&self) -> Result<Option<String>> {
         let found = store::get(&self.cluster, "failover").await?;
         let found = found.map(|entry| entry.value);

@@ -19,7 +19,7 @@ pub struct Seen {
 }
 
 impl Seen {
-    /// Compares all answers of one state.
+    /// Compares all responses of one state.
     pub fn of(
         state: &str,
         members: &[usize],
@@ -139,12 +139,12 @@ impl Table {
                 None => open.push(one),
             }
         }
-        println!("\ndifferences that are meant:");
+        println!("\nintended differences:");
         for (why, all) in &reasons {
             println!("\n* {why} ({} times)", all.len());
             print_rows(all, ROWS_EXPLAINED);
         }
-        println!("\ndifferences that nothing explains: {}", open.len());
+        println!("\nunexplained differences: {}", open.len());
         print_rows(&open, usize::MAX);
         open.len()
     }

@@ -15,7 +15,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-/// Limit for an agent to stop its PostgreSQL and itself.
+/// Time limit for an agent to stop its PostgreSQL and itself.
 const STOP_LIMIT: Duration = Duration::from_secs(90);
 
 /// The checks and their problems.
@@ -74,7 +74,7 @@ async fn amcheck(leader: &Member) -> Result<String> {
     let client = session::client(leader.postgres_port).await?;
     let there = "SELECT 1 FROM pg_available_extensions WHERE name = 'amcheck'";
     if client.query(there, &[]).await?.is_empty() {
-        return Ok("not available, left out".to_owned());
+        return Ok("not available, skipped".to_owned());
     }
     client
         .batch_execute("CREATE EXTENSION IF NOT EXISTS amcheck")
@@ -116,7 +116,7 @@ async fn slots(cluster: &Cluster, leader: usize) -> Result<String> {
         .filter(|(_, used)| !**used)
         .map(|(n, _)| n)
         .collect();
-    ensure!(idle.is_empty(), "nobody uses {idle:?}");
+    ensure!(idle.is_empty(), "the slots {idle:?} are inactive");
     Ok(format!("{} in use", expected.len()))
 }
 
@@ -125,7 +125,8 @@ fn stop(member: &Member) -> Result<String> {
     member.signal_agent(Signal::SIGTERM)?;
     ensure!(
         member.wait_agent(STOP_LIMIT),
-        "the agent did not end within {STOP_LIMIT:?}"
+        "the agent did not exit within {}",
+        proto::time::human(STOP_LIMIT)
     );
     let until = Instant::now() + Duration::from_secs(10);
     let mut left = process::below(&member.dir);
@@ -217,8 +218,8 @@ fn only_takes_the_number(text: &str) -> bool {
 }
 
 /// The history of each ancestor must be the beginning of the last timeline's history. Other timelines come from
-/// promotions that were ended before anybody followed them. Whether they acknowledged something is checked with the
-/// rows.
+/// promotions that were interrupted before any standby followed them. Whether they acknowledged something is checked
+/// with the rows.
 fn one_line<'a>(files: impl Iterator<Item = (&'a str, &'a String)>) -> Result<String> {
     let lines = |text: &'a str| {
         let lines = text.lines().filter(|line| !line.trim().is_empty());

@@ -99,7 +99,7 @@ fn end_of_wal(bin: &Path, member: &Member) -> Result<(u32, Lsn)> {
         .arg(number)
         .arg("-s")
         .arg(start);
-    // It always ends with an error at the end of the WAL. We need what it has read before.
+    // `pg_waldump` always exits with an error at the end of the WAL. We need what it has read before.
     let output = command.output().context("run pg_waldump")?;
     let text = String::from_utf8_lossy(&output.stdout);
     let last = text.lines().last();
@@ -159,7 +159,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_and_switches_are_read() {
+    fn segment_names_and_timeline_switches_are_parsed() {
         let parsed = parse("0000000A00000001000000FF").expect("a name");
         assert_eq!(parsed, (10, 1 << 32 | 0xff));
         assert_eq!(
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn a_second_branch_is_seen_and_what_comes_after_the_end_is_not_compared() {
+    fn diverged_wal_is_detected_only_before_the_end_of_its_timeline() {
         let dir = std::env::temp_dir().join(format!("chaos-wal-{}", std::process::id()));
         std::fs::create_dir_all(&dir).expect("a directory");
         let (a, b) = (dir.join("a"), dir.join("b"));

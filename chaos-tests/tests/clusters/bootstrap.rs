@@ -53,7 +53,7 @@ fn bootstrap_of_three_ends_with_one_leader_and_two_copies_of_it() {
             "one database system, not {identifiers:?}"
         );
         for standby in &settled.replicas {
-            // Its files are written for the settings in force before it starts.
+            // A standby's configuration files are complete before it starts, so it needs no reload.
             let log = cluster.members()[*standby].log_since(0);
             ensure!(
                 log.contains("ready to accept read-only connections"),

@@ -33,10 +33,10 @@ fn after_a_power_cut_the_standby_with_more_wal_leads_however_long_it_replays() {
     }
 }
 
-/// In failsafe mode, a member that has agreed with a primary without etcd does not stand for election for a while. Here
-/// no primary has asked for that, so nobody may wait.
+/// A member that has given a failsafe grant does not take over for a while. Here no primary has requested a grant, so
+/// no member may wait.
 #[test]
-fn after_a_power_cut_nobody_waits_for_promises_that_were_never_given() {
+fn after_a_power_cut_no_member_waits_for_failsafe_grants_that_were_never_given() {
     cluster_test("power_cut_in_failsafe_mode", async {
         let builder = Builder::from_environment()?.quick().configure(|settings| {
             settings.dynamic = json!({ "failsafe_mode": true });
@@ -54,7 +54,8 @@ fn after_a_power_cut_nobody_waits_for_promises_that_were_never_given() {
             })
             .await?;
         }
-        // The leader first: if it saw the others go, it would go on alone, and rightly have the last commits alone.
+        // Kill the leader first. If it saw the standbys fail, it would continue alone and legitimately have commits
+        // that they lack.
         cluster.member(before.leader)?.lose()?;
         for index in &before.replicas {
             cluster.member(*index)?.lose()?;
@@ -82,7 +83,7 @@ fn after_a_power_cut_nobody_waits_for_promises_that_were_never_given() {
 async fn power_cut() -> Result<String> {
     let builder = Builder::from_environment()?.quick().configure(|settings| {
         settings.synchronous_mode = json!("quorum");
-        // This stands for anything that makes replay slow. Each commit is replayed only after this delay, also after a
+        // This simulates anything that makes replay slow. Each commit is replayed only after this delay, also after a
         // crash.
         let slow = json!({ "recovery_min_apply_delay": REPLAY });
         settings.local = json!({ "postgresql": { "recovery_conf": slow } });

@@ -1,4 +1,4 @@
-//! What happens when etcd does not answer.
+//! What happens when etcd does not respond.
 
 use anyhow::{Context, Result, ensure};
 use chaos_tests::etcd::QUOTA;
@@ -9,7 +9,7 @@ use chaos_tests::{
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
-/// Without the word of the others, this outage would be too long for a lease of 6 s.
+/// Without failsafe grants, this outage would be too long for a lease of 6 s.
 const SHORT_OUTAGE: Duration = Duration::from_secs(6);
 
 fn postmasters(cluster: &Cluster) -> Result<Vec<i32>> {
@@ -142,11 +142,11 @@ fn stop_etcd(cluster: &Cluster) -> Result<()> {
 /// Far longer than the lease, and than the session of an agent in etcd (`ttl`, 20 s).
 const FAILSAFE_OUTAGE: Duration = Duration::from_secs(45);
 
-/// Longer than the lease, so that the primary depends on the agreement of the members.
+/// Longer than the lease, so that the primary depends on failsafe grants.
 const IN_FAILSAFE: Duration = Duration::from_secs(12);
 
 #[test]
-fn in_failsafe_mode_the_primary_goes_on_while_every_member_answers() {
+fn in_failsafe_mode_the_primary_continues_while_every_member_responds() {
     cluster_test("failsafe", async {
         let cluster = Builder::from_environment()?.quick().start().await?;
         let before = cluster.settle(BOOTSTRAP_LIMIT).await?;
@@ -158,7 +158,7 @@ fn in_failsafe_mode_the_primary_goes_on_while_every_member_answers() {
         stop_etcd(&cluster)?;
         tokio::time::sleep(IN_FAILSAFE).await;
         let place = idle_slot(&cluster, &before).await?;
-        // The next agent has never read etcd, and gives the leader its word all the same.
+        // The restarted agent has never read etcd, but still gives the leader a failsafe grant.
         let standby = *before.replicas.last().context("a standby")?;
         Fault::KillAgent(standby).inject(&cluster)?;
         cluster.member(standby)?.start()?;
@@ -186,9 +186,9 @@ fn in_failsafe_mode_the_primary_goes_on_while_every_member_answers() {
     });
 }
 
-/// Somebody else has filled etcd. Each server refuses writes then, and answers everything else.
+/// Another application has filled etcd. Each server refuses writes then, and serves all other requests.
 #[test]
-fn a_full_etcd_costs_the_primary_nothing() {
+fn a_full_etcd_does_not_stop_the_primary() {
     cluster_test("etcd_full", async {
         let cluster = Builder::from_environment()?.quick().start().await?;
         let before = cluster.steady(REST, BOOTSTRAP_LIMIT).await?;
@@ -245,8 +245,8 @@ async fn idle_slot(cluster: &Cluster, settled: &Settled) -> Result<u64> {
     found.parse().with_context(|| format!("{sql}: {found}"))
 }
 
-/// When a leader is stopped in an orderly way after an outage, another member must take over at once. The agreements
-/// were for the old leader, so nobody has to wait for their end.
+/// When a leader is stopped in an orderly way after an outage, another member must take over at once. The failsafe
+/// grants were for the old leader, so no member has to wait until they expire.
 async fn released_after_an_outage(
     cluster: &Cluster,
     writer: &Writer,
@@ -292,7 +292,7 @@ async fn released_after_an_outage(
     cluster.steady(REST, SETTLE_LIMIT).await
 }
 
-/// If a member does not answer, it might have become the leader, so the primary must stop until etcd is back.
+/// If a member does not respond, it might have become the leader, so the primary must stop until etcd is back.
 async fn one_member_lost(cluster: &Cluster, writer: &Writer, before: &Settled) -> Result<()> {
     stop_etcd(cluster)?;
     tokio::time::sleep(IN_FAILSAFE).await;
@@ -323,7 +323,7 @@ async fn one_member_lost(cluster: &Cluster, writer: &Writer, before: &Settled) -
 }
 
 #[test]
-fn etcd_wiped_under_a_running_cluster_is_written_anew() {
+fn a_running_cluster_restores_its_keys_after_etcd_is_wiped() {
     cluster_test("etcd_wiped", async {
         let cluster = Builder::from_environment()?.quick().start().await?;
         let before = cluster.settle(BOOTSTRAP_LIMIT).await?;
@@ -373,9 +373,9 @@ fn etcd_wiped_under_a_running_cluster_is_written_anew() {
     });
 }
 
-/// Somebody has lost the disks of etcd, and starts it anew.
+/// etcd has lost its disks, and is started again without data.
 #[test]
-fn an_empty_etcd_in_the_place_of_the_old_one_costs_a_running_primary_little() {
+fn a_running_primary_soon_accepts_writes_after_etcd_is_replaced_by_an_empty_one() {
     cluster_test("etcd_replaced", async {
         let cluster = Builder::from_environment()?
             .quick()

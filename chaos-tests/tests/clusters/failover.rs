@@ -35,8 +35,8 @@ fn postmaster_killed_costs_no_acknowledged_row() {
 
 #[test]
 fn node_lost_and_returns_by_rewind() {
-    // Before the loss, the standbys are cut off for a moment, so that the lost primary has WAL that nobody else has.
-    // When it comes back, it must be rewound.
+    // Before the loss, the standbys are disconnected for a moment, so that the lost primary has WAL that no standby
+    // has. When it rejoins, it must be rewound.
     cluster_test("node_lost_and_returns", async {
         let cluster = Builder::from_environment()?.quick().start().await?;
         let settled = cluster.settle(BOOTSTRAP_LIMIT).await?;

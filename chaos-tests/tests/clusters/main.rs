@@ -1,4 +1,4 @@
-//! Real clusters with real faults. `.config/nextest.toml` says which of these tests each command runs.
+//! Real clusters with real faults. `.config/nextest.toml` defines which of these tests each command runs.
 //!
 //! Each test has a network of its own (`deploy/lib/isolate`), so all tests can use the same ports.
 

@@ -44,7 +44,7 @@ fn pause_forbids_failover_and_resume_allows_it_again() {
     });
 }
 
-/// In pause an agent leaves its PostgreSQL running, and nothing ends a primary without an agent when the pause does.
+/// In pause a stopping agent leaves its PostgreSQL running, and nothing stops that primary when the pause ends.
 #[test]
 fn nobody_takes_over_from_a_primary_whose_agent_was_stopped_in_pause() {
     cluster_test("pause_unattended", async {

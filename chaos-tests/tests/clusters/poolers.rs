@@ -107,7 +107,7 @@ async fn wait_for_another(cluster: &Cluster, old: &str) -> Result<usize> {
 }
 
 #[test]
-fn an_open_transaction_is_named_and_only_now_goes_ahead() {
+fn an_open_transaction_is_reported_and_blocks_a_change_without_the_now_option() {
     cluster_test("open_transaction", async {
         let cluster = cluster(json!(null)).await?;
         let bouncer = PgBouncer::start(&cluster, 0).await?;
@@ -152,7 +152,7 @@ fn clients_continue_when_the_pausing_agent_is_killed() {
             leader.logs("holding the clients of postgres").await?;
             leader.signal_agent(Signal::SIGKILL)
         };
-        // It returns only when the clients commit again.
+        // `during` returns only when the clients commit again.
         let ((), noticed) = clients.during(killed).await?;
         println!("{noticed:?}");
         leader.start()?;

@@ -1,4 +1,4 @@
-//! A leader whose record is quiet: it costs etcd next to nothing, and it answers when another member doubts it.
+//! The quiet lease: the leader writes almost nothing to etcd, and renews its record when a member challenges it.
 
 use anyhow::{Context, Result, ensure};
 use chaos_tests::steps::{BOOTSTRAP_LIMIT, SETTLE_LIMIT};
@@ -7,14 +7,14 @@ use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
-/// For so long the cluster is left alone.
+/// How long the cluster stays idle.
 const IDLE: Duration = Duration::from_secs(20);
 
-/// Far more than an idle cluster writes in that time: the record if its time has come, and after a question that a busy
-/// machine did not answer in time. A record that is renewed all the time takes 40.
+/// Far more revisions than an idle cluster writes during `IDLE`. It writes the record only when a renewal is due, or
+/// when a busy member has not responded in time. Continuous renewal would write 40.
 const REVISIONS_MAX: i64 = 24;
 
-/// A leader that nobody vouches for checks its record 32 times in that time. This leaves room for a busy machine.
+/// A leader that no member vouches for checks its record 32 times during `IDLE`. This leaves room for a busy machine.
 const CHECKS_MAX: f64 = 10.0;
 
 /// How many transactions etcd has committed that wrote nothing.
@@ -34,7 +34,7 @@ async fn record(cluster: &Cluster) -> Result<Value> {
 }
 
 #[test]
-fn an_idle_cluster_writes_next_to_nothing_and_a_doubted_leader_goes_on() {
+fn an_idle_cluster_writes_little_to_etcd_and_a_challenged_leader_continues() {
     cluster_test("quiet_lease", async {
         let cluster = Builder::from_environment()?
             .configure(|settings| settings.synchronous_mode = json!(false))
@@ -51,7 +51,7 @@ fn an_idle_cluster_writes_next_to_nothing_and_a_doubted_leader_goes_on() {
         ensure!(checked <= CHECKS_MAX, "{checked} checks in {IDLE:?}");
         ensure!(written <= REVISIONS_MAX, "{written} revisions in {IDLE:?}");
 
-        // The leader's agent stands still for less than the lease: the others challenge it.
+        // The leader's agent is frozen for less than the lease: the others challenge it.
         let stands = record(&cluster).await?;
         let writer = Writer::through_haproxy(&cluster).await?;
         Fault::StopAgent(before.leader).inject(&cluster)?;
@@ -70,7 +70,7 @@ fn an_idle_cluster_writes_next_to_nothing_and_a_doubted_leader_goes_on() {
         ensure!(answered["epoch"] == stands["epoch"], "{answered}");
         ensure!(answered.get("challenger").is_none(), "{answered}");
 
-        // One that is gone does not answer.
+        // A dead leader does not respond to the challenge.
         Fault::LoseNode(after.leader).inject(&cluster)?;
         let lost = Instant::now();
         writer.wait_ack_after(lost, SETTLE_LIMIT).await?;
@@ -99,7 +99,7 @@ async fn wait_for_challenger(cluster: &Cluster) -> Result<()> {
 /// Such a cluster looks healthy until etcd fails. The passwords change by reloads, while the heartbeats' connections
 /// are open.
 #[test]
-fn a_member_that_refuses_the_leader_is_named_before_it_matters() {
+fn a_member_that_rejects_the_leaders_requests_is_reported_before_etcd_fails() {
     cluster_test("refused_leader", async {
         let cluster = Builder::from_environment()?.quick().start().await?;
         let before = cluster.settle(BOOTSTRAP_LIMIT).await?;
@@ -118,7 +118,7 @@ fn a_member_that_refuses_the_leader_is_named_before_it_matters() {
                 false => "accepts the leader's requests again",
             };
             let (from, line) = (leader.log_bytes(), format!("{} {line}", standby.name));
-            // The log leaves out a warning that it has had within the last second.
+            // The log suppresses a warning that is repeated within a second.
             tokio::time::sleep(Duration::from_secs(1)).await;
             member.edit(&change)?;
             member.signal_agent(Signal::SIGHUP)?;

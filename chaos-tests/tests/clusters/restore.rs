@@ -1,5 +1,5 @@
-//! The WAL archive of a cluster stays whole through failovers. `real_postgres/promotion.rs` shows the
-//! same for the timelines of a single server.
+//! The WAL archive of a cluster stays complete through failovers. `real_postgres/promotion.rs` shows the same for the
+//! timelines of a single server.
 
 use anyhow::{Result, ensure};
 use chaos_tests::steps::{self, BOOTSTRAP_LIMIT, SETTLE_LIMIT};
@@ -54,7 +54,7 @@ fn an_archive_is_restored_through_a_refused_promotion_and_three_failovers() {
                 now.leader + 1,
                 now.timeline
             );
-            // The first of these rows may have been under way before the point.
+            // The first of these rows may have been sent before the restore point.
             for _ in 0..3 {
                 writer.wait_ack_after(Instant::now(), SETTLE_LIMIT).await?;
             }
@@ -135,7 +135,7 @@ async fn restore(
         let client = session::client(port)
             .await
             .map_err(|error| format!("{error:#}"))?;
-        // Only a primary answers this.
+        // This query succeeds only on a primary.
         let answer = client.simple_query("SELECT pg_current_wal_lsn()").await;
         answer.map_err(|error| error.to_string())
     })

@@ -85,7 +85,7 @@ fn health_checks_answer_every_method_and_both_versions_of_http() {
                 );
             }
         }
-        // These two exist only for GET.
+        // These two endpoints exist only for GET.
         for member in cluster.members() {
             for path in ["/liveness", "/readiness"] {
                 let limit = std::time::Duration::from_secs(1);

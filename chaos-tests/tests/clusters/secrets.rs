@@ -1,5 +1,5 @@
 //! Checks that no password leaks. An operator uses a cluster with known passwords and makes mistakes, while the log
-//! level is DEBUG and every statement is logged. Then all logs, outputs, REST answers, journals and program arguments
+//! level is DEBUG and every statement is logged. Then all logs, outputs, REST responses, journals and program arguments
 //! are searched for the passwords.
 
 use anyhow::{Context, Result, ensure};
@@ -160,7 +160,7 @@ async fn mistakes(cluster: &Cluster, printed: &mut Vec<(String, String)>) -> Res
         ));
         reload(member).await?;
     }
-    // The copy fails because of the wrong password.
+    // The reinitialization fails because of the wrong password.
     let (_, output) = cluster
         .ctl(&["reinit", SCOPE, &member.name, "--force"])
         .await?;

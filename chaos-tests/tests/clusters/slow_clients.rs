@@ -17,7 +17,7 @@ use tokio::task::JoinSet;
 const CLIENTS: usize = 2000;
 /// How many open files the clients and the agent need.
 const FILES: u64 = 8192;
-/// How many health checks are measured, with and without them.
+/// How many health checks are measured, with and without the slow clients.
 const LOOKS: usize = 300;
 const BETWEEN_LOOKS: Duration = Duration::from_millis(50);
 /// base64 of `/service/garden/record`.
@@ -36,7 +36,7 @@ fn thousands_of_slow_clients_stop_neither_health_checks_nor_renewals() {
         let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE)?;
         setrlimit(Resource::RLIMIT_NOFILE, FILES.max(soft).min(hard), hard)?;
         let builder = Builder::from_environment()?.quick().members(1).etcds(1);
-        // A renewal shows in etcd, and a check does not.
+        // A renewal changes the revision in etcd, so the test can observe it. A check of a quiet lease does not.
         let seen = json!({ "garden": { "quiet_lease": false } });
         let builder = builder.configure(|settings| settings.dynamic = seen);
         let cluster = builder.start().await?;
@@ -189,7 +189,7 @@ async fn look(cluster: &Cluster) -> Result<Seen> {
     })
 }
 
-/// One health check, from the connection to the end of the answer.
+/// One health check, from the connection to the end of the response.
 fn check(port: u16) -> Result<Duration> {
     let from = Instant::now();
     let mut stream = std::net::TcpStream::connect((ports::host(port), port))?;
@@ -237,7 +237,7 @@ async fn habit(port: u16, which: usize) -> std::io::Result<()> {
                 tokio::time::sleep(Duration::from_secs(1)).await;
             }
         }
-        // Requests the largest answers and does not read them.
+        // Requests the largest responses and does not read them.
         4 => {
             for _ in 0..3 {
                 stream
@@ -248,7 +248,7 @@ async fn habit(port: u16, which: usize) -> std::io::Result<()> {
             }
             tokio::time::sleep(Duration::from_secs(20)).await;
         }
-        // Keeps its connection open after an answer.
+        // Keeps its connection open after a response.
         _ => {
             stream
                 .write_all(b"OPTIONS / HTTP/1.1\r\nHost: x\r\nConnection: keep-alive\r\n\r\n")

@@ -54,7 +54,7 @@ fn switchover_to_a_member_that_is_not_there_is_refused_and_changes_nothing() {
         let args = ["switchover", "garden", "--candidate", "nobody", "--force"];
         let (status, output) = cluster.ctl(&args).await?;
         ensure!(!status.success(), "it is refused, not: {output}");
-        // The log says who asked for what, also when it is refused.
+        // The log shows each request and its sender, even if the request is refused.
         let leader = cluster.member(before.leader)?;
         let body = json!({"leader": leader.name, "candidate": "nobody"});
         let answer = leader.ask("POST", "/switchover", Some(&body)).await?;
@@ -93,7 +93,7 @@ async fn same_postmasters_answer(cluster: &chaos_tests::Cluster) -> Result<()> {
     Ok(())
 }
 
-/// A true warning before the first standby has joined, and after the last one was stopped.
+/// A justified warning before the first standby has joined, and after the last one was stopped.
 const ALONE: &str = "there is no synchronous standby";
 
 /// People have alerts on warnings. This is a long test only because an overloaded machine is a reason to warn.

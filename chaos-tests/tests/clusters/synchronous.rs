@@ -9,7 +9,7 @@ use serde_json::json;
 use std::time::{Duration, Instant};
 
 #[test]
-fn synchronous_standby_lost_is_replaced_and_the_last_one_is_waived() {
+fn a_lost_synchronous_standby_is_replaced_and_commits_continue_without_the_last_one() {
     cluster_test("sync_mode_standby_lost", async {
         let cluster = Builder::from_environment()?.quick().start().await?;
         let before = cluster.settle(BOOTSTRAP_LIMIT).await?;
@@ -35,7 +35,7 @@ fn synchronous_standby_lost_is_replaced_and_the_last_one_is_waived() {
         ensure!(other != first, "it is the other one");
         let from = Instant::now();
         Fault::LoseNode(other).inject(&cluster)?;
-        // The mode is not strict, so the primary goes on alone after it has lost all standbys.
+        // The mode is not strict, so the primary continues alone after it has lost all standbys.
         writer.wait_ack_after(Instant::now(), SETTLE_LIMIT).await?;
         let gap = writer.ledger().gap(from, Instant::now());
         println!("last standby lost: write gap {gap:?}");
@@ -53,7 +53,8 @@ fn synchronous_standby_lost_is_replaced_and_the_last_one_is_waived() {
     });
 }
 
-/// What the doctor says of an asynchronous cluster, next to what commits take before and after the change.
+/// Compares the estimate of `doctor` for an asynchronous cluster with the commit times before and after the change to
+/// synchronous mode.
 #[test]
 fn the_doctor_measures_what_synchronous_commits_would_cost() {
     cluster_test("cost_of_commits", async {
@@ -78,7 +79,7 @@ fn the_doctor_measures_what_synchronous_commits_would_cost() {
             .with_context(|| said.clone())?;
         let (cost, gain) = cost.split_once(" ms a commit").context("milliseconds")?;
         ensure!(cost.parse::<f64>()? > 0.0, "{said}");
-        // A leader that has run late on a busy machine has a longer lease.
+        // A leader that has stalled on a busy machine has a longer lease.
         let times = [
             "in about 5 s instead of 7 s",
             "in about 9 s instead of 14 s",
@@ -92,7 +93,7 @@ fn the_doctor_measures_what_synchronous_commits_would_cost() {
             .await?;
         let holds = "SELECT bool_and(sync_state = 'quorum') FROM pg_stat_replication";
         leader.sql_until(holds, "t").await?;
-        // They can take over only when `/sync` names them, too.
+        // The standbys can take over only when `/sync` names them, too.
         for index in &settled.replicas {
             cluster.member(*index)?.check_until("/quorum", 200).await?;
         }

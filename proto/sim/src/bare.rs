@@ -1,4 +1,4 @@
-//! A primary and its standby without agents, for what somebody does to them who knows nothing but PostgreSQL.
+//! A primary and its standby without agents, for scripts that test the simulated PostgreSQL alone.
 
 use super::clock::SEC;
 use super::postgres::Run;
@@ -30,7 +30,7 @@ impl World {
         world
     }
 
-    /// Starts the server as what its files say that it is.
+    /// Starts the server as a primary or a standby, according to its files.
     pub fn start_bare(&mut self, n: usize, names: &str) {
         let standby = n == STANDBY;
         let upstream = if standby {
@@ -50,7 +50,7 @@ impl World {
         }
     }
 
-    /// Whether a commit that is made now returns within a time.
+    /// Whether a commit that is made now returns within the given time.
     pub fn commit_returns(&mut self, n: usize, within: super::clock::T) -> bool {
         if self.nodes[n].pg.run != Run::Running {
             return false;

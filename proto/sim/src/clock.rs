@@ -1,4 +1,4 @@
-//! True time, and the clocks of the machines, which start anywhere and drift.
+//! True time, and the clocks of the machines, which start at arbitrary values and drift.
 
 use proto::time::{MonoTime, WallTime};
 use std::time::Duration;
@@ -17,12 +17,12 @@ pub struct Clock {
 }
 
 impl Clock {
-    /// What it shows.
+    /// The reading of this clock at the true time `t`.
     pub fn local(&self, t: T) -> MonoTime {
         MonoTime(self.offset.saturating_add_signed(drifted(t, self.ppm)))
     }
 
-    /// When it will have shown this.
+    /// The true time at which this clock reaches `at`.
     pub fn truth(&self, at: MonoTime) -> T {
         let since = i128::from(at.0) - i128::from(self.offset);
         let t = since.max(0) * 1_000_000 / i128::from(1_000_000 + self.ppm);

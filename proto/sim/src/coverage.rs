@@ -1,6 +1,5 @@
-//! What a whole run must have reached: every rule of the core, every kind of fault, and the moments that
-//! the simulator marks. What cannot be reached stands here with its reason; if it is reached after all,
-//! the reason is wrong.
+//! The coverage that a full run must reach: every rule of the core, every kind of fault, and the situations that the
+//! simulator marks. Unreachable rules are listed with a reason, and reaching one of them is reported as an error.
 
 use super::faults::Kind;
 use proto::core::Reason;
@@ -17,10 +16,10 @@ const OUT_OF_THE_WORLD: &[(&str, &str)] = &[
     ("lives-in-v2", "the world has no v2 store"),
 ];
 
-/// Rules that only a rare meeting reaches: a promotion is given up after `ttl`, and what holds one up here ends sooner.
+/// Rules that need a rare coincidence: a promotion is abandoned after `ttl`, and the faults that block one end sooner.
 const SELDOM: &[&str] = &["promotion-stuck"];
 
-/// Moments in which a protocol shows what it is for.
+/// Marked situations in which a safety mechanism takes effect.
 const MARKS: &[(&str, &str)] = &[
     ("fenced-claim-won", "a takeover by promises was committed"),
     (
@@ -90,7 +89,7 @@ const MARKS: &[(&str, &str)] = &[
     ("operator-copies-anew", "a person had a member copied anew"),
 ];
 
-/// Moments too rare to be asked of every run; the table shows them.
+/// Situations that are too rare to be required in every run. The table still shows them.
 const RARE: &[&str] = &[
     "lost-its-way",
     "read-of-the-past",
@@ -104,14 +103,14 @@ const RARE: &[&str] = &[
     "stranger-starts",
 ];
 
-/// All that must be reached, with what it means.
+/// Everything that must be reached, with descriptions.
 fn wanted() -> impl Iterator<Item = (&'static str, &'static str)> {
     let rules = Reason::RULES.iter().copied();
     let faults = Kind::ALL.iter().map(|kind| (kind.text(), "a fault"));
     rules.chain(faults).chain(MARKS.iter().copied())
 }
 
-/// One line for each thing that is wanted and not reached, or was thought to be out of reach.
+/// One line for each item that is required but was not reached, or was reached but is listed as unreachable.
 pub fn gaps(reached: &BTreeMap<&'static str, u64>) -> Vec<String> {
     let out = |id: &str| OUT_OF_THE_WORLD.iter().any(|(known, _)| *known == id);
     let excused = |id: &str| SELDOM.contains(&id) || out(id);

@@ -1,6 +1,5 @@
-//! etcd as its clients may rely on it: a linearizable store with revisions, leases, and a log of changes
-//! that watches follow. What it does wrong (early revocation, late expiry, answers that say nothing)
-//! comes from the faults.
+//! etcd as its clients may rely on it: a linearizable store with revisions, leases, and a log of changes that watches
+//! follow. Its misbehaviour (early revocation, late expiry, requests with an unknown outcome) comes from the faults.
 
 use super::clock::{MS, SEC, T};
 use proto::dcs::txn::TxnOutcome;
@@ -15,7 +14,7 @@ pub struct Lease {
     pub expires: T,
 }
 
-/// One change, as a watch brings it.
+/// One change, as a watch delivers it.
 #[derive(Clone, Debug)]
 pub struct Change {
     pub revision: Revision,
@@ -29,7 +28,7 @@ pub struct Store {
     pub leases: BTreeMap<i64, Lease>,
     next_lease: i64,
     pub log: Vec<Change>,
-    /// Faults that keep it from answering.
+    /// The number of active faults that keep etcd from responding.
     pub down: u32,
     /// No space is left: new leases are refused, and transactions that write; reads and keepalives are not.
     pub full: u32,
@@ -60,7 +59,7 @@ impl Store {
         }
     }
 
-    /// Another cluster takes its place.
+    /// Replaces etcd with a new, empty cluster.
     pub fn wipe(&mut self) {
         self.snap = Snapshot {
             cluster_id: self.snap.cluster_id + 1,
@@ -71,7 +70,7 @@ impl Store {
         self.log.clear();
     }
 
-    /// Another cluster takes its place, with the keys and leases of a snapshot.
+    /// Replaces etcd with a new cluster that has the keys and leases of a snapshot.
     pub fn restore(&mut self, snapshot: Self) {
         self.wipe();
         self.snap.revision = snapshot.snap.revision;
@@ -100,7 +99,7 @@ impl Store {
         Some(lease.expires)
     }
 
-    /// A new leader of etcd gives every lease its whole length again.
+    /// A new etcd leader resets every lease to its full TTL.
     pub fn extend_all(&mut self, now: T) -> Vec<(i64, T)> {
         for lease in self.leases.values_mut() {
             lease.expires = lease.expires.max(now + lease.ttl + SEC);
@@ -108,7 +107,7 @@ impl Store {
         self.leases.iter().map(|(id, l)| (*id, l.expires)).collect()
     }
 
-    /// Ends a lease: its keys go at one revision.
+    /// Revokes a lease, and deletes its keys in one revision.
     pub fn revoke(&mut self, id: i64) -> bool {
         if self.leases.remove(&id).is_none() {
             return false;

@@ -1,4 +1,4 @@
-//! Rules that the core once had, as mutations: the core is shown what makes it decide as it did then.
+//! Former rules of the core, as mutations: the core's input is altered so that it decides as those rules did.
 
 use super::mistakes::one_vote_less;
 use super::mutation::Mutation;

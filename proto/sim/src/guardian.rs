@@ -1,5 +1,5 @@
-//! The guardian and the kernel behind it: the real [`FenceClock`], and a kill that takes up to F. Nothing
-//! that is frozen delays it, since the kernel's own timer stands behind it.
+//! The guardian and the kernel behind it: the real [`FenceClock`], and a kill that takes up to the fencing time. Frozen
+//! processes do not delay the kill, because a kernel timer enforces it.
 
 use super::clock::{MS, T};
 use super::mutation::Mutation;
@@ -15,12 +15,12 @@ pub struct Guard {
     pub id: u32,
     pub alive: bool,
     pub clock: FenceClock,
-    /// What a restarted agent finds.
+    /// The state that the guardian saves for a restarted agent.
     pub kept: Vec<u8>,
     pub killing: bool,
-    /// When it confirmed an order to kill.
+    /// When the guardian confirmed an order to kill.
     pub killing_since: Option<MonoTime>,
-    /// What the loop is made to believe, with [`Mutation::NeverArmed`].
+    /// The deadline that is falsely reported to the member loop, with [`Mutation::NeverArmed`].
     pub pretended: Option<Armed>,
 }
 
@@ -45,7 +45,7 @@ impl World {
         Moment { boot, raw: boot }
     }
 
-    /// A guardian for a node that has none.
+    /// Starts a guardian on a node that has none.
     pub fn spawn_guard(&mut self, n: usize) {
         self.guards += 1;
         let id = self.guards;
@@ -77,11 +77,11 @@ impl World {
             }
             Err(why) => self.tell(n, Tag::Guard, || format!("not armed: {why}")),
         }
-        // Its answer wakes the loop, a refusal too.
+        // The guardian's response wakes the member loop, even if it is a refusal.
         self.agent_after(n, MS / 2, ToAgent::Nudge);
     }
 
-    /// The loop is told that the guardian has the deadline, and no clock runs.
+    /// Reports to the member loop that the guardian has the deadline, without starting the timer.
     fn pretend_armed(&mut self, n: usize, epoch: Epoch, deadline: MonoTime) {
         if let Some(guard) = self.nodes[n].guard.as_mut() {
             guard.pretended = Some(Armed { epoch, deadline });
@@ -150,9 +150,9 @@ impl World {
         self.probe_now(n);
     }
 
-    /// The guardian itself is killed: its witness ends PostgreSQL, the agent starts another one.
+    /// Kills the guardian. Its witness process kills PostgreSQL, and the agent starts a new guardian.
     pub fn guard_killed(&mut self, n: usize) {
-        // Another one is on its way already for one that is dead.
+        // If the guardian is already dead, its replacement is already scheduled.
         let Some(guard) = self.nodes[n].guard.as_mut().filter(|g| g.alive) else {
             return;
         };

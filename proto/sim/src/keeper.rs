@@ -35,14 +35,14 @@ pub struct Keeper {
     session_busy: bool,
     /// The last keepalive went to a server that responds to keepalives and commits nothing.
     stale: bool,
-    /// Such a server is not asked again.
+    /// Whether the keeper has switched away from that stale etcd server.
     pub left: bool,
     pub renewer: Renewer,
     pub record_tok: u64,
     renewing: bool,
     pub plan: Option<Plan>,
     pub heartbeat_tok: u64,
-    /// What the members were asked, while their responses are awaited.
+    /// The request to the other members whose responses are awaited.
     pub question: Option<Question>,
 }
 
@@ -124,7 +124,7 @@ impl World {
         nanos(pause.length(self.agent(n).keeper.patience.pause(now, dice)))
     }
 
-    /// Right after a renewal: the guardian first.
+    /// Handles the new deadline after a renewal. The guardian receives it first.
     fn earned(&mut self, n: usize, epoch: Epoch, deadline: MonoTime) {
         let (armed, paused) = (self.armed(n), self.agent(n).s.cluster.pause);
         let earned = Armed { epoch, deadline };

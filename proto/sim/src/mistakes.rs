@@ -26,7 +26,7 @@ fn rewrite(txn: &mut Txn, wanted: &Key, change: impl Fn(&str) -> Option<String>)
     }
 }
 
-/// What a standby goes by that needs one vote less than `/sync` asks for.
+/// Alters the observation so that a standby needs one vote less than `/sync` requires.
 pub fn one_vote_less(o: &Observation) -> Observation {
     let mut seen = o.clone();
     let standby = matches!(&o.postgres.sql, Sql::Sample(sample) if sample.in_recovery);
@@ -41,14 +41,14 @@ pub fn one_vote_less(o: &Observation) -> Observation {
     seen
 }
 
-/// The epoch that a claimant would have had to leave behind.
+/// Rewrites a claimed record so that it keeps the previous epoch.
 fn same_epoch(value: &str) -> Option<String> {
     let mut record: LeaseRecord = serde_json::from_str(value).ok()?;
     record.epoch = Epoch(record.epoch.0.saturating_sub(1));
     Some(record.to_value())
 }
 
-/// A leader's answer of before, as if it had everything.
+/// Fakes a response in which the leader has all of this member's WAL.
 pub fn pretend_as_much(o: &mut Observation, me: &MemberName) {
     let leader = o.dcs.view.as_ref().and_then(|view| view.leader_name());
     let Some(leader) = leader.filter(|leader| *leader != me).cloned() else {
@@ -77,7 +77,7 @@ impl World {
         self.mutation == Some(mutation)
     }
 
-    /// What the loop commits.
+    /// Applies the mutation to a transaction of the member loop.
     pub fn mistaken(&self, task: Task, mut txn: Txn) -> Txn {
         let Some(mutation) = self.mutation else {
             return txn;
@@ -109,7 +109,7 @@ impl World {
         txn
     }
 
-    /// What a promotion is told.
+    /// Applies the mutation to a promotion job.
     pub fn mistaken_promotion(&mut self, n: usize, mut job: Job) -> Job {
         if let Job::Promote { above, .. } = &mut job {
             if self.has(Mutation::NamesEmptyAtPromotion) {
@@ -122,7 +122,7 @@ impl World {
         job
     }
 
-    /// What the keeper commits.
+    /// Applies the mutation to a transaction of the lease keeper.
     pub fn mistaken_renewal(&self, mut txn: Txn) -> Txn {
         if self.has(Mutation::RenewWithoutCompare) {
             txn.when.clear();

@@ -1,4 +1,4 @@
-//! Known mistakes that are put back in on purpose (layer 6). Each is a switch in the
+//! Mutations: known bugs that are enabled on purpose, to show that the schedules find them. Each is a switch in the
 //! simulated agent or in what it hands to the real core; the core itself has none.
 
 use super::aimed;
@@ -20,70 +20,70 @@ macro_rules! mutations {
 
 mutations! {
     // Lease and guardian.
-    DeadlineFromReply = "the deadline counts from the answer",
-    WaitHalved = "a candidate waits half of W",
+    DeadlineFromReply = "the deadline counts from the response",
+    WaitHalved = "a candidate waits half of the takeover wait",
     GuardianAbsent = "nothing enforces the deadline",
     NeverArmed = "the guardian is not told the deadline",
-    StartUnbounded = "a start goes on after the deadline under which it was ordered",
-    KeepaliveTrusted = "an answered keepalive earns a deadline",
+    StartUnbounded = "a start continues after the deadline under which it was ordered",
+    KeepaliveTrusted = "a keepalive extends the deadline without confirmation",
     ReleaseBeforeEmpty = "the lock is released before the last process is gone",
     StaleViewTrusted = "a view counts as confirmed however old it is",
     VouchedByOne = "one member vouches for the leader in the place of all",
     LongerDeadlineKept = "/leader moves to a shorter lease while the guardian has the longer deadline",
     FailedWriteEndsChecks = "a leader whose write has failed no longer checks its record",
     SlowEtcdIsAbsent = "a response of etcd that takes more than a second counts for nothing",
-    // Compares.
-    ClaimWithoutCompare = "a record is taken whatever it says",
-    LeaderWithoutCompare = "/leader is taken whatever it says",
+    // Conditions of etcd transactions.
+    ClaimWithoutCompare = "a record is taken unconditionally",
+    LeaderWithoutCompare = "/leader is taken unconditionally",
     RenewWithoutCompare = "a renewal overwrites what others wrote",
-    CheckWithoutCompare = "a check does not look whether somebody doubts the leader",
-    FenceNotCompared = "the takeover does not compare the promises",
-    SyncWithoutCompare = "/sync is written whatever it says",
-    PromiseWithoutCompare = "a promise is published over whatever came later",
-    WithdrawWithoutCompare = "a promise is withdrawn after it was counted",
+    CheckWithoutCompare = "a check ignores challenges",
+    FenceNotCompared = "the takeover does not compare the cut-offs",
+    SyncWithoutCompare = "/sync is written unconditionally",
+    PromiseWithoutCompare = "a cut-off is published over whatever came later",
+    WithdrawWithoutCompare = "a cut-off is withdrawn after it was counted",
     TimelineWithoutCompare = "the number of a timeline is taken whatever /history says",
-    InitializeWithoutCompare = "a cluster is made although another one was",
+    InitializeWithoutCompare = "a cluster is bootstrapped although another one exists",
     EpochReused = "a takeover keeps the epoch",
-    // Promises and positions.
-    PromiseForgotten = "a restarted agent has forgotten its promise",
-    PromiseKept = "a promise is not withdrawn once there are enough of them",
-    StreamNotCut = "a promise does not cut the stream",
-    WithdrawDiskFirst = "the disk forgets a promise before etcd does",
+    // Cut-offs and WAL positions.
+    PromiseForgotten = "a restarted agent has forgotten its cut-off",
+    PromiseKept = "a cut-off is not withdrawn once there are enough of them",
+    StreamNotCut = "a cut-off does not disconnect the stream",
+    WithdrawDiskFirst = "the disk forgets a cut-off before etcd does",
     EpochUntold = "a primary that finds etcd emptied is not told that others have led since",
     HandPromotionTrusted = "a standby that somebody promoted takes itself for the last primary",
     ConnectedUncompared = "a standby connects to a leader before its WAL was compared",
     LowerBoundTrusted = "the position of a server that still replays counts as its end",
-    QuorumOneShort = "one promise less is asked for",
+    QuorumOneShort = "one cut-off less is asked for",
     LsnOrderOnly = "positions compare without their timeline, whoever is listed votes",
     TimelineNumberOnly = "a timeline is known by its number alone",
     LatestTimeline = "a standby is started for the highest timeline in the archive",
     ReceiverHangs = "a WAL receiver connects for ever",
     // Synchronous replication.
     NamesUnproved = "a standby counts before it has proved itself",
-    NamesEmptyAtPromotion = "a promotion leaves the names empty",
+    NamesEmptyAtPromotion = "a promotion leaves synchronous_standby_names empty",
     HoldBackIgnored = "clients are let in while recovered WAL is not on a quorum",
     // Failsafe mode.
-    FailsafeMajority = "one member's consent is taken for all",
-    FailsafeForgotten = "a member that consented leads all the same",
+    FailsafeMajority = "one member's failsafe grant counts for all members",
+    FailsafeForgotten = "a member takes over despite its failsafe grant",
     OnlyListedAsked = "a member is not asked while the write that lists it has no response",
     ListShrinks = "by default a member leaves the list with its key, and a lone leader continues",
-    GrantWithoutStream = "a standby grants time to a leader that it does not follow",
+    GrantWithoutStream = "a standby gives a failsafe grant to a leader that it does not follow",
     PauseBreaksGrant = "in pause a named member takes over in spite of its grant",
-    // Identity, and an etcd of the past.
+    // Identity of members, and a restored etcd.
     NamesakeTrusted = "a record with our name is ours, wherever it was written",
     AnswerUnchecked = "whoever responds at a member's address is that member",
     RestoreUnnoticed = "a /sync that was restored from a snapshot counts",
-    // People.
+    // Operators' requests.
     ScheduledCounts = "a switchover that is scheduled for later counts in an election",
     OverrideImplied = "any manual failover makes a member lead that the leader does not ask",
-    RequestsKept = "what a member cannot do now waits for a better day",
+    RequestsKept = "a request that cannot be executed now is executed much later",
     // Data.
     WalEndUnread = "a rewound standby waits for a source that is gone",
-    UnfinishedHidden = "a copy that was left half done passes for data",
+    UnfinishedHidden = "an unfinished clone counts as a valid data directory",
     WipeUnchecked = "data is thrown away without a primary to copy from",
 }
 
-/// What shows a lease, whatever else happens.
+/// The faults that exercise the lease.
 const LEASES: &[Kind] = &[
     Kind::CutEtcd,
     Kind::EtcdSlow,
@@ -97,15 +97,14 @@ const LEASES: &[Kind] = &[
 ];
 
 impl Mutation {
-    /// The plan of a seed with this mistake in it: one that is aimed at it, or one that chance makes of faults
-    /// that concern it.
+    /// The plan for a seed with this mutation: a targeted plan, or a random one with relevant faults.
     pub fn plan(self, seed: u64, nursery: &mut Nursery) -> Plan {
         if let Some(plan) = aimed::plan(self, seed, nursery) {
             return plan;
         }
         let mut rng = fastrand::Rng::with_seed(seed ^ 0xbad);
         let mut shape = Shape::random(&mut rng);
-        // Nobody's help is waited for.
+        // Members reinitialize themselves without waiting for an operator.
         shape.wipe = true;
         let kinds = if self == Self::ReleaseBeforeEmpty {
             Kind::ALL

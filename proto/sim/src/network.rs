@@ -1,11 +1,11 @@
-//! Who reaches whom. Four planes, since faults rarely hit all: agents to etcd, agents to agents,
-//! PostgreSQL to PostgreSQL, clients to PostgreSQL. Cuts have a direction, and count, so that
+//! The simulated network. It has four planes (kinds of traffic), since faults rarely hit all of them: agents to etcd,
+//! agents to agents, PostgreSQL to PostgreSQL, clients to PostgreSQL. Cuts have a direction, and are counted, so that
 //! overlapping faults heal independently.
 
 use super::clock::{MS, T};
 
 pub const MAX: usize = 7;
-/// The place of etcd and of the clients in the matrix.
+/// The index of etcd and of the clients in the matrix.
 pub const ETCD: usize = 5;
 pub const CLIENT: usize = 6;
 
@@ -34,7 +34,7 @@ pub struct Net {
     pub slow: [T; 4],
     /// Faults that delay every message to and from etcd by `LATE`.
     pub late: u32,
-    /// Chance in percent that an answer of etcd is lost.
+    /// Chance in percent that a response of etcd is lost.
     pub lossy: u32,
 }
 

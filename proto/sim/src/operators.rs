@@ -1,8 +1,8 @@
-//! What people do: the configuration, requests, keys deleted or written by hand, and what an operator does
-//! where the cluster leaves it to one.
+//! Simulated operators: configuration changes, requests, manual changes of keys, and the repairs that the agents leave
+//! to an operator.
 //!
-//! They ask in every state, also in the wrong one, twice, and for what cannot be. What they ask for is
-//! done soon or not at all: [`World::is_timely`].
+//! Operators send requests in every state, including duplicate and impossible requests. A request must be executed soon
+//! or not at all: [`World::is_timely`].
 
 use super::clock::{SEC, T, wall};
 use super::faults::{Fault, Kind};
@@ -16,28 +16,28 @@ use proto::ids::LeaseId;
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-/// An identifier that no cluster of the simulator has.
+/// A system identifier that no cluster of the simulator has.
 const STRANGER: &str = "7999999999999999999";
 const RUBBISH: &str = "{";
 
-/// What is carried out later than this is a surprise. A member refuses after 5 s what it could not begin.
+/// A request must not be executed later than this. A member refuses a request that it could not begin within 5 s.
 const TIMELY: T = 12 * SEC;
 
-/// The same of a request for another leader. That refuses after 10 s what it could not begin, but it may
-/// have been cut off from etcd for as long as a fault lasts, and hear of the request then.
+/// The time limit for a switchover or failover request. The leader refuses one that it could not begin within 10 s, but
+/// it may see the request only after a fault has isolated it from etcd.
 const TIMELY_IN_ETCD: T = 25 * SEC;
 
-/// What somebody has asked for, and when.
+/// The times of the operators' requests.
 #[derive(Clone, Debug, Default)]
 pub struct Requests {
-    /// OperatorRequests to one member, by their numbers.
+    /// Requests to one member, by their numbers.
     wishes: BTreeMap<u64, T>,
-    /// The request for another leader.
+    /// The time of the switchover or failover request.
     handover: T,
 }
 
 impl World {
-    /// Fails the run when a job does what somebody asked for long ago.
+    /// Fails the run if a job executes a request that is too old.
     pub fn is_timely(&mut self, n: usize, job: &Job) {
         let asked = match job {
             Job::Restart { wish: Some(id), .. } | Job::Reinitialize { wish: Some(id), .. } => {
@@ -65,7 +65,7 @@ impl World {
         self.people.handover = self.people.handover.max(self.now);
     }
 
-    /// What this member was asked for and neither does nor refuses.
+    /// A request that this member neither executes nor refuses, if there is one.
     pub fn left_undone(&self, n: usize) -> Option<String> {
         let agent = self.nodes[n].agent.as_ref()?;
         let (wishes, done) = (&agent.o.wishes, &agent.m);
@@ -76,7 +76,7 @@ impl World {
         waits.map(|id| format!("n{n} keeps request {id}: {wishes:?}"))
     }
 
-    /// Nobody answers where an agent does not run.
+    /// Whether the member accepts requests, which needs a running agent.
     fn takes_requests(&self, n: usize) -> bool {
         let node = &self.nodes[n];
         node.agent.is_some() && node.frozen + node.agent_frozen + node.stalled == 0
@@ -88,7 +88,7 @@ impl World {
         self.requests
     }
 
-    /// `POST /restart`, refused while a job runs that is not a start which hangs.
+    /// `POST /restart`. It is refused while a job runs, unless that job is a hanging start.
     pub fn ask_restart(&mut self, n: usize) {
         if !self.takes_requests(n) {
             return;
@@ -116,7 +116,7 @@ impl World {
         self.key_taken();
     }
 
-    /// Overwrites `/initialize` with the identifier of another cluster, and sets it right again.
+    /// Overwrites `/initialize` with the identifier of another cluster, and restores it when the fault ends.
     pub fn write_system(&mut self, begins: bool) {
         let now = self.store.get("initialize").map(|e| e.value.as_str());
         let value = match (begins, now) {
@@ -127,12 +127,13 @@ impl World {
         self.write_by_hand(Op::put(Key::Initialize, value));
     }
 
-    /// Overwrites `/record`, and takes it away again.
+    /// Overwrites `/record` with garbage, and deletes it when the fault ends.
     pub fn garble_record(&mut self, begins: bool) {
         match self.store.get("record").map(|e| e.value.as_str()) {
             Some(_) if begins => self.write_by_hand(Op::put(Key::Record, RUBBISH)),
             Some(RUBBISH) => {
-                // Nobody knows any more how long the last primary may write: whoever does not look breaks S2.
+                // The last primary's deadline is now unknown. An operator who deletes the record while a primary runs
+                // breaks S2.
                 self.checks.lease_broken |= self.nodes.iter().any(|node| node.pg.writable());
                 self.delete(Key::Record);
             }
@@ -151,7 +152,7 @@ impl World {
         }
         let id = self.new_request();
         let agent = self.agent(n);
-        // With `force`: whatever runs is cancelled.
+        // With `force`: the running job is cancelled.
         let running = agent.o.job.as_ref().map(|running| running.id);
         agent.o.wishes.reinitialize = Some(RequestedReinit { id, from_leader });
         if let Some(running) = running {
@@ -160,9 +161,9 @@ impl World {
         self.decide(n);
     }
 
-    /// Where nothing may be thrown away without a person, a member that does not stream waits for one; and
-    /// so does one whose data are of a cluster that lost the race to be made. Who says that it has diverged
-    /// is helped at once; who only does not stream is noticed `later`.
+    /// The operator reinitializes members that need it: those that cannot stream and may not remove their data
+    /// automatically, and those with the data of a cluster that lost the bootstrap race. A member that reports
+    /// divergence is repaired at once; one that merely does not stream is noticed `later`.
     pub fn operator_copies_anew(&mut self, later: bool) {
         for n in 0..self.nodes.len() {
             if later {
@@ -170,7 +171,8 @@ impl World {
             }
             let node = &self.nodes[n];
             let streams = node.pg.conn.is_some() || node.pg.writable();
-            // A promotion by hand that lost power before its first record leaves a history that no position shows.
+            // A power loss before the first WAL record of a manual promotion leaves a history file that no WAL position
+            // reveals.
             let by_hand =
                 later && self.checks.by_hand.contains_key(&n) && !self.differs_in_number(n);
             let asks = (!self.wipe || by_hand)
@@ -189,7 +191,7 @@ impl World {
         }
     }
 
-    /// It has the number of the primary's timeline with another history: that its own agent can tell.
+    /// Whether the member has the primary's timeline number with a different history, which its agent can detect.
     fn differs_in_number(&self, n: usize) -> bool {
         let Some(primary) = self.primary() else {
             return false;
@@ -204,7 +206,7 @@ impl World {
         let node = &self.nodes[n];
         let ours = self.checks.system() == Some(node.disk.system.to_string());
         let never_ours = !self.commits.iter().any(|c| c.strict && c.node == n);
-        // Its agent has ended beside a cluster that others have made, and touches nothing.
+        // The agent has exited because other members have bootstrapped the cluster, and leaves its server untouched.
         let left = self.primary().is_some() && !node.pg.writable();
         let idle = !node.pg.lives() || left;
         if node.disk.dir == DataDir::Initialised && !ours && never_ours && idle {
@@ -215,7 +217,7 @@ impl World {
     }
 
     pub fn set_config(&mut self, key: &str, value: Value) {
-        // Where etcd has lost it, an operator writes the whole anew.
+        // If etcd has lost the configuration, the operator writes all of it again.
         let stored = self.store.get("config");
         let stored = stored.and_then(|entry| serde_json::from_str(&entry.value).ok());
         let mut doc: serde_json::Map<String, Value> = stored.unwrap_or_else(|| self.doc.clone());
@@ -224,7 +226,7 @@ impl World {
         self.write_by_hand(Op::put(Key::Config, Value::Object(doc).to_string()));
     }
 
-    /// The checks go by this configuration from now on.
+    /// The checks use this configuration from now on.
     pub fn config_is(&mut self, doc: serde_json::Map<String, Value>) {
         let was_paused = self.config.pause;
         self.config = proto::config::ClusterConfig::parse(&doc);
@@ -233,12 +235,13 @@ impl World {
             self.pause_ended();
         }
         if !self.config.is_synchronous() {
-            // An asynchronous election may choose a standby that lacks them.
+            // An asynchronous election may choose a standby that lacks the earlier synchronous commits.
             self.commits.iter_mut().for_each(|c| c.strict = false);
         }
     }
 
-    /// For a time within the fault, or for eight hours later. The operator cancels what is left when the fault ends.
+    /// Schedules a switchover for a time within the fault, or for eight hours later. The operator cancels a pending
+    /// request when the fault ends.
     pub fn schedule_switchover(&mut self, fault: &Fault, to: usize, begins: bool) {
         let request = self.store.get("failover");
         if !begins && request.is_some_and(|entry| entry.value.contains("scheduled_at")) {
@@ -255,8 +258,8 @@ impl World {
         self.people.handover = at;
     }
 
-    /// What `POST /switchover` and `/failover` write, and what a control tool writes that reaches no
-    /// agent: that one judges nothing.
+    /// Writes the request as `POST /switchover` and `/failover` do, or as a control tool does that reaches no agent and
+    /// therefore validates nothing.
     pub fn ask_switchover(&mut self, kind: Kind, to: usize) {
         let leader = self.store.get("leader").map(|e| e.value.clone());
         let candidate = self.names[to].clone();
@@ -268,7 +271,7 @@ impl World {
             return;
         };
         if self.rng.u32(0..6) == 0 {
-            // Of somebody who does not lead, or to whom leads already; then again, and right.
+            // First an invalid request (wrong leader, or a candidate that already leads), then a valid one.
             self.trace.reach("operator-asks-for-nonsense");
             let wrong = &self.names[(to + 1) % self.names.len()];
             self.write_request(FailoverRecord::value(Some(wrong), Some(&candidate), None));
@@ -277,8 +280,8 @@ impl World {
             return;
         }
         let value = match kind {
-            // Without a leader's name any member will do, also one that lacks commits: only where
-            // none are promised, or where the leader lives to check the candidate.
+            // A request without a leader's name can promote a member that lacks commits. So it is sent only in
+            // asynchronous mode, or if the leader is alive to check the candidate.
             Kind::Failover if sync && !self.only_a_disk_hangs() => return,
             Kind::Failover => FailoverRecord::value(None, Some(&candidate), None),
             Kind::Switchover => FailoverRecord::value(Some(&leader.as_str().into()), None, None),
@@ -312,8 +315,8 @@ impl World {
         self.write_by_hand(Op::put(Key::Failover, value));
     }
 
-    /// What an operator has changed may be lost with etcd, and then the members go on as they know it: who sees that
-    /// changes it again.
+    /// A configuration change may be lost with etcd, and members then keep the configuration that they know. The
+    /// operator notices that and repeats the change.
     pub fn operator_changes_again(&mut self) {
         let stored = self.store.get("config");
         let stored = stored.and_then(|entry| serde_json::from_str(&entry.value).ok());
@@ -333,8 +336,8 @@ impl World {
         }
     }
 
-    /// S23: after etcd was lost a person looks who has most, and says so. A timeline that was made by hand does not
-    /// count, if there is another.
+    /// S23: after etcd was lost, the operator fails over to the member with the most WAL. A timeline from a manual
+    /// promotion is ignored if there is another.
     pub fn operator_names_the_best(&mut self) {
         let initialize = self.store.get("initialize");
         if self.primary().is_some() || initialize.is_some_and(|e| e.value.is_empty()) {

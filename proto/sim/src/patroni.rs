@@ -1,5 +1,5 @@
 //! A member that follows only Patroni's rules: the core, with everything hidden from it that Patroni does not know. It
-//! leads by `/leader` alone, announces no capabilities, and grants failsafe time only if the owner has asked for that.
+//! leads by `/leader` alone, announces no capabilities, and gives failsafe grants only if `failsafe_mode` is set.
 
 use proto::config::Settings;
 use proto::core::decision::Action;

@@ -1,4 +1,4 @@
-//! PgBouncers, and the driver that pauses and resumes them. They are where the clients are in the network.
+//! PgBouncers, and the driver that pauses and resumes them. In the network, the poolers are on the clients' side.
 
 use super::clock::{MS, SEC, T, nanos};
 use super::network::{CLIENT, MAX, Plane};
@@ -17,13 +17,13 @@ const CONSOLE_LIMIT: T = SEC;
 /// One PgBouncer with one database.
 #[derive(Clone, Debug, Default)]
 pub struct Bouncer {
-    /// An agent has paused it.
+    /// An agent has paused the pooler.
     pub paused: bool,
-    /// An operator has paused it.
+    /// An operator has paused the pooler.
     pub paused_by_hand: bool,
     /// A client has begun a transaction that does not end.
     pub stuck: bool,
-    /// Since when each agent could have resumed it.
+    /// Since when each agent could have resumed the pooler.
     reached_since: [Option<T>; MAX],
 }
 
@@ -51,7 +51,7 @@ impl World {
         self.net.both(Plane::Client, CLIENT, n)
     }
 
-    /// The order reaches the consoles.
+    /// Executes an order at the poolers' admin consoles.
     pub fn at_the_consoles(&mut self, n: usize, order: &PoolerOrder) {
         let (PoolerOrder::Survey(poolers)
         | PoolerOrder::Pause { poolers, .. }

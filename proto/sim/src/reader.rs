@@ -1,19 +1,19 @@
-//! Reading what stands in etcd, once for all who look at the same entry: every member of a cluster and
-//! the checks read each change, and parsing it again for each of them took an eighth of the time.
+//! Caches parsed etcd entries. Every member and the checks read each change, and parsing it for each of them would take
+//! an eighth of the run time.
 
 use proto::dcs::{ClusterView, Entry, LeaseRecord, Snapshot, SyncRecord};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-/// The last entry that was read of each key, and what it says: a view with nothing else in it.
+/// The last entry that was read for each key, parsed into a view that contains only this entry.
 #[derive(Clone, Debug, Default)]
 pub struct Reader {
     last: RefCell<BTreeMap<String, (Entry, Rc<ClusterView>)>>,
 }
 
 impl Reader {
-    /// What reading a store with only this entry gives.
+    /// The view of a store that contains only this entry.
     pub fn read(&self, suffix: &str, entry: &Entry) -> Rc<ClusterView> {
         let mut last = self.last.borrow_mut();
         if let Some((known, view)) = last.get(suffix)

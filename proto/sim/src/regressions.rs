@@ -1,4 +1,5 @@
-//! Plans that failed once, as they were then: each holds what was mended for it, whatever seeds mean later.
+//! Regression tests: plans that once failed. Their faults are listed, so they do not depend on how seeds generate
+//! plans.
 
 use super::clock::MS;
 use super::faults::{Fault, Kind};
@@ -24,10 +25,10 @@ const TUNED: Shape = Shape {
 /// and not that node.
 type Listed = (Kind, u64, u64, usize, usize, u32, bool);
 
-/// What was mended, the seed, the cluster, and the faults that showed it.
+/// A description, the seed, the cluster, and the faults that exposed the bug.
 type Row = (&'static str, u64, Shape, &'static [Listed]);
 
-/// What was mended, and the plan that showed it.
+/// Each regression plan with its description.
 pub fn plans() -> Vec<(&'static str, Plan)> {
     let born = BIRTHS.iter().map(|row| plan(row, true));
     let stood = CLUSTERS.iter().map(|row| plan(row, false));
@@ -55,10 +56,10 @@ fn plan((what, seed, shape, faults): &Row, birth: bool) -> (&'static str, Plan) 
     (what, plan)
 }
 
-/// While the cluster was being made.
+/// Faults during the bootstrap of the cluster.
 #[rustfmt::skip]
 const BIRTHS: &[Row] = &[
-    ("a claim to bootstrap whose answer was lost is taken up", 17_787, Shape { native: false, profile: "fast", rewind: false, backoff: 6, ..TUNED }, &[
+    ("a claim to bootstrap whose response was lost is resumed", 17_787, Shape { native: false, profile: "fast", rewind: false, backoff: 6, ..TUNED }, &[
         (Kind::EtcdLossy, 45_551_258, 2_356, 2, 2, 3_506_042_139, true),
     ]),
     ("a new cluster was claimed, and its member never heard of it", 45_600, Shape { nodes: 2, sync: "on", strict: false, native: false, quorum_failover: false, rewind: false, ..TUNED }, &[
@@ -72,23 +73,23 @@ const BIRTHS: &[Row] = &[
         (Kind::LeaseRevoked, 1_263_353_938, 1_068, 0, 0, 1_608_114_123, true),
         (Kind::CutEtcd, 987_501_373, 1_172, 0, 0, 1_447_436_581, true),
     ]),
-    ("an agent is killed while it makes the cluster, whose server runs on", 323_607, Shape { sync: "off", strict: false, native: false, quorum_failover: false, profile: "safe", failsafe: true, rewind: false, ..TUNED }, &[
+    ("an agent is killed while it bootstraps the cluster, whose server keeps running", 323_607, Shape { sync: "off", strict: false, native: false, quorum_failover: false, profile: "safe", failsafe: true, rewind: false, ..TUNED }, &[
         (Kind::AgentCrash, 1_157_558_759, 9_667, 2, 1, 1_279_634_903, true),
     ]),
-    ("a machine loses power when it has made the cluster and not yet presented it", 223_811, Shape { strict: false, count: 2, native: false, ..TUNED }, &[
+    ("a machine loses power when it has bootstrapped the cluster and not yet published it", 223_811, Shape { strict: false, count: 2, native: false, ..TUNED }, &[
         (Kind::PowerLoss, 821_690_926, 350, 2, 1, 3_162_274_891, true),
         (Kind::PowerLoss, 2_425_988_521, 8_787, 2, 1, 1_644_767_412, true),
     ]),
-    ("a member loses power between its cluster and its keys, and another is presented", 211_224, Shape { nodes: 2, strict: false, ..TUNED }, &[
+    ("a member loses power between its cluster and its keys, and another is published", 211_224, Shape { nodes: 2, strict: false, ..TUNED }, &[
         (Kind::LeaseRevoked, 951_175_627, 2_574, 0, 1, 385_495_303, false),
         (Kind::PowerLoss, 1_946_714_510, 4_925, 1, 1, 3_346_029_301, false),
     ]),
-    ("a server of a cluster that nobody made runs on when its agent has ended", 8_589_042, Shape { nodes: 2, strict: false, rewind: false, ..TUNED }, &[
+    ("a server of a cluster that nobody made keeps running when its agent has ended", 8_589_042, Shape { nodes: 2, strict: false, rewind: false, ..TUNED }, &[
         (Kind::LeaseRevoked, 282_712_278, 1_437, 1, 1, 1_054_516_376, true),
         (Kind::Shutdown, 3_088_350_991, 4_937, 1, 0, 3_775_628_024, true),
         (Kind::CutEtcd, 629_110_689, 3_053, 0, 0, 1_578_076_587, false),
     ]),
-    ("a cluster whose keys were never there needs a name", 10_057_551, Shape { nodes: 2, strict: false, profile: "fast", ..TUNED }, &[
+    ("a cluster whose keys were never there needs a manual failover", 10_057_551, Shape { nodes: 2, strict: false, profile: "fast", ..TUNED }, &[
         (Kind::Isolate, 403_432_478, 603, 1, 1, 4_003_764_414, true),
         (Kind::Shutdown, 2_626_458_528, 10_091, 1, 0, 463_478_889, false),
         (Kind::Shutdown, 1_706_992_787, 533, 1, 0, 3_549_257_953, false),
@@ -100,7 +101,7 @@ const BIRTHS: &[Row] = &[
     ]),
 ];
 
-/// While it stood.
+/// Faults in a running cluster.
 #[rustfmt::skip]
 const CLUSTERS: &[Row] = &[
     ("/leader that was deleted before the renewal that wrote it was answered comes back", 10_911, Shape { quorum_failover: false, profile: "safe", backoff: 6, ..TUNED }, &[
@@ -110,7 +111,7 @@ const CLUSTERS: &[Row] = &[
     ("failsafe mode asks before a short lease has run out", 10_714, Shape { quorum_failover: false, failsafe: true, ..TUNED }, &[
         (Kind::EtcdDown, 374_721_708, 3_268, 1, 2, 2_085_126_986, true),
     ]),
-    ("agents restarted under failsafe mode wait as long as a promise may last", 13_543, Shape { nodes: 2, failsafe: true, ..TUNED }, &[
+    ("agents restarted under failsafe mode wait as long as a failsafe grant may last", 13_543, Shape { nodes: 2, failsafe: true, ..TUNED }, &[
         (Kind::PowerLoss, 427_125_678, 69, 1, 1, 3_732_138_502, true),
         (Kind::PowerLoss, 835_838_772, 116, 0, 1, 1_200_553_331, true),
         (Kind::PowerLoss, 1_230_120_945, 431, 1, 0, 915_293_513, true),
@@ -152,7 +153,7 @@ const CLUSTERS: &[Row] = &[
         (Kind::SwitchoverTo, 379_054_600, 4_627, 1, 1, 141_802_951, true),
         (Kind::Isolate, 319_904_825, 1_296, 1, 2, 268_412_796, true),
     ]),
-    ("etcd is emptied while the old primary stands still and another has taken over: it asks before it leads on", 707_633, Shape { count: 2, profile: "safe", rewind: false, ..TUNED }, &[
+    ("etcd is wiped while the old primary is frozen and another has taken over: it asks before it remains the leader", 707_633, Shape { count: 2, profile: "safe", rewind: false, ..TUNED }, &[
         (Kind::NodeFreeze, 4_038_034_355, 3_092, 0, 2, 2_927_198_930, true),
         (Kind::EtcdWiped, 6_891_767_930, 7_779, 2, 0, 3_181_644_778, false),
     ]),
@@ -163,7 +164,7 @@ const CLUSTERS: &[Row] = &[
         (Kind::LeaderDeleted, 4_406_630_174, 4_828, 1, 0, 276_083_617, true),
         (Kind::PgSilent, 6_515_147_370, 1_121, 2, 2, 2_119_460_641, true),
     ]),
-    ("an unreadable record was deleted, and the next leader goes on above the epochs that others know of", 558_014, Shape { start_timeout: 0, rewind: false, ..TUNED }, &[
+    ("an unreadable record was deleted, and the next leader continues above the epochs that others know of", 558_014, Shape { start_timeout: 0, rewind: false, ..TUNED }, &[
         (Kind::Shutdown, 5_354_553_099, 10_247, 0, 2, 2_723_417_109, true),
         (Kind::RecordGarbled, 5_977_910_342, 3_706, 0, 1, 3_259_685_239, false),
         (Kind::RecordGarbled, 4_159_145_995, 664, 1, 0, 294_985_108, true),
@@ -175,12 +176,12 @@ const CLUSTERS: &[Row] = &[
         (Kind::EtcdWiped, 3_018_174_667, 84, 0, 0, 2_927_911_628, true),
         (Kind::LoopStall, 1_333_503_214, 7_385, 0, 0, 1_133_992_851, true),
     ]),
-    ("a restart goes on after the deadline while the loop hangs", 1_883_954, Shape { strict: false, ..TUNED }, &[
+    ("a restart continues after the deadline while the loop hangs", 1_883_954, Shape { strict: false, ..TUNED }, &[
         (Kind::LoopStall, 862_980_674, 11_040, 2, 1, 3_275_597_784, true),
         (Kind::SlowPostgres, 612_021_620, 513, 2, 1, 2_943_236_412, true),
         (Kind::Restart, 713_830_007, 4_657, 1, 0, 1_365_585_285, true),
     ]),
-    ("a guardian is killed just before its machine stands still", 1_358_038, Shape { sync: "off", strict: false, ..TUNED }, &[
+    ("a guardian is killed just before its machine is frozen", 1_358_038, Shape { sync: "off", strict: false, ..TUNED }, &[
         (Kind::GuardianKilled, 759_461_751, 3_249, 2, 0, 1_524_691_049, false),
         (Kind::NodeFreeze, 762_695_936, 978, 1, 2, 337_665_491, true),
         (Kind::NodeFreeze, 1_140_999_605, 7_972, 1, 2, 2_147_882_285, true),
@@ -199,7 +200,7 @@ const CLUSTERS: &[Row] = &[
         (Kind::Pause, 1_481_423_482, 1_940, 0, 0, 2_310_553_727, false),
         (Kind::OtherSystem, 616_364_671, 10_105, 2, 0, 2_806_762_128, true),
     ]),
-    ("who led last does not yield to a timeline that was made by hand", 3_321_154, Shape { nodes: 2, strict: false, profile: "fast", start_timeout: 0, ..TUNED }, &[
+    ("the last leader does not yield to a timeline that was made by hand", 3_321_154, Shape { nodes: 2, strict: false, profile: "fast", start_timeout: 0, ..TUNED }, &[
         (Kind::EtcdWiped, 3_874_353_483, 10_332, 1, 1, 1_690_851_213, true),
         (Kind::CutPg, 556_461_537, 5_688, 0, 0, 700_047_786, true),
         (Kind::EtcdWiped, 3_638_984_801, 11_285, 0, 1, 218_606_291, true),
@@ -236,7 +237,7 @@ const CLUSTERS: &[Row] = &[
         (Kind::PromotedByHand, 1_229_019_701, 3_943, 0, 1, 3_212_882_507, false),
         (Kind::OtherSystem, 786_770_385, 1_438, 2, 0, 2_018_888_105, false),
     ]),
-    ("who was promoted by hand gives no vote", 6_503_060, Shape { start_timeout: 0, ..TUNED }, &[
+    ("a member that was promoted by hand gives no vote", 6_503_060, Shape { start_timeout: 0, ..TUNED }, &[
         (Kind::Shutdown, 5_463_092_285, 11_894, 1, 2, 3_728_813_908, true),
         (Kind::Shutdown, 5_582_792_015, 9_690, 0, 1, 2_266_853_112, false),
         (Kind::PromotedByHand, 8_050_918_718, 5_898, 0, 2, 3_251_248_946, true),
@@ -263,27 +264,27 @@ const CLUSTERS: &[Row] = &[
         (Kind::CutEtcd, 157_012_743, 11_976, 1, 0, 2_972_382_765, true),
         (Kind::CutEtcd, 3_171_173_549, 6_496, 0, 2, 1_010_900_431, true),
     ]),
-    ("who has handed over in pause is not restarted as a primary before the candidate leads", 3_626_996, Shape { nodes: 5, count: 2, native: false, profile: "safe", ..TUNED }, &[
+    ("a member that has handed over in pause is not restarted as a primary before the candidate leads", 3_626_996, Shape { nodes: 5, count: 2, native: false, profile: "safe", ..TUNED }, &[
         (Kind::Restart, 4_856_717_331, 9_796, 0, 3, 4_043_070_876, true),
         (Kind::SwitchoverTo, 4_686_216_592, 11_537, 0, 3, 320_208_893, true),
         (Kind::Pause, 4_312_752_593, 6_726, 0, 1, 1_861_221_578, false),
     ]),
-    ("etcd is emptied twice, and nobody is named for a timeline that was made by hand", 4_298_997, Shape { strict: false, count: 2, profile: "fast", failsafe: true, start_timeout: 0, ..TUNED }, &[
+    ("etcd is wiped twice, and the operator does not fail over to a timeline that was made by hand", 4_298_997, Shape { strict: false, count: 2, profile: "fast", failsafe: true, start_timeout: 0, ..TUNED }, &[
         (Kind::EtcdWiped, 1_214_112_033, 311, 0, 0, 2_029_924_380, false),
         (Kind::PromotedByHand, 1_520_676_111, 1_211, 0, 1, 366_020_268, false),
         (Kind::EtcdWiped, 1_687_273_444, 2_118, 1, 0, 1_359_737_779, true),
     ]),
-    ("who led in an epoch leads on without a record, and etcd is emptied once more", 4_474_407, Shape { strict: false, rewind: false, ..TUNED }, &[
+    ("a member that led in an epoch remains the leader without a record, and etcd is wiped once more", 4_474_407, Shape { strict: false, rewind: false, ..TUNED }, &[
         (Kind::EtcdWiped, 354_951_876, 4_466, 2, 0, 3_858_587_692, false),
         (Kind::PromotedByHand, 640_665_234, 11_503, 1, 0, 667_933_527, false),
         (Kind::EtcdWiped, 1_297_733_143, 8_987, 1, 2, 1_955_221_763, true),
     ]),
-    ("a member without data is not named", 5_034_759, Shape { strict: false, ..TUNED }, &[
+    ("a member without data is not chosen for a manual failover", 5_034_759, Shape { strict: false, ..TUNED }, &[
         (Kind::PromotedByHand, 436_874_580, 821, 1, 0, 1_120_970_134, false),
         (Kind::EtcdWiped, 662_525_654, 5_349, 2, 1, 4_086_962_767, true),
         (Kind::EtcdWiped, 53_840_724, 6_896, 0, 2, 1_933_749_265, true),
     ]),
-    ("nobody is named for a timeline that was made by hand beside a compatible lock", 5_720_575, Shape { strict: false, native: false, profile: "safe", start_timeout: 0, rewind: false, wipe: false, ..TUNED }, &[
+    ("the operator does not fail over to a timeline that was made by hand beside a compatible lock", 5_720_575, Shape { strict: false, native: false, profile: "safe", start_timeout: 0, rewind: false, wipe: false, ..TUNED }, &[
         (Kind::PowerLoss, 4_688_924_352, 4_928, 1, 1, 758_253_134, true),
         (Kind::EtcdWiped, 6_936_008_192, 11_429, 2, 1, 12_471_344, true),
         (Kind::PromotedByHand, 4_484_944_096, 445, 0, 1, 1_499_132_582, false),
@@ -295,7 +296,7 @@ const CLUSTERS: &[Row] = &[
         (Kind::Pause, 6_218_730_087, 1_874, 2, 1, 1_483_147_696, false),
         (Kind::Pause, 5_175_341_642, 1_075, 1, 1, 408_061_147, true),
     ]),
-    ("an agent stands still while the pause of its primary ends, which is not promised", 8_152_962, Shape { ..TUNED }, &[
+    ("an agent is frozen while the pause of its primary ends, which is not guaranteed", 8_152_962, Shape { ..TUNED }, &[
         (Kind::AgentFreeze, 962_943_142, 11_267, 2, 0, 668_646_168, true),
         (Kind::Pause, 7_010_247, 2_879, 1, 1, 3_953_767_823, true),
         (Kind::AgentFreeze, 48_138_520, 3_008, 1, 1, 3_200_296_243, true),
@@ -306,24 +307,24 @@ const CLUSTERS: &[Row] = &[
         (Kind::DataHidden, 7_947_798_154, 2_473, 2, 0, 3_574_541_527, true),
         (Kind::PromotedByHand, 808_675_429, 3_707, 1, 1, 2_889_916_763, false),
     ]),
-    ("who led last leads on although the record was deleted and a timeline made by hand", 11_992_301, Shape { profile: "fast", wipe: false, ..TUNED }, &[
+    ("the last leader remains the leader although the record was deleted and a timeline made by hand", 11_992_301, Shape { profile: "fast", wipe: false, ..TUNED }, &[
         (Kind::PromotedByHand, 1_502_947_027, 768, 1, 1, 1_821_675_573, false),
         (Kind::Shutdown, 1_708_157_496, 5_951, 2, 0, 1_793_658_162, false),
         (Kind::RecordDeleted, 5_524_964_697, 1_329, 2, 1, 619_438_925, false),
         (Kind::PromotedByHand, 6_714_779_508, 6_327, 0, 0, 2_192_693_150, false),
     ]),
-    ("a leader that was cut off past its deadline does not write its key anew on the session that it is on", 12_589_413, Shape { nodes: 1, sync: "off", strict: false, native: false, profile: "safe", start_timeout: 0, rewind: false, ..TUNED }, &[
+    ("a leader that was cut off past its deadline does not write its key again on the session that it is on", 12_589_413, Shape { nodes: 1, sync: "off", strict: false, native: false, profile: "safe", start_timeout: 0, rewind: false, ..TUNED }, &[
         (Kind::CutEtcd, 6_470_375_229, 11_440, 0, 0, 2_881_378_751, true),
         (Kind::CutEtcd, 620_538_009, 10_878, 0, 0, 1_594_138_618, true),
         (Kind::LoopStall, 2_302_466_580, 6_720, 0, 0, 4_282_672_482, true),
     ]),
-    ("a configuration is written anew in the next etcd at the revision at which it was in the last one", 13_374_121, Shape { sync: "on", ..TUNED }, &[
+    ("a configuration is written again in the next etcd at the revision at which it was in the last one", 13_374_121, Shape { sync: "on", ..TUNED }, &[
         (Kind::NodeCount, 284_597_603, 1_473, 2, 0, 649_624_426, true),
         (Kind::NodeCount, 676_620_242, 9_939, 2, 2, 411_864_385, true),
         (Kind::EtcdWiped, 437_930_255, 115, 1, 1, 165_018_483, false),
         (Kind::EtcdWiped, 92_365_726, 11_080, 2, 0, 4_216_009_583, false),
     ]),
-    ("a standby is promoted by hand while its agent is away, which is not promised", 13_929_415, Shape { quorum_failover: false, ..TUNED }, &[
+    ("a standby is promoted by hand while its agent is down, which is not guaranteed", 13_929_415, Shape { quorum_failover: false, ..TUNED }, &[
         (Kind::AgentCrash, 6_227_249_119, 11_473, 1, 1, 3_762_481_720, true),
         (Kind::PromotedByHand, 860_628_151, 3_963, 0, 1, 3_918_634_192, false),
         (Kind::AgentCrash, 807_946_587, 10_355, 0, 0, 892_392_375, false),
@@ -334,7 +335,7 @@ const CLUSTERS: &[Row] = &[
         (Kind::LoopStall, 5_723_279_140, 11_696, 1, 2, 1_020_520_626, true),
         (Kind::Pause, 927_538_398, 1_105, 2, 1, 1_437_948_593, true),
     ]),
-    ("a standby is promoted by hand while its agent stands still, which is not promised", 18_300_992, Shape { sync: "on", strict: false, count: 2, native: false, profile: "fast", ..TUNED }, &[
+    ("a standby is promoted by hand while its agent is frozen, which is not guaranteed", 18_300_992, Shape { sync: "on", strict: false, count: 2, native: false, profile: "fast", ..TUNED }, &[
         (Kind::AgentFreeze, 7_753_178_192, 8_535, 0, 1, 1_584_861_624, true),
         (Kind::PromotedByHand, 740_704_412, 3_767, 0, 2, 217_543_408, false),
         (Kind::AgentFreeze, 493_536_364, 11_940, 0, 0, 1_850_284_682, false),
@@ -344,13 +345,13 @@ const CLUSTERS: &[Row] = &[
         (Kind::StaleLessor, 3_188_915_233, 11_560, 1, 1, 2_091_665_677, true),
         (Kind::NodeFreeze, 8_148_118_808, 11_667, 1, 0, 3_773_186_832, true),
     ]),
-    ("a promise is withdrawn when a leader with a quiet record leads on", 19_727, Shape { strict: false, profile: "safe", quiet: true, ..TUNED }, &[
+    ("a cut-off is withdrawn when a leader with a quiet record remains the leader", 19_727, Shape { strict: false, profile: "safe", quiet: true, ..TUNED }, &[
         (Kind::Isolate, 1_909_780_634, 9_048, 1, 0, 2_106_606_203, false),
         (Kind::Isolate, 1_484_870_134, 4_042, 2, 1, 89_459_874, false),
         (Kind::EtcdLossy, 2_005_890_694, 4_281, 0, 1, 712_492_417, false),
         (Kind::CutClient, 1_902_566_391, 2_239, 2, 1, 3_236_435_539, true),
     ]),
-    ("whom an operator names in an empty etcd waits until nobody can lead by the old one", 26_661, Shape { sync: "off", strict: false, count: 2, native: false, quiet: true, ..TUNED }, &[
+    ("the candidate of a manual failover in an empty etcd waits until nobody can lead by the old one", 26_661, Shape { sync: "off", strict: false, count: 2, native: false, quiet: true, ..TUNED }, &[
         (Kind::EtcdWiped, 217_315_709, 4_589, 0, 0, 2_122_341_361, false),
         (Kind::EtcdWiped, 1_618_506_248, 11_207, 1, 2, 4_123_582_427, true),
         (Kind::OtherSystem, 1_939_948_421, 7_181, 2, 1, 3_710_368_038, false),

@@ -21,9 +21,9 @@ pub struct Trace {
     /// Whether lines are kept at all; counting never stops.
     pub told: bool,
     pub lines: Vec<String>,
-    /// Few, and each text has one address nearly always: looked up by that, it costs next to nothing.
+    /// There are few counters, and each name nearly always has one address, so a lookup by address is very cheap.
     pub reached: Vec<(&'static str, u64)>,
-    /// A number that two runs of one seed must share.
+    /// A checksum that must be equal in two runs of one seed.
     pub trace: u64,
 }
 
@@ -47,7 +47,7 @@ impl Trace {
         }
     }
 
-    /// How often what was reached.
+    /// Adds the counters of this run to `total`.
     pub fn add_to(&self, total: &mut BTreeMap<&'static str, u64>) {
         for (what, count) in &self.reached {
             *total.entry(what).or_default() += count;

@@ -1,4 +1,4 @@
-//! Requests to etcd and their answers, on their way and at the server; what its watches bring; and leases that run out.
+//! Requests to etcd and their responses, in flight and at the server; watch events; and the expiry of leases.
 
 use super::clock::{MS, SEC, T, nanos};
 use super::etcd::EXPIRY_SCAN;
@@ -17,19 +17,19 @@ use proto::time::MonoTime;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// A request as it travels.
+/// A request in flight.
 #[derive(Clone, Debug)]
 pub enum Req {
     Txn(Txn, LeaseId),
     Read,
-    /// A check or a renewal, which also reads the record and how far a watch should be.
+    /// A check or a renewal, which also reads the record and the revision that a watch should have reached.
     Extend(Txn, LeaseId),
     Header,
     Grant(u64),
     Beat(LeaseId),
 }
 
-/// An answer as it travels.
+/// A response in flight.
 #[derive(Clone, Debug)]
 pub enum Rep {
     Txn(TxnOutcome),
@@ -39,15 +39,15 @@ pub enum Rep {
     Granted(LeaseId, T),
     /// Whether the lease is known.
     Beat(bool),
-    /// A deposed leader of etcd says that it is, and has not lengthened it.
+    /// A deposed etcd leader confirms the keepalive, but has not extended the lease.
     StaleBeat,
-    /// It has no space left.
+    /// etcd has no space left.
     NoSpace,
-    /// It was meant for another cluster.
+    /// The request was meant for another etcd cluster.
     Stranger,
 }
 
-/// How far a watch should be.
+/// The revision that a watch should have reached.
 #[derive(Clone, Copy, Debug)]
 pub struct Header(Reading);
 
@@ -65,13 +65,13 @@ impl Header {
         })
     }
 
-    /// As the member knows it that has sent the request at this moment.
+    /// The reading for a member that sent its request at `sent_at`.
     pub fn sent(self, sent_at: MonoTime) -> Reading {
         Reading { sent_at, ..self.0 }
     }
 }
 
-/// What an answer is for.
+/// The purpose of a request.
 #[derive(Clone, Debug)]
 pub enum For {
     Commit(Task, Txn, LeaseId, Option<Claim>),
@@ -84,7 +84,7 @@ pub enum For {
     Move,
     Extend {
         request: Box<Request>,
-        /// What is sent again after each silence of this length, `until` the limit.
+        /// The request to repeat after each interval of this length without a response, up to the time `until`.
         again: (Req, Duration),
         until: MonoTime,
     },
@@ -146,7 +146,7 @@ impl World {
 
     pub fn arrive(&mut self, n: usize, inc: u32, id: u64, req: Req, world: u64) {
         if self.store.down > 0 {
-            // Some requests wait in a queue until there is a leader again: unknown to their sender.
+            // Some requests are queued until etcd has a leader again, without their sender knowing.
             if self.rng.u32(0..4) == 0 {
                 let wait = self.rng.u64(100..1_500) * MS;
                 self.after(
@@ -177,7 +177,7 @@ impl World {
         }
     }
 
-    /// What etcd answers somebody who is no member; `None` for nothing.
+    /// etcd's response to a client that is not a member; `None` if it does not respond.
     pub fn ask_etcd(&mut self, req: Req) -> Option<Rep> {
         let here = self.store.snap.cluster_id;
         (self.store.down == 0).then(|| self.serve(0, req, here))
@@ -218,14 +218,14 @@ impl World {
         }
     }
 
-    /// Once a proof was not answered there, another server is asked.
+    /// Whether keepalives go to a deposed etcd leader. The keeper switches servers after a keepalive was not confirmed.
     fn asks_a_stale_lessor(&self, n: usize) -> bool {
         let left = self.nodes[n].agent.as_ref().is_some_and(|a| a.keeper.left);
         self.nodes[n].stale_lessor > 0 && !left
     }
 
-    /// What this member reads, and where a watch goes on from there: even linearizable reads were answered
-    /// with the past by etcd before 3.4.42, 3.5.28 and 3.6.9 (etcd 20418).
+    /// What this member reads, and where a watch continues from there: even linearizable reads could return stale data
+    /// in etcd before 3.4.42, 3.5.28 and 3.6.9 (etcd 20418).
     fn read_by(&self, n: usize) -> (&Snapshot, usize) {
         let now = &self.store.snap;
         match &self.nodes[n].past {
@@ -234,7 +234,7 @@ impl World {
         }
     }
 
-    /// Every write to etcd passes here, so that the checks see it and the watches bring it.
+    /// Every write to etcd passes here, so that the checks see it and the watches deliver it.
     pub fn commit_to_etcd(&mut self, by: Option<usize>, txn: &Txn, session: LeaseId) -> TxnOutcome {
         let renews = txn.then.iter().any(|op| *op.key() == Key::Record);
         let before = renews.then(|| self.store.get("record").cloned()).flatten();
@@ -271,7 +271,7 @@ impl World {
         }
     }
 
-    /// Schedules what the watches that stand will bring.
+    /// Schedules the delivery of changes to the open watches.
     pub fn tell_watches(&mut self) {
         let upto = self.store.log.len();
         for n in 0..self.nodes.len() {

@@ -1,5 +1,4 @@
-//! Clients: unique commits on every node that takes them, through HAProxy or past it, and what they
-//! were told.
+//! Clients: unique commits on every node that accepts them, through HAProxy or directly, and their acknowledgements.
 
 use super::clock::MS;
 use super::network::{CLIENT, Plane};

@@ -29,28 +29,28 @@ pub(super) fn etcds(lease: Duration) -> Vec<Row> {
         .limit([1000; 2]),
         row(
             "etcd-quorum-short",
-            "two of three etcd are killed for 3 s",
+            "two of three etcd servers are killed for 3 s",
             E::QuorumGone,
             seconds(3),
         )
         .expect(Nothing),
         row(
             "etcd-quorum-long",
-            "two of three etcd are killed, past the lease",
+            "two of three etcd servers are killed for longer than the lease",
             E::QuorumGone,
             long,
         )
         .without_etcd(),
         row(
             "etcd-all-short",
-            "all etcd are killed for 3 s",
+            "all etcd servers are killed for 3 s",
             E::AllGone,
             seconds(3),
         )
         .expect(Nothing),
         row(
             "etcd-freeze",
-            "SIGSTOP of all etcd, past the lease",
+            "SIGSTOP of all etcd servers for longer than the lease",
             E::AllStopped,
             long,
         )
@@ -58,14 +58,14 @@ pub(super) fn etcds(lease: Duration) -> Vec<Row> {
         .without_etcd(),
         row(
             "etcd-replace",
-            "an etcd is replaced by an empty one",
+            "an etcd server is replaced by an empty one",
             E::MemberReplaced,
             seconds(8),
         )
         .expect(Nothing),
         row(
             "etcd-wipe",
-            "all etcd lose their disks",
+            "all etcd servers lose their disks",
             E::Wiped,
             seconds(12),
         ),
@@ -88,10 +88,14 @@ pub(super) fn etcd_contents() -> Vec<Row> {
             "the leader key is deleted",
             E::LeaderDeleted,
         ),
-        row("record-deleted", "the record is deleted", E::RecordDeleted),
+        row(
+            "record-deleted",
+            "the lease record is deleted",
+            E::RecordDeleted,
+        ),
         row(
             "record-garbage",
-            "the record is overwritten with garbage",
+            "the lease record is overwritten with garbage",
             E::RecordGarbage,
         ),
         row(

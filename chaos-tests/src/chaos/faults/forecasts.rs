@@ -31,7 +31,7 @@ pub(super) fn impaired() -> Vec<Row> {
         ),
         row(
             "loss-without-etcd",
-            "all etcd are killed, later the primary's node is lost",
+            "all etcd servers are killed, later the primary's node is lost",
             Trouble::Etcd(EtcdFault::AllGone),
             long,
         ),

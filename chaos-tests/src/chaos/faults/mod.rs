@@ -59,7 +59,7 @@ pub enum Expect {
     Failover,
     /// The leader must stay.
     Nothing,
-    /// Both are right.
+    /// Both outcomes are acceptable.
     Either,
 }
 
@@ -72,18 +72,19 @@ pub struct Row {
     pub what: &'static str,
     /// The fault itself.
     pub trouble: Trouble,
-    /// A fault that comes first, and to which the cluster has time to adapt. Such rows are not in random schedules.
+    /// A fault that comes first, and to which the cluster has time to adapt. Such combinations are not in random
+    /// schedules.
     pub before: Option<Trouble>,
-    /// How long it lasts.
+    /// How long the fault lasts.
     pub hold: Hold,
     /// Whether the leader must change.
     pub expect: Expect,
-    /// The old primary must end at its deadline. The report shows the delay.
+    /// The old primary must be fenced at its deadline. The report shows the delay.
     pub fenced: bool,
-    /// The fault stands for an operator who takes the cluster's guarantees away, for example by promoting a second
-    /// primary. The report shows the consequences but does not count them as errors.
+    /// The fault simulates an operator who voids the cluster's guarantees, for example by promoting a second primary.
+    /// The report shows the consequences but does not count them as errors.
     pub by_hand: bool,
-    /// The primary loses etcd and nothing else, which costs it nothing in failsafe mode.
+    /// The primary loses etcd and nothing else, so it stays writable in failsafe mode.
     without_etcd: bool,
     /// The longest allowed median of the write gap in ms, with synchronous and with asynchronous replication.
     pub limit: [Option<u32>; 2],
@@ -143,7 +144,7 @@ impl Row {
         }
     }
 
-    /// Drops the limits of the write gap, which were chosen for three nodes and the row's own length.
+    /// Drops the limits of the write gap, which were chosen for three nodes and the fault's default duration.
     pub(super) fn without_limits(self) -> Self {
         Self {
             limit: [None; 2],
@@ -156,7 +157,7 @@ impl Row {
         self.fenced || self.trouble == Trouble::Process(ProcessFault::NodeLost(Who::Primary))
     }
 
-    /// Whether it can be combined with any other row.
+    /// Whether this fault can be combined with any other.
     pub(super) fn combines(self) -> bool {
         !self.by_hand && self.before.is_none()
     }
@@ -186,7 +187,7 @@ impl Row {
     }
 }
 
-/// All rows, for a lease of this length.
+/// All faults, for a lease of this length.
 pub fn all(lease: Duration) -> Vec<Row> {
     let mut all = agents(lease);
     all.extend(nodes(lease));
@@ -211,7 +212,7 @@ const fn seconds(seconds: u64) -> Hold {
 /// Just below the default of `garden.patience`.
 const HICCUP: Hold = Hold::For(Duration::from_millis(3_500));
 
-/// The limits of a failover from a silent leader. Rows follow each other within a minute, so its lease has grown.
+/// The limits of a failover from a silent leader. Faults follow each other within a minute, so its lease has grown.
 const SILENT: [u32; 2] = [11_000, 13_000];
 
 const MOVED: Hold = Hold::UntilMoved(Duration::ZERO);
@@ -268,7 +269,7 @@ fn agents(lease: Duration) -> Vec<Row> {
         .fenced(),
         process(
             "guardian-kill-alone",
-            "SIGKILL of the guardian, the agent lives",
+            "SIGKILL of the guardian, the agent keeps running",
             P::GuardianKilled,
             seconds(3),
         ),
@@ -282,7 +283,7 @@ fn agents(lease: Duration) -> Vec<Row> {
         .fenced(),
         process(
             "guardian-stop-alone",
-            "SIGSTOP of the guardian for three leases, the agent lives",
+            "SIGSTOP of the guardian for three leases, the agent keeps running",
             P::GuardianPaused,
             Hold::For(lease * 3),
         ),

@@ -5,7 +5,7 @@ use crate::chaos::inject::{PacketFault, Trouble, Who};
 use crate::netns::Cut;
 use std::time::Duration;
 
-/// The primary's node is cut off, completely or in part.
+/// The primary's node is isolated, completely or in part.
 pub(super) fn cuts(lease: Duration) -> Vec<Row> {
     let isolated = Hold::UntilMoved(lease + Duration::from_millis(2500));
     let cut = |name, what, cut| {
@@ -18,33 +18,38 @@ pub(super) fn cuts(lease: Duration) -> Vec<Row> {
         cut("network-link", "the node's link is down", Cut::Link).limit(SILENT),
         cut(
             "one-way-out",
-            "what the primary's node sends is dropped",
+            "packets from the primary's node are dropped",
             Cut::Outbound,
         ),
         cut(
             "one-way-in",
-            "what is sent to the primary's node is dropped",
+            "packets to the primary's node are dropped",
             Cut::Inbound,
         ),
         cut(
             "cut-off",
-            "the primary is cut from etcd and the standbys, but not from clients",
+            "the primary is isolated from etcd and the standbys, but not from clients",
             Cut::Cluster,
         ),
         cut(
             "cut-off-out",
-            "what the primary sends to etcd and the standbys is dropped",
+            "packets from the primary to etcd and the standbys are dropped",
             Cut::ClusterOutbound,
         ),
         cut(
             "cut-off-in",
-            "what etcd and the standbys send to the primary is dropped",
+            "packets from etcd and the standbys to the primary are dropped",
             Cut::ClusterInbound,
         ),
-        cut("cut-etcd", "the primary is cut from etcd only", Cut::Etcd).without_etcd(),
+        cut(
+            "cut-etcd",
+            "the primary is isolated from etcd only",
+            Cut::Etcd,
+        )
+        .without_etcd(),
         cut(
             "one-way-etcd",
-            "what the primary sends to etcd is dropped",
+            "packets from the primary to etcd are dropped",
             Cut::EtcdOutbound,
         )
         .without_etcd(),
@@ -73,19 +78,19 @@ pub(super) fn minorities(lease: Duration) -> Vec<Row> {
     vec![
         row(
             "minority",
-            "the primary and a follower of etcd are cut from the rest",
+            "the primary and a follower of etcd are isolated from the rest",
             Primary,
             false,
         ),
         row(
             "minority-etcd-leader",
-            "the primary and etcd's leader are cut from the rest",
+            "the primary and etcd's leader are isolated from the rest",
             Primary,
             true,
         ),
         row(
             "standby-minority",
-            "a standby and a follower of etcd are cut from the rest",
+            "a standby and a follower of etcd are isolated from the rest",
             Standby,
             false,
         ),
@@ -108,12 +113,12 @@ pub(super) fn packets(lease: Duration) -> Vec<Row> {
         .expect(Expect::Nothing),
         quiet(
             "cut-standbys",
-            "the primary is cut from the standbys only",
+            "the primary is isolated from the standbys only",
             PacketFault::Cut(Primary, Cut::Members),
         ),
         quiet(
             "cut-clients",
-            "clients and HAProxy are cut from the primary only",
+            "clients and HAProxy are isolated from the primary only",
             PacketFault::Cut(Primary, Cut::Clients),
         ),
         quiet(
@@ -123,7 +128,7 @@ pub(super) fn packets(lease: Duration) -> Vec<Row> {
         ),
         quiet(
             "standby-cut-etcd",
-            "a standby is cut from etcd only",
+            "a standby is isolated from etcd only",
             PacketFault::Cut(Standby, Cut::Etcd),
         ),
         quiet(

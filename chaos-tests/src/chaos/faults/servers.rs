@@ -28,13 +28,13 @@ pub(super) fn servers() -> Vec<Row> {
         .expect(Expect::Failover),
         row(
             "backend-kill",
-            "SIGKILL of a session's process",
+            "SIGKILL of a backend",
             P::BackendKilled,
             Hold::UntilWrites,
         ),
         row(
             "backends-stop",
-            "SIGSTOP of all sessions' processes",
+            "SIGSTOP of all backends",
             P::BackendsStopped,
             seconds(8),
         ),
@@ -87,7 +87,7 @@ pub(super) fn handovers() -> Vec<Row> {
         ),
         operator(
             "switchover-callback",
-            "switchover while callbacks never end",
+            "switchover while callbacks hang",
             O::SwitchoverHungCallback,
             MOVED,
         )
@@ -156,7 +156,7 @@ pub(super) fn operators() -> Vec<Row> {
         .expect(Nothing),
         operator(
             "reinit",
-            "a standby is copied again by the control tool",
+            "a standby is reinitialized by the control tool",
             O::Reinit,
             seconds(2),
         )
@@ -171,7 +171,7 @@ pub(super) fn operators() -> Vec<Row> {
         .by_hand(),
         operator(
             "connections-gone",
-            "all connections are taken for 8 s",
+            "all connections are in use for 8 s",
             O::ConnectionsGone,
             seconds(8),
         )
@@ -179,14 +179,14 @@ pub(super) fn operators() -> Vec<Row> {
     ]
 }
 
-/// Disks.
+/// Faults of disks.
 pub(super) fn disks() -> Vec<Row> {
     use DiskFault as D;
     let row = |name, what, fault, hold| Row::new(name, what, Trouble::Disk(fault), hold);
     vec![
         row(
             "disk-full",
-            "nothing is left of the primary's disk",
+            "the primary's disk is full",
             D::Full,
             seconds(20),
         ),
@@ -204,14 +204,14 @@ pub(super) fn disks() -> Vec<Row> {
         ),
         row(
             "disk-hangs",
-            "the primary's disk hangs for good",
+            "the primary's disk hangs permanently",
             D::Stalled(Who::Primary),
             MOVED,
         )
         .expect(Expect::Failover),
         row(
             "disk-hangs-failover",
-            "the primary's disk hangs for good, forced failover after 5 s",
+            "the primary's disk hangs permanently, forced failover after 5 s",
             D::StalledThenFailover,
             MOVED,
         )

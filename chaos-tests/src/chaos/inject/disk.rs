@@ -32,9 +32,10 @@ impl DiskFault {
                 let disk = scene
                     .member(Who::Primary)?
                     .disk()
-                    .context("no disk of its own")?;
+                    .context("the member has no separate disk")?;
                 let file = disk.join(FILLER);
-                let mut filler = std::fs::File::create(&file).context("create a filler")?;
+                let mut filler =
+                    std::fs::File::create(&file).context("create the file that fills the disk")?;
                 scene.held.files.push(file);
                 // Write until the disk is full, which is reported as an error.
                 for piece in [PIECE, 4096] {
@@ -58,7 +59,7 @@ impl DiskFault {
 }
 
 fn stall(disk: Option<PathBuf>, held: &mut Held) -> Result<()> {
-    let disk = disk.context("no disk of its own")?;
+    let disk = disk.context("the member has no separate disk")?;
     disks::freeze(&disk)?;
     held.frozen.push(disk);
     Ok(())

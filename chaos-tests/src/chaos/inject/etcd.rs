@@ -134,7 +134,7 @@ pub(super) async fn heal(cluster: &Cluster, held: &mut Held) -> Result<()> {
 async fn signal_leader(scene: &Fixture<'_>, signal: Signal) -> Result<()> {
     let leader = etcd_api::leader(&scene.etcd_ports()).await?;
     let etcd = scene.cluster.etcds().get(leader);
-    etcd.context("an etcd vanished")?.signal(signal)
+    etcd.context("no such etcd server")?.signal(signal)
 }
 
 async fn replace(scene: &Fixture<'_>, ports: &[u16]) -> Result<()> {
@@ -142,7 +142,7 @@ async fn replace(scene: &Fixture<'_>, ports: &[u16]) -> Result<()> {
         anyhow::bail!("there is no etcd");
     };
     let others: Vec<u16> = others.iter().map(|etcd| etcd.client_port).collect();
-    anyhow::ensure!(others.len() + 1 == ports.len(), "an etcd vanished");
+    anyhow::ensure!(others.len() + 1 == ports.len(), "no such etcd server");
     first.stop()?;
     etcd_api::replace_member(&others, &first.name).await?;
     first.wipe(true)?;

@@ -26,7 +26,7 @@ use std::path::PathBuf;
 /// The node that a fault hits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Who {
-    /// The leader's.
+    /// The leader's node.
     Primary,
     /// The node of a synchronous standby, or of any standby if none is synchronous.
     Standby,
@@ -85,7 +85,7 @@ impl Trouble {
         matches!(self, Self::Disk(_))
     }
 
-    /// Whether it needs two standbys. With one it is impossible, or the same as another fault.
+    /// Whether the fault needs two standbys. With one it is impossible, or the same as another fault.
     pub fn needs_two_standbys(self) -> bool {
         matches!(
             self,
@@ -96,7 +96,7 @@ impl Trouble {
         )
     }
 
-    /// Whether it stays until it is repaired. The other faults are single events, which have no length.
+    /// Whether the fault persists until it is repaired. The other faults are single events, which have no length.
     pub fn lasts(self) -> bool {
         use EtcdFault as E;
         use ProcessFault as P;
@@ -122,7 +122,7 @@ impl Trouble {
         }
     }
 
-    /// Whether it separates the leader from etcd, from the other members, or from both.
+    /// Whether the fault separates the leader from etcd, from the other members, or from both.
     pub fn partitions_leader(self) -> bool {
         match self {
             Self::Packets(PacketFault::Cut(Who::Primary, cut)) => {
@@ -133,7 +133,7 @@ impl Trouble {
         }
     }
 
-    /// Whether it concerns something that Patroni does not have.
+    /// Whether the fault concerns something that Patroni does not have.
     pub fn only_ours(self) -> bool {
         use EtcdFault as E;
         use ProcessFault as P;
@@ -150,7 +150,7 @@ impl Trouble {
     /// Injects the fault, and checks that it has an effect.
     ///
     /// # Errors
-    /// When it has none.
+    /// When the fault has no effect.
     pub async fn inject(self, scene: &mut Fixture<'_>) -> Result<()> {
         match self {
             Self::Process(fault) => fault.inject(scene).await,

@@ -17,16 +17,17 @@ use std::time::{Duration, Instant};
 
 /// The largest number of sessions that is opened to use up all connections.
 const SESSIONS_MAX: usize = 120;
-/// Limit for stopping PostgreSQL by hand.
+/// Time limit for stopping PostgreSQL by hand.
 const STOP_LIMIT: Duration = Duration::from_secs(60);
 /// How long a member stays down in pause.
 const PAUSE: Duration = Duration::from_secs(6);
 /// How long an operator needs to notice a primary that cannot work.
 const NOTICING: Duration = Duration::from_secs(5);
-/// Limit for the last leader to lead again after etcd was lost. It must wait for `ttl`, because another member could
+/// Time limit for the last leader to lead again after etcd was lost. It must wait for `ttl`, because another
+/// member could
 /// still hold a lease that the new etcd does not know, and then start its PostgreSQL.
 const LOST_ETCD: Duration = Duration::from_secs(60);
-/// Limit for a member to become the leader after `gardenctl failover` has named it.
+/// Time limit for a member to become the leader after `gardenctl failover` has named it.
 const NAMED: Duration = Duration::from_secs(20);
 /// How often the failover is tried, because the member may just be restarting.
 const NAMED_MAX: usize = 4;
@@ -46,7 +47,7 @@ pub enum OperatorFault {
     SwitchoverHungCallback,
     /// A failover to a named standby, forced.
     ForcedFailover,
-    /// The same, while the primary's postmaster is stopped.
+    /// A forced failover while the primary's postmaster is stopped.
     FailoverFromStopped,
     /// Pause, until the cluster is repaired.
     Pause,
@@ -64,7 +65,7 @@ pub enum OperatorFault {
     HandSyncNames,
     /// A restart of the primary.
     Restart,
-    /// A standby is copied anew.
+    /// A standby is reinitialized.
     Reinit,
     /// Replication becomes asynchronous, and then synchronous again.
     ModeChange,
@@ -150,7 +151,7 @@ pub(super) async fn order_failover(scene: &Fixture<'_>) -> Result<()> {
     scene.cluster.ctl_ok(&args).await.map(|_| ())
 }
 
-/// While this file exists, the callbacks of all members do not end.
+/// While this file exists, the callbacks of all members hang.
 pub(in crate::chaos) const HANG: &str = "callbacks-hang";
 
 async fn from_stopped(scene: &Fixture<'_>) -> Result<()> {
@@ -164,8 +165,11 @@ async fn to_dead(scene: &mut Fixture<'_>, switchover: &[&str], standby: &str) ->
     tokio::time::sleep(Duration::from_secs(1)).await;
     let to = [switchover, &["--candidate", standby]].concat();
     let (status, output) = scene.cluster.ctl(&to).await?;
-    // The leader shows whether the switchover was refused. The tool may have stopped waiting before it had an answer.
-    ensure!(!status.success() || !output.is_empty(), "no answer at all");
+    // The leader shows whether the switchover was refused. The tool may have stopped waiting before it had a response.
+    ensure!(
+        !status.success() || !output.is_empty(),
+        "the control tool printed nothing"
+    );
     Ok(())
 }
 
@@ -175,13 +179,13 @@ async fn twice(scene: &Fixture<'_>, switchover: &[&str]) -> Result<()> {
         asked.push(scene.cluster.member(*index)?.name.clone());
     }
     let [one, other] = asked.as_slice() else {
-        anyhow::bail!("there are not two standbys");
+        anyhow::bail!("this fault needs two standbys");
     };
     let one = [switchover, &["--candidate", one]].concat();
     let other = [switchover, &["--candidate", other]].concat();
     let (one, other) = tokio::join!(scene.cluster.ctl(&one), scene.cluster.ctl(&other));
     let (one, other) = (one?.0.success(), other?.0.success());
-    ensure!(one || other, "both were refused");
+    ensure!(one || other, "both switchovers were refused");
     Ok(())
 }
 
@@ -206,7 +210,7 @@ async fn set_nofailover(cluster: &Cluster, member: usize, value: bool) -> Result
 
 async fn resume(cluster: &Cluster, held: &mut Held) -> Result<()> {
     let (_, output) = cluster.ctl(&["resume", SCOPE]).await?;
-    // The tool exits with 0 even if the member that it asked could not reach etcd. And if etcd did not answer, the
+    // The tool exits with 0 even if the member that it asked could not reach etcd. And if etcd did not respond, the
     // pause may never have begun.
     let resumed = ["Success", "Cluster is not paused"];
     let resumed = resumed.iter().any(|text| output.contains(text));
@@ -258,7 +262,7 @@ pub(super) async fn name_the_best(cluster: &Cluster, held: &mut Held) -> Result<
         let entry = entry.map_err(|error| format!("{error:#}"))?;
         // The key is empty while a member bootstraps the cluster.
         let known = !entry.value.is_empty();
-        known.then_some(()).ok_or("nobody leads".to_owned())
+        known.then_some(()).ok_or("there is no leader".to_owned())
     };
     let mut limit = LOST_ETCD;
     for _ in 0..NAMED_MAX {
@@ -269,13 +273,13 @@ pub(super) async fn name_the_best(cluster: &Cluster, held: &mut Held) -> Result<
             return Ok(());
         }
         let best = most_wal(cluster).await;
-        let best = best.context("no member says how much WAL it has")?;
-        println!("    etcd was lost with the last primary: {best} is named");
+        let best = best.context("no member reports its WAL position")?;
+        println!("    etcd was lost with the last primary: manual failover to {best}");
         let args = ["failover", SCOPE, "--candidate", &best, "--force"];
         cluster.ctl(&args).await?;
         limit = NAMED;
     }
-    wait::until("the member that was named to lead", limit, known).await
+    wait::until("the failover candidate to become the leader", limit, known).await
 }
 
 /// Compares timelines first and then positions, as the page says.
@@ -309,7 +313,7 @@ async fn take_connections(scene: &mut Fixture<'_>) -> Result<()> {
             Err(_) => return Ok(()),
         }
     }
-    anyhow::bail!("{SESSIONS_MAX} sessions were not enough")
+    anyhow::bail!("{SESSIONS_MAX} sessions did not use up all connections")
 }
 
 async fn hand_stop(scene: &Fixture<'_>) -> Result<()> {

@@ -40,7 +40,7 @@ impl PacketFault {
                 let hidden = scene.member(who)?.check("/liveness").await.is_none();
                 // With random loss, some requests still get through.
                 let bites = hidden == cut.hides() || matches!(cut, Cut::Loss(_));
-                ensure!(bites, "the cut did not bite");
+                ensure!(bites, "the network fault had no effect");
                 Ok(())
             }
             Self::LossEverywhere(percent) => {
@@ -60,7 +60,7 @@ impl PacketFault {
             }
             Self::StandbysApart => {
                 let [one, other] = scene.now.replicas.as_slice() else {
-                    anyhow::bail!("there are not two standbys");
+                    anyhow::bail!("this fault needs two standbys");
                 };
                 network.part(*one, *other)
             }
@@ -70,7 +70,7 @@ impl PacketFault {
                 let leader = etcd_api::leader(&ports).await.unwrap_or(0);
                 let etcd = (leader + usize::from(!etcd_leader)) % ports.len();
                 network.minority(scene.index(who)?, etcd)?;
-                let port = ports.get(etcd).context("an etcd vanished")?;
+                let port = ports.get(etcd).context("no such etcd server")?;
                 let read = etcd_api::get(&[*port], &format!("/service/{SCOPE}/config")).await;
                 ensure!(read.is_err(), "the etcd server still has a quorum");
                 Ok(())

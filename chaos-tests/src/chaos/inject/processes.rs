@@ -12,7 +12,7 @@ use std::time::Duration;
 
 /// A supervisor such as systemd starts a crashed agent again after this time.
 const SUPERVISOR: Duration = Duration::from_millis(300);
-/// How often we look for processes, because new ones may be forked while we look.
+/// How often the processes are scanned, because new ones may be forked during a scan.
 const SCANS: u32 = 3;
 /// How long an agent runs that crashes again and again, and how often it crashes.
 const CRASHES: (Duration, u32) = (Duration::from_millis(700), 12);
@@ -136,8 +136,8 @@ const OF_WALRECEIVER: &str = "SELECT pid FROM pg_stat_wal_receiver WHERE pid IS 
 async fn pids(member: &Member, query: &str) -> Result<Vec<i32>> {
     let client = session::client(member.postgres_port).await?;
     let rows = tokio::time::timeout(session::STATEMENT_LIMIT, client.query(query, &[])).await;
-    let rows = rows.context("ask for processes: no answer")?;
-    let rows = rows.context("ask for processes")?;
+    let rows = rows.context("query the processes: no response")?;
+    let rows = rows.context("query the processes")?;
     ensure!(!rows.is_empty(), "{} has no such process", member.name);
     Ok(rows.iter().map(|row| row.get(0)).collect())
 }
@@ -154,7 +154,7 @@ fn kill_agent(member: &Member) -> Result<()> {
     member.signal_agent(Signal::SIGKILL)?;
     ensure!(
         member.wait_agent(Duration::from_secs(5)),
-        "it survives SIGKILL"
+        "the agent still runs after SIGKILL"
     );
     Ok(())
 }

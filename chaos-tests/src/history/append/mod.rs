@@ -12,14 +12,14 @@ use std::time::Duration;
 pub enum Op {
     /// Appends a new value that nobody else appends.
     Append {
-        /// Which list.
+        /// The key of the list.
         key: i64,
         /// The value.
         value: i64,
     },
     /// The whole list.
     Read {
-        /// Which list.
+        /// The key of the list.
         key: i64,
         /// Its values.
         list: Vec<i64>,
@@ -33,7 +33,7 @@ pub enum Outcome {
     Committed,
     /// Rolled back, or ended before the commit.
     Failed,
-    /// The answer to COMMIT was lost, or came with a warning.
+    /// The response to COMMIT was lost, or came with a warning.
     Unknown,
 }
 
@@ -55,7 +55,7 @@ pub struct Txn {
 /// The isolation level of the transactions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Isolation {
-    /// PostgreSQL's snapshots: a cycle with several overtaken reads (write skew) is allowed.
+    /// PostgreSQL's snapshots: a cycle with several read-write dependencies (write skew) is allowed.
     RepeatableRead,
     /// No cycle at all.
     Serializable,
@@ -201,7 +201,7 @@ impl<'a> History<'a> {
         self.writer.get(&(key, value)).copied()
     }
 
-    /// The lists by themselves.
+    /// Checks the contents of the lists, independently of the transactions' order.
     fn lists(&self) -> Vec<Anomaly> {
         let mut found = Vec::new();
         for (key, (list, _)) in &self.order {
@@ -235,7 +235,7 @@ impl<'a> History<'a> {
         found
     }
 
-    /// The reads of one committed transaction.
+    /// Checks the reads of one committed transaction.
     fn reads(&self, number: usize, txn: &Txn) -> Vec<Anomaly> {
         let mut found = Vec::new();
         if contradicts_itself(txn) {

@@ -46,7 +46,7 @@ fn kinds(txns: &[Txn], lists: &[(i64, &[i64])], isolation: Isolation) -> Vec<Cyc
 }
 
 #[test]
-fn a_good_history_shows_nothing() {
+fn a_correct_history_has_no_anomalies() {
     let history = [
         txn(0, &[append(1, 10), read(1, &[10])]),
         txn(10, &[read(1, &[10]), append(1, 11), read(1, &[10, 11])]),
@@ -80,7 +80,7 @@ fn a_committed_append_that_is_gone_is_lost_and_one_of_unknown_outcome_is_not() {
 }
 
 #[test]
-fn a_value_that_was_seen_and_is_gone_makes_two_histories() {
+fn a_value_that_disappears_after_a_read_is_reported_as_a_fork() {
     let history = [
         with(Outcome::Unknown, txn(0, &[append(1, 10)])),
         txn(1, &[read(1, &[10])]),
@@ -125,7 +125,7 @@ fn reads_of_rolled_back_and_of_half_done_work_are_seen() {
 }
 
 #[test]
-fn a_transaction_that_does_not_see_itself_is_seen() {
+fn a_transaction_that_misses_its_own_append_is_detected() {
     let internal = [Anomaly::Internal { txn: 0 }];
     let own = [txn(0, &[append(1, 10), read(1, &[])])];
     assert_eq!(
@@ -204,7 +204,7 @@ fn a_read_that_lacks_what_was_acknowledged_before_is_stale() {
     let history = [
         txn(0, &[append(1, 10)]),
         txn(10, &[append(1, 11)]),
-        // This read overlaps with the append, so both answers are right.
+        // This read overlaps with the append, so both responses are right.
         txn(12, &[read(1, &[10])]),
         txn(20, &[read(1, &[10])]),
     ];

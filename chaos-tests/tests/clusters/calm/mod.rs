@@ -121,7 +121,7 @@ async fn metric_until(member: &Member, name: &str, wanted: f64) -> Result<()> {
     .await
 }
 
-/// Runs a statement that is expected to wait, while the test goes on.
+/// Runs a statement that is expected to wait, while the test continues.
 fn in_background(client: Client, sql: &'static str) -> JoinHandle<Result<()>> {
     tokio::spawn(async move { client.batch_execute(sql).await.context(sql) })
 }

@@ -1,4 +1,4 @@
-//! The leader's postmaster is stopped. Open sessions, the agent's among them, go on working, but nobody can connect.
+//! The leader's postmaster is stopped. Open sessions, the agent's among them, continue working, but nobody can connect.
 
 use super::{Fixture, metric_until, scene, stop};
 use anyhow::{Context, Result, ensure};
@@ -45,7 +45,7 @@ fn a_stopped_postmaster_refuses_a_switchover_and_allows_a_failover() {
 
         let candidate = &cluster.member(scene.synchronous()?)?.name;
         let order = |kind| [kind, SCOPE, "--candidate", candidate, "--force"];
-        // As with patronictl, only the text shows a refusal.
+        // As with patronictl, only the output, not the exit status, shows a refusal.
         let (_, said) = cluster.ctl(&order("switchover")).await?;
         ensure!(said.contains("Switchover failed"), "{said}");
         let reason = format!("{TROUBLE}, so it cannot stop in order: use failover");
@@ -70,7 +70,7 @@ async fn stop_and_see_reports(scene: &Fixture, outlook: &str) -> Result<i32> {
     let key = format!("members/{}", leader.name);
     let troubled = |record: &Value| record["garden_trouble"] == "no_sessions";
     cluster.key_until(&key, "the trouble", troubled).await?;
-    // All at once, because a takeover ends what they report.
+    // Query all tools concurrently, because the reported state ends with the takeover.
     let (list, (status, doctor), ()) = tokio::try_join!(
         cluster.ctl_ok(&["list"]),
         cluster.ctl(&["doctor"]),
@@ -85,7 +85,7 @@ async fn stop_and_see_reports(scene: &Fixture, outlook: &str) -> Result<i32> {
     Ok(postmaster)
 }
 
-/// The test never continues the postmaster, so the agent must get rid of it.
+/// The test never continues the postmaster, so the agent must kill it.
 async fn rejoins(scene: &Fixture, writer: Writer, postmaster: i32) -> Result<()> {
     let (old, new) = (scene.before.leader, scene.synchronous()?);
     let after = steps::measure(&scene.cluster, &writer, Instant::now(), |now| {

@@ -1,4 +1,4 @@
-//! Commits wait for a slow standby or for its replacement. They go on without one only when all standbys are down.
+//! Commits wait for a slow standby or for its replacement. They continue without one only when all standbys are down.
 
 use super::{Fixture, NO_STANDBY, StandbyNames, in_background, metric_until, resume, scene, stop};
 use anyhow::{Context, Result, ensure};
@@ -16,12 +16,12 @@ const METRIC: &str = "garden_agent_commits_without_standby";
 const REMARK: &str = "commits are acknowledged without a synchronous standby";
 
 #[test]
-fn commits_go_on_alone_only_when_the_standbys_are_down_in_mode_on() {
+fn commits_stop_waiting_only_when_the_standbys_are_down_in_mode_on() {
     scene(json!(true), Value::Null, stall_and_then_stop_the_standbys);
 }
 
 #[test]
-fn commits_go_on_alone_only_when_the_standbys_are_down_in_quorum_mode() {
+fn commits_stop_waiting_only_when_the_standbys_are_down_in_quorum_mode() {
     scene(
         json!("quorum"),
         Value::Null,
@@ -39,7 +39,7 @@ async fn stall_and_then_stop_the_standbys(scene: &Fixture) -> Result<()> {
     let list = cluster.ctl_ok(&["list"]).await?;
     ensure!(!list.contains(REMARK), "{list}");
 
-    // An agent that went on running would start its PostgreSQL again.
+    // An agent that kept running would start its PostgreSQL again.
     standbys.iter().try_for_each(|member| member.stop_agent())?;
     writer.wait_ack_after(Instant::now(), NOTICED).await?;
     scene.warns(NO_STANDBY).await?;
@@ -93,7 +93,7 @@ fn a_waiting_commit_returns_through_the_standby_that_replaces_a_stalled_one() {
         let stalled = scene.synchronous()?;
         let other = scene.before.replicas.iter().find(|i| **i != stalled);
         let other = cluster.member(*other.context("another standby")?)?;
-        // It logs the running transactions every 15 s, and no setting prevents that.
+        // The background writer logs the running transactions every 15 s, and no setting prevents that.
         stop_process(leader, "background writer").await?;
         let names = StandbyNames::watch(scene).await?;
         let client = session::client(leader.postgres_port).await?;

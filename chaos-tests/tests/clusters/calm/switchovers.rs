@@ -46,7 +46,7 @@ fn a_switchover_disconnects_and_names_a_replication_client_that_never_confirms()
     });
 }
 
-/// They also apply to subscribers and backups, which shorter ones would interrupt again and again.
+/// The WAL timeouts also apply to subscribers and backups, which shorter timeouts would interrupt again and again.
 async fn wal_timeouts_are_the_defaults(cluster: &Cluster) -> Result<()> {
     for member in cluster.members() {
         for name in ["wal_sender_timeout", "wal_receiver_timeout"] {

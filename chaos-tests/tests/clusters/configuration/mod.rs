@@ -9,16 +9,16 @@ use serde_json::json;
 use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
-/// Otherwise somebody notices it when the machine was restarted and the agent does not come back.
+/// Otherwise the error would be noticed only when the agent fails to start after a reboot.
 #[test]
-fn a_file_that_cannot_be_read_is_told_until_it_is_corrected() {
+fn an_invalid_configuration_file_is_reported_until_it_is_corrected() {
     cluster_test("broken_file", async {
         let builder = Builder::from_environment()?.quick().etcds(1).members(1);
         let cluster = builder.start().await?;
         cluster.settle(BOOTSTRAP_LIMIT).await?;
         let config = &cluster.member(0)?.config;
         let good = std::fs::read_to_string(config).context("read the file")?;
-        // gardenctl reads the same file, so only the agent finds fault with this one.
+        // gardenctl reads the same file, so this is an error that only the agent rejects.
         let bad = good.replace("  data_dir:", "  data_directory:");
         ensure!(bad != good, "{good}");
         for (text, told) in [(&bad, true), (&good, false)] {

@@ -153,7 +153,7 @@ fn a_roll_that_is_killed_continues_when_it_is_run_again() {
         let writer = Writer::through_haproxy(&cluster).await?;
         let before = postmasters(&cluster);
         set(&cluster, json!({"max_connections": 60})).await?;
-        // It comes right after the change, so it has to wait for the members.
+        // The roll starts right after the change, so it has to wait until the members have seen it.
         let plan = cluster.ctl_ok(&["roll", "--dry-run"]).await?;
         ensure!(
             plan.matches("max_connections 50->60").count() == 3,

@@ -1,4 +1,4 @@
-//! How each emergency is brought about. node1 leads, and node2 follows.
+//! How each emergency is caused. node1 leads, and node2 follows.
 
 use super::Emergency;
 use anyhow::{Context, Result};
@@ -11,7 +11,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-/// All of them, as on the page.
+/// All emergencies of the page.
 pub const ALL: &[Emergency] = &[
     Emergency {
         name: "etcd is away",
@@ -108,7 +108,7 @@ async fn nobody_left(cluster: &Cluster) -> Result<()> {
             sync.get("sync_standby") == Some(&json!("node2"))
         })
         .await?;
-    // The standby first: commits must not go on without it.
+    // Kill the standby first: commits must not continue without it.
     Fault::LoseNode(1).inject(cluster)?;
     Fault::LoseNode(0).inject(cluster)
 }
@@ -127,12 +127,12 @@ async fn full_disk(cluster: &Cluster) -> Result<()> {
     while filler.write_all(&[0; 4096]).is_ok() {}
     let fills =
         "CREATE TABLE filler AS SELECT repeat(md5(n::text), 20) FROM generate_series(1, 999999) n";
-    // PostgreSQL ends when it has no room for its WAL.
+    // PostgreSQL shuts down when it has no room for its WAL.
     while leader.sql(fills).await.is_ok() {}
     Ok(())
 }
 
-/// Ends the streams, so that the standby has to log in again.
+/// Terminates the replication connections, so that the standby has to log in again.
 async fn streams_anew(cluster: &Cluster) -> Result<()> {
     let end = "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_replication";
     cluster.member(0)?.sql(end).await.map(|_| ())
@@ -195,7 +195,7 @@ async fn missing_watchdog(cluster: &Cluster) -> Result<()> {
     Fault::LoseNode(0).inject(cluster)
 }
 
-/// A certificate of the REST API that has run out, in the place of one that was good.
+/// Replaces the valid certificate of the REST API with an expired one.
 async fn old_certificate(cluster: &Cluster) -> Result<()> {
     let dir = cluster.dir().join("node1");
     certificate(&dir, "30")?;

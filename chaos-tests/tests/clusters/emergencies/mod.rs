@@ -16,17 +16,17 @@ use std::future::Future;
 use std::pin::Pin;
 use std::time::{Duration, Instant};
 
-/// Limit for all tools to say what the page quotes. The slowest cause is a lease that has to run out.
+/// Time limit for all tools to print what the page quotes. The slowest cause is a lease that has to expire.
 const TOLD_LIMIT: Duration = Duration::from_secs(120);
 
-/// How an emergency is brought about.
+/// The steps that cause an emergency.
 type Course = for<'c> fn(&'c Cluster) -> Pin<Box<dyn Future<Output = Result<()>> + 'c>>;
 
 /// An emergency.
 struct Emergency {
     /// The heading on the page.
     name: &'static str,
-    /// Whether it is tried in each run.
+    /// Whether the emergency is tested in each run.
     always: bool,
     /// The member whose log is quoted, counted from zero.
     log_of: usize,

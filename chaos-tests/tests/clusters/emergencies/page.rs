@@ -12,7 +12,7 @@ const LINES: usize = 12;
 /// One emergency on the page.
 #[derive(Debug, Default)]
 pub struct Section {
-    /// Tool, and what it says. `…` stands for anything.
+    /// A tool and its quoted output. `…` stands for anything.
     pub quotes: Vec<(String, String)>,
 }
 
@@ -47,7 +47,7 @@ fn parse(text: &str) -> BTreeMap<String, Section> {
             if TOOLS.contains(&word) {
                 quotes.push((word.to_owned(), rest.trim().to_owned()));
             } else if let Some((_, quote)) = quotes.last_mut() {
-                // A long sentence goes on in the next line.
+                // A long sentence continues in the next line.
                 quote.push(' ');
                 quote.push_str(line.trim());
             }

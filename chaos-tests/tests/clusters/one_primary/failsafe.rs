@@ -76,7 +76,7 @@ fn a_manual_failover_beside_a_leader_that_is_cut_off_leaves_one_primary() {
 }
 
 #[test]
-fn a_copy_of_the_only_member_under_its_name_leaves_one_primary() {
+fn a_cloned_host_with_the_name_of_the_only_member_leaves_one_primary() {
     scene(2, json!({}), async |scene| {
         let (original, copy) = (scene.member(0)?, scene.member(1)?);
         copy.stop_agent()?;

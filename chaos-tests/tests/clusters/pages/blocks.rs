@@ -1,8 +1,8 @@
 //! Reads the code blocks of a page, and finds out on which nodes their commands are to run.
 
-/// Stands above a block that cannot run here. The reason follows.
+/// Precedes a block that cannot run here. The reason follows.
 const NOT_RUN: &str = "<!-- not run: ";
-/// Stands above a block whose commands ask questions. The operator's answers follow, separated by commas.
+/// Precedes a block whose commands ask questions. The operator's answers follow, separated by commas.
 const ANSWERS: &str = "<!-- answers: ";
 
 /// A code block.
@@ -14,7 +14,7 @@ pub struct Block {
     pub language: String,
     /// Its text, without the indentation of a surrounding list.
     pub text: String,
-    /// Why it is not run.
+    /// Why the block is not run.
     pub not_run: Option<String>,
     /// Lines for the standard input.
     pub answers: Vec<String>,
@@ -113,7 +113,7 @@ fn a_comment_says_where_commands_run() {
 }
 
 #[test]
-fn a_block_has_its_reason_only_from_right_above() {
+fn a_not_run_comment_applies_only_to_the_block_directly_below() {
     let page = "<!-- not run: it asks -->\n```sh\na\n```\ntext\n\n1. b\n\n   ```sh\n   c\n     d\n   ```\n";
     let blocks = of("page", page);
     let seen: Vec<_> = blocks

@@ -14,15 +14,15 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Limit for one block, which may make a base backup or restart all members.
+/// Time limit for one block, which may make a base backup or restart all members.
 const BLOCK_LIMIT: Duration = Duration::from_secs(300);
 /// How often we look for a `systemctl` request of the script.
 const LOOK: Duration = Duration::from_millis(20);
 
-/// Limit for asking an agent whether it runs.
+/// Time limit for asking an agent whether it runs.
 const REST_LIMIT: Duration = Duration::from_secs(1);
 
-/// Writes its arguments into a file and waits for the file with the answer.
+/// Writes its arguments into a file and waits for the file with the response.
 const SYSTEMCTL: &str = "#!/bin/sh
 request=$REQUESTS/$$
 echo \"$NODE $*\" > \"$request.new\" && mv \"$request.new\" \"$request\"
@@ -258,7 +258,7 @@ impl<'c> Host<'c> {
             if let Err(error) = &done {
                 println!("systemctl {}: {error:#}", words.trim());
             }
-            // Write another file first and rename it, so that the script never reads an unfinished answer.
+            // Write another file first and rename it, so that the script never reads an unfinished response.
             let answer = path.with_extension("answer");
             std::fs::write(&answer, if done.is_ok() { "0" } else { "1" })?;
             std::fs::rename(&answer, path.with_extension("done"))?;
@@ -284,7 +284,7 @@ impl<'c> Host<'c> {
             "restart" => {
                 end_agent(member).await?;
                 member.start()?;
-                // As with a unit of Type=notify, the start has finished when the agent answers.
+                // As with a unit of Type=notify, the start has finished when the agent responds.
                 wait::until("the agent's answer", SETTLE_LIMIT, || async {
                     let answer = http::get(member.rest_port, "/liveness", REST_LIMIT).await;
                     match answer {

@@ -37,7 +37,7 @@ const CONTAINERS: [&str; 5] = [
 const INSTALL: &str = "docs/how-to/install.md";
 /// The configuration that this page starts from.
 const EXAMPLE: &str = "deploy/packaging/patroni.yml";
-/// Limit for all commands of one page.
+/// Time limit for all commands of one page.
 const PAGE_LIMIT: Duration = Duration::from_secs(600);
 
 fn root() -> PathBuf {
@@ -235,7 +235,8 @@ async fn restore(cluster: &Cluster) -> Result<()> {
 
 /// Creates a table and drops it again. Returns the time between the two.
 async fn lose_a_table(cluster: &Cluster) -> Result<String> {
-    // pgBackRest knows when a backup ended to the second, and restores none that ended in the second of the target.
+    // pgBackRest stores the end of a backup in whole seconds, and does not restore a backup that ended in the target's
+    // second.
     tokio::time::sleep(Duration::from_secs(1)).await;
     let settled = cluster.settle(SETTLE_LIMIT).await?;
     let leader = cluster.member(settled.leader)?;

@@ -24,7 +24,7 @@ fn the_page_follows_a_failover() {
         let watched = cluster.member(*others.next().context("a third member")?)?;
         let successor = cluster.member(successor)?;
         let browser = Browser::start(&cluster).await?;
-        // `/` answers 200 on the one and 503 on the other.
+        // `/` returns 200 on the leader and 503 on the standby.
         for member in [leader, watched] {
             browser.open(member.rest_port, "/")?;
             browser.shows("#source", &member.name).await?;
@@ -33,7 +33,7 @@ fn the_page_follows_a_failover() {
         browser.screenshot("healthy", DESKTOP, "light")?;
         browser.screenshot("healthy-phone", PHONE, "dark")?;
 
-        // While the successor stands still, the failover cannot end before the page has shown it.
+        // While the successor is frozen, the failover cannot end before the page has shown it.
         Fault::StopAgent(before.synchronous[0]).inject(&cluster)?;
         Fault::LoseNode(before.leader).inject(&cluster)?;
         browser.shows("#verdict", "Critical").await?;

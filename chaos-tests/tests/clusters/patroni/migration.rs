@@ -10,7 +10,8 @@ use chaos_tests::{Cluster, Settled, Writer, checker, cluster_test};
 use serde_json::json;
 use std::time::{Duration, Instant};
 
-/// Limit for the leader to change the kind of lock. It does that after the key of the last Patroni member has expired,
+/// Time limit for the leader to change the kind of lock. It does that after the key of the last Patroni
+/// member has expired,
 /// which takes 20 s.
 const SWITCHED: Duration = Duration::from_secs(60);
 
@@ -26,7 +27,7 @@ async fn roll(
     let order = before.replicas.iter().chain([&before.leader]);
     for node in order.copied().collect::<Vec<_>>() {
         let name = cluster.member(node)?.name.clone();
-        // The leader may have chosen another synchronous standby while an agent was away.
+        // The leader may have chosen another synchronous standby while an agent was down.
         let now = cluster.settle(SETTLE_LIMIT).await?;
         let candidate = *now.synchronous.first().context("a synchronous standby")?;
         let candidate = cluster.member(candidate)?.name.clone();
@@ -127,7 +128,7 @@ async fn a_refused_switchover_ends_the_script(
     Ok(())
 }
 
-/// After the way back, our guardian stays only until the server that it started has ended. So Patroni can restart
+/// After the rollback, our guardian stays only until the server that it started has ended. So Patroni can restart
 /// PostgreSQL, and the guardian ends.
 async fn restarted_by_patroni(released: &Released, cluster: &Cluster, node: usize) -> Result<()> {
     let member = cluster.member(node)?;

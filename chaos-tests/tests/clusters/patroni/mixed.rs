@@ -12,9 +12,10 @@ use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-/// Limit for a change to reach all members, which takes a few cycles of two seconds.
+/// Time limit for a change to reach all members, which takes a few cycles of two seconds.
 const NOTICED: Duration = Duration::from_secs(60);
-/// Limit for the leader to change the kind of lock. It does that after the key of a stopped member has expired, which
+/// Time limit for the leader to change the kind of lock. It does that after the key of a stopped member has
+/// expired, which
 /// takes 20 s.
 const SWITCHED: Duration = Duration::from_secs(60);
 
@@ -214,8 +215,8 @@ fn one_patroni_member_beside_two_of_ours() {
     });
 }
 
-/// When the last Patroni member leaves, `/record` becomes the lock. When it comes back, `/leader` is the lock again.
-/// The leader stays the same.
+/// When the last Patroni member leaves, `/record` becomes the lock. When that member rejoins, `/leader` is the lock
+/// again. The leader stays the same.
 async fn native_and_back(cluster: &Cluster, writer: &Writer, patroni: usize) -> Result<()> {
     let before = cluster.settle(SETTLE_LIMIT).await?;
     let member = cluster.member(patroni)?;
@@ -281,7 +282,7 @@ fn two_patroni_members_beside_one_of_ours_with_quorum_commit() {
 }
 
 #[test]
-fn planned_changes_between_the_two_lose_nothing_without_synchronous_mode() {
+fn switchovers_between_patroni_and_garden_agent_lose_nothing_without_synchronous_mode() {
     let released = Released::find().expect("the released Patroni");
     cluster_test("mixed_asynchronous", async {
         let builder = released.beside_ours(&[2])?;

@@ -1,4 +1,4 @@
-//! Brings a cluster of the released Patroni and one of garden-agent into the same states, and compares all answers:
+//! Brings a cluster of the released Patroni and one of garden-agent into the same states, and compares all responses:
 //! status codes, headers, every field of the documents, `/metrics`, and the exact output of both control tools. Prints
 //! all differences, and fails if one has no explanation.
 
@@ -292,7 +292,7 @@ async fn standby_cluster(pair: &Pair, table: &mut Table) -> Result<()> {
     .await
 }
 
-/// etcd does not answer, and the primary goes on in failsafe mode.
+/// etcd does not respond, and the primary continues in failsafe mode.
 async fn without_etcd(pair: &Pair, table: &mut Table) -> Result<()> {
     patch(pair, json!({"failsafe_mode": true})).await?;
     pair.until((LEADER, "/failsafe"), "the list of members", |found| {

@@ -8,7 +8,7 @@ use serde_json::json;
 use std::os::unix::fs::PermissionsExt;
 
 #[test]
-fn a_diverged_member_is_copied_anew_where_that_is_allowed() {
+fn a_diverged_member_is_reinitialized_where_that_is_allowed() {
     cluster_test("divergence_rows", async {
         let builder = Builder::from_environment()?.quick().etcds(1);
         let cluster = builder.start().await?;

@@ -51,7 +51,7 @@ where
     Ok(())
 }
 
-/// Asks for another leader. That must be refused and change nothing.
+/// Requests a change of leader. That must be refused and change nothing.
 async fn refused(cluster: &Cluster, words: &[&str]) -> Result<String> {
     let before = cluster.key("leader").await?;
     let (status, output) = cluster.ctl(words).await?;
@@ -65,7 +65,7 @@ async fn refused(cluster: &Cluster, words: &[&str]) -> Result<String> {
     Ok(output)
 }
 
-/// Sends a `POST` to a member's REST API, which must answer with this status.
+/// Sends a `POST` to a member's REST API, which must respond with this status.
 async fn post(member: &Member, path: &str, body: Value, status: u16) -> Result<String> {
     let answer = member.ask("POST", path, Some(&body)).await?;
     ensure!(

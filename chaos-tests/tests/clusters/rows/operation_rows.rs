@@ -1,4 +1,5 @@
-//! Restarts, parameters that must be changed in a certain order, scheduled changes, copies, timelines and callbacks.
+//! Restarts, parameters that must be changed in a certain order, scheduled changes, reinitializations, timelines and
+//! callbacks.
 
 use super::{in_seconds, name, post, two_standbys};
 use anyhow::{Context, Result, ensure};
@@ -258,7 +259,7 @@ async fn copied_from_the_leader(cluster: &Cluster, settled: &Settled) -> Result<
     let member = cluster.member(a)?;
     let leader = cluster.member(settled.leader)?;
     post(leader, "/reinitialize", json!({}), 503).await?;
-    // If a copy cannot be made, the operator gets an error, and PostgreSQL is not stopped.
+    // If the member cannot be reinitialized, the operator gets an error, and PostgreSQL is not stopped.
     let in_the_way = member.data_dir().join("lost+found");
     std::fs::create_dir(&in_the_way)?;
     post(member, "/reinitialize", json!({}), 503).await?;
@@ -317,7 +318,7 @@ async fn scheduled_switchover(
         .says(&old, "on_stop demoted garden")
         .await
         .or_else(|_| {
-            // The next callback may have ended this one, so we check only that it has begun.
+            // The next callback may have terminated this one, so we check only that it has begun.
             let lines = notes.lines(&old);
             ensure!(
                 lines.iter().any(|line| line.starts_with("on_stop")),

@@ -71,7 +71,7 @@ async fn a_stopped_standby_stays_down_until_asked(cluster: &Cluster, standby: us
         .ctl_ok(&["restart", "garden", &member.name, "--force"])
         .await?;
     cluster.settle(SETTLE_LIMIT).await?;
-    // A stopped standby can also be copied again.
+    // A stopped standby can also be reinitialized.
     cluster.pg_ctl(member, &["stop", "-m", "fast"])?;
     gone(member).await?;
     let logged = member.log_bytes();

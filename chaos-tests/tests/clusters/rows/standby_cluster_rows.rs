@@ -132,7 +132,7 @@ async fn roles(cluster: &Cluster, leader: usize) -> Result<()> {
     Ok(())
 }
 
-/// A stopped replica comes back. The agent must find out whether its data has diverged, although this cluster has no
+/// A stopped replica rejoins. The agent must find out whether its data has diverged, although this cluster has no
 /// primary to ask.
 async fn a_replica_comes_back(cluster: &Cluster, leader: usize, remote: u16) -> Result<()> {
     let replica = cluster.member(1 - leader)?;

@@ -1,4 +1,4 @@
-//! Tags: which members may lead, serve as a source for copies, replicate from others, and accept reads.
+//! Tags: which members may lead, serve as a source for clones, replicate from others, and accept reads.
 
 use super::{name, refused, text};
 use anyhow::{Result, ensure};
@@ -35,7 +35,7 @@ fn tags_choose_sources_cascades_and_leaders() {
     });
 }
 
-/// Starts the members one after the other, so that node1 leads and node3 exists before node4 copies from it.
+/// Starts the members one after the other, so that node1 leads and node3 exists before node4 is cloned from it.
 async fn in_turn(cluster: &Cluster) -> Result<()> {
     for index in [0, 2, 1, 3] {
         cluster.member(index)?.start()?;

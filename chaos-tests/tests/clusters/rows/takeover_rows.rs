@@ -138,7 +138,7 @@ async fn a_copy_that_was_made_by_hand(cluster: &Cluster) -> Result<()> {
     member.sql_until("SELECT n FROM before", "42").await
 }
 
-/// The data directory has another system identifier. The agent ends and changes nothing.
+/// The data directory has another system identifier. The agent exits and changes nothing.
 async fn somebody_elses_data(cluster: &Cluster) -> Result<()> {
     let member = cluster.member(2)?;
     make(cluster, member)?;

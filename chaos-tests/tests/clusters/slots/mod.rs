@@ -14,9 +14,9 @@ const CHANGES: &str = "changes";
 /// The permanent physical slot.
 const ARCHIVE: &str = "archive";
 
-/// Limit for copying the slot to all standbys, which restarts them one after the other.
+/// Time limit for copying the slot to all standbys, which restarts them one after the other.
 const COPIED: Duration = Duration::from_secs(120);
-/// Limit for the consumer to receive everything that was written.
+/// Time limit for the consumer to receive everything that was written.
 const DECODED: Duration = Duration::from_secs(60);
 
 /// The position of a slot on a member; empty if it does not exist.
@@ -99,7 +99,7 @@ async fn consumer_goes_on(decoder: &Decoder, writer: &Writer, event: &str) -> Re
 }
 
 #[test]
-fn a_logical_consumer_goes_on_after_switchover_and_failover() {
+fn a_logical_consumer_continues_after_switchover_and_failover() {
     cluster_test("slots", async {
         let cluster = Builder::from_environment()?
             .quick()
@@ -112,7 +112,8 @@ fn a_logical_consumer_goes_on_after_switchover_and_failover() {
             .start()
             .await?;
         cluster.settle(BOOTSTRAP_LIMIT).await?;
-        // Only now: a standby whose base backup began after the slot gets its copy when a consumer has moved on.
+        // Add the slot only now. A standby whose base backup is newer than the slot gets its copy only after a consumer
+        // has advanced the slot.
         let logical =
             json!({ "type": "logical", "database": "postgres", "plugin": "test_decoding" });
         cluster

@@ -247,7 +247,7 @@ fn an_undeclared_subscription_finishes_its_copy_and_survives_a_disconnect() {
     });
 }
 
-/// After a power cut the worker waits for an answer that never comes. A stopped backend does the same to it.
+/// After a power cut the worker waits for a response that never comes. A stopped backend does the same to it.
 #[test]
 fn a_hanging_slot_synchronization_worker_is_ended_when_the_source_changes() {
     cluster_test("slot_sync_worker", async {

@@ -1,5 +1,5 @@
-//! The released version is replaced by the present one, node by node under load, and comes back. No acknowledged row is
-//! lost, PostgreSQL does not notice, and at no time do two members take writes.
+//! The released version is replaced by the present one, node by node under load, and then restored. No acknowledged row
+//! is lost, PostgreSQL does not notice, and at no time do two members accept writes.
 //!
 //! `./deploy/test --long` builds the released version once, from the repository's history.
 
@@ -26,7 +26,7 @@ const PRESENT: Software = Software::Own;
 const RELEASED: Software = Software::Patroni;
 /// A killed agent is gone within this time.
 const END_LIMIT: Duration = Duration::from_secs(10);
-/// Writers of the sessions that ask every member directly.
+/// The first writer number of the sessions that connect directly to every member.
 const FIRST_PROBE: i32 = 100;
 
 /// The directory of the released programs.
@@ -41,13 +41,13 @@ fn cluster_with(released: &Path, members: &[u16]) -> Result<Builder> {
     let builder = Builder::new(binaries).quick().patroni(members);
     Ok(builder.configure(|settings| {
         settings.synchronous_mode = json!("quorum");
-        // Settings of the released version that are its own.
+        // Settings in the `garden` section that the released version supports.
         settings.dynamic = json!({ "garden": { "profile": "safe", "renew_ms": 400 } });
     }))
 }
 
 #[test]
-fn each_node_is_upgraded_under_load_and_goes_back() {
+fn each_node_is_upgraded_and_downgraded_under_load() {
     let released = released();
     cluster_test("upgrade", async {
         let begin = Instant::now();
@@ -55,7 +55,7 @@ fn each_node_is_upgraded_under_load_and_goes_back() {
         let first = cluster.settle(BOOTSTRAP_LIMIT).await?;
         let writer = Writer::through_haproxy(&cluster).await?;
         let probes = Probes::start(&cluster, FIRST_PROBE);
-        // Timelines, a history and a journal of the released version.
+        // The switchover makes the released version create a timeline, a history and a journal.
         steps::switchover(&cluster, &writer, &first, None).await?;
 
         for to in [PRESENT, RELEASED] {
@@ -86,7 +86,7 @@ fn both_versions_lead_and_follow_in_one_cluster() {
                 now = measured.settled;
             }
         }
-        // The new one is lost, and then the released one that has replaced it.
+        // The leader of the new version is lost, and then its successor of the released version.
         for _ in 0..2 {
             let lost = now.leader;
             let measured = steps::lose_leader(&cluster, &writer, &now).await?;
@@ -99,8 +99,8 @@ fn both_versions_lead_and_follow_in_one_cluster() {
     });
 }
 
-/// The agents alone, as the packages do it: each is killed, its guardian bridges the time, and the other version
-/// takes over. The leader is the last.
+/// Replaces only the agents, as the packages do: each is killed, its guardian keeps PostgreSQL running, and the other
+/// version takes over. The leader is the last.
 async fn replace_agents(cluster: &Cluster, writer: &Writer, to: Software) -> Result<()> {
     let before = cluster.settle(SETTLE_LIMIT).await?;
     let lives = Lives::count(cluster);

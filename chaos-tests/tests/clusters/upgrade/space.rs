@@ -1,4 +1,4 @@
-//! An etcd that nobody compacts: the released version fills it, and the present one does not in the same time.
+//! An etcd without compaction: the released version fills it, and the present one does not in the same time.
 //!
 //! All of 64 MiB would take the released version a day, so other keys take most of it first.
 
@@ -14,11 +14,11 @@ use std::time::{Duration, Instant};
 const ROOM: f64 = 200_000.0;
 const FILL_LIMIT: Duration = Duration::from_secs(1800);
 
-/// etcd writes its file every 100 ms, and only then tells the new size.
+/// etcd writes its file every 100 ms, and only then reports the new size.
 const WRITTEN: Duration = Duration::from_millis(150);
 
 #[test]
-fn an_etcd_that_the_released_version_fills_is_not_filled() {
+fn this_version_does_not_fill_an_etcd_that_the_released_version_fills() {
     let released = released();
     cluster_test("etcd_space", async {
         let binaries = Binaries::find()?.with_patroni(released.join("garden-agent"));
@@ -37,7 +37,7 @@ async fn run(name: &str, builder: Builder, limit: Duration) -> Result<(Duration,
     let cluster = builder.start().await?;
     let settled = cluster.steady(REST, BOOTSTRAP_LIMIT).await?;
     let port = cluster.member(settled.leader)?.postgres_port;
-    // That makes the table.
+    // Starting a writer creates the table.
     Writer::through_haproxy(&cluster).await?.stop().await;
     let _writer = Writer::start_paced(1, port, Duration::from_secs(1));
     let room = take_most(&cluster).await?;
@@ -66,7 +66,7 @@ async fn take_most(cluster: &Cluster) -> Result<f64> {
     }
 }
 
-/// None are free once a server has raised its alarm: the servers' files differ a little.
+/// The free bytes in etcd; zero once any server has raised its alarm, because the servers' files differ a little.
 async fn free(cluster: &Cluster) -> Result<f64> {
     let alarms =
         etcd_api::call(&[cluster.ports().etcd], "/v3/maintenance/alarm", &json!({})).await?;

@@ -1,4 +1,4 @@
-//! Aimed schedules whose faults outlast `ttl`.
+//! Targeted schedules whose faults outlast `ttl`.
 
 use super::super::faults::Kind;
 use super::super::mutation::Mutation;
@@ -6,7 +6,7 @@ use super::super::run::Shape;
 use super::shapes::*;
 use super::{Aim, Family};
 
-/// With `failsafe_mode: true` the list shrinks, and a leader that is alone in it continues.
+/// With `failsafe_mode: true` the member list in `/failsafe` shrinks, and a leader that is alone in it continues.
 const PAIR: Shape = Shape {
     nodes: 2,
     failsafe: true,
@@ -49,7 +49,8 @@ pub fn family(mutation: Mutation) -> Option<(Shape, Family)> {
     Some(found)
 }
 
-/// The standby returns after its key has expired, and the leader is isolated while it lists the standby again.
+/// The standby returns after its key has expired, and the leader is isolated while it adds the standby to `/failsafe`
+/// again.
 fn listed_unheard(aim: &mut Aim<'_>) {
     aim.on(Kind::PowerLoss, aim.a, (500, 25_000));
     aim.on(Kind::CutAfterWrite, aim.p, (25_000, 25_000));
@@ -73,7 +74,7 @@ fn named_beside_the_leader(aim: &mut Aim<'_>) {
     aim.fault(Kind::Failover, aim.p, aim.a, (asked, 100), 0);
 }
 
-/// The Patroni is down for longer than `ttl`, and back when the leader is isolated.
+/// The Patroni member is down for longer than `ttl`, and rejoins while the leader is isolated.
 fn patroni_returns(aim: &mut Aim<'_>) {
     aim.on(Kind::Patroni, aim.a, (200, 56_000));
     aim.on(Kind::PowerLoss, aim.a, (4_000, 30_000));
@@ -108,7 +109,7 @@ fn barred_standby(aim: &mut Aim<'_>) {
     aim.on(Kind::Isolate, aim.p, (1_000, gap));
 }
 
-/// The leader continues without etcd, and does not hear of the pause.
+/// The leader continues without etcd, and does not learn of the pause.
 fn named_in_pause(aim: &mut Aim<'_>) {
     aim.on(Kind::CutEtcd, aim.p, (500, 20_000));
     aim.on(Kind::Pause, aim.p, (12_000, 9_000));

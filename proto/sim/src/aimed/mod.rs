@@ -1,5 +1,5 @@
-//! Schedules that are aimed at one mistake: what must meet for it to do harm is written down, random times
-//! within that do the rest. Without the mistake each of them must pass, like any other.
+//! Schedules that target one mutation (a known bug). Each lists the faults that must coincide for the bug to do harm,
+//! and gives them random times. Without the mutation, each schedule must pass like any other.
 
 mod lasting;
 mod shapes;
@@ -10,7 +10,7 @@ use super::mutation::Mutation;
 use super::run::{Nursery, Plan, Shape};
 use shapes::*;
 
-/// A plan in the making.
+/// A plan under construction.
 struct Aim<'r> {
     rng: &'r mut fastrand::Rng,
     faults: Vec<Fault>,
@@ -20,11 +20,11 @@ struct Aim<'r> {
     b: usize,
 }
 
-/// From, and for how long, in milliseconds.
+/// Start time and duration, in milliseconds.
 type Span = (u64, u64);
 
 impl Aim<'_> {
-    /// Some time in between, in milliseconds.
+    /// A random time in this range, in milliseconds.
     fn ms(&mut self, from: u64, to: u64) -> u64 {
         self.rng.u64(from..to)
     }
@@ -53,20 +53,20 @@ impl Aim<'_> {
         }
     }
 
-    /// Both directions between two.
+    /// Drops the traffic between two nodes in both directions.
     fn cut(&mut self, kind: Kind, one: usize, other: usize, span: Span) {
         self.fault(kind, one, other, span, 0);
     }
 
-    /// etcd takes up to so many milliseconds more, each way.
+    /// Delays messages to and from etcd by up to `most` milliseconds.
     fn slow_etcd(&mut self, span: Span, most: u64) {
         let most = u32::try_from(most).unwrap_or(u32::MAX);
         self.fault(Kind::EtcdSlow, 0, 0, span, most);
     }
 }
 
-/// The answers of a renewal are late by seconds; then the agent stands still, which would stop PostgreSQL in
-/// order before its deadline.
+/// The responses to a renewal are seconds late. Then the agent freezes, so it cannot stop PostgreSQL cleanly before the
+/// deadline.
 fn late_answer(aim: &mut Aim<'_>) {
     let (from, lasts) = (aim.ms(200, 700), aim.ms(2_500, 3_500));
     aim.fault(Kind::CutEtcd, aim.p, aim.p, (from, lasts), 2);
@@ -74,20 +74,21 @@ fn late_answer(aim: &mut Aim<'_>) {
     aim.on(Kind::AgentFreeze, aim.p, (freeze, 12_000));
 }
 
-/// The agent of the primary stands still for longer than its lease.
+/// The agent of the primary freezes for longer than its lease.
 fn frozen(aim: &mut Aim<'_>) {
     let from = aim.ms(200, 3_000);
     aim.on(Kind::AgentFreeze, aim.p, (from, 9_000));
 }
 
-/// The leader's loop hangs and sees no challenge, while its keeper goes on checking for a while.
+/// The leader's loop hangs and sees no challenge, while its lease keeper continues to check the record for a while.
 fn unseen_challenge(aim: &mut Aim<'_>) {
     let (cut, hangs) = (aim.ms(200, 1_000), aim.ms(800, 1_400));
     aim.cut(Kind::CutAgents, aim.p, aim.a, (cut, 9_000));
     aim.on(Kind::LoopStall, aim.p, (hangs, 9_000));
 }
 
-/// The leader and one standby lose etcd and the other standby, so the two do not see its challenge.
+/// The leader and one standby are isolated from etcd and from the second standby, so they miss that standby's
+/// challenge.
 fn two_against_one(aim: &mut Aim<'_>) {
     let span = (aim.ms(200, 10_000), 18_000);
     for node in [aim.p, aim.a] {
@@ -97,7 +98,7 @@ fn two_against_one(aim: &mut Aim<'_>) {
     }
 }
 
-/// The first leader writes the record and does not hear that it has: from then on `/leader` is on no lease.
+/// The first leader writes the lease record, but the response is lost. From then on `/leader` has no etcd lease.
 fn switch_unheard(aim: &mut Aim<'_>) {
     let slow = aim.ms(800, 1_500);
     let most = aim.ms(100, 600);
@@ -106,7 +107,7 @@ fn switch_unheard(aim: &mut Aim<'_>) {
     aim.on_primary(Kind::LoopStall, (hangs, 26_500), 0);
 }
 
-/// No renewal arrives for a while, then one that is late.
+/// No renewal reaches etcd for a while, and then a delayed renewal arrives.
 fn late_renewal(aim: &mut Aim<'_>) {
     let (from, lasts) = (aim.ms(300, 700), aim.ms(1_400, 1_900));
     aim.fault(Kind::CutEtcd, aim.p, aim.p, (from, lasts), 1);
@@ -114,7 +115,7 @@ fn late_renewal(aim: &mut Aim<'_>) {
     aim.slow_etcd(slow, 2_499);
 }
 
-/// A primary that is alone with its clients recovers from a crash.
+/// A primary that only its clients can reach recovers from a crash.
 fn alone_after_recovery(aim: &mut Aim<'_>) {
     let alone = aim.ms(200, 1_000);
     aim.fault(Kind::Isolate, aim.p, aim.p, (alone, 9_000), 1);
@@ -122,13 +123,13 @@ fn alone_after_recovery(aim: &mut Aim<'_>) {
     aim.on(Kind::GuardianKilled, aim.p, (crash, 1_000));
 }
 
-/// Only etcd is away, and everybody promises the primary time.
+/// Only etcd is unreachable, and all members give the primary a failsafe grant.
 fn etcd_alone(aim: &mut Aim<'_>) {
     let span = (aim.ms(300, 1_500), aim.ms(17_000, 25_000));
     aim.on(Kind::EtcdDown, 0, span);
 }
 
-/// The lock is let go of while claims take their time.
+/// The leader lock is released while claims for it are delayed.
 fn late_claims(aim: &mut Aim<'_>) {
     let most = aim.ms(600, 1_500);
     let slow = aim.ms(200, 900);
@@ -138,8 +139,8 @@ fn late_claims(aim: &mut Aim<'_>) {
     aim.on_primary(Kind::AgentFreeze, (frozen, 6_000), 0);
 }
 
-/// One standby promises and withdraws, since the primary is back; the other, from which the primary is gone
-/// by then, promises just when the first withdraws.
+/// One standby publishes a cut-off and withdraws it, because it reaches the primary again. The second standby has lost
+/// the primary by then, and publishes its cut-off at the same moment.
 fn crossing(aim: &mut Aim<'_>) {
     let back = aim.ms(2_400, 2_800);
     let gone = back + aim.ms(150, 550);
@@ -153,8 +154,8 @@ fn crossing(aim: &mut Aim<'_>) {
     aim.slow_etcd(slow, most);
 }
 
-/// The first attempt to publish a promise is lost, the second is under way for seconds; the third is there, and
-/// withdrawn, before the second arrives.
+/// The first attempt to publish a cut-off is lost, and the second is delayed by seconds. The third succeeds, and the
+/// cut-off is withdrawn before the second attempt arrives.
 fn late_promise(aim: &mut Aim<'_>) {
     let back = aim.ms(2_450, 2_800);
     aim.on(Kind::AgentFreeze, aim.p, (100, back - 100));
@@ -164,33 +165,32 @@ fn late_promise(aim: &mut Aim<'_>) {
     aim.slow_etcd(slow, 2_499);
 }
 
-/// The standbys promise while the primary cannot be reached, and it can be again a moment later.
+/// The standbys cut off an unreachable primary, which becomes reachable again a moment later.
 fn back_at_once(aim: &mut Aim<'_>) {
     aim.on(Kind::AgentFreeze, aim.p, (100, 9_000));
     let flap = aim.ms(1_700, 2_700);
     aim.on(Kind::FlapPg, aim.p, (100, flap));
 }
 
-/// The primary is there for one standby only.
+/// The primary's agent is frozen, and only one standby still streams from the primary.
 fn out_of_sight(aim: &mut Aim<'_>) {
     let from = aim.ms(100, 1_500);
     aim.on(Kind::AgentFreeze, aim.p, (from, 6_000));
     aim.cut(Kind::CutPg, aim.p, aim.b, (from, 6_000));
 }
 
-/// A standby that receives nothing any more takes the place of the one that goes away, and is the only one
-/// that is left.
+/// A standby that no longer receives WAL replaces a lost synchronous standby, and is then the only member left.
 fn lagging_successor(aim: &mut Aim<'_>) {
     aim.cut(Kind::CutPg, aim.p, aim.a, (300, 9_000));
     let gone = aim.ms(500, 1_500);
-    // Its connections end in order, and it does not come back.
+    // The standby's connections are closed cleanly, and it stays down.
     aim.on(Kind::PgCrash, aim.b, (gone, 1_000));
     aim.on(Kind::PowerLoss, aim.b, (gone + 30, 9_000));
     let lost = gone + aim.ms(300, 2_500);
     aim.on(Kind::PowerLoss, aim.p, (lost, 9_000));
 }
 
-/// The new primary of a switchover is alone at once, with its clients.
+/// Right after a switchover, the new primary is isolated together with its clients.
 fn alone_after_promotion(aim: &mut Aim<'_>) {
     aim.fault(Kind::SwitchoverTo, aim.p, aim.a, (500, 1_000), 0);
     let slow = aim.ms(600, 1_100);
@@ -199,15 +199,14 @@ fn alone_after_promotion(aim: &mut Aim<'_>) {
     aim.fault(Kind::Isolate, aim.a, aim.p, (alone, 9_000), 1);
 }
 
-/// A primary without etcd, whom one of its standbys cannot hear; agents that have just been started lead
-/// nothing for `ttl`.
+/// The primary loses etcd and cannot reach one standby. Agents that have just started do not take over for `ttl`.
 fn heard_by_one(aim: &mut Aim<'_>) {
     let from = aim.ms(300, 2_000);
     aim.on(Kind::CutEtcd, aim.p, (from, 28_000));
     aim.cut(Kind::CutAgents, aim.p, aim.b, (from, 28_000));
 }
 
-/// Everybody has promised a primary without etcd, and then hears no more of it.
+/// All members give a failsafe grant to a primary without etcd, and then lose contact with it.
 fn promised_and_gone(aim: &mut Aim<'_>) {
     let from = aim.ms(300, 2_000);
     aim.on(Kind::CutEtcd, aim.p, (from, 28_000));
@@ -216,7 +215,7 @@ fn promised_and_gone(aim: &mut Aim<'_>) {
     aim.cut(Kind::CutAgents, aim.p, aim.b, (unheard, 28_000));
 }
 
-/// A restart is asked for while nobody may lead: who has all commits has no power.
+/// A restart is requested while no member may lead, because the member with all commits has lost power.
 fn asked_without_leader(aim: &mut Aim<'_>) {
     aim.on(Kind::PowerLoss, aim.p, (500, 27_500));
     aim.on(Kind::PowerLoss, aim.a, (500, 27_500));
@@ -224,24 +223,24 @@ fn asked_without_leader(aim: &mut Aim<'_>) {
     aim.on(Kind::Restart, aim.b, (asked, 1_000));
 }
 
-/// A copy that is cut short.
+/// A clone is interrupted.
 fn half_a_copy(aim: &mut Aim<'_>) {
     aim.on(Kind::Reinitialize, aim.a, (500, 1_000));
     let killed = aim.ms(550, 3_000);
     aim.on(Kind::AgentCrash, aim.a, (killed, 500));
 }
 
-/// A copy is asked for while the next primary is not one yet.
+/// A reinitialization is requested before the next primary has been promoted.
 fn copy_of_a_standby(aim: &mut Aim<'_>) {
     aim.on(Kind::PowerLoss, aim.p, (500, 12_000));
     let asked = aim.ms(600, 4_500);
     aim.on(Kind::Reinitialize, aim.a, (asked, 1_000));
 }
 
-/// A primary that was deposed while it was away writes the key once more as soon as it is back.
+/// A primary that was replaced while it was isolated writes `/sync` again as soon as it reconnects.
 fn late_key(aim: &mut Aim<'_>) {
     let away = aim.ms(2_500, 3_200);
-    // It then has a standby to remove from the key.
+    // The crash gives the primary a standby to remove from `/sync`.
     let crash = away - aim.ms(200, 300);
     aim.on(Kind::PgCrash, aim.a, (crash, 100));
     // That standby does not learn of the next leader, and acknowledges for the old one.
@@ -250,15 +249,15 @@ fn late_key(aim: &mut Aim<'_>) {
     aim.fault(Kind::Isolate, aim.p, aim.p, (away, lasts), 1);
 }
 
-/// Claims to make the cluster overtake each other.
+/// Claims to bootstrap the cluster arrive out of order.
 fn slow_birth(aim: &mut Aim<'_>) {
     let most = aim.ms(300, 2_500);
     let from = aim.ms(0, 100);
     aim.slow_etcd((from, 8_000), most);
 }
 
-/// The agent of a standby that has promised is started again, and can reach the primary by then; the other
-/// promises later.
+/// A standby's agent is restarted after its cut-off, and can reach the primary by then. The second standby cuts the
+/// primary off later.
 fn restarted_voter(aim: &mut Aim<'_>) {
     aim.on(Kind::AgentFreeze, aim.p, (100, 10_000));
     let healed = aim.ms(2_300, 3_300);
@@ -269,8 +268,8 @@ fn restarted_voter(aim: &mut Aim<'_>) {
     aim.cut(Kind::CutPg, aim.p, aim.a, (gone, 10_000));
 }
 
-/// The old primary has more WAL than anybody, of a timeline that has ended. It is back, and named in the key
-/// still, when its successor is lost.
+/// The old primary has the highest LSN, but on a timeline that has ended. It has restarted, and is still named in
+/// `/sync`, when its successor is lost.
 fn longer_and_older(aim: &mut Aim<'_>) {
     let away = aim.ms(2_900, 3_300);
     aim.fault(Kind::Isolate, aim.p, aim.p, (100, away), 1);
@@ -282,7 +281,7 @@ fn longer_and_older(aim: &mut Aim<'_>) {
     aim.on_primary(Kind::PowerLoss, (lost, 10_000), 0);
 }
 
-/// A leader is promoted, nobody has its WAL, and it is gone: the next one is promoted from where it was.
+/// A leader is promoted and lost before any member has its WAL. The next leader is promoted from the same position.
 fn unseen_timeline(aim: &mut Aim<'_>) {
     aim.on(Kind::PowerLoss, aim.p, (500, 20_000));
     aim.cut(Kind::CutPg, aim.a, aim.b, (500, 20_000));
@@ -290,7 +289,7 @@ fn unseen_timeline(aim: &mut Aim<'_>) {
     aim.on_primary(Kind::PowerLoss, (lost, 12_000), 0);
 }
 
-/// A timeline that somebody has made by hand, out of everybody's sight, has the number of the next leader's.
+/// A manual promotion that no other member sees takes the timeline number of the next leader.
 fn unseen_by_hand(aim: &mut Aim<'_>) {
     let away = aim.ms(6_000, 9_000);
     aim.fault(Kind::Isolate, aim.b, aim.p, (300, away), 1);
@@ -299,14 +298,14 @@ fn unseen_by_hand(aim: &mut Aim<'_>) {
     aim.on(Kind::PowerLoss, aim.p, (lost, 12_000));
 }
 
-/// A standby that is promoted by hand archives its timeline, and another one is started after it.
+/// A standby that is promoted by hand archives its timeline, and another standby is started afterwards.
 fn by_hand_with_an_archive(aim: &mut Aim<'_>) {
     aim.on(Kind::PromotedByHand, aim.a, (300, 1_000));
     let lost = aim.ms(2_000, 5_000);
     aim.on(Kind::PowerLoss, aim.b, (lost, 1_000));
 }
 
-/// The loop hangs while a restart is under way that takes long: work that goes on without it.
+/// The member loop hangs during a slow restart, and the restart job continues without the loop.
 fn restart_goes_on(aim: &mut Aim<'_>) {
     aim.on(Kind::SlowPostgres, aim.p, (100, 500));
     let asked = aim.ms(200, 400);
@@ -315,8 +314,8 @@ fn restart_goes_on(aim: &mut Aim<'_>) {
     aim.on_primary(Kind::LoopStall, (hangs, 14_000), 0);
 }
 
-/// The machine of the primary stands still while the others cut it off and one of them leads, and goes on while its
-/// lease still runs; etcd has been emptied meanwhile.
+/// The primary's machine freezes while the standbys cut it off and one of them takes over. It resumes before its lease
+/// expires. etcd has been wiped meanwhile.
 fn emptied_meanwhile(aim: &mut Aim<'_>) {
     let (from, lasts) = (aim.ms(200, 2_000), aim.ms(2_600, 5_000));
     aim.on(Kind::NodeFreeze, aim.p, (from, lasts));
@@ -325,7 +324,7 @@ fn emptied_meanwhile(aim: &mut Aim<'_>) {
     aim.on(Kind::EtcdWiped, 0, (emptied, 1_000));
 }
 
-/// A standby is promoted by hand, and stopped; etcd is emptied, and whoever knew better is started again.
+/// A standby is promoted manually, and stopped. etcd is wiped, and the agents that knew the real leader are restarted.
 fn emptied_after_a_hand(aim: &mut Aim<'_>) {
     aim.on(Kind::PromotedByHand, aim.a, (300, 1_000));
     let emptied = aim.ms(900, 1_500);
@@ -335,7 +334,7 @@ fn emptied_after_a_hand(aim: &mut Aim<'_>) {
     aim.on(Kind::PowerLoss, aim.p, (lost, 3_000));
 }
 
-/// The old primary has WAL that nobody else got, and is back while its successor waits for standbys.
+/// The old primary has WAL that no standby has received, and rejoins while its successor waits for standbys.
 fn tail_of_the_old(aim: &mut Aim<'_>) {
     let cut = aim.ms(200, 600);
     let lost = cut + aim.ms(300, 900);
@@ -346,8 +345,8 @@ fn tail_of_the_old(aim: &mut Aim<'_>) {
     aim.cut(Kind::CutPg, aim.a, aim.b, (lost, 12_000));
 }
 
-/// The site loses power. What was acknowledged last is on one standby, which comes back with much to
-/// replay; the primary does not come back.
+/// The site loses power. The last acknowledged commits are on one standby, which restarts with much WAL to replay. The
+/// primary stays down.
 fn site_without_power(aim: &mut Aim<'_>) {
     let cut = aim.ms(200, 600);
     aim.cut(Kind::CutPg, aim.p, aim.b, (cut, 29_000));
@@ -360,7 +359,7 @@ fn site_without_power(aim: &mut Aim<'_>) {
 
 type Family = fn(&mut Aim<'_>);
 
-/// The cluster and the schedules that are aimed at a mistake; the others are found by chance.
+/// The cluster and the schedules that target a mutation; `None` for mutations that random schedules find.
 fn family(mutation: Mutation) -> Option<(Shape, Family)> {
     let found: (Shape, Family) = match mutation {
         Mutation::DeadlineFromReply => (PATIENT, late_answer),
@@ -380,7 +379,7 @@ fn family(mutation: Mutation) -> Option<(Shape, Family)> {
         Mutation::PromiseForgotten => (FENCED, restarted_voter),
         Mutation::SyncWithoutCompare => (FENCED, late_key),
         Mutation::InitializeWithoutCompare => (PLAIN, slow_birth),
-        // With repair it would be on the right timeline again by then.
+        // With rewind or reinitialization, the old primary would be on the right timeline again by then.
         Mutation::LsnOrderOnly => (FENCED_UNREPAIRED, longer_and_older),
         Mutation::TimelineWithoutCompare => (PLAIN, unseen_timeline),
         Mutation::TimelineNumberOnly => (PLAIN, unseen_by_hand),
@@ -403,7 +402,7 @@ fn family(mutation: Mutation) -> Option<(Shape, Family)> {
     Some(found)
 }
 
-/// Whether its schedules begin with the making of the cluster.
+/// Whether the schedules for this mutation begin with the bootstrap of the cluster.
 fn from_birth(mutation: Mutation) -> bool {
     matches!(
         mutation,
@@ -411,12 +410,12 @@ fn from_birth(mutation: Mutation) -> bool {
     )
 }
 
-/// Whether there are schedules that are aimed at it.
+/// Whether there are schedules that target this mutation.
 pub fn is_at(mutation: Mutation) -> bool {
     family(mutation).is_some()
 }
 
-/// A plan that is aimed at this mistake, if there are such.
+/// A plan that targets this mutation, if there is one.
 pub fn plan(mutation: Mutation, seed: u64, nursery: &mut Nursery) -> Option<Plan> {
     let (shape, family) = family(mutation)?;
     let birth = from_birth(mutation);

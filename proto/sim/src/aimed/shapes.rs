@@ -1,4 +1,4 @@
-//! The clusters that aimed schedules run on.
+//! The clusters that targeted schedules run on.
 
 use super::Shape;
 
@@ -18,7 +18,7 @@ pub const PLAIN: Shape = Shape {
     quiet: false,
 };
 
-/// A long lease, so that a primary without its agent lives on for long.
+/// A long lease, so that a primary without its agent stays writable for a long time.
 pub const PATIENT: Shape = Shape {
     profile: "safe",
     ..PLAIN
@@ -46,14 +46,14 @@ pub const FAILSAFE_COMPATIBLE: Shape = Shape {
     ..FAILSAFE
 };
 
-/// A member that has diverged stays as it is.
+/// A member that has diverged is neither rewound nor reinitialized.
 pub const FENCED_UNREPAIRED: Shape = Shape {
     rewind: false,
     wipe: false,
     ..FENCED
 };
 
-/// A primary that has crashed is not waited for.
+/// A crashed primary is replaced without waiting for its recovery.
 pub const FENCED_AT_ONCE: Shape = Shape {
     start_timeout: 0,
     ..FENCED

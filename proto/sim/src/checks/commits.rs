@@ -1,4 +1,4 @@
-//! What must hold for every commit to etcd.
+//! Invariants that are checked at every commit to etcd.
 
 use super::super::mutation::Mutation;
 use super::super::postgres::Run;
@@ -13,7 +13,7 @@ impl World {
         self.reader.record(self.store.get("record")?)
     }
 
-    /// Every commit to etcd.
+    /// Checks one commit to etcd.
     pub fn committed(&mut self, by: Option<usize>, txn: &Txn, before: Option<&Entry>) {
         let matters = |op: &Op| !matches!(op.key(), Key::Member(_) | Key::Status);
         if let Some(n) = by.filter(|_| txn.then.iter().any(matters)) {
@@ -111,12 +111,12 @@ impl World {
         }
     }
 
-    /// S10: released means that nothing is left which may write, also no end of a stop.
+    /// S10: when the leader lock is released, no process may be left that can write, not even to finish a shutdown.
     fn released(&mut self, by: Option<usize>, what: &str) {
         let Some(n) = by else { return };
         let node = &self.nodes[n];
         let ends = node.pg.run == Run::Stopping && !node.pg.in_recovery && !node.pg.killed;
-        // Whatever outlives a postmaster after its shutdown checkpoint archives or sends.
+        // Processes that remain after the shutdown checkpoint only archive or send WAL.
         let ended = node.disk.state == ControlState::ShutDown;
         let may_write = (node.pg.writable() || ends) && !ended;
         if may_write && !self.paused() && !self.excused(n) {

@@ -1,4 +1,4 @@
-//! What must hold at every moment.
+//! Invariants that must hold at all times.
 
 mod commits;
 mod restored;
@@ -16,31 +16,31 @@ use std::time::Duration;
 
 #[derive(Clone, Debug, Default)]
 pub struct Checks {
-    /// Who became able to write last.
+    /// The node that most recently became writable.
     latest: Option<usize>,
-    /// Epochs that were won by promises: the primary before may still run, cut off.
+    /// Epochs that were won by cut-offs. The previous primary may still run, but without standbys.
     fenced: BTreeSet<u64>,
     highest_epoch: u64,
-    /// Somebody has taken the lock away under a primary: record and `/leader`, or a record that cannot be read.
+    /// An operator has removed the lock of a running primary: the record and `/leader`, or an unreadable record.
     pub lease_broken: bool,
-    /// Until when a pause and its end excuse what the leases would forbid.
+    /// Until this time, lease violations are tolerated because of a current or recent pause.
     pub paused_until: T,
-    /// When each agent last had reason to believe in a pause.
+    /// When each agent last had reason to assume that the cluster is paused.
     pub believed_in_pause: BTreeMap<usize, T>,
     /// The first end of a pause that each agent has not read yet.
     pub pause_end_unread: BTreeMap<usize, T>,
-    /// A promotion by hand took the number of another: nothing can tell the two timelines apart.
+    /// A manual promotion reused a timeline number, so the two timelines cannot be distinguished.
     pub twins: bool,
-    /// Branches of WAL that a promotion by hand began, and in which nobody has led since.
+    /// WAL branches that began with a manual promotion, and on which no member has led since.
     pub hand_made: BTreeSet<usize>,
-    /// Servers that somebody promoted by hand.
+    /// Servers that an operator promoted manually.
     pub by_hand: BTreeMap<usize, T>,
-    /// Primaries whose agents were ended in pause: what they do once the pause is over, nobody prevents.
+    /// Primaries whose agents were stopped during a pause. Nothing stops these primaries when the pause ends.
     pub left_alone: BTreeSet<usize>,
-    /// Primaries whose etcd lease was taken away while they led by it: until they have stopped, nothing can protect
-    /// them from the next one (S1 holds by record).
+    /// Primaries whose etcd lease was revoked while it was their leader lock. They may overlap with the next primary
+    /// until they have stopped (S1 holds only with the lease record).
     pub lease_gone: BTreeSet<usize>,
-    /// Systems that were put into `/initialize`.
+    /// System identifiers that were written to `/initialize`.
     systems: BTreeSet<String>,
     /// etcd was replaced by an empty one, or restored from a snapshot.
     pub wiped: bool,
@@ -62,13 +62,13 @@ pub struct Checks {
 }
 
 impl Checks {
-    /// The identifier of the cluster, once it was made.
+    /// The system identifier of the cluster, once it is bootstrapped.
     pub fn system(&self) -> Option<String> {
         self.systems.first().cloned()
     }
 }
 
-/// After a pause ends or a hand has promoted something, this long may pass until it is in order.
+/// The time that the agents have to restore the invariants after the end of a pause or a manual promotion.
 const GRACE: T = 15 * SEC;
 
 impl World {
@@ -96,15 +96,15 @@ impl World {
                 .is_some_and(|at| self.now < at + GRACE)
     }
 
-    /// Somebody has promoted it while its agent was away or stood still, so nobody stops it before the agent is back
-    /// (`docs/explanation/guarantees.md`).
+    /// Whether the server was promoted manually while its agent was down or frozen. Nothing stops the server until the
+    /// agent runs again (`docs/explanation/guarantees.md`).
     fn promoted_behind_its_agent(&self, n: usize) -> bool {
         let node = &self.nodes[n];
         let away = node.agent.is_none() || node.agent_frozen + node.stalled > 0;
         away && self.checks.hand_made.contains(&node.disk.branch)
     }
 
-    /// `failsafe_mode: true` was taken back while this leader had no etcd (`docs/explanation/guarantees.md`).
+    /// `failsafe_mode: true` was turned off while this leader had no etcd (`docs/explanation/guarantees.md`).
     fn continues_by_an_old_setting(&self, n: usize) -> bool {
         self.config.failsafe_mode != Some(true)
             && self.nodes[n].agent.as_ref().is_some_and(|agent| {
@@ -113,19 +113,19 @@ impl World {
             })
     }
 
-    /// From now on it may take as long as after a promotion that it has seen.
+    /// The agent runs again, and from now on has the same grace time as after a manual promotion that it has seen.
     pub fn agent_is_back(&mut self, n: usize) {
         if self.nodes[n].pg.writable() && self.checks.by_hand.contains_key(&n) {
             self.checks.by_hand.insert(n, self.now);
         }
     }
 
-    /// In pause a primary has no deadline, and the others wait for W from the end of the pause. Whose
-    /// agent has not heard of it by then goes on (`docs/explanation/guarantees.md`).
+    /// In pause a primary has no deadline, and the takeover wait of the other members begins when the pause ends. A
+    /// primary whose agent has not seen the end of the pause by then stays writable (`docs/explanation/guarantees.md`).
     fn missed_the_end_of_a_pause(&self, n: usize) -> bool {
         let agent = self.nodes[n].agent.as_ref();
         let unaware = !self.config.pause && agent.is_some_and(|a| a.s.cluster.pause);
-        // Where `/leader` is the lock, nobody waits: as with Patroni, it may have expired in the pause.
+        // If `/leader` is the lock, no member waits: as with Patroni, the key may have expired during the pause.
         let native = self
             .record()
             .is_some_and(|r| r.state != RecordState::Compatible);
@@ -135,7 +135,8 @@ impl World {
         unaware && (waited || !native)
     }
 
-    /// An agent begins. Epochs are remembered by agents when the record cannot be read.
+    /// Called when an agent starts. While the record is unreadable only agents remember the epoch, so a restart loses
+    /// it.
     pub fn agent_began(&mut self, n: usize) {
         self.agent_is_back(n);
         let past = self
@@ -152,19 +153,20 @@ impl World {
         }
     }
 
-    /// Somebody has deleted a key.
+    /// Called when an operator has deleted a key.
     pub fn key_taken(&mut self) {
         let lock = ["record", "leader"]
             .iter()
             .any(|key| self.store.get(key).is_some());
         let writable = self.nodes.iter().any(|node| node.pg.writable());
-        // `/leader` alone does not protect a primary from its copy, or one that a restored etcd does not name.
+        // `/leader` alone does not protect a primary from a clone of its machine, nor a primary that a restored etcd
+        // does not name.
         let weak = self.checks.restored || self.nodes.iter().any(|node| node.is_copy);
         let lock = lock && !(weak && self.store.get("record").is_none());
         self.checks.lease_broken |= !lock && writable;
     }
 
-    // --- who writes -------------------------------------------------------------------------------
+    // --- writable servers -------------------------------------------------------------------------
 
     pub fn became_writable(&mut self, n: usize, how: &str) {
         self.nodes[n].pg.writable_since = Some(self.now);
@@ -202,7 +204,8 @@ impl World {
         self.holds_everything(n);
     }
 
-    /// In pause it has no deadline, and without a record no member can tell whether `/leader` was released or has expired.
+    /// In pause a primary has no deadline, and without a record no member can tell whether `/leader` was released or
+    /// has expired.
     fn is_paused_by_patronis_rules(&self, n: usize) -> bool {
         let guard = self.nodes[n].guard.as_ref();
         let native = self
@@ -211,24 +214,25 @@ impl World {
         self.paused() && !native && guard.is_none_or(|g| g.clock.armed().is_none())
     }
 
-    /// What a dead guardian's witness is ending on a machine that stands still runs no more before that is done.
+    /// Whether the witness process of a dead guardian is killing PostgreSQL on a frozen machine. The killed processes
+    /// never run again.
     fn is_being_ended(&self, n: usize) -> bool {
         let node = &self.nodes[n];
         let dead = node.guard.as_ref().is_none_or(|guard| !guard.alive);
         node.frozen > 0 && dead && node.pg.run == super::postgres::Run::Orphans
     }
 
-    /// A cluster of its own, which lost the race to be made, and which nobody knows of.
+    /// Whether the node has the data of a cluster that lost the bootstrap race and was never published.
     fn is_stranger(&self, n: usize) -> bool {
         let system = self.nodes[n].disk.system;
         let ours = self.checks.systems.first();
         ours.is_some_and(|ours| ours.parse() != Ok(system))
     }
 
-    /// Since the epoch of this server one was won by promises: nobody acknowledges for it any more, whoever
-    /// leads now, also when that one has released its lock long before this server's deadline.
+    /// Whether a later epoch than this server's was won by cut-offs. No standby acknowledges this server's commits
+    /// then, even if the winner has released the lock long before this server's deadline.
     fn is_cut_off(&self, n: usize) -> bool {
-        // While it is fenced, and after a guardian's death, its processes are still of the last epoch.
+        // During fencing, and after the guardian has died, the server's processes still belong to the last epoch.
         let Some(epoch) = self.nodes[n].armed_last else {
             return false;
         };
@@ -241,7 +245,7 @@ impl World {
         self.checks.lease_gone.remove(&n);
     }
 
-    /// S4: no two promotions make a timeline of one number. Whoever promotes by hand asks nobody.
+    /// S4: no two promotions create the same timeline number. Manual promotions are exempt: they reserve no number.
     pub fn number_is_new(&mut self, n: usize) {
         let ours = self.nodes[n].disk.branch;
         let number = self.branches[ours].tli;
@@ -260,7 +264,7 @@ impl World {
         }
     }
 
-    /// S3: whoever becomes the primary has all that was acknowledged strictly.
+    /// S3: a new primary has every commit that was acknowledged synchronously.
     fn holds_everything(&mut self, n: usize) {
         let disk = &self.nodes[n].disk;
         let lost = self
@@ -281,13 +285,13 @@ impl World {
         }
     }
 
-    /// S2: whatever writes does so before its deadline and F have passed.
+    /// S2: a server commits only until its deadline plus the fencing time.
     pub fn commit_is_guarded(&mut self, n: usize) {
         // An agent that finds a primary from a pause cannot know before it reaches etcd whether the pause has ended.
         let unaware = self.nodes[n].agent.as_ref().is_some_and(|a| {
             a.s.cluster.pause || (a.o.dcs.view.is_none() && self.checks.by_hand.contains_key(&n))
         });
-        // One that learns of it late needs a new session and the lock before it has a deadline.
+        // An agent that learns late that the pause has ended needs a new session and the lock before it has a deadline.
         let learned = self.checks.believed_in_pause.get(&n);
         let tries = nanos(self.config.timing.retry_timeout()) + 3 * SEC;
         let unaware = unaware || learned.is_some_and(|at| self.now < at + tries);
@@ -309,8 +313,8 @@ impl World {
         }
     }
 
-    /// A server of a cluster that is being made, and was never presented, is nobody's second primary; orphans
-    /// are being ended.
+    /// Whether the server may run without a deadline: a bootstrapping server that was never published is not a second
+    /// primary, and orphaned backends are being killed.
     fn may_be_unarmed(&self, n: usize) -> bool {
         let node = &self.nodes[n];
         let unknown = node.disk.dir.never_presented();
@@ -323,7 +327,7 @@ impl World {
         unknown || (young && self.promotions == 0) || orphans || no_guard
     }
 
-    // --- who was told what ------------------------------------------------------------------------
+    // --- acknowledgements -------------------------------------------------------------------------
 
     pub fn sync_key(&self) -> SyncRecord {
         self.store
@@ -332,7 +336,7 @@ impl World {
             .unwrap_or_default()
     }
 
-    /// PostgreSQL lets a commit return.
+    /// Called when PostgreSQL acknowledges a commit to its client.
     pub fn acknowledge(&mut self, n: usize, commit: usize) {
         self.checks.writes_due_from = self.now;
         if !self.net.ok(Plane::Client, n, CLIENT) {
@@ -340,7 +344,7 @@ impl World {
         }
         self.commits[commit].acked = true;
         self.checks.acks += 1;
-        // Synchronous mode is in force where the primary and etcd say so.
+        // Synchronous mode is in effect if both the primary and etcd have it enabled.
         let strict = self.config.is_synchronous() && self.sync_key().is_active();
         if !strict || self.checks.forgotten || self.excused(n) || self.is_stranger(n) {
             return;
@@ -366,8 +370,8 @@ impl World {
         }
     }
 
-    /// Readers that go through HAProxy see what crash recovery made visible (S9): where only what is
-    /// safe may be read, it is as good as acknowledged.
+    /// Readers that go through HAProxy see what crash recovery made visible (S9): if clients may read only replicated
+    /// commits, these commits count as acknowledged.
     pub fn read_recovered(&mut self, n: usize) {
         let Some(upto) = self.nodes[n].pg.recovered else {
             return;
@@ -394,7 +398,7 @@ impl World {
 
     // --- data -------------------------------------------------------------------------------------
 
-    /// S7: never the last good copy.
+    /// S7: the last good copy of the data is never removed.
     pub fn about_to_wipe(&mut self, n: usize, source: usize) {
         self.trace.reach("wipe");
         let lost = self.commits.iter().position(|c| {
@@ -412,7 +416,7 @@ impl World {
                 names.0, names.1
             ));
         }
-        // What a promotion by hand has left behind is lost by hand.
+        // Commits that a manually promoted source lacks were lost by the operator, not by the agent.
         let lost = lost.filter(|_| !self.checks.by_hand.contains_key(&source));
         if lost.is_some() || !good {
             self.fail(format!(

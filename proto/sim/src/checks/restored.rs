@@ -5,8 +5,9 @@ use super::super::world::World;
 use proto::dcs::RecordState;
 
 impl World {
-    /// etcd is about to be restored. Members notice that by what they have seen, so the guarantees hold if the cluster
-    /// leads by record, then and now, and every agent has seen the last state (`docs/explanation/guarantees.md`).
+    /// etcd is about to be restored. Members notice that by comparing it with the state that they last saw, so the
+    /// guarantees hold if the cluster uses the lease record both in the snapshot and now, and every agent has seen the
+    /// last state (`docs/explanation/guarantees.md`).
     pub fn etcd_goes_back(&mut self, snapshot: &Store) {
         let native = |store: &Store| {
             let record = store.get("record").and_then(|e| self.reader.record(e));
@@ -17,7 +18,7 @@ impl World {
             let view = node.agent.as_ref().and_then(|a| a.o.dcs.view.as_ref());
             let epoch = view.and_then(|view| Some(view.record.as_ref()?.record.epoch));
             let seen = (epoch, view.and_then(|view| view.sync.modified));
-            // An agent that starts later is dealt with then.
+            // An agent that starts later is checked at its start.
             node.agent.is_none() || (node.stalled == 0 && seen == last)
         });
         if !informed || !native(snapshot) || !native(&self.store) {
@@ -49,7 +50,7 @@ impl World {
         }
     }
 
-    /// A member takes the restored etcd for the present.
+    /// Records that a member mistakes the restored contents of etcd for the current state.
     pub fn past_is_forgotten(&mut self) {
         self.checks.forgotten = true;
         self.checks.lease_broken = true;

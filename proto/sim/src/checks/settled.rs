@@ -90,7 +90,7 @@ impl World {
         None
     }
 
-    /// The one primary that is announced.
+    /// The only primary that passes the REST health check.
     pub fn leader(&self) -> Result<usize, String> {
         let writable: Vec<usize> = (0..self.nodes.len())
             .filter(|n| self.nodes[*n].pg.writable())
@@ -137,7 +137,7 @@ impl World {
         Ok(leader)
     }
 
-    /// No primary is there, or not the one that was.
+    /// Whether there is no primary, or there was a promotion.
     pub fn leader_lost(&self) -> bool {
         self.promotions > 0 || self.primary().is_none()
     }
@@ -149,7 +149,7 @@ impl World {
             .is_some_and(|a| matches!(a.o.postgres.sql, Sql::Sample(_)))
     }
 
-    /// How long a lock must have stood still before it is taken over, at least.
+    /// The minimum time for which the leader lock must be unchanged before a takeover.
     pub fn shortest_takeover_wait(&self) -> T {
         if self.config.native.record_lease {
             self.config.native.wait_ms * MS
@@ -158,7 +158,7 @@ impl World {
         }
     }
 
-    /// The same for the longest lease that a leader asks for.
+    /// The takeover wait for the longest lease that a leader requests.
     pub fn takeover_wait(&self) -> T {
         let native = &self.config.native;
         let long = native.wait_for(nanos(self.config.timing.ttl()) / MS * 2 / 3) * MS;
@@ -169,7 +169,7 @@ impl World {
     /// How long a failover may take in all: `L1`.
     pub fn patience(&self) -> T {
         let wait = self.takeover_wait();
-        // S20: an agent that was restarted may have promised a primary without etcd that much time.
+        // S20: a restarted agent may have given a failsafe grant of this length before its restart.
         let promised = match self.config.failsafe_mode {
             Some(true) => nanos(self.config.timing.ttl()),
             Some(false) => 0,

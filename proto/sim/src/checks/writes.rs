@@ -8,8 +8,8 @@ use super::super::world::World;
 use proto::core::seen::DataDir;
 use proto::dcs::RecordState;
 
-/// Faults that take a machine or a link away as a whole, or that are no obstacle. While any other fault lasts, a
-/// leader may be alive and unable to commit.
+/// Whether the fault disables a machine or a link completely, or does not hinder commits. While any other fault lasts,
+/// a leader may be alive and unable to commit.
 fn is_clear_cut(kind: Kind) -> bool {
     use Kind::*;
     let machine = [PowerLoss, Shutdown, AgentCrash, NodeFreeze, AgentFreeze];
@@ -42,7 +42,7 @@ impl World {
             self.checks.writes_due_from = self.now;
         }
         let waited = self.now - self.checks.writes_due_from;
-        // A member that the record does not name waits for the time in which the others may vouch.
+        // A member that the record does not name also waits for as long as the other members may vouch for the leader.
         let unnamed = nanos(self.config.timing.loop_wait()) * 5 / 4;
         if waited > self.patience() + unnamed + more {
             let why = self.leader().err().unwrap_or_default();
@@ -65,7 +65,7 @@ impl World {
         }
     }
 
-    /// Its agent and PostgreSQL run, and it reaches etcd.
+    /// Whether the member's agent and PostgreSQL run, and it reaches etcd.
     fn is_fit(&self, n: usize) -> bool {
         let node = &self.nodes[n];
         let stays = node.agent.as_ref().is_some_and(|a| !a.o.wishes.shutdown);
@@ -105,7 +105,7 @@ impl World {
             let disk = &self.nodes[n].disk;
             (self.branches[disk.branch].tli, disk.flush)
         };
-        // As in Patroni, the election waits for a member that answers with more WAL, also if that has no etcd.
+        // As in Patroni, the election waits for a member that reports more WAL, even if that member cannot reach etcd.
         let ahead = |m: usize| {
             let answers = self.answers_rest(m) && self.net.both(Plane::Agent, n, m);
             let more = place(m) > place(n) || self.nodes[m].disk.flush > self.nodes[n].disk.flush;
@@ -122,7 +122,8 @@ impl World {
             && has_everything
     }
 
-    /// It has a new name, and the last leader, which may continue with other members, has not listed it.
+    /// Whether the member has a new name, and the last leader, which may continue with other members, has not listed it
+    /// in `/failsafe`.
     pub fn is_unknown_to_the_leader(&self, n: usize) -> bool {
         let Some(entry) = self.store.get("failsafe") else {
             return false;
@@ -133,7 +134,7 @@ impl World {
         let is_new = self.checks.list_shrank || !self.names[n].as_str().starts_with('n');
         let released = self.record().map(|r| r.state) == Some(RecordState::Released);
         let unlisted = !list.contains_key(&self.names[n]);
-        // With `failsafe_mode: true` a member also leaves the list with its key.
+        // With `failsafe_mode: true` a member is removed from `/failsafe` when its member key expires.
         let was_chosen = self.first_doc["failsafe_mode"] == true
             || self.faults.iter().any(|f| f.kind == Kind::FailsafeMode);
         unlisted && !released && (chosen || was_chosen || (is_new && list.len() > 1))

@@ -1,5 +1,5 @@
-//! What changes in the life of a cluster: its settings, the names, tags and software of its members, and an etcd that is
-//! restored from a snapshot.
+//! Changes during the operation of a cluster: its settings, the names, tags and software of its members, and an etcd
+//! that is restored from a snapshot.
 
 use super::super::clock::{MS, SEC};
 use super::super::network::{ETCD, Plane};
@@ -38,7 +38,7 @@ impl World {
         }
     }
 
-    /// The operator sets it back when the fault ends.
+    /// Changes a setting. The operator reverts it when the fault ends.
     fn change_setting(&mut self, key: &str, value: Value, begins: bool) {
         let first = self.first_doc[key].clone();
         self.set_config(key, if begins { value } else { first });
@@ -52,7 +52,7 @@ impl World {
         }
     }
 
-    /// The number in a name stays that of the machine.
+    /// Renames a member. The new name keeps the number of the machine.
     fn rename(&mut self, n: usize) {
         let node = &self.nodes[n];
         if node.agent.is_none() && !node.pg.lives() {
@@ -63,8 +63,8 @@ impl World {
         }
     }
 
-    /// A standby reboots as a member that follows only Patroni's rules or those of 0.1.0, and later as an agent again. An operator adds
-    /// one only to a healthy cluster (`docs/explanation/guarantees.md`).
+    /// A standby reboots as a member that follows only Patroni's rules or those of 0.1.0, and later as a current agent
+    /// again. An operator adds such a member only to a healthy cluster (`docs/explanation/guarantees.md`).
     fn exchange_software(&mut self, n: usize, first_version: bool, begins: bool) {
         let healthy = self.hits.len() == 1 && self.unsettled().is_none();
         let node = &self.nodes[n];
@@ -102,7 +102,8 @@ impl World {
         } else if !begins && self.nodes[copy].is_copy {
             count(&mut self.nodes[copy].kept_down, true);
             self.power(copy, true);
-            // Whoever discards the copy also removes its timelines from the archive, or the original could not start.
+            // The operator who discards the copy also removes its timelines from the archive, or the original could not
+            // start.
             self.keep_archive_of(n);
         }
     }

@@ -11,7 +11,7 @@ use proto::ids::LeaseId;
 use serde_json::json;
 use std::rc::Rc;
 
-/// Faults of one kind may overlap: the last one that ends undoes it.
+/// Faults of one kind may overlap: the last one that ends undoes the effect.
 pub fn count(under_way: &mut u32, begins: bool) {
     if begins {
         *under_way += 1;
@@ -27,7 +27,7 @@ fn orphans_live(fault: &Fault) -> T {
 
 impl World {
     pub(super) fn apply(&mut self, fault: &Fault, n: usize, other: usize, begins: bool) {
-        // Each kind belongs to one of these.
+        // Each kind of fault is handled by one of these functions.
         self.hit_processes(fault, n, begins);
         self.hit_servers(fault, n, begins);
         self.hit_network(fault, n, other, begins);
@@ -37,7 +37,7 @@ impl World {
         self.sicken(fault, n, begins);
     }
 
-    /// The agent, its guardian, and the machine.
+    /// Applies faults of the agent, the guardian and the machine.
     fn hit_processes(&mut self, fault: &Fault, n: usize, begins: bool) {
         let node = &mut self.nodes[n];
         match fault.kind {
@@ -71,14 +71,14 @@ impl World {
                     self.after(MS, Ev::AgentStart { n });
                 }
             }
-            // Nothing on a machine that stands still can kill.
+            // No process can be killed on a frozen machine.
             Kind::GuardianKilled if begins && node.frozen == 0 => self.guard_killed(n),
             Kind::WatchdogFails => count(&mut node.watchdog_failed, begins),
             _ => {}
         }
     }
 
-    /// PostgreSQL, its files and its scripts.
+    /// Applies faults of PostgreSQL, its files and its scripts.
     fn hit_servers(&mut self, fault: &Fault, n: usize, begins: bool) {
         let now = self.now;
         let node = &mut self.nodes[n];
@@ -149,7 +149,7 @@ impl World {
         }
     }
 
-    /// etcd's servers, and what members read there.
+    /// Applies faults of etcd's servers and of the data that members read there.
     fn hit_etcd(&mut self, fault: &Fault, n: usize, begins: bool) {
         match fault.kind {
             Kind::EtcdDown | Kind::EtcdLeaderChange => {
@@ -181,7 +181,7 @@ impl World {
         }
     }
 
-    /// What operators ask for, and what they do by hand.
+    /// Applies operators' requests and manual interventions.
     fn hit_by_people(&mut self, fault: &Fault, n: usize, other: usize, begins: bool) {
         match fault.kind {
             Kind::Pause => self.set_config("pause", json!(begins)),
@@ -224,8 +224,8 @@ impl World {
         if begins {
             return;
         }
-        // PostgreSQL goes on with the machine, also while the agent still stands: what is held up by that is put
-        // back as it comes.
+        // PostgreSQL resumes with the machine even if the agent is still frozen. Events for the agent are deferred
+        // again.
         self.thaw(n);
         let node = &self.nodes[n];
         if node.frozen + node.agent_frozen + node.stalled == 0 {
@@ -241,7 +241,8 @@ impl World {
             self.end_agent(n);
             self.kill_postgres(n, 0);
             self.nodes[n].guard = None;
-            // Clocks begin anew with the machine.
+            // The monotonic clock restarts with the machine, so the stored time of a failsafe grant becomes
+            // meaningless.
             let kept = &mut self.nodes[n].disk.time_promised;
             if matches!(kept, TimePromised::At(_)) {
                 *kept = TimePromised::Unknown;
@@ -271,7 +272,7 @@ impl World {
         }
     }
 
-    /// etcd has committed a write of this member that matters for who leads.
+    /// Called when etcd has committed a write of this member that affects leadership.
     pub fn has_written(&mut self, n: usize) {
         if self.nodes[n].cut_after_write > 0 {
             self.nodes[n].cut_after_write -= 1;
@@ -282,7 +283,7 @@ impl World {
         }
     }
 
-    /// Some or all planes, between this node and everything else.
+    /// Blocks some or all kinds of traffic between this node and everything else.
     fn isolate(&mut self, n: usize, dice: u32, begins: bool) {
         for m in 0..self.nodes.len() {
             if m != n {
@@ -291,7 +292,7 @@ impl World {
             }
         }
         self.cut(Plane::Etcd, n, ETCD, 0, begins);
-        // Clients that sit on the same side go on writing.
+        // Clients on the same side of the partition continue to write.
         if dice.is_multiple_of(2) {
             self.cut(Plane::Client, n, CLIENT, 0, begins);
         }

@@ -28,12 +28,12 @@ impl World {
         self.suffers(n, Kind::DiskHangs) || self.suffers(n, Kind::DiskFull)
     }
 
-    /// PostgreSQL neither starts nor stops by itself.
+    /// Whether PostgreSQL hangs, so that it can neither start nor stop by itself.
     pub fn hangs(&self, n: usize) -> bool {
         self.suffers(n, Kind::DiskHangs) || self.suffers(n, Kind::PostmasterStopped)
     }
 
-    /// What the agent's checks find.
+    /// The result of the agent's health checks.
     pub fn health(&self, n: usize) -> Health {
         let node = &self.nodes[n];
         let sick = node.sick.filter(|_| node.pg.lives());

@@ -1,4 +1,4 @@
-//! What goes wrong: a list of faults with times, so that a failing run can be told again with fewer.
+//! The faults of a run, as a list with times, so that a failing run can be repeated with fewer of them.
 
 mod changes;
 mod effects;
@@ -109,18 +109,18 @@ impl Kind {
     }
 }
 
-/// One thing that goes wrong.
+/// One fault.
 #[derive(Clone, Debug)]
 pub struct Fault {
     pub kind: Kind,
-    /// When, counted from the start of the faults, and for how long.
+    /// Start time, relative to the start of the fault phase, and duration.
     pub at: T,
     pub lasts: T,
     pub node: usize,
     pub other: usize,
-    /// Direction and other choices.
+    /// A random number that selects the direction and other variants of the fault.
     pub dice: u32,
-    /// At this time the primary is meant, whoever it is.
+    /// Whether the fault hits the member that is the primary when it begins.
     pub primary: bool,
 }
 
@@ -131,7 +131,7 @@ impl Fault {
             1 => rng.u64(1_500..5_000) * MS,
             _ => rng.u64(3_000..12_000) * MS,
         };
-        // No longer than an election takes.
+        // These faults last no longer than an election in etcd.
         let lasts = match kind {
             Kind::EtcdLeaderChange | Kind::StaleReads => rng.u64(200..1_700) * MS,
             _ => lasts,
@@ -162,8 +162,8 @@ impl Fault {
         self
     }
 
-    /// A site loses power, an update restarts every server, somebody gives all of them the same file: what happens to
-    /// one machine may happen to all of them within moments, and not end at once.
+    /// Sometimes repeats a fault on all machines at almost the same time, with different end times. That models a site
+    /// that loses power, an update that restarts every server, or a bad file that is deployed everywhere.
     pub fn here_or_everywhere(self, rng: &mut fastrand::Rng, nodes: usize) -> Vec<Self> {
         if !self.kind.is_of_a_machine() || rng.u32(0..8) > 0 {
             return vec![self];
@@ -201,7 +201,7 @@ impl World {
         }
     }
 
-    /// Who can write, as far as a fault may aim.
+    /// The writable node, which faults on the primary hit.
     pub fn primary(&self) -> Option<usize> {
         (0..self.nodes.len()).find(|n| self.nodes[*n].pg.writable() && !self.nodes[*n].is_copy)
     }
@@ -246,7 +246,7 @@ impl World {
         self.relink();
     }
 
-    /// Everything that was broken is whole again.
+    /// Ends all faults.
     pub fn heal(&mut self) {
         for index in 0..self.faults.len() {
             if self.hits.contains_key(&index) {

@@ -1,4 +1,4 @@
-//! Jobs that make, copy, rewind or put away a data directory.
+//! Jobs that create, clone, rewind or move aside a data directory.
 
 use super::super::clock::MS;
 use super::super::mutation::Mutation;
@@ -39,7 +39,7 @@ impl World {
         }
     }
 
-    /// What `initdb` leaves.
+    /// Creates the data directory, as `initdb` does.
     pub fn make_cluster(&mut self, n: usize) {
         self.systems += 1;
         self.branches.push(Branch {
@@ -66,7 +66,7 @@ impl World {
         };
     }
 
-    /// A bootstrap that does not end well leaves an empty place for the next attempt.
+    /// A failed bootstrap leaves an empty data directory for the next attempt.
     fn set_aside(&mut self, n: usize, end: JobEnd) {
         self.kill_postgres(n, 0);
         let disk = &mut self.nodes[n].disk;
@@ -103,7 +103,7 @@ impl World {
         }
     }
 
-    /// A source that answers, and is the same cluster as far as that is known.
+    /// The source node, if it responds and is not known to belong to another cluster.
     pub fn source(&self, n: usize, source: &Upstream) -> Option<usize> {
         let source = Self::upstream_node(source).filter(|s| *s < self.nodes.len() && *s != n)?;
         let node = &self.nodes[source];
@@ -150,7 +150,7 @@ impl World {
         }
     }
 
-    /// What a base backup brings: the source's WAL up to now. Promises and notes stay our own.
+    /// Takes a base backup with the source's WAL up to now. The member keeps its own cut-off and failsafe grant.
     pub fn copy_from(&mut self, n: usize, source: usize) {
         let theirs = self.nodes[source].disk.clone();
         let mine = &mut self.nodes[n].disk;
@@ -199,7 +199,7 @@ impl World {
                     return self.end_job(n, JobEnd::Failed(why));
                 };
                 let disk = &self.nodes[n].disk;
-                // What was never finished has no identifier that counts.
+                // The system identifier of an unfinished data directory is ignored.
                 let mine = if disk.dir.abandoned() { 0 } else { disk.system };
                 let primary = !self.nodes[from].pg.in_recovery
                     && (mine == 0 || mine == self.nodes[from].disk.system);

@@ -1,4 +1,4 @@
-//! Long work on the local PostgreSQL, one job at a time, in small steps that faults can come between
+//! Long-running jobs on the local PostgreSQL, one job at a time, in small steps between which faults can occur
 //! (`agent/src/postgres/`).
 
 mod data;
@@ -15,11 +15,11 @@ use proto::ids::JobId;
 use proto::wal::{Lsn, Timeline};
 use std::time::Duration;
 
-/// How far a job is.
+/// The progress of a job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
     Begin,
-    /// A stop was asked for; nobody left yet.
+    /// A stop was requested, and the processes have not exited yet.
     Halting,
     Halted,
     Working,
@@ -31,12 +31,12 @@ pub struct JobRun {
     pub id: u64,
     pub job: Job,
     pub cancelled: bool,
-    /// When the stop becomes less polite, and how often it has.
+    /// When the stop escalates to a harder mode, and how often it has escalated.
     until: Option<T>,
     pressed: u32,
-    /// A limit of the job as a whole.
+    /// The time limit of the whole job.
     limit: T,
-    /// It was decided on while a deadline stood.
+    /// Whether the job was ordered while the guardian had a deadline.
     bounded: bool,
 }
 
@@ -103,7 +103,7 @@ impl World {
 
     fn end_job(&mut self, n: usize, end: JobEnd) {
         self.tell(n, Tag::Job, || format!("ended {end:?}"));
-        // The end of a job is reported behind a fresh sample.
+        // The end of a job is reported after a fresh sample of PostgreSQL's state.
         let local = self.look_at_postgres(n);
         let at = self.local(n);
         let agent = self.agent(n);
@@ -161,7 +161,7 @@ impl World {
 
     // --- stopping ---------------------------------------------------------------------------------
 
-    /// Asks for the stop, once.
+    /// Requests the stop of PostgreSQL, once.
     fn ask_to_stop(&mut self, n: usize, mode: StopMode, timeout: Option<Duration>) {
         let until = timeout.map(|t| self.now + nanos(t));
         if let Some(run) = self.agent(n).job.as_mut() {
@@ -183,7 +183,7 @@ impl World {
         self.next(n, POLL, Stage::Halting);
     }
 
-    /// SIGQUIT: the postmaster ends its children at once.
+    /// SIGQUIT: the postmaster terminates its children at once.
     fn quit(&mut self, n: usize, wait: T) {
         if self.nodes[n].pg.lives() {
             self.nodes[n].pg.run = Run::Stopping;
@@ -193,7 +193,7 @@ impl World {
         }
     }
 
-    /// Whether the stop has ended; presses on if it takes too long.
+    /// Whether PostgreSQL has stopped. Escalates the stop if it takes too long.
     fn halted(&mut self, n: usize, run: &JobRun) -> bool {
         if !self.nodes[n].pg.lives() {
             return true;
@@ -214,7 +214,7 @@ impl World {
         false
     }
 
-    /// The shutdown checkpoint is written, and PostgreSQL only archives and sends.
+    /// Reports the end of WAL once the shutdown checkpoint is written, and PostgreSQL only archives and sends WAL.
     fn tell_end(&mut self, n: usize) {
         let node = &self.nodes[n];
         if !node.pg.has_ended(&node.disk) {

@@ -1,4 +1,4 @@
-//! Runs a model to its end, or until a mutation has broken something, and says what that took.
+//! Explores a model completely, or until a mutation violates a property, and prints statistics.
 
 use stateright::{Checker, HasDiscoveries, Model, Path};
 use std::cell::RefCell;
@@ -8,8 +8,8 @@ use std::hash::Hash;
 use std::thread::LocalKey;
 use std::time::Instant;
 
-/// Answers of real rules to questions that come again in thousands of states. Each search has a thread of
-/// its own, so nothing is kept from one model to the next.
+/// A cache of the production rules' results, whose inputs recur in thousands of states. Each search has a thread of its
+/// own, so nothing is kept from one model to the next.
 pub type Memo<K, V> = RefCell<HashMap<K, V>>;
 
 pub fn memo<K: Hash + Eq, V: Clone>(
@@ -25,7 +25,7 @@ pub fn memo<K: Hash + Eq, V: Clone>(
     answer
 }
 
-/// Whether the larger sizes are asked for.
+/// Whether the larger bounds are requested.
 pub fn long() -> bool {
     std::env::var_os("GARDEN_LONG").is_some()
 }
@@ -37,8 +37,8 @@ fn trace<S, A: Debug>(path: Path<S, A>) -> String {
         .collect()
 }
 
-/// Visits every state. All properties must hold, and whatever is *sometimes* so must have been seen. What is
-/// too large even for the long mode ends after `MOST` transitions, breadth first, and says so.
+/// Visits every state. All invariants must hold, and every *sometimes* property must be reached. The breadth-first
+/// search of a model that is too large stops after `MOST` transitions, and reports that.
 pub fn exhaust<M>(name: &str, model: M)
 where
     M: Model + Send + Sync + 'static,
@@ -48,8 +48,8 @@ where
     alone(|| visit_all(name, model));
 }
 
-/// In a thread of its own: [`memo`] keeps what it has heard for as long as the thread lives, and the model
-/// is asked again here when a trace is told.
+/// Runs the work in a new thread, because [`memo`] caches results for the life of a thread, and printing a trace
+/// evaluates the model again.
 fn alone<T: Send>(work: impl FnOnce() -> T + Send) -> T {
     let ended = std::thread::scope(|scope| scope.spawn(work).join());
     ended.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
@@ -97,10 +97,10 @@ where
     }
 }
 
-/// A mutation that has broken nothing after so many transitions is not found.
+/// A mutation counts as undetected if it violates no property within this many transitions.
 const HUNT: usize = 12_000_000;
 
-/// Some minutes, and some gigabytes of memory.
+/// The maximum number of transitions. They take some minutes, and some gigabytes of memory.
 const MOST: usize = 60_000_000;
 
 /// What a mutation broke.

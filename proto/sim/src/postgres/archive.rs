@@ -1,5 +1,6 @@
-//! An archive that all members write to and restore from, as far as the history files in it go. PostgreSQL takes the
-//! highest timeline that has one for the latest, whoever has made it (`agent/tests/drivers/real_postgres/promotion.rs`).
+//! A WAL archive that all members write to and restore from. Only its timeline history files are modelled. PostgreSQL
+//! takes the highest timeline that has such a file as the latest, whichever server created it
+//! (`agent/tests/drivers/real_postgres/promotion.rs`).
 
 use super::super::mutation::Mutation;
 use super::super::world::World;
@@ -7,7 +8,7 @@ use proto::dcs::TimelineClaim;
 use proto::wal::Timeline;
 
 impl World {
-    /// `archive_command`: what is there is not written over.
+    /// Archives a history file. Like `archive_command`, it never overwrites an existing file.
     pub(super) fn archive_history(&mut self, branch: usize) {
         if self.archived(branch, self.branches[branch].tli).is_none() {
             self.archive.extend(Some(branch).filter(|_| self.archives));
@@ -22,8 +23,8 @@ impl World {
         self.archive.retain(|branch| own.contains(branch));
     }
 
-    /// A stated exception: a member has reserved the number of a timeline that was made by hand, and was stopped before
-    /// its promotion. The operator removes that history file.
+    /// A documented exception: a member has reserved the number of a timeline that was made by hand, and was stopped
+    /// before its promotion. The operator removes that history file.
     pub fn operator_removes_reserved_history(&mut self) {
         let claim = self.store.get("timeline");
         let claim = claim.and_then(|entry| TimelineClaim::parse(&entry.value, entry.modified).ok());
@@ -50,7 +51,7 @@ impl World {
         branch
     }
 
-    /// The highest number there. The gaps below it are filled.
+    /// The highest timeline number in the archive. The gaps below it are filled.
     pub(super) fn highest_archived(&self, of: usize) -> u32 {
         let cluster = self
             .archive
@@ -59,7 +60,8 @@ impl World {
         cluster.map(|b| self.branches[*b].tli).max().unwrap_or(0)
     }
 
-    /// The timeline that the agent starts a standby for by its number (`agent/src/postgres/jobs/target_timeline.rs`).
+    /// The numeric `recovery_target_timeline` with which the agent starts a standby
+    /// (`agent/src/postgres/jobs/target_timeline.rs`).
     pub fn course(&self, n: usize) -> Option<u32> {
         if self.has(Mutation::LatestTimeline) {
             return None;
@@ -71,7 +73,7 @@ impl World {
         (stray && self.branches[branch].tli <= led).then_some(led)
     }
 
-    /// Whether a standby finds its own WAL in the history of the timeline that it goes to.
+    /// Whether a standby finds its own WAL in the history of its target timeline.
     pub(super) fn finds_its_way(&self, n: usize) -> bool {
         let disk = &self.nodes[n].disk;
         let target = self.nodes[n].pg.target;

@@ -22,7 +22,8 @@ pub struct Commit {
     pub branch: usize,
     pub lsn: u64,
     pub node: usize,
-    /// A client was told, in synchronous mode, or could read it where only what is safe may be read.
+    /// The commit must not be lost: it was acknowledged in synchronous mode, or was visible to clients that may read
+    /// only replicated commits.
     pub strict: bool,
     pub acked: bool,
 }
@@ -36,30 +37,30 @@ pub enum Run {
     Stopping,
 }
 
-/// The processes.
+/// The state of a server's processes.
 #[derive(Clone, Debug)]
 pub struct Pg {
     pub life: u32,
     pub run: Run,
     pub in_recovery: bool,
     pub shown: Rc<str>,
-    /// The same, taken apart.
+    /// The parsed form of `synchronous_standby_names`.
     pub parsed: Option<Rc<ParsedNames>>,
-    /// `sync_standbys_defined`, which only the checkpointer sets: without it nobody waits.
+    /// `sync_standbys_defined`, which only the checkpointer sets: without it no commit waits.
     pub defined: bool,
     pub names_gen: u32,
     pub upstream: Upstream,
-    /// It was started for the timeline of this number, and follows nobody to another.
+    /// The numeric `recovery_target_timeline`. The standby follows no source to another timeline.
     pub target: Option<u32>,
     pub conn: Option<u32>,
-    /// Since when its WAL receiver has been connecting; to somebody who will never answer, it does so for ever.
+    /// Since when the WAL receiver has been connecting. It waits for ever if the source never responds.
     pub hanging: Option<T>,
-    /// It does so because that machine stands still: when it goes on, it answers.
+    /// The frozen machine that the WAL receiver waits for, and that responds when it resumes.
     pub hangs_on: Option<usize>,
-    /// Until then it replays what it had when it started.
+    /// Until this time the standby replays the WAL that it had at its start.
     pub replays_until: Option<T>,
-    /// What it says to have received: nothing before a WAL receiver was asked for in this life, and then the
-    /// beginning of a segment until something has come.
+    /// The reported receive position: none until a WAL receiver was requested since the start, and then the beginning
+    /// of a segment until WAL arrives.
     pub received: u64,
     pub waiters: Vec<(u64, usize)>,
     pub silent_until: T,
@@ -68,9 +69,9 @@ pub struct Pg {
     pub promoting: bool,
     /// Every process was killed, and some wait for the disk.
     pub killed: bool,
-    /// It is somebody who promotes it, and not its agent.
+    /// The promotion was started by an operator, not by the agent.
     pub by_hand: bool,
-    /// Since when it has been able to write.
+    /// Since when the server has been writable.
     pub writable_since: Option<T>,
 }
 
@@ -112,7 +113,7 @@ impl Pg {
         self.run != Run::Gone
     }
 
-    /// A primary that was told to end and has written its shutdown checkpoint.
+    /// Whether this is a stopping primary that has written its shutdown checkpoint.
     pub fn has_ended(&self, disk: &Disk) -> bool {
         self.run == Run::Stopping && !self.in_recovery && disk.state == ControlState::ShutDown
     }
@@ -133,7 +134,7 @@ pub struct Disk {
     pub state: ControlState,
     /// Where a standby is consistent after a crash: the end of the WAL of its last written page.
     pub consistent: u64,
-    /// It was rewound while its source wrote, and is consistent only when it has streamed.
+    /// The data directory was rewound while its source wrote, and is consistent only when it has streamed.
     pub lacks_wal: bool,
     pub ckpt: u64,
     pub ckpt_tli: u32,
@@ -184,7 +185,7 @@ pub enum Step {
 
 const RECORD: u64 = 120;
 
-/// How often it is looked whether what holds a server up has ended.
+/// How often a blocked server checks whether it can continue.
 const HELD: T = 100 * MS;
 
 impl World {
@@ -228,7 +229,7 @@ impl World {
         };
         let slow = node.slow_until > self.now;
         let took = self.rng.u64(30..400) * MS + if slow { 6 * SEC } else { 0 };
-        // With a file that it cannot read a server does not start.
+        // A server does not start with an invalid configuration file.
         let refused = self.nodes[n].broken_files > 0;
         let step = if refused { Step::OrphansGone } else { Step::Up };
         self.pg_after(n, took, step);
@@ -262,7 +263,7 @@ impl World {
         }
         let standby = self.nodes[n].disk.signal;
         if standby && self.nodes[n].restore_hangs > 0 {
-            // It asks the archive before it is consistent.
+            // The server runs `restore_command` before it is consistent.
             return self.pg_after(n, HELD, Step::Up);
         }
         if standby && !self.finds_its_way(n) {
@@ -302,10 +303,10 @@ impl World {
             return;
         }
         node.pg.promoting = true;
-        // Files that say which numbers are taken.
+        // History files mark these timeline numbers as taken.
         node.disk.max_tli = node.disk.max_tli.max(above);
         let behind = node.disk.replay < node.disk.flush;
-        // Whatever is there is replayed first.
+        // All local WAL is replayed first.
         let replays = node
             .pg
             .replays_until
@@ -373,7 +374,7 @@ impl World {
         self.flushed(n);
     }
 
-    /// SIGINT: sessions end without an answer, then the shutdown checkpoint.
+    /// SIGINT: sessions end without a response, then the shutdown checkpoint.
     pub fn stop_fast(&mut self, n: usize) {
         let node = &mut self.nodes[n];
         match node.pg.run {
@@ -412,19 +413,19 @@ impl World {
         disk.state = ControlState::ShutDown;
         (disk.ckpt, disk.ckpt_tli) = (end - RECORD, tli);
         self.flushed(n);
-        // Then the archiver goes on until everything is archived.
+        // Then the archiver continues until everything is archived.
         let behind = self.nodes[n].slow_until > self.now;
         let archives = if behind { 6 * SEC } else { 0 };
         self.pg_after(n, 5 * MS + archives, Step::Exit);
     }
 
-    /// A primary ends when every connected walsender has sent everything.
+    /// A primary exits when every connected walsender has sent everything.
     fn exit_when_sent(&mut self, n: usize) {
         if self.nodes[n].pg.run != Run::Stopping {
             return;
         }
         let end = self.nodes[n].disk.flush;
-        // The agent ends the sender of a standby that has been silent for a while.
+        // The agent terminates the WAL sender of a standby that has been silent for a while.
         let silent = |c: &Conn| {
             let sick = self.nodes[c.standby].sick.map(|(_, since)| since);
             c.broken_since

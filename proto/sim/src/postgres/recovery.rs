@@ -1,6 +1,6 @@
-//! What a standby does between its start and the end of its WAL. It takes connections as soon as it is consistent,
-//! with local WAL still to be replayed; until that is done it starts no WAL receiver, and answers how far it has
-//! replayed, which says little about how much it holds.
+//! What a standby does between its start and the end of its WAL. It accepts connections as soon as it is consistent,
+//! with local WAL still to be replayed; until that is done it starts no WAL receiver, and reports its replay position,
+//! which may be far before the end of its WAL.
 
 use super::super::clock::{MS, SEC};
 use super::super::world::World;
@@ -8,10 +8,10 @@ use super::{HELD, Step};
 use proto::core::seen::ControlState;
 
 impl World {
-    /// From where on the WAL of a standby is replayed before its eyes, and for how long.
+    /// Chooses from which position, and for how long, a standby replays local WAL while it accepts connections.
     ///
-    /// A server that was a primary has recovered to its end before it takes connections, and one that was stopped
-    /// is consistent where it had replayed. After a crash that is where its last page was written.
+    /// A server that was a primary has recovered to its end before it accepts connections. A cleanly stopped standby is
+    /// consistent at its replay position, and a crashed one where its last page was written.
     pub(super) fn replay_what_is_there(&mut self, n: usize) {
         let disk = &self.nodes[n].disk;
         let begins = self.branches[disk.branch]
@@ -41,7 +41,7 @@ impl World {
         self.pg_after(n, took.min(HELD), Step::Replayed);
     }
 
-    /// What a rewind has not copied comes from the source, if that has it.
+    /// Whether the standby becomes consistent. WAL that a rewind has not copied must come from the source.
     pub(super) fn becomes_consistent(&mut self, n: usize) -> bool {
         let disk = &self.nodes[n].disk;
         if !disk.lacks_wal {
@@ -58,7 +58,7 @@ impl World {
         has_it
     }
 
-    /// Nor does a standby look for its source again before it has replayed what it has received.
+    /// A standby does not reconnect to its source before it has replayed the WAL that it has received.
     pub(super) fn replays_first(&mut self, n: usize) -> bool {
         let disk = &self.nodes[n].disk;
         if disk.replay == disk.flush || self.nodes[n].pg.replays_until.is_some() {
@@ -69,13 +69,13 @@ impl World {
         true
     }
 
-    /// At the end of its WAL it asks for more, a moment later.
+    /// A standby connects to its source shortly after it reaches the end of its WAL.
     pub(super) fn looks_for_source(&mut self, n: usize) {
         let wait = self.rng.u64(MS..20 * MS);
         self.pg_after(n, wait, Step::Reconnect);
     }
 
-    /// Nothing holds replay back any more.
+    /// Resumes replay after it was blocked.
     pub fn replays_again(&mut self, n: usize) {
         let node = &mut self.nodes[n];
         node.replay_lag = 0;
@@ -84,7 +84,7 @@ impl World {
         }
     }
 
-    /// A little further, or at the end; then it looks for its source.
+    /// Advances replay by one step. At the end of its WAL, the standby connects to its source.
     pub(super) fn replayed(&mut self, n: usize) {
         let Some(until) = self.nodes[n].pg.replays_until else {
             return;

@@ -1,4 +1,4 @@
-//! A reload: the names of synchronous standbys and the upstream, taken over by one process after the other.
+//! A configuration reload: one process after another applies the new synchronous standbys and upstream.
 
 use super::super::clock::MS;
 use super::super::world::{Ev, World};
@@ -8,13 +8,13 @@ use proto::core::seen::Upstream;
 use std::rc::Rc;
 
 impl World {
-    /// A reload, and whether it was carried out. With one mistake in any file PostgreSQL takes nothing of them, and
-    /// whoever mends it has them read again.
+    /// Reloads the configuration, and returns whether it was applied. With an error in any file PostgreSQL applies
+    /// nothing; the operator who fixes the file reloads again.
     pub fn reload(&mut self, n: usize, names: &str, upstream: &Upstream) -> bool {
         if self.nodes[n].broken_files > 0 {
             self.cover("reload-refused");
             self.nodes[n].unread = Some((names.into(), upstream.clone()));
-            // Its agent writes them again until they are read.
+            // The agent writes the settings again until PostgreSQL has loaded them.
             if let Some(agent) = self.nodes[n].agent.as_mut() {
                 agent.applied.generation = 0;
             }
@@ -58,7 +58,7 @@ impl World {
         let Some(conn) = self.conns.get_mut(&id) else {
             return;
         };
-        // Whoever reads the file late reads what it says then.
+        // A process that reloads late reads the current contents of the file.
         let pg = &self.nodes[conn.primary].pg;
         if pg.names_gen == names_gen {
             conn.names = pg.parsed.clone();

@@ -1,4 +1,4 @@
-//! What an agent sees that looks at its PostgreSQL.
+//! The state of PostgreSQL as its agent samples it.
 
 use super::super::clock::dur;
 use super::super::mutation::Mutation;
@@ -82,7 +82,7 @@ impl World {
             ControlState::InArchiveRecovery | ControlState::ShutDownInRecovery
         );
         let branch = &self.branches[disk.branch];
-        // A promotion notes where its timeline begins; the next checkpoint takes the note away.
+        // A promotion sets the minimum recovery point to the start of its timeline. The next checkpoint clears it.
         let promoted = disk.state == ControlState::InProduction && disk.ckpt_tli != branch.tli;
         let begins = branch.parent.map_or(0, |(_, switch)| switch + RECORD);
         let (min_recovery_end, min_recovery_timeline) = match (standby, promoted) {
@@ -106,14 +106,14 @@ impl World {
         }
     }
 
-    /// It still replays what it had when it started.
+    /// Whether the standby still replays the WAL that it had at its start, and so reports too low a position.
     pub fn says_too_little(&self, n: usize) -> bool {
         let pg = &self.nodes[n].pg;
         let replays = pg.in_recovery && pg.replays_until.is_some() && pg.received == 0;
         replays && !self.has(Mutation::LowerBoundTrusted)
     }
 
-    /// What the queries of a promise answer.
+    /// The WAL position that the queries for a cut-off return.
     pub fn position(&self, n: usize) -> Lsn {
         proto::core::judge::lag::position(&self.sample(n))
     }

@@ -1,5 +1,5 @@
-//! Streaming: connections whose ends notice by themselves that the other is gone, the acknowledgements that come
-//! through them, and the names that decide whom a commit waits for, as walsenders and the checkpointer carry it out.
+//! Streaming replication: connections whose two ends detect a failure independently, acknowledgements, and
+//! `synchronous_standby_names` as WAL senders and the checkpointer apply it.
 
 use super::super::clock::{MS, T};
 use super::super::network::Plane;
@@ -17,19 +17,19 @@ pub struct Conn {
     pub primary: usize,
     pub standby_open: bool,
     pub primary_open: bool,
-    /// The names as this walsender has read them; `None` for none.
+    /// `synchronous_standby_names` as this WAL sender has loaded it; `None` if it is empty.
     pub names: Option<Rc<ParsedNames>>,
     pub acked: u64,
     pub broken_since: Option<T>,
-    /// WAL has come through it; what comes after is no older.
+    /// WAL has arrived on this connection, so later messages cannot move the position back.
     pub heard: bool,
 }
 
-/// One in so many attempts to reach somebody who is away gets its first packet through, or is not told when that
-/// end is gone, and waits.
+/// One in this many connection attempts to an unreachable source hangs: only its first packet gets through, or it never
+/// learns that the source is gone.
 const HANGS: u8 = 16;
 
-/// What is written into one file. Small, as all WAL here is.
+/// The size of a WAL segment in bytes. It is small, like all WAL in the simulator.
 const SEGMENT: u64 = 0x1_0000;
 
 impl World {
@@ -56,7 +56,7 @@ impl World {
             return;
         }
         if self.nodes[n].restore_hangs > 0 {
-            // The archive is asked first.
+            // `restore_command` runs before the standby connects.
             return self.pg_after(n, HELD, Step::Reconnect);
         }
         let node = &mut self.nodes[n];
@@ -68,7 +68,7 @@ impl World {
         self.pg_after(n, wait, Step::Connected);
     }
 
-    /// A machine goes on, and answers who has been waiting for it.
+    /// A frozen machine resumes, and responds to the WAL receivers that waited for it.
     pub fn answers_again(&mut self, source: usize) {
         for n in 0..self.nodes.len() {
             if self.nodes[n].pg.hangs_on == Some(source) {
@@ -78,7 +78,7 @@ impl World {
         }
     }
 
-    /// The first answer of the source, or none.
+    /// Completes a connection attempt, with or without a response from the source.
     pub(super) fn connected(&mut self, n: usize) {
         let pg = &mut self.nodes[n].pg;
         let gone = pg.run != Run::Running || !pg.in_recovery || pg.conn.is_some();
@@ -128,7 +128,7 @@ impl World {
             if same_number && branch != theirs.0 && replay <= theirs.1 {
                 self.cover("same-number-refused");
             }
-            // Where both parted from the rest at the same place, nothing can tell them apart.
+            // Two timelines with the same number and the same switch point cannot be distinguished.
             let twin = self.of_number(theirs.0, self.branches[branch].tli);
             let alike =
                 twin.is_some_and(|t| t != branch && self.history(branch) == self.history(t));
@@ -137,13 +137,13 @@ impl World {
             self.says_more_than_is_there(n, source);
             return;
         }
-        // WAL that was received beyond the place where the timelines part is written over.
+        // WAL that was received beyond the timeline's switch point is overwritten.
         let id = self.walsender(n, source, 0);
         self.nodes[n].pg.conn = Some(id);
         self.send_wal(id);
     }
 
-    /// A walsender for this standby, that has been told this much.
+    /// Starts a WAL sender for this standby, with the position that the standby has reported.
     fn walsender(&mut self, standby: usize, primary: usize, acked: u64) -> u32 {
         self.conn_ids += 1;
         let id = self.conn_ids;
@@ -165,7 +165,7 @@ impl World {
         id
     }
 
-    /// The branch of this number that this one is, or comes from.
+    /// The branch with this timeline number among `branch` and its ancestors.
     fn of_number(&self, branch: usize, tli: u32) -> Option<usize> {
         let mut at = branch;
         while self.branches[at].tli != tli {
@@ -206,7 +206,7 @@ impl World {
             return;
         }
         let disk = &self.nodes[from].disk;
-        // Cascading: a standby hands on what it has received.
+        // Cascading: a standby forwards the WAL that it has received.
         let (branch, lsn) = (disk.branch, disk.flush);
         let wait = self.net.latency(Plane::Pg, &mut self.rng);
         self.after(wait, Ev::Wal { id, branch, lsn });
@@ -217,7 +217,7 @@ impl World {
         from.map(|c| c.id).collect()
     }
 
-    /// New WAL is on disk here: on to whoever streams from here.
+    /// Sends newly flushed WAL to the standbys that stream from this node.
     pub fn flushed(&mut self, n: usize) {
         for id in self.streaming_from(n) {
             self.send_wal(id);
@@ -241,12 +241,13 @@ impl World {
         let disk = &mut self.nodes[n].disk;
         if (disk.branch, disk.flush) != (branch, lsn) {
             if branch == disk.branch && lsn < disk.flush && disk.replay <= lsn {
-                // Backwards only where it begins to stream: what it had beyond is written over.
+                // The position moves back only at the start of streaming, when WAL beyond it is overwritten.
                 if first {
                     disk.flush = lsn;
                 }
             } else if branch > disk.branch || branch == disk.branch && lsn > disk.flush {
-                // Nor to an earlier branch: messages of one connection do not overtake each other.
+                // The standby never returns to an earlier branch: messages of one connection do not overtake each
+                // other.
                 (disk.branch, disk.flush) = (branch, lsn);
             }
             disk.max_tli = disk.max_tli.max(tli);
@@ -277,11 +278,11 @@ impl World {
         self.release(id);
     }
 
-    /// Which standbys a commit waits for, and how far they are: `None` when there are not enough. One that has come
-    /// back before its old walsender has noticed counts once: its slot admits only one of them.
+    /// The position that the synchronous standbys have confirmed; `None` if there are too few. A standby that
+    /// reconnects before its old walsender has noticed counts once: its slot admits only one walsender.
     fn released_to(&self, primary: usize, names: &ParsedNames) -> Option<u64> {
         let count = usize::try_from(names.count).unwrap_or(0);
-        // Whose, at which place, how far.
+        // The standby, its place in `synchronous_standby_names`, and its WAL position.
         let mut found: Vec<(usize, usize, u64)> = Vec::new();
         let open = |c: &&Conn| c.primary == primary && c.primary_open;
         for conn in self.conns.values().filter(open) {
@@ -310,7 +311,8 @@ impl World {
         }
     }
 
-    /// A walsender releases waiters by the names as it has read them, if it is among them.
+    /// A WAL sender releases waiting commits by the `synchronous_standby_names` that it has loaded, if its standby is
+    /// listed.
     pub(super) fn release(&mut self, id: u32) {
         let conn = &self.conns[&id];
         let (primary, standby) = (conn.primary, conn.standby);
@@ -340,7 +342,7 @@ impl World {
 
     // --- broken connections -----------------------------------------------------------------------
 
-    /// The WAL receiver is ended if it has been connecting for so long; another one is started.
+    /// Terminates a WAL receiver that has been connecting for `limit`. PostgreSQL starts a new one.
     pub fn end_receiver(&mut self, n: usize, limit: T) {
         let pg = &mut self.nodes[n].pg;
         if pg.hanging.is_some_and(|since| self.now - since >= limit) {
@@ -414,8 +416,7 @@ impl World {
         }
     }
 
-    /// After any change of the network or of a node: connections that came back go on, others run
-    /// into their timeouts.
+    /// After any change of the network or of a node: connections that work again continue, and the others time out.
     pub fn relink(&mut self) {
         let ids: Vec<u32> = self.conns.keys().copied().collect();
         for id in ids {
@@ -439,7 +440,7 @@ impl World {
                 }
                 (false, None) => {
                     self.conns.get_mut(&id).unwrap().broken_since = Some(self.now);
-                    // PostgreSQL's timeouts, or shorter ones that the owner has set.
+                    // PostgreSQL's timeouts, or shorter ones that the operator has set.
                     let ms = if self.rng.u8(0..4) > 0 {
                         30_000..60_000
                     } else {

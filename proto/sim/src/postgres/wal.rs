@@ -4,8 +4,8 @@ use super::super::world::World;
 use proto::core::seen::DataDir;
 use proto::wal::{Lsn, Switch, Timeline, TimelineHistory};
 
-/// A stretch of WAL with one writer. A promotion begins a new one; so does, under the same number, a
-/// primary that goes on writing where another has already written.
+/// A stretch of WAL with one writer. A promotion begins a new one; so does, under the same number, a primary that
+/// continues writing where another has already written.
 #[derive(Clone, Debug)]
 pub struct Branch {
     pub tli: u32,
@@ -15,7 +15,7 @@ pub struct Branch {
 }
 
 impl World {
-    /// Whether a data directory at (`branch`, `flush`) holds this place of the WAL.
+    /// Whether a data directory at (`branch`, `flush`) holds this WAL position.
     pub fn holds(&self, branch: usize, flush: u64, place: (usize, u64)) -> bool {
         let (mut at, mut upto) = (branch, flush);
         loop {
@@ -67,7 +67,7 @@ impl World {
         flush
     }
 
-    /// Its own branch to write on: the same, unless somebody has been writing there.
+    /// Gives a primary a branch to write on: its current branch, unless another server has written there.
     pub(super) fn own_branch(&mut self, n: usize) {
         let (branch, flush) = (self.nodes[n].disk.branch, self.nodes[n].disk.flush);
         let b = &self.branches[branch];

@@ -1,5 +1,4 @@
-//! One seed, one run: a cluster that is already healthy, faults, then peace, in which it must become
-//! healthy again.
+//! Runs one seed: a healthy cluster, then faults, then a period without faults in which the cluster must recover.
 
 mod plan;
 
@@ -12,7 +11,7 @@ use super::world::World;
 use crate::trace::Trace;
 use std::collections::BTreeMap;
 
-/// A run as it ended.
+/// The result of a run.
 #[derive(Clone, Debug, Default)]
 pub struct Outcome {
     pub failed: Option<String>,
@@ -29,7 +28,7 @@ pub struct Outcome {
 }
 
 impl Outcome {
-    /// How often a rule decided, or a marked moment occurred.
+    /// How often a rule decided, or a marked situation occurred.
     pub fn count(&self, what: &str) -> u64 {
         let same = self.trace.reached.iter().filter(|(id, _)| *id == what);
         same.map(|(_, count)| count).sum()
@@ -40,7 +39,7 @@ impl Outcome {
     }
 }
 
-/// Healthy clusters, one of each shape, made once.
+/// A cache of healthy clusters, one for each shape.
 #[derive(Default)]
 pub struct Nursery {
     healthy: BTreeMap<Shape, World>,
@@ -48,7 +47,7 @@ pub struct Nursery {
 }
 
 impl Nursery {
-    /// Its clusters hold their clients in these poolers.
+    /// Creates clusters whose agents hold clients in these poolers.
     pub fn with_poolers(poolers: Vec<Bouncer>) -> Self {
         Self {
             poolers,
@@ -56,14 +55,14 @@ impl Nursery {
         }
     }
 
-    /// Who leads in a cluster of this shape.
+    /// The first leader of a cluster of this shape.
     pub fn primary(&mut self, shape: &Shape) -> usize {
         let world = self.cluster(shape);
         world.ok().and_then(|world| world.primary()).unwrap_or(0)
     }
 
     pub fn cluster(&mut self, shape: &Shape) -> Result<World, String> {
-        // What is in no member's way to health is set afterwards.
+        // These settings do not affect the bootstrap, so they are applied to the cached cluster afterwards.
         let plain = Shape {
             rewind: true,
             wipe: true,
@@ -85,7 +84,7 @@ impl Nursery {
     }
 }
 
-/// A cluster from nothing to health.
+/// Bootstraps a cluster, and runs it until it is healthy.
 pub fn grow(shape: &Shape, seed: u64, told: bool) -> Result<World, Box<World>> {
     let mut world = World::new(seed, shape.nodes, shape.document());
     world.trace.told = told;
@@ -158,7 +157,7 @@ fn run_plan(plan: &Plan, nursery: &mut Nursery, told: bool) -> Outcome {
     outcome
 }
 
-/// A cluster that is healthy already, or one that is not there yet.
+/// The initial state of a run: a healthy cluster, or one that is not bootstrapped yet.
 fn prepare(plan: &Plan, nursery: &mut Nursery, told: bool) -> Result<World, (Box<World>, String)> {
     if plan.birth {
         let mut world = World::new(plan.seed, plan.shape.nodes, plan.shape.document());
@@ -188,17 +187,17 @@ fn outcome(world: World, failed: Option<String>) -> Outcome {
     }
 }
 
-/// After these the cluster may wait for an operator, who comes when the faults have ended.
+/// Whether the plan has faults after which the cluster may need an operator, who acts when the faults have ended.
 fn needs_an_operator(plan: &Plan) -> bool {
     use Kind::*;
     let kinds = [EtcdWiped, EtcdRestored, PromotedByHand, Pause];
     plan.birth || kinds.into_iter().any(|kind| plan.has(kind))
 }
 
-/// How long this plan may take to a primary, beyond what any failover takes.
+/// The time that this plan may need to get a primary, in addition to that of a normal failover.
 fn more_patience(world: &World, plan: &Plan) -> T {
     let ttl = nanos(world.config.timing.ttl());
-    // A refused member stands aside for that long, a cluster has to be made first, others wait for a race.
+    // Extra time for the backoff after a refused promotion, for the bootstrap, and for the wait before an election.
     let refused = if plan.has(Kind::PromotionRefused) {
         ttl
     } else {
@@ -210,7 +209,7 @@ fn more_patience(world: &World, plan: &Plan) -> T {
         0
     };
     let birth = if plan.birth { 40 * SEC } else { 0 };
-    // A lease or a failsafe grant of the settings before may still run.
+    // A lease or a failsafe grant from the previous settings may still be valid.
     let longer = [Kind::Profile, Kind::FailsafeMode, Kind::Patroni, Kind::Ttl];
     // A failover takes a dozen requests, one after the other.
     let late = u64::from(plan.has(Kind::EtcdLate)) * 20 * SEC;
@@ -219,7 +218,7 @@ fn more_patience(world: &World, plan: &Plan) -> T {
     refused + failing + birth + changed + late + 2 * u64::from(plan.shape.backoff) * SEC
 }
 
-/// Failsafe mode is for an etcd that is away: while every member promises the primary time, nothing happens.
+/// L5: in failsafe mode, an outage of etcd alone must not stop the primary.
 fn promised_time(world: &mut World, plan: &Plan) {
     let away = |f: &Fault| matches!(f.kind, Kind::EtcdDown | Kind::EtcdLeaderChange);
     let alone = !plan.faults.is_empty() && plan.faults.iter().all(away);
@@ -230,17 +229,17 @@ fn promised_time(world: &mut World, plan: &Plan) {
     }
 }
 
-/// L1 and L2 after the faults have ended, and L7.
+/// Checks the guarantees L1, L2 and L7 after the faults have ended.
 fn settle(world: &mut World, plan: &Plan) {
     let healed = world.now;
     let wiped = plan.has(Kind::EtcdWiped) || plan.has(Kind::EtcdRestored);
-    // After a loss of etcd the last primary waits for leases of the lost one, or an operator decides.
+    // After a loss of etcd the last primary waits until the old etcd's leases have expired, or an operator decides.
     let quarantine = if wiped {
         nanos(world.config.timing.ttl()) + 5 * SEC
     } else {
         0
     };
-    // Nor does anybody lead by himself in a cluster whose keys were lost before they were there.
+    // An operator is also needed if the bootstrap was interrupted before the cluster's keys were written.
     let looks = if plan.birth {
         nanos(world.config.timing.ttl()) + 5 * SEC
     } else {
@@ -290,7 +289,7 @@ fn settle(world: &mut World, plan: &Plan) {
     count_failovers(world, plan);
 }
 
-/// L7: none in quiet, and no more than the faults can excuse.
+/// L7: no failover without a fault, and no more failovers than the faults justify.
 fn count_failovers(world: &mut World, plan: &Plan) {
     let quiet = plan.faults.is_empty();
     if quiet {
@@ -302,7 +301,7 @@ fn count_failovers(world: &mut World, plan: &Plan) {
     if quiet && world.promotions > 0 {
         world.fail("L7: a failover without a fault");
     }
-    // A fault that lasts may cost one failover for each W (flapping links).
+    // A fault that lasts may cost one failover for each takeover wait (flapping links).
     let wait = world.shortest_takeover_wait();
     let most: u64 = plan.faults.iter().map(|f| 2 + f.lasts / wait).sum();
     if u64::from(world.promotions) > most {
@@ -314,8 +313,7 @@ fn count_failovers(world: &mut World, plan: &Plan) {
     }
 }
 
-/// The fewest faults with which the same kind of failure is still there (delta debugging, one at a
-/// time and in halves).
+/// The fewest faults with which the same kind of failure still occurs (delta debugging, one at a time and in halves).
 pub fn shrink(plan: &Plan, nursery: &mut Nursery) -> Plan {
     let kind = |o: &Outcome| {
         o.failed

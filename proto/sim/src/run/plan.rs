@@ -1,4 +1,4 @@
-//! What a seed stands for: the kind of cluster, and its faults.
+//! The plan that a seed generates: the kind of cluster, and its faults.
 
 use super::super::clock::SEC;
 use super::super::faults::{Fault, Kind};
@@ -14,7 +14,7 @@ pub struct Shape {
     pub count: u32,
     pub native: bool,
     pub quorum_failover: bool,
-    /// Empty: the owner has chosen none, so the times follow from `patience`.
+    /// `garden.profile`. If it is empty, the timeouts follow from `patience`.
     pub profile: &'static str,
     pub failsafe: bool,
     pub start_timeout: u32,
@@ -23,7 +23,7 @@ pub struct Shape {
     pub wipe: bool,
     /// `primary_race_backoff` in seconds.
     pub backoff: u32,
-    /// The record is written when somebody doubts the leader, and not all the time.
+    /// The record is written only when a member challenges the leader, instead of continuously.
     pub quiet: bool,
 }
 
@@ -65,7 +65,7 @@ impl Shape {
             "synchronous_mode_strict": self.strict,
             "synchronous_node_count": self.count,
             "primary_start_timeout": self.start_timeout,
-            // Nobody has chosen, where the record is quiet.
+            // With a quiet record, `failsafe_mode` is left unset instead of false.
             "failsafe_mode": if self.failsafe || !self.quiet { json!(self.failsafe) } else { Value::Null },
             "primary_race_backoff": self.backoff,
             "postgresql": {"use_slots": false},
@@ -95,13 +95,13 @@ impl std::fmt::Display for Shape {
     }
 }
 
-/// A run as it is asked for.
+/// The input of a run.
 #[derive(Clone, Debug)]
 pub struct Plan {
     pub seed: u64,
     pub shape: Shape,
     pub faults: Vec<Fault>,
-    /// The faults come while the cluster is being made.
+    /// The faults occur during the bootstrap of the cluster.
     pub birth: bool,
     pub mutation: Option<Mutation>,
     /// All members have one WAL archive.
@@ -109,7 +109,7 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// Swarm: each seed mixes a few kinds of faults, so that rare pairs meet.
+    /// Swarm testing: each seed mixes a few kinds of faults, so that rare combinations occur.
     pub fn of_seed(seed: u64) -> Self {
         let mut rng = fastrand::Rng::with_seed(seed ^ 0x5eed);
         let shape = Shape::random(&mut rng);
@@ -124,8 +124,8 @@ impl Plan {
         }
     }
 
-    /// Minutes in which keys expire. Each mix has some lost machines and links, something that operators do, and one
-    /// other kind.
+    /// A plan that lasts minutes, so that keys expire. Each mix has some lost machines and links, something that
+    /// operators do, and one other kind.
     fn long(shape: Shape, seed: u64, rng: &mut fastrand::Rng) -> Self {
         let mut kinds = mix(Kind::ALL, &shape, false, rng);
         kinds.truncate(1);
@@ -197,7 +197,7 @@ const FREQUENT: &[Kind] = &[
     Kind::CutAfterWrite,
 ];
 
-/// What happens to every cluster that is operated for years.
+/// Routine events in the operation of a cluster.
 const OF_OPERATION: &[Kind] = &[
     Kind::Failover,
     Kind::Scheduled,
@@ -220,7 +220,7 @@ const OF_OPERATION: &[Kind] = &[
     Kind::PostmasterStopped,
 ];
 
-/// A few of these kinds, which fit the cluster and each other.
+/// Chooses a few of these kinds of faults that are compatible with the cluster and with each other.
 fn mix(kinds: &[Kind], shape: &Shape, birth: bool, rng: &mut fastrand::Rng) -> Vec<Kind> {
     let mut kinds: Vec<Kind> = kinds.to_vec();
     kinds.retain(|kind| fits(*kind, shape) && (!birth || may_meet_a_birth(*kind)));
@@ -237,7 +237,7 @@ fn compatible(kinds: &[Kind]) -> Vec<Kind> {
 fn rules_out(one: Kind, other: Kind) -> bool {
     use Kind::*;
     match one {
-        // `/leader` is the lock then, see `fits`.
+        // With a Patroni member `/leader` is the lock, see `fits`.
         Patroni => matches!(
             other,
             LeaseRevoked | LeaderDeleted | RecordDeleted | RecordGarbled | Forget
@@ -252,10 +252,10 @@ fn rules_out(one: Kind, other: Kind) -> bool {
     }
 }
 
-/// Faults that break what this kind of cluster does not promise are left out.
+/// Whether the guarantees of this kind of cluster cover the fault. Other faults are left out.
 fn fits(kind: Kind, shape: &Shape) -> bool {
     match kind {
-        // A compatible lease cannot outlive what etcd does to it.
+        // A lock on an etcd lease is not safe against revocation or deletion.
         Kind::LeaseRevoked | Kind::LeaderDeleted => shape.native,
         Kind::RecordDeleted | Kind::RecordGarbled => shape.native,
         Kind::Switchover | Kind::SwitchoverTo | Kind::Failover => shape.nodes > 1,
@@ -271,7 +271,7 @@ fn fits(kind: Kind, shape: &Shape) -> bool {
     }
 }
 
-/// What people and etcd do to a cluster that stands is left out while it is being made.
+/// Whether the fault may occur during the bootstrap. Operator and etcd faults that need a running cluster may not.
 fn may_meet_a_birth(kind: Kind) -> bool {
     !matches!(
         kind,

@@ -1,4 +1,4 @@
-//! A standby promises to follow no earlier epoch, publishes that, and takes it back.
+//! Cut-offs: a standby records that it follows no earlier epoch, publishes that in etcd, and may withdraw it.
 
 use super::super::clock::MS;
 use super::super::mutation::Mutation;
@@ -35,7 +35,7 @@ impl World {
         self.agent_after(n, wait, ToAgent::Cut { epoch: epoch.0 });
     }
 
-    /// The promise names the end of the WAL, which is not known before it is replayed.
+    /// The cut-off contains the end of the WAL, which is not known before it is replayed.
     pub fn cut_done(&mut self, n: usize, epoch: u64) {
         if self.says_too_little(n) {
             if self.now >= self.agent(n).cut_since + PROMISE_LIMIT {

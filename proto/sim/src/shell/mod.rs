@@ -1,4 +1,4 @@
-//! The agent around the real `decide`: what `agent/src/member/` does with events, orders and answers.
+//! The agent around the real `decide`: what `agent/src/member/` does with events, orders and responses.
 
 mod cut_offs;
 mod heartbeats;
@@ -34,13 +34,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 const COMMIT_LIMIT: Duration = Duration::from_secs(2);
-/// How long the driver waits for a reload to be seen, and for the end of the WAL that a promise names.
+/// How long the driver waits for a reload to be seen, and for the end of the WAL for a cut-off.
 const RELOAD_LIMIT: T = 2 * SEC;
 const PROMISE_LIMIT: T = 10 * SEC;
-/// More decisions in one second than this is a loop that does not come to rest.
+/// More decisions in one second than this indicate a busy loop.
 const DECISIONS_MAX: u32 = 900;
 
-/// A question to several peers.
+/// A request to several peers.
 #[derive(Clone, Debug)]
 pub struct Asking {
     id: u64,
@@ -59,7 +59,7 @@ pub struct Agent {
     pub probe_tok: u64,
     probe_every: Duration,
     probe_at: T,
-    /// What has been asked of etcd, with its number.
+    /// The pending requests to etcd, with their numbers.
     pub pending: Vec<(u64, Sent)>,
     // The watch.
     pub watched: Watch,
@@ -85,7 +85,7 @@ pub struct Agent {
     pub wanted: Option<WantedConf>,
     peers: Option<Asking>,
     failsafe: Option<Asking>,
-    /// When the stream was cut for a promise.
+    /// When the stream was disconnected for a cut-off.
     cut_since: T,
     config_seen: Option<(u64, Revision)>,
     rule: String,
@@ -93,7 +93,7 @@ pub struct Agent {
 }
 
 impl Agent {
-    /// What this answer is for, once.
+    /// Removes and returns the pending request with this number.
     pub fn answer_of(&mut self, id: u64) -> Option<Sent> {
         let at = self.pending.iter().position(|(asked, _)| *asked == id)?;
         Some(self.pending.swap_remove(at).1)
@@ -175,7 +175,7 @@ impl World {
         }
     }
 
-    /// The process of the agent ends; guardian and PostgreSQL do not.
+    /// The agent's process exits. The guardian and PostgreSQL keep running.
     pub fn end_agent(&mut self, n: usize) {
         if let Some(agent) = self.nodes[n].agent.take() {
             self.nodes[n].inc += 1;
@@ -306,7 +306,7 @@ impl World {
         }
     }
 
-    /// A fact from the keeper's thread: the loop takes note when it runs.
+    /// Passes information from the keeper's thread to the member loop, which processes it when it next runs.
     pub fn loop_fact(&mut self, n: usize, fact: impl FnOnce(&mut Agent)) {
         fact(self.agent(n));
         self.decide(n);
@@ -357,7 +357,7 @@ impl World {
         }
     }
 
-    /// The driver reports the end of its work behind a fresh sample.
+    /// The driver reports the end of its work after a fresh sample of PostgreSQL's state.
     fn fresh_sample(&mut self, n: usize) {
         let local = self.look_at_postgres(n);
         self.agent(n).o.postgres = local;
@@ -417,7 +417,7 @@ impl World {
         }
     }
 
-    /// Whether REST would send writers here.
+    /// Whether the REST health check would route writers to this member.
     pub fn announced(&self, n: usize) -> bool {
         let now = self.local(n);
         let ignores = self.has(Mutation::HoldBackIgnored);

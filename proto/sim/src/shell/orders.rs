@@ -1,4 +1,4 @@
-//! What becomes of the orders of `decide`, and of the answers to what was written.
+//! Executes the orders of `decide`, and handles the responses to writes.
 
 use super::super::clock::{MS, T, nanos};
 use super::super::mutation::Mutation;
@@ -115,14 +115,14 @@ impl World {
         }
     }
 
-    /// systemd starts an agent that has ended again.
+    /// systemd restarts an agent that has exited.
     fn started_anew(&mut self, n: usize) {
         self.end_agent(n);
         let wait = self.rng.u64(500..2_000) * MS;
         self.after(wait, Ev::AgentStart { n });
     }
 
-    /// Writes something down in the data directory, which the next look finds there.
+    /// Stores a change in the data directory, where the next sample finds it.
     fn write_down(&mut self, n: usize, change: impl FnOnce(&mut Disk)) {
         change(&mut self.nodes[n].disk);
         self.probe_now(n);

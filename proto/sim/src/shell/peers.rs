@@ -1,4 +1,4 @@
-//! What members ask each other.
+//! Requests between members.
 
 use super::super::clock::{MS, SEC, T};
 use super::super::mutation::Mutation;
@@ -68,7 +68,7 @@ impl World {
         node.powered && node.frozen + node.agent_frozen == 0 && looked
     }
 
-    /// Who responds to `n` at the address of `to`, if `n` takes that for the response of `to`.
+    /// The server that responds to `n` at the address of `to`, if `n` accepts the response as that of `to`.
     fn responder(&self, n: usize, to: usize) -> Option<Responder> {
         let other = self.nodes[to].address_taken_by;
         let responder = other.unwrap_or(Responder::Member(to));
@@ -103,7 +103,7 @@ impl World {
         self.after(wait, Ev::Agent { n, inc, what });
     }
 
-    /// The agent does not respond. Its kernel may, and a refusal ends the question.
+    /// The agent does not respond. Its kernel may, and a refused connection ends the request.
     fn kernel_responds(&mut self, (n, inc): (usize, u32), ask: u64, to: usize) {
         let node = &self.nodes[to];
         if !node.powered
@@ -260,7 +260,7 @@ impl World {
             conn_url: conn_url(&machine),
             api_url: api_url(&machine),
             slots: BTreeMap::new(),
-            // Patroni knows only of `ttl`.
+            // Patroni's failsafe grants always last `ttl`.
             hold: hold.filter(|_| !patroni),
         };
         let forgets = self.has(Mutation::FailsafeForgotten);
@@ -288,7 +288,7 @@ impl World {
         let Some(asking) = self.agent(n).failsafe.as_mut().filter(|a| a.id == ask) else {
             return;
         };
-        // Each answer counts once; which peer gave it does not matter.
+        // Each response counts once; which peer gave it does not matter.
         asking.left.pop_first();
         if accepted && !asking.left.is_empty() && !hasty {
             return;

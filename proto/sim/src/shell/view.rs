@@ -21,7 +21,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 impl World {
-    /// This limit, or more while etcd is slow.
+    /// The timeout of a request: `limit`, or more while etcd is slow.
     pub fn patient(&mut self, n: usize, limit: Duration) -> T {
         let now = self.local(n);
         nanos(self.agent(n).patience.stretch(limit, now))
@@ -75,7 +75,7 @@ impl World {
             .listed(snapshot.clone(), same_world, now, dice);
         agent.o.dcs.view = Some(ClusterView::read(agent.watched.keys.snapshot()));
         self.plan_check(n);
-        // What was committed while the watch was being opened comes at once.
+        // Changes that were committed while the watch was being opened are delivered at once.
         self.tell_watches();
         self.new_view(n, now);
     }
@@ -111,7 +111,7 @@ impl World {
         }
     }
 
-    /// Our own commit, folded in before the watch brings it.
+    /// Applies the member's own commit to its view before the watch delivers it.
     pub fn fold_own(&mut self, n: usize, txn: &Txn, session: LeaseId, revision: Revision) {
         let now = self.local(n);
         let Self { nodes, reader, .. } = self;
@@ -162,7 +162,7 @@ impl World {
         let Some(view) = agent.o.dcs.view.as_ref() else {
             return;
         };
-        // A revision says nothing beside that of another etcd.
+        // Revisions of different etcd clusters are not comparable.
         let seen = view.config.modified().map(|at| (agent.cluster_id, at));
         if seen == agent.config_seen {
             return;
@@ -179,7 +179,7 @@ impl World {
         }
     }
 
-    /// Sets the timer, unless it ends earlier anyway.
+    /// Sets the timer, unless it fires earlier anyway.
     fn check_at(&mut self, n: usize, at: MonoTime) {
         let wait = self.nodes[n].clock.truth(at).saturating_sub(self.now);
         let timer = &mut self.agent(n).check_at;
@@ -224,7 +224,7 @@ impl World {
         let (now, dice) = (self.local(n), self.rng.u64(..));
         let impatient = self.has(Mutation::SlowEtcdIsAbsent);
         let agent = self.agent(n);
-        // A connection that was cut says so soon after packets pass again.
+        // A broken connection reports an error soon after the network recovers.
         if agent.watch_broken || read.cluster_id != agent.cluster_id {
             return self.lose_watch(n);
         }
@@ -240,7 +240,7 @@ impl World {
         self.decide(n);
     }
 
-    /// The leader has read this, or has failed to.
+    /// Handles the result of the leader's read; `None` if the read failed.
     pub fn heard_reading(&mut self, n: usize, reading: Option<Reading>) {
         let now = self.local(n);
         let agent = self.agent(n);
@@ -268,7 +268,7 @@ impl World {
     }
 }
 
-/// Takes one key of the snapshot over into the view, as reading the whole would.
+/// Updates one key of the view from the snapshot, with the same result as a full read.
 fn patch(agent: &mut Agent, suffix: &str, reader: &Reader) {
     let Some(view) = agent.o.dcs.view.as_mut() else {
         return;

@@ -1,4 +1,4 @@
-//! Who takes note of an event, and when: what stands still does so later.
+//! Dispatches events. Events for a frozen process or machine are deferred.
 
 use super::super::wire::Rep;
 use super::{Ev, ToAgent, World};
@@ -11,7 +11,7 @@ impl World {
         }
     }
 
-    /// The machine on which the event has to wait, because what it is for stands still there.
+    /// The machine on which the event must wait because its recipient is frozen.
     fn held_up(&self, ev: &Ev) -> Option<usize> {
         let (n, others) = match ev {
             Ev::Agent { n, what, .. } => {
@@ -37,7 +37,7 @@ impl World {
         (others || self.nodes[n].frozen > 0).then_some(n)
     }
 
-    /// What was held up while something stood still, in the order in which it came.
+    /// Delivers the events that were deferred during a freeze, in their original order.
     pub fn thaw(&mut self, n: usize) {
         if self.nodes[n].frozen == 0 {
             self.answers_again(n);
@@ -105,7 +105,7 @@ impl World {
             ToAgent::HeartbeatTick { tok } if self.agent(n).keeper.heartbeat_tok == tok => {
                 self.send_heartbeats(n, None);
             }
-            // Another timer has taken its place.
+            // A newer timer has replaced this timer.
             ToAgent::Wake { .. }
             | ToAgent::Probe { .. }
             | ToAgent::SessionTick { .. }
@@ -137,7 +137,7 @@ impl World {
         }
     }
 
-    /// The answer to a request, or the end of its time; whichever comes first counts.
+    /// Handles the response to a request or its timeout, whichever comes first.
     fn etcd_answers(&mut self, n: usize, id: u64, rep: Option<Rep>) {
         if let Some(what) = self.agent(n).answer_of(id) {
             self.answered(n, id, what, rep);

@@ -1,4 +1,4 @@
-//! What can happen.
+//! The events of the simulation.
 
 use super::super::clock::T;
 use super::super::jobs::Stage;
@@ -9,7 +9,7 @@ use proto::core::seen::{Lineage, PeerStatus, Task, TaskResult};
 
 #[derive(Clone, Debug)]
 pub enum Ev {
-    /// Something for one life of an agent; once that has ended, for nobody.
+    /// An event for one agent process. It is dropped if that process has exited.
     Agent {
         n: usize,
         inc: u32,
@@ -89,14 +89,14 @@ pub enum Ev {
     },
 }
 
-/// What an agent takes note of.
+/// An event for an agent.
 #[derive(Clone, Debug)]
 pub enum ToAgent {
     /// The loop's timer; only the newest counts.
     Wake {
         tok: u64,
     },
-    /// Something that the loop reads at its next look has changed.
+    /// An input of the member loop has changed.
     Nudge,
     Probe {
         tok: u64,
@@ -124,7 +124,7 @@ pub enum ToAgent {
     HeartbeatTick {
         tok: u64,
     },
-    /// From this life of the agent on that node.
+    /// A heartbeat from one agent process on that node.
     Heartbeat {
         from: (usize, u32),
         heartbeat: Box<Heartbeat>,
@@ -167,7 +167,7 @@ pub enum ToAgent {
         stage: Stage,
     },
     Configured,
-    /// The order reaches the consoles.
+    /// An order reaches the poolers' admin consoles.
     Poolers(Box<proto::core::seen::PoolerOrder>),
     Cut {
         epoch: u64,
@@ -175,7 +175,8 @@ pub enum ToAgent {
 }
 
 impl ToAgent {
-    /// Whether it waits while the member loop hangs. The keeper of leases and the PostgreSQL driver go on by themselves.
+    /// Whether the event waits while the member loop hangs. The keeper of leases and the PostgreSQL driver run
+    /// independently.
     pub fn is_for_the_loop(&self) -> bool {
         match self {
             Self::Reply { keeper, .. } | Self::Timeout { keeper, .. } => !keeper,

@@ -28,17 +28,17 @@ use std::time::Duration;
 pub struct Node {
     pub clock: Clock,
     pub powered: bool,
-    /// The whole machine stands still; its clock does not.
+    /// The whole machine is frozen, but its clock advances.
     pub frozen: u32,
     /// SIGSTOP of the agent.
     pub agent_frozen: u32,
     /// The member loop hangs, the keeper's thread does not.
     pub stalled: u32,
-    /// Which life of the agent this is.
+    /// The incarnation of the agent, which changes with each restart.
     pub inc: u32,
     pub agent: Option<Agent>,
     pub guard: Option<Guard>,
-    /// The last deadline that a guardian took was of this epoch.
+    /// The epoch of the last deadline that a guardian accepted.
     pub armed_last: Option<Epoch>,
     pub pg: Pg,
     pub disk: Disk,
@@ -50,42 +50,42 @@ pub struct Node {
     pub fail_jobs: u32,
     /// Faults that keep the agent down.
     pub kept_down: u32,
-    /// Its keepalives are answered by a leader of etcd that is none any more.
+    /// The node's keepalives go to a deposed etcd leader.
     pub stale_lessor: u32,
-    /// What its reads of etcd are answered with, if not with what stands there.
+    /// The stale snapshot that the node's reads of etcd return, if any.
     pub past: Option<(Rc<Snapshot>, usize)>,
-    /// The data directory is not mounted, or not ours to read.
+    /// The data directory is not mounted, or not readable.
     pub hidden: u32,
     pub watchdog_failed: u32,
     /// Promotions that `pre_promote` will refuse.
     pub refuse_promotions: u32,
     /// `restore_command` does not return: nothing is restored, no start and no promotion ends.
     pub restore_hangs: u32,
-    /// Some file of its configuration has a mistake in it.
+    /// A configuration file of PostgreSQL has an error.
     pub broken_files: u32,
-    /// What was written into such files and not read yet: names, and where to stream from.
+    /// Settings that were written but not loaded because of that error: the synchronous standbys and the upstream.
     pub unread: Option<(String, proto::core::seen::Upstream)>,
-    /// PostgreSQL lets nobody in: of sessions, that is. Streams that stand go on.
+    /// PostgreSQL refuses new sessions. Existing replication connections continue.
     pub logins_refused: u32,
     pub tags: Tags,
-    /// Who has its REST address while it is down.
+    /// The server that has this node's REST address while the node is down.
     pub address_taken_by: Option<Responder>,
-    /// It follows only Patroni's rules.
+    /// The member follows only Patroni's rules.
     pub patroni: bool,
-    /// It is a clone of another machine, and no part of a healthy cluster.
+    /// The node is a clone of another machine, and no part of a healthy cluster.
     pub is_copy: bool,
-    /// Faults that isolate it when etcd commits its next write.
+    /// Faults that isolate the node when etcd commits its next write.
     pub cut_after_write: u32,
-    /// While it or its agent is frozen, its kernel accepts connections to the agent.
+    /// While the machine or its agent is frozen, its kernel accepts connections to the agent.
     pub accepts: bool,
     /// What is wrong with its disk or its postmaster, and since when.
     pub sick: Option<(super::faults::Kind, T)>,
-    /// It follows the rules of version 0.1.0.
+    /// The member follows the rules of version 0.1.0.
     pub first_version: bool,
 }
 
 impl Node {
-    /// A machine with an empty disk, whose clock shows some time.
+    /// A machine with an empty disk, whose clock starts at a random time.
     pub fn new(rng: &mut fastrand::Rng) -> Self {
         Self {
             clock: Clock {
@@ -154,25 +154,25 @@ pub struct World {
     pub systems: u64,
     /// The dynamic configuration that the cluster was created with.
     pub first_doc: Rc<Map<String, Value>>,
-    /// The present one, and what it means.
+    /// The current dynamic configuration, as a document and parsed.
     pub doc: Map<String, Value>,
     pub config: ClusterConfig,
     pub mutation: Option<Mutation>,
     pub trace: Trace,
     pub checks: Checks,
-    /// What went wrong first.
+    /// The first failure.
     pub failed: Option<String>,
     pub promotions: u32,
     pub events: u64,
     pub faults: Rc<Vec<super::faults::Fault>>,
-    /// Whom a fault that has begun has hit, so that its end undoes just that.
+    /// The node that each active fault has hit, so that the fault is undone on the same node.
     pub hits: BTreeMap<usize, usize>,
     /// What operators asked for, and when.
     pub people: crate::operators::Requests,
     pub poolers: Vec<super::poolers::Bouncer>,
-    /// Clients leave off.
+    /// Clients have stopped writing.
     pub quiet: bool,
-    /// Nobody looks after these servers: there is nothing to check.
+    /// The servers run without agents, so no guarantees are checked.
     pub bare: bool,
     pub use_rewind: bool,
     pub wipe: bool,
@@ -243,7 +243,7 @@ impl World {
         self.queue.push(t.max(self.now), ev);
     }
 
-    /// When this loop looks again, whatever happens; the last time that was set counts.
+    /// Sets the timer of a member loop, replacing the previous one.
     pub fn wake_at(&mut self, n: usize, t: T, tok: u64) {
         let inc = self.inc(n);
         self.queue.set_timer(n, t.max(self.now), inc, tok);
@@ -253,7 +253,7 @@ impl World {
         self.push(self.now + wait, ev);
     }
 
-    /// Something for the agent that runs now, and for none that comes after it.
+    /// Schedules an event for the current agent process. A restarted agent does not receive it.
     pub fn agent_after(&mut self, n: usize, wait: T, what: ToAgent) {
         let inc = self.inc(n);
         self.after(wait, Ev::Agent { n, inc, what });
@@ -311,7 +311,7 @@ impl World {
         self.run_for(nanos(time));
     }
 
-    /// Whether an event of this life of the agent still has somebody to go to.
+    /// Whether this incarnation of the agent is still running.
     pub fn lives(&self, n: usize, inc: u32) -> bool {
         self.nodes[n].inc == inc && self.nodes[n].agent.is_some()
     }

@@ -1,4 +1,4 @@
-//! The events that are to come.
+//! The queue of future events.
 
 use super::super::clock::T;
 use super::super::network::MAX;
@@ -6,8 +6,7 @@ use super::{Ev, ToAgent};
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-/// In order of time; at the same time in the order in which they were pushed. The heap moves only places in a list,
-/// since events are large.
+/// Events ordered by time, and then by insertion. The heap moves only indexes into a list, since events are large.
 #[derive(Clone, Debug, Default)]
 pub struct Queue {
     heap: BinaryHeap<Reverse<(T, u64, usize)>>,
@@ -18,7 +17,7 @@ pub struct Queue {
     timers: [Option<Timer>; MAX],
 }
 
-/// When, after how many other events it was set, for which life and decision.
+/// A timer: its time, its sequence number among the events, and the agent incarnation and decision that set it.
 #[derive(Clone, Copy, Debug)]
 struct Timer {
     at: (T, u64),

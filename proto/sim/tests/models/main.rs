@@ -1,6 +1,6 @@
-//! The protocol, checked exhaustively at small sizes: every order of events that
-//! the bounds of a model allow is visited. Each model also runs with one rule taken out after the other,
-//! and must find what that breaks. `docs/internals/model.md` has sizes, counts and what is left out.
+//! The protocol, checked exhaustively at small sizes: every order of events that the bounds of a model allow is
+//! visited. Each model also runs with each rule disabled in turn, and must find a violation. `docs/internals/model.md`
+//! has sizes, counts and what is left out.
 //!
 //! `GARDEN_LONG=1` runs larger sizes besides.
 
@@ -35,7 +35,7 @@ fn every_mutation_of_lease_and_guardian_is_found() {
 }
 
 #[test]
-fn a_lease_that_is_written_only_when_somebody_asks_keeps_s1_and_s2() {
+fn the_quiet_lease_keeps_s1_and_s2() {
     kit::exhaust("challenges, clocks apart", Challenge::drifting());
     kit::exhaust("challenges, restarts", Challenge::faulty());
     kit::exhaust(
@@ -81,7 +81,7 @@ fn every_mutation_of_the_switch_is_found() {
 }
 
 #[test]
-fn failsafe_mode_keeps_s2_with_etcd_coming_back_to_some() {
+fn failsafe_mode_keeps_s2_when_only_some_members_reach_etcd_again() {
     kit::exhaust("failsafe, by /leader", Failsafe::compatible());
     kit::exhaust("failsafe, by record", Failsafe::native());
     kit::exhaust("failsafe, by a quiet record", Failsafe::quiet());

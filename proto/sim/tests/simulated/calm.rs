@@ -27,7 +27,7 @@ fn undisturbed(shape: &Shape, outcome: &Outcome) -> bool {
     outcome.promotions == 0 && !alone && !stopped
 }
 
-/// L12.
+/// Tests guarantee L12.
 #[test]
 fn a_stall_shorter_than_the_patience_has_no_effect() {
     use Kind::*;
@@ -53,9 +53,9 @@ fn a_stall_shorter_than_the_patience_has_no_effect() {
 }
 
 #[test]
-fn a_leader_that_has_run_late_outlasts_longer_stalls() {
+fn a_leader_that_has_stalled_before_survives_longer_stalls() {
     for shape in clusters() {
-        // Its kernel accepts connections.
+        // The kernel of the stalled leader still accepts connections.
         let stalls = [(0, 2 * SEC), (5 * SEC, 9 * SEC)].map(|(at, lasts)| Fault {
             dice: 1,
             ..on_primary(Kind::AgentFreeze, at, lasts)
@@ -66,7 +66,7 @@ fn a_leader_that_has_run_late_outlasts_longer_stalls() {
 }
 
 #[test]
-fn a_leader_that_cannot_ask_for_consent_outlasts_an_outage_of_etcd() {
+fn a_leader_that_cannot_request_failsafe_grants_survives_an_outage_of_etcd() {
     for nodes in [1, 3] {
         let shape = Shape {
             nodes,
@@ -84,7 +84,7 @@ fn a_leader_that_cannot_ask_for_consent_outlasts_an_outage_of_etcd() {
     }
 }
 
-/// L13.
+/// Tests guarantee L13.
 #[test]
 fn commits_wait_for_standbys_that_are_slow_or_cut_off() {
     for shape in synchronous() {
@@ -98,7 +98,7 @@ fn commits_wait_for_standbys_that_are_slow_or_cut_off() {
     }
 }
 
-/// L14.
+/// Tests guarantee L14.
 #[test]
 fn a_primary_that_cannot_work_is_replaced_by_a_healthy_standby() {
     for shape in clusters() {
@@ -113,7 +113,7 @@ fn a_primary_that_cannot_work_is_replaced_by_a_healthy_standby() {
 }
 
 #[test]
-fn an_ordered_failover_needs_nothing_from_the_sick_server() {
+fn a_manual_failover_needs_no_response_from_the_unhealthy_primary() {
     for shape in clusters() {
         let other = roles(&shape).1[0];
         let order = Fault {

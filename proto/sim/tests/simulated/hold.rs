@@ -87,7 +87,8 @@ fn no_pooler_stays_paused_whenever_the_pausing_member_fails() {
             }
         }
     }
-    // The time between PAUSE and stop can be shorter than those intervals, so one course is cut at every millisecond.
+    // The time between PAUSE and stop can be shorter than those intervals, so one scenario is interrupted at every
+    // millisecond.
     for at in 0..160 {
         let fault = Fault {
             node: nursery.primary(&quorum()),
@@ -102,7 +103,7 @@ fn no_pooler_stays_paused_whenever_the_pausing_member_fails() {
 }
 
 #[test]
-fn an_open_transaction_refuses_a_request_but_not_a_stop_of_the_agent() {
+fn an_open_transaction_blocks_a_requested_change_but_not_a_stop_of_the_agent() {
     let mut nursery = two_poolers(|pooler| pooler.stuck = true);
     for kind in PLANNED {
         let outcome = after(&[request(kind)], 1, &mut nursery);
@@ -114,7 +115,7 @@ fn an_open_transaction_refuses_a_request_but_not_a_stop_of_the_agent() {
 }
 
 #[test]
-fn a_pause_of_an_operator_is_left_alone() {
+fn a_pooler_that_an_operator_has_paused_is_not_resumed() {
     let mut nursery = two_poolers(|pooler| pooler.paused_by_hand = true);
     for kind in PLANNED {
         let outcome = after(&[request(kind)], 1, &mut nursery);

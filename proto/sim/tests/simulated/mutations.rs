@@ -2,10 +2,10 @@
 //! the schedules must find it. Prints the mistake, how many schedules it took, and what broke. One that is not
 //! found fails the test.
 //!
-//! Most need a rare meeting of faults, so they have schedules that are aimed at them ([`sim::aimed`]); the
-//! others are found by chance, among faults that concern them. `MUTATION=Name` hunts one alone,
-//! `MUTATION_RUNS=k` sets how long; with `MUTATION_SEED=n` it tells the trace of one schedule, and with
-//! `MUTATION_WITHOUT=1` that of the same one without the mistake.
+//! Most mutations need a rare combination of faults, so they have schedules that target them ([`sim::aimed`]); the
+//! others are found by chance, among faults that concern them. `MUTATION=Name` tests only one, `MUTATION_RUNS=k` sets
+//! the number of schedules; with `MUTATION_SEED=n` it prints the trace of one schedule, and with `MUTATION_WITHOUT=1`
+//! that of the same schedule without the mistake.
 
 use sim::aimed;
 use sim::effort::{number, threads};
@@ -14,11 +14,11 @@ use sim::run::{Nursery, run};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// Schedules for each mistake. The rarest is shown by one in sixty.
+/// The maximum number of schedules for each mutation. The rarest bug shows in one schedule of sixty.
 const SCHEDULES_MAX: u64 = 1_000;
 
-/// How many schedules it took, and what broke. The same plan without the mistake must pass, or it would
-/// prove nothing.
+/// Returns how many schedules were needed to detect the mutation, and the violation. The same plan without the mistake
+/// must pass, or it would prove nothing.
 fn hunt(mutation: Mutation, most: u64, nursery: &mut Nursery) -> Option<(u64, String)> {
     (0..most).find_map(|seed| {
         let mut plan = mutation.plan(seed, nursery);
@@ -33,7 +33,7 @@ fn hunt(mutation: Mutation, most: u64, nursery: &mut Nursery) -> Option<(u64, St
     })
 }
 
-/// The trace of one schedule, with the mistake in it or without.
+/// Prints the trace of one schedule, with or without the mutation.
 fn tell(mutation: Mutation, seed: u64) {
     let mut nursery = Nursery::default();
     let mut plan = mutation.plan(seed, &mut nursery);
@@ -62,7 +62,7 @@ fn line(mutation: Mutation, found: Option<&(u64, String)>, most: u64) -> String 
     format!("{:<70} {how:<6} {shown}", mutation.text())
 }
 
-/// Does it to each mistake, on all processors.
+/// Runs `work` for each mutation, on all processors.
 fn each(mutations: &[Mutation], work: impl Fn(Mutation, &mut Nursery) + Sync) {
     let next = AtomicUsize::new(0);
     std::thread::scope(|scope| {
@@ -100,9 +100,9 @@ fn every_known_mistake_is_found() {
     assert!(missed.is_empty(), "not found: {missed:?}");
 }
 
-/// What is aimed at a mistake is a schedule like any other: the agent without it passes.
+/// A schedule that targets a mutation must pass when the mutation is disabled.
 #[test]
-fn schedules_that_are_aimed_at_a_mistake_pass_without_it() {
+fn schedules_that_target_a_mutation_pass_without_it() {
     let most = number("MUTATION_RUNS").unwrap_or(8);
     each(Mutation::ALL, |mutation, nursery| {
         for seed in 0..most {

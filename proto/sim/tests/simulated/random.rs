@@ -19,7 +19,7 @@ const DEFAULT_RUNS: u64 = 2_000;
 /// Enough to reach every rule.
 const LONG_RUNS: u64 = 200_000;
 
-/// After so many failures more of them say nothing new.
+/// The run stops after this many failures, because more would add no information.
 const FAILURES_MAX: u64 = 20;
 
 #[derive(Default)]

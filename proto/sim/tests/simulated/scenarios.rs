@@ -1,4 +1,4 @@
-//! Scenarios with a written course of faults. Each one runs with several seeds, must pass the general checks, and
+//! Scenarios with a fixed sequence of faults. Each one runs with several seeds, must pass the general checks, and
 //! asserts its own outcome for every seed.
 
 use sim::clock::{MS, SEC, T};
@@ -103,7 +103,7 @@ fn a_quiet_cluster_has_no_failover() {
 /// The candidate of a switchover waits for its archive. `/sync` names no other member by then, so the candidate has to
 /// name its successors when it gives up.
 #[test]
-fn a_promotion_that_hangs_is_handed_on_with_any_kind_of_commits() {
+fn another_member_takes_over_from_a_hanging_promotion_in_every_replication_mode() {
     for sync in ["off", "on", "quorum"] {
         let shape = Shape { sync, ..shape() };
         let healthy = grow(&shape, 1, false).expect("a healthy cluster");
@@ -123,7 +123,7 @@ fn a_promotion_that_hangs_is_handed_on_with_any_kind_of_commits() {
 
 /// The claim on `/initialize` expires during `initdb`, and a second member creates the cluster too.
 #[test]
-fn a_member_that_lost_its_claim_sets_its_cluster_aside_and_copies_the_other() {
+fn a_member_that_lost_the_bootstrap_race_moves_its_data_aside_and_clones_the_winner() {
     let lost = |claimant| on(claimant, Kind::LeaseRevoked, 900 * MS, SEC);
     let plan = Plan {
         seed: 0,
@@ -135,7 +135,7 @@ fn a_member_that_lost_its_claim_sets_its_cluster_aside_and_copies_the_other() {
     };
     let set_aside = Cell::new(0);
     with_every_seed(plan, |o| {
-        // With other seeds `initdb` ends before the claim does.
+        // With other seeds `initdb` finishes before the claim expires.
         set_aside.set(set_aside.get() + o.count("bootstrap-set-aside") + o.count("job-cancel"));
         o.reached("clone") && !o.reached("operator-empties-directory")
     });
@@ -201,7 +201,7 @@ fn a_leader_without_its_record_does_not_keep_asking_the_guardian() {
 
 /// The frozen primary still holds the lease that the lost etcd gave it.
 #[test]
-fn a_standby_does_not_lead_because_etcd_has_forgotten_everything() {
+fn a_standby_does_not_take_over_merely_because_etcd_was_wiped() {
     let frozen = on_primary(Kind::NodeFreeze, SEC, 4 * SEC);
     let wiped = on(0, Kind::EtcdWiped, 1_100 * MS, SEC);
     for profile in ["tuned", "fast"] {
@@ -215,7 +215,7 @@ fn a_standby_does_not_lead_because_etcd_has_forgotten_everything() {
 
 /// The guardian accepts no lower epoch, so a leader that began again at epoch one would be fenced at its old deadline.
 #[test]
-fn epochs_go_on_after_the_record_or_all_of_etcd_is_lost() {
+fn epochs_keep_increasing_after_the_record_or_all_of_etcd_is_lost() {
     let failover = on_primary(Kind::PowerLoss, SEC, 8 * SEC);
     for lost in [Kind::EtcdWiped, Kind::RecordDeleted] {
         let faults = [failover.clone(), on(0, lost, 14 * SEC, SEC)];
@@ -225,10 +225,10 @@ fn epochs_go_on_after_the_record_or_all_of_etcd_is_lost() {
 
 /// A source that refuses does so within a millisecond, so the attempts need a pause between them.
 #[test]
-fn a_rewind_that_fails_is_tried_again_at_leisure() {
+fn a_failed_rewind_is_retried_after_a_delay() {
     let (primary, _) = roles(&shape());
     let isolated = Fault {
-        // Clients on its side continue to write, so its WAL diverges.
+        // Clients on the primary's side continue to write, so its WAL diverges.
         dice: 1,
         ..on_primary(Kind::Isolate, SEC, 10 * SEC)
     };
@@ -258,7 +258,7 @@ fn a_primary_that_crashes_while_a_switchover_is_prepared_recovers() {
 
 /// The restarted agent must adopt the record, or it would stop PostgreSQL when the pause ends.
 #[test]
-fn an_agent_restarted_in_pause_leads_on_when_the_pause_ends() {
+fn an_agent_restarted_in_pause_remains_the_leader_when_the_pause_ends() {
     let pause = on_primary(Kind::Pause, 2 * SEC, 12 * SEC);
     let restart = on_primary(Kind::AgentCrash, 4 * SEC, 5 * SEC);
     for native in [true, false] {
@@ -312,7 +312,7 @@ fn the_candidate_of_a_switchover_needs_votes_when_the_leader_is_gone() {
 
 /// The grant is on disk, so it outlives the agent that gave it.
 #[test]
-fn a_restarted_agent_keeps_out_of_the_race_while_it_may_have_promised_failsafe_time() {
+fn a_restarted_agent_does_not_take_over_while_its_failsafe_grant_may_be_valid() {
     let failsafe = Shape {
         nodes: 2,
         failsafe: true,
@@ -330,7 +330,7 @@ fn a_restarted_agent_keeps_out_of_the_race_while_it_may_have_promised_failsafe_t
     });
 }
 
-/// Without a pause between the attempts it would use up an epoch every few milliseconds.
+/// Without a pause between the attempts the member would use up an epoch every few milliseconds.
 #[test]
 fn a_member_whose_promotions_fail_steps_aside() {
     let alone = Shape {
@@ -392,7 +392,7 @@ fn a_leader_lost_soon_after_a_switchover_is_replaced() {
         };
         let healthy = grow(&shape, 1, false).expect("a healthy cluster");
         for step in 0..12 {
-            // From when the new leader has put itself into the key.
+            // The leader is lost at various times after it has written its name into `/sync`.
             let lost = 1_600 * MS + step * 250 * MS;
             let mut world = healthy.clone();
             world.rng = fastrand::Rng::with_seed(step);

@@ -1,6 +1,6 @@
 //! Facts about PostgreSQL and etcd, as scripts that run against real servers and against the simulated ones
-//! (`docs/internals/simulator.md`). Prints a table: the script, the versions that did it, and whether the simulator
-//! can.
+//! (`docs/internals/simulator.md`). Prints a table: the script, the versions that passed it, and whether the simulator
+//! reproduces it.
 //!
 //! `GARDEN_POSTGRES` and `GARDEN_ETCD_BIN` say where other programs are; `GARDEN_WORLDS` lists several of both, with
 //! colons between them.
@@ -16,7 +16,8 @@ use worlds::real_etcd::{self, Cluster};
 use worlds::simulated::Pair;
 use worlds::{Script, Seen, play};
 
-/// Seeds in which the simulator must have given every answer, and those in which it must give no other.
+/// The number of seeds within which the simulator must give every expected response, and of seeds in which it must give
+/// no other.
 const SEEDS: u64 = 400;
 const FEWEST: u64 = 50;
 
@@ -71,7 +72,8 @@ impl Report {
         played.is_ok()
     }
 
-    /// In how many schedules all was answered; the simulator must answer as real servers do, and not otherwise.
+    /// How many schedules the simulator needed to give every response of the real servers. It must give no other
+    /// response.
     fn simulated(&self, script: &Script) -> Option<u64> {
         let mut missing = script.answers();
         let mut all_in = None;
@@ -110,7 +112,7 @@ impl Report {
     }
 }
 
-/// Each script against servers of its own, all at once: they wait most of the time.
+/// Runs all scripts in parallel, each on its own servers, because they wait most of the time.
 fn on_postgres(report: &Report, programs: &Path) -> (String, BTreeSet<&'static str>) {
     let template = Template::new(programs);
     let version = template.version();

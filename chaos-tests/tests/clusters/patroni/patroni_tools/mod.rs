@@ -13,7 +13,7 @@ use serde_json::Value;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-/// Limit for a change to reach all members, which takes a few cycles of two seconds.
+/// Time limit for a change to reach all members, which takes a few cycles of two seconds.
 const NOTICED: Duration = Duration::from_secs(20);
 const REST_LIMIT: Duration = Duration::from_secs(2);
 
@@ -24,7 +24,7 @@ struct Tool<'a> {
 }
 
 impl Tool<'_> {
-    /// Runs it and returns its output. A non-zero status is an error.
+    /// Runs `patronictl` and returns its output. A non-zero status is an error.
     async fn run(&self, args: &[&str]) -> Result<String> {
         let from = Instant::now();
         let (status, output) = self.cluster.control(&self.program, args).await?;
@@ -40,7 +40,7 @@ impl Tool<'_> {
         Ok(output)
     }
 
-    /// The same, but the output must contain this text.
+    /// Runs `patronictl`. The output must contain this text.
     async fn says(&self, args: &[&str], wanted: &str) -> Result<String> {
         let output = self.run(args).await?;
         let words = args.join(" ");
@@ -395,7 +395,7 @@ async fn maintenance(tool: &Tool<'_>, settled: &Settled) -> Result<()> {
     Ok(())
 }
 
-/// `reinit --wait` copies a member again, and refuses to do that with the leader.
+/// `reinit --wait` reinitializes a member, and refuses to do that with the leader.
 async fn copies(tool: &Tool<'_>, settled: &Settled) -> Result<()> {
     let member = tool
         .cluster

@@ -103,7 +103,8 @@ pub fn adapted(text: &str, leaves: &[Leaf], place: &Place) -> String {
     if has_rules || method != "initdb" {
         return text;
     }
-    // Where neither the file nor a script lets standbys in, another program of the owner writes the access rules.
+    // If neither the file nor a script allows replication connections, another tool of the file's author writes
+    // `pg_hba.conf`.
     let Some((before, section)) = text.split_once("\npostgresql:\n") else {
         return text;
     };

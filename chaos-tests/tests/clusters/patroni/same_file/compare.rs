@@ -1,11 +1,11 @@
-//! What differs, and why that is meant.
+//! Compares both clusters, and lists the intended differences with their reasons.
 
 use super::course::Seen;
 use super::look::Look;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-/// A difference that is meant: what, both values (`*` for any), and the reason.
+/// An intended difference: the item, both values (`*` for any), and the reason.
 type Meant = (&'static str, &'static str, &'static str, &'static str);
 
 const EXPLAINED: &[Meant] = &[
@@ -50,7 +50,7 @@ fn why(item: &str, theirs: &str, ours: &str) -> Option<&'static str> {
     EXPLAINED.iter().find(fits).map(|(.., why)| *why)
 }
 
-/// Why only our cluster has the key `/failsafe`. That is meant only if the file says nothing about `failsafe_mode`.
+/// Why only our cluster has the key `/failsafe`. That is intended only if the file says nothing about `failsafe_mode`.
 fn failsafe_by_default(item: &str, theirs: &str, ours: &Seen) -> Option<&'static str> {
     let mut items = ours.looks.iter().flat_map(|(_, look)| look.keys());
     let meant = item.starts_with("failsafe.")
@@ -87,7 +87,7 @@ const SAME_WORDS: [(&str, &str, &str); 2] = [
     ),
 ];
 
-/// Why a script was called with other words, or more often.
+/// Why a script was called with other arguments, or more often.
 fn called_otherwise(
     place: &str,
     call: &str,
@@ -114,7 +114,8 @@ fn called_otherwise(
     same.map(|(.., why)| *why)
 }
 
-/// A connection string says the same in any order, and with or without the default that Patroni adds from PostgreSQL 17 on.
+/// A connection string means the same in any order, and with or without the default that Patroni adds from PostgreSQL
+/// 17 on.
 fn in_one_order(value: &str) -> String {
     let mut words: Vec<&str> = value.split(' ').collect();
     words.retain(|word| *word != "sslnegotiation=postgres");
@@ -122,7 +123,7 @@ fn in_one_order(value: &str) -> String {
     words.join(" ")
 }
 
-/// Prints the differences; how many of them nothing explains.
+/// Prints the differences, and returns the number of unexplained ones.
 pub fn print(file: &Path, theirs: &Seen, ours: &Seen) -> usize {
     let name = file.file_name().unwrap_or_default().to_string_lossy();
     let mut compared = 0;

@@ -1,4 +1,4 @@
-//! What is done with a cluster, and what it looks like after each step.
+//! The steps that are run on a cluster, and the samples that are taken after each step.
 
 use super::adapt::{self, Place};
 use super::etcd::Etcd;
@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 /// A new cluster has its first leader within this time, and its second member.
 const START_LIMIT: Duration = Duration::from_secs(60);
-/// An agent that was told to end has ended.
+/// Time limit for an agent to stop.
 const STOP_LIMIT: Duration = Duration::from_secs(60);
 /// A member has read its configuration again within this time.
 const CYCLE: Duration = Duration::from_secs(15);
@@ -26,12 +26,12 @@ const PAUSE: Duration = Duration::from_millis(300);
 /// What is in etcd.
 type Keys = BTreeMap<String, String>;
 
-/// What was seen of one cluster, in the same words for both.
+/// The observations of one cluster, normalized for comparison.
 #[derive(Default)]
 pub struct Seen {
-    /// By step.
+    /// One sample for each step.
     pub looks: Vec<(&'static str, Look)>,
-    /// Of each node's log.
+    /// The problems that each node has logged.
     pub complaints: Vec<String>,
     /// Whether the second node has joined the first.
     pub streamed: bool,
@@ -43,7 +43,7 @@ struct Cluster<'a> {
     seen: Seen,
 }
 
-/// Plays everything on the cluster of one program: the first when `which` is 0.
+/// Runs all steps on the cluster of one program. `which` is 0 for the first cluster.
 pub fn run(
     text: &str,
     programs: &Programs,
@@ -97,7 +97,7 @@ pub fn run(
     Ok(cluster.seen.renamed(&names))
 }
 
-/// What differs between the two clusters because they are two.
+/// Placeholders for the paths, addresses and ports that necessarily differ between the two clusters.
 fn names(dir: &Path, all: &Ports, first: u16) -> Vec<(String, String)> {
     let mut names = vec![
         (dir.join("a").display().to_string(), String::new()),
@@ -156,7 +156,8 @@ impl Cluster<'_> {
         self.stop()
     }
 
-    /// A switchover, a change of the configuration, a reload, a restart of both members, and a new copy of the standby.
+    /// A switchover, a change of the configuration, a reload, a restart of both members, and a reinitialization of the
+    /// standby.
     fn operate(&mut self) -> Result<()> {
         let scope = adapt::at(&self.machines[0].leaves, "scope");
         let scope = scope.unwrap_or_default().to_owned();
@@ -171,12 +172,13 @@ impl Cluster<'_> {
         self.look("switched over", &[said]);
         let changed = self.ctl(&["edit-config", "--force", "-p", "work_mem=5MB"])?;
         let said = self.ctl(&["reload", &scope, "--force"])?;
-        // Nothing tells that a member has read its file again: that is done in its next cycle.
+        // A member reloads its file in its next cycle, and there is no signal to wait for.
         self.until(CYCLE, |_| false);
         self.look("reloaded", &[changed, said]);
         let said = self.ctl(&["restart", &scope, "--force"])?;
         let complete = |keys: &Keys| leader(keys).is_some() && streaming(keys) == 1;
-        // Patroni tells in its next cycle that a standby has stopped streaming, and in a later one that it streams again.
+        // Patroni reports in its next cycle that a standby has stopped streaming, and in a later one that it streams
+        // again.
         self.until(CYCLE, |keys| streaming(keys) == 0);
         self.until(START_LIMIT, complete);
         self.until(SYNC_LIMIT, synchronous_standby_is_named);
@@ -193,7 +195,7 @@ impl Cluster<'_> {
         Ok(())
     }
 
-    /// The standby first.
+    /// Stops both members, the standby first.
     fn stop(&mut self) -> Result<()> {
         let leads = self.leader();
         let machines = &mut self.machines;
@@ -210,10 +212,10 @@ impl Cluster<'_> {
         Ok(())
     }
 
-    /// The control tool on the first machine: the command, its status, its output.
+    /// Runs the control tool on the first machine. Returns the command, its status, its output.
     fn ctl(&mut self, args: &[&str]) -> Result<(String, Option<i32>, String)> {
         let (status, output) = self.machines[0].ctl(args)?;
-        // Positions in the tables are of the moment, and so is the time before a sentence.
+        // WAL positions in tables and timestamps of messages vary between runs.
         let lines = output
             .lines()
             .filter(|line| !line.starts_with(['+', '|', '@']));
@@ -270,7 +272,7 @@ fn synchronous_standby_is_named(keys: &Keys) -> bool {
     !has("config", "\"synchronous_mode\":true") || !has("sync", "\"sync_standby\":null")
 }
 
-/// A member tells its timeline in its next cycle.
+/// A member publishes its timeline in its next cycle.
 fn timelines_are_told(keys: &Keys) -> bool {
     let mut members = keys.iter().filter(|(key, _)| key.starts_with("members/"));
     members.all(|(_, value)| value.contains("\"timeline\":"))

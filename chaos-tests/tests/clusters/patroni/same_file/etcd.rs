@@ -30,7 +30,7 @@ pub struct Etcd {
 }
 
 impl Etcd {
-    /// Starts it, with certificates from `tls` if the file uses TLS.
+    /// Starts etcd, with certificates from `tls` if the file uses TLS.
     pub fn start(leaves: &[Leaf], dir: &Path, which: usize, tls: &Path) -> Result<Self> {
         let which = u16::try_from(which)?;
         let all = Ports::block(super::PORTS);

@@ -1,4 +1,4 @@
-//! What an owner looks at.
+//! Samples the state of a cluster that an operator would inspect.
 
 use super::adapt;
 use super::etcd::Etcd;
@@ -6,10 +6,10 @@ use super::machine::Machine;
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-/// Place and name of what was looked at, and what was found.
+/// The sampled values, by location and name.
 pub type Look = BTreeMap<(String, String), String>;
 
-/// One row for each setting, access rule, role, database, slot and right.
+/// One row for each setting, access rule, role, database, slot and privilege.
 const QUERY: &str = "
 SELECT 'setting', name, setting || CASE WHEN pending_restart THEN ' (waits for a restart)' ELSE '' END FROM pg_settings
 UNION ALL SELECT 'access', 'rule ' || row_number() OVER (ORDER BY line_number),
@@ -24,7 +24,7 @@ UNION ALL SELECT 'right', p.proname, p.proacl::text FROM pg_proc p JOIN pg_init_
 UNION ALL SELECT 'right', p.proname, p.proacl::text FROM pg_proc p WHERE proacl IS NOT NULL
   AND NOT EXISTS (SELECT FROM pg_init_privs i WHERE i.objoid = p.oid AND i.classoid = 'pg_proc'::regclass)";
 
-/// Everything about one server.
+/// Samples the state of one server.
 pub fn server(machine: &mut Machine, found: &mut Look) {
     let place = machine.place.name();
     let leaves = machine.leaves.clone();
@@ -69,7 +69,7 @@ pub fn server(machine: &mut Machine, found: &mut Look) {
                 }
                 return;
             }
-            // One would compare two errors otherwise.
+            // Otherwise the test would compare two equal error messages.
             Ok((Some(1), output)) => panic!("the query is wrong: {output}"),
             Ok((_, output)) => said.push_str(&output),
             Err(error) => said.push_str(&format!("{error:#}")),
@@ -78,7 +78,7 @@ pub fn server(machine: &mut Machine, found: &mut Look) {
     found.insert((format!("{place} server"), "answer".into()), said);
 }
 
-/// Who leads, and the configuration of the cluster.
+/// Samples the leader and the configuration of the cluster.
 pub fn cluster(etcd: &Etcd, found: &mut Look) {
     let keys = match etcd.keys() {
         Ok(keys) => keys,
@@ -132,7 +132,7 @@ fn fields(place: &str, document: &Value, found: &mut Look) {
     }
 }
 
-/// Calls of scripts, each once: how often an archiver is called depends on the moment.
+/// Calls of scripts, each once: how often an archiver is called depends on timing.
 pub fn calls(machine: &Machine, found: &mut Look) {
     let place = machine.place.name();
     let text = std::fs::read_to_string(machine.place.root.join("calls")).unwrap_or_default();
@@ -148,7 +148,7 @@ pub fn calls(machine: &Machine, found: &mut Look) {
     }
 }
 
-/// A word without the number of a WAL file, which depends on the moment: what is left is `<wal>`, `<wal>.backup` or
+/// A word without the number of a WAL file, which depends on timing: what is left is `<wal>`, `<wal>.backup` or
 /// `<wal>.partial`.
 fn without_position(word: &str) -> String {
     let (_, name) = word.rsplit_once('/').unwrap_or(("", word));

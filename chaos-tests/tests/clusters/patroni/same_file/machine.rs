@@ -258,8 +258,8 @@ fn furnish(root: &Path, leaves: &[Leaf], postgres: &Path) -> Result<()> {
     let configuration =
         adapt::at(leaves, "postgresql.config_dir").filter(|dir| dir.trim_end_matches('/') != data);
     if let Some(dir) = configuration.map(Path::new) {
-        // The directory looks as Debian's packages create it, but for `data_directory`. Patroni brings this file to the other
-        // node, whose directories have other names in this test, and PostgreSQL would not start there.
+        // The directory looks as Debian's packages create it, except for `data_directory`. Patroni copies this file to
+        // the other node, whose directories have other names in this test, and PostgreSQL would not start there.
         let at = dir.display();
         let text = format!("hba_file = '{at}/pg_hba.conf'\nident_file = '{at}/pg_ident.conf'\n");
         std::fs::write(dir.join("postgresql.conf"), text)?;

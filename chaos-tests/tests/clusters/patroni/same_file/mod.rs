@@ -1,7 +1,7 @@
 //! Starts two clusters of two nodes with the same `patroni.yml`, one with the released Patroni and one with
-//! garden-agent. Both are switched over, reconfigured, restarted, copied and stopped. The test compares the leader,
-//! settings, access rules, roles, slots, the dynamic configuration, the output of the control tool, and every call of a
-//! script.
+//! garden-agent. Both are switched over, reconfigured, restarted, reinitialized and stopped. The test compares the
+//! leader, settings, access rules, roles, slots, the dynamic configuration, the output of the control tool, and every
+//! call of a script.
 //!
 //! An ordinary run only starts and stops both clusters, with the first of our own files.
 //! With `GARDEN_LONG` it uses the files in `chaos-tests/files`, and with `GARDEN_FILES` all files in that folder.
@@ -122,7 +122,7 @@ fn tried(file: &Path, patroni: &Path) -> Result<usize> {
     }
     let seen = seen?;
     let open = compare::print(file, &seen[0], &seen[1]);
-    // Two clusters that do not come up are alike, too. Only a file of somebody else may ask for that.
+    // Two clusters that fail to start would also compare equal. That is acceptable only for a third-party file.
     let own = file.starts_with(env!("CARGO_MANIFEST_DIR"));
     ensure!(
         !own || seen.iter().all(|seen| seen.streamed),

@@ -87,7 +87,7 @@ async fn first_refuses(stage: &Stage, before: &Settled, seen: &mut Seen) -> Resu
     Ok(())
 }
 
-/// No member can lead for a while. The standbys must go on serving reads.
+/// No member can lead for a while. The standbys must continue serving reads.
 async fn all_refuse(stage: &Stage, before: &Settled, seen: &mut Seen) -> Result<()> {
     let (a, b) = standbys(before)?;
     stage.cluster.patch(json!({"loop_wait": 10})).await?;

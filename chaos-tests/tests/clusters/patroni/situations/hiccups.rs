@@ -1,4 +1,4 @@
-//! Machines that stand still for a while, as during a snapshot or a move to another host.
+//! Machines that freeze for a while, as during a snapshot or a move to another host.
 
 use anyhow::Result;
 use chaos_tests::patroni_parity::situation::{Seen, Situation};
@@ -38,7 +38,7 @@ enum Hiccup {
     PatientLeader,
 }
 
-/// Three cycles, in which the agents take up a change or notice what has happened.
+/// Three cycles, in which the agents apply a change or notice what has happened.
 const CYCLES: Duration = Duration::from_secs(6);
 
 async fn hiccup(stage: &Stage, before: &Settled, seen: &mut Seen, kind: Hiccup) -> Result<()> {
@@ -47,7 +47,7 @@ async fn hiccup(stage: &Stage, before: &Settled, seen: &mut Seen, kind: Hiccup) 
     stage.cluster.patch(defaults).await?;
     sleep(CYCLES).await;
     if kind != Hiccup::PatientLeader {
-        // An earlier situation may have left a lease that outlasts the hiccup by itself.
+        // An earlier situation may have left a lease that outlasts the stall by itself.
         steps::usual_lease(&stage.cluster).await?;
     }
     let leader = stage.member(before.leader)?;
@@ -80,7 +80,7 @@ async fn hiccup(stage: &Stage, before: &Settled, seen: &mut Seen, kind: Hiccup) 
 
 fn signal(processes: &[i32], signal: Signal) {
     for pid in processes {
-        // It may have ended meanwhile.
+        // The process may have exited meanwhile.
         let _ = kill(Pid::from_raw(*pid), signal);
     }
 }

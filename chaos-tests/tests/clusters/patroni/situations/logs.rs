@@ -22,7 +22,7 @@ pub const SITUATIONS: &[Situation] = &[
     },
 ];
 
-/// Ten cycles.
+/// Observes the log of an idle cluster for ten cycles.
 async fn quiet(stage: &Stage, before: &Settled, seen: &mut Seen) -> Result<()> {
     let (a, _) = standbys(before)?;
     let both = [("leader", before.leader), ("standby", a)];

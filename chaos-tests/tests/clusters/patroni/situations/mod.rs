@@ -17,11 +17,11 @@ use chaos_tests::patroni_parity::situation::{self, Situation};
 use chaos_tests::{Binaries, Settled, cluster, cluster_test};
 use std::time::Duration;
 
-/// Limit for a cluster to get a new leader. Leases are 20 s here.
+/// Time limit for a cluster to get a new leader. Leases are 20 s here.
 const LEADERLESS: Duration = Duration::from_secs(40);
 
 #[test]
-fn an_operator_sees_what_patroni_shows_or_a_reason() {
+fn operators_see_the_same_as_with_patroni_or_the_difference_is_explained() {
     let all = [
         elections::SITUATIONS,
         requests::SITUATIONS,

@@ -51,7 +51,7 @@ pub const SITUATIONS: &[Situation] = &[
 
 /// If a request was not carried out, it must not be carried out later either. This is how long we check that.
 const LATER: Duration = Duration::from_secs(10);
-/// Limit for a repair to begin after an operator has asked for it.
+/// Time limit for a repair to begin after an operator has asked for it.
 const REPAIRED: Duration = Duration::from_secs(30);
 
 /// Restarts a standby so that it hangs while it starts.

@@ -127,7 +127,7 @@ async fn demoted(stage: &Stage, before: &Settled, seen: &mut Seen) -> Result<()>
     Ok(())
 }
 
-/// A slot that a member keeps for another one must not hold back WAL, also while etcd does not answer.
+/// A slot that a member keeps for another one must not hold back WAL, also while etcd does not respond.
 async fn slots_without_etcd(stage: &Stage, before: &Settled, seen: &mut Seen) -> Result<()> {
     let (a, b) = standbys(before)?;
     let (leader, standby) = (stage.member(before.leader)?, stage.member(a)?);

@@ -46,7 +46,7 @@ fn at_node(model: &Challenge, state: &mut State, action: Act) {
             restart(model, state, n, released);
         }
         Act::Question(n) => state.node(n).asked = Some((0, 0)),
-        // Who vouches remembers nothing.
+        // A member that vouches for the leader stores nothing.
         Act::Agree(n, peer) if model.vouched > 0 => {
             let asked = &mut state.node(n).asked;
             *asked = asked.map(|(age, yes)| (age, yes | 1 << peer));
@@ -122,8 +122,8 @@ fn pass(model: &Challenge, state: &mut State, by: impl Fn(u8) -> u8) {
     }
 }
 
-/// A member sees what stands in etcd. Its own name there is leadership: with the deadline that the guardian keeps, or
-/// without any until the record is renewed.
+/// A member reads the record. If the record names it, it is the leader: with the deadline that the guardian has saved,
+/// or without a deadline until it renews the record.
 fn observe(state: &mut State, n: u8) {
     let ours = state.owner == n && state.form != Form::Released;
     let node = state.node(n);
@@ -148,7 +148,7 @@ fn send(state: &mut State, n: u8, ask: Ask) {
         record: node.hold.is_none_or(|hold| hold.current),
     };
     if ask == Ask::Release {
-        // The guardian forgets first: another agent must not go on in this tenure.
+        // The guardian's saved lease is cleared first, so that a restarted agent cannot resume this leadership.
         (node.hold, node.kept) = (None, false);
     }
     node.way = Way::Sent(sent, 0);
@@ -226,7 +226,7 @@ fn give_up(model: &Challenge, node: &mut Node) {
     }
 }
 
-/// A later deadline, first to the guardian.
+/// Extends the deadline, in the guardian first.
 fn earn(node: &mut Node, time: u8) {
     let time = i8::try_from(time).unwrap();
     if time > 0 && time > node.left {
@@ -256,7 +256,7 @@ fn answer(model: &Challenge, state: &mut State, n: u8) {
             }
         }
         Way::Committed(Ask::Claim(form), age, current) => {
-            // The deadline of an earlier epoch is nothing to the new one.
+            // The deadline of an earlier epoch does not apply to the new epoch.
             node.left = -F;
             node.hold = Some(renewed(model, form, age, current));
             earn(node, model.lease.saturating_sub(age));
@@ -266,7 +266,7 @@ fn answer(model: &Challenge, state: &mut State, n: u8) {
             node.stood = node.stood.max(Some(if early { age } else { 0 }));
         }
         Way::Refused(Ask::Check | Ask::Renew(_)) if node.hold.is_some() => {
-            // The refusal says what stands there instead.
+            // A refused transaction returns the current record.
             node.hold = ours.then_some(Hold {
                 current: true,
                 reach: 0,
@@ -277,7 +277,7 @@ fn answer(model: &Challenge, state: &mut State, n: u8) {
     }
 }
 
-/// What an answered renewal or takeover says about the checks that follow.
+/// Updates for how long checks may extend the lease, after a confirmed renewal or takeover.
 fn renewed(model: &Challenge, form: Form, age: u8, current: bool) -> Hold {
     let quiet = form == Form::Quiet || model.is(Mutation::CheckOfVisible);
     let vouched = model.vouched.saturating_sub(age);
@@ -294,19 +294,19 @@ fn renewed(model: &Challenge, form: Form, age: u8, current: bool) -> Hold {
     }
 }
 
-/// A new process of the agent: it knows what the guardian keeps, and the disk what was promised.
+/// Restarts the agent. Only the guardian's saved lease and the failsafe grant on disk survive.
 fn restart(model: &Challenge, state: &mut State, n: u8, released: bool) {
     let node = state.node(n);
     if node.way != Way::Idle {
         give_up(model, node);
     }
     node.released = released;
-    // Its first read may be older than what the agent before has seen (etcd 20418).
+    // The new agent's first read may be older than what the previous agent saw (etcd 20418).
     (node.hold, node.asked, node.ahead) = (None, None, false);
     if !model.is(Mutation::SightOutlivesRestart) {
         node.stood = None;
     }
-    // Only what was promised to a leader of the released version is on disk.
+    // Only a failsafe grant to a leader of the released version is stored on disk.
     if !model.beside() || model.is(Mutation::PromiseForgottenAtRestart) {
         node.promised = 0;
     }
@@ -321,7 +321,7 @@ fn restart(model: &Challenge, state: &mut State, n: u8, released: bool) {
     }
 }
 
-/// Brings equal states to one form: what nobody can depend on any more is dropped.
+/// Normalizes a state by dropping everything that can no longer have an effect.
 pub fn settle(model: &Challenge, state: &mut State) {
     let (owner, epoch, form) = (state.owner, state.epoch, state.form);
     for (node, n) in state.nodes.iter_mut().zip(0..) {
@@ -331,7 +331,7 @@ pub fn settle(model: &Challenge, state: &mut State) {
         let overwrites =
             model.is(Mutation::RenewalOverwrites) || model.is(Mutation::ClaimWithoutRecord);
         if let Some(stray) = node.stray {
-            // Only what changes the record does anything that nobody else can do.
+            // An abandoned request matters only if it can still change the record.
             if stray.ask == Ask::Check || !(stray.record || overwrites) {
                 node.stray = None;
             }
@@ -346,7 +346,7 @@ pub fn settle(model: &Challenge, state: &mut State) {
         }
         if node.hold.is_some() {
             node.stood = None;
-            // Its time is over, and another leads.
+            // This member's lease has expired, and another member leads.
             if owner != n && node.left <= 0 && node.way == Way::Idle {
                 node.hold = None;
             }
@@ -365,11 +365,11 @@ pub fn settle(model: &Challenge, state: &mut State) {
             node.ahead |= node.hold.is_some() || (node.stood.is_some() && form != Form::Quiet);
         }
         if form == Form::Quiet && !model.beside() {
-            // Nobody takes it for standing still.
+            // No member takes over this record merely because it is unchanged.
             node.stood = None;
         }
         if epoch > 1 && owner != n {
-            // Nobody takes over a second time.
+            // The model has no second takeover.
             (node.stood, node.promised) = (None, 0);
         }
     }

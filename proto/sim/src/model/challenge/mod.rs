@@ -1,5 +1,7 @@
-//! The lease that is written only when somebody asks. Two to three members, of this version and of the released one,
-//! on clocks that run apart, with answers that are late or lost.
+//! Model of the quiet lease, whose record is written only when a member challenges the leader. It has two or three
+//! members, of this version and of the released version, with drifting clocks and late or lost responses. In formulas,
+//! L is the lease, W the takeover wait, F the fencing time, S the takeover wait for an unchallenged quiet record, and G
+//! the period in which members may vouch for the leader.
 //!
 //! ```text
 //!  leader:     check ── no challenge ──▶ leads for L from when the check was sent     (no revision of etcd)
@@ -8,8 +10,8 @@
 //! ```
 //!
 //! **The record** takes four forms. *Quiet*, with `challenge_ms`: its owner answers challenges, and `w_ms` is S, much
-//! longer than W. *Challenged*: the same with `challenger`, and `w_ms` is W. *Visible*, as the released version
-//! writes it: `w_ms` is W. *Released*: nobody leads.
+//! longer than W. *Challenged*: the same with `challenger`, and `w_ms` is W. *Visible*, as the released version writes
+//! it: `w_ms` is W. *Released*: there is no leader.
 //!
 //! **Transactions.** Each compares the revision of the record that the sender has seen.
 //!
@@ -20,29 +22,33 @@
 //! | challenge of a quiet record | write it as challenged |
 //! | takeover | write it for the next epoch |
 //!
-//! The check deletes something because etcd then has to commit it. A leader of etcd that was replaced while it stood still
-//! answers a transaction without writes from its memory (`worlds/facts.rs`), and some releases do so for
+//! The check deletes something because etcd then has to commit it. A leader of etcd that was replaced while it was
+//! frozen serves a transaction without writes from its memory (`worlds/facts.rs`), and some releases do so for
 //! linearizable reads (etcd 20418).
 //!
 //! **Rules.**
-//! 1. A check or renewal that was answered with success earns L from when *that* request was sent, and nothing else earns
-//!    anything. After a refusal the leader looks at the record, and renews it if it is still its own.
-//! 2. Checks count only behind an answered renewal of a quiet record, and only for leases that end, with F and drift, before
-//!    the record has stood still for S. So a member of the released version, which takes what stands still, may
-//!    come at any time, and is safe before the leader has seen it.
-//! 3. While the leader sees a member that does not know challenges, it keeps the record visible and renews it all the time.
-//! 4. Who takes the record over has seen this revision of it stand still for `w_ms`. W is longer than L + F, with drift.
-//! 5. A leader that does not reach etcd gets L for a promise of *every* other member, counted from when it asked. Who has
-//!    promised takes nothing for W from then on; for `ttl`, if the one that asked runs the released version. Only the second
-//!    promise is kept on disk: who begins anew has to see the record stand still for W anyway.
-//! 6. For G after a check or a renewal, a leader whose lease still runs gets L, counted from when it asked, for the word
-//!    of every member in its record that it has seen no later revision. Who is not in the record waits W + G.
+//! 1. A successful check or renewal extends the lease to L from when *that* request was sent. Other outcomes extend
+//!    nothing. After a refusal the leader reads the record, and renews it if it still owns it.
+//! 2. Checks count only after a confirmed renewal of a quiet record, and only for leases that end, including fencing
+//!    time and drift, before the record has been unchanged for S. So a member of the released version, which takes over
+//!    any unchanged record, may join at any time, even before the leader has seen it.
+//! 3. While the leader sees a member that does not support challenges, it keeps the record visible and renews it
+//!    continuously.
+//! 4. A member takes over only after it has seen the same revision of the record for `w_ms`. W > L + F + drift.
+//! 5. A leader that cannot reach etcd gets a lease, counted from its request, for failsafe grants of *every* other
+//!    member. After a grant, a member does not take over during the takeover wait, or for `ttl` if the leader runs the
+//!    released version. Only the second kind of grant is stored on disk: a restarted agent has to see the record
+//!    unchanged for the takeover wait anyway.
+//! 6. For G after a check or a renewal, a leader with an unexpired lease gets a new lease, counted from its request, if
+//!    every member in its record confirms that it has seen no later revision. A member that is not in the record waits
+//!    W + G.
 //!
-//! Why two cannot lead: a check that saw no challenge was committed before the challenge, so it was sent before, and what
-//! it earned has ended when W has. One that sees the challenge earns nothing, and a renewal makes the takeover fail.
+//! Why two members cannot lead: a check that saw no challenge was committed before the challenge, so it was sent
+//! before, and its lease expires before the takeover wait ends. A check that sees the challenge extends nothing, and a
+//! renewal makes the takeover fail.
 //!
-//! An agent may do nothing at any time, so its crash, freeze and isolation, an etcd without a quorum and a watch that is
-//! silent need no states of their own. What the guardian does, and machines that stand still, the lease model has.
+//! An agent may do nothing at any time, so its crash, freeze and isolation, an etcd without a quorum and a watch that
+//! is silent need no states of their own. The lease model covers the guardian and frozen machines.
 
 mod effects;
 mod moves;
@@ -51,19 +57,19 @@ mod mutations;
 pub use mutations::{MUTATIONS, Mutation};
 use stateright::{Model, Property};
 
-/// Fencing bound F.
+/// The longest time that fencing takes, in ticks.
 pub const F: i8 = 1;
 
-/// The sizes, in ticks and counts.
+/// The bounds of the model, in ticks and counts.
 #[derive(Clone, Debug)]
 pub struct Challenge {
     pub nodes: u8,
-    /// L: what a check or a renewal earns.
+    /// The length of the lease after a check or a renewal.
     pub lease: u8,
-    /// W: how long a challenge stands before the record may be taken.
+    /// The takeover wait: how long a challenge must be unanswered before the record may be taken.
     pub wait: u8,
-    /// S: how long a quiet record stands still before anybody may take it, asked or not. Zero where nobody runs the
-    /// released version, and nobody takes a record for that.
+    /// How long a quiet record must be unchanged before a member may take it without a challenge. Zero disables such
+    /// takeovers, for models without the released version.
     pub still: u8,
     /// How often a clock may run a tick slow or fast, all clocks together.
     pub slips: u8,
@@ -71,9 +77,9 @@ pub struct Challenge {
     pub released: u8,
     /// How often an agent is restarted, by either version if there are both.
     pub restarts: u8,
-    /// Whether a leader may ask the others for time.
+    /// Whether a leader may request failsafe grants.
     pub promises: bool,
-    /// G: for how long after a check the others may vouch.
+    /// For how long after a check the other members may vouch for the leader.
     pub vouched: u8,
     /// The second member is not in the record. The third one vouches, and never sees anything.
     pub newcomer: bool,
@@ -81,7 +87,7 @@ pub struct Challenge {
 }
 
 impl Challenge {
-    /// All members know challenges; clocks run apart.
+    /// All members support challenges, and clocks drift.
     pub fn drifting() -> Self {
         Self {
             nodes: 2,
@@ -109,7 +115,7 @@ impl Challenge {
         }
     }
 
-    /// A member of the released version is there or comes, and members are exchanged for either version.
+    /// A member of the released version is present or joins, and members are upgraded or downgraded.
     pub fn mixed() -> Self {
         Self {
             lease: 1,
@@ -120,7 +126,7 @@ impl Challenge {
         }
     }
 
-    /// The leader is of the released version, and may be exchanged.
+    /// The leader runs the released version, and may be upgraded.
     pub fn upgraded() -> Self {
         Self {
             released: 1,
@@ -128,7 +134,7 @@ impl Challenge {
         }
     }
 
-    /// A leader without etcd goes on while all agree; the third member does nothing else.
+    /// A leader without etcd continues while all members give failsafe grants. The third member only gives grants.
     pub fn promised() -> Self {
         Self {
             nodes: 3,
@@ -137,7 +143,7 @@ impl Challenge {
         }
     }
 
-    /// The same with a leader of the released version, which asks for more time, and may be exchanged.
+    /// Failsafe mode with a leader of the released version, which requests longer grants and may be upgraded.
     pub fn promised_beside() -> Self {
         Self {
             nodes: 2,
@@ -168,7 +174,7 @@ impl Challenge {
         }
     }
 
-    /// The size at which a mutation is looked for.
+    /// The model with this mutation, at bounds that expose it.
     pub fn with(mutation: Mutation) -> Self {
         Self {
             mutation: Some(mutation),
@@ -180,12 +186,13 @@ impl Challenge {
         self.mutation == Some(mutation)
     }
 
-    /// W as candidates wait it.
+    /// The takeover wait that candidates apply.
     fn waits(&self) -> u8 {
         self.wait - u8::from(self.is(Mutation::WaitEqualsBound))
     }
 
-    /// How long after a renewal of a quiet record a lease may last: S less F, and less what clocks may run apart.
+    /// How long after a renewal of a quiet record a lease may last: `still`, minus the fencing time and the clock
+    /// drift.
     fn reach(&self) -> u8 {
         match self.still {
             0 => self.lease,
@@ -193,7 +200,7 @@ impl Challenge {
         }
     }
 
-    /// For how long a record must have stood still, as it says itself.
+    /// How long a record of this form must be unchanged before a takeover.
     fn stands(&self, form: Form) -> u8 {
         match form {
             Form::Quiet if !self.is(Mutation::QuietStandsShort) => self.still,
@@ -205,7 +212,7 @@ impl Challenge {
         }
     }
 
-    /// No request that is older makes a difference.
+    /// The age beyond which requests need not be distinguished.
     fn oldest(&self) -> u8 {
         let since = if self.is(Mutation::WaitFromSending) {
             self.wait
@@ -221,16 +228,16 @@ impl Challenge {
     }
 }
 
-/// What `/record` says.
+/// The form of `/record`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Form {
-    /// Its owner answers challenges, and writes it seldom.
+    /// The leader responds to challenges, and seldom writes the record.
     Quiet,
-    /// The same, and somebody doubts its owner.
+    /// A quiet record that a member has challenged.
     Challenged,
-    /// Its owner writes it all the time: whoever sees it stand still for W may take it.
+    /// The leader renews the record continuously. A member that sees it unchanged for the takeover wait may take it.
     Visible,
-    /// Its owner has given it up.
+    /// The leader has released the record.
     Released,
 }
 
@@ -239,20 +246,20 @@ pub enum Form {
 pub struct Hold {
     /// The record is still at the revision that the agent knows.
     current: bool,
-    /// For how many ticks more checks count: from the last renewal of a quiet record that was answered.
+    /// The remaining ticks in which checks extend the lease, counted from the last confirmed renewal of a quiet record.
     reach: u8,
-    /// For how many ticks more the others may be asked to vouch.
+    /// The remaining ticks in which the other members may be asked to vouch.
     vouched: u8,
 }
 
 /// What a request is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Ask {
-    /// The record is at our revision.
+    /// Checks that the record is still at the known revision.
     Check,
     Renew(Form),
     Challenge,
-    /// Takes the record, which has stood still.
+    /// Takes over a record that has been unchanged for long enough.
     Claim(Form),
     Release,
 }
@@ -261,41 +268,41 @@ pub enum Ask {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Sent {
     ask: Ask,
-    /// The record is at the revision that it compares.
+    /// Whether the record is still at the revision that the request compares.
     record: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Way {
     Idle,
-    /// On its way, and since when.
+    /// In flight, with its age.
     Sent(Sent, u8),
-    /// Committed, when it was sent, and whether the record is still as it was then.
+    /// Committed, with the request's age and whether the record is unchanged since then.
     Committed(Ask, u8, bool),
     Refused(Ask),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Node {
-    /// It runs the released version, which knows no challenges.
+    /// The member runs the released version, which does not support challenges.
     released: bool,
     /// Its PostgreSQL may commit.
     writable: bool,
-    /// Ticks until the deadline that its guardian has, down to -F.
+    /// Ticks until the guardian's deadline. Negative during the fencing time.
     left: i8,
-    /// The guardian keeps the tenure for another agent.
+    /// The guardian has saved the lease for a restarted agent.
     kept: bool,
     hold: Option<Hold>,
     way: Way,
-    /// A request that nobody waits for any more.
+    /// An abandoned request that may still be committed.
     stray: Option<Sent>,
-    /// For how long it has known that the record stands.
+    /// For how long the member has seen the record unchanged.
     stood: Option<u8>,
-    /// Ticks for which it has promised to take nothing.
+    /// The remaining ticks of the member's failsafe grant, during which it does not take over.
     promised: u8,
-    /// A question to all others: its age, and who has agreed.
+    /// A request to all other members: its age, and which members have agreed.
     asked: Option<(u8, u8)>,
-    /// It has seen a later revision than the last one that the leader wrote.
+    /// The member has seen a later revision than the last one that the leader wrote.
     ahead: bool,
 }
 
@@ -307,7 +314,7 @@ pub struct State {
     nodes: [Node; 3],
     slips: u8,
     restarts: u8,
-    /// What has happened, for the properties that must be seen.
+    /// Past events, for the reachability properties.
     seen: Seen,
 }
 
@@ -316,10 +323,10 @@ pub enum Seen {
     Nothing,
     /// A challenge was answered by a renewal.
     Answered,
-    /// The record was taken for a challenge, or because it stood still.
+    /// The record was taken over after a challenge, or because it was unchanged.
     Challenged,
     StoodStill,
-    /// All others have promised the leader time, or vouched for it.
+    /// All other members have given the leader a failsafe grant, or vouched for it.
     Agreed,
 }
 
@@ -344,10 +351,10 @@ pub enum Act {
     Promote(u8),
     Stop(u8),
     Fence(u8),
-    /// Its agent begins anew, of the released version or not.
+    /// The node's agent restarts; `true` means as the released version.
     Restart(u8, bool),
     Question(u8),
-    /// The second answers the first.
+    /// The second node agrees to the request of the first node.
     Agree(u8, u8),
     Agreed(u8),
 }
@@ -428,7 +435,7 @@ impl Model for Challenge {
         (next != *state).then_some(next)
     }
 
-    /// Once another leads and the first does not, it has the part of the first.
+    /// The search stops after a completed takeover, because the new leader would only repeat the states of the first.
     fn within_boundary(&self, state: &State) -> bool {
         state.nodes[0].writable || !state.nodes[1..].iter().any(|node| node.writable)
     }

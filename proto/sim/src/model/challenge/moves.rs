@@ -2,7 +2,7 @@
 
 use super::{Act, Ask, Challenge, F, Form, Mutation, Node, State, Way};
 
-/// What may happen at one node. A third one only answers questions.
+/// The possible actions of one node. A third node only responds to requests.
 pub fn offer(model: &Challenge, state: &State, n: u8, actions: &mut Vec<Act>) {
     if n > 1 {
         return;
@@ -84,7 +84,7 @@ fn asks(model: &Challenge, state: &State, n: u8) -> Vec<Ask> {
     asks
 }
 
-/// The rule of a takeover.
+/// Whether this member may take over the record.
 fn may_claim(model: &Challenge, state: &State, n: u8) -> bool {
     let node = &state.nodes[usize::from(n)];
     if node.promised > 0 && !model.is(Mutation::PromiseForgotten) {
@@ -96,7 +96,7 @@ fn may_claim(model: &Challenge, state: &State, n: u8) -> bool {
     stood && (model.beside() || state.form != Form::Quiet)
 }
 
-/// A leader that asks all others for time, and their answers.
+/// The actions of failsafe mode: the leader's request for grants, and the responses.
 fn promises(model: &Challenge, state: &State, n: u8, actions: &mut Vec<Act>) {
     let node = &state.nodes[usize::from(n)];
     let leads = node.writable && node.hold.is_some() && node.left > 0;
@@ -134,7 +134,7 @@ fn vouching(model: &Challenge, state: &State, actions: &mut Vec<Act>) {
     }
 }
 
-/// Fencing takes at most F.
+/// Time cannot advance while fencing is overdue.
 pub fn time_may_pass(state: &State) -> bool {
     let due = |node: &Node| node.writable && node.left <= -F;
     !state.nodes.iter().any(due)

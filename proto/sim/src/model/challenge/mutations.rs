@@ -1,8 +1,8 @@
-//! The rules that are taken out, one at a time, to see that the model notices.
+//! Mutations: each disables one rule, to show that the model detects the violation.
 
 use super::Challenge;
 
-/// A rule that is taken out.
+/// A rule that is disabled to test the model.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Mutation {
     WaitEqualsBound,
@@ -136,7 +136,7 @@ pub const MUTATIONS: &[(Mutation, &str)] = &[
 ];
 
 impl Mutation {
-    /// The size that shows it.
+    /// The bounds of the model that expose this mutation.
     pub fn size(self) -> Challenge {
         match self {
             Self::WaitEqualsBound => Challenge::drifting(),

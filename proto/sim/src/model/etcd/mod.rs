@@ -1,8 +1,8 @@
 //! etcd for the models: the real transactions, carried out on small values.
 //!
-//! Values are written and read by the real code in `proto::dcs`, once for each that turns up. A revision
-//! never comes back, so a compare with one is true until the key is written again and false for ever
-//! after: [`Sent::written`] marks the request as refused then, and no revision has to be kept.
+//! Values are written and read by the real code in `proto::dcs`, once for each distinct value. A revision never recurs,
+//! so a comparison with a revision is true until the key is written again and false for ever after: [`Sent::written`]
+//! marks the request as refused then, and no revision has to be kept.
 
 mod sent;
 
@@ -22,12 +22,12 @@ use std::time::Duration;
 /// One tick of a model, in the real rules' time.
 pub const TICK: Duration = Duration::from_millis(500);
 
-/// The moment at which every rule is asked; only ages count.
+/// The fixed time at which every rule is evaluated. Only ages matter.
 pub const NOW: MonoTime = MonoTime(1_000_000_000_000_000);
 
 const NAMES: [&str; 4] = ["a", "b", "c", "d"];
 
-/// Whether the keeper passes a deadline in `left` ticks on to a guardian that is `armed` so, by the real rule.
+/// Whether the real rule passes a deadline in `left` ticks on to a guardian whose current deadline is `armed`.
 pub fn extends(armed: Option<(u8, i8)>, epoch: u8, left: u8) -> bool {
     let real = |(epoch, left): (u8, i8)| proto::core::seen::Armed {
         epoch: Epoch(epoch.into()),
@@ -61,7 +61,7 @@ pub fn number(name: &str) -> u8 {
     u8::try_from(NAMES.iter().position(|n| *n == name).unwrap()).unwrap()
 }
 
-/// Members as bits.
+/// The names of the members in a bit mask.
 pub fn names_of(mask: u8) -> Vec<MemberName> {
     (0..4).filter(|n| mask & (1 << n) != 0).map(name).collect()
 }
@@ -146,7 +146,7 @@ impl At {
         }
     }
 
-    /// The revision that a key has in every view: one of its own, since only equality counts.
+    /// A fixed, distinct revision for each key. That suffices because revisions are only compared for equality.
     pub fn revision(self) -> Revision {
         Revision(10 + i64::try_from(self.index()).unwrap())
     }
@@ -229,7 +229,7 @@ pub struct Promise {
     pub lsn: u8,
 }
 
-/// The last line of `/history`: which timeline ended, and who made the next.
+/// The last line of `/history`: which timeline ended, and which member created the next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Claimed {
     pub timeline: u8,
@@ -245,7 +245,7 @@ pub enum Val {
     History(Claimed),
 }
 
-/// What PostgreSQL writes beside the names and numbers.
+/// The reason that PostgreSQL writes into a timeline history file.
 const WHY: &str = "no recovery target specified";
 
 impl Val {
@@ -319,7 +319,7 @@ impl Val {
     }
 }
 
-/// The store: what stands in each key, and on which lease (zero for none).
+/// The contents of etcd: the value and the lease (zero for none) of each key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Store {
     slots: [Option<(Val, u8)>; SLOTS],
@@ -377,7 +377,7 @@ impl Store {
         }
     }
 
-    /// As an agent reads it.
+    /// The contents as an agent reads them.
     pub fn view(&self) -> ClusterView {
         let entries: BTreeMap<String, Entry> = At::all()
             .filter_map(|at| {
@@ -404,7 +404,7 @@ impl Store {
             Is::Absent => slot.is_none(),
             Is::Present => slot.is_some(),
             Is::Value(val) => slot.is_some_and(|(v, _)| v == val),
-            // Else the request would have been marked.
+            // If the key had been written, the request would already be marked as refused.
             Is::Still => slot.is_some(),
             Is::OnLease(lease) => slot.is_some_and(|(_, l)| l == lease),
         }

@@ -2,13 +2,13 @@
 
 use super::*;
 
-/// A compare of a request.
+/// A condition of a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Is {
     Absent,
     Present,
     Value(Val),
-    /// At the revision at which the sender has seen it.
+    /// The key is still at the revision that the sender has seen.
     Still,
     OnLease(u8),
 }
@@ -17,7 +17,7 @@ pub enum Is {
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Sent {
     pub when: Vec<(At, Is)>,
-    /// `None` deletes.
+    /// The writes. `None` deletes the key.
     pub then: Vec<(At, Option<(Val, u8)>)>,
     /// A key that was compared has been written since.
     pub refused: bool,
@@ -73,18 +73,18 @@ impl Sent {
         }
     }
 
-    /// Takes the compares of one key out: a mutation.
+    /// Removes the conditions on one key, for a mutation.
     pub fn without(mut self, at: At) -> Self {
         self.when.retain(|(key, _)| *key != at);
         self
     }
 
-    /// Whether it compares the revision of a key.
+    /// Whether the transaction compares the revision of a key.
     pub fn compares_revision(&self, at: At) -> bool {
         self.when.contains(&(at, Is::Still))
     }
 
-    /// A key was written.
+    /// Marks the transaction as refused if it compares the revision of this key, which was just written.
     pub fn written(&mut self, at: At) {
         if self.compares_revision(at) {
             *self = Self::refused();
@@ -95,7 +95,7 @@ impl Sent {
         !self.refused && self.when.iter().all(|(at, is)| store.holds(*at, *is))
     }
 
-    /// Writes, and names the keys that were written.
+    /// Applies the writes, and returns the keys that were written.
     pub fn apply(&self, store: &mut Store) -> Vec<At> {
         for (at, write) in &self.then {
             store.slots[at.index()] = *write;

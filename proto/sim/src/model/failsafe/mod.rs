@@ -1,18 +1,19 @@
-//! Failsafe mode: a primary that has lost etcd goes on while every member answers, and nobody else takes over
-//! meanwhile, with etcd coming back to some of them first.
+//! Model of failsafe mode: a primary that has lost etcd continues while every member responds, and no other member
+//! takes over meanwhile, even if some members reach etcd again earlier.
 //!
 //! ```text
-//!  primary:  etcd gone ─▶ asks all of /failsafe ─▶ every one promises ─▶ deadline = first send + ttl - margin
-//!  others:   promise ─▶ no election for ttl from the receipt; a restarted agent promises without being asked
+//!  primary:  etcd gone ─▶ asks all of /failsafe ─▶ each one grants ─▶ deadline = first send + ttl - margin
+//!  others:   grant ─▶ no election for ttl from the receipt; a restarted agent assumes that it gave a grant
 //! ```
 //!
-//! A primary that leads by record asks for less: L for itself, and W for the others, as the record says. Who has promised
-//! that may forget it with a restart, since it then has to see the record stand still for W once more.
+//! A primary that leads by record requests shorter grants: one lease for itself, and the record's takeover wait for the
+//! other members. A member may forget such a grant in a restart, because it then has to see the record unchanged for
+//! the takeover wait again.
 //!
-//! Real: `decide()` as a whole, as the primary that counts answers and as the member that may stand or not;
-//! `core::grant::answer`, `tenure::lock`, `transactions::claim`. A tick is 10 s and `ttl` three of them, so what the
-//! guardian needs lies within the tick in which a deadline passes. Nobody can reach the primary but for its
-//! questions: what a candidate sees of it elsewhere must not be needed.
+//! Production code in this model: `decide()` as a whole, as the primary that counts responses and as the possible
+//! candidate; `core::grant::answer`, `tenure::lock`, `transactions::claim`. A tick is 10 s and `ttl` three of them, so
+//! the fencing time lies within the tick in which a deadline passes. The primary is unreachable except for its failsafe
+//! requests, because safety must not depend on a candidate reaching it.
 
 mod moves;
 mod rules;
@@ -21,7 +22,7 @@ use super::etcd::{At, HELD, Rec, Sent, Store, Val};
 use rules::STEP;
 use stateright::{Model, Property};
 
-/// A rule that is taken out.
+/// A rule that is disabled to test the model.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Mutation {
     MajorityIsEnough,
@@ -59,27 +60,27 @@ pub const MUTATIONS: &[(Mutation, &str)] = &[
     ),
 ];
 
-/// The sizes.
+/// The bounds of the model.
 #[derive(Clone, Debug)]
 pub struct Failsafe {
-    /// Members; the first leads.
+    /// The number of members. The first one leads.
     pub nodes: u8,
-    /// Those in `/failsafe`, as bits.
+    /// The members in `/failsafe`, as a bit mask.
     pub listed: u8,
-    /// By record, or by `/leader`.
+    /// Whether the leader lock is the lease record instead of `/leader`.
     pub native: bool,
     /// `failsafe_mode` is in the configuration; otherwise a quiet record switches it on.
     pub chosen: bool,
     /// How often a member loses etcd.
     pub cuts: u8,
     pub restarts: u8,
-    /// Elections that are won.
+    /// How many takeovers may happen.
     pub claims: u8,
     pub mutation: Option<Mutation>,
 }
 
 impl Failsafe {
-    /// By `/leader`.
+    /// The leader lock is `/leader`.
     pub fn compatible() -> Self {
         Self {
             nodes: 3,
@@ -93,7 +94,7 @@ impl Failsafe {
         }
     }
 
-    /// By record.
+    /// The leader lock is the lease record.
     pub fn native() -> Self {
         Self {
             native: true,
@@ -101,7 +102,7 @@ impl Failsafe {
         }
     }
 
-    /// By a quiet record, and nobody has chosen anything.
+    /// The leader lock is a quiet record, and `failsafe_mode` is not set.
     pub fn quiet() -> Self {
         Self {
             chosen: false,
@@ -109,7 +110,7 @@ impl Failsafe {
         }
     }
 
-    /// A member has come that the primary does not ask.
+    /// A member has joined that the primary does not ask for a grant.
     pub fn newcomer() -> Self {
         Self {
             listed: 3,
@@ -117,7 +118,7 @@ impl Failsafe {
         }
     }
 
-    /// For the long mode.
+    /// Larger bounds, for `GARDEN_LONG`.
     pub fn large() -> Self {
         Self {
             cuts: 4,
@@ -126,7 +127,7 @@ impl Failsafe {
         }
     }
 
-    /// The size at which a mutation is looked for.
+    /// The model with this mutation, at bounds that expose it.
     pub fn with(mutation: Mutation) -> Self {
         let size = match mutation {
             Mutation::AnybodyStands => Self::newcomer(),
@@ -144,29 +145,29 @@ impl Failsafe {
     }
 }
 
-/// Ages end here: `ttl` has passed.
+/// `ttl` in ticks. Ages are capped at this value.
 pub const TTL: u8 = 3;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Node {
     writable: bool,
-    /// Ticks that the guardian leaves it.
+    /// Ticks until the guardian fences the server.
     guard: u8,
-    /// Out of reach of etcd, which was last seen so.
+    /// While the member cannot reach etcd: the contents that it last saw.
     cut: Option<Store>,
-    /// For how long the record has been seen standing.
+    /// For how long the record has been seen unchanged.
     seen: u8,
-    /// Age of the keepalive that counts.
+    /// Age of the last confirmed keepalive.
     session: u8,
     /// Epoch of the record that it holds, and age of the renewal.
     hold: Option<(u8, u8)>,
-    /// Age of the promise that was given last.
+    /// Age of the member's last failsafe grant.
     promised: Option<u8>,
     /// Age of the agent.
     began: u8,
-    /// Age of the question that all have answered, as the deadline counts from it.
+    /// Age of the last failsafe request that all members have granted. The deadline counts from that request.
     agreed: Option<u8>,
-    /// Age of the question under way, and who has said yes.
+    /// Age of the pending failsafe request, and which members have granted it.
     asked: Option<(u8, u8)>,
     /// A claim under way, and its age.
     claim: Option<(Sent, u8)>,
@@ -175,7 +176,7 @@ pub struct Node {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct State {
     store: Store,
-    /// Time until etcd may end the lease of `/leader`.
+    /// Time until etcd may expire the lease of `/leader`.
     lease: u8,
     nodes: Vec<Node>,
     cuts: u8,
@@ -192,9 +193,9 @@ pub enum Act {
     Renew(u8),
     Expire,
     Ask(u8),
-    /// A question arrives, and is answered.
+    /// A member receives the failsafe request and responds.
     Answer(u8, u8),
-    /// Every answer is there.
+    /// All responses have arrived.
     Agreed(u8),
     Claim(u8),
     Commit(u8),
@@ -202,7 +203,7 @@ pub enum Act {
     Restart(u8),
 }
 
-/// The first leads, and has just renewed.
+/// The first member leads, and has just renewed.
 fn beginning(model: &Failsafe) -> State {
     let mut store = Store::default();
     store.put(At::Leader, Val::Name(0), 1);
@@ -255,7 +256,7 @@ impl Model for Failsafe {
             moves::offer(self, state, n, actions);
         }
         if state.cuts > 0 {
-            // One of them, or all.
+            // One member loses etcd, or all of them do.
             let reach = |n: &u8| state.nodes[usize::from(*n)].cut.is_none();
             let all: u8 = (0..self.nodes).filter(reach).map(|n| 1 << n).sum();
             actions.extend((0..self.nodes).filter(reach).map(|n| Act::Cut(1 << n)));
@@ -276,7 +277,7 @@ impl Model for Failsafe {
         (next != *state).then_some(next)
     }
 
-    /// Once another leads and the first does not, it has the part of the first.
+    /// The search stops after a completed takeover, because the new leader would only repeat the states of the first.
     fn within_boundary(&self, state: &State) -> bool {
         state.nodes[0].writable || !state.nodes[1..].iter().any(|node| node.writable)
     }

@@ -1,9 +1,9 @@
-//! What can happen next, and what it does.
+//! The possible actions in a state, and their effects.
 
 use super::super::etcd::{At, HELD, Sent, Store, Val};
 use super::{Act, Failsafe, Mutation, Node, State, TTL, rules};
 
-/// Ticks that a renewal earns.
+/// The length of the lease after a renewal, in ticks.
 pub fn earned(model: &Failsafe) -> u8 {
     if model.native { 2 } else { TTL }
 }
@@ -45,7 +45,7 @@ pub fn offer(model: &Failsafe, state: &State, n: u8, actions: &mut Vec<Act>) {
     }
 }
 
-/// It holds the lock, and reaches etcd.
+/// Whether the member holds the leader lock and reaches etcd.
 fn renews(model: &Failsafe, state: &State, n: u8) -> bool {
     let node = &state.nodes[usize::from(n)];
     let leads = node.cut.is_none() && rules::tenure(model, state, n).is_some();
@@ -147,7 +147,7 @@ fn renew(model: &Failsafe, state: &mut State, n: u8) {
     state.lease = TTL;
 }
 
-/// The answers are there: what they are worth, the real rules say.
+/// Evaluates the responses to a failsafe request with the production rules.
 fn agree(model: &Failsafe, state: &mut State, n: u8) {
     let (age, yes) = state.nodes[usize::from(n)].asked.unwrap();
     let needed = model.listed & !(1 << n);
@@ -181,7 +181,7 @@ fn commit(model: &Failsafe, state: &mut State, n: u8, sent: &Sent, age: u8) {
     node.session = age;
     node.agreed = None;
     if let Some(seen) = &mut node.cut {
-        // The answer came before it was cut off.
+        // The response arrived before the member lost etcd.
         *seen = state.store;
     }
 }
@@ -197,7 +197,7 @@ fn written(state: &mut State, at: At) {
     }
 }
 
-/// Brings equal states to one form.
+/// Normalizes a state, so that equivalent states are equal.
 pub fn settle(model: &Failsafe, state: &mut State) {
     zero_counter(&mut state.store);
     let store = state.store;

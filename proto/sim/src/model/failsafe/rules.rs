@@ -1,4 +1,4 @@
-//! The real rules, asked about the state of a model.
+//! Evaluates the production rules on a state of the model.
 
 use super::super::etcd::{At, NOW, Sent, Store, ago, name, settings};
 use super::super::kit::{Memo, memo};
@@ -21,7 +21,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// A tick of this model in those of the store: 10 s.
+/// One tick of this model (10 s), in ticks of the etcd model.
 pub const STEP: u8 = 20;
 
 const SYSTEM: SystemId = SystemId(7);
@@ -43,7 +43,7 @@ fn age(at: MonoTime) -> u8 {
     u8::try_from(NOW.since(at).as_secs() / 10).unwrap()
 }
 
-/// For how long a promise lets the primary lead on, in seconds.
+/// For how long a failsafe grant lets the primary remain the leader.
 fn promised(model: &Failsafe) -> Duration {
     Duration::from_secs(if model.native { 19 } else { 29 })
 }
@@ -73,7 +73,7 @@ fn view(model: &Failsafe, n: u8, node: &Node, store: &Store) -> ClusterView {
     let mut view = node.cut.as_ref().unwrap_or(store).view();
     view.initialize = Some(Initialize::System(SYSTEM));
     if let Some(entry) = view.record.as_mut().filter(|_| !model.chosen) {
-        // Its owner has written that others wait for long. Somebody has challenged it since then.
+        // The leader wrote a quiet record with a long takeover wait, and a member has challenged it since.
         let record = &mut entry.record;
         record.challenge_ms = Some(record.w_ms);
         if record.owner == name(n) {
@@ -82,7 +82,7 @@ fn view(model: &Failsafe, n: u8, node: &Node, store: &Store) -> ClusterView {
             record.challenger = Some(name(2));
         }
     }
-    // The first leader reads in the list whom to ask.
+    // The first leader reads from `/failsafe` which members to ask.
     if n == 0 || !model.is(Mutation::AnybodyStands) {
         view.failsafe = Some(FailsafeRecord {
             members: listed(model),
@@ -179,8 +179,8 @@ fn postgres(node: &Node) -> LocalPostgres {
     }
 }
 
-/// Ticks that the tenure has left; `None` when it is not ours. A part of a tick counts as one: the deadline
-/// and the fencing lie in it.
+/// The remaining ticks of the lease; `None` if this member does not hold it. A part of a tick counts as one: the
+/// deadline and the fencing lie in it.
 pub fn tenure(model: &Failsafe, state: &State, n: u8) -> Option<u8> {
     let node = &state.nodes[usize::from(n)];
     memo(&LOCKS, (n, node.clone(), state.store), || {
@@ -195,7 +195,7 @@ pub fn tenure(model: &Failsafe, state: &State, n: u8) -> Option<u8> {
     })
 }
 
-/// The claim that the member would send now, if it would.
+/// The claim that the member would send now, if any.
 pub fn claim(model: &Failsafe, state: &State, n: u8) -> Option<Sent> {
     let node = &state.nodes[usize::from(n)];
     memo(&CLAIMS, (n, node.clone(), state.store), || {
@@ -206,7 +206,7 @@ pub fn claim(model: &Failsafe, state: &State, n: u8) -> Option<Sent> {
         if model.is(Mutation::RestartForgets) {
             m.began = Some(since(TTL));
         }
-        // Nobody answers a candidate that asks around.
+        // No member responds to the candidate's status requests.
         for peer in (0..3).filter(|peer| *peer != n).map(name) {
             let answer = PeerAnswer {
                 asked_at: NOW,
@@ -229,7 +229,7 @@ pub fn claim(model: &Failsafe, state: &State, n: u8) -> Option<Sent> {
     })
 }
 
-/// From which question on the promised time counts, once the answers to this one are there.
+/// The age of the request from which the failsafe grants count, after the responses to this request have arrived.
 pub fn agreed(model: &Failsafe, state: &State, n: u8, asked: u8, all: bool) -> Option<u8> {
     let node = &state.nodes[usize::from(n)];
     let question = (n, node.clone(), state.store);
@@ -251,7 +251,7 @@ pub fn agreed(model: &Failsafe, state: &State, n: u8, asked: u8, all: bool) -> O
     })
 }
 
-/// Whether the member promises.
+/// Whether the member gives a failsafe grant.
 pub fn promises(model: &Failsafe, state: &State, n: u8, caller: u8) -> bool {
     let node = &state.nodes[usize::from(n)];
     let question = (n, node.clone(), state.store);
@@ -261,7 +261,7 @@ pub fn promises(model: &Failsafe, state: &State, n: u8, caller: u8) -> bool {
     })
 }
 
-/// Whether it would ask: it leads, and has lost etcd.
+/// Whether the member would request failsafe grants: it leads, and has lost etcd.
 pub fn asks(model: &Failsafe, state: &State, n: u8) -> bool {
     let node = &state.nodes[usize::from(n)];
     let leads = node.writable && tenure(model, state, n).is_some();

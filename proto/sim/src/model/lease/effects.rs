@@ -109,7 +109,7 @@ fn at_node(model: &Lease, state: &mut State, action: Act) {
             let node = &mut state.nodes[usize::from(n)];
             (node.pg, node.guard.armed) = (Pg::Harmless, None);
             if node.guard.frozen {
-                // The kernel has ended it; the agent starts another.
+                // The kernel has killed the guardian, and the agent starts a new one.
                 node.guard = another(node.guard);
             }
         }
@@ -135,7 +135,7 @@ fn at_node(model: &Lease, state: &mut State, action: Act) {
         Act::ThawNode(n) => {
             let node = &mut state.nodes[usize::from(n)];
             node.frozen = false;
-            // The kernel's timer comes before any process of the node.
+            // The kernel's timer fires before any process of the node runs.
             let timer = !model.is(Mutation::NoKernelTimer) && fences(model, node);
             if timer {
                 node.pg = Pg::Harmless;
@@ -254,7 +254,7 @@ fn adopted(record: Rec, sent: u8) -> Hold {
 fn time_out(model: &Lease, node: &mut Node) {
     match std::mem::replace(&mut node.way, Way::Idle) {
         Way::Sent(ask, sent) => {
-            // One that nobody waits for any more; more than one would do nothing new.
+            // Only one abandoned request is kept, because more would add no new behaviour.
             if node.stray.is_none() && !sent.refused {
                 node.stray = Some(sent);
             }
@@ -317,7 +317,7 @@ fn answer(model: &Lease, state: &mut State, n: u8) {
     }
 }
 
-/// The deadline that an answer has brought, first to the guardian.
+/// Applies the deadline that follows from a response, in the guardian first.
 fn earned(model: &Lease, node: &mut Node) {
     if let Some(hold) = node
         .hold
@@ -342,7 +342,7 @@ fn arm(node: &mut Node) {
     }
 }
 
-/// A new process of the agent: what the guardian kept, and what a fresh read says.
+/// Restarts the agent, which then knows only the guardian's saved lease and a fresh read of etcd.
 fn restart(model: &Lease, node: &mut Node, n: u8, record: Rec) {
     time_out(model, node);
     (node.claimed, node.seen, node.hold) = (None, None, None);
@@ -369,8 +369,7 @@ fn restart(model: &Lease, node: &mut Node, n: u8, record: Rec) {
     }
 }
 
-/// Brings equal states to one form: the counter of the record is moved, and what nobody can depend on any
-/// more is dropped.
+/// Normalizes a state: rebases the record's counter, and drops everything that can no longer have an effect.
 pub fn settle(state: &mut State) {
     let mut record = state.record();
     let shift = |seq: u8| seq + SEQ - record.seq;

@@ -1,15 +1,16 @@
-//! Lease and guardian: members that renew, watch, claim, release, crash and freeze, on clocks that run
-//! apart.
+//! Lease and guardian: members that renew, watch, claim, release, crash and freeze, on drifting clocks. In formulas, L
+//! is the lease, W the takeover wait and F the fencing time.
 //!
 //! ```text
 //!  agent:    renew ─▶ in flight ─▶ committed ─▶ answer ─▶ deadline to the guardian
-//!                        └─ no answer: the same again, the first one may still come
-//!  guardian: deadline passed ─▶ every process ended, within F
-//!  others:   see a revision ─▶ it stands still for W, or says released ─▶ claim ─▶ guardian ─▶ promote
+//!                        └─ no response: the same again, the first one may still come
+//!  guardian: deadline passed ─▶ every process killed, within F
+//!  others:   see a revision ─▶ it is unchanged for W, or says released ─▶ claim ─▶ guardian ─▶ promote
 //! ```
 //!
-//! Real: `tenure::lock`, `transactions::{claim, release}`, the renewal of `proto/src/lease/record/mod.rs`, `FenceClock`.
-//! An agent may do nothing at any time, so its crash, freeze and isolation need no states of their own.
+//! Production code in this model: `tenure::lock`, `transactions::{claim, release}`, the renewal of
+//! `proto/src/lease/record/mod.rs`, `FenceClock`. An agent may do nothing at any time, so its crash, freeze and
+//! isolation need no states of their own.
 
 mod effects;
 mod moves;
@@ -20,15 +21,15 @@ use super::etcd::{At, HELD, RELEASED, Rec, Sent, Store, Val};
 pub use mutations::{MUTATIONS, Mutation};
 use stateright::{Model, Property};
 
-/// The sizes, in ticks and counts.
+/// The bounds of the model, in ticks and counts.
 #[derive(Clone, Debug)]
 pub struct Lease {
     pub nodes: u8,
-    /// Lease length L.
+    /// The length of the lease.
     pub l: u8,
-    /// Fencing bound F.
+    /// The longest time that fencing takes.
     pub f: u8,
-    /// How long a revision is seen standing still, W.
+    /// The takeover wait: how long a candidate must see the same revision.
     pub w: u8,
     /// How often a clock may run a tick slow or fast, all clocks together.
     pub slips: u8,
@@ -36,13 +37,13 @@ pub struct Lease {
     pub faults: u8,
     /// The last epoch.
     pub epochs: u8,
-    /// L and W that any member may have read from a changed configuration, at any time.
+    /// The lease and the takeover wait that any member may have read from a changed configuration, at any time.
     pub change: Option<(u8, u8)>,
     pub mutation: Option<Mutation>,
 }
 
 impl Lease {
-    /// Clocks that run apart, and no fault.
+    /// Clocks drift, and there are no faults.
     pub fn drifting() -> Self {
         Self {
             nodes: 2,
@@ -69,7 +70,7 @@ impl Lease {
         }
     }
 
-    /// It lengthens it.
+    /// The configuration lengthens the lease while the cluster runs.
     pub fn longer() -> Self {
         Self {
             l: 1,
@@ -91,7 +92,7 @@ impl Lease {
         }
     }
 
-    /// Both at once.
+    /// Clock drift together with crashes and freezes.
     pub fn both() -> Self {
         Self {
             faults: 2,
@@ -100,7 +101,7 @@ impl Lease {
         }
     }
 
-    /// The size at which a mutation is looked for.
+    /// The model with this mutation, at bounds that expose it.
     pub fn with(mutation: Mutation) -> Self {
         let size = match mutation {
             Mutation::WaitEqualsBound => Self::drifting(),
@@ -127,19 +128,19 @@ impl Lease {
         self.mutation == Some(mutation)
     }
 
-    /// W as candidates wait it. With drift the holder's clock may be slow by one tick and the waiter's fast
-    /// by one, so W must exceed L + F + 2.
+    /// The takeover wait that candidates apply. With drift the holder's clock may be slow by one tick and the waiter's
+    /// fast by one, so safety needs W > L + F + 2.
     fn wait(&self) -> u8 {
         self.w - u8::from(self.is(Mutation::WaitEqualsBound))
     }
 
-    /// L and W of a member's configuration.
+    /// The lease and the takeover wait of a member's configuration.
     fn lengths(&self, changed: bool) -> (u8, u8) {
         let changed = self.change.filter(|_| changed);
         changed.unwrap_or((self.l, self.wait()))
     }
 
-    /// No age beyond these makes a difference.
+    /// The longest lease and takeover wait. Greater ages need not be distinguished.
     fn longest(&self) -> (u8, u8) {
         let (l, w) = self.change.unwrap_or_default();
         (l.max(self.l), w.max(self.w))
@@ -149,9 +150,9 @@ impl Lease {
 /// PostgreSQL, with all its processes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Pg {
-    /// Not there, or in recovery: it cannot commit, and becomes writable by promotion only.
+    /// Stopped, or in recovery: it cannot commit, and becomes writable by promotion only.
     Harmless,
-    /// From the order to promote on, which is the worst that can follow it.
+    /// Writable. As the worst case, the server is writable as soon as its promotion is ordered.
     Writable,
     /// Stopping, or its postmaster has crashed: processes are left, and may still commit.
     Dying,
@@ -163,21 +164,21 @@ impl Pg {
     }
 }
 
-/// A tenure as its agent knows it: `HeldRecord` and the renewal.
+/// A term of leadership as its agent knows it: `HeldRecord` and the renewal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Hold {
     epoch: u8,
     session: u8,
     seq: u8,
-    /// The length that the renewal that counts has earned.
+    /// The length of the lease from the last confirmed renewal.
     l: u8,
-    /// L and W of the record as last known.
+    /// The lease and the takeover wait of the record as last known.
     base: (u8, u8),
-    /// Ticks until the furthest deadline that was earned.
+    /// Ticks until the latest deadline of any renewal.
     far: u8,
-    /// Age of the renewal that counts, at most its length.
+    /// Age of the last confirmed renewal, capped at its lease.
     sent: u8,
-    /// Age of the first attempt of the one under way, at most L.
+    /// Age of the first attempt of the pending renewal, capped at the lease.
     first: Option<u8>,
     /// The record is still as this agent knows it.
     current: bool,
@@ -187,9 +188,9 @@ pub struct Hold {
 /// What a request is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Ask {
-    /// By the changed configuration, or by the one before.
+    /// A renewal; `true` if it uses the changed configuration.
     Renew(bool),
-    /// Its epoch, its age, at most L, and whether by the changed configuration.
+    /// A claim: its epoch, its age (capped at the lease), and whether it uses the changed configuration.
     Claim(u8, u8, bool),
     Release,
 }
@@ -205,11 +206,11 @@ pub enum Way {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Guard {
-    /// Epoch, and ticks left, down to -F.
+    /// The epoch, and the ticks until the deadline (negative during the fencing time).
     armed: Option<(u8, i8)>,
-    /// The tenure that it remembers for a restarted agent, by its length.
+    /// The length of the lease that the guardian has saved for a restarted agent.
     keeps: Option<u8>,
-    /// Which guardian it is: the session of a record.
+    /// Identifies the guardian process. The record stores this as its session.
     life: u8,
     frozen: bool,
 }
@@ -219,17 +220,17 @@ pub struct Node {
     pg: Pg,
     hold: Option<Hold>,
     way: Way,
-    /// A request without an answer that may still be committed.
+    /// A request without a response that may still be committed.
     stray: Option<Sent>,
-    /// A claim without an answer: epoch, and age of the first attempt, at most L.
+    /// A claim without a response: epoch, and age of the first attempt, capped at the lease.
     claimed: Option<(u8, u8)>,
-    /// For how long the present revision of the record has been seen, at most W.
+    /// For how long the present revision of the record has been seen, capped at the takeover wait.
     seen: Option<u8>,
-    /// Giving leadership up: nothing is renewed or started until it is gone.
+    /// The member is stepping down, and renews or starts nothing until it no longer leads.
     stepping_down: bool,
     guard: Guard,
     frozen: bool,
-    /// It has read the changed configuration.
+    /// The member has read the changed configuration.
     changed: bool,
 }
 
@@ -239,7 +240,7 @@ pub struct State {
     nodes: Vec<Node>,
     slips: u8,
     faults: u8,
-    /// What has happened, for the properties that must be seen.
+    /// Whether a takeover wait has happened, for the reachability properties.
     waited: bool,
 }
 
@@ -261,7 +262,7 @@ pub enum Act {
     Observe(u8),
     Renew(u8),
     Claim(u8),
-    /// Sends a claim again that has been committed unseen.
+    /// Repeats a claim that was committed, but whose response was lost.
     ClaimAgain(u8),
     Release(u8),
     Commit(u8),
@@ -369,7 +370,8 @@ impl Model for Lease {
         (next != *state).then_some(next)
     }
 
-    /// Where lengths change, what comes after the takeover is as without.
+    /// With a changed configuration the search stops after the takeover, because the rest is the same as without a
+    /// change.
     fn within_boundary(&self, state: &State) -> bool {
         self.change.is_none() || state.nodes[0].pg.may_commit() || state.nodes[1].pg == Pg::Harmless
     }

@@ -95,14 +95,14 @@ fn may_promote(model: &Lease, state: &State, n: u8) -> bool {
         && rules::is_mine(model, state, n)
 }
 
-/// The guardian looks, or the kernel's timer ends one that does not.
+/// Whether fencing starts: the guardian checks its deadline, or the kernel's timer kills a guardian that does not.
 pub fn fences(model: &Lease, node: &Node) -> bool {
     let kept_from = node.guard.frozen && model.is(Mutation::NoKernelTimer);
     let guarded = !kept_from && !model.is(Mutation::NoGuardian);
     guarded && node.guard.armed.is_some() && rules::fences(node.guard.armed)
 }
 
-/// Fencing takes at most F: no tick passes before it is done.
+/// Time cannot advance while fencing is overdue.
 pub fn time_may_pass(model: &Lease, state: &State) -> bool {
     let due = |node: &&Node| {
         let over = node

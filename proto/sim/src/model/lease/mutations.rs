@@ -1,6 +1,6 @@
-//! The rules that are taken out, one at a time, to see that the model notices.
+//! Mutations: each disables one rule, to show that the model detects the violation.
 
-/// A rule that is taken out.
+/// A rule that is disabled to test the model.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Mutation {
     ClaimWithoutRecord,

@@ -1,4 +1,4 @@
-//! The real rules, asked about the state of a model.
+//! Evaluates the production rules on a state of the model.
 
 use super::super::etcd::{At, NOW, Rec, Sent, Store, TICK, Val, ago, names_of, settings, ticks};
 use super::super::kit::{Memo, memo};
@@ -98,8 +98,8 @@ fn ask(model: &Lease, n: u8, node: &Node, store: &Store) -> Judged {
     }
 }
 
-/// Whether the agent may act as the holder. The worst that it can have is the view of the moment at which
-/// it last knew the record to be its own.
+/// Whether the agent may act as the holder. As the worst case, it still has the view from the moment at which it last
+/// knew the record to be its own.
 pub fn is_mine(model: &Lease, state: &State, n: u8) -> bool {
     let node = &state.nodes[usize::from(n)];
     let Some(hold) = node.hold else { return false };
@@ -146,7 +146,7 @@ pub fn claim(model: &Lease, state: &State, n: u8) -> (u8, Sent) {
     (epoch.unwrap(), record_alone(sent))
 }
 
-/// `/leader` beside the record is for others to see: it is left out, and so are its compares.
+/// Removes `/leader` and its conditions from a transaction. With a lease record, that key is only informational.
 fn record_alone(mut sent: Sent) -> Sent {
     sent.when.retain(|(at, _)| *at == At::Record);
     sent.then.retain(|(at, _)| *at == At::Record);
@@ -204,7 +204,7 @@ fn renewal(n: u8, hold: &Hold) -> Renewal {
         Renewal::adopt(base(hold.seq).real(), known)
     };
     if let Some(age) = hold.first {
-        // Only the moment of the first attempt is kept of it.
+        // Only the time of the first attempt is kept.
         let terms = Terms {
             epoch: known.epoch,
             length: known.length,
@@ -248,7 +248,7 @@ fn age(at: MonoTime) -> u8 {
     u8::try_from(NOW.since(at).as_nanos() / TICK.as_nanos()).unwrap()
 }
 
-/// The attempt was committed, which was made by the changed configuration or by the one before.
+/// Handles a committed renewal, which used the changed or the previous configuration.
 pub fn renewed(model: &Lease, n: u8, changed: bool, hold: &mut Hold, current: bool) {
     let question = (n, *hold, changed, current);
     *hold = memo(&RENEWED, question, || {
@@ -263,8 +263,7 @@ pub fn renewed(model: &Lease, n: u8, changed: bool, hold: &mut Hold, current: bo
     });
 }
 
-/// The attempt was refused, and this is what stands there: whether it counts after all. `None` when the
-/// record is lost.
+/// Whether a refused renewal counts after all, given the current record. `None` if the member has lost the record.
 pub fn resolve(model: &Lease, n: u8, hold: &mut Hold, record: Rec) -> Option<bool> {
     let question = (n, *hold, record);
     let (counts, found) = memo(&RESOLVED, question, || {
@@ -338,13 +337,13 @@ pub fn arm(armed: Option<(u8, i8)>, epoch: u8, left: u8) -> Option<(u8, i8)> {
     }
 }
 
-/// Whether the guardian, looking at its clocks now, fences.
+/// Whether the guardian would fence if it checked its clocks now.
 pub fn fences(armed: Option<(u8, i8)>) -> bool {
     let (mut clock, now) = clock(armed);
     clock.poll(now) == Verdict::Fence
 }
 
-/// The deadline of a hold is what the real tenure says.
+/// The ticks until the deadline, as the production code computes it.
 pub fn left(hold: &Hold) -> u8 {
     let tenure = Tenure::native(&held(hold), &Default::default());
     u8::try_from(NOW.until(tenure.deadline).as_nanos() / TICK.as_nanos()).unwrap()

@@ -21,7 +21,7 @@ pub fn carry_out(model: &Switch, state: &mut State, action: Act) {
                 _ => None,
             });
             if matches!(ask, Ask::GoNative | Ask::Claim) {
-                // The first attempt counts.
+                // The lease counts from the first attempt.
                 let earlier = node.claimed.filter(|(claimed, _)| {
                     Some(*claimed) == epoch && !model.is(Mutation::SwitchFromLastSend)
                 });
@@ -61,7 +61,7 @@ fn at_node(model: &Switch, state: &mut State, action: Act) {
             }
         }
         Act::Promote(n) => {
-            // The guardian first.
+            // The guardian is updated first.
             let node = &mut state.nodes[usize::from(n)];
             if let Judged::Mine { epoch, left, .. } = rules::judge(model, n, node) {
                 if !confirmed(node, epoch) {
@@ -209,7 +209,7 @@ fn observe(model: &Switch, state: &mut State, n: u8) {
     }
 }
 
-/// A restarted agent goes on in the tenure that the guardian kept.
+/// A restarted agent resumes the leadership that the guardian has saved.
 fn inherit(model: &Switch, node: &mut Node, n: u8) {
     let record = node
         .view
@@ -227,7 +227,7 @@ fn inherit(model: &Switch, node: &mut Node, n: u8) {
     }
 }
 
-/// The answer of a request that was committed just now.
+/// Handles the response to a request that was committed just now.
 fn heard(model: &Switch, state: &mut State, n: u8, ask: Ask, sent: &Sent, age: u8) {
     let node = &mut state.nodes[usize::from(n)];
     for at in sent.apply(&mut node.view) {
@@ -331,19 +331,19 @@ fn new_session(model: &Switch, state: &mut State, n: u8) {
     });
 }
 
-/// No old news names the lease, which would look like the new one of the same number.
+/// Whether no stale view refers to this lease id. Otherwise a new lease with that id would be mistaken for the old one.
 fn seen_by_none(state: &State, id: u8) -> bool {
     let on = |store: &Store| store.lease(At::Leader) == id;
     !state.nodes.iter().any(|node| on(&node.view))
 }
 
-/// Brings equal states to one form: no counter, nothing that can have no effect any more.
+/// Normalizes a state: resets the record's counter, and drops everything that can no longer have an effect.
 pub fn settle(model: &Switch, state: &mut State) {
     zero_counter(&mut state.store);
     let store = state.store;
     let ttl = model.ttl;
     for (node, n) in state.nodes.iter_mut().zip(0..) {
-        // Whoever does not lead keeps its lease alive.
+        // A member that does not lead keeps its etcd lease alive.
         if let Some(session) = node.session.as_mut().filter(|session| !session.led)
             && ![store, node.view]
                 .iter()

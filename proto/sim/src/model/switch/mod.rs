@@ -1,5 +1,5 @@
-//! The switch between `/leader` on an etcd lease and the record, in both directions, beside a member that is
-//! Patroni: two members of ours that see old news, write late, are restarted, and lose their etcd leases.
+//! The switch between `/leader` on an etcd lease and the record, in both directions, beside a Patroni member. Two
+//! garden-agent members have stale views, write late, are restarted, and lose their etcd leases.
 //!
 //! ```text
 //!  compatible ── record written, /leader off the lease ──▶ native
@@ -8,10 +8,10 @@
 //!            that outlasts what the record has earned
 //! ```
 //!
-//! Real: `tenure::{lock, ends_before}`, `transactions::{claim, go_native, go_compatible, inherit, release}`, the renewal
-//! of `proto/src/lease/record/mod.rs`, `FenceClock`. One clock: the lease model has those that run apart.
-//! etcd ends a lease as late as it likes once it is due, and at any time while the record is in force. Earlier
-//! than that a compatible lease protects nobody, which is why there is another.
+//! Production code in this model: `tenure::{lock, ends_before}`, `transactions::{claim, go_native, go_compatible,
+//! inherit, release}`, the renewal of `proto/src/lease/record/mod.rs`, `FenceClock`. There is one clock; the lease
+//! model covers drift. etcd may revoke a lease at any time after it is due, and at any time while the record is in
+//! force. A compatible lease gives no protection against early revocation, which is why the record exists.
 
 mod effects;
 mod moves;
@@ -21,7 +21,7 @@ use super::etcd::{At, HELD, Rec, Sent, Store, Val};
 use rules::Judged;
 use stateright::{Model, Property};
 
-/// A rule that is taken out.
+/// A rule that is disabled to test the model.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Mutation {
     GoNativeWithoutLeader,
@@ -89,28 +89,28 @@ pub const MUTATIONS: &[(Mutation, &str)] = &[
     ),
 ];
 
-/// The sizes, in ticks and counts.
+/// The bounds of the model, in ticks and counts.
 #[derive(Clone, Debug)]
 pub struct Switch {
     pub l: u8,
     pub w: u8,
     /// Length of an etcd lease.
     pub ttl: u8,
-    /// The last epoch, and the last that a switch to the record begins.
+    /// The highest epoch, and the highest epoch that may begin with a switch to the record.
     pub epochs: u8,
     pub natives: u8,
     /// Restarts of `a`.
     pub restarts: u8,
-    /// Requests without an answer.
+    /// Requests without a response.
     pub unheard: u8,
-    /// Leases that etcd ends early while the record is in force.
+    /// Leases that etcd revokes early while the record is in force.
     pub revoked: u8,
     /// Whether a Patroni member may join.
     pub patroni: bool,
     pub mutation: Option<Mutation>,
 }
 
-/// Fencing bound F.
+/// The longest time that fencing takes, in ticks.
 pub const F: i8 = 1;
 
 /// The member that is Patroni, and its lease.
@@ -118,7 +118,7 @@ pub const PATRONI_NUMBER: u8 = 2;
 pub const ITS_LEASE: u8 = 5;
 
 impl Switch {
-    /// Without Patroni: restarts.
+    /// Agents are restarted, and there is no Patroni member.
     pub fn ours() -> Self {
         Self {
             l: 2,
@@ -134,7 +134,7 @@ impl Switch {
         }
     }
 
-    /// An answer is lost, and the request may come late.
+    /// A response is lost, and the request may come late.
     pub fn unheard() -> Self {
         Self {
             l: 1,
@@ -143,7 +143,7 @@ impl Switch {
         }
     }
 
-    /// The same with a longer lease.
+    /// A lost response and a late request, with a longer lease.
     pub fn late() -> Self {
         Self {
             restarts: 0,
@@ -152,7 +152,7 @@ impl Switch {
         }
     }
 
-    /// etcd ends a lease early while the record is in force.
+    /// etcd revokes a lease early while the record is in force.
     pub fn revoked() -> Self {
         Self {
             restarts: 0,
@@ -161,7 +161,7 @@ impl Switch {
         }
     }
 
-    /// A Patroni member joins, takes the lock and leaves it.
+    /// A Patroni member joins, takes the lock and releases it.
     pub fn mixed() -> Self {
         Self {
             restarts: 0,
@@ -170,7 +170,7 @@ impl Switch {
         }
     }
 
-    /// More of everything, for the long mode.
+    /// Larger bounds, for `GARDEN_LONG`.
     pub fn large() -> Self {
         Self {
             epochs: 3,
@@ -182,7 +182,7 @@ impl Switch {
         }
     }
 
-    /// The size at which a mutation is looked for.
+    /// The model with this mutation, at bounds that expose it.
     pub fn with(mutation: Mutation) -> Self {
         let size = match mutation {
             Mutation::ClaimWithoutLeader => Self::mixed(),
@@ -197,7 +197,7 @@ impl Switch {
                 w: 6,
                 ..Self::late()
             },
-            // The longer deadline of before must reach beyond W.
+            // The previous, longer deadline must outlast the takeover wait.
             Mutation::FirstWaitIsW | Mutation::RenewedBeforeGuardian => Self::unheard(),
             _ => Self::late(),
         };
@@ -211,7 +211,7 @@ impl Switch {
         self.mutation == Some(mutation)
     }
 
-    /// No age beyond it makes a difference.
+    /// The age beyond which ages need not be distinguished.
     fn longest(&self) -> u8 {
         self.ttl.max(self.w)
     }
@@ -232,7 +232,7 @@ pub enum Ask {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Hold {
     epoch: u8,
-    /// Age of the renewal that counts, at most L.
+    /// Age of the last confirmed renewal, capped at the lease.
     sent: u8,
 }
 
@@ -240,32 +240,32 @@ pub struct Hold {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Session {
     id: u8,
-    /// Age of the keepalive that counts.
+    /// Age of the last confirmed keepalive.
     sent: u8,
-    /// `/leader` has hung on it as far as its owner knew.
+    /// `/leader` has been attached to this lease, as far as its owner knows.
     led: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Node {
     writable: bool,
-    /// etcd as last seen, and whether `/leader` and the record are still so.
+    /// etcd as last seen, and whether `/leader` and the record are unchanged since then.
     view: Store,
     current: (bool, bool),
-    /// For how long the record has been seen standing.
+    /// For how long the record has been seen unchanged.
     seen: u8,
     session: Option<Session>,
     hold: Option<Hold>,
-    /// A claim or switch without an answer: epoch, and age of the attempt.
+    /// A claim or switch without a response: epoch, and age of the attempt.
     claimed: Option<(u8, u8)>,
     stepping_down: bool,
-    /// Epoch and ticks left, down to -F.
+    /// The epoch, and the ticks until the deadline (negative during the fencing time).
     armed: Option<(u8, i8)>,
     /// The epoch that the guardian keeps for a restarted agent.
     kept: Option<u8>,
     /// A request under way, and its age.
     way: Option<(Ask, Sent, u8)>,
-    /// One that nobody waits for any more.
+    /// An abandoned request that may still be committed.
     stray: Option<Sent>,
 }
 
@@ -280,7 +280,7 @@ pub enum Patroni {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct State {
     store: Store,
-    /// Time until etcd may end each lease; `None` for one that is gone.
+    /// Time until etcd may expire each lease; `None` for one that is gone.
     leases: [Option<u8>; 5],
     nodes: Vec<Node>,
     /// Patroni: it may join, has joined, leads, and has led.
@@ -288,7 +288,7 @@ pub struct State {
     restarts: u8,
     unheard: u8,
     revoked: u8,
-    /// How often leadership has changed its way, up to two.
+    /// How often the kind of leader lock has changed, capped at two.
     switched: u8,
 }
 
@@ -302,7 +302,7 @@ impl State {
 pub enum Act {
     Tick,
     Observe(u8),
-    /// A keepalive; for a leader with the proof behind it.
+    /// A keepalive. A leader follows it with the transaction that confirms it.
     Beat(u8),
     NewSession(u8),
     Send(u8, Ask),
@@ -383,7 +383,7 @@ impl Model for Switch {
         (next != *state).then_some(next)
     }
 
-    /// What comes after a takeover is as in the lease model.
+    /// The search stops after a takeover. The lease model covers what follows.
     fn within_boundary(&self, state: &State) -> bool {
         let over = !state.nodes[0].writable && state.nodes[1].writable;
         !over && state.patroni != Patroni::Done

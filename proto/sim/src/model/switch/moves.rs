@@ -10,7 +10,7 @@ pub fn offer(model: &Switch, state: &State, n: u8, actions: &mut Vec<Act>) {
     let judged = rules::judge(model, n, node);
     late(state, n, actions);
     if n == 0 && !node.writable && !matches!(judged, Judged::Mine { .. }) && !node.stepping_down {
-        // It has lost: what it does after that is what `b` does.
+        // This member has lost the lock, and would only repeat the behaviour of `b`.
         return;
     }
     if node.current != (true, true) || pending_news(node, n) {
@@ -58,7 +58,7 @@ fn late(state: &State, n: u8, actions: &mut Vec<Act>) {
     }
 }
 
-/// A look at what is known already would bring something.
+/// Whether processing the unchanged view again would change the agent's state.
 fn pending_news(node: &Node, n: u8) -> bool {
     let ours = |node: &Node| {
         let record = node
@@ -70,18 +70,18 @@ fn pending_news(node: &Node, n: u8) -> bool {
     ours(node) || node.stepping_down
 }
 
-/// Its goal is the compatible lease: keepalives need their proof.
+/// Whether the member leads by `/leader`, so that a transaction must confirm each keepalive.
 pub fn by_leader(judged: Judged, node: &Node) -> bool {
     matches!(judged, Judged::Mine { native: false, .. }) && !node.stepping_down
 }
 
-/// `lead::armed`.
+/// Whether the guardian has confirmed a deadline for this epoch, as in `lead::armed`.
 pub fn confirmed(node: &Node, epoch: u8) -> bool {
     node.armed
         .is_some_and(|(armed, left)| armed == epoch && left > 0)
 }
 
-/// `decide::lease_goal`: the deadline of the compatible lease before is longer.
+/// Whether the previous compatible lease has a later deadline, as in `decide::lease_goal`.
 fn outlasts(node: &Node, epoch: u8, left: u8) -> bool {
     node.armed
         .is_some_and(|(armed, longer)| armed != epoch && longer > i8::try_from(left).unwrap())
@@ -158,7 +158,7 @@ pub fn offer_patroni(model: &Switch, state: &State, actions: &mut Vec<Act>) {
     }
 }
 
-/// Fencing takes at most F; and Patroni is taken to stop in time.
+/// Time cannot advance while fencing is overdue. Patroni is assumed to stop in time.
 pub fn time_may_pass(state: &State) -> bool {
     let due = |node: &Node| node.writable && node.armed.is_some_and(|(_, left)| left <= -F);
     let its = state.leases[usize::from(ITS_LEASE) - 1].unwrap_or(0);

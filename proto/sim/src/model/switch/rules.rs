@@ -1,4 +1,4 @@
-//! The real rules, asked about the state of a model.
+//! Evaluates the production rules on a state of the model.
 
 use super::super::etcd::{At, NOW, Sent, Store, TICK, Val, ago, name, names_of, settings, ticks};
 use super::super::kit::{Memo, memo};
@@ -237,7 +237,7 @@ pub fn arm(armed: Option<(u8, i8)>, epoch: u8, left: u8) -> Option<(u8, i8)> {
     }
 }
 
-/// Whether the record that is seen is held.
+/// Whether this view has a record that a member holds.
 pub fn held_in(store: &Store) -> bool {
     store.record().is_some_and(|record| record.state == HELD)
 }

@@ -1,12 +1,12 @@
-//! Votes, epochs and `/sync`: a synchronous primary, its standbys with their WAL, promises as keys,
-//! takeovers, withdrawals, restarts, and primaries of older epochs that live on.
+//! Votes, epochs and `/sync`: a synchronous primary, its standbys with their WAL, cut-offs as keys, takeovers,
+//! withdrawals, restarts, and primaries of older epochs that keep running.
 //!
 //! No clock: whatever is allowed may happen at any time, so suspicion needs no state. Only the takeover by
 //! the lease relies on what the model of the lease has shown, that its former holder is not writable.
 //!
-//! Real: `promises::{may_vote, takeover_set}`, `election::stand`, `quorum::{next_change, step_quorum,
-//! pre_promotion}`, `sync::pre_promotion`, and every transaction. A timeline has the number of the epoch
-//! that made it: `/history` sees to it that each is new.
+//! Production code in this model: `promises::{may_vote, takeover_set}`, `election::stand`, `quorum::{next_change,
+//! step_quorum, pre_promotion}`, `sync::pre_promotion`, and every transaction. A timeline has the number of the epoch
+//! that made it: `/history` ensures that each number is new.
 
 mod moves;
 mod rules;
@@ -14,7 +14,7 @@ mod rules;
 use super::etcd::{At, HELD, Rec, Sent, Store, SyncKey, Val};
 use stateright::{Model, Property};
 
-/// A rule that is taken out.
+/// A rule that is disabled to test the model.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Mutation {
     ClaimWithoutRecord,
@@ -108,31 +108,31 @@ pub const MUTATIONS: &[(Mutation, &str)] = &[
     ),
 ];
 
-/// The sizes.
+/// The bounds of the model.
 #[derive(Clone, Debug)]
 pub struct Votes {
     /// `synchronous_mode: on` with one standby of two, else `quorum` with both.
     pub on: bool,
-    /// Whether members promise at all.
+    /// Whether members use cut-offs.
     pub votes: bool,
     /// Commits, beside the records that end recovery.
     pub writes: u8,
     pub epochs: u8,
     pub restarts: u8,
     pub withdrawals: u8,
-    /// Changes of `synchronous_standby_names` or `/sync` by a primary that holds the key.
+    /// Changes of `synchronous_standby_names` or `/sync` by a primary that owns `/sync`.
     pub changes: u8,
-    /// Writes of `/sync` whose answer is lost, and which may be committed late.
+    /// Writes of `/sync` whose response is lost, and which may be committed late.
     pub losses: u8,
-    /// Takeovers by the lease, beside those by votes.
+    /// Takeovers after the lease has expired, in addition to those by votes.
     pub leases: u8,
-    /// Whoever held the record last may take it again.
+    /// Whether the last holder of the record may take it again.
     pub again: bool,
     pub mutation: Option<Mutation>,
 }
 
 impl Votes {
-    /// Promises against promises, over three epochs.
+    /// Competing cut-offs, over three epochs.
     pub fn promises() -> Self {
         Self {
             on: false,
@@ -170,7 +170,7 @@ impl Votes {
         }
     }
 
-    /// A leader starts again and leads again, while a write of its earlier life is under way.
+    /// A leader restarts and leads again, while a write from before the restart is in flight.
     pub fn lives() -> Self {
         Self {
             votes: false,
@@ -182,7 +182,7 @@ impl Votes {
         }
     }
 
-    /// Lost leaders are replaced by the lease alone.
+    /// Lost leaders are replaced only after their lease has expired.
     pub fn leases() -> Self {
         Self {
             votes: false,
@@ -213,7 +213,7 @@ impl Votes {
         }
     }
 
-    /// The size at which a mutation is looked for.
+    /// The model with this mutation, at bounds that expose it.
     pub fn with(mutation: Mutation) -> Self {
         let size = match mutation {
             Mutation::LoosenBeforeKey
@@ -245,11 +245,11 @@ impl Votes {
     }
 }
 
-/// The timeline of each record of WAL, first to last. Only one primary ever writes on a timeline, so equal
-/// beginnings are the same WAL.
+/// The timeline of each record of WAL, first to last. Only one primary ever writes on a timeline, so equal prefixes are
+/// the same WAL.
 pub type Wal = Vec<u8>;
 
-/// `synchronous_standby_names`: how many of whom. Nobody waits when it is empty.
+/// `synchronous_standby_names`: the count and the standbys. Commits do not wait if it is empty.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Names {
     count: u8,
@@ -259,31 +259,31 @@ pub struct Names {
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Node {
     wal: Wal,
-    /// Writable, in this epoch.
+    /// The epoch in which the server is writable, if it is.
     primary: Option<u8>,
-    /// Streams from.
+    /// The member from which the server streams.
     from: Option<u8>,
-    /// On disk.
+    /// The epoch of the cut-off that is stored on disk.
     promised: Option<u8>,
     wal_epoch: u8,
     /// The newest epoch that its agent is sure to have seen: it follows no older leader.
     known: u8,
     names: Names,
-    /// Names before, by which some WAL sender may still release commits.
+    /// The previous `synchronous_standby_names`, by which some WAL sender may still release commits.
     former: Option<Names>,
-    /// How much WAL there was when every sender had read the names.
+    /// The end of WAL when every WAL sender had loaded the current `synchronous_standby_names`.
     changed_at: u8,
-    /// Its own key on the way: a promise, or (`true`) a withdrawal.
+    /// The pending write of the member's cut-off key: a cut-off, or (`true`) its withdrawal.
     fence: Option<(bool, Sent)>,
-    /// The same, given up; it may still be committed.
+    /// An abandoned write of the cut-off key, which may still be committed.
     stray: Option<Sent>,
     claim: Option<(u8, Sent)>,
-    /// Has taken this epoch and not promoted yet.
+    /// The epoch that the member has won, until it is promoted.
     won: Option<u8>,
     sync: Option<Sent>,
-    /// The same, given up.
+    /// An abandoned write of `/sync`, which may still be committed.
     late_sync: Option<Sent>,
-    /// What has become of that is not known.
+    /// The outcome of the last write of `/sync` is unknown.
     in_doubt: bool,
 }
 
@@ -320,7 +320,7 @@ pub enum Act {
     Write(u8),
     /// One record reaches this standby's disk.
     Receive(u8),
-    /// Begins to stream from.
+    /// The first member begins to stream from the second.
     Stream(u8, u8),
     /// Its stream breaks.
     Break(u8),
@@ -329,12 +329,12 @@ pub enum Act {
     Publish(u8),
     Withdraw(u8),
     CommitFence(u8),
-    /// The answer does not come: the request may still be committed.
+    /// The response to a write of the cut-off key is lost. The write may still be committed.
     LoseFence(u8),
     CommitStray(u8),
-    /// By votes, passing over so many of the best.
+    /// A takeover by votes that skips this many of the best voters.
     Claim(u8, u8),
-    /// By the lease, with answers from these members.
+    /// A takeover after the lease has expired, with responses from these members.
     LeaseClaim(u8, u8),
     CommitClaim(u8),
     Promote(u8),
@@ -343,7 +343,7 @@ pub enum Act {
     CommitSync(u8),
     LoseSync(u8),
     CommitLateSync(u8),
-    /// Every WAL sender has read the names.
+    /// Every WAL sender has loaded `synchronous_standby_names`.
     NamesRead(u8),
 }
 
@@ -487,7 +487,7 @@ fn one_per_epoch(_: &Votes, state: &State) -> bool {
     unique && epochs.iter().all(|epoch| *epoch <= state.record().epoch)
 }
 
-/// Whose promise stands against the present epoch streams from nobody.
+/// A member that has cut off the current epoch does not stream.
 fn promises_hold(_: &Votes, state: &State) -> bool {
     let epoch = state.record().epoch;
     state.nodes.iter().zip(0..).all(|(node, n)| {

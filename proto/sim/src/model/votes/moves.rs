@@ -1,4 +1,4 @@
-//! What can happen next, and what it does.
+//! The possible actions in a state, and their effects.
 
 use super::super::etcd::{At, Claimed, Promise, Sent, Val};
 use super::rules::{self, Step};
@@ -49,7 +49,7 @@ fn primary(model: &Votes, state: &State, n: u8, actions: &mut Vec<Act>) {
     }
 }
 
-/// The step of a primary that believes it leads. One of an older epoch writes in vain.
+/// The step of a primary that believes it leads. Writes of a primary of an older epoch fail.
 fn next_step(model: &Votes, state: &State, n: u8) -> Option<Step> {
     let node = state.node(n);
     if node.primary != Some(state.record().epoch) {
@@ -132,14 +132,14 @@ fn claims(model: &Votes, state: &State, n: u8, voter: bool, actions: &mut Vec<Ac
     if state.leases == 0 || again || state.node(owner).primary.is_some() {
         return;
     }
-    // Who answered changes nothing afterwards, so one set that suffices is enough.
+    // Which members responded has no later effect, so one sufficient set is enough.
     let sufficient = (0..8_u8)
         .filter(|answering| answering & 1 << n == 0)
         .find(|answering| rules::stands(model, state, n, *answering));
     actions.extend(sufficient.map(|answering| Act::LeaseClaim(n, answering)));
 }
 
-/// `None` when nothing changes.
+/// Applies an action. Returns `None` if nothing changes.
 pub fn carry_out(model: &Votes, state: &mut State, action: Act) -> Option<()> {
     match action {
         Act::Write(n) => {
@@ -155,7 +155,7 @@ pub fn carry_out(model: &Votes, state: &mut State, action: Act) -> Option<()> {
         Act::Stream(n, p) => stream(state, n, p),
         Act::Break(n) => state.node_mut(n).from = None,
         Act::NoteEpoch(n) => {
-            // `note_epoch`: only on the branch of the leader.
+            // As with `note_epoch`, the epoch is recorded only on the leader's branch of WAL.
             let record = state.record();
             let source = state.node(record.owner);
             let leads = source.primary == Some(record.epoch);
@@ -284,7 +284,7 @@ fn commit(state: &mut State, sent: &Sent) -> bool {
     true
 }
 
-/// Streams, after a rewind where the leader's WAL is another.
+/// Starts streaming, after a rewind if the WAL has diverged from the leader's.
 fn stream(state: &mut State, n: u8, p: u8) {
     let source = state.node(p).wal.clone();
     let node = state.node_mut(n);
@@ -297,7 +297,7 @@ fn stream(state: &mut State, n: u8, p: u8) {
     node.from = Some(p);
 }
 
-/// On disk, the stream cut, and only then is the position read.
+/// Performs a cut-off: stores it on disk, disconnects the stream, and only then reads the WAL position.
 fn promise(model: &Votes, state: &mut State, n: u8) {
     let epoch = state.record().epoch;
     let early: Option<Promise> = model
@@ -307,7 +307,7 @@ fn promise(model: &Votes, state: &mut State, n: u8) {
     let node = state.node_mut(n);
     node.promised = Some(epoch);
     match sent {
-        // The stream goes on for a moment.
+        // The stream continues for a moment.
         Some(sent) => node.fence = Some((false, sent)),
         None => node.from = None,
     }
@@ -345,7 +345,7 @@ fn promote(model: &Votes, state: &mut State, n: u8) -> Option<()> {
     Some(())
 }
 
-/// The machine starts again: what is not on disk is gone, and what was sent is not.
+/// Reboots the machine. State that is not on disk is lost, but sent requests may still arrive.
 fn restart(model: &Votes, node: &mut Node) {
     node.primary = None;
     node.from = None;
@@ -377,7 +377,7 @@ fn change_sync(model: &Votes, state: &mut State, n: u8) -> Option<()> {
             let sent = rules::write_key(model, &state.store, n, key);
             state.node_mut(n).sync = Some(sent);
             if model.is(Mutation::LoosenBeforeKey) {
-                // What would follow when the key is known to be written.
+                // The step that would follow once the write of `/sync` is confirmed.
                 let mut after = state.clone();
                 after.store.put(At::Sync, Val::Sync(key), 0);
                 if let Some(Step::Names(names)) = next_step(model, &after, n) {
@@ -386,7 +386,7 @@ fn change_sync(model: &Votes, state: &mut State, n: u8) -> Option<()> {
             }
         }
         Step::Names(names) if model.is(Mutation::TightenAfterKey) => {
-            // The key that would follow comes first.
+            // The next write of `/sync` is made first.
             let mut after = state.clone();
             set_names(after.node_mut(n), names);
             after.node_mut(n).former = None;
@@ -417,8 +417,8 @@ fn set_names(node: &mut Node, names: Names) {
     }
 }
 
-/// Every primary acknowledges what it may, at once: whatever is acknowledged has to be kept for ever, so
-/// that is the worst. And equal states get one form.
+/// Normalizes a state. Every primary at once acknowledges all that it may, which is the worst case because acknowledged
+/// commits must never be lost.
 pub fn settle(state: &mut State) {
     for n in 0..3 {
         let node = state.node(n);
@@ -452,7 +452,7 @@ pub fn settle(state: &mut State) {
     }
 }
 
-/// How much of this WAL is on as many of the names as a commit waits for.
+/// How much of this WAL is on as many synchronous standbys as a commit waits for.
 fn acknowledged(state: &State, wal: &Wal, names: Names) -> usize {
     let mut flushed: Vec<usize> = (0..3)
         .filter(|b| names.of & 1 << b != 0)

@@ -1,4 +1,4 @@
-//! The real rules, asked about the state of a model.
+//! Evaluates the production rules on a state of the model.
 
 use super::super::etcd::{
     At, Promise, Sent, Store, SyncKey, mask_of, name, names_of, number, settings,
@@ -24,7 +24,7 @@ use serde_json::json;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What a peer says: not at all, or whether it is a primary, its position and its timeline.
+/// The response of each peer, if any: whether it is a primary, its position and its timeline.
 type Answers = [Option<(bool, u8, u8)>; 3];
 
 thread_local! {
@@ -49,7 +49,7 @@ fn member(model: &Votes, n: u8) -> Settings {
     settings(n, &json!({"synchronous_mode": mode}))
 }
 
-/// As an agent reads it, with all members running.
+/// The contents of etcd as an agent reads them, with all members running.
 fn view(store: &Store) -> ClusterView {
     let mut view = store.view();
     for n in 0..3 {
@@ -83,7 +83,7 @@ pub fn may_vote(model: &Votes, state: &State, n: u8) -> bool {
     votes(n) || (model.is(Mutation::VoteOfNonMember) && wal_epoch == state.record().epoch)
 }
 
-/// The members whose promises a takeover counts, its winner first; none when they are too few.
+/// The members whose cut-offs a takeover counts, its winner first; none when they are too few.
 pub fn takeover_set(model: &Votes, state: &State, skip: u8) -> Vec<u8> {
     let changed = [
         Mutation::OnePromiseShort,
@@ -134,7 +134,7 @@ fn wrong_set(model: &Votes, state: &State, skip: u8) -> Vec<u8> {
     set.into_iter().map(|(n, _)| n).collect()
 }
 
-/// The transaction that takes over, counting these promises, or none after the lease.
+/// The takeover transaction, based on these cut-offs, or on none if the lease has expired.
 pub fn claim(model: &Votes, state: &State, n: u8, counted: &[u8]) -> Option<Sent> {
     let question = (n, state.store, counted.to_vec());
     let mut sent = memo(&CLAIMS, question, || {
@@ -152,7 +152,7 @@ pub fn claim(model: &Votes, state: &State, n: u8, counted: &[u8]) -> Option<Sent
             counted => transactions::fenced_claim(&view, &by, counted)?,
         };
         if names.is_empty() && model.on {
-            // As `race::claim` does: the key names the winner at the same revision.
+            // As `race::claim` does: `/sync` names the winner at the same revision.
             let prepared = sync::pre_promotion(&view, &s.me, false);
             let value = SyncRecord::value(&s.me, &prepared.standbys, 0);
             txn.when.push(transactions::sync_as_read(&view.sync));
@@ -172,7 +172,7 @@ pub fn claim(model: &Votes, state: &State, n: u8, counted: &[u8]) -> Option<Sent
     Some(sent)
 }
 
-/// Whether this member may lead after the lease, with answers from those in `answering`.
+/// Whether this member may lead after the lease has expired, with answers from those in `answering`.
 pub fn stands(model: &Votes, state: &State, n: u8, answering: u8) -> bool {
     let mut answers: Answers = [None; 3];
     for peer in (0..3).filter(|peer| *peer != n && answering & 1 << peer != 0) {
@@ -224,7 +224,7 @@ fn stand(model: &Votes, store: &Store, n: u8, wal: &Wal, answers: &Answers) -> b
     verdict.is_yes()
 }
 
-/// A promise to be published, or its withdrawal.
+/// The transaction that publishes or withdraws a cut-off.
 pub fn fence(model: &Votes, state: &State, n: u8, promise: Option<Promise>) -> Sent {
     let sent = memo(&FENCES, (n, state.store, promise), || {
         let s = member(model, n);
@@ -259,7 +259,7 @@ fn names_of_text(text: &str) -> Names {
     }
 }
 
-/// The names with which a winner is promoted; in mode `on` also the key that it writes before.
+/// `synchronous_standby_names` for the promotion of a winner and, in mode `on`, the preceding write of `/sync`.
 pub fn promotion(model: &Votes, store: &Store, n: u8) -> (Names, Option<Sent>) {
     let (view, s) = (view(store), member(model, n));
     if !model.on {
@@ -275,7 +275,7 @@ pub fn promotion(model: &Votes, store: &Store, n: u8) -> (Names, Option<Sent>) {
     (names_of_text(&prepared.names), key)
 }
 
-/// One step of a primary that looks after `/sync`.
+/// One step of a primary that maintains `/sync`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Step {
     Names(Names),
@@ -293,7 +293,7 @@ fn mask(names: &BTreeSet<String>) -> u8 {
     mask_of(names.iter().map(String::as_str))
 }
 
-/// The next step, while these stream and so many of them have proved themselves.
+/// The next step, while the standbys in `active` stream and `confirmed` of them are known to be synchronous.
 pub fn step(model: &Votes, state: &State, n: u8, active: u8, confirmed: u8) -> Option<Step> {
     let names = state.node(n).names;
     let question = (state.store, n, names, active, confirmed);
@@ -330,7 +330,7 @@ fn text(names: Names) -> String {
     render_names(&list, names.count.into(), Form::Any)
 }
 
-/// A new primary puts itself in the place of the old one.
+/// A new primary replaces the old leader's name in `/sync` with its own.
 fn take_key(model: &Votes, state: &State, n: u8) -> Option<Step> {
     let (s, view) = (member(model, n), view(&state.store));
     let shown = text(state.node(n).names);
@@ -360,7 +360,7 @@ fn take_key(model: &Votes, state: &State, n: u8) -> Option<Step> {
     }
 }
 
-/// The transaction that writes the key.
+/// The transaction that writes `/sync`.
 pub fn write_key(model: &Votes, store: &Store, n: u8, key: SyncKey) -> Sent {
     let (view, s) = (view(store), member(model, n));
     let standbys: Vec<String> = set(key.standbys).into_iter().collect();
@@ -377,7 +377,8 @@ pub fn write_key(model: &Votes, store: &Store, n: u8, key: SyncKey) -> Sent {
     sent
 }
 
-/// S5: whoever keeps the key waits for so many that every takeover meets them, by its old names too.
+/// S5: the standbys that the owner of `/sync` waits for overlap with every set of voters that can take over. This also
+/// holds for its previous `synchronous_standby_names`.
 pub fn overlap(model: &Votes, state: &State) -> bool {
     let Some(key) = state.store.sync() else {
         return true;
@@ -399,7 +400,7 @@ pub fn overlap(model: &Votes, state: &State) -> bool {
     sound(keeper.names) && keeper.former.is_none_or(sound)
 }
 
-/// The position that a promise of this node names.
+/// The WAL position in a cut-off of this node.
 pub fn position(node: &Node, epoch: u8) -> Promise {
     Promise {
         epoch,

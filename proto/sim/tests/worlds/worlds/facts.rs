@@ -1,4 +1,4 @@
-//! What real servers do. Each script is a few steps, and what somebody who asks is answered on the way.
+//! The behaviour of real servers. Each script has a few steps, and the responses that a client gets between them.
 
 use super::{Ask, Do, Script, Step};
 use Ask::{
@@ -15,7 +15,8 @@ const STREAMS: &str = "standby, received all, replayed all, streams";
 const ALL: &str = "standby, received all, replayed all";
 const RESTARTED: &str = "standby, received part, replayed all, streams";
 
-/// Every script begins with a primary and a standby that has all, or with an etcd in which a key hangs on a lease.
+/// Every script begins with a primary and a standby that has caught up, or with an etcd in which a key is attached to a
+/// lease.
 pub const SCRIPTS: &[Script] = &[
     Script {
         name: "a standby crashes with much WAL that it has not replayed",
@@ -26,7 +27,7 @@ pub const SCRIPTS: &[Script] = &[
             Act(Do::Crash(Standby)),
             Until(Standby, GONE),
             Act(Do::Start(Standby)),
-            // It has acknowledged all of it.
+            // The standby has acknowledged all of this WAL.
             Still(Standby, "standby, received nothing, replayed part"),
             Act(Do::Replay),
             Until(Standby, RESTARTED),
@@ -118,7 +119,7 @@ pub const SCRIPTS: &[Script] = &[
         steps: &[
             Act(Do::HangArchiver),
             Act(Do::Stop(Primary)),
-            // Nothing can write any more, and yet it does not end.
+            // The primary can no longer write, but does not exit yet.
             Until(Primary, WRITTEN),
             Still(Primary, WRITTEN),
             Act(Do::EndArchiver),
@@ -165,7 +166,7 @@ pub const SCRIPTS: &[Script] = &[
             Until(Grant, "refused"),
             Until(Read, "answered"),
             Until(Beat, "alive"),
-            // Past its quota it refuses every transaction.
+            // Past its quota etcd refuses every transaction.
             Once(Compare),
         ],
         between: &[(Compare, "done"), (Compare, "refused")],
@@ -176,7 +177,7 @@ pub const SCRIPTS: &[Script] = &[
             Act(Do::LoseLeader),
             Until(Put, "no answer"),
             Until(Put, "done"),
-            // Whatever was missed meanwhile, a lease has its whole length again.
+            // The lease has its full TTL again, however many keepalives were missed.
             Until(Beat, "alive"),
             Until(Key, "there"),
         ],
@@ -188,7 +189,7 @@ pub const SCRIPTS: &[Script] = &[
             Act(Do::FreezeLeader),
             Until(Put, "done"),
             Act(Do::ThawLeader),
-            // Why no lease rests on a transaction that writes nothing.
+            // This is why the lease never relies on a transaction that writes nothing.
             Once(DeposedLook),
             Until(DeposedCommit, "the present"),
         ],

@@ -1,5 +1,5 @@
-//! Short scripts that run against real servers and against the simulated ones. What the real ones answer is written
-//! down with the script; the simulator must give each of these answers, with some seed, and no other with any.
+//! Short scripts that run against real servers and against the simulated ones. Each script lists the responses of the
+//! real servers; the simulator must give each of these responses with some seed, and never any other.
 
 pub mod facts;
 pub mod real;
@@ -8,14 +8,14 @@ pub mod simulated;
 
 use std::collections::BTreeSet;
 
-/// Who is asked, or what is tried.
+/// The server to query, or the operation to try.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Ask {
     Primary,
     Standby,
     /// A commit on the primary.
     Commit,
-    /// A write to etcd, one on the lease, and a transaction that only compares.
+    /// A write to etcd, a write with a lease, and a transaction that only compares.
     Put,
     PutOnLease,
     Compare,
@@ -23,10 +23,10 @@ pub enum Ask {
     /// A keepalive, and a new lease.
     Beat,
     Grant,
-    /// The key that hangs on the lease.
+    /// Reads the key that is attached to the lease.
     Key,
-    /// What a leader of etcd that was replaced while it stood still goes by, in a transaction that only compares, and
-    /// in one that also deletes a key that nobody has written.
+    /// The state that an etcd leader uses after it was replaced while frozen: in a transaction that only compares, and
+    /// in one that also deletes a nonexistent key.
     DeposedLook,
     DeposedCommit,
 }
@@ -44,31 +44,31 @@ pub enum Do {
     Start(Ask),
     Freeze(Ask),
     Thaw(Ask),
-    /// The standby's `wal_receiver_timeout` may run out from now on. Before, a slow look cannot miss the stream.
+    /// The standby's `wal_receiver_timeout` may expire from now on. Until then, a slow sample cannot miss the stream.
     LosePatience,
-    /// The standby.
+    /// Promotes the standby.
     Promote,
-    /// Its `restore_command` does not return, until [`Do::EndRestore`].
+    /// The standby's `restore_command` does not return, until [`Do::EndRestore`].
     HangRestore,
     EndRestore,
     /// `archive_command` of the primary does not return, until [`Do::EndArchiver`].
     HangArchiver,
     EndArchiver,
-    /// A history file of this number is there.
+    /// Creates a history file for this timeline number.
     TakeNumber(u32),
-    /// `synchronous_standby_names` of the primary name the standby, and are reloaded.
+    /// Adds the standby to `synchronous_standby_names` of the primary, and reloads.
     Name,
     /// An included file of the primary has an unknown setting in it, until [`Do::MendFile`], which reloads.
     BreakFile,
     MendFile,
-    /// `pg_hba.conf` of the standby rejects everybody, until [`Do::AllowLogins`].
+    /// `pg_hba.conf` of the standby rejects all connections, until [`Do::AllowLogins`].
     RefuseLogins,
     AllowLogins,
     /// etcd has no space left.
     Fill,
     /// The leader of etcd is killed.
     LoseLeader,
-    /// The leader of etcd stands still, and the others are asked; then it goes on.
+    /// Freezes etcd's leader, so that requests go to the other servers until it is resumed.
     FreezeLeader,
     ThawLeader,
     Revoke,
@@ -86,22 +86,22 @@ impl Do {
 #[derive(Clone, Copy, Debug)]
 pub enum Step {
     Act(Do),
-    /// Asked once: any answer that is written down will do.
+    /// Queries once. Any response that the script lists is accepted.
     Once(Ask),
-    /// Asked again until this is the answer.
+    /// Repeats the query until it gets this response.
     Until(Ask, &'static str),
-    /// This becomes the answer and stays it.
+    /// Waits for this response, which must then stay the same.
     Still(Ask, &'static str),
 }
 
 pub struct Script {
     pub name: &'static str,
     pub steps: &'static [Step],
-    /// What else may be answered on the way.
+    /// Other responses that are allowed between the steps.
     pub between: &'static [(Ask, &'static str)],
 }
 
-/// An answer, and who gave it.
+/// A query and its response.
 pub type Seen = (Ask, String);
 
 impl Script {
@@ -110,7 +110,7 @@ impl Script {
         steps.any(|step| matches!(step, Step::Act(what) if what.is_for_etcd()))
     }
 
-    /// Every answer that a real server gives.
+    /// Every response that a real server gives.
     pub fn answers(&self) -> BTreeSet<Seen> {
         let wanted = self.steps.iter().filter_map(|step| match step {
             Step::Act(_) | Step::Once(_) => None,
@@ -124,20 +124,20 @@ impl Script {
 /// Servers, real or simulated.
 pub trait World {
     fn act(&mut self, what: Do);
-    /// `None` where asking has met a change, or a machine that is too busy: it is asked again.
+    /// Returns `None` if the query coincided with a state change or the machine was too busy. The caller repeats it.
     fn ask(&mut self, who: Ask) -> Option<String>;
-    /// Lets a moment pass; `false` when it has taken too long since the last step.
+    /// Waits briefly. Returns `false` if the current step has timed out.
     fn pause(&mut self) -> bool;
     fn next_step(&mut self);
 }
 
-/// How often an answer must be the same to stay so.
+/// How often a response must repeat to count as stable.
 const STILL: u32 = 8;
 
-/// Everything that was answered.
+/// Runs a script, and returns all responses.
 ///
 /// # Errors
-/// What did not come, and what was answered instead.
+/// When an expected response does not arrive. The error contains the actual response.
 pub fn play(script: &Script, world: &mut dyn World) -> Result<BTreeSet<Seen>, String> {
     let mut seen = BTreeSet::new();
     for step in script.steps {
@@ -179,7 +179,7 @@ pub fn play(script: &Script, world: &mut dyn World) -> Result<BTreeSet<Seen>, St
     Ok(seen)
 }
 
-/// What a server that takes queries says of itself, in either world.
+/// The state that a real or simulated server reports when it accepts queries.
 pub struct Standing {
     pub recovers: bool,
     pub timeline: u32,
@@ -187,7 +187,7 @@ pub struct Standing {
     pub received: u64,
     pub replayed: u64,
     pub streams: bool,
-    /// A WAL receiver has been waiting for its first answer for more than a moment.
+    /// A WAL receiver has been waiting for its first response for more than a moment.
     pub connects: bool,
 }
 

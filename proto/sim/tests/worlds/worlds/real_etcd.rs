@@ -1,4 +1,4 @@
-//! The scripts on real etcd servers, asked over their JSON gateway.
+//! Runs the scripts on real etcd servers, through their JSON gateway.
 
 use super::{Ask, Do, World};
 use serde_json::{Value, json};
@@ -10,12 +10,12 @@ use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
-/// Longest wait for an answer.
+/// Longest wait for a response.
 const LIMIT: Duration = Duration::from_secs(30);
 const PAUSE: Duration = Duration::from_millis(20);
-/// Who has not answered by then does not.
+/// A server that has not responded within this time counts as not responding.
 const ANSWER: Duration = Duration::from_millis(400);
-/// Seconds.
+/// The TTL of the lease, in seconds.
 const TTL: u32 = 5;
 const QUOTA: u32 = 4_000_000;
 
@@ -55,11 +55,11 @@ impl Server {
 
 pub struct Cluster {
     servers: Vec<Server>,
-    /// One that stood still while the others elected another leader, and what it was asked before it went on.
+    /// The server that was frozen while the others elected a new leader, and the requests sent to it before it resumed.
     deposed: Option<Server>,
     asked: Vec<(Ask, TcpStream)>,
     lease: String,
-    /// Since its leader was killed it may not answer; else a machine is too busy.
+    /// etcd's leader was killed, so timeouts are expected. Otherwise a timeout means that the machine is too busy.
     leaderless: bool,
     step_since: Instant,
 }
@@ -105,7 +105,7 @@ impl Cluster {
             command.arg(format!("--initial-cluster={members}"));
             command.arg(format!("--quota-backend-bytes={QUOTA}"));
             if std::env::var_os("GARDEN_LONG").is_some() {
-                // As some set it: an election takes up to ten seconds.
+                // As in some installations, an election takes up to ten seconds.
                 command.args(["--election-timeout=5000", "--heartbeat-interval=500"]);
             }
             command
@@ -144,7 +144,7 @@ impl Cluster {
         }
     }
 
-    /// One call, of whoever answers first: an answer, a refusal, or nothing in time.
+    /// Sends a request to the first server that responds. The result is a response, a refusal or a timeout.
     fn call(&self, path: &str, body: &Value) -> Option<Result<Value, String>> {
         answer(send(self.servers.first()?, path, body)?)
     }
@@ -155,7 +155,7 @@ impl Cluster {
         outcome(self.call("kv/put", &body))
     }
 
-    /// Writes until no more fits.
+    /// Writes until etcd is full.
     fn fill(&self) {
         let much = "A".repeat(400_000);
         let body = json!({"key": STATUS, "value": much});
@@ -165,7 +165,7 @@ impl Cluster {
         }
     }
 
-    /// Takes the one that leads out; the others are asked from now on.
+    /// Removes etcd's leader from the list, so that requests go to the other servers.
     fn take_leader(&mut self) -> Server {
         while self.pause() {
             let status = self.call("maintenance/status", &json!({}));
@@ -220,7 +220,7 @@ fn outcome(answer: Option<Result<Value, String>>) -> &'static str {
         Some(Ok(_)) => "done",
         Some(Err(why)) if why.contains("lease not found") => "no such lease",
         Some(Err(why)) if why.contains("space exceeded") => "refused",
-        // Its own limit for an answer.
+        // An error here is etcd's own request timeout.
         Some(Err(_)) | None => "no answer",
     }
 }

@@ -1,4 +1,4 @@
-//! The scripts in the simulator.
+//! Runs the scripts in the simulator.
 
 use super::{Ask, Do, Standing, World};
 use proto::core::seen::{ControlState, LocalPostgres, Sql};
@@ -12,7 +12,7 @@ use sim::world::World as Simulated;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// Longest wait for an answer, in the simulator's time.
+/// Longest wait for a response, in the simulator's time.
 const LIMIT: T = 300 * SEC;
 const NAMES: &str = "ANY 1 (n1)";
 
@@ -113,7 +113,7 @@ impl Pair {
         text.into()
     }
 
-    /// A server that was cut off answers from its memory what it need not write down.
+    /// An isolated etcd server serves requests that write nothing from its stale state.
     fn looks_back(&self) -> String {
         let past = self.world.nodes[PRIMARY].past.as_ref();
         let known = past.is_some_and(|(past, _)| written().when.iter().all(|c| past.holds(c)));
@@ -126,7 +126,7 @@ impl Pair {
     }
 }
 
-/// Whether the key is there that was written last.
+/// A transaction that checks whether the last written key exists.
 fn written() -> Txn {
     Txn::when(vec![Compare::Present(Key::Status)], Vec::new())
 }

@@ -1,4 +1,4 @@
-//! The scripts on PostgreSQL's own servers. They listen on sockets in directories of their own, and nowhere else.
+//! Runs the scripts on real PostgreSQL servers, which listen only on Unix sockets in their own directories.
 
 mod server;
 
@@ -10,12 +10,12 @@ use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
-/// Longest wait for an answer.
+/// Longest wait for a response.
 const LIMIT: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(10);
 const NAMES: &str = "ANY 1 (n1)";
 
-/// What only the script changes; the rest is as `initdb` leaves it.
+/// The base settings, which only a script changes. All others are as `initdb` leaves them.
 const BASE: &str = "
 listen_addresses = ''
 fsync = off
@@ -33,7 +33,7 @@ include = 'script.conf'
 include = 'people.conf'
 ";
 
-/// `restore_command` and `archive_command` wait as long as these files are there.
+/// `restore_command` and `archive_command` wait as long as these files exist.
 const HOLD: &str = "hold";
 const HOLD_ARCHIVE: &str = "hold-archive";
 

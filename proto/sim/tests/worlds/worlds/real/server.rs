@@ -1,4 +1,4 @@
-//! One PostgreSQL server, and what a look at it says.
+//! One PostgreSQL server, and samples of its state.
 
 use super::super::Standing;
 use std::collections::BTreeMap;
@@ -16,7 +16,7 @@ const LOOK: &str = "SELECT pg_is_in_recovery(), \
  CASE WHEN NOT pg_is_in_recovery() THEN substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8) ELSE '0' END, \
  current_setting('synchronous_standby_names')";
 
-/// What is said by a server that comes or goes, and by the socket that it has not made yet, or left behind.
+/// Connection errors while a server starts or stops, including those of a missing or stale socket.
 const REJECTIONS: &[&str] = &[
     "the database system is",
     "No such file",
@@ -24,7 +24,7 @@ const REJECTIONS: &[&str] = &[
     "server closed the connection",
 ];
 
-/// PostgreSQL refuses root; what a test starts ends with it.
+/// PostgreSQL refuses to run as root. The process is also terminated when the test exits.
 pub fn as_postgres(program: &Path) -> Command {
     let root = fs::metadata("/proc/self").is_ok_and(|me| me.uid() == 0);
     let mut command = Command::new("setpriv");
@@ -103,7 +103,7 @@ impl Server {
             .stdin(Stdio::null())
             .stdout(log.try_clone().expect("a log"))
             .stderr(log);
-        // A group of its own: an interrupted test does not stop it in order.
+        // A separate process group, because an interrupted test does not stop the server cleanly.
         self.child = Some(command.process_group(0).spawn().expect("start PostgreSQL"));
     }
 
@@ -113,7 +113,7 @@ impl Server {
         }
     }
 
-    /// The postmaster and its children.
+    /// Sends a signal to the postmaster and its children.
     pub fn signal_all(&self, name: &str) {
         if let Some(child) = &self.child {
             let pid = child.id();
@@ -179,7 +179,7 @@ impl Server {
                 };
                 Some(format!("takes no connections{disk}"))
             }
-            // It was not in time.
+            // The query timed out.
             Err(why) if why.is_empty() => None,
             Err(why) => Some(why),
         }
