@@ -1,4 +1,4 @@
-//! A timer for loops that sleep and wake all day.
+//! A timer with few wakeups, for long-running loops.
 //!
 //! tokio's timers wake their thread two or three times for one long sleep, and once more for a sleep that another thread
 //! has given up. In an idle agent these wakeups would cost more than its work.
@@ -34,7 +34,7 @@ impl Alarm {
 }
 
 struct Timer {
-    /// Before the timer, so that it is dropped while the descriptor is still open.
+    /// Declared before `timer`, so that it is dropped while the descriptor is still open.
     rings: AsyncFd<RawFd>,
     timer: timer::Alarm,
 }
@@ -56,7 +56,7 @@ impl Timer {
                 return std::future::pending().await;
             };
             rang.clear_ready();
-            // Otherwise it has rung for a sleep that was given up.
+            // An earlier wakeup belongs to a cancelled sleep.
             if clock::now() >= end {
                 return;
             }

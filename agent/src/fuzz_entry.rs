@@ -1,5 +1,5 @@
-//! What this crate reads that others wrote and that no public function reads by itself: programs of PostgreSQL, the
-//! kernel, operators, other members. Only for `tests/offline/fuzz`; nothing is decided here.
+//! Exposes private parsers of external input (from PostgreSQL's programs, the kernel, operators and other members) to
+//! `tests/offline/fuzz`.
 #![doc(hidden)]
 #![allow(missing_docs, reason = "the functions behind these are documented")]
 
@@ -44,7 +44,7 @@ pub fn process(stat: &[u8]) -> Option<Process> {
     Process::parse(stat)
 }
 
-/// As the driver does: parent, and whether it is dead.
+/// As the PostgreSQL driver reads `/proc/<pid>/stat`: the parent's pid, and whether the process is dead.
 pub fn parent_of(stat: &str) -> Option<(i32, bool)> {
     pgdata::ProcessStat::parse(stat).map(|stat| (stat.parent, stat.dead))
 }
@@ -53,7 +53,7 @@ pub fn without_recovery_settings(auto_conf: &str) -> String {
     conf::without_recovery_settings(auto_conf)
 }
 
-/// A value as it stands between quotes in `postgresql.conf`.
+/// A value as it is written between quotes in `postgresql.conf`.
 pub fn escaped(value: &str) -> String {
     conf::escape(value)
 }
@@ -91,7 +91,7 @@ pub fn keywords(conninfo: &str) -> Option<BTreeMap<String, String>> {
     dsn::keywords(conninfo)
 }
 
-/// What `--dsn` gives, without the password, or the sentence about it.
+/// The parsed `--dsn` without the password, or the error message.
 pub fn dsn(text: &str) -> Result<String, String> {
     let target = dsn::Target::parse(Some(text), |_| None);
     target
@@ -111,7 +111,7 @@ pub fn major_version(printed: &str) -> Option<u32> {
     context::parse_version(printed)
 }
 
-/// Whether an entry of the allowlist means a network, and that one has the address.
+/// Whether an allowlist entry contains the address; `None` if the entry is not a network.
 pub fn admits(entry: &str, address: IpAddr) -> Option<bool> {
     Network::parse(entry).map(|network| network.contains(address))
 }
@@ -125,7 +125,7 @@ pub fn validity(certificate: &[u8]) -> Option<(i64, i64)> {
     Some((i64::try_from(begin).ok()?, i64::try_from(end).ok()?))
 }
 
-/// A line of the log as configured, and sentences about the configuration.
+/// A line of the log as configured, and warnings about the configuration.
 pub fn log_line(config: &LogConfig, message: &str) -> (String, Vec<String>) {
     crate::log::line(config, message)
 }

@@ -1,5 +1,5 @@
-//! SIGHUP before the member loop listens to it. By default it would end the process, and configuration management
-//! sends it whenever it has written the file.
+//! Catches SIGHUP until the member loop handles it. By default the signal would terminate the process, and
+//! configuration management sends it after each change of the file.
 #![expect(unsafe_code, reason = "a signal handler")]
 
 use nix::sys::signal::{SaFlags, SigAction, SigHandler, SigSet, Signal, sigaction};
@@ -11,7 +11,7 @@ extern "C" fn remember(_signal: i32) {
     CAME.store(true, Ordering::Relaxed);
 }
 
-/// From now on the signal is remembered. A program that is started by this one has the default again.
+/// Installs a handler that records SIGHUP. Child programs get the default action again.
 pub fn catch() {
     let action = SigAction::new(
         SigHandler::Handler(remember),
@@ -22,7 +22,7 @@ pub fn catch() {
     let _ = unsafe { sigaction(Signal::SIGHUP, &action) };
 }
 
-/// Whether it has come: the configuration that was read at the start may be out of date.
+/// Whether SIGHUP was received: the configuration that was read at the start may be out of date.
 pub fn came() -> bool {
     CAME.load(Ordering::Relaxed)
 }

@@ -1,5 +1,5 @@
-//! The journal: every changed decision with all that it was made from, so that it can be explained and
-//! decided again. Bounded, one JSON line an entry, beside the data directory.
+//! The journal: every changed decision with all its inputs, so that it can be explained and replayed. It is a
+//! size-limited file of JSON lines next to the data directory.
 //!
 //! Writing never delays a decision: a separate thread writes, and when it falls behind, entries are
 //! left out and counted. The newest entries are kept in memory for the REST API, and read from the
@@ -17,10 +17,10 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// Size at which a file is put aside; one older file is kept.
+/// Size at which a file is rotated; one older file is kept.
 const FILE_BYTES_MAX: u64 = 4 * 1024 * 1024;
 
-/// Only the user of the agent may read it.
+/// Only the user of the agent may read the journal.
 const MODE: u32 = 0o600;
 
 /// Entries that may wait for the writer.
@@ -32,19 +32,19 @@ const SHOWN_MAX: usize = 500;
 /// One entry as REST and `gardenctl timeline` see it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Shown {
-    /// Counts the entries of this life of the agent.
+    /// The number of the entry since the agent started.
     pub seq: u64,
     /// Milliseconds since 1970.
     pub wall_ms: i64,
     /// Nanoseconds on the member's boot clock.
     pub mono_ns: u64,
-    /// Who decided.
+    /// The member that made the decision.
     pub member: String,
     /// The rule's id.
     pub rule: String,
-    /// Its sentence.
+    /// The rule's message.
     pub reason: String,
-    /// The orders, by name.
+    /// The names of the actions.
     pub actions: Vec<String>,
     /// Entries before this one that were left out, since the writer was behind.
     #[serde(default, skip_serializing_if = "is_zero")]
@@ -67,9 +67,9 @@ fn is_zero(n: &u64) -> bool {
 pub struct Entry {
     /// The part that people read.
     pub shown: Shown,
-    /// What was seen.
+    /// The observed state.
     pub observation: Observation,
-    /// What was remembered before.
+    /// The core's memory before the decision.
     pub memory: Memory,
     /// The settings in force.
     pub settings: Settings,
@@ -77,13 +77,13 @@ pub struct Entry {
     pub decision: Decision,
 }
 
-/// What REST reads.
+/// The newest entries, for the REST API.
 #[derive(Clone, Debug, Default)]
 pub struct JournalReader(Arc<Mutex<VecDeque<Shown>>>);
 
 impl JournalReader {
     fn entries(&self) -> MutexGuard<'_, VecDeque<Shown>> {
-        // Nothing panics while it is held.
+        // Nothing panics while the lock is held.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -135,22 +135,22 @@ pub struct Journal {
     left_out: u64,
 }
 
-/// Where the journal of a data directory lives: `<data_dir>.garden/journal.jsonl`. Beside it, not in
-/// it, so that neither a new copy nor a base backup takes it along.
+/// Where the journal of a data directory lives: `<data_dir>.garden/journal.jsonl`. It is outside the data directory, so
+/// that reinitialization does not delete it and base backups do not include it.
 pub fn path(data_dir: &Path) -> PathBuf {
     let mut name = data_dir.as_os_str().to_owned();
     name.push(".garden");
     PathBuf::from(name).join("journal.jsonl")
 }
 
-/// The file that was put aside.
+/// The path of the rotated file.
 fn older(path: &Path) -> PathBuf {
     path.with_extension("jsonl.1")
 }
 
 impl Journal {
-    /// Opens the journal beside `data_dir`. Where that is not possible, entries are kept in memory
-    /// only, and one line says so.
+    /// Opens the journal beside `data_dir`. Where that is not possible, entries are kept in memory only, and a warning
+    /// is logged.
     pub fn open(data_dir: &Path, member: &str) -> Self {
         let (path, reader) = (path(data_dir), JournalReader::default());
         let writer = match FileWriter::open(&path) {
@@ -158,7 +158,8 @@ impl Journal {
                 let (sender, receiver) = sync_channel(WAITING_MAX);
                 let thread = std::thread::Builder::new().name(String::from("journal"));
                 let (reader, files) = (reader.clone(), [older(&path), path.clone()]);
-                // In the thread, because a leader's new agent must start before the lease ends.
+                // Read the old entries in the thread, because a leader's restarted agent must be up before the lease
+                // expires.
                 let work = move || {
                     reader.restore(&files);
                     file.run(&receiver);
@@ -185,12 +186,12 @@ impl Journal {
         }
     }
 
-    /// For REST.
+    /// A reader for the REST API.
     pub fn reader(&self) -> JournalReader {
         self.reader.clone()
     }
 
-    /// Takes an entry down.
+    /// Records a decision.
     pub fn record(&mut self, o: &Observation, memory: &Memory, s: &Settings, decision: &Decision) {
         self.seq += 1;
         let shown = Shown {
@@ -225,12 +226,12 @@ impl Journal {
         }
     }
 
-    /// Waits until what was taken down is on disk, for a moment at most.
+    /// Waits briefly until the recorded entries are written.
     pub fn flush(&self) {
         let Some(writer) = &self.writer else { return };
         let (done, wait) = sync_channel(1);
         if writer.try_send(ToWriter::Flush(done)).is_ok() {
-            // A disk that hangs must not hang the end of the agent.
+            // A stalled disk must not block the agent's exit.
             let _ = wait.recv_timeout(std::time::Duration::from_millis(500));
         }
     }
@@ -253,7 +254,7 @@ impl FileWriter {
         if let Some(dir) = path.parent() {
             std::fs::create_dir_all(dir)?;
         }
-        // The dynamic configuration is in it, and with it perhaps a password.
+        // The journal contains the dynamic configuration, which may include a password.
         let mut options = OpenOptions::new();
         let file = options.create(true).append(true).mode(MODE).open(path)?;
         file.set_permissions(Permissions::from_mode(MODE))?;
@@ -313,11 +314,11 @@ pub enum Replayed {
         /// As decided now.
         now: String,
     },
-    /// Not an entry.
+    /// The line is not a valid entry.
     Unreadable {
-        /// Counted from one.
+        /// The line number, starting at 1.
         line: usize,
-        /// Why.
+        /// The parse error.
         problem: String,
     },
 }

@@ -1,4 +1,5 @@
-//! garden-agent: the shell around the core.
+//! The garden-agent daemon, which runs next to each PostgreSQL server and replaces Patroni. This crate performs the
+//! I/O: it observes etcd, PostgreSQL and the other members, executes decisions, and serves the REST API.
 //!
 //! ```text
 //!  etcd ─────┐                                         ┌─▶ etcd transaction
@@ -8,9 +9,13 @@
 //!  REST ─────┘                                         └─▶ journal
 //! ```
 //!
-//! Everything that can hang, fail or lie is here; everything that is judged is in `proto`. Modules in
-//! reading order: [`member`] (the loop), then the drivers [`lease`], [`guardian`], [`postgres`],
-//! [`peers`], [`heartbeats`] and [`rest`], then what they stand on.
+//! This crate does not decide which member leads: those rules are pure functions in `garden-proto`. Fencing is in
+//! `garden-guardian`, the network clients in `garden-client`, the configuration in `garden-config`, and `gardenctl` in
+//! `garden-ctl`. The crate is not a library for other programs: its items are public for its own tests and have no
+//! stable interface.
+//!
+//! Start reading at [`member`], the main loop. Its drivers are [`lease`], [`guardian`], [`postgres`], [`pooler`] and
+//! [`rest`]. [`cli`] has the entry point.
 
 pub mod member;
 

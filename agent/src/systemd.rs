@@ -1,4 +1,4 @@
-//! What systemd is told. Without `NOTIFY_SOCKET` nothing happens.
+//! Notifications to systemd. Without `NOTIFY_SOCKET` nothing happens.
 
 use sd_notify::NotifyState;
 
@@ -8,7 +8,7 @@ fn notify(states: &[NotifyState<'_>]) {
     }
 }
 
-/// The agent serves.
+/// Reports that the agent is ready.
 pub fn ready() {
     notify(&[NotifyState::Ready]);
 }
@@ -21,7 +21,7 @@ pub fn reloading() {
     }
 }
 
-/// The agent ends.
+/// Reports that the agent is shutting down.
 pub fn stopping() {
     notify(&[NotifyState::Stopping]);
 }

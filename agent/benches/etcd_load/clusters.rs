@@ -1,4 +1,4 @@
-//! Starts many [idle clusters](crate::members) on one etcd, and finds out whether it carries them.
+//! Starts many [idle clusters](crate::members) on one etcd, and finds out whether etcd sustains the load.
 
 use crate::load::{Counters, cores, move_to, run_on};
 use crate::members::{NAMES, Report, lease};
@@ -10,14 +10,14 @@ use tokio::time::{sleep, timeout};
 
 const MEASURED: Duration = Duration::from_secs(60);
 
-/// The run ends when no further cluster could be started, or they have not been calm, within this time.
+/// The run ends when no further cluster could be started, or the clusters have not stabilized, within this time.
 const LIMIT: Duration = Duration::from_secs(180);
 
 const ENDED: &str = "a process of members has ended, or hangs";
 
 /// One etcd and its members.
 struct Run {
-    /// Before the servers, so that the members end first.
+    /// Declared before the servers, so that the members are stopped first.
     shares: Vec<Share>,
     cluster: Cluster,
     began: Instant,
@@ -30,7 +30,7 @@ struct Run {
 /// Prints the load while the clusters start, and then that of a minute.
 ///
 /// # Errors
-/// Why this etcd does not carry so many.
+/// The reason why etcd cannot sustain `count` clusters.
 pub async fn measure(count: usize, stall: Option<Duration>) -> Result<(), String> {
     let mut run = Run::start().await;
     eprintln!(" time  clusters  cores: etcd  members  requests/s  unextended  unconfirmed  losses");
@@ -75,7 +75,7 @@ impl Run {
             server.restart_with_default_times();
         }
         cluster.ready(&cluster.config()).await;
-        // etcd may use all of them: on one core, a server that collects its garbage holds up the other two.
+        // etcd may use all cores: on one core, a server that collects its garbage holds up the other two.
         for server in &cluster.servers {
             move_to(server, &cores);
         }
@@ -90,8 +90,8 @@ impl Run {
         }
     }
 
-    /// A start costs as much as a minute of idling. So they come more slowly as the processors get busy, and none comes
-    /// while leaders are late.
+    /// Adds clusters up to `count`. A start costs as much as a minute of idling, so starts slow down as CPU load rises,
+    /// and pause while lease extensions are late.
     async fn grow(&mut self, count: usize) -> Result<(), String> {
         let (mut grown, mut late) = (Instant::now(), false);
         while self.running < count {
@@ -108,7 +108,7 @@ impl Run {
         Ok(())
     }
 
-    /// Has so many clusters started, by the last process or by a new one.
+    /// Starts `count` clusters in the last worker process or in a new one.
     async fn order(&mut self, mut count: usize) -> Result<(), String> {
         while count > 0 {
             if self.ordered == self.shares.len() * CLUSTERS_MAX {
@@ -123,7 +123,7 @@ impl Run {
         Ok(())
     }
 
-    /// Returns after the second calm step in a row, with the time at which the first began.
+    /// Waits for two consecutive stable steps, and returns when the first of them began.
     async fn calm_down(&mut self) -> Result<Instant, String> {
         let (began, mut calm_since) = (Instant::now(), None);
         while began.elapsed() < LIMIT {

@@ -8,7 +8,7 @@ use support::etcd::Cluster;
 use support::keeper::Agent;
 use tokio::task::JoinSet;
 
-/// An agent that is not in after this long is given up.
+/// Timeout for an agent's login.
 const LIMIT: Duration = Duration::from_secs(120);
 
 pub async fn measure(count: usize) {
@@ -30,7 +30,7 @@ pub async fn measure(count: usize) {
             std::hint::spin_loop();
         }
     });
-    // They start after the restart: etcd would restore recent tokens from its log.
+    // The agents start after the restart: etcd would restore recent tokens from its log.
     cluster.servers[0].restart();
     let began = Instant::now();
     let mut agents = JoinSet::new();

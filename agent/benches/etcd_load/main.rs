@@ -27,14 +27,15 @@ struct Args {
 
 #[derive(Subcommand)]
 enum What {
-    /// So many idle clusters of three members use one etcd of three servers for a minute. Exit code 1 if it does not carry them.
+    /// COUNT idle clusters of three members use one etcd of three servers for a minute. Exit code 1 if etcd cannot
+    /// sustain the load.
     Clusters {
         count: usize,
-        /// All servers stand still for so many seconds, and the measurement begins when the clusters are calm again.
+        /// Freeze all servers for this many seconds, and measure once the clusters are stable again.
         #[arg(long, value_name = "SECONDS")]
         stall: Option<u64>,
     },
-    /// So many agents log in to an etcd that was just restarted, while a thread keeps one core busy.
+    /// COUNT agents log in to an etcd that was just restarted, while a thread keeps one core busy.
     Logins { count: usize },
     /// One process with some of the clusters.
     #[command(hide = true)]

@@ -1,6 +1,6 @@
 //! Idle clusters with the default times. Each member has its own connections, watch, session and key, and each leader
 //! extends its lease as the agent does. Its heartbeats go through memory instead of TCP, and only those are sent that
-//! have a question: the others concern no etcd.
+//! request a response: the others do not affect etcd.
 
 use garden_agent::clock;
 use garden_agent::lease::{Etcd, EtcdEvent, LeaseEvent};

@@ -41,7 +41,7 @@ impl Share {
         Some(Pid::from_raw(self.child.id()?.cast_signed()))
     }
 
-    /// Has so many more clusters started; `None` if the process has ended.
+    /// Starts `more` clusters; `None` if the worker process has exited.
     pub async fn start(&mut self, more: usize) -> Option<()> {
         self.send(&format!("{more}\n")).await
     }
@@ -64,7 +64,7 @@ struct Running {
     seen: Report,
 }
 
-/// The process itself.
+/// The main function of the worker process.
 pub async fn run(mut next: usize, endpoints: Vec<String>) {
     let running = Arc::<Mutex<Running>>::default();
     // This thread does the work of hundreds of member loops, and must not wait in line with as many keepers.
@@ -76,8 +76,8 @@ pub async fn run(mut next: usize, endpoints: Vec<String>) {
             clusters.iter_mut().for_each(|one| seen.add(one.look()));
         }
     });
-    // The keepers inherit this. If the watches on this thread came before them, a watch that finds its leader late would
-    // make it later still by asking etcd.
+    // The keeper threads inherit this priority. If the watches on this thread had a higher one, a watch whose leader is
+    // late would delay the leader further by querying etcd.
     rustix::process::setpriority_process(None, MEMBERS_NICE).expect("lower the priority");
     let line = || tokio::task::spawn_blocking(|| std::io::stdin().lines().next());
     while let Some(line) = line().await.expect("no panic") {

@@ -5,20 +5,20 @@ use std::io::{self, Read};
 use std::path::Path;
 use std::time::Duration;
 
-/// How long a look at the data directory may take before the disk counts as hung.
+/// Timeout for an access to the data directory, after which the disk counts as stalled.
 pub const DISK_LIMIT: Duration = Duration::from_secs(2);
 
-/// Runs blocking work on the disk in another thread; `None` when it did not end within the limit (the
-/// thread then stays behind until the disk answers).
+/// Runs blocking disk I/O in another thread. Returns `None` after [`DISK_LIMIT`]; the thread then stays blocked until
+/// the disk responds.
 pub async fn on_disk<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
     let job = tokio::task::spawn_blocking(work);
     tokio::time::timeout(DISK_LIMIT, job).await.ok()?.ok()
 }
 
-/// No small file of ours, and none of PostgreSQL's that we read whole, is longer.
+/// Size limit for files that are read into memory at once.
 const SMALL_FILE_BYTES_MAX: u64 = 4 << 20;
 
-/// The content of a small file; `None` when there is none.
+/// Reads a file of at most 4 MiB; `None` if the file does not exist. A larger file is an error.
 pub fn read_small(path: &Path) -> io::Result<Option<Vec<u8>>> {
     let file = match File::open(path) {
         Ok(file) => file,

@@ -1,5 +1,5 @@
-//! A small HTTP/1.1 client for the REST API of members. Each request has a connection of its own, except for a question
-//! that is asked several times a second.
+//! A small HTTP/1.1 client for the REST API of members. Each request has a connection of its own, except for a URL that
+//! is polled several times a second.
 
 use crate::tls::{ClientFiles, ClientTls, TlsError, explain, validity};
 use base64::Engine as _;
@@ -28,7 +28,7 @@ use tokio_rustls::TlsConnector;
 pub trait Stream: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin + Send {}
 impl<S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin + Send> Stream for S {}
 
-/// Largest answer. No document of this interface comes near.
+/// Size limit of a response, far above any document of the REST API.
 const ANSWER_BYTES_MAX: usize = 16 << 20;
 
 /// A connection that was unused for longer is not used again: a firewall may have forgotten it.
@@ -63,35 +63,36 @@ impl HttpOptions {
     }
 }
 
-/// Why there was no answer.
+/// Why a request got no response.
 #[derive(Debug, thiserror::Error)]
 pub enum HttpError {
     /// The URL is not `http(s)://host[:port]/path`.
     #[error("not a URL of a member: {0:?}")]
     Url(String),
-    /// No connection came about, so nothing was asked. Safe to repeat.
+    /// The connection failed, so no request was sent. Safe to retry.
     #[error("connect to {address}")]
     Connect {
         /// Host and port.
         address: String,
-        /// Why.
+        /// The underlying error.
         source: std::io::Error,
     },
     /// The connection broke before the answer was complete; the request may have been carried out.
     #[error("no complete answer")]
     Broken(#[source] Box<dyn std::error::Error + Send + Sync>),
-    /// The other side does not change to the protocol that was asked for.
+    /// The server did not switch to the requested protocol.
     #[error("it answers {0}")]
     NotUpgraded(StatusCode),
-    /// Nothing complete within the limit.
+    /// No complete response arrived within the timeout.
     #[error("no answer within {}", human(*.0))]
     Timeout(Duration),
-    /// The same, although the other machine has accepted a new connection. Only [`HttpClient::poll`] tells that apart.
+    /// A timeout although the server's host accepted a new connection. Only [`HttpClient::poll`] makes this
+    /// distinction.
     #[error("no answer within {}", human(*.0))]
     Stalled(Duration),
 }
 
-/// An answer, whatever its status.
+/// An HTTP response with any status code.
 #[derive(Clone, Debug)]
 pub struct HttpResponse {
     /// Status.
@@ -100,7 +101,7 @@ pub struct HttpResponse {
     pub headers: HeaderMap,
     /// Body.
     pub body: Bytes,
-    /// When the certificate of the server runs out, in seconds since 1970; `None` without TLS.
+    /// When the certificate of the server expires, in seconds since 1970; `None` without TLS.
     pub certificate_until: Option<u64>,
 }
 
@@ -162,8 +163,8 @@ impl HttpClient {
         }
     }
 
-    /// `GET` of a URL that is asked again and again; everything within `limit`. The connection is kept, which spares
-    /// both sides a TLS handshake each time. If the other side has closed it, a new one is tried.
+    /// `GET` of a URL that is polled, with the overall timeout `limit`. The connection is reused, which saves a TLS
+    /// handshake per request. If the server has closed the connection, a new one is opened.
     pub async fn poll(&self, url: &str, limit: Duration) -> Result<HttpResponse, HttpError> {
         self.poll_with(url, None, limit).await
     }
@@ -295,7 +296,7 @@ impl HttpClient {
     }
 }
 
-/// A URL taken apart.
+/// A parsed URL.
 struct Target {
     secure: bool,
     host: String,
@@ -354,7 +355,8 @@ impl Target {
 struct Connection {
     sender: SendRequest<Full<Bytes>>,
     certificate_until: Option<u64>,
-    /// Moves the bytes while a request is under way, so that no task outlives a request. It never ends.
+    /// Performs the connection's I/O. It is polled only during a request, so that no task outlives a request, and never
+    /// completes.
     driver: Pin<Box<dyn Future<Output = Infallible> + Send>>,
 }
 

@@ -1,18 +1,17 @@
-//! The two clocks of `proto::time`, read. The agent and the guardian read no other clock for a deadline.
+//! Reads the clocks of `proto::time`. The agent and the guardian read no other clock for a deadline.
 
 use nix::time::{ClockId, clock_gettime};
 use proto::time::{MonoTime, WallTime};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// Now on the boot clock, which counts suspend (a suspended machine must see its
-/// lease as spent).
+/// The current `CLOCK_BOOTTIME`, which includes suspend: a suspended machine must see that its lease has expired.
 pub fn now() -> MonoTime {
     // CLOCK_BOOTTIME exists since Linux 2.6.39; a kernel without it cannot run this program.
     let spec = clock_gettime(ClockId::CLOCK_BOOTTIME).expect("the kernel has CLOCK_BOOTTIME");
     MonoTime::default() + Duration::from(spec)
 }
 
-/// Which life of the machine the boot clock belongs to; `None` where the kernel does not tell.
+/// The id of the current boot, to which values of the boot clock belong; `None` if the kernel does not report it.
 pub fn boot() -> Option<u64> {
     static BOOT: std::sync::LazyLock<Option<u64>> = std::sync::LazyLock::new(|| {
         let id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
@@ -26,8 +25,8 @@ pub fn boot() -> Option<u64> {
     *BOOT
 }
 
-/// The same on the clock that no time synchronisation slews, which misses suspend. Only differences of it
-/// mean anything.
+/// The current `CLOCK_MONOTONIC_RAW`, which NTP does not slew and which excludes suspend. Only differences are
+/// meaningful.
 pub fn raw() -> MonoTime {
     // CLOCK_MONOTONIC_RAW exists since Linux 2.6.28.
     let spec =
@@ -35,7 +34,7 @@ pub fn raw() -> MonoTime {
     MonoTime::default() + Duration::from(spec)
 }
 
-/// Now for schedules and people.
+/// The wall-clock time, for schedules and display.
 pub fn wall() -> WallTime {
     let since = SystemTime::now()
         .duration_since(UNIX_EPOCH)

@@ -1,36 +1,37 @@
-//! Ending every process of the cluster.
+//! Kills every process of the local PostgreSQL instance.
 //!
-//! Never just the postmaster: its busy backends outlive it and can still commit. A pass stops the
-//! postmaster (it can then start nothing new), collects, kills; passes repeat until one finds nobody.
+//! Killing only the postmaster is not enough: busy backends outlive it and can still commit. Each pass stops the
+//! postmaster with SIGSTOP so that it cannot fork, lists the processes, and kills them. Passes repeat until no process
+//! is found.
 
 use super::proc::{self, Process};
 use rustix::process::Signal;
 use std::time::Duration;
 
-/// Pause between two passes: long enough for a killed process to go, short beside the bound F.
+/// Pause between two passes: long enough for a killed process to exit, and short compared with the fencing time limit.
 pub const PASS_INTERVAL: Duration = Duration::from_millis(2);
 
-/// Room that is made at start, so that a pass does not allocate on a machine with fewer processes.
+/// Capacity that is reserved at startup, so that a pass does not allocate on a machine with fewer processes.
 const ROOM: usize = 8192;
 
 /// Which processes belong to the cluster.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Scope<'a> {
-    /// Servers that work in this directory. `None` leaves such processes alone.
+    /// Includes server processes with this working directory; `None` disables this criterion.
     pub data_dir: Option<&'a [u8]>,
     /// The postmaster, and whatever descends from it.
     pub postmaster: Option<Process>,
-    /// Everything that descends from this process, itself not included: the guardian is the parent of
-    /// the postmaster and, as subreaper, of all that its death leaves behind.
+    /// Includes all descendants of this process, but not the process itself. The guardian is the parent of the
+    /// postmaster and, as subreaper, of its orphans.
     pub under: Option<i32>,
-    /// Not these, nor their descendants.
+    /// Excludes these processes and their descendants.
     pub spared: &'a [i32],
 }
 
-/// What one pass saw.
+/// The result of one pass.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Pass {
-    /// Processes of the cluster that could still run code when it began.
+    /// The number of PostgreSQL processes that were alive when the pass began.
     pub alive: u32,
     /// The processes could not be listed; `alive` means nothing.
     pub blind: bool,
@@ -69,8 +70,8 @@ impl Sweeper {
         }
     }
 
-    /// What runs in this directory: the postmaster, and whether children of one do. A process whose
-    /// parent is a server there too is no postmaster, whatever it looks like.
+    /// Returns the postmaster in this directory, and whether any child of a postmaster runs there. A process whose
+    /// parent is also a server in the directory never counts as the postmaster.
     pub fn servers(&mut self, data_dir: &[u8]) -> (Option<Process>, bool) {
         let mut found = (None, false);
         if proc::all(&mut self.list).is_err() {
@@ -91,8 +92,8 @@ impl Sweeper {
         found
     }
 
-    /// Kills them all, once. Repeat until a pass sees nobody: what was forked between the listing and
-    /// the killing is found by the next one.
+    /// Kills all processes in `scope` once. Repeat until a pass finds none: a process that was forked between listing
+    /// and killing is found by the next pass.
     pub fn kill(&mut self, scope: &Scope<'_>) -> Pass {
         if let Some(postmaster) = scope.postmaster {
             postmaster.signal(Signal::STOP);
@@ -105,7 +106,7 @@ impl Sweeper {
         {
             process.signal(Signal::KILL);
         }
-        // Last, so that its children were its children while they were listed.
+        // Kill the postmaster last, so that its children are not reparented before they are listed.
         if let Some(postmaster) = scope.postmaster {
             postmaster.signal(Signal::KILL);
         }
@@ -120,7 +121,7 @@ impl Sweeper {
             .map(|(p, _)| p)
     }
 
-    /// Marks the members: first by what they are, then by descent until nothing changes.
+    /// Marks the processes in `scope`: first the direct matches, then their descendants.
     fn mark(&mut self, scope: &Scope<'_>) {
         let Self { list, member } = self;
         list.sort_unstable_by_key(|p| p.pid);
@@ -157,8 +158,8 @@ impl Sweeper {
     }
 }
 
-/// Kills until nobody is left, or `limit` has passed. Returns how many were found at first, or `None`
-/// when some are left. Blocks; for whoever is not the guardian's loop.
+/// Kills until no process is left or `limit` has passed. Returns the number found by the first pass, or `None` if some
+/// remain. Blocks, so the guardian's loop does not fence with it.
 pub fn sweep(scope: &Scope<'_>, limit: Duration) -> Option<u32> {
     let mut sweeper = Sweeper::default();
     let begin = crate::clock::now();

@@ -1,4 +1,4 @@
-//! What the guardian needs from the kernel, and asks for before it relies on it.
+//! Checks in advance that the kernel provides the system calls that the guardian needs.
 #![expect(unsafe_code, reason = "system calls that have no safe wrapper")]
 
 use nix::errno::Errno;

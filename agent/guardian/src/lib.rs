@@ -1,5 +1,4 @@
-//! The guardian: a small process of its own, parent of the postmaster, that holds the deadline until
-//! which PostgreSQL may live.
+//! The guardian: a small process, the parent of the postmaster, that kills PostgreSQL when the leader lease expires.
 //!
 //! ```text
 //! agent ──socket──▶ guardian ──▶ postmaster ──▶ backends …
@@ -10,16 +9,19 @@
 //!                     └─ at the deadline: ends every process of the cluster, until none is left
 //! ```
 //!
-//! It judges nothing. The agent tells it a deadline after each renewal of the lease; when that passes,
-//! whether the agent was killed, stopped or cut off, PostgreSQL is dead before anybody else can lead
-//! (S2). It survives the agent and hands what it knows to the next one.
+//! The agent sends the guardian a new deadline after each lease renewal. If the deadline passes because the agent was
+//! killed, stalled or partitioned, the guardian kills PostgreSQL before another member can become leader (S2). This is
+//! called fencing. The guardian outlives the agent and passes its state to the next agent.
 //!
-//! Single-threaded, no async runtime, no disk on the path of fencing, nothing allocated by it. The rules
-//! are [`proto::fence::FenceClock`]; this module must not contain a second set of them.
+//! The guardian is not a cluster manager: it uses neither etcd nor SQL, and does not decide which member leads. The
+//! crate is internal to garden-agent, runs as `garden-agent guardian`, and has no stable Rust interface.
 //!
-//! Reading order: [`serve`] (the loop), [`fence`] and [`proc`] (ending processes), [`spawn`] and [`namespace`]
+//! The guardian has one thread and no async runtime. Fencing neither accesses a disk nor allocates memory. The rules
+//! for deadlines are in [`proto::fence::FenceClock`] and must not be duplicated here.
+//!
+//! Reading order: [`serve`] (the loop), [`fence`] and [`proc`] (killing processes), [`spawn`] and [`namespace`]
 //! (starting and adopting), [`timer`], [`witness`], [`selftest`], [`note`]; [`supervise`] is a container's first
-//! process. The agent's side is in the agent, since it waits with a runtime.
+//! process. The client is in the crate `garden-agent`, because it needs an async runtime.
 
 pub mod clock;
 pub mod fence;
@@ -46,35 +48,35 @@ use std::os::unix::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Why something with the guardian did not work.
+/// Why starting the guardian, or a request to it, failed.
 #[derive(Debug, thiserror::Error)]
 pub enum GuardianError {
     /// The program could not be started.
     #[error("start the guardian {program}")]
     Spawn {
-        /// Which.
+        /// The path of the program.
         program: PathBuf,
-        /// Why.
+        /// The underlying error.
         source: std::io::Error,
     },
-    /// It was started but did not answer in time.
+    /// The guardian did not respond in time.
     #[error("guardian of {data_dir} did not answer within {}", human(*.limit))]
     Silent {
-        /// Whose.
+        /// The guardian's data directory.
         data_dir: PathBuf,
-        /// How long it had.
+        /// The timeout.
         limit: Duration,
     },
-    /// Another living agent holds the guardian of this data directory.
+    /// Another running agent is connected to the guardian of this data directory.
     #[error("data directory is managed by another agent, process {pid}")]
     Busy {
-        /// Its pid.
+        /// The pid of the other agent.
         pid: i32,
     },
     /// The program that holds the socket belongs to another user.
     #[error("the guardian's socket belongs to another user ({uid})")]
     Impostor {
-        /// That user.
+        /// The id of that user.
         uid: u32,
     },
     /// There is no connection right now.
@@ -83,15 +85,15 @@ pub enum GuardianError {
     /// The socket's buffer is full or the message is too long.
     #[error("could not send a message to the guardian")]
     Undelivered,
-    /// The guardian said no.
+    /// The guardian refused the request.
     #[error("guardian refused: {0}")]
     Refused(String),
-    /// The operating system said no.
+    /// A system call failed.
     #[error("guardian: {0}")]
     System(&'static str, #[source] nix::Error),
 }
 
-/// Command line of `garden-agent guardian`; the other form is `--supervise` and the agent's own words.
+/// Command line of `garden-agent guardian`; the other form is `--supervise` followed by the agent's arguments.
 #[derive(Clone, Debug, clap::Parser)]
 #[command(name = "garden-agent guardian")]
 struct CommandLine {
@@ -99,7 +101,7 @@ struct CommandLine {
     args: Args,
 }
 
-/// What a guardian is told on its command line.
+/// The guardian's command-line arguments.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Args {
     /// Data directory of the PostgreSQL to guard.
@@ -108,17 +110,17 @@ pub struct Args {
     /// File for the guardian's own messages instead of the standard error stream.
     #[arg(long)]
     pub log: Option<PathBuf>,
-    /// F: how long after the deadline the last process may still run, in milliseconds.
+    /// How long after the deadline the last process may still run, in milliseconds.
     #[arg(long, default_value_t = 500)]
     pub fence_ms: u64,
-    /// Run PostgreSQL in a PID namespace of its own: the kernel alone then ends it when the guardian
-    /// dies, also when everything on the machine is stopped.
+    /// Run PostgreSQL in a PID namespace of its own: the kernel alone then kills PostgreSQL when the guardian dies,
+    /// also when everything on the machine is stopped.
     #[arg(long)]
     pub namespace: bool,
 }
 
 impl Args {
-    /// The words that give these arguments back, `guardian` included.
+    /// The command line that parses to these arguments, beginning with `guardian`.
     pub fn to_words(&self) -> Vec<OsString> {
         let mut words = vec![
             OsString::from("guardian"),
@@ -136,9 +138,8 @@ impl Args {
     }
 }
 
-/// `garden-agent guardian` with these words behind it, or, after `--supervise`, a container's first
-/// process that runs `garden-agent` with them. Its own lines get their form from `printer`. Returns the exit status of
-/// the process.
+/// Runs `garden-agent guardian` with the arguments `words`. After `--supervise`, acts as a container's init process
+/// that runs `garden-agent` with the remaining arguments. `printer` formats the log lines. Returns the exit status.
 pub fn main(words: &[OsString], printer: Box<dyn note::Printer>) -> u8 {
     note::print_with(printer);
     let name = OsString::from("garden-agent guardian");
@@ -150,7 +151,7 @@ pub fn main(words: &[OsString], printer: Box<dyn note::Printer>) -> u8 {
     match CommandLine::try_parse_from(std::iter::once(&name).chain(words)) {
         Ok(CommandLine { args }) => run(&args),
         Err(error) => {
-            // Help and mistakes alike; there is nobody to tell when even that cannot be written.
+            // Prints the help or the usage error. A failure to print cannot be reported.
             let _ = error.print();
             u8::try_from(error.exit_code()).unwrap_or(2)
         }
@@ -168,7 +169,7 @@ pub fn run(args: &Args) -> u8 {
     }
 }
 
-/// This very program, also after an upgrade has replaced its file: then the new one, if it is there.
+/// The path of this program. After an upgrade has replaced the file, the path of the new file, if it exists.
 pub fn this_program() -> PathBuf {
     let found = std::env::current_exe().ok().and_then(|path| {
         let bytes = path.as_os_str().as_bytes();
@@ -178,13 +179,13 @@ pub fn this_program() -> PathBuf {
     found.unwrap_or_else(|| PathBuf::from("/proc/self/exe"))
 }
 
-/// The name to call this program by so that it is the agent, whichever of its names its file has.
+/// The `argv[0]` that makes this program run as the agent, whatever its file is called.
 pub fn called(program: &Path) -> PathBuf {
     program.with_file_name("garden-agent")
 }
 
-/// The data directory's one true name, also when it does not exist yet: the part that exists with all
-/// links resolved, the rest as given.
+/// The canonical path of the data directory, which need not exist yet. Symbolic links are resolved in the part that
+/// exists.
 pub fn canonical(data_dir: &Path) -> PathBuf {
     let absolute = std::path::absolute(data_dir).unwrap_or_else(|_| data_dir.to_path_buf());
     for ancestor in absolute.ancestors() {
@@ -198,10 +199,9 @@ pub fn canonical(data_dir: &Path) -> PathBuf {
     absolute
 }
 
-/// The abstract socket of the guardian of this data directory: one name, so only one process can hold
-/// it, and with it the right to run this PostgreSQL. Containers may share a network namespace, and so
-/// the names in it, without sharing files: the device of the directory above tells them apart, or where that
-/// is not there before the cluster is made, of the next one above, which it will be made in.
+/// The abstract socket of this data directory's guardian. Only one process can bind it, and thereby gets the right to
+/// run this PostgreSQL. Containers may share a network namespace without sharing files, so the name includes the device
+/// of the nearest existing ancestor of the data directory.
 ///
 /// # Errors
 /// Never in practice: the name is short enough.
@@ -233,7 +233,7 @@ impl Fnv {
     }
 }
 
-/// A path as the wire carries it.
+/// A path as it is encoded in messages between agent and guardian.
 pub fn path_bytes(path: &Path) -> Vec<u8> {
     path.as_os_str().to_os_string().into_vec()
 }

@@ -1,13 +1,13 @@
-//! The strict form: PostgreSQL in a PID namespace of its own.
+//! Strict fencing: runs PostgreSQL in its own PID namespace.
 //!
 //! ```text
 //! guardian ── first process of the namespace ── postmaster ── backends …
 //!      └─ dies: SIGKILL (parent death) ─┘ dies: the kernel ends all that is in the namespace
 //! ```
 //!
-//! Nothing in user space has to be scheduled for it: the guardian's kernel timer ends everything even
-//! while every process of this machine is stopped. An unprivileged user may do it through a user
-//! namespace, which maps only this user: files of other owners seem to belong to nobody.
+//! Fencing then needs no user-space process to run: the guardian's kernel timer kills PostgreSQL even while every
+//! process of the machine is stopped. An unprivileged user creates the namespace through a user namespace that maps
+//! only that user, so files of other owners appear to belong to `nobody`.
 //!
 //! Pids inside differ from those outside, except the postmaster's: it is made to have the same on both
 //! sides, so that `postmaster.pid` and `pg_ctl` keep their meaning. Backends are numbered from within.
@@ -30,41 +30,41 @@ use rustix::process::{Signal as RawSignal, pidfd_send_signal};
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::time::Duration;
 
-/// How long the first process may take to do one step.
+/// Timeout for each step of the namespace's init process.
 const STEP_LIMIT: Duration = Duration::from_secs(1);
 
-/// How often a pid that is the same on both sides is tried for. Each try misses only when another
-/// process of this machine was started in between.
+/// Attempts to get the same pid inside and outside the namespace. An attempt fails only if another process starts in
+/// between.
 const TRIES: u32 = 30;
 
-/// "Whatever pid comes."
+/// Lets the kernel choose the pid.
 const ANY: i32 = 0;
 
-/// How long others may outlive a postmaster that ended in order: its log writer does.
+/// How long other processes, such as the logger, may outlive a postmaster that shut down cleanly.
 const GRACE: Duration = Duration::from_millis(200);
 
-/// The first process of a namespace, as the guardian holds it.
+/// The guardian's handle of the init process of a namespace.
 #[derive(Debug)]
 pub struct Init {
-    /// What it is, seen from outside.
+    /// The process as seen from outside the namespace.
     pub process: Process,
     pidfd: OwnedFd,
     line: OwnedFd,
 }
 
 impl Init {
-    /// Ends everything in the namespace.
+    /// Kills all processes in the namespace.
     pub fn kill(&self) {
         let _ = pidfd_send_signal(&self.pidfd, RawSignal::KILL);
     }
 
-    /// How the postmaster ended, as of wait(2), if its end has come before that of the namespace.
+    /// The postmaster's wait(2) status, if the postmaster exited before the init process.
     pub fn status(&self) -> Option<i32> {
         receive(&self.line, MsgFlags::MSG_DONTWAIT)
     }
 }
 
-/// Whether this machine lets us: containers and some distributions do not.
+/// Whether this process may create the namespaces. Containers and some distributions forbid it.
 pub fn is_possible() -> bool {
     let ids = Ids(geteuid(), getegid());
     match clone3(libc::CLONE_NEWUSER | libc::CLONE_NEWPID, ANY) {
@@ -81,7 +81,7 @@ pub fn is_possible() -> bool {
 /// Starts a postmaster in a fresh namespace.
 ///
 /// # Errors
-/// See [`SpawnError`]; that the program cannot be executed shows as its exit with 127.
+/// See [`SpawnError`]. A program that cannot be executed is reported later, as exit status 127.
 pub fn start(prepared: &Prepared<'_>) -> Result<Postmaster, SpawnError> {
     let kind = SockType::SeqPacket;
     let (line, theirs) = socketpair(AddressFamily::Unix, kind, None, SockFlag::SOCK_CLOEXEC)?;
@@ -113,7 +113,8 @@ pub fn start(prepared: &Prepared<'_>) -> Result<Postmaster, SpawnError> {
     }
 }
 
-/// Has the first process make a postmaster with the same pid on both sides, and lets it run.
+/// Makes the init process fork a postmaster with the same pid inside and outside the namespace, and lets the postmaster
+/// run.
 fn agree(init: &Init) -> Result<Postmaster, SpawnError> {
     let mut wanted = init.process.pid.saturating_add(1);
     let mut list = Vec::new();
@@ -126,7 +127,7 @@ fn agree(init: &Init) -> Result<Postmaster, SpawnError> {
             ));
         }
         if answer < 0 {
-            // No right to choose, or no such pid.
+            // Choosing a pid is not permitted, or this pid is unavailable.
             wanted = ANY;
             continue;
         }
@@ -216,7 +217,7 @@ fn map_ids(Ids(uid, gid): Ids) -> bool {
 
 /// The first process of the namespace: starts the postmaster, waits for it, and ends with it.
 fn be_first(line: &OwnedFd, prepared: &Prepared<'_>, ids: Ids) -> ! {
-    // Sent from outside the namespace, this one cannot be ignored, not even by a first process.
+    // This signal comes from outside the namespace, so even an init process cannot ignore it.
     if prctl::set_pdeathsig(Signal::SIGKILL).is_err() || !map_ids(ids) {
         spawn::exit_now(1);
     }
@@ -254,7 +255,7 @@ fn be_first(line: &OwnedFd, prepared: &Prepared<'_>, ids: Ids) -> ! {
         drop(writer);
         wait_for(child);
     };
-    // Our copies of the guardian's descriptors; its socket, for one, must end with it.
+    // Close the inherited descriptors. In particular, the guardian's socket must close when the guardian exits.
     spawn::close_others(&[line.as_raw_fd()]);
     let status = wait_for(postmaster);
     let _ = tell(line, status);
@@ -264,7 +265,7 @@ fn be_first(line: &OwnedFd, prepared: &Prepared<'_>, ids: Ids) -> ! {
     spawn::exit_now(0)
 }
 
-/// Takes the status of everybody until that of `pid` comes.
+/// Reaps children until `pid` exits, and returns its status.
 fn wait_for(pid: i32) -> i32 {
     loop {
         let mut status = 0;
@@ -276,7 +277,7 @@ fn wait_for(pid: i32) -> i32 {
     }
 }
 
-/// Waits a little until nobody else is left.
+/// Waits up to [`GRACE`] for the remaining children to exit.
 fn drain() {
     let step = GRACE / 100;
     for _ in 0..100 {

@@ -1,12 +1,12 @@
-//! The guardian's own log. Its lines look like the agent's, and are written without ever waiting for whoever reads them.
+//! The guardian's log. Its lines have the agent's format, and logging never blocks.
 //!
 //! ```text
 //! note! ─▶ socket ─▶ the writer, a child: waits for the disk or the pipe ─▶ where the agent's lines go
 //!            │ full: the line is lost
 //! ```
 //!
-//! The program gives the form ([`Printer`]), and the agent its settings: the guardian outlives agents, and lives on when
-//! they are upgraded.
+//! The calling program supplies the formatter ([`Printer`]), and the agent sends the log settings, because the guardian
+//! outlives restarts and upgrades of the agent.
 #![expect(unsafe_code, reason = "fork")]
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
@@ -32,34 +32,34 @@ static PRINTER: Mutex<Option<Box<dyn Printer>>> = Mutex::new(None);
 /// Longest line; what does not fit is cut off.
 const LINE_MAX: usize = 1024;
 
-/// Bytes before the text of a line: what it is, its level, the process, the time.
+/// Size of the header before the text of a line: message type, level, pid and time.
 const HEAD: usize = 1 + 1 + 4 + 8;
 
-/// What a message to the writer is.
+/// The types of messages to the writer.
 const LINE: u8 = 0;
 const SETTINGS: u8 = 1;
 
 /// How long the first lines wait for the settings: the agent that starts a guardian sends them at once.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// A line before it has its form.
+/// A log line before formatting.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Line {
     /// Microseconds since 1970.
     pub at: u64,
     /// Python's number of the level: 20, 30, 40.
     pub level: u8,
-    /// Who says it.
+    /// The pid of the process that logs the line.
     pub process: u32,
-    /// The sentence.
+    /// The message.
     pub text: String,
 }
 
-/// Gives lines their form.
+/// Formats log lines.
 pub trait Printer: Send {
-    /// Takes over what the agent has sent ([`proto::fence::wire::Request::Log`]).
+    /// Applies the settings that the agent has sent ([`proto::fence::wire::Request::Log`]).
     fn configure(&mut self, settings: &[u8]);
-    /// The line without its end; `None` when its level is not wanted.
+    /// The formatted line without a newline; `None` if its level is filtered out.
     fn form(&self, line: &Line) -> Option<String>;
     /// The agent's log file, if it has one.
     fn file(&self) -> Option<PathBuf>;
@@ -87,7 +87,7 @@ pub fn chain(error: &dyn std::error::Error) -> String {
     text
 }
 
-/// Lines have this form from now on.
+/// Sets the formatter for log lines.
 pub fn print_with(printer: Box<dyn Printer>) {
     *lock() = Some(printer);
 }
@@ -129,12 +129,12 @@ pub fn line(level: &str, text: Arguments<'_>) {
     }
 }
 
-/// Lines look as the agent says from now on.
+/// Passes the agent's log settings to the writer.
 pub fn configure(settings: &[u8]) {
     tell(&[&[SETTINGS][..], settings].concat());
 }
 
-/// Hands a message to the writer, unless that takes none.
+/// Sends a message to the writer, or drops it if the socket is full.
 fn tell(message: &[u8]) {
     let flags = MsgFlags::MSG_DONTWAIT | MsgFlags::MSG_NOSIGNAL;
     let _ = send(WRITER.load(Ordering::Relaxed), message, flags);
@@ -150,11 +150,11 @@ fn is_ready(fd: impl AsFd, wanted: PollFlags, limit: Duration) -> bool {
             .is_some_and(|events| events.contains(wanted))
 }
 
-/// Starts the writer, which a guardian has from its first moment on, and returns its pid. Lines go to `log`, else to the
-/// agent's log file or the standard error stream.
+/// Starts the writer process and returns its pid. Lines go to `log`, else to the agent's log file or the standard error
+/// stream.
 ///
 /// # Errors
-/// As of open(2), socketpair(2) and fork(2).
+/// Those of open(2), socketpair(2) and fork(2).
 pub fn start_writer(log: Option<&Path>) -> nix::Result<i32> {
     let system =
         |error: std::io::Error| nix::Error::from_raw(error.raw_os_error().unwrap_or_default());
@@ -182,7 +182,7 @@ pub fn start_writer(log: Option<&Path>) -> nix::Result<i32> {
     }
 }
 
-/// The writer: goes on until the guardian is gone.
+/// The writer process, which runs until the guardian exits.
 fn work(from: &OwnedFd, log: Option<&File>) -> ! {
     let _ = nix::unistd::setsid();
     let keep: Vec<RawFd> = [Some(from.as_raw_fd()), log.map(AsRawFd::as_raw_fd)]
@@ -229,7 +229,7 @@ fn work(from: &OwnedFd, log: Option<&File>) -> ! {
     super::spawn::exit_now(0)
 }
 
-/// Writes a line where the agent writes its own, unless there is a file for it.
+/// Writes a line to `log` if given, or else to the agent's log.
 fn print(message: &[u8], log: Option<&File>) {
     let (Some(line), printer) = (Line::read(message), lock()) else {
         return;
@@ -241,14 +241,14 @@ fn print(message: &[u8], log: Option<&File>) {
         return;
     };
     text.push('\n');
-    // Opened for each line, since the agent puts a new file in its place when it is full.
+    // Opened for each line, because the agent rotates the file.
     let agents = printer.file().filter(|_| log.is_none());
     let agents = agents.and_then(|path| OpenOptions::new().append(true).open(path).ok());
     let written = match (log, agents.as_ref()) {
         (Some(mut file), _) | (None, Some(mut file)) => file.write_all(text.as_bytes()),
         (None, None) => std::io::stderr().write_all(text.as_bytes()),
     };
-    // There is nobody left to tell.
+    // A failure to write the log cannot be reported.
     drop(written);
 }
 

@@ -12,27 +12,27 @@ use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use std::io::Write;
 use std::os::fd::{AsRawFd, OwnedFd};
 
-/// Room for a link in `/proc`: Linux's `PATH_MAX`.
+/// Buffer size for a link in `/proc`: Linux's `PATH_MAX`.
 const LINK_MAX: usize = 4096;
 
 /// What the kernel appends to a link whose target was removed.
 const DELETED: &[u8] = b" (deleted)";
 
-/// One process at one moment.
+/// A snapshot of a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Process {
     /// Its pid.
     pub pid: i32,
-    /// Its parent.
+    /// The pid of the parent.
     pub parent: i32,
     /// State letter; `Z` and `X` run no code any more.
     pub state: u8,
-    /// Start time in clock ticks since boot. With the pid it names one process for ever.
+    /// Start time in clock ticks since boot. With the pid it identifies a process uniquely.
     pub start: u64,
 }
 
 impl Process {
-    /// Whether it can still run code of its own.
+    /// Whether the process can still run, that is, is neither a zombie nor dead.
     pub fn is_alive(&self) -> bool {
         !matches!(self.state, b'Z' | b'X')
     }
@@ -56,7 +56,7 @@ impl Process {
             .filter(|f| !f.is_empty());
         let state = *fields.next()?.first()?;
         let parent = number(fields.next()?)?;
-        // `starttime` is field 22 in proc(5), counted from 1; two behind the name are consumed.
+        // `starttime` is field 22 in proc(5), counted from 1; the two fields after the name are already consumed.
         let start = fields.nth(17).and_then(number)?;
         Some(Self {
             pid,
@@ -72,7 +72,7 @@ impl Process {
         let Some(fd) = pidfd(self.pid) else {
             return false;
         };
-        // The descriptor holds whatever has this pid now; only then is it compared.
+        // Open the pidfd first and compare the start time afterwards, so that pid reuse cannot interfere.
         match Self::read(self.pid) {
             Some(now) if now.start == self.start => pidfd_send_signal(&fd, signal).is_ok(),
             _ => false,
@@ -80,12 +80,12 @@ impl Process {
     }
 }
 
-/// A descriptor that stands for a process, readable when it has ended.
+/// Opens a pidfd, which becomes readable when the process exits.
 pub fn pidfd(pid: i32) -> Option<OwnedFd> {
     pidfd_open(Pid::from_raw(pid)?, PidfdFlags::empty()).ok()
 }
 
-/// A text of digits, blanks around it allowed.
+/// Parses a decimal number, ignoring surrounding whitespace.
 fn number<T: std::str::FromStr>(text: &[u8]) -> Option<T> {
     std::str::from_utf8(text).ok()?.trim().parse().ok()
 }
@@ -147,7 +147,7 @@ pub fn works_in(pid: i32, directory: &[u8]) -> bool {
 /// What a server program was started as.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Server {
-    /// A postmaster, or a child of one that has not named itself yet.
+    /// A postmaster, or a child of one that has not set its process title yet.
     Postmaster,
     /// A backend or another child of a postmaster.
     Child,
@@ -156,7 +156,7 @@ pub enum Server {
 }
 
 impl Server {
-    /// `None` when the process is gone. Only for one that [`is_server_in`].
+    /// `None` when the process is gone. Only for a process that passes [`is_server_in`].
     pub fn of(pid: i32) -> Option<Self> {
         let mut buffer = [0u8; 512];
         let file = open_proc(pid, "cmdline")?;
@@ -166,8 +166,8 @@ impl Server {
         Some(Self::from_words(buffer.get(..n)?))
     }
 
-    /// Children show their title there (PostgreSQL's `ps_status.c`); the modes without a postmaster are
-    /// chosen by the first argument (its `main.c`).
+    /// Classifies a command line. Children of a postmaster show their process title in it (PostgreSQL's `ps_status.c`);
+    /// the modes without a postmaster are chosen by the first argument (its `main.c`).
     fn from_words(words: &[u8]) -> Self {
         if words.starts_with(b"postgres: ") {
             return Self::Child;

@@ -1,26 +1,26 @@
-//! Whether this machine lets the guardian keep the fencing bound F: measured on dummies.
+//! The self-test: kills dummy processes to measure whether this machine can fence within the time limit.
 #![expect(unsafe_code, reason = "fork")]
 
 use super::{fence, spawn};
 use nix::unistd::{ForkResult, fork, getpid, pause};
 use std::time::Duration;
 
-/// Dummies: enough to see scheduling, few enough to be free.
+/// The number of dummy processes: enough to expose scheduling delays, and still cheap.
 const DUMMIES: usize = 20;
 
-/// What was measured.
+/// The result of the self-test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Verdict {
-    /// From the order to the end of the last dummy.
+    /// The time until the last dummy process was dead.
     pub took: Duration,
-    /// At most half of the bound: the other half is for a machine that is busier later.
+    /// Whether the test passed within half of the limit. The other half is a reserve for higher load.
     pub fit: bool,
 }
 
-/// A machine that is busy for a moment gets another chance.
+/// Attempts, so that a brief load peak does not fail the test.
 const TRIES: u32 = 3;
 
-/// Measures until the bound was kept once. See [`once`].
+/// Repeats [`once`] a few times, until a measurement passes.
 pub fn measure(spared: &[i32], bound: Duration) -> Verdict {
     let mut best = once(spared, bound);
     for _ in 1..TRIES {
@@ -35,7 +35,7 @@ pub fn measure(spared: &[i32], bound: Duration) -> Verdict {
     best
 }
 
-/// Measures once. Every descendant of this process that is not `spared` is ended.
+/// Measures once. Every descendant of this process that is not `spared` is killed.
 pub fn once(spared: &[i32], bound: Duration) -> Verdict {
     let mut started = 0;
     for _ in 0..DUMMIES {

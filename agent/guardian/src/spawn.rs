@@ -1,4 +1,4 @@
-//! Starting a postmaster, adopting one, and what a fresh process of the guardian has to do.
+//! Starts or adopts a postmaster, and sets up the guardian's child processes.
 #![expect(
     unsafe_code,
     reason = "fork and exec, and descriptors by number before exec"
@@ -17,50 +17,49 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::time::Duration;
 
-/// Exit status of a child that could not execute the program, as of a shell.
+/// Exit status of a child that could not execute the program, as in a shell.
 const NOT_EXECUTED: i32 = 127;
 
-/// How long a process that has ended may wait for its status to be taken before a new postmaster stops
-/// respecting its lock files.
+/// How long a start waits for a zombie postmaster to be reaped before it removes the zombie's lock files.
 const REAP_LIMIT: Duration = Duration::from_secs(2);
 
-/// A postmaster, held so that no other process can be mistaken for it.
+/// A handle of a postmaster that is safe against pid reuse.
 #[derive(Debug)]
 pub struct Postmaster {
-    /// What it is.
+    /// The postmaster's process.
     pub process: Process,
-    /// Readable when it has ended; signals go through it.
+    /// Becomes readable when the postmaster exits. Also used to send signals.
     pub pidfd: OwnedFd,
-    /// It is our child: we get its status, and it dies with us.
+    /// Whether the postmaster is the guardian's child: then its exit status is known, and it dies with the guardian.
     pub is_child: bool,
-    /// The first process of its PID namespace, when it has one: then that is our child.
+    /// The init process of the postmaster's PID namespace, if any. That process is then the guardian's direct child.
     pub init: Option<Init>,
 }
 
 impl Postmaster {
-    /// Our own child whose end is the postmaster's.
+    /// The pid of the guardian's child whose exit means that the postmaster has exited.
     pub fn child(&self) -> Option<i32> {
         let direct = self.is_child.then_some(self.process.pid);
         self.init.as_ref().map(|init| init.process.pid).or(direct)
     }
 }
 
-/// Why there is no postmaster.
+/// Why a postmaster could not be started or adopted.
 #[derive(Debug, thiserror::Error)]
 pub enum SpawnError {
-    /// A text holds a NUL, or there is no program.
+    /// A string contains a NUL byte, or the command is empty.
     #[error("bad command line or environment")]
     BadCommand,
-    /// The operating system said no.
+    /// A system call failed.
     #[error("start the postmaster")]
     System(#[from] nix::Error),
-    /// It has already ended.
+    /// The process has already exited.
     #[error("process {0} is gone")]
     Gone(i32),
     /// The kernel does not let us make a PID namespace, or its first process did not answer.
     #[error("start the postmaster in a PID namespace: {0}")]
     Namespace(&'static str),
-    /// It is something else.
+    /// The process is not a PostgreSQL server in this data directory.
     #[error("process {0} is not a PostgreSQL server in this data directory")]
     NotOurs(i32),
 }
@@ -78,7 +77,7 @@ pub struct Prepared<'a> {
 }
 
 impl<'a> Prepared<'a> {
-    /// Checks it. `oom_score` is what the postmaster gets.
+    /// Validates the command. `oom_score` is the postmaster's `oom_score_adj`.
     ///
     /// # Errors
     /// [`SpawnError::BadCommand`].
@@ -119,14 +118,14 @@ impl<'a> Prepared<'a> {
         })
     }
 
-    /// Turns this process, a fresh child, into the postmaster. It does whatever may block, the opening
-    /// of its log and the reading of the program among it, so that a hung disk hangs only the child.
-    /// What fails on the way is not worth failing for, except the death signal.
+    /// Executes the postmaster in a newly forked child. All steps that may block, such as opening the log and loading
+    /// the program, run here, so that a stalled disk blocks only the child. Setup errors are ignored, except for the
+    /// parent-death signal.
     pub fn become_it(&self, parent: Option<Pid>) -> ! {
         let _ = setsid();
         if prctl::set_pdeathsig(Signal::SIGKILL).is_err() || parent.is_some_and(|p| getppid() != p)
         {
-            // Without it nothing would end this server if the guardian died; or it has died already.
+            // Either the guardian has died already, or nothing would kill this server when the guardian dies.
             exit_now(NOT_EXECUTED);
         }
         let _ = pthread_sigmask(SigmaskHow::SIG_SETMASK, Some(&SigSet::empty()), None);
@@ -174,7 +173,7 @@ impl<'a> Prepared<'a> {
 /// Starts a postmaster as our child.
 ///
 /// # Errors
-/// See [`SpawnError`]; that the program cannot be executed shows as its exit with 127.
+/// See [`SpawnError`]. A program that cannot be executed is reported later, as exit status 127.
 pub fn start(prepared: &Prepared<'_>) -> Result<Postmaster, SpawnError> {
     let parent = getpid();
     // SAFETY: this process has one thread, so the child finds no lock held.
@@ -184,7 +183,7 @@ pub fn start(prepared: &Prepared<'_>) -> Result<Postmaster, SpawnError> {
     }
 }
 
-/// Takes hold of a child, or a child's child, that nobody has reaped: the pid cannot be another's.
+/// Opens a handle of a child or grandchild that has not been reaped, so its pid cannot have been reused.
 pub fn hold(pid: i32) -> Result<Postmaster, SpawnError> {
     let pidfd = proc::pidfd(pid).ok_or(SpawnError::Gone(pid))?;
     let process = Process::read(pid).ok_or(SpawnError::Gone(pid))?;
@@ -196,8 +195,8 @@ pub fn hold(pid: i32) -> Result<Postmaster, SpawnError> {
     })
 }
 
-/// Deals with lock files of a postmaster that has ended but was not reaped. PostgreSQL takes such a pid
-/// for a living one and refuses to start; a container's first process may reap late, or never.
+/// Removes the lock files of a zombie postmaster. PostgreSQL considers that pid alive and refuses to start, and a
+/// container's init process may reap late or never.
 fn forget_the_dead(data_dir: &Path) {
     let file = data_dir.join("postmaster.pid");
     let Ok(text) = std::fs::read_to_string(&file) else {
@@ -214,7 +213,7 @@ fn forget_the_dead(data_dir: &Path) {
             std::thread::sleep(REAP_LIMIT / 200);
             continue;
         }
-        // The dead hold nothing. Its socket has a lock file of the same kind.
+        // A zombie holds no resources, so its lock files can go, including that of its socket.
         if let (Some(port), Some(dir)) = (lines.nth(2), lines.next()) {
             let _ = std::fs::remove_file(Path::new(dir).join(format!(".s.PGSQL.{port}.lock")));
         }
@@ -223,12 +222,12 @@ fn forget_the_dead(data_dir: &Path) {
     }
 }
 
-/// Takes hold of a running postmaster.
+/// Adopts a running postmaster.
 ///
 /// # Errors
 /// See [`SpawnError`].
 pub fn adopt(pid: i32, data_dir: &[u8]) -> Result<Postmaster, SpawnError> {
-    // The descriptor first: what is checked after it is the process that it holds.
+    // Open the pidfd first, so that the following checks apply to the process that it refers to.
     let pidfd = proc::pidfd(pid).ok_or(SpawnError::Gone(pid))?;
     let process = Process::read(pid)
         .filter(Process::is_alive)
@@ -246,7 +245,7 @@ pub fn adopt(pid: i32, data_dir: &[u8]) -> Result<Postmaster, SpawnError> {
     })
 }
 
-/// Whether `postmaster.pid` names this process: a server whose program has a name of its own.
+/// Whether `postmaster.pid` names this process. This recognizes a server whose program was renamed.
 fn lock_file_names(pid: i32, data_dir: &[u8]) -> bool {
     let file = Path::new(OsStr::from_bytes(data_dir)).join("postmaster.pid");
     let text = std::fs::read_to_string(file).unwrap_or_default();
@@ -280,7 +279,7 @@ pub fn close_others(keep: &[RawFd]) {
     }
 }
 
-/// Ends a forked child without running anything of its parent's.
+/// Exits a forked child without running the parent's exit handlers.
 pub fn exit_now(status: i32) -> ! {
     // SAFETY: ends the process, nothing else.
     unsafe { libc::_exit(status) }
@@ -295,7 +294,7 @@ pub fn oom_score() -> Option<i32> {
         .ok()
 }
 
-/// Changes it; whether that worked. Does not allocate.
+/// Sets this process's `oom_score_adj`, and returns whether that succeeded. Does not allocate.
 pub fn set_oom_score(score: i32) -> bool {
     use std::io::Write;
     let mut text = [0u8; 16];

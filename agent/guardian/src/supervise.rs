@@ -1,8 +1,7 @@
-//! The first process of a container: runs the agent, starts it again when it crashed, passes signals on,
-//! and takes the status of every orphan (what an `init` does).
+//! The init process of a container: runs the agent, restarts it after a crash, forwards signals, and reaps orphans.
 //!
-//! A process of its own and not the guardian: the kernel lets no first process kill itself by timer,
-//! which is the guardian's last resort. Outside a container systemd does this work better.
+//! The guardian cannot do this itself: its last resort is a timer that kills it, and the kernel does not allow that for
+//! pid 1. Outside a container, systemd is the better supervisor.
 #![expect(unsafe_code, reason = "a hook between fork and exec")]
 
 use super::note::note;
@@ -16,13 +15,13 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 use std::time::Duration;
 
-/// What a Rust program ends with when it panicked.
+/// The exit status of a Rust program after a panic.
 const PANICKED: i32 = 101;
 
 /// Exit status when the agent cannot be started.
 const CANNOT_START: u8 = 1;
 
-/// An agent that lived so long had no crash loop.
+/// An agent that has run for this long is not in a crash loop.
 const STABLE: Duration = Duration::from_secs(30);
 
 /// Wait before the second and later restarts in a row; the first is immediate, so that a crash of the
@@ -34,7 +33,7 @@ const DELAYS: [Duration; 4] = [
     Duration::from_secs(5),
 ];
 
-/// Signals that are the agent's.
+/// Signals that are forwarded to the agent.
 const PASSED_ON: [Signal; 6] = [
     Signal::SIGTERM,
     Signal::SIGINT,
@@ -46,14 +45,14 @@ const PASSED_ON: [Signal; 6] = [
 
 /// How the agent ended.
 enum End {
-    /// By its own decision, with this status.
+    /// The agent exited intentionally, with this status.
     Exit(u8),
-    /// It crashed.
+    /// The agent crashed.
     Crash,
 }
 
-/// Runs `garden-agent` with these words until it ends by its own decision; returns its exit status.
-/// Signals that come meanwhile go to it.
+/// Runs `garden-agent` with these arguments until it exits intentionally, and returns its exit status. Signals are
+/// forwarded to the agent.
 pub fn run(words: &[OsString]) -> u8 {
     let mut set = SigSet::empty();
     PASSED_ON
@@ -103,11 +102,11 @@ fn start(words: &[OsString]) -> std::io::Result<Pid> {
     };
     // SAFETY: the hook only sets the signal mask, which is allowed between fork and exec.
     let child = unsafe { command.pre_exec(unblock) }.spawn()?;
-    // Never waited for through the handle: every status is taken below.
+    // The handle is not waited on, because `reap` collects all children.
     Ok(Pid::from_raw(i32::try_from(child.id()).unwrap_or(i32::MAX)))
 }
 
-/// Passes signals on and takes statuses until the agent has ended.
+/// Forwards signals and reaps children until the agent exits.
 fn serve(agent: Pid, set: &SigSet) -> End {
     let mut asked_to_end = false;
     loop {
@@ -120,7 +119,7 @@ fn serve(agent: Pid, set: &SigSet) -> End {
             Ok(signal) => {
                 asked_to_end |=
                     matches!(signal, Signal::SIGTERM | Signal::SIGINT | Signal::SIGQUIT);
-                // Its status has not been taken, so nobody else has its pid.
+                // The agent has not been reaped, so its pid cannot have been reused.
                 let _ = kill(agent, signal);
             }
             Err(_) => {}
@@ -128,7 +127,7 @@ fn serve(agent: Pid, set: &SigSet) -> End {
     }
 }
 
-/// Takes the status of everybody who has ended; the agent's, if it is among them.
+/// Reaps all children that have exited. Returns the agent's status if the agent is among them.
 fn reap(agent: Pid) -> Option<WaitStatus> {
     let mut found = None;
     loop {
@@ -145,7 +144,7 @@ fn judge(status: WaitStatus, asked_to_end: bool) -> End {
     match status {
         WaitStatus::Exited(_, PANICKED) => End::Crash,
         WaitStatus::Exited(_, code) => End::Exit(u8::try_from(code).unwrap_or(1)),
-        // Somebody wanted it to end, and then made it.
+        // The agent was asked to stop and then died of a signal. That is not a crash.
         WaitStatus::Signaled(_, signal, _) if asked_to_end => {
             End::Exit(128u8.saturating_add(u8::try_from(signal as i32).unwrap_or(0)))
         }

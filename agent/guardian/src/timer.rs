@@ -1,4 +1,4 @@
-//! The guardian's clocks and timers, and its place in the scheduler.
+//! The guardian's clocks and timers, and its scheduling priority.
 #![expect(unsafe_code, reason = "sched_setscheduler has no safe form here")]
 
 use nix::libc;
@@ -21,7 +21,7 @@ pub fn moment() -> Moment {
     }
 }
 
-/// Wakes the loop. On the boot clock, so that a machine that was suspended wakes it at once.
+/// The timer that wakes the loop. It uses the boot clock, so an overdue timer fires immediately after a suspend.
 #[derive(Debug)]
 pub struct Alarm(TimerFd);
 
@@ -29,7 +29,7 @@ impl Alarm {
     /// A timer that is not set.
     ///
     /// # Errors
-    /// As of timerfd_create(2).
+    /// Those of timerfd_create(2).
     pub fn new() -> nix::Result<Self> {
         let flags = TimerFlags::TFD_CLOEXEC | TimerFlags::TFD_NONBLOCK;
         TimerFd::new(FdClock::CLOCK_BOOTTIME, flags).map(Self)
@@ -49,14 +49,14 @@ impl Alarm {
         assert!(result.is_ok(), "timerfd_settime: {result:?}");
     }
 
-    /// For `poll`.
+    /// The timer's descriptor, for `poll`.
     pub fn fd(&self) -> RawFd {
         self.0.as_fd().as_raw_fd()
     }
 }
 
-/// Has the kernel kill this process. Nothing in user space has to be scheduled for it: it works on a
-/// process that is stopped, and the parent-death signal then takes the postmaster along.
+/// A kernel timer that sends SIGKILL to this process. It works even if the process is stopped, and the parent-death
+/// signal then kills the postmaster.
 #[derive(Debug)]
 pub struct Backstop(Timer);
 
@@ -64,7 +64,7 @@ impl Backstop {
     /// A timer that is not set.
     ///
     /// # Errors
-    /// As of timer_create(2).
+    /// Those of timer_create(2).
     pub fn new() -> nix::Result<Self> {
         let kill = SigevNotify::SigevSignal {
             signal: Signal::SIGKILL,
@@ -86,12 +86,12 @@ impl Backstop {
     }
 }
 
-/// Makes this process, and none of its children, run before every ordinary one. Whether that worked.
+/// Gives this process, but not its children, real-time priority. Returns whether that succeeded.
 pub fn become_real_time(priority: i32) -> bool {
     let parameters = libc::sched_param {
         sched_priority: priority,
     };
-    // A postmaster must not inherit it: hundreds of backends would starve the machine.
+    // A postmaster must not inherit the priority: hundreds of backends would starve the machine.
     let policy = libc::SCHED_FIFO | libc::SCHED_RESET_ON_FORK;
     // SAFETY: the structure is valid for the call.
     unsafe { libc::sched_setscheduler(0, policy, &raw const parameters) == 0 }

@@ -1,8 +1,8 @@
-//! The witness: a child of the guardian that does nothing but see it die.
+//! The witness: a child of the guardian that kills PostgreSQL if the guardian dies.
 //!
-//! When the guardian dies, the parent-death signal ends the postmaster, but backends that are busy live
-//! on and can still commit. The witness ends them. It is what makes the kernel timer, and a SIGKILL that
-//! hits the guardian and the agent together, end the whole cluster.
+//! The parent-death signal kills only the postmaster; busy backends survive and can still commit. The witness kills
+//! those backends. So all of PostgreSQL dies when the kernel timer fires, or when guardian and agent are killed
+//! together.
 #![expect(
     unsafe_code,
     reason = "fork, and one page shared between two processes"
@@ -19,20 +19,20 @@ use std::ptr::NonNull;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-/// How long one round of ending processes may take before the next begins.
+/// How long one round of killing processes may take before the next begins.
 const SWEEP_LIMIT: Duration = Duration::from_secs(5);
 
-/// What must end with the guardian.
+/// What the witness must kill if the guardian dies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u32)]
 pub enum Duty {
-    /// Nothing: no server, or one that others started and that holds no lease.
+    /// Nothing: no server runs, or the server was started externally and holds no lease.
     Nothing = 0,
     /// Every process of the cluster.
     Everything = 1,
 }
 
-/// The guardian's end of it.
+/// The guardian's handle of the witness.
 #[derive(Debug)]
 pub struct Witness {
     pid: Pid,
@@ -40,10 +40,10 @@ pub struct Witness {
 }
 
 impl Witness {
-    /// Starts it. To be called while this process has nothing open that must end with it.
+    /// Starts the witness. Call this while no descriptor is open that must close when the guardian exits.
     ///
     /// # Errors
-    /// As of mmap(2), pidfd_open(2) and fork(2).
+    /// Those of mmap(2), pidfd_open(2) and fork(2).
     pub fn start(data_dir: &[u8]) -> nix::Result<Self> {
         let size = NonZeroUsize::MIN.saturating_add(4095);
         let access = ProtFlags::PROT_READ | ProtFlags::PROT_WRITE;
@@ -52,31 +52,31 @@ impl Witness {
         // SAFETY: the page is zeroed, aligned, large enough for the number, and never unmapped.
         let duty: &'static AtomicU32 = unsafe { NonNull::cast::<AtomicU32>(page).as_ref() };
         let guardian = kernel::own_pidfd()?;
-        // SAFETY: this process has one thread, and the child keeps to itself.
+        // SAFETY: this process has one thread, and the child never returns to the caller.
         match unsafe { fork() }? {
             ForkResult::Child => watch(&guardian, data_dir, duty),
             ForkResult::Parent { child } => Ok(Self { pid: child, duty }),
         }
     }
 
-    /// Its pid.
+    /// The pid of the witness.
     pub fn pid(&self) -> i32 {
         self.pid.as_raw()
     }
 
-    /// Says what must end if the guardian ended now. Set before it becomes true, cleared after.
+    /// Sets what to kill if the guardian dies. Set the duty before it is needed, and clear it only afterwards.
     pub fn set(&self, duty: Duty) {
         self.duty.store(duty as u32, Ordering::SeqCst);
     }
 
-    /// The guardian ends in order.
+    /// Stops the witness before a normal exit of the guardian.
     pub fn dismiss(&self) {
         self.set(Duty::Nothing);
         let _ = kill(self.pid, Signal::SIGKILL);
     }
 }
 
-/// The child.
+/// The main function of the witness.
 fn watch(guardian: &impl AsFd, data_dir: &[u8], duty: &AtomicU32) -> ! {
     let _ = nix::unistd::setsid();
     spawn::close_others(&[guardian.as_fd().as_raw_fd()]);

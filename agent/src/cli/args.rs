@@ -34,17 +34,17 @@ pub enum Invocation {
         ignore_listen_port: bool,
         /// Print the merged configuration when it is fine.
         print: bool,
-        /// Refuse only what the agent cannot start with.
+        /// Report as errors only the problems that prevent a start.
         startable: bool,
     },
-    /// Write an example.
+    /// Write a sample configuration.
     GenerateSample {
-        /// Where; `None`: standard output.
+        /// The output file; `None`: standard output.
         output: Option<PathBuf>,
     },
     /// Write the configuration of a running PostgreSQL.
     Generate {
-        /// Where; `None`: standard output.
+        /// The output file; `None`: standard output.
         output: Option<PathBuf>,
         /// libpq connection string or URL.
         dsn: Option<String>,
@@ -57,9 +57,9 @@ pub enum Invocation {
     Man(PathBuf),
     /// Print this line and exit.
     Version(String),
-    /// Be the guardian; the arguments are the guardian's own.
+    /// Run the guardian with these arguments.
     Guardian(Vec<OsString>),
-    /// Decide a recorded observation again.
+    /// Replay the decisions in a journal.
     Replay(PathBuf),
 }
 
@@ -98,10 +98,10 @@ struct Arguments {
     /// With --validate-config: print the merged configuration without its passwords
     #[arg(short, long)]
     print: bool,
-    /// With --validate-config: refuse only what the agent cannot start with, and warn of the rest
+    /// With --validate-config: fail only for problems that prevent a start, and report the others as warnings
     #[arg(long)]
     startable: bool,
-    /// Write an example of a configuration
+    /// Write a sample configuration
     #[arg(long, group = "mode")]
     generate_sample_config: bool,
     /// Write the configuration of a running PostgreSQL
@@ -110,7 +110,7 @@ struct Arguments {
     /// Print the JSON schema of the configuration, which lets editors check it
     #[arg(long, group = "mode")]
     print_schema: bool,
-    /// With --generate-config: connection string of the server. Without it, the PG* variables count, as for psql
+    /// With --generate-config: connection string of the server. Without it, the PG* variables are used, as for psql
     #[arg(long, requires = "generate_config")]
     dsn: Option<String>,
 }
@@ -123,7 +123,7 @@ enum Command {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<OsString>,
     },
-    /// Decide again what was recorded in a journal, and tell whether the decision is the same
+    /// Replay the decisions in a journal, and report whether this version makes the same decisions
     Replay {
         /// File with entries of the journal
         file: PathBuf,
@@ -139,7 +139,7 @@ pub fn command() -> clap::Command {
     Cli::command()
 }
 
-/// What the command line means, or what clap wants to print (the help included).
+/// Parses the command line. The error is what clap should print, which may be the help.
 pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Invocation, clap::Error> {
     let arguments: Vec<OsString> = arguments.into_iter().collect();
     let called_as = arguments.first().cloned();
@@ -237,7 +237,7 @@ mod tests {
         );
     }
 
-    /// Wrappers add an option that is there already, and people type as little as Patroni takes.
+    /// Wrapper scripts repeat options, and users abbreviate them as Patroni allows.
     #[test]
     fn options_can_be_repeated_and_shortened() {
         let config = Some(PathBuf::from("a.yml"));

@@ -1,6 +1,6 @@
-//! What the configuration asks for outside of itself: certificates, the watchdog and the kernel. `--validate-config` and the
-//! start ask the same questions, so that a file that passes also starts, and nothing that protects the cluster is
-//! left out without a word.
+//! Checks the external resources that the configuration needs: certificates, the watchdog and kernel features.
+//! `--validate-config` and startup run the same checks, so that a valid file also starts and no protection is silently
+//! disabled.
 
 use garden_client::tls;
 use garden_config::{AgentConfig, WatchdogConfig, WatchdogMode};
@@ -8,7 +8,7 @@ use garden_guardian::note::chain;
 use garden_guardian::{kernel, namespace};
 use nix::unistd::{AccessFlags, access};
 
-/// Why the agent cannot start with this configuration; empty: it can.
+/// The problems that prevent a start with this configuration.
 pub fn problems(config: &AgentConfig) -> Vec<String> {
     let certificate = config.restapi.tls.as_ref().and_then(|tls| {
         let error = tls::server_config(tls).err()?;
@@ -22,7 +22,7 @@ pub fn problems(config: &AgentConfig) -> Vec<String> {
         .collect()
 }
 
-/// The guardian would refuse to start PostgreSQL.
+/// Without permission for the configured PID namespace, the guardian would refuse to start PostgreSQL.
 fn pid_namespace(wanted: bool) -> Option<String> {
     (wanted && !namespace::is_possible()).then(|| {
         String::from(
@@ -33,7 +33,7 @@ fn pid_namespace(wanted: bool) -> Option<String> {
     })
 }
 
-/// The device is only looked at: opening it starts it.
+/// Checks only the permissions, because opening the device would activate the watchdog.
 fn watchdog(config: &WatchdogConfig) -> Option<String> {
     if config.mode != WatchdogMode::Required {
         return None;

@@ -1,4 +1,4 @@
-//! `--generate-config`: what a running PostgreSQL says about itself, as a configuration.
+//! `--generate-config`: builds a configuration from the settings of a running PostgreSQL.
 
 use crate::postgres::connect;
 use garden_client::postgres::{self, ConnectError};
@@ -16,7 +16,7 @@ use std::process::Command;
 use std::time::Duration;
 use tokio_postgres::Client;
 
-/// Limit of each question.
+/// Timeout for all queries together.
 const QUERY_LIMIT: Duration = Duration::from_secs(10);
 
 /// Settings that belong to one member.
@@ -50,13 +50,13 @@ pub enum DescribeError {
     /// No session with the server.
     #[error("Failed to establish PostgreSQL connection: {0}")]
     Connect(String),
-    /// The user may not see what is needed.
+    /// The user is not a superuser.
     #[error("The provided user does not have superuser privilege")]
     NotSuperuser,
-    /// A question to the server failed.
+    /// A query failed.
     #[error("ask PostgreSQL")]
     Query(#[source] tokio_postgres::Error),
-    /// The password cannot be asked for.
+    /// The password prompt failed.
     #[error("ask for the password")]
     Prompt(#[source] io::Error),
     /// No runtime for the connection.
@@ -64,10 +64,10 @@ pub enum DescribeError {
     Runtime(#[source] io::Error),
 }
 
-/// Connects, asks, and writes the configuration to a file or to stdout.
+/// Queries the server, and writes the configuration to a file or to stdout.
 ///
 /// # Errors
-/// When the server cannot be asked or the file cannot be written.
+/// When the server cannot be queried or the file cannot be written.
 pub fn run(
     output: Option<&Path>,
     dsn: Option<&str>,
@@ -95,7 +95,7 @@ fn described(
     Ok(document(&facts, &target, environment))
 }
 
-/// A session; asks for the password when the server wants one that was not given.
+/// Connects, and prompts for a password if the server requires one and none was given.
 async fn session(target: &mut Target) -> Result<Client, DescribeError> {
     let result = match connected(target).await {
         Err(ConnectError::Denied(Cause::WrongPassword, _))
@@ -123,14 +123,14 @@ fn ask_password() -> Result<Secret, DescribeError> {
     let read = io::stdin().lock().read_line(&mut line);
     echo("echo").map_err(DescribeError::Prompt)?;
     read.map_err(DescribeError::Prompt)?;
-    // The newline that was not shown.
+    // The user's newline was not echoed.
     writeln!(io::stderr()).map_err(DescribeError::Prompt)?;
     Ok(Secret::new(line.trim_end_matches(['\r', '\n'])))
 }
 
-/// Answers of the server.
+/// The settings that were read from the server.
 struct Facts {
-    /// Settings that somebody set, and the controlled ones.
+    /// Parameters that were set explicitly, and those that the agent controls.
     settings: Map<String, Value>,
     data_dir: PathBuf,
     listen: String,
@@ -278,7 +278,7 @@ fn authentication(target: &Target, doc: &Map<String, Value>) -> Value {
     json!({"superuser": superuser, "replication": replication})
 }
 
-/// The lines that mean something: records of the known types, or all but comments.
+/// The records of the known types in `pg_hba.conf`, or all lines except comments in `pg_ident.conf`.
 fn lines_of(path: &Path, is_hba: bool) -> Option<Vec<String>> {
     const TYPES: [&str; 9] = [
         "local",
@@ -307,7 +307,7 @@ fn lines_of(path: &Path, is_hba: bool) -> Option<Vec<String>> {
     (!lines.is_empty()).then_some(lines)
 }
 
-/// Where the postmaster's program lies.
+/// The directory of the postmaster's executable.
 fn bin_dir(data_dir: &Path) -> Option<String> {
     let file = fs::read_to_string(data_dir.join("postmaster.pid")).ok()?;
     let pid: u32 = file.lines().next()?.trim().parse().ok()?;

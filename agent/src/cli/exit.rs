@@ -1,23 +1,23 @@
-//! How the programs end. Service managers and scripts read these numbers, so they are an interface.
+//! Exit codes. Service managers and scripts read these numbers, so they are an interface.
 
 use std::process::ExitCode;
 
-/// See the module. The first three are Patroni's.
+/// The exit status of the agent. The first three are the same as Patroni's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exit {
-    /// Ended as asked.
+    /// Normal exit.
     Success,
-    /// Could not start or go on; the reason is the last line of the log. Also: the configuration did
-    /// not pass `--validate-config`.
+    /// Could not start or continue; the reason is the last line of the log. Also: the configuration did not pass
+    /// `--validate-config`.
     Failure,
     /// The command line is not understood.
     Usage,
-    /// Ended as asked, but the last log records could not be written.
+    /// Normal exit, but the last log records could not be written.
     LogLost,
 }
 
 impl Exit {
-    /// The number.
+    /// The numeric exit code.
     pub fn code(self) -> u8 {
         match self {
             Self::Success => 0,

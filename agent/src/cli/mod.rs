@@ -1,5 +1,5 @@
-//! `garden-agent` and `gardenctl` are one program, which looks at the name that it is called by. Each file works
-//! alone when it is copied, and what is installed is one file with two names.
+//! `garden-agent` and `gardenctl` are one program, which selects its mode from the name that it is called by. Each file
+//! works alone when it is copied, and packages install one file with two names.
 
 pub mod args;
 pub mod check;
@@ -21,8 +21,8 @@ pub fn main() -> ExitCode {
     }
 }
 
-/// Whether somebody who types this name means the control tool: `gardenctl`, `patronictl`, and what people
-/// make of them, such as `gardenctl-0.1` or `pgctl`.
+/// Whether this program name selects the control tool: `gardenctl`, `patronictl`, or a variant such as `gardenctl-0.1`
+/// or `pgctl`.
 fn is_control_tool(called: &OsStr) -> bool {
     let name = Path::new(called).file_name().unwrap_or_default();
     name.to_string_lossy().contains("ctl")

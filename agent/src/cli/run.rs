@@ -1,4 +1,4 @@
-//! From the command line to an exit status.
+//! Executes the command line of `garden-agent`.
 
 use super::args::{self, Invocation};
 use super::check;
@@ -17,8 +17,8 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
 
-/// Threads for the watch, REST and the work on PostgreSQL, which need little. The member loop and the lease each have a
-/// thread of their own, and what may block goes to others. A second worker is woken whenever the first one is.
+/// Worker threads for the watch, the REST API and PostgreSQL jobs, which need little CPU. The member loop, the lease
+/// keeper and blocking work have their own threads. A second worker would be woken whenever the first is.
 const WORKERS: usize = 1;
 
 /// Does what the command line asks for.
@@ -27,7 +27,7 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     let invocation = match args::parse(arguments.iter().cloned()) {
         Ok(invocation) => invocation,
         Err(err) => {
-            // Help and mistakes alike; there is nobody to tell when even that cannot be printed.
+            // Prints the help or the usage error. A failure to print cannot be reported.
             let _ = err.print();
             return ExitCode::from(u8::try_from(err.exit_code()).unwrap_or(2));
         }
@@ -83,7 +83,7 @@ fn validated(path: Option<&Path>, options: validate::ValidateOptions) -> ExitCod
         Err(err) => return failure(&err),
     };
     let config = local.effective(&local.bootstrap_dcs().unwrap_or_default());
-    // What is wrong with the text itself is told by the checks.
+    // `validate::run` reports the errors in the configuration itself.
     let outside = config.map_or_else(|_| Vec::new(), |(config, _)| check::problems(&config));
     if validate::run(&local, options, outside) {
         Exit::Success.into()
@@ -129,7 +129,7 @@ fn agent(path: Option<&Path>) -> ExitCode {
         Ok(loaded) => loaded,
         Err(err) => return failure(&err),
     };
-    // Before anything is written: PostgreSQL could not use what belongs to root.
+    // Check this before any file is written, because PostgreSQL could not use files owned by root.
     if geteuid().is_root() {
         eprintln!("{}", not_as_root(&config.postgresql.data_dir));
         return Exit::Failure.into();
@@ -177,9 +177,9 @@ fn not_as_root(data_dir: &Path) -> String {
     )
 }
 
-/// Writes what is left of the log.
+/// Flushes the log.
 fn finish(telemetry: Arc<crate::log::TelemetryGuard>, code: u8) -> ExitCode {
-    // Background tasks that were cut off may still hold a share; then dropping it writes the rest.
+    // Abandoned background tasks may still hold a reference. Dropping the last reference then flushes the log.
     match Arc::try_unwrap(telemetry).map(crate::log::TelemetryGuard::shutdown) {
         Ok(Err(_)) if code == 0 => Exit::LogLost.into(),
         _ => ExitCode::from(code),

@@ -18,24 +18,24 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// Interval of signs of life.
+/// Interval of the heartbeats to the guardian.
 const HEARTBEAT: Duration = Duration::from_secs(1);
 
-/// A deadline that was confirmed is a sign of life for both sides. The next one is put off by this much, so that none is
-/// needed between two extensions of the default lease.
+/// A confirmed deadline counts as a heartbeat for both sides. The next heartbeat is postponed by this much, so that
+/// none is needed between two extensions of the default lease.
 const PUT_OFF: Duration = Duration::from_millis(500);
 
-/// After so many unanswered signs of life the guardian counts as silent.
+/// After this many unanswered heartbeats, the guardian counts as unresponsive.
 const SILENCE: u32 = 3;
 
-/// After so many it is ended and replaced: nobody could be armed through it. A deadline that was armed has
-/// passed long before with every usual length.
+/// After this many unanswered heartbeats, the guardian is killed and replaced, because it cannot be armed. With any
+/// usual lease length, an armed deadline has passed long before.
 const HOPELESS: u32 = 30;
 
-/// How long a started guardian may take to answer: it tests its own bound first.
+/// How long a started guardian may take to answer: it runs its self-test first.
 const START_LIMIT: Duration = Duration::from_secs(5);
 
-/// How long an agent that died without the kernel having closed its socket may block this one.
+/// How long to wait while the guardian still holds the connection of a dead agent.
 const BUSY_LIMIT: Duration = Duration::from_secs(4);
 
 /// Between attempts to connect.
@@ -44,10 +44,10 @@ const RETRY: Duration = Duration::from_millis(10);
 /// How long after its socket closed a dying guardian may still show as alive.
 const DYING: Duration = Duration::from_millis(200);
 
-/// How long a sweep in place of a dead guardian may take before it is reported and begun anew.
+/// How long the agent may take to kill PostgreSQL for a dead guardian, before it logs an error and tries again.
 const SWEEP_LIMIT: Duration = Duration::from_secs(5);
 
-/// A connection, and where its news goes.
+/// The connection to the guardian, and the channel for its events.
 pub(super) struct Link {
     shared: Weak<Shared>,
     events: mpsc::Sender<GuardianEvent>,
@@ -55,8 +55,8 @@ pub(super) struct Link {
     /// Readable when the guardian has ended.
     guardian: Option<OwnedFd>,
     asked: MonoTime,
-    /// Signs of life that were sent since the last message came. Not a time, so that an agent that was
-    /// stopped itself blames nobody.
+    /// Heartbeats sent since the last received message. A count instead of a time, so that a stall of the agent is not
+    /// blamed on the guardian.
     unanswered: u32,
     /// The last refusal that was passed on, and when.
     refused: Option<(String, MonoTime)>,
@@ -64,11 +64,11 @@ pub(super) struct Link {
 
 /// Why a connection ended.
 enum End {
-    /// Nobody uses the client any more.
+    /// The client was dropped.
     Unused,
-    /// Another agent has it.
+    /// Another agent has taken over the guardian.
     Replaced,
-    /// The guardian closed it, or died.
+    /// The guardian closed the connection, or died.
     Closed,
 }
 
@@ -85,7 +85,7 @@ impl Link {
             state.socket = Some(copy);
             state.hello = hello.clone();
             state.responsive = true;
-            // One of an older version ignores it.
+            // An older guardian ignores this request.
             let _ = shared.send(&state, 0, &Request::Log(state.log_form.clone()));
         }
         let asked = crate::clock::now();
@@ -137,12 +137,12 @@ impl Link {
         }
     }
 
-    /// Passes news on until the connection ends.
+    /// Forwards the guardian's messages until the connection closes.
     fn serve(&mut self) -> End {
         let mut buffer = vec![0u8; MAX_MESSAGE];
         loop {
             let mut fds = [PollFd::new(self.socket.as_fd(), PollFlags::POLLIN)];
-            // `poll` counts whole milliseconds, and must not return before the sign of life is due.
+            // `poll` counts whole milliseconds, and must not return before the heartbeat is due.
             let due = crate::clock::now().until(self.asked + HEARTBEAT) + Duration::from_millis(1);
             let timeout = PollTimeout::try_from(due).unwrap_or(PollTimeout::ZERO);
             let _ = poll(&mut fds, timeout);
@@ -156,8 +156,7 @@ impl Link {
                         let message = buffer
                             .get(..n)
                             .and_then(|bytes| Message::decode(bytes).ok());
-                        // A newer guardian may say what we do not understand; its state comes with
-                        // what we do.
+                        // Skip unknown messages of a newer guardian. The known messages carry its state.
                         let Some((id, message)) = message else {
                             continue;
                         };
@@ -187,7 +186,7 @@ impl Link {
         }
     }
 
-    /// Sends a sign of life when one is due, and notices when none comes back.
+    /// Sends a heartbeat when due, and detects an unresponsive guardian.
     fn beat(&mut self, shared: &Shared) {
         let now = crate::clock::now();
         if now.since(self.asked) >= HEARTBEAT {
@@ -210,7 +209,7 @@ impl Link {
         }
     }
 
-    /// Updates what is known, answers whoever asked, tells the rest to the member loop.
+    /// Updates the cached state, and delivers the message to the waiting caller or else to the member loop.
     fn pass(&mut self, shared: &Shared, id: u32, message: Message) {
         let mut state = shared.lock();
         state.killing_since = match message {
@@ -243,7 +242,8 @@ impl Link {
         let event = match message {
             Message::Armed(armed) if extended == Some(armed) => return,
             Message::Armed(armed) => {
-                // The state above has it, and the next one follows soon: not worth waiting for.
+                // Do not block for this event: the cached state has the deadline, and another confirmation follows
+                // soon.
                 let _ = self.events.try_send(GuardianEvent::Armed(armed));
                 return;
             }
@@ -264,8 +264,8 @@ impl Link {
         let _ = self.events.blocking_send(event);
     }
 
-    /// Whether to pass this refusal on. Each event makes the member loop give its order again, so both would spin for as
-    /// long as the guardian refuses it.
+    /// Whether to forward this refusal. Each event makes the member loop repeat its request, so forwarding every
+    /// refusal would cause a busy loop.
     fn is_news(&mut self, why: &str) -> bool {
         let now = crate::clock::now();
         let same = |(last, at): &(String, MonoTime)| last == why && now.since(*at) < HEARTBEAT;
@@ -276,7 +276,7 @@ impl Link {
         news
     }
 
-    /// Takes the connection out of the handles' reach; returns what the guardian was like.
+    /// Marks the client as disconnected, and returns the guardian's last known state.
     fn close(&self) -> Option<Hello> {
         let shared = self.shared.upgrade()?;
         let mut state = shared.lock();
@@ -296,8 +296,8 @@ impl Link {
         becomes_readable(guardian.as_fd(), DYING)
     }
 
-    /// Does what the dead guardian cannot: ends what is left of the cluster. A postmaster that was not
-    /// its child has not died with it, and may go on when no deadline was armed.
+    /// Kills the remaining PostgreSQL processes after the guardian has died. A postmaster that was not the guardian's
+    /// child has survived, and may keep running if no deadline was armed.
     fn stand_in(&self, before: Option<&Hello>) {
         let _ = self.events.blocking_send(GuardianEvent::Lost);
         let Some(hello) = before else { return };
@@ -322,7 +322,7 @@ impl Link {
         }
     }
 
-    /// Connects again, for as long as somebody uses the client. Returns whether to go on.
+    /// Reconnects for as long as the client exists. Returns whether the link thread should continue.
     fn reconnect(&mut self) -> bool {
         loop {
             let Some(shared) = self.shared.upgrade() else {
@@ -370,7 +370,7 @@ fn meet(shared: &Shared) -> Result<(OwnedFd, Hello), GuardianError> {
         let busy = match try_connect(shared) {
             Ok(Some(met)) => return Ok(met),
             Ok(None) => {
-                // Nobody listens: start one, again when the one that was started gave up.
+                // No guardian listens. Start one, and retry if it does not come up.
                 if started.is_none_or(|at| now.since(at) >= START_LIMIT / 4) {
                     spawn(shared)?;
                     started = Some(now);
@@ -394,7 +394,7 @@ fn meet(shared: &Shared) -> Result<(OwnedFd, Hello), GuardianError> {
     }
 }
 
-/// One attempt; `None` when nobody listens (any more).
+/// One connection attempt; `None` if no guardian listens.
 fn try_connect(shared: &Shared) -> Result<Option<(OwnedFd, Hello)>, GuardianError> {
     let system = |what| move |error| GuardianError::System(what, error);
     let address = socket_address(&shared.data_dir)
@@ -455,7 +455,7 @@ fn spawn(shared: &Shared) -> Result<(), GuardianError> {
         .current_dir("/")
         .env_clear();
     for name in ["PATH", "LANG", "TZ"] {
-        // With an empty PATH a shell finds nothing, and without one the usual programs.
+        // With an empty PATH a shell finds no program, whereas without PATH it uses a default.
         let value = std::env::var_os(name).filter(|value| !value.is_empty());
         command.envs(value.map(|value| (name, value)));
     }
@@ -463,7 +463,7 @@ fn spawn(shared: &Shared) -> Result<(), GuardianError> {
         program: program.clone(),
         source,
     })?;
-    // It normally outlives this process; if it does not, somebody has to take its status.
+    // The guardian normally outlives the agent. If it exits first, it must be reaped.
     let wait = move || drop(child.wait());
     std::thread::Builder::new()
         .name(String::from("guardian-wait"))

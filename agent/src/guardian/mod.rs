@@ -1,8 +1,8 @@
 //! The agent's side of the guardian.
 //!
-//! [`GuardianClient`] only hands messages to a socket and never waits. A thread of its own, the link,
-//! reads what the guardian says, starts one when there is none, and stands in for a guardian that died:
-//! what is left of the cluster is then ended here before the next guardian is started.
+//! [`GuardianClient`] only writes messages to a socket and never blocks. The link thread reads the guardian's messages,
+//! and starts a guardian if none runs. If the guardian dies, the link thread kills the remaining PostgreSQL processes
+//! before it starts a new guardian.
 
 mod link;
 
@@ -29,22 +29,21 @@ pub use proto::fence::{Armed, Basis};
 /// Longest wait for an answer: starting and adopting only need the guardian to be scheduled.
 const ANSWER_LIMIT: Duration = Duration::from_secs(5);
 
-/// Events that may wait for the member loop. More come only if that loop hangs, and then the link waits.
+/// Capacity of the event channel. It fills only if the member loop hangs, and then the link thread blocks.
 const EVENTS_MAX: usize = 1024;
 
 /// How to reach or start the guardian.
 #[derive(Clone, Debug)]
 pub struct AttachOptions {
-    /// The program; normally this very one.
+    /// The guardian's executable, normally the agent's own.
     pub program: PathBuf,
-    /// Its own messages go there; `None`: to the agent's streams.
+    /// The guardian's log file; `None` uses the agent's log.
     pub log: Option<PathBuf>,
-    /// How its own lines look ([`crate::log::for_guardian`]).
+    /// The guardian's log settings ([`crate::log::for_guardian`]).
     pub log_form: Vec<u8>,
-    /// F, the fencing bound that its self-test is held against.
+    /// The fencing time limit for the guardian's self-test.
     pub fence_bound: Duration,
-    /// PostgreSQL runs in a PID namespace of its own. A guardian that is already there keeps the form
-    /// that it has.
+    /// PostgreSQL runs in a PID namespace of its own. A guardian that is already running keeps its setting.
     pub namespace: bool,
 }
 
@@ -60,46 +59,46 @@ impl Default for AttachOptions {
     }
 }
 
-/// What the agent hears from its guardian.
+/// An event from the guardian.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum GuardianEvent {
-    /// This deadline counts now.
+    /// This deadline is now in force.
     Armed(Armed),
-    /// None counts.
+    /// No deadline is in force.
     Disarmed,
-    /// A postmaster that others started is guarded now.
+    /// A postmaster that was started externally is guarded now.
     PostmasterFound(i32),
     /// The postmaster ended.
     PostmasterExited {
         /// Its pid.
         pid: i32,
-        /// As of `wait`; `None` when the guardian was not its parent.
+        /// The wait(2) status; `None` when the guardian was not its parent.
         status: Option<i32>,
     },
-    /// So many processes outlived the postmaster; they are being ended.
+    /// This many processes outlived the postmaster and are being killed.
     Orphans(u32),
     /// No process of the cluster is left.
     Empty,
-    /// Fencing is over, no process is left; time from the deadline (or the order) to the last end.
+    /// Fencing is complete, and no process is left.
     Fenced {
-        /// How long it took.
+        /// The time from the deadline, or the request, until the last process was dead.
         took: Duration,
-        /// How many processes it has ended: none, if PostgreSQL was stopped in time.
+        /// The number of killed processes; zero if PostgreSQL was stopped in time.
         count: u32,
     },
-    /// The guardian refused an order that has no other answer: arming and disarming, above all. A refusal that repeats is
-    /// told once a second.
+    /// The guardian refused a request that no caller waits for, such as arming or disarming. A repeated refusal is
+    /// reported once a second.
     Refused(String),
     /// The guardian has not answered for a while: stopped, or starved. It still fences.
     Silent,
-    /// It answers again.
+    /// The guardian responds again.
     Back,
-    /// The guardian is dead. Its postmaster died with it; what is left of the cluster is being ended
-    /// here, `Empty` says when that is done, and then another guardian is started.
+    /// The guardian has died, and its postmaster with it. The agent kills the remaining processes, reports `Empty`, and
+    /// starts a new guardian.
     Lost,
     /// Connected again: to the same guardian or to another one.
     Attached(Hello),
-    /// Another agent took the guardian over. This one has to end, and must not touch PostgreSQL.
+    /// Another agent took the guardian over. This agent must exit, and must not touch PostgreSQL.
     Replaced,
 }
 
@@ -110,34 +109,34 @@ pub struct GuardianClient(Arc<Shared>);
 /// What the handles and the link share.
 #[derive(Debug)]
 struct Shared {
-    /// Canonical.
+    /// The canonical path of the data directory.
     data_dir: PathBuf,
     options: AttachOptions,
     next_id: AtomicU32,
     state: Mutex<State>,
 }
 
-/// The last that is known.
+/// The last known state of the guardian.
 #[derive(Debug, Default)]
 struct State {
     socket: Option<OwnedFd>,
     hello: Hello,
-    /// Told to each guardian that is met.
+    /// The log settings, sent on each new connection.
     log_form: Vec<u8>,
-    /// It answered lately.
+    /// The guardian has responded recently.
     responsive: bool,
     /// The last deadline of [`GuardianClient::extend`].
     extended: Option<Armed>,
     /// The number of the last [`GuardianClient::fence`].
     fence_id: Option<u32>,
-    /// When the guardian confirmed it, until no process is left.
+    /// When the guardian confirmed the fencing request. Cleared when no process is left.
     killing_since: Option<MonoTime>,
     waiting: HashMap<u32, oneshot::Sender<Result<Message, GuardianError>>>,
 }
 
 impl Shared {
     fn lock(&self) -> MutexGuard<'_, State> {
-        // Nothing panics while it is held, and the fields are valid whatever happened.
+        // Nothing panics while the lock is held, and the fields are valid whatever happened.
         self.state
             .lock()
             .unwrap_or_else(std::sync::PoisonError::into_inner)
@@ -162,7 +161,7 @@ impl Shared {
 
 impl Drop for Shared {
     fn drop(&mut self) {
-        // The link sleeps on a copy of the socket; this wakes it, and it finds nobody to work for.
+        // Wakes the link thread, which polls a duplicate of the socket, so that the thread exits.
         if let Some(socket) = self.lock().socket.take() {
             let _ = shutdown(socket.as_raw_fd(), Shutdown::Both);
         }
@@ -195,40 +194,39 @@ impl GuardianClient {
         Ok((Self(shared), receiver, hello))
     }
 
-    /// The guardian as far as it is known: who it is, whether it passed its self-test, the postmaster
-    /// and the deadline as of its last message.
+    /// The guardian's state as of its last message: its identity, self-test result, postmaster and deadline.
     pub fn hello(&self) -> Hello {
         self.0.lock().hello.clone()
     }
 
-    /// Whether it is connected and has answered lately.
+    /// Whether the guardian is connected and has responded recently.
     pub fn is_alive(&self) -> bool {
         let state = self.0.lock();
         state.socket.is_some() && state.responsive
     }
 
-    /// Whether its self-test kept the fencing bound.
+    /// Whether the guardian has passed its fencing self-test.
     pub fn is_fit(&self) -> bool {
         self.0.lock().hello.fit
     }
 
-    /// The postmaster that it guards.
+    /// The pid of the guarded postmaster.
     pub fn postmaster(&self) -> Option<i32> {
         self.0.lock().hello.postmaster
     }
 
-    /// The deadline that it confirmed.
+    /// The deadline that the guardian has confirmed.
     pub fn armed(&self) -> Option<Armed> {
         self.0.lock().hello.armed
     }
 
-    /// Starts the postmaster and returns its pid. `command` begins with an absolute path; `env` is the
-    /// whole environment; both streams are appended to `log`, or go where the guardian's own go. That
-    /// the program cannot be executed shows as [`GuardianEvent::PostmasterExited`] with status 127. A start that
-    /// is `bounded` is only good while a deadline stands ([`proto::fence::FenceClock::may_start`]).
+    /// Starts the postmaster and returns its pid. `command` begins with an absolute path; `env` is the whole
+    /// environment; both streams are appended to `log`, or go where the guardian's own go. That the program cannot be
+    /// executed shows as [`GuardianEvent::PostmasterExited`] with status 127. A start that is `bounded` is allowed only
+    /// while a deadline is in force ([`proto::fence::FenceClock::may_start`]).
     ///
     /// # Errors
-    /// Refused while one lives, fencing is under way, or the deadline is over.
+    /// Refused while a postmaster is running, during fencing, or after the deadline.
     pub async fn start_postmaster(
         &self,
         command: Vec<OsString>,
@@ -251,7 +249,7 @@ impl GuardianClient {
         self.postmaster_from(Request::Start(start)).await
     }
 
-    /// Has it guard a postmaster that somebody else started.
+    /// Makes the guardian adopt a postmaster that was started externally.
     ///
     /// # Errors
     /// Refused when that process is not a server in this data directory, or another one is guarded.
@@ -270,7 +268,7 @@ impl GuardianClient {
     /// Sends a signal to the postmaster.
     ///
     /// # Errors
-    /// Refused when there is none.
+    /// Refused if there is no postmaster.
     pub fn signal(&self, signal: nix::sys::signal::Signal) -> Result<(), GuardianError> {
         if self.postmaster().is_none() {
             return Err(GuardianError::Refused(String::from(
@@ -285,12 +283,13 @@ impl GuardianClient {
     /// Moves the deadline. [`GuardianEvent::Armed`] confirms it.
     ///
     /// # Errors
-    /// It could not be handed over; what was armed stays so.
+    /// The request could not be sent. The previous deadline stays in force.
     pub fn arm(&self, epoch: Epoch, deadline: MonoTime) -> Result<(), GuardianError> {
         self.tell(&Request::Arm(Armed { epoch, deadline }))
     }
 
-    /// As [`Self::arm`] for a deadline that stands. Nobody waits for this, so only [`Self::armed`] confirms it.
+    /// Like [`Self::arm`], when a deadline is already in force. No event follows; only [`Self::armed`] shows the
+    /// confirmation.
     ///
     /// # Errors
     /// As [`Self::arm`].
@@ -299,27 +298,27 @@ impl GuardianClient {
         self.arm(epoch, deadline)
     }
 
-    /// Gives the deadline up; refused while a postmaster lives. See [`Self::disarm_because`].
+    /// Clears the deadline; refused while a postmaster is running. See [`Self::disarm_because`].
     ///
     /// # Errors
-    /// It could not be handed over; what was armed stays so.
+    /// The request could not be sent. The previous deadline stays in force.
     pub fn disarm(&self, epoch: Epoch) -> Result<(), GuardianError> {
         self.disarm_because(epoch, Basis::Unknown)
     }
 
-    /// Gives the deadline up, on the agent's word that PostgreSQL cannot be writable or that the cluster
-    /// is paused. [`GuardianEvent::Disarmed`] confirms it.
+    /// Clears the deadline, because the agent asserts that PostgreSQL cannot be writable or that the cluster is paused.
+    /// [`GuardianEvent::Disarmed`] confirms it.
     ///
     /// # Errors
-    /// It could not be handed over; what was armed stays so.
+    /// The request could not be sent. The previous deadline stays in force.
     pub fn disarm_because(&self, epoch: Epoch, basis: Basis) -> Result<(), GuardianError> {
         self.tell(&Request::Disarm { epoch, basis })
     }
 
-    /// Ends every process of the cluster now. [`GuardianEvent::Fenced`] reports the end.
+    /// Kills all PostgreSQL processes now. [`GuardianEvent::Fenced`] reports completion.
     ///
     /// # Errors
-    /// It could not be handed over.
+    /// The request could not be sent.
     pub fn fence(&self) -> Result<(), GuardianError> {
         let id = self.0.next_id.fetch_add(1, Ordering::Relaxed);
         let mut state = self.0.lock();
@@ -332,18 +331,18 @@ impl GuardianClient {
         self.0.lock().killing_since
     }
 
-    /// Leaves something for the agent after this one ([`Hello::kept`]).
+    /// Stores data in the guardian for the next agent ([`Hello::kept`]).
     ///
     /// # Errors
-    /// It could not be handed over.
+    /// The request could not be sent.
     pub fn keep(&self, session: String, blob: Vec<u8>) -> Result<(), GuardianError> {
         self.tell(&Request::Keep(Kept { session, blob }))
     }
 
-    /// Changes how its own lines look. The next guardian hears of it, too.
+    /// Changes the log settings of this guardian and of any later guardian.
     ///
     /// # Errors
-    /// It could not be handed over; lines go on looking as they did.
+    /// The request could not be sent. The previous settings stay in force.
     pub fn log_as(&self, form: Vec<u8>) -> Result<(), GuardianError> {
         let mut state = self.0.lock();
         state.log_form = form;
@@ -351,10 +350,10 @@ impl GuardianClient {
             .send(&state, 0, &Request::Log(state.log_form.clone()))
     }
 
-    /// Lets it end when nothing is left to guard, without the wait for another agent.
+    /// Allows the guardian to exit as soon as PostgreSQL has stopped, without waiting for another agent.
     ///
     /// # Errors
-    /// It could not be handed over.
+    /// The request could not be sent.
     pub fn leave(&self) -> Result<(), GuardianError> {
         self.tell(&Request::Leave)
     }

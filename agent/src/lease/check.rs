@@ -1,4 +1,4 @@
-//! One check of the watch: how far should it have come, and does its server still answer?
+//! Checks whether the watch is up to date and its server still responds.
 
 use super::EtcdEvent;
 use super::watch::Watcher;
@@ -15,7 +15,7 @@ use std::time::Duration;
 
 /// What a check found.
 pub(super) enum Checked {
-    /// The endpoint has answered how far the watch should be.
+    /// The endpoint has reported the revision that the watch should have reached.
     Reached(Reading),
     /// The endpoint does not answer, but another one does.
     EndpointDead(String),
@@ -24,7 +24,8 @@ pub(super) enum Checked {
 }
 
 impl Watcher {
-    /// Asks the endpoint of the watch how far it should be. If it does not answer, finds out whether another one does.
+    /// Asks the watch's endpoint which revision the watch should have reached. Without a response, checks whether
+    /// another endpoint responds.
     pub(super) async fn check(self, url: Arc<str>) -> Checked {
         let endpoints = &self.endpoints;
         let ask = |client: Client| store::milestone(client, self.keyspace.clone());
@@ -47,8 +48,8 @@ impl Watcher {
         Checked::NobodyAnswers(among(silent, others.len() + 1))
     }
 
-    /// Waits for `limit`, and then for as long as the leader sees what we do, or has no etcd either.
-    /// Returns how long that was.
+    /// Waits for `limit`, and then for as long as the leader reports the same view as ours or cannot reach etcd either.
+    /// Returns the time waited.
     async fn wait_for(&self, url: &str, limit: Duration) -> Duration {
         tokio::time::sleep(limit).await;
         let (mut waited, mut told, most) = (limit, false, spread(WAIT_MAX, fastrand::u64(..)));

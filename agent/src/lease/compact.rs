@@ -35,8 +35,8 @@ const LIMIT: Duration = Duration::from_secs(5);
 pub(super) struct Compactor {
     endpoints: Arc<Endpoints>,
     shared: Arc<Shared>,
-    /// The oldest revision of an etcd that may fill up, and since when it has been the oldest. What is removed is never
-    /// derived from it, so it does no harm after etcd was replaced.
+    /// The oldest revision of an etcd that may fill up, and since when it has been the oldest. The compaction point is
+    /// never derived from this value, so a stale value does no harm after etcd was replaced.
     oldest: Option<(i64, MonoTime)>,
     /// The size of the database in bytes when `NOSPACE` was first seen. It is forgotten with the alarm, because the owner
     /// may have raised the quota.
@@ -119,7 +119,7 @@ impl Compactor {
         }
     }
 
-    /// Finds it by bisection, because etcd has no request for it.
+    /// Finds the oldest retained revision by bisection, because etcd has no request for it.
     async fn oldest_revision(&self, newest: i64) -> Result<i64, Fault> {
         let (mut low, mut high) = (1, newest);
         while low < high {

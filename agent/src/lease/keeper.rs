@@ -38,7 +38,7 @@ use tokio_util::sync::CancellationToken;
 /// What the keeper needs from the guardian besides [`OnRenewed`]. The methods run on the keeper's thread and must not
 /// block.
 pub trait Guardian: Send + Sync {
-    /// The deadline that it has confirmed; `None` while it is disarmed.
+    /// The deadline that the guardian has confirmed; `None` while it is disarmed.
     fn deadline(&self) -> Option<MonoTime>;
 
     /// Orders an earlier deadline.
@@ -56,11 +56,11 @@ pub struct Keeper {
 /// What the handle and the thread share.
 pub(crate) struct Shared {
     orders: Mutex<Orders>,
-    /// Changes whenever the loops should look at the orders again.
+    /// Changes whenever the loops should read the orders again.
     changes: watch::Sender<u64>,
     /// When the member loop last made progress, as a [`MonoTime`].
     progress: AtomicU64,
-    /// It has made progress again, after none for [`PROGRESS_LIMIT_MIN`].
+    /// Notified when the member loop makes progress after a stall of [`PROGRESS_LIMIT_MIN`].
     pub(crate) resumed: Notify,
     /// The id of the session, or zero.
     session: AtomicI64,
@@ -146,8 +146,8 @@ impl Keeper {
         self.shared.orders().guardian = Some(guardian);
     }
 
-    /// Sets how the leader reaches the other members. Without it, it sends no heartbeats and nobody vouches for it.
-    /// Connections that are open are replaced.
+    /// Sets how the leader reaches the other members. Until this is set, the leader sends no heartbeats, and no member
+    /// can confirm its lease. Connections that are open are replaced.
     pub fn reach_members(&self, dial: Box<Dial>) {
         self.shared.orders().dial = Some(Arc::from(dial));
         self.nudge();

@@ -65,10 +65,10 @@ pub enum EtcdEvent {
     Snapshot(Arc<Snapshot>),
     /// The watch was interrupted. The last snapshot may be out of date until the next [`Self::Snapshot`].
     Gap,
-    /// The last snapshot was complete at most a second ago. A linearizable read says so, our own or the leader's
-    /// ([`Reading`]), or the leader and other members see the same. This comes every 0.4 to 1.8 s.
+    /// The last snapshot was complete at most a second ago. A linearizable read confirms that, our own or the leader's
+    /// ([`Reading`]), or the leader and other members have the same view. Sent every 0.4 to 1.8 s.
     Alive,
-    /// The same according to a read that took this long, which is more than a second.
+    /// Like [`Self::Alive`], but the confirming read took this long, which is more than a second.
     Slow(Duration),
     /// No endpoint answers, with the reason. Repeated while that lasts.
     Unreachable(String),
@@ -80,7 +80,7 @@ pub enum EtcdEvent {
         /// The cluster that answers.
         is: u64,
     },
-    /// News of our leases.
+    /// An event from the lease keeper.
     Lease(LeaseEvent),
 }
 
@@ -95,7 +95,7 @@ pub enum LeaseEvent {
     Record(HeldRecord),
     /// The record belongs to another member or was deleted, so this member is not the leader any more.
     RecordLost {
-        /// The epoch in which it was the leader.
+        /// The epoch in which this member was the leader.
         epoch: Epoch,
         /// What is in etcd instead.
         why: String,
@@ -203,8 +203,8 @@ impl Etcd {
         self.inner.view.own_reading()
     }
 
-    /// Takes the reading in the leader's answer. With `None`, for an answer without one or for no answer, the watch
-    /// asks etcd itself at once.
+    /// Passes the etcd reading from the leader's response to the watch. With `None` (no response, or no reading in it),
+    /// the watch queries etcd immediately.
     pub fn heard(&self, reading: Option<Reading>) {
         self.inner.view.heard(reading);
     }

@@ -1,6 +1,6 @@
-//! Questions to the agents of the other members: how much WAL they have, and whether this member may go on without etcd.
-//! All are asked at once, so that nobody waits for a member that is silent. A response from another member or cluster
-//! than the one that was meant counts as none ([`Cluster::is_member`]).
+//! Requests to the agents of the other members: how much WAL they have, and whether this member may continue without
+//! etcd. Requests run in parallel, so that an unresponsive member does not delay the others. A response from another
+//! member or cluster than the one that was meant counts as none ([`Cluster::is_member`]).
 
 use super::heartbeats::{Dial, NoLine};
 use crate::clock;
@@ -24,19 +24,19 @@ use std::sync::{Arc, RwLock};
 use std::time::Duration;
 use tokio::task::JoinSet;
 
-/// Limit of one `POST /failsafe`, as Patroni has it.
+/// Timeout of one `POST /failsafe`, the same as in Patroni.
 pub const FAILSAFE_LIMIT: Duration = Duration::from_secs(2);
 
-/// Limit of the question whether a member with the name of this one is already running.
+/// Timeout of the check whether another member with the same name is running.
 pub const LIVENESS_LIMIT: Duration = Duration::from_secs(3);
 
 /// Limit for opening the connection of heartbeats.
 const DIAL_LIMIT: Duration = Duration::from_secs(2);
 
-/// The protocol of that connection, for the header `Upgrade`.
+/// The protocol of the heartbeat connection, for the header `Upgrade`.
 pub const HEARTBEATS: &str = "garden-heartbeats";
 
-/// Asks the peers. Cheap to clone.
+/// The client for requests to other members. Cheap to clone.
 #[derive(Clone)]
 pub struct Peers {
     client: Arc<RwLock<HttpClient>>,
@@ -45,17 +45,17 @@ pub struct Peers {
 /// Which WAL position a member is asked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Position {
-    /// The one that its agent has seen last.
+    /// The position from the agent's last sample.
     Last,
-    /// A new one, if PostgreSQL answers quickly. An election cannot use those from before the lock was free (S3),
-    /// and a switchover waits for one from after the leader's stop.
+    /// A newly sampled position, if PostgreSQL responds quickly. An election cannot use positions from before the
+    /// leader lock was free (S3), and a switchover needs a position from after the leader stopped.
     Fresh,
 }
 
 /// What a primary that cannot reach etcd tells the others about itself.
 #[derive(Clone, Debug, PartialEq)]
 pub struct FailsafeMessage {
-    /// Who asks.
+    /// The name of the primary.
     pub name: MemberName,
     /// Its `conn_url`.
     pub conn_url: String,
@@ -63,20 +63,20 @@ pub struct FailsafeMessage {
     pub api_url: String,
     /// Its slots and their positions.
     pub slots: BTreeMap<String, u64>,
-    /// For how long nobody else may lead; `None`: for `ttl`.
+    /// For how long no other member may become leader; `None`: for `ttl`.
     pub hold: Option<Duration>,
 }
 
-/// What they said.
+/// The members' responses to a failsafe request.
 #[derive(Clone, Debug, PartialEq)]
 pub struct FailsafeVerdict {
-    /// All of them accepted. Also true when there is no other member.
+    /// All members accepted. Also true when there is no other member.
     pub accepted: bool,
     /// When the first request was sent.
     pub sent_at: MonoTime,
-    /// The WAL positions of those who accepted.
+    /// The WAL positions of the members that accepted.
     pub positions: BTreeMap<MemberName, Lsn>,
-    /// Why the others did not, for people.
+    /// Why the other members did not accept, as text for the log.
     pub refusals: BTreeMap<MemberName, String>,
 }
 
@@ -107,8 +107,7 @@ impl Peers {
             .clone()
     }
 
-    /// `GET <api_url>` of all in parallel. The result has an entry for each of them, and comes after `limit` at the
-    /// latest.
+    /// Sends `GET <api_url>` to all `peers` in parallel. Returns within `limit`, with an entry for each member.
     pub async fn ask(
         &self,
         cluster: &Cluster,
@@ -120,7 +119,7 @@ impl Peers {
             .0
     }
 
-    /// As [`Self::ask`], and what the leader has last read in etcd, if it is one of them.
+    /// Like [`Self::ask`], and also returns the leader's last reading of etcd if the leader is among `peers`.
     pub async fn ask_with_reading(
         &self,
         cluster: &Cluster,
@@ -174,7 +173,7 @@ impl Peers {
         (answers, reading)
     }
 
-    /// `POST /failsafe` to all in parallel, with one more attempt where no connection came about.
+    /// Sends `POST /failsafe` to all `peers` in parallel, with one retry after a failed connect.
     pub async fn failsafe(
         &self,
         cluster: &Cluster,
@@ -233,7 +232,8 @@ impl Peers {
                 let url = sibling_url(&api_url, "garden/heartbeats").map_err(no_line)?;
                 let opened = client.upgrade(&url, HEARTBEATS, DIAL_LIMIT).await;
                 if let Err(HttpError::NotUpgraded(StatusCode::FORBIDDEN)) = opened {
-                    // A proxy such as Envoy refuses the upgrade alone. Without one, an agent that admits us answers 426.
+                    // A proxy such as Envoy refuses only the upgrade. To a plain request, an agent that admits us
+                    // responds with 426.
                     let plain = client.request(Method::GET, &url, None, DIAL_LIMIT).await;
                     if plain.is_ok_and(|plain| plain.status == StatusCode::UPGRADE_REQUIRED) {
                         let why = "a proxy in front of its REST API refuses to upgrade the connection (403)";
@@ -245,7 +245,7 @@ impl Peers {
         })
     }
 
-    /// The last request for another leader that this member has refused, if it tells.
+    /// The last switchover or failover request that this member has refused, if the member reports one.
     pub async fn refusal(&self, api_url: &str, limit: Duration) -> Option<Refusal> {
         let url = sibling_url(api_url, "garden").ok()?;
         let answer = self.client().request(Method::GET, &url, None, limit).await;
@@ -260,7 +260,7 @@ impl Peers {
         Some(answer.ok().filter(|a| a.status.is_success())?.text())
     }
 
-    /// Whether the agent at this `api_url` says that it is another than the member `name` of this cluster.
+    /// Whether the agent at `api_url` identifies itself as a different member than `name` of this cluster.
     pub async fn is_stranger(&self, cluster: &Cluster, name: &MemberName, api_url: &str) -> bool {
         let status = self.client().poll_with(api_url, None, LIVENESS_LIMIT).await;
         status.is_ok_and(|status| cluster.is_stranger(name, &identity(&status)))

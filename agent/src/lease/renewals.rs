@@ -1,4 +1,4 @@
-//! Performs the steps of the [`Renewer`]: questions to the members, and checks and renewals of the record.
+//! Performs the steps of the [`Renewer`]: requests to the members, and checks and renewals of the record.
 
 use super::heartbeats::Heartbeats;
 use super::keeper::{Shared, Tools, rest};
@@ -217,7 +217,7 @@ impl<'a> RecordLoop<'a> {
         Reply::Failed(servers)
     }
 
-    /// The guardian gets its new deadline first, then the member loop hears of it.
+    /// Passes an extended lease first to the guardian, and then to the member loop.
     fn earned(&self, held: HeldRecord) {
         let wanted = |goal: &LeaseGoal| is_for(goal, held.epoch);
         let deadline = held.sent_at + held.length;

@@ -57,7 +57,7 @@ pub(crate) struct SessionLoop {
 }
 
 impl SessionLoop {
-    /// Without a lease.
+    /// A loop that has no etcd lease yet.
     pub(crate) fn new(tools: Tools) -> Self {
         let changes = tools.shared.changes();
         Self {
@@ -254,7 +254,7 @@ impl SessionLoop {
 
     async fn open(&self, url: &Arc<str>, id: LeaseId, limit: Duration) -> Result<Stream, Fault> {
         let endpoints = &self.tools.endpoints;
-        // A stream tells only with its first answer which cluster it belongs to, so ask for that first.
+        // A stream reveals its etcd cluster only with its first response, so verify the endpoint first.
         endpoints.prove(url, limit).await?;
         let token = endpoints.directory.login.generation();
         let open = |mut client: Client| async move { client.lease_keep_alive(id.0).await };
@@ -271,8 +271,8 @@ impl SessionLoop {
 
     /// Asks how long the lease still lasts, when a keepalive was not answered in time. `etcd grpc-proxy` answers a
     /// keepalive only when it sends its own one, which it does three times within the length of the lease. So a late
-    /// answer does not say until when the lease lasts. A server that hangs does not answer this question either, and we
-    /// leave it.
+    /// answer does not say until when the lease lasts. A server that hangs does not answer this request either, and we
+    /// switch to another server.
     async fn remaining(
         &mut self,
         url: &Arc<str>,

@@ -31,7 +31,7 @@ pub(crate) struct View {
     watch: Mutex<Watch>,
     /// What our own keeper has read last.
     own: Mutex<Option<Reading>>,
-    /// The watch's next check is due earlier than it was.
+    /// Notified when the watch's next check becomes due earlier.
     pub(crate) sooner: Notify,
 }
 
@@ -47,7 +47,7 @@ impl View {
         }
     }
 
-    /// The state. Hold it only briefly: the keeper needs it for every renewal.
+    /// Locks the state. Hold the lock only briefly: the keeper needs it for every renewal.
     pub(crate) fn lock(&self) -> MutexGuard<'_, Watch> {
         self.watch.lock().unwrap_or_else(PoisonError::into_inner)
     }

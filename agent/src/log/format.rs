@@ -65,7 +65,7 @@ enum Piece {
 }
 
 impl Formatter {
-    /// The formatter, and sentences about what could not be used.
+    /// Returns the formatter, and warnings about unusable settings.
     pub(super) fn new(config: &LogConfig) -> (Self, Vec<String>) {
         let mut notes = Vec::new();
         let layout = if config.json {
@@ -97,7 +97,7 @@ impl Formatter {
         )
     }
 
-    /// One line, without its end.
+    /// Formats one line, without a newline.
     pub(super) fn format(&self, record: &Record) -> String {
         match &self.layout {
             Layout::Plain(pieces) => pieces
@@ -129,7 +129,7 @@ impl Formatter {
         for (key, value) in statics {
             line.insert(key.clone(), value.clone());
         }
-        // With the blanks that searches for `"level": "ERROR"` expect.
+        // With a space after each colon, because users search for `"level": "ERROR"`.
         to_text(&line)
     }
 
@@ -189,7 +189,7 @@ impl Formatter {
             "processName" => Value::from("MainProcess"),
             "thread" => Value::from(record.thread_id),
             "threadName" => Value::from(record.thread_name.as_str()),
-            // `funcName`: Rust does not tell.
+            // `funcName` is not available in Rust.
             _ => Value::from(""),
         }
     }

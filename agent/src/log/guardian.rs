@@ -1,5 +1,5 @@
-//! The lines of the guardian, in the form of the agent's. It outlives the agent, so it writes them itself, and is told
-//! the section `log` whenever an agent meets it or reads its configuration again.
+//! Formats the guardian's log lines like the agent's. The guardian outlives the agent, so it writes its lines itself.
+//! The agent sends the section `log` when it connects and after each reload.
 
 use super::FILE;
 use super::format::Formatter;
@@ -14,8 +14,8 @@ use std::path::PathBuf;
 /// The logger of these lines: `patroni.guardian` in the configuration.
 const LOGGER: &str = "garden_agent.guardian";
 
-/// What the guardian has to know. Others may have been started by an older version, or outlive this one: names are
-/// never given another meaning.
+/// Encodes the log settings for the guardian. The guardian may be of another version, so a field must never change its
+/// meaning.
 pub fn settings(config: &LogConfig) -> Vec<u8> {
     let settings = json!({
         "json": config.json,
@@ -49,7 +49,7 @@ fn read(settings: &[u8]) -> LogConfig {
     }
 }
 
-/// Gives lines their form.
+/// The formatter for the guardian's log lines.
 pub struct Lines {
     formatter: Formatter,
     levels: Levels,
@@ -57,7 +57,7 @@ pub struct Lines {
 }
 
 impl Lines {
-    /// As configured. What cannot be used is told by the agent.
+    /// Creates the formatter. Unusable settings are ignored here, because the agent reports them.
     pub fn new(config: &LogConfig) -> Self {
         Self {
             formatter: Formatter::new(config).0,
@@ -128,7 +128,7 @@ mod tests {
         assert!(shown(&quiet, 40).is_some());
     }
 
-    /// As from an agent of another version.
+    /// An agent of another version may send such settings.
     #[test]
     fn settings_that_are_not_understood_leave_the_usual_form() {
         let usual = read(b"");

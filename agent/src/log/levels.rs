@@ -7,14 +7,14 @@ use tracing::subscriber::Interest;
 use tracing::{Level, Metadata};
 use tracing_subscriber::layer::{Context, Filter};
 
-/// Python's numbers of the levels, in which people may write them too.
+/// Python's numeric log levels, which the configuration also accepts.
 pub(super) const DEBUG: u32 = 10;
 pub(super) const INFO: u32 = 20;
 pub(super) const WARNING: u32 = 30;
 pub(super) const ERROR: u32 = 40;
 pub(super) const CRITICAL: u32 = 50;
 
-/// Our crates; the logger `patroni` in a file means them.
+/// The top-level loggers of this project, as opposed to libraries.
 const OWN: [&str; 3] = ["garden_agent", "garden_proto", "gardenctl"];
 
 /// The number of a level's name, or the number itself.
@@ -45,7 +45,7 @@ pub(super) fn of(level: Level) -> u32 {
 #[derive(Clone, Debug)]
 pub(super) struct Levels {
     root: u32,
-    /// Dotted module names, longest first.
+    /// Logger names with their levels, longest first.
     modules: Vec<(String, u32)>,
 }
 
@@ -69,7 +69,7 @@ impl Levels {
         if let Some((_, level)) = self.modules.iter().find(|(prefix, _)| within(prefix)) {
             return *level;
         }
-        // Libraries tell every frame at DEBUG, which would bury our own lines.
+        // Libraries log every frame at DEBUG, which would bury our own lines.
         if OWN.iter().any(|own| within(own)) {
             self.root
         } else {
@@ -81,7 +81,7 @@ impl Levels {
         if metadata.is_span() {
             return metadata.name() == "job";
         }
-        // An error may turn out to be critical; the writer, which knows, looks again.
+        // An error may have the field `critical`, which is not visible here. The writer filters again.
         let most = match *metadata.level() {
             Level::ERROR => CRITICAL,
             level => of(level),

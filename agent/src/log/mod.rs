@@ -6,9 +6,9 @@
 //!                                                 │ full: counted, dropped
 //! ```
 //!
-//! Who logs never waits: not for a disk, not for a pipe that nobody reads. An event's message is the
-//! sentence; its fields follow as `key=value`. The field `critical = true` on an error prints as
-//! `CRITICAL`. The guardian writes its own lines, in the same form (`guardian`).
+//! Logging never blocks, even on a stalled disk or a full pipe. The fields of an event, and those of an enclosing span
+//! named `job`, follow the message as `key=value`. The field `critical = true` on an error prints as `CRITICAL`. The
+//! guardian writes its own lines, in the same form (`guardian`).
 
 mod format;
 mod guardian;
@@ -41,10 +41,10 @@ use writer::{Heartbeat, Output, RotatingFile, Settings};
 /// The name of the log file.
 const FILE: &str = "patroni.log";
 
-/// How long the end of the process may wait for the last records to be written.
+/// How long shutdown waits for the last records to be written.
 const SHUTDOWN_LIMIT: Duration = Duration::from_secs(3);
 
-/// How often that wait looks.
+/// The polling interval of that wait.
 const SHUTDOWN_STEP: Duration = Duration::from_millis(5);
 
 /// Why logging cannot be set up, or ended badly.
@@ -55,7 +55,7 @@ pub enum TelemetryError {
     Open {
         /// The file.
         path: std::path::PathBuf,
-        /// Why.
+        /// The underlying error.
         source: io::Error,
     },
     /// The writer thread cannot be started.
@@ -67,12 +67,12 @@ pub enum TelemetryError {
     /// The level cannot be changed, since the subscriber is gone.
     #[error("logging has ended")]
     Ended,
-    /// The end of the process came before the last records were written.
+    /// The last records could not be written before the process exited.
     #[error("log records were lost at the end")]
     Lost,
 }
 
-/// Keeps the writer alive. Ending it writes what is queued, within a limit.
+/// Keeps the writer thread alive. Dropping the guard flushes the queue, with a timeout.
 pub struct TelemetryGuard {
     queue: Arc<Queue>,
     writer: Option<JoinHandle<()>>,
@@ -89,7 +89,7 @@ pub fn init(config: &LogConfig) -> Result<TelemetryGuard, TelemetryError> {
     Ok(guard)
 }
 
-/// The subscriber, its guard, and sentences about values that were not used.
+/// The subscriber, its guard, and warnings about values that were not used.
 fn build(
     config: &LogConfig,
 ) -> Result<(impl Subscriber + Send + Sync, TelemetryGuard, Vec<String>), TelemetryError> {
@@ -117,7 +117,7 @@ fn build(
     ))
 }
 
-/// One line as configured, and what could not be used of the configuration.
+/// Formats one line, and returns it with the warnings about unusable settings.
 pub(crate) fn line(config: &LogConfig, message: &str) -> (String, Vec<String>) {
     let (formatter, notes) = format::Formatter::new(config);
     let record = record::Record::new(levels::CRITICAL, message.to_owned());
@@ -191,7 +191,7 @@ impl TelemetryGuard {
 
 impl Drop for TelemetryGuard {
     fn drop(&mut self) {
-        // Nobody is left to tell.
+        // The error cannot be reported, because logging has stopped.
         let _ = self.stop();
     }
 }

@@ -1,13 +1,13 @@
-//! Sentences that would come again and again: told once, and then with pauses.
+//! Rate limits for repeated log messages.
 
 use proto::time::MonoTime;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The longest pause between two tellings of what does not end.
+/// The longest interval between two messages about a persistent problem.
 const LONGEST: Duration = Duration::from_secs(3600);
 
-/// What was told lately. Numbers in a sentence do not make it another one.
+/// The recently logged messages. Messages that differ only in numbers count as equal.
 #[derive(Debug, Default)]
 pub struct Pauses {
     told: BTreeMap<String, Told>,
@@ -16,7 +16,7 @@ pub struct Pauses {
 #[derive(Debug)]
 struct Told {
     at: MonoTime,
-    /// Last time that somebody wanted to say it.
+    /// When the message last occurred, whether or not it was logged.
     wanted: MonoTime,
     pause: Duration,
 }
@@ -29,7 +29,7 @@ fn shape(sentence: &str) -> String {
 }
 
 impl Pauses {
-    /// Whether to tell this state now: when it is new, and then once in `every`.
+    /// Whether to log this state now: when it is new, and then once in `every`.
     pub fn state(&mut self, sentence: &str, now: MonoTime, every: Duration) -> bool {
         self.told.retain(|_, told| now.since(told.at) < every);
         let shape = shape(sentence);
@@ -45,8 +45,8 @@ impl Pauses {
         true
     }
 
-    /// Whether to tell this problem now: when it is new, and then after pauses that double. It is new again when
-    /// nobody has complained of it for twice its pause.
+    /// Whether to log this problem now: when it is new, and then after pauses that double. A problem counts as new
+    /// again when it has not occurred for twice its pause.
     pub fn problem(&mut self, sentence: &str, now: MonoTime, first: Duration) -> bool {
         self.told
             .retain(|_, told| now.since(told.wanted) < told.pause * 2);
@@ -69,12 +69,12 @@ impl Pauses {
         true
     }
 
-    /// All of it is over: whatever comes now is new.
+    /// Forgets all messages, so that each counts as new.
     pub fn clear(&mut self) {
         self.told.clear();
     }
 
-    /// Whether anything was told and is not over.
+    /// Whether no message is remembered.
     pub fn is_empty(&self) -> bool {
         self.told.is_empty()
     }

@@ -1,4 +1,4 @@
-//! The bounded queue between those who log and the writer thread.
+//! The bounded queue between the logging threads and the writer thread.
 
 use super::levels;
 use super::record::Record;
@@ -6,7 +6,7 @@ use super::writer::Settings;
 use std::collections::VecDeque;
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 
-/// Most records taken at a time, so that those who log find room again soon.
+/// Maximum number of records that the writer takes at once, so that the queue soon has room again.
 const BATCH: usize = 64;
 
 /// What the writer receives.
@@ -15,7 +15,7 @@ pub(super) enum Item {
     Reconfigure(Box<Settings>),
 }
 
-/// See the module. The lock is held for moving a few values only, never while writing.
+/// The queue of log records. The lock is held for moving a few values only, never while writing.
 pub(super) struct Queue {
     state: Mutex<State>,
     ready: Condvar,
@@ -43,7 +43,7 @@ impl Queue {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        // A panic while the lock was held left a queue that is still a queue.
+        // The queue stays consistent after a panic.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -90,7 +90,7 @@ impl Queue {
         state.items.drain(..count).collect()
     }
 
-    /// Ends the queue once it is empty; whether it was full.
+    /// Makes the writer stop once the queue is empty. Returns whether the queue was full.
     pub(super) fn stop(&self) -> bool {
         let mut state = self.lock();
         state.stopping = true;

@@ -32,7 +32,7 @@ pub(super) struct Record {
     pub(super) time: Timestamp,
     /// Python's number of the level.
     pub(super) level: u32,
-    /// Dotted module.
+    /// The logger name.
     pub(super) name: String,
     pub(super) message: String,
     pub(super) fields: Vec<NamedValue>,
@@ -61,7 +61,7 @@ impl Record {
         record
     }
 
-    /// A record of the log itself.
+    /// A record from the logging system itself.
     pub(super) fn new(level: u32, message: String) -> Self {
         let current = thread::current();
         // The id is opaque; its debug form is `ThreadId(7)`.

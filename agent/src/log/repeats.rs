@@ -1,14 +1,14 @@
-//! The last guard against a flood: whatever fails a thousand times a second is one line a second.
+//! The last protection against a log flood: identical warnings and errors are written at most once a second.
 
 use super::levels;
 use super::record::Record;
 use jiff::{SignedDuration, Timestamp};
 use std::collections::BTreeMap;
 
-/// A complaint is not written again before this.
+/// The minimum interval between identical messages.
 const PAUSE: SignedDuration = SignedDuration::from_secs(1);
 
-/// Complaints of the last moments, and how many more there were of each.
+/// Recent warnings and errors, each with the number of suppressed repetitions.
 #[derive(Default)]
 pub(super) struct Repeats {
     last: BTreeMap<String, (Timestamp, u64)>,

@@ -27,7 +27,7 @@ fn the_default_line_is_patronis() {
     });
     let lines: Vec<&str> = text.lines().collect();
     assert_eq!(lines.len(), 3, "{text}");
-    // A level is looked for at column 25.
+    // Scripts expect the level at column 25.
     let tails: Vec<&str> = lines.iter().filter_map(|l| l.get(24..)).collect();
     assert_eq!(
         tails,

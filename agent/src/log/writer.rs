@@ -47,7 +47,7 @@ pub(super) fn run(queue: &Queue, mut settings: Settings) {
 
 impl Settings {
     fn log(&mut self, record: Record) {
-        // Where only critical records are wanted, plain errors get this far.
+        // At level CRITICAL, plain errors pass the first filter and are dropped here.
         if record.level < self.levels.threshold(&record.name) {
             return;
         }
@@ -67,7 +67,7 @@ impl Settings {
 pub(super) struct Heartbeat {
     active: bool,
     deduplicate: bool,
-    /// Held back, by module.
+    /// The pending `Lock owner` line of each logger.
     held: BTreeMap<String, Record>,
     /// The last uneventful line, by module.
     last: BTreeMap<String, String>,
@@ -112,7 +112,7 @@ impl Heartbeat {
     }
 }
 
-/// Whether two lines tell the same state. One of them may have what to do about it behind it.
+/// Whether two lines report the same state, ignoring advice at the end of either line.
 fn same_state(one: &str, other: &str) -> bool {
     let (short, long) = if one.len() < other.len() {
         (one, other)
@@ -136,7 +136,7 @@ impl Output {
             Self::File(file) => file.write(line),
         };
         if written.is_err() {
-            // A full disk must not silence the agent; a broken stderr has nobody to tell.
+            // Fall back to stderr, so that a full disk does not silence the agent. A failure there cannot be reported.
             let _ = writeln!(io::stderr().lock(), "{line}");
         }
     }

@@ -1,5 +1,5 @@
-//! The first contact with etcd. Until etcd has answered once, a member decides nothing, but it answers a leader that asks
-//! whether it may go on without etcd.
+//! The first contact with etcd. Until etcd has answered once, a member decides nothing, but it answers a leader that
+//! asks whether it may continue without etcd.
 
 use super::start::StartError;
 use crate::lease::peers::Peers;
@@ -14,23 +14,23 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// How long a start waits for etcd before this member takes requests without it. A leader that leads by the word of all
-/// members has to hear from this one again before its lease, of 5 s, ends.
+/// How long startup waits for etcd before this member serves requests without it. A leader in failsafe mode needs this
+/// member's response before its 5 s lease expires.
 const PATIENCE: Duration = Duration::from_millis(300);
 
 /// How often the log says that the agent still waits for etcd.
 const WAITING_EVERY: Duration = Duration::from_secs(5);
 
-/// Limit of the question to etcd whether it refuses our password.
+/// Timeout of the read that checks whether etcd refuses the password.
 const ASK_LIMIT: Duration = Duration::from_secs(2);
 
 /// How many events may wait for the member loop until the contact is made.
 const EVENTS_MAX: usize = 16;
 
-/// Why a member that is running already must not run.
+/// A future that completes with an error if the member, although already started, must exit.
 type Refusal = Pin<Box<dyn Future<Output = StartError> + Send>>;
 
-/// What hears from etcd first.
+/// Receives etcd's events until the first snapshot has been checked.
 pub(super) struct Contact {
     etcd: Etcd,
     events: mpsc::Receiver<EtcdEvent>,
@@ -39,7 +39,7 @@ pub(super) struct Contact {
     /// Our own `api_url`.
     api_url: String,
     peers: Peers,
-    /// Whether our own REST API answers there.
+    /// Whether this agent already serves its REST API at `api_url`.
     serving: bool,
 }
 
@@ -91,7 +91,7 @@ impl Contact {
         (events, Box::pin(self.hand_on(to)))
     }
 
-    /// Hands events on to the member loop, the first snapshot only when nobody else has our name.
+    /// Forwards events to the member loop. The first snapshot is forwarded only if no other member has our name.
     async fn hand_on(mut self, to: mpsc::Sender<EtcdEvent>) -> StartError {
         self.serving = true;
         let mut met = false;

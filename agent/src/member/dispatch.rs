@@ -121,7 +121,7 @@ impl Member {
         let timing = self.settings.cluster.timing;
         if leads && !self.settings.cluster.pause {
             match self.watchdog.activate(timing.ttl(), timing.loop_wait()) {
-                // Every decision comes by here, so the watchdog is fed as long as the loop works.
+                // Every decision passes through here, so the watchdog is fed as long as the loop works.
                 Ok(()) => self.watchdog.ping(),
                 Err(err) => tracing::error!("watchdog: {}", garden_guardian::note::chain(&err)),
             }
@@ -262,7 +262,7 @@ impl Member {
         });
     }
 
-    /// Withdraws a promise: first its key in etcd, and only after that has certainly worked the copy on disk (S19).
+    /// Withdraws a cut-off: first its key in etcd, and only after that commit is confirmed, the record on disk (S19).
     fn withdraw(&mut self, epoch: Epoch) {
         let Some(view) = &self.observation.dcs.view else {
             return;
@@ -303,9 +303,8 @@ impl Member {
         }
     }
 
-    /// Answers the client that asked for a new copy of the data. Before its first phase, the job checks whether the
-    /// copy can be made and the old data removed. If not, PostgreSQL still runs, and the client gets the reason as an
-    /// error.
+    /// Responds to the client that requested a reinitialization. Before its first phase, the job checks that it can
+    /// clone and remove the old data. If not, PostgreSQL still runs, and the client gets the reason as an error.
     pub(super) fn answer_for_copy(&mut self, id: JobId, failed: Option<&Failure>) {
         let running = self.observation.job.as_ref().filter(|job| job.id == id);
         if let Some(Job::Reinitialize { wish, .. }) = running.map(|running| &running.job)

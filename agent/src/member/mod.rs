@@ -55,7 +55,7 @@ use std::time::Duration;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{mpsc, oneshot, watch};
 
-/// How many tasks may have ended before the loop reads of the first. Each kind runs once at a time, so this is never full.
+/// Capacity of the channel for task results. Only one task of each kind runs at a time, so the channel never fills.
 const DONE_MAX: usize = 64;
 
 /// The loop makes a round this often even if nothing happens, so that the lease keeper sees it alive. A little more than
@@ -75,7 +75,7 @@ struct Done {
     record: Option<Claim>,
     /// WAL positions that members reported while etcd did not answer.
     positions: BTreeMap<MemberName, Lsn>,
-    /// What the log has to say of it, but not each time.
+    /// Warnings to log, with a rate limit.
     problems: Vec<String>,
 }
 
@@ -118,7 +118,7 @@ enum Event {
 }
 
 impl Event {
-    /// These come in pairs all day, and one decision is enough for both.
+    /// Whether this is a routine confirmation or heartbeat. These arrive in pairs, and one decision is enough for both.
     fn is_sign_of_life(&self) -> bool {
         use LeaseEvent::{Heartbeat, Record};
         matches!(
@@ -172,7 +172,7 @@ struct Member {
     /// What etcd's v2 store contains of this cluster.
     old_store: watch::Receiver<OldStore>,
     trust: Trust,
-    /// The last thing that the log has said of etcd is that it does not answer.
+    /// An etcd outage was logged, and its end has not been logged yet.
     etcd_logged_away: bool,
     last_seen: WallTime,
     next_job: u64,
@@ -180,7 +180,7 @@ struct Member {
     holder: Holder,
     deadlines: Arc<tenure::Deadlines>,
     grant: Grant,
-    /// REST clients that wait for the end of a restart or of a new copy, by the number of their request.
+    /// REST clients that wait for the end of a restart or of a reinitialization, by the number of their request.
     replies: BTreeMap<u64, ReplyTo>,
     /// Why the last reload has left the old configuration in force.
     not_reloaded: watch::Sender<Option<String>>,
@@ -189,7 +189,7 @@ struct Member {
     /// Remarks about the configuration that were logged already.
     noted: BTreeSet<String>,
     state_log: state_log::StateLog,
-    /// For questions to PostgreSQL whose answers only the log needs.
+    /// For queries to PostgreSQL outside the driver, such as diagnostics for the log.
     context: PgContext,
     /// What a PostgreSQL that is starting waits for.
     waiting: Option<Waiting>,
@@ -280,7 +280,7 @@ impl Member {
                 let (tell, answer) = oneshot::channel();
                 let context = self.context.clone();
                 tokio::spawn(async move {
-                    // Nobody wants the answer any more if the standby streams again.
+                    // The receiver is dropped if the standby streams again.
                     let _ = tell.send(source::trouble(&context, &upstream).await);
                 });
                 answer

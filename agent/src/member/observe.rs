@@ -1,4 +1,4 @@
-//! Turns the events of the drivers into facts of the observation: what was seen, and when. Nothing is judged here.
+//! Turns the events of the drivers into facts of the observation: what was seen, and when. Nothing is decided here.
 
 use super::{Done, Member, label, moment};
 use crate::clock;
@@ -18,7 +18,7 @@ use std::time::Duration;
 /// The pause between the first two log lines about the same failure; it doubles each time.
 const PROBLEM_PAUSE: Duration = Duration::from_secs(10);
 
-/// The same for a PostgreSQL that cannot finish its start.
+/// The first pause between log lines about a PostgreSQL that cannot finish its start.
 const WAITING_PAUSE: Duration = Duration::from_secs(60);
 
 impl Member {
@@ -29,7 +29,7 @@ impl Member {
             EtcdEvent::Alive => self.confirmed(now, Duration::ZERO),
             EtcdEvent::Slow(took) => self.confirmed(now, took),
             EtcdEvent::Gap => self.trust.interrupted(&mut self.observation.dcs),
-            // The stall is logged instead. If etcd is away, too, the event is repeated.
+            // The agent's own stall is logged instead. If etcd is really unavailable, the event is repeated.
             EtcdEvent::Unreachable(_) if self.memory.stalls.has_just_ended(now) => {}
             EtcdEvent::Unreachable(why) => {
                 let text = format!("Error communicating with DCS: {why}");
@@ -242,7 +242,8 @@ impl Member {
             }
         }
         if let TaskResult::Promised(promise) = &result {
-            // The promise is on disk, and this standby has left the leader. Only now may etcd say so (S19).
+            // The cut-off is on disk, and this standby has disconnected from the leader. Only now may it be published
+            // in etcd (S19).
             if let Some(view) = &self.observation.dcs.view {
                 let txn = transactions::promise(view, &self.settings, promise);
                 return self.commit(Task::Promise, txn);
@@ -258,7 +259,7 @@ impl Member {
         );
     }
 
-    /// Reads the facts that must be those of the moment of the decision, such as the time.
+    /// Refreshes the facts that must be current at each decision, such as the time.
     pub(super) fn look(&mut self, now: MonoTime) {
         let o = &mut self.observation;
         o.now = now;
@@ -286,7 +287,7 @@ impl Member {
 /// Warns unless PostgreSQL has ended in an orderly way.
 fn postgres_ended(pid: i32, status: Option<i32>) {
     let how = match status {
-        // The status is unknown if others had started it, because then the guardian is not its parent.
+        // The status is unknown if PostgreSQL was started externally, because then the guardian is not its parent.
         Some(0) | None => return tracing::info!("PostgreSQL (process {pid}) has ended"),
         // The status has the format of wait(2).
         Some(status) if status & 0x7f == 0 => format!("with exit status {}", status >> 8 & 0xff),

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 
 impl Member {
-    /// What the REST server reads and asks.
+    /// The state and channels that the REST server uses.
     pub(super) fn rest_state(&self, requests: mpsc::Sender<RestRequest>) -> RestState {
         RestState {
             published: self.published.subscribe(),
@@ -25,7 +25,7 @@ impl Member {
         }
     }
 
-    /// The sentence of a rule, with what PostgreSQL waits for or what has failed. The rules do not know that.
+    /// The message of a rule, extended by what PostgreSQL waits for or what has failed, which the rules do not know.
     pub(super) fn sentence(&self, reason: &Reason) -> Diagnosis {
         let now = self.observation.now;
         let waiting = self.waiting.as_ref();
@@ -65,7 +65,8 @@ impl Member {
             hold_back: standing.hold_back.clone(),
             paused: self.settings.cluster.pause,
             failsafe_active: standing.failsafe_active,
-            // Either keeps this member from leading, so the others must not leave the lock to it.
+            // A failed watchdog or guardian self-test prevents this member from leading, so other candidates must not
+            // defer to it.
             watchdog_failed: o.watchdog_failed || !o.guardian.fit,
             epoch: standing.epoch,
             wishes: o.wishes.clone(),

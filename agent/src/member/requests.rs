@@ -1,5 +1,5 @@
-//! What operators ask for by REST: a restart, a new copy of the data, a reload. The REST server has already refused
-//! what it can refuse by itself. Here a request is answered, or passed on to the rules as a part of the observation.
+//! What operators ask for by REST: a restart, a reinitialization, a reload. The REST server has already refused what it
+//! can refuse by itself. Here a request is answered, or passed on to the rules as a part of the observation.
 
 use super::{Member, moment};
 use crate::rest::{ReplyTo, RestRequest};
@@ -35,7 +35,8 @@ impl Member {
         }
     }
 
-    /// Takes over the restart that the agent before this one had scheduled. Its member key has it for `ttl` after its end.
+    /// Restores a restart that was scheduled before the agent restarted. The member key keeps it for `ttl` after the
+    /// previous agent exited.
     pub(super) fn inherit_scheduled_restart(&mut self, view: &ClusterView) {
         let key = view.member(&self.settings.me);
         let stored = key.and_then(|key| key.scheduled_restart.as_ref()?.as_object());
@@ -46,7 +47,7 @@ impl Member {
         else {
             return;
         };
-        // With it, the rules drop the restart if PostgreSQL has been restarted meanwhile.
+        // With this time, the rules drop the restart if PostgreSQL has been restarted meanwhile.
         let started = fields.shift_remove("postmaster_start_time");
         let started = started.and_then(|time| time.as_str().map(str::to_owned));
         let body = RestartBody::parse(&fields, false, crate::clock::wall()).ok();
@@ -95,7 +96,8 @@ impl Member {
     }
 
     /// Restarts a standby that is still starting when `restore_command` has changed. It may wait for ever for a file
-    /// that the old command cannot fetch, and it accepts no connection to reload its configuration. Nobody uses it yet.
+    /// that the old command cannot fetch, and it accepts no connection to reload its configuration. The standby has no
+    /// clients yet.
     pub(super) fn start_with_new_archive(&mut self) {
         let postgres = &self.observation.postgres;
         let starts = matches!(postgres.process, Process::Alive { .. })
@@ -136,7 +138,7 @@ impl Member {
             id: self.next_wish,
             from_leader,
         });
-        // The client gets its answer when the copy begins, or when it is clear that it cannot begin.
+        // The client gets its answer when the clone begins, or when it is clear that it cannot begin.
         self.replies.insert(self.next_wish, reply);
     }
 

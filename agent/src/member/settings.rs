@@ -11,7 +11,7 @@ use serde_json::{Map, Value};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// What the two documents mean together.
+/// The effective result of the local and the dynamic configuration.
 pub(super) struct Meaning {
     /// For the drivers.
     pub config: AgentConfig,
@@ -21,7 +21,7 @@ pub(super) struct Meaning {
     pub notes: Vec<String>,
 }
 
-/// Reads both documents. `generation` is the number of this reading.
+/// Combines the local and the dynamic configuration. `generation` numbers the result.
 pub(super) fn meaning(
     local: &LocalConfig,
     dynamic: &Map<String, Value>,
@@ -128,8 +128,8 @@ impl Member {
         }
     }
 
-    /// Stores `/config` in a data directory that was just started. A copy may have brought none, or that of another
-    /// cluster, and an agent that finds none takes `bootstrap.dcs` for the truth.
+    /// Stores `/config` in a data directory that was just started. A clone may contain no stored configuration, or that
+    /// of another cluster, and an agent that finds none uses `bootstrap.dcs`.
     pub(super) fn store_dynamic_after(&self, finished: &Finished) {
         let view = self.observation.dcs.view.as_ref();
         let started = matches!(
@@ -185,7 +185,7 @@ impl Member {
                     "the new log settings cannot be used, the old ones stay in force: {err}"
                 );
             }
-            // A guardian that cannot be told is replaced, and the next one hears of it.
+            // An unreachable guardian is replaced, and the new guardian gets these settings.
             let _ = self.guardian.log_as(crate::log::for_guardian(&config.log));
             self.etcd.client().use_login(&config.etcd);
             if let Err(err) = self.peers.reload(&config.ctl) {

@@ -29,7 +29,7 @@ impl Member {
         self.postgres.has_settings(self.settings.conf_generation);
     }
 
-    /// Adds the list to a configuration that was just read, so that it is never in force without it.
+    /// Adds the list to a configuration that was just read, so that a reload never drops the parameter.
     pub(super) fn add_standby_slots(&self, config: &mut AgentConfig, cluster: &ClusterConfig) {
         let list = self
             .standby_slots(cluster)

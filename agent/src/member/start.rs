@@ -56,16 +56,16 @@ pub enum StartError {
     /// REST could not be served.
     #[error("restapi: {0}")]
     Rest(#[from] RestError),
-    /// TLS for requests between members.
+    /// TLS for requests between members could not be set up.
     #[error("ctl: {0}")]
     Tls(#[from] TlsError),
-    /// The v2 store of etcd.
+    /// The client for etcd's v2 store could not be set up.
     #[error(transparent)]
     OldStore(#[from] OldStoreError),
     /// PostgreSQL's programs are missing, or the data directory cannot be used.
     #[error("postgresql: {0}")]
     Postgres(String),
-    /// Signals.
+    /// The signal handlers could not be installed.
     #[error("signal handlers: {0}")]
     Signals(#[from] std::io::Error),
 }
@@ -87,7 +87,7 @@ pub async fn run(
     let config = Arc::new(first.config.clone());
     check_postgres(&config).await?;
     let (terminate, interrupt, hangup) = signals()?;
-    // Later ones wait in `hangup` for the loop.
+    // Later SIGHUPs are queued in `hangup` for the loop.
     let changed = crate::hangup::came();
     let peers = Peers::new(&config.ctl)?;
     let keyspace = Keyspace::new(&config.namespace, &config.scope);
@@ -158,7 +158,7 @@ fn first_meaning(local: &LocalConfig) -> Result<Meaning, garden_config::ConfigEr
     Ok(meaning)
 }
 
-/// Looks for PostgreSQL's programs and at the data directory before anything is changed.
+/// Checks PostgreSQL's programs and the data directory before anything is changed.
 async fn check_postgres(config: &Arc<AgentConfig>) -> Result<(), StartError> {
     let (_keep, receiver) = watch::channel(Arc::clone(config));
     let (_keep_too, cluster) = watch::channel(Arc::default());

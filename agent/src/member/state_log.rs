@@ -15,8 +15,8 @@ use tokio::sync::oneshot;
 /// this do we look for the reason.
 const PATIENCE: Duration = Duration::from_secs(3);
 
-/// What to do about a state stands behind its line once, and again after this: whoever opens the log of a long trouble
-/// finds it near the end.
+/// Advice is appended to the first line about a state, and again at this interval, so that it is near the end of the
+/// log during a long incident.
 const ADVICE_EVERY: Duration = Duration::from_secs(300);
 
 /// Receives the reason why a standby gets no WAL.
@@ -34,17 +34,17 @@ pub(super) struct StateLog {
     advised: Pauses,
     /// Since when this standby should stream and does not.
     broken_since: Option<MonoTime>,
-    /// Since when it streams again.
+    /// Since when this standby streams again.
     back_since: Option<MonoTime>,
-    /// Why it does not stream, if the other server said so.
+    /// Why this standby does not stream, if the other server said so.
     why: Option<Diagnosis>,
     answer: Option<Answer>,
     asked_at: MonoTime,
 }
 
 impl StateLog {
-    /// Logs the decision, told as `sentence`, if it is new, or if the last line is older than `every`. Trouble comes with
-    /// what to do next, which is not repeated in each line. Calls `ask` to find out why a standby gets no WAL.
+    /// Logs `sentence` for the decision if it is new, or if the last line is older than `every`. Advice on a problem is
+    /// appended, but not to every line. Calls `ask` to find out why a standby gets no WAL.
     pub(super) fn note(
         &mut self,
         reason: &Reason,
@@ -94,7 +94,7 @@ impl StateLog {
         }
     }
 
-    /// Asks the server that a standby should stream from why it does not, at most once in `every`.
+    /// Finds out from the upstream server why this standby is not streaming, at most once in `every`.
     fn look_at_stream(
         &mut self,
         reason: &Reason,

@@ -1,4 +1,4 @@
-//! Finds what would stall clients or keep them from being held. `gardenctl doctor` shows it.
+//! Finds pooler settings that would stall clients or prevent holding them during a switchover, for `gardenctl doctor`.
 
 use super::console::{Console, State};
 use super::route;

@@ -56,7 +56,8 @@ async fn on_one(ctx: PgContext, pooler: Pooler, order: PoolerOrder) -> PoolerRep
         let mut report = PoolerReport::default();
         let sentence = format!("{}: {err}", pooler.console);
         match (order, err) {
-            // A PgBouncer that is down must not block maintenance. One that refuses the agent has clients.
+            // A PgBouncer that is down must not block maintenance. A PgBouncer that refuses the agent is running and
+            // has clients, so it does.
             (PoolerOrder::Survey(_), ConsoleError::Unreachable(_))
             | (PoolerOrder::Resume { .. }, _) => report.skipped.push(sentence),
             (PoolerOrder::Survey(_), ConsoleError::Refused(_)) => {
@@ -80,7 +81,8 @@ async fn survey(ctx: &PgContext, pooler: &Pooler) -> Result<PoolerReport, Consol
         report.skipped.extend(sentence);
         why.is_none()
     });
-    // Such a transaction is unlikely to end soon, and the other clients would wait for it in vain.
+    // A transaction older than the drain limit is unlikely to end soon, and the other clients would wait for it in
+    // vain.
     report.obstacles = transactions::open(ctx, &console, &usable, DRAIN_LIMIT).await?;
     if !usable.databases.is_empty() {
         report.done.push(usable);

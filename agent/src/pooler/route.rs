@@ -8,7 +8,7 @@ use proto::config::{Pooler, host_and_port};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// The time that a route gets if it cannot be probed.
+/// How long to wait for a route that cannot be probed.
 const UNPROBED: Duration = Duration::from_secs(1);
 
 /// A connection to a server that has just gone away may hang.

@@ -6,7 +6,7 @@ use proto::config::Pooler;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// How long the primary may take to describe them.
+/// How long the primary may take to describe the transactions.
 const LIMIT: Duration = Duration::from_secs(1);
 
 /// The text of the query is left out, because the result is shown without authentication.

@@ -1,7 +1,7 @@
 //! What the first failover will need on this member, checked beforehand for `gardenctl doctor`.
 //!
-//! The agent does it, because only the agent sees the files with its own user and through the restrictions of its
-//! systemd unit. Nothing is written.
+//! The agent runs the checks, because only the agent sees the files with its own user and through the restrictions of
+//! its systemd unit. Nothing is written.
 
 mod files;
 mod rewind;
@@ -17,7 +17,7 @@ use proto::rest::preflight::Problem;
 use proto::rest::preflight::Topic;
 use std::time::Duration;
 
-/// For each check that queries the server, with its login.
+/// Timeout of each check that queries the server, including the login.
 const LIMIT: Duration = Duration::from_secs(5);
 
 /// Runs all checks. What cannot be checked, because the server or the disk does not answer, is left out: other checks of

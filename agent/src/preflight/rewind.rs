@@ -10,7 +10,7 @@ use proto::rest::preflight::{Problem, Topic};
 use std::path::Path;
 use tokio_postgres::{Client, Error};
 
-/// Nothing without `use_pg_rewind`, or if the server does not answer.
+/// Returns no problems without `use_pg_rewind`, or if the server does not answer.
 pub(super) async fn problems(ctx: &PgContext) -> Vec<Problem> {
     let config = ctx.config();
     let pg = &config.postgresql;

@@ -28,7 +28,7 @@ const RESOLVE_LIMIT: Duration = Duration::from_secs(2);
 pub(super) struct Allowlist {
     networks: Vec<Network>,
     /// Host names that had no address when the configuration was read: the name server may have been down. They are
-    /// looked up again when somebody asks.
+    /// looked up again for each request.
     unresolved: Vec<String>,
     configured: bool,
     include_members: bool,
@@ -90,8 +90,8 @@ impl Network {
 }
 
 impl Allowlist {
-    /// Reads the entries. What is neither an address nor a name is logged and left out. When nothing is left, nobody
-    /// may send such requests; with Patroni everybody could.
+    /// Reads the entries. What is neither an address nor a name is logged and left out. When nothing is left, all
+    /// unsafe requests are refused, whereas Patroni would allow them all.
     pub(super) async fn resolve(config: &RestApiConfig) -> Self {
         let (mut networks, mut unresolved) = (Vec::new(), Vec::new());
         for entry in &config.allowlist {
@@ -144,7 +144,7 @@ impl Allowlist {
         let keys = view.members.values();
         let mut urls: Vec<_> = keys.filter_map(|m| m.record.api_url.as_ref()).collect();
         if let (Access::Members, Some(listed)) = (access, &view.failsafe) {
-            // The key of a leader without etcd expires.
+            // Also use `/failsafe`, because the member key of a leader that cannot reach etcd expires.
             urls.extend(listed.members.values());
         }
         is_among(source, &urls).await
@@ -183,7 +183,7 @@ async fn is_among(source: IpAddr, urls: &[&String]) -> bool {
     false
 }
 
-/// What stands before the handler of an operation.
+/// The access check in front of a handler.
 #[derive(Clone)]
 pub(super) struct Gate {
     pub(super) shared: Arc<Shared>,
@@ -210,7 +210,7 @@ pub(super) async fn guard(
     }
 }
 
-/// The refusal, if the caller may not send such requests.
+/// Checks the caller's access. The error is the response that refuses the request.
 async fn check(
     caller: &Caller,
     headers: &HeaderMap,

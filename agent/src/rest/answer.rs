@@ -23,13 +23,13 @@ pub(super) struct Answer {
 
 #[derive(Clone, Debug, PartialEq)]
 enum Shape {
-    /// The status line is all there is to say.
+    /// A status line without a body.
     Bare,
     /// `application/json`.
     Json(String),
     /// `text/plain`, only the metrics.
     Plain(String),
-    /// Plain text that is called `text/html`, as clients know it.
+    /// Plain text with the type `text/html`, as Patroni sends it.
     Text(String),
     /// An error page with this message and explanation. The connection ends with it.
     Page(String, Option<String>),
@@ -65,7 +65,7 @@ impl Answer {
         }
     }
 
-    /// A sentence.
+    /// A short text message.
     pub(super) fn text(code: u16, text: impl Into<String>) -> Self {
         Self {
             code,
@@ -109,7 +109,7 @@ impl Answer {
         }
     }
 
-    /// The same with one more header.
+    /// Adds a header.
     pub(super) fn with(mut self, name: &'static str, value: impl ToString) -> Self {
         self.headers.push((name, value.to_string()));
         self
@@ -122,7 +122,7 @@ impl From<Reply> for Answer {
     }
 }
 
-/// `server_tokens`.
+/// The `Server` header according to `server_tokens`.
 fn server_token(config: &RestApiConfig, version: &str) -> String {
     match config.server_tokens.to_lowercase().as_str() {
         "minimal" => format!("Patroni/{version}"),
@@ -229,7 +229,7 @@ pub(super) async fn finish(
         let secure_ones = config.https_extra_headers.iter();
         let secure_ones = secure_ones.filter(|_| caller.secure);
         for (name, value) in config.http_extra_headers.iter().chain(secure_ones) {
-            // The configuration check has complained about what is no header.
+            // Invalid headers are skipped. The configuration check has reported them.
             if let (Ok(name), Ok(value)) = (
                 HeaderName::try_from(name.as_str()),
                 HeaderValue::from_str(value),

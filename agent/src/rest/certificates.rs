@@ -13,7 +13,7 @@ use std::time::{Duration, SystemTime};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-/// How often the files are looked at.
+/// How often the files are checked for changes.
 const POLL: Duration = Duration::from_secs(5);
 
 /// The configuration of TLS, and the versions of its files. The versions are taken before the files are read, so that
@@ -75,13 +75,13 @@ pub(super) async fn change(config: &RestApiConfig, before: &[Version]) {
     }
 }
 
-/// Says that the certificate runs out from so many days before on.
+/// Warnings begin this many days before the certificate expires.
 const DAYS_BEFORE: u64 = 7;
 
-/// First pause between two such lines; it doubles.
+/// First pause between two expiry warnings; it doubles.
 const TELL: Duration = Duration::from_secs(600);
 
-/// Warns while the certificate is about to run out, and when it has. Only those who ask this member would notice.
+/// Warns before and after the certificate expires. Otherwise only this member's clients would notice.
 pub(super) async fn warn_before_end(
     mut config: watch::Receiver<Arc<AgentConfig>>,
     stop: CancellationToken,
@@ -108,7 +108,7 @@ pub(super) async fn warn_before_end(
     stop.run_until_cancelled(looks).await;
 }
 
-/// Blocks.
+/// The expiry warning for this certificate, if one is due. Blocks on the disk.
 fn warning(certfile: &Path) -> Option<String> {
     let certificate = CertificateDer::from_pem_file(certfile).ok()?;
     let (_, until) = validity(&certificate)?;

@@ -19,7 +19,7 @@ const FILES_RESERVED: u64 = 256;
 pub(super) struct Slot {
     /// A request is being answered.
     pub(super) busy: AtomicBool,
-    /// Cancelled when it has to make room.
+    /// Cancelled when the connection must close to make room for another.
     pub(super) close: CancellationToken,
 }
 
@@ -37,7 +37,7 @@ struct Open {
 }
 
 impl Connections {
-    /// With the limit that this process can afford.
+    /// Derives the connection limit from this process's limit on open files.
     pub(super) fn new() -> Self {
         use nix::sys::resource::{Resource, getrlimit};
         let files = getrlimit(Resource::RLIMIT_NOFILE).map_or(1024, |(soft, _)| soft);

@@ -1,4 +1,4 @@
-//! One connection after the other: accepted, secured, served, with limits for slow clients.
+//! Accepts and serves connections, with TLS and with timeouts for slow clients.
 
 use super::answer::Unanswered;
 use super::connections::{Connections, Place, Slot};
@@ -33,8 +33,8 @@ use tokio_util::task::TaskTracker;
 /// two requests.
 const HEAD_LIMIT: Duration = Duration::from_secs(10);
 
-/// A random part of this is added, so that thousands of clients that came at the same moment are not sent away, and do
-/// not come back, at the same moment.
+/// Maximum random addition to [`HEAD_LIMIT`], so that thousands of clients that connected together are not
+/// disconnected, and do not reconnect, all at once.
 const HEAD_LIMIT_SPREAD: Duration = Duration::from_secs(5);
 
 /// How long a TLS handshake may take.
@@ -46,7 +46,7 @@ pub(super) const HEAD_BYTES_MAX: usize = 128 << 10;
 /// The pause after a connection could not be accepted, mostly because too many files are open.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// What a task that accepts needs.
+/// The state of a task that accepts connections.
 #[derive(Clone)]
 pub(super) struct Door {
     pub(super) shared: Arc<Shared>,
@@ -121,7 +121,7 @@ async fn answer(
         return Err(NoAnswer);
     }
     if head {
-        // The length would be that of the answer to GET, and axum only knows this one.
+        // For HEAD, `Content-Length` would have to be that of the GET response, which axum does not know.
         response.headers_mut().remove(header::CONTENT_LENGTH);
     }
     if last {
@@ -137,7 +137,7 @@ fn is_last(request: &Request<Incoming>) -> bool {
     request.version() == Version::HTTP_11 && !request.headers().contains_key(header::CONNECTION)
 }
 
-/// `//primary` is `/primary`, which has to be so before the router looks.
+/// Normalizes `//primary` to `/primary` before routing.
 fn with_one_slash(uri: &Uri) -> Uri {
     let path = uri.path();
     if !path.starts_with("//") {
@@ -154,8 +154,7 @@ fn with_one_slash(uri: &Uri) -> Uri {
     Uri::from_parts(parts).unwrap_or_else(|_| uri.clone())
 }
 
-/// Notices within seconds that the other side is gone. Nothing depends on it, so a socket that refuses an option is
-/// served like any other.
+/// Enables TCP keepalive, to detect a dead client within seconds. The options are not essential, so errors are ignored.
 fn guard_socket(stream: &TcpStream) {
     let _ = stream.set_nodelay(true);
     let _ = setsockopt(stream, sockopt::KeepAlive, &true);

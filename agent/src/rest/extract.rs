@@ -1,5 +1,4 @@
-//! What handlers ask for in their signatures. It is checked in the order in which it stands there; the body comes
-//! last.
+//! The extractors of the handlers. They run in the order of a handler's parameters, with the body last.
 
 use super::answer::Answer;
 use super::shared::Shared;
@@ -15,13 +14,13 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Largest body of a request. No document of this interface comes near.
+/// Size limit of a request body, far above any document of the REST API.
 pub(super) const BODY_BYTES_MAX: usize = 1 << 20;
 
 /// How long a client may take to send a body.
 const BODY_LIMIT: Duration = Duration::from_secs(10);
 
-/// What is published at this moment.
+/// The currently published status.
 pub(super) struct Now(pub(super) Arc<Published>);
 
 impl FromRequestParts<Arc<Shared>> for Now {
@@ -32,7 +31,7 @@ impl FromRequestParts<Arc<Shared>> for Now {
     }
 }
 
-/// The parameters behind the question mark.
+/// The query parameters.
 pub(super) struct Parameters(pub(super) Query);
 
 impl FromRequestParts<Arc<Shared>> for Parameters {
@@ -43,7 +42,7 @@ impl FromRequestParts<Arc<Shared>> for Parameters {
     }
 }
 
-/// What is published at this moment, in a cluster with `failsafe_mode`. Others answer 502.
+/// The currently published status. Rejects the request with 502 unless `failsafe_mode` is on.
 pub(super) struct InFailsafeMode(pub(super) Arc<Published>);
 
 impl FromRequestParts<Arc<Shared>> for InFailsafeMode {
@@ -54,7 +53,7 @@ impl FromRequestParts<Arc<Shared>> for InFailsafeMode {
         let config = &published.settings.cluster;
         let on = match shared.last_seen() {
             Some(seen) => failsafe::is_on(config, Some(&seen)),
-            // At the start no record is known yet. A promise does no harm.
+            // At the start no record is known yet. A failsafe grant does no harm.
             None => config.failsafe_mode != Some(false),
         };
         if on {

@@ -38,8 +38,8 @@ pub(super) async fn failover(
     request(&shared, &published, HandoverKind::Failover, &body).await
 }
 
-/// Both of them. When etcd does not answer, the connection is closed without an answer: `patronictl` then tries to write
-/// the request to etcd itself.
+/// Handles a switchover or failover request. When etcd does not answer, the connection is closed without an answer:
+/// `patronictl` then tries to write the request to etcd itself.
 async fn request(
     shared: &Shared,
     published: &Published,
@@ -68,7 +68,7 @@ async fn request(
     }
 }
 
-/// People look in the log for who asked for what, also when it was refused.
+/// Logs the request, even if it is refused later, because operators search the log for it.
 fn log(kind: HandoverKind, body: &Map<String, Value>) {
     let shown = |key: &str| match body.get(key) {
         None | Some(Value::Null) => "None".to_owned(),
@@ -84,7 +84,7 @@ fn log(kind: HandoverKind, body: &Map<String, Value>) {
     );
 }
 
-/// The beginning of a text, on one line: it comes from outside.
+/// Truncates untrusted text and replaces its control characters, for the log.
 fn printable(text: &str) -> String {
     const SHOWN_MAX: usize = 100;
     let shown = text.chars().take(SHOWN_MAX);
@@ -168,8 +168,8 @@ async fn outcome_of(
     }
 }
 
-/// Whoever hears of the success may write at once. Returns whether the new leader has left recovery, rather than given up
-/// the lock; `None` when the agent ends first.
+/// Waits for the promotion, because the client may write as soon as it gets the response. Returns whether the new
+/// leader has left recovery, rather than given up the lock; `None` when the agent ends first.
 async fn until_promoted(shared: &Shared) -> Option<bool> {
     let mut published = shared.state.published.clone();
     let first = published.borrow_and_update().view.clone();
@@ -186,8 +186,8 @@ async fn until_promoted(shared: &Shared) -> Option<bool> {
     }
 }
 
-/// Adds why the leader has refused, or without a leader the candidate. That is not in etcd, so the member is asked;
-/// Patroni does not say.
+/// Appends the reason why the leader, or without a leader the candidate, has refused. The reason is not in etcd, so it
+/// is requested from that member. A Patroni member reports none.
 async fn with_reason(
     shared: &Shared,
     reply: Reply,
@@ -228,7 +228,7 @@ async fn follow(
     }
 }
 
-/// `DELETE /switchover`: removes a scheduled one, unless somebody else changes it at the same moment.
+/// `DELETE /switchover`: removes a scheduled switchover, unless somebody else changes it at the same moment.
 pub(super) async fn cancel(State(shared): State<Arc<Shared>>) -> Answer {
     let limit = shared.etcd_limit();
     let Some(snapshot) = shared.state.etcd.read(limit).await else {

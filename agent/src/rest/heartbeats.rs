@@ -1,5 +1,5 @@
-//! `GET /garden/heartbeats`: the connection leaves HTTP, and carries the leader's heartbeats from then on. They keep this
-//! member from doubting the leader, so only those may open it who may ask `POST /failsafe`.
+//! `GET /garden/heartbeats`: upgrades the connection to carry the leader's heartbeats. Heartbeats keep this member from
+//! suspecting a leader failure, so the access rules are those of `POST /failsafe`.
 
 use super::answer::Answer;
 use super::shared::Shared;
@@ -9,7 +9,8 @@ use axum::http::header::UPGRADE;
 use hyper_util::rt::TokioIo;
 use std::sync::Arc;
 
-/// One for the leader. The others are for connections that are about to end, such as that of the leader before.
+/// Maximum number of heartbeat connections: one for the leader, and a few that are about to close, such as the previous
+/// leader's.
 pub(super) const CONNECTIONS_MAX: usize = 4;
 
 pub(super) async fn open(State(shared): State<Arc<Shared>>, mut request: Request) -> Answer {

@@ -22,8 +22,8 @@ const LOOP_LIMIT: Duration = Duration::from_secs(10);
 /// Callers of `/failsafe` wait for two seconds; a later answer would help nobody.
 const FAILSAFE_REPLY_LIMIT: Duration = Duration::from_millis(1800);
 
-/// What a restart may take in addition to the start of PostgreSQL: the stop, which has no limit of its own, and before
-/// it the leader's consent that commits no longer wait for this standby.
+/// The time that a restart may take in addition to the start of PostgreSQL: the stop, which has no limit of its own,
+/// and before it the leader's consent that commits no longer wait for this standby.
 const RESTART_EXTRA: Duration = Duration::from_secs(600);
 
 /// The answer when the loop does not take or answer a request in time.

@@ -1,5 +1,5 @@
-//! Requests that are not quite HTTP, as old health checks and people at a terminal send them. Patroni answers
-//! them, hyper does not, so the head of the first request on a connection is put right before hyper sees it:
+//! Requests that are not quite HTTP, as old health checks and people at a terminal send them. Patroni answers them,
+//! hyper does not, so the head of the first request on a connection is corrected before hyper sees it:
 //!
 //! | sent | read as |
 //! |---|---|
@@ -17,19 +17,19 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 /// Bytes that are read at once.
 const CHUNK: usize = 4096;
 
-/// A connection that reads as if its client had been careful.
+/// A stream that corrects the head of its first request.
 pub(super) struct Careful<S> {
     stream: S,
     head: Head,
 }
 
-/// What has become of the first head.
+/// The state of the first request head.
 enum Head {
     /// Not complete yet.
     Arriving(Vec<u8>),
-    /// Being handed on, from this byte on.
+    /// The corrected head is being delivered, from this offset.
     Ready(Vec<u8>, usize),
-    /// Handed on: what follows is read as it comes.
+    /// The head was delivered. Further bytes pass through unchanged.
     Gone,
 }
 
@@ -73,7 +73,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Careful<S> {
                     if *at == bytes.len() {
                         this.head = Head::Gone;
                     }
-                    // Nothing would mean the end of the connection.
+                    // Returning zero bytes would signal the end of the stream.
                     if count > 0 {
                         return Poll::Ready(Ok(()));
                     }
@@ -114,8 +114,8 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Careful<S> {
     }
 }
 
-/// The bytes as a careful client would have sent them; `None` while the head is not complete. The search for its end
-/// begins at `from`. What is no request at all is handed on as it is, for hyper to refuse.
+/// The corrected request; `None` while the head is not complete. The search for its end begins at `from`. Other input
+/// passes through unchanged, for hyper to refuse.
 fn corrected(bytes: &[u8], from: usize) -> Option<Vec<u8>> {
     let line_end = bytes.iter().position(|byte| *byte == b'\n')?;
     let (line, after) = bytes.split_at(line_end + 1);
@@ -136,7 +136,7 @@ fn corrected(bytes: &[u8], from: usize) -> Option<Vec<u8>> {
     Some(careful)
 }
 
-/// The first line of a request put right, and whether it named a version.
+/// The corrected request line, and whether the original had an HTTP version.
 fn request_line(line: &[u8]) -> Option<(String, bool)> {
     let text = std::str::from_utf8(line).ok()?;
     let words: Vec<&str> = text.split_ascii_whitespace().collect();
@@ -169,7 +169,8 @@ fn head_end(bytes: &[u8], from: usize) -> Option<usize> {
     (0..rest.len()).find_map(ends)
 }
 
-/// Without blanks between the name and its colon. A line that begins with a blank continues the one before.
+/// Appends a header line without spaces before the colon. A line that begins with a space is a continuation and stays
+/// unchanged.
 fn put_header(line: &[u8], out: &mut Vec<u8>) {
     let colon = line.iter().position(|byte| *byte == b':');
     let continued = line.first().is_some_and(u8::is_ascii_whitespace);

@@ -1,4 +1,4 @@
-//! The running server: it starts, takes over a changed configuration without losing a connection, and stops.
+//! The running server: it starts, applies a changed configuration without losing a connection, and stops.
 
 use super::RestState;
 use super::access::Allowlist;
@@ -23,14 +23,14 @@ use tokio_util::task::TaskTracker;
 /// Why the server could not start.
 #[derive(Debug, thiserror::Error)]
 pub enum RestError {
-    /// The address cannot be had.
+    /// The address cannot be bound.
     #[error("listen on {host}:{port} for the REST API")]
     Bind {
         /// `restapi.listen`.
         host: String,
         /// `restapi.listen`.
         port: u16,
-        /// Why.
+        /// The underlying error.
         source: io::Error,
     },
     /// The certificates cannot be used.
@@ -49,12 +49,12 @@ pub struct RestHandle {
 }
 
 impl RestHandle {
-    /// Where it listened when it started.
+    /// The addresses that the server bound at startup.
     pub fn addresses(&self) -> &[SocketAddr] {
         &self.addresses
     }
 
-    /// Stops listening at once, lets requests in progress end, and cuts what is left after `limit`.
+    /// Stops listening at once, lets requests in progress finish, and closes the remaining connections after `limit`.
     pub async fn shutdown(self, limit: Duration) {
         self.stop.cancel();
         self.tasks.close();
@@ -109,7 +109,7 @@ pub async fn serve(state: RestState) -> Result<RestHandle, RestError> {
     })
 }
 
-/// Keeps the accepting tasks, and takes over each new configuration.
+/// Runs the tasks that accept connections, and applies each new configuration.
 async fn supervise(
     door: Door,
     listeners: Vec<TcpListener>,

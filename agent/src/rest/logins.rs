@@ -1,5 +1,6 @@
-//! `GET /garden/logins`: whether this member can log in wherever a failover needs it, and what else it would lack. Each answer takes sessions on every
-//! member, so only those may ask who may change something, and one answer is made at a time.
+//! `GET /garden/logins`: whether this member can log in wherever a failover needs it, and what else it would lack. Each
+//! request opens sessions on every member, so it needs the same authorization as unsafe requests, and only one runs at
+//! a time.
 
 use super::answer::Answer;
 use super::shared::{Shared, Tried};
@@ -15,7 +16,8 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The members that refuse this one, each with the user and what PostgreSQL says. `gardenctl doctor` shows them.
+/// The members that refuse this member's logins, each with the user and PostgreSQL's error. `gardenctl doctor` shows
+/// them.
 pub(super) async fn logins(State(shared): State<Arc<Shared>>) -> Answer {
     let Some(seen) = shared.last_seen() else {
         let why = "this agent has not reached etcd since it was started";
@@ -23,7 +25,7 @@ pub(super) async fn logins(State(shared): State<Arc<Shared>>) -> Answer {
     };
     let asked = clock::now();
     let mut last = shared.logins.lock().await;
-    // Made while this request waited for its turn.
+    // Reuse a result that was completed while this request waited for the lock.
     if let Some(tried) = last.as_ref().filter(|tried| tried.at >= asked) {
         return Answer::json(200, tried.document.clone());
     }
@@ -47,7 +49,7 @@ pub(super) async fn logins(State(shared): State<Arc<Shared>>) -> Answer {
     Answer::json(200, document)
 }
 
-/// Where PostgreSQL runs, and so should let this member in.
+/// The members whose PostgreSQL is running and should accept this member's logins.
 fn servers(view: &ClusterView) -> BTreeMap<MemberName, String> {
     let running = view
         .members

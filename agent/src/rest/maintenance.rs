@@ -22,19 +22,19 @@ use tokio::time::timeout;
 /// How long a request waits until PostgreSQL has loaded the configuration.
 const APPLY_LIMIT: Duration = Duration::from_secs(3);
 
-/// `gardenctl list` gives an agent one second in all.
+/// Timeout for reading the installed version. `gardenctl list` waits only one second for an agent.
 const VERSION_LIMIT: Duration = Duration::from_millis(300);
 
 /// Limit for counting the transactions.
 const COUNT_LIMIT: Duration = Duration::from_secs(2);
 
-/// A longer time is what the tag `noloadbalance` is for.
+/// The longest drain. For longer periods, use the tag `noloadbalance`.
 const DRAIN_SECONDS_MAX: u64 = 60;
 
 const TRANSACTIONS: &str = "SELECT pg_catalog.count(*) FROM pg_catalog.pg_stat_activity \
     WHERE backend_type = 'client backend' AND xact_start IS NOT NULL AND pid <> pg_catalog.pg_backend_pid()";
 
-/// What these requests keep between them.
+/// The state that the maintenance requests share.
 #[derive(Default)]
 pub(super) struct Maintenance {
     drained_until: watch::Sender<MonoTime>,
@@ -58,7 +58,7 @@ impl Maintenance {
 /// The installed version for `GET /garden`, if it is newer than that of the running server.
 pub(super) async fn newer_postgres(shared: &Shared, published: &Published) -> Option<u32> {
     let running = sample(published)?.server_version;
-    // Anybody may send this request, so a slow disk must not collect tasks.
+    // This request needs no authentication, so tasks must not pile up on a slow disk.
     let lock = Arc::clone(&shared.maintenance.installed).lock_owned();
     let ctx = shared.state.postgres.clone();
     let version = async move {

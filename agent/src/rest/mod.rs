@@ -6,9 +6,9 @@
 //!            careless        router    caller?
 //! ```
 //!
-//! It decides nothing. Health checks read [`Published`] and the clock and wait for nothing, so neither a PostgreSQL that
-//! hangs nor a lost etcd can delay them. Only requests of operators wait: for etcd, for other members, for the member
-//! loop, or for logins to PostgreSQL, each within a limit.
+//! The server decides nothing. Health checks read [`Published`] and the clock and wait for nothing, so neither a
+//! PostgreSQL that hangs nor a lost etcd can delay them. Only requests of operators wait: for etcd, for other members,
+//! for the member loop, or for logins to PostgreSQL, each within a limit.
 //!
 //! hyper serves the connections and axum routes the requests: `axum::serve` has no limits for slow and idle clients,
 //! and cannot close a connection without an answer.
@@ -51,7 +51,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 /// What the server needs from the agent.
 #[derive(Clone)]
 pub struct RestState {
-    /// What all answers are made of.
+    /// The member's status, from which responses are built.
     pub published: watch::Receiver<Arc<Published>>,
     /// To the member loop. Bounded: a request that finds it full is refused.
     pub requests: mpsc::Sender<RestRequest>,
@@ -80,7 +80,7 @@ pub enum RestRequest {
     Reload,
     /// Restart PostgreSQL: now when the body has no schedule, and then the reply comes at the end.
     Restart {
-        /// What was asked.
+        /// The parameters of the request.
         body: RestartBody,
         /// Answered when it is done (200), scheduled (202), or refused.
         reply: ReplyTo,
@@ -92,21 +92,21 @@ pub enum RestRequest {
     },
     /// Delete the data directory and copy it again.
     Reinitialize {
-        /// Cancel what runs.
+        /// Cancel the running job.
         force: bool,
-        /// Copy from the leader.
+        /// Clone from the leader.
         from_leader: bool,
         /// 200 as soon as it is under way.
         reply: ReplyTo,
     },
-    /// A primary that cannot reach etcd asks whether it may go on.
+    /// A primary that cannot reach etcd asks whether it may continue.
     Failsafe {
-        /// Who asks.
+        /// The requesting primary.
         caller: FailsafeCaller,
         /// 200 with `Accepted`, or why not.
         reply: ReplyTo,
     },
-    /// The server has changed something in etcd: look at once.
+    /// The REST server has written to etcd: run the loop immediately.
     Wake,
     /// Another member waits for a new sample of PostgreSQL.
     Sample,

@@ -31,7 +31,8 @@ use std::time::Duration;
 /// Entries of the journal in one answer, unless the request names another number.
 const JOURNAL_LINES: usize = 200;
 
-/// Longer than a switchover takes, and shorter than the second that load balancers give a check.
+/// How long a health check waits for a promotion: longer than a switchover takes, and shorter than the one second that
+/// load balancers allow.
 const PROMOTION_WAIT: Duration = Duration::from_millis(700);
 
 /// A sample takes a few milliseconds. A candidate waits 300 ms for the answer, the network included.
@@ -45,7 +46,7 @@ pub(super) async fn until_promoted(shared: &Shared, path: &str, query: &Query) {
     }
     let mut published = shared.state.published.clone();
     let passes = published.wait_for(|now| verdict(now, path, query, clock::now()));
-    // The answer is made from the status of afterwards, however the wait ends.
+    // The response uses the status after the wait, even after a timeout.
     let _ = tokio::time::timeout(PROMOTION_WAIT, passes).await;
 }
 
@@ -66,7 +67,7 @@ pub(super) fn health(published: &Published, method: &Method, path: &str, query: 
 /// Asks for a sample of PostgreSQL, and waits a moment for one that began after `came`.
 async fn until_sampled(shared: &Shared, came: MonoTime) {
     let requests = &shared.state.requests;
-    // Anybody may ask for this, so it must not take the room of an operator's requests.
+    // This request needs no authentication, so it must leave room in the queue for operators' requests.
     if requests.capacity() > requests.max_capacity() / 2 {
         let _ = requests.try_send(RestRequest::Sample);
     }
@@ -95,7 +96,7 @@ pub(super) async fn status(State(shared): State<Arc<Shared>>, headers: HeaderMap
     let answer = Answer::json(200, to_text(&status_document(&published)))
         .with(POSITION_AGE, age)
         .with(EPOCH, epoch);
-    // The others need not see the record renewed while the leader says that it leads.
+    // Other members need not see the lease record renewed while the leader reports a valid lease.
     let Some(until) = published.lease_until.filter(|until| now < *until) else {
         return answer;
     };
@@ -159,7 +160,7 @@ pub(super) async fn config(Now(published): Now) -> Answer {
     }
 }
 
-/// `GET /failsafe`: the last known list, also while etcd is away, which is when it is needed.
+/// `GET /failsafe`: the last known list, also while etcd is unavailable, which is when it is needed.
 pub(super) async fn failsafe(State(shared): State<Arc<Shared>>) -> Answer {
     match shared.failsafe() {
         Some(record) => Answer::json(200, to_text(&record.members)),
@@ -246,7 +247,8 @@ pub(super) async fn records(State(shared): State<Arc<Shared>>) -> Answer {
         let why = "this agent has not reached etcd since it was started";
         return Answer::page_because(503, why);
     };
-    // Not when the view was published last: it counts as current for a while after etcd has fallen silent.
+    // Measured from the last contact with etcd, because a view is still published for a while after etcd has stopped
+    // responding.
     let age = clock::wall().0 - shared.published().dcs_last_seen.0;
     let age = age.max(0) / 1000;
     let doc = json!({"age_seconds": age, "records": records_of::texts(&seen)});

@@ -1,4 +1,4 @@
-//! Which handler a request goes to: the method and the first segment of the path decide. Each operation stands here
+//! Which handler a request goes to: the method and the first segment of the path decide. Each operation is listed here
 //! once, with everything that the OpenAPI document says about it. Health checks are in `proto::rest::health`.
 
 use super::access::{self, Gate};
@@ -22,8 +22,8 @@ pub(super) enum Access {
     Open,
     /// Callers that pass all checks.
     Checked,
-    /// The same for requests of the leader, which also come while etcd is unavailable. `allowlist_include_members` goes by
-    /// the last known addresses of the members.
+    /// Like `Checked`, for requests of the leader, which also come while etcd is unavailable.
+    /// `allowlist_include_members` uses the last known addresses of the members.
     Members,
 }
 

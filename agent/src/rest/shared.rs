@@ -17,7 +17,7 @@ use tokio::sync::{Semaphore, watch};
 /// Who sent a request, as far as the connection tells. An extension of every request.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Caller {
-    /// Source address; an IPv4 address that came in through an IPv6 socket is one again.
+    /// The source address. An IPv4-mapped IPv6 address is converted to IPv4.
     pub(super) address: IpAddr,
     /// Through TLS.
     pub(super) secure: bool,
@@ -30,7 +30,7 @@ pub(super) struct Shared {
     /// From the agent.
     pub(super) state: RestState,
     allowlist: watch::Sender<Arc<Allowlist>>,
-    /// The last answer of `/garden/logins`. Whoever makes the next one holds the lock.
+    /// The last response to `/garden/logins`. The lock is held while the next response is computed.
     pub(super) logins: tokio::sync::Mutex<Option<Tried>>,
     /// One permit for each connection of heartbeats.
     pub(super) heartbeats: Arc<Semaphore>,
@@ -42,12 +42,12 @@ pub(super) struct Shared {
     pub(super) covers: Covers,
 }
 
-/// Where this member could log in.
+/// The result of the login checks.
 #[derive(Clone)]
 pub(super) struct Tried {
     /// The answer.
     pub(super) document: String,
-    /// When it was complete.
+    /// When the checks were completed.
     pub(super) at: MonoTime,
 }
 
@@ -64,7 +64,7 @@ impl Shared {
         }
     }
 
-    /// The published status, as far as it still counts.
+    /// The published status, adjusted for its age and for a drain.
     pub(super) fn published(&self) -> Arc<Published> {
         let now = clock::now();
         let published = self.state.published.borrow().as_of(now);
@@ -87,7 +87,7 @@ impl Shared {
             .retry_timeout()
     }
 
-    /// Makes the member loop look at etcd at once. When its queue is full it is about to look anyway.
+    /// Wakes the member loop. If its queue is full, the loop is about to run anyway.
     pub(super) fn wake(&self) {
         let _ = self.state.requests.try_send(RestRequest::Wake);
     }
@@ -102,7 +102,7 @@ impl Shared {
         self.state.published.borrow().last_view.clone()
     }
 
-    /// Takes over a new allowlist. That is the last step of a reload.
+    /// Applies a new allowlist. That is the last step of a reload.
     pub(super) fn allow(&self, allowlist: Allowlist) {
         self.allowlist.send_replace(Arc::new(allowlist));
     }

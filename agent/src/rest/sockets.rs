@@ -7,12 +7,12 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpSocket};
 
-/// Connections that may wait to be accepted, at least. The configured number is a handful by default, and where it
-/// is reached the kernel drops the next client, which tries again after a second. When thousands of clients come
-/// back at the same moment, a health check must not be one of those. This is Linux's own limit.
+/// The minimum listen backlog, which equals Linux's own limit. The configured default is small, and with a full backlog
+/// the kernel drops the next client, which retries after a second. That must not hit a health check when thousands of
+/// clients reconnect at once.
 const BACKLOG_MIN: u32 = 4096;
 
-/// How long an address may stay taken after its former user has gone.
+/// Retries for an address that stays in use briefly after its previous listener has closed.
 const REBIND_ATTEMPTS: u32 = 20;
 const REBIND_PAUSE: Duration = Duration::from_millis(100);
 
@@ -85,7 +85,7 @@ fn listen(address: SocketAddr, backlog: u32) -> io::Result<TcpListener> {
     socket.listen(backlog)
 }
 
-/// Listens on the new address, or on the old one when the new one cannot be had.
+/// Listens on the new address, or on the old one when the new one cannot be bound.
 pub(super) async fn rebind(wanted: &RestApiConfig, before: &RestApiConfig) -> Vec<TcpListener> {
     for attempt in 1..=REBIND_ATTEMPTS {
         for config in [wanted, before] {

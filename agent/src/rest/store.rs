@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::time::Duration;
 
-/// A future that can be named.
+/// A boxed future, so that [`Store`] can be a trait object.
 pub type StoreFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// Reads and writes the records of the cluster.
@@ -25,7 +25,7 @@ pub trait Store: Send + Sync {
         None
     }
 
-    /// The members that refused this one's heartbeats when it last tried, each with its answer.
+    /// The members that refused this member's last heartbeat connection, each with its response.
     fn refusing_members(&self) -> BTreeMap<MemberName, String> {
         BTreeMap::new()
     }

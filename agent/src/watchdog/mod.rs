@@ -1,9 +1,8 @@
-//! `/dev/watchdog`: the machine itself as the last fence, on top of the guardian.
+//! `/dev/watchdog`: resets the machine as a last resort, in addition to the guardian.
 //!
-//! A watchdog that is not pinged in time resets the machine. The member loop pings it after each
-//! renewal of the lease and never from another thread, so that an agent that is stopped stops pinging.
-//! Options and rules are Patroni's: `required` means no leadership without it,
-//! `automatic` means go on without it and say so.
+//! A watchdog that is not pinged in time resets the machine. The member loop pings it after each renewal of the lease
+//! and never from another thread, so that an agent that is stopped stops pinging. Options and rules are Patroni's:
+//! `required` means no leadership without it, `automatic` means continue without it and log that.
 //!
 //! The driver `testing` writes to a FIFO what the real one tells the device: `Ctimeout=N` and a newline,
 //! `1` for a ping, `V` before closing.
@@ -30,7 +29,7 @@ const MAGIC_CLOSE: &[u8] = b"V";
 /// Anything but the magic character.
 const PING: &[u8] = b"1";
 
-/// The device stops when it was closed in order.
+/// The device supports being stopped by the magic close.
 const WDIOF_MAGICCLOSE: u32 = 0x0100;
 
 /// The device's timeout can be set.
@@ -44,7 +43,7 @@ const RETRY_MAX: Duration = Duration::from_secs(300);
 /// Why a watchdog cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum WatchdogError {
-    /// The timings leave no room: a ping per loop would come too late.
+    /// The timeout is too short for one ping per `loop_wait`.
     #[error("watchdog timeout of {} is below loop_wait of {}", human(*.timeout), human(*.loop_wait))]
     TooTight {
         /// `ttl - safety_margin`.
@@ -55,26 +54,26 @@ pub enum WatchdogError {
     /// The device cannot be opened.
     #[error("open watchdog {0}")]
     Open(PathBuf, #[source] Errno),
-    /// It does not do as it is told.
+    /// An operation on the device failed.
     #[error("watchdog {0}: {1}")]
     Device(PathBuf, &'static str, #[source] Errno),
-    /// It fires later than the lease ends.
+    /// The device would fire after the lease has expired.
     #[error("watchdog fires after {}, later than the {} that are safe", human(*.actual), human(*.wanted))]
     TooSlow {
-        /// What the device does.
+        /// The device's actual timeout.
         actual: Duration,
         /// `ttl - safety_margin`.
         wanted: Duration,
     },
-    /// It would fire between two pings.
+    /// The device would fire between two pings.
     #[error("watchdog fires after {}, within one loop_wait of {}", human(*.actual), human(*.loop_wait))]
     TooFast {
-        /// What the device does.
+        /// The device's actual timeout.
         actual: Duration,
         /// `loop_wait`.
         loop_wait: Duration,
     },
-    /// `driver` names one that does not exist.
+    /// The configured `driver` does not exist.
     #[error("there is no watchdog driver {0}")]
     NoDriver(String),
 }
@@ -90,7 +89,7 @@ impl Timing {
     fn new(config: &WatchdogConfig, ttl: Duration, loop_wait: Duration) -> Self {
         let timeout = match u64::try_from(config.safety_margin) {
             Ok(margin) => ttl.saturating_sub(Duration::from_secs(margin)),
-            // -1: half, whole seconds.
+            // A margin of -1 means half of `ttl`, in whole seconds.
             Err(_) => Duration::from_secs(ttl.as_secs() / 2),
         };
         Self { timeout, loop_wait }
@@ -122,7 +121,7 @@ pub struct Watchdog {
 struct Failure {
     retry_at: Instant,
     pause: Duration,
-    /// The member has not given up the lock since.
+    /// The member has held the leader lock ever since the failure.
     leading: bool,
 }
 
@@ -153,8 +152,7 @@ impl Watchdog {
         self.timing = None;
     }
 
-    /// Starts it before this member becomes leader, and adjusts it when the timings have changed.
-    /// Idempotent.
+    /// Starts the watchdog before this member becomes leader, and adjusts it when the timings have changed. Idempotent.
     ///
     /// # Errors
     /// Only in mode `required`: then this member must not lead, and [`Self::is_healthy`] is false until the next
@@ -241,8 +239,7 @@ impl Watchdog {
         ))
     }
 
-    /// Tells the device that the lease was renewed. A device that no longer listens will fire, which is
-    /// what it is there for.
+    /// Pings the device after a lease renewal. If pings fail, the device resets the machine, as intended.
     pub fn ping(&mut self) {
         if let Some(device) = &self.device
             && let Err(error) = device.write(PING)
@@ -251,8 +248,8 @@ impl Watchdog {
         }
     }
 
-    /// Stops it: in pause, and where PostgreSQL is known to write no more. A device that cannot be
-    /// stopped stays armed and is pinged once more, so that as much time as possible is left.
+    /// Stops the watchdog, in pause or when PostgreSQL is known not to accept writes. A device that cannot be stopped
+    /// stays armed and is pinged once more, so that as much time as possible is left.
     pub fn disable(&mut self) {
         if let Some(device) = self.device.take() {
             device.close();
@@ -264,12 +261,12 @@ impl Watchdog {
         self.timing = None;
     }
 
-    /// Whether it is counting.
+    /// Whether the watchdog is armed.
     pub fn is_active(&self) -> bool {
         self.device.is_some()
     }
 
-    /// Whether this member may lead as far as the watchdog is concerned; what `watchdog_failed` denies.
+    /// Whether the watchdog allows this member to lead; the opposite of `watchdog_failed`.
     pub fn is_healthy(&self, ttl: Duration, loop_wait: Duration) -> bool {
         if self.config.mode != WatchdogMode::Required || self.is_active() {
             return true;
@@ -294,7 +291,7 @@ impl Drop for Watchdog {
 struct Device {
     path: PathBuf,
     fd: OwnedFd,
-    /// The kernel's interface, or a FIFO.
+    /// True for a kernel device, false for the FIFO of the driver `testing`.
     real: bool,
     /// `WDIOF_…`.
     options: u32,
@@ -332,7 +329,7 @@ impl Device {
         })
     }
 
-    /// Sets the timeout and checks what the device made of it.
+    /// Sets the timeout and checks the value that the device has accepted.
     fn set(&mut self, timing: Timing, mode: WatchdogMode) -> Result<(), WatchdogError> {
         let actual = if self.options & WDIOF_SETTIMEOUT != 0 {
             self.set_timeout(timing.timeout)?
@@ -404,7 +401,7 @@ impl Device {
         write(&self.fd, bytes).map(drop).map_err(error)
     }
 
-    /// Closes it so that it does not fire, as far as the device can do that.
+    /// Closes the device, and stops it if it supports that.
     fn close(self) {
         let last = if self.options & WDIOF_MAGICCLOSE != 0 {
             MAGIC_CLOSE
@@ -423,7 +420,7 @@ impl Device {
     }
 }
 
-/// What a device can do; nothing, when it does not say.
+/// The device's `WDIOF_…` flags; zero if the device does not report them.
 fn support(fd: &OwnedFd) -> u32 {
     let mut support = Support {
         options: 0,

@@ -105,12 +105,12 @@ impl Cluster {
         }
     }
 
-    /// The same, with PostgreSQL in a PID namespace.
+    /// Like `agent`, with PostgreSQL in a PID namespace.
     pub fn strict_agent(&self) -> Agent {
         self.agent_with(|options| options.namespace = true)
     }
 
-    /// The same, with other options.
+    /// Like `agent`, with other options.
     pub fn agent_with(&self, change: impl FnOnce(&mut AttachOptions)) -> Agent {
         let mut options = options(&self.dir);
         change(&mut options);
@@ -143,7 +143,7 @@ impl Cluster {
         self.try_start(agent, false).expect("start")
     }
 
-    /// The same. If it is `bounded`, the guardian refuses after its deadline.
+    /// Like `start`, but returns errors. If the start is `bounded`, the guardian refuses after its deadline.
     pub fn try_start(&self, agent: &Agent, bounded: bool) -> Result<i32, GuardianError> {
         let mut command = vec![OsString::from(format!("{BIN}/postgres"))];
         command.extend(self.settings().into_iter().map(OsString::from));

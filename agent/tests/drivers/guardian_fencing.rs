@@ -70,7 +70,7 @@ fn postgresql_is_ended_at_the_deadline_while_the_agent_is_silent() {
     });
 }
 
-/// The log calls it fenced only if somebody was ended.
+/// The log reports fencing only if a process was killed.
 #[test]
 fn a_deadline_after_an_orderly_stop_ends_nobody() {
     as_postgres(|| {
@@ -321,7 +321,7 @@ fn with_a_pid_namespace_postgresql_ends_even_if_every_process_is_stopped() {
 struct Stopped(Vec<i32>);
 
 impl Stopped {
-    /// Stops all of them, and looks again until there are no new ones. Some may end before they are stopped.
+    /// Stops all listed processes, and repeats until no new process appears. Some may exit before they are stopped.
     fn all(everybody: impl Fn() -> Vec<i32>) -> Self {
         let mut stopped = Self(Vec::new());
         loop {

@@ -1,4 +1,4 @@
-//! The guardian's own lines look like the agent's and stand in the same file, from the first one on.
+//! The guardian's log lines have the agent's format and go to the same file, from the first line on.
 
 use garden_agent::clock;
 use garden_agent::guardian::{AttachOptions, GuardianClient};
@@ -39,7 +39,7 @@ fn the_guardian_writes_as_the_agent_is_configured() {
     let scratch = tempfile::tempdir().expect("a directory");
     let dir = scratch.path().canonicalize().expect("a path");
     let file = dir.join("patroni.log");
-    // The agent has made it before it asks for a guardian.
+    // The agent creates the log file before it starts a guardian.
     std::fs::write(&file, "").expect("a file");
     let mut config = LogConfig {
         format: Value::from("%(levelname)s <%(message)s>"),
@@ -58,7 +58,7 @@ fn the_guardian_writes_as_the_agent_is_configured() {
         &format!("INFO <guardian: guarding {}>", data.display()),
     );
 
-    // Whoever writes the lines may be ended, for example by the kernel when memory runs out.
+    // The log writer may be killed, for example by the OOM killer.
     let before = children(hello.pid);
     for child in before.iter().filter_map(|pid| proc::Process::read(*pid)) {
         child.signal(Signal::KILL);

@@ -88,7 +88,8 @@ fn orders_for_another_epoch_or_without_a_reason_are_refused() {
     });
 }
 
-/// The member loop decides after each event, and gives the order again. Both would spin, and flood the log.
+/// The member loop repeats its request after each event, so forwarding every refusal would cause a busy loop and flood
+/// the log.
 #[test]
 fn a_refusal_that_repeats_at_once_is_no_new_event() {
     as_postgres(|| {
@@ -103,7 +104,7 @@ fn a_refusal_that_repeats_at_once_is_no_new_event() {
         last.expect("sent");
         let seen = agent.wait_for(|event| *event == GuardianEvent::Disarmed);
         let refused = |event: &&GuardianEvent| matches!(event, GuardianEvent::Refused(_));
-        // A busy machine may stand still in between.
+        // A busy machine may stall in between.
         let count = seen.iter().filter(refused).count();
         assert!((1..=3).contains(&count), "{seen:?}");
     });
@@ -160,7 +161,8 @@ fn a_program_that_cannot_be_executed_is_reported_as_an_exit() {
     });
 }
 
-/// Asserts that this guardian ends soon. One that does not know that its agent has left waits 15 s for another one.
+/// Asserts that this guardian exits soon. A guardian that has missed its agent's `Leave` would wait 15 s for another
+/// agent.
 fn ends(guardian: i32) {
     let begin = std::time::Instant::now();
     while garden_guardian::proc::Process::read(guardian).is_some_and(|p| p.is_alive()) {
@@ -204,7 +206,7 @@ fn the_last_requests_of_an_agent_are_carried_out() {
     });
 }
 
-/// No machine ends processes within a millisecond, so this guardian is never fit.
+/// No machine kills processes within a millisecond, so this guardian never passes its self-test.
 #[test]
 fn a_guardian_that_was_too_slow_measures_again_and_leaves_postgres_alone() {
     as_postgres(|| {

@@ -26,17 +26,18 @@ use tonic::transport::Endpoint;
 use tower::util::BoxCloneSyncService;
 use tower::{BoxError, Service};
 
-/// HTTP/2 pings on a connection whose streams are silent for this long. They end connections to servers that hang or have
-/// disappeared. Our own checks find a dead server earlier whenever something changes in the cluster. The limit
-/// outlasts an election of etcd, after which thousands of members would otherwise read and watch anew.
+/// HTTP/2 pings on a connection whose streams are silent for this long. The pings close connections to servers that
+/// hang or have disappeared. Our own checks find a dead server earlier whenever something changes in the cluster. The
+/// limit outlasts an election of etcd, after which thousands of members would otherwise read and watch again.
 const PING_EVERY: Duration = Duration::from_secs(40);
 const PING_LIMIT: Duration = Duration::from_secs(15);
 
-/// The same where a proxy may stand between, which closes a connection that is silent for as little as 20 or 30 s.
+/// The ping interval behind a proxy, which may close a connection that is idle for as little as 20 or 30 s.
 const PING_PROXY_EVERY: Duration = Duration::from_secs(16);
 
-/// The kernel ends a connection when the other host has not acknowledged our data for so many milliseconds. That tells a
-/// broken network, after which an old connection would stay silent for long, from a server that is only slow.
+/// The kernel closes a connection when the other host has not acknowledged our data for this many milliseconds. This
+/// distinguishes a broken network, after which an old connection would stay silent for long, from a server that is only
+/// slow.
 const TCP_USER_TIMEOUT_MS: u32 = 3_000;
 
 /// How long TCP may take to connect, to all addresses of a name together.
@@ -45,7 +46,7 @@ const CONNECT_LIMIT: Duration = Duration::from_secs(1);
 /// Longest TLS handshake.
 const HANDSHAKE_LIMIT: Duration = Duration::from_secs(2);
 
-/// What was wrong with the last connection to a server, in words for the log.
+/// The reason why the last connection to a server failed, as text for the log.
 #[derive(Clone, Debug, Default)]
 pub struct Finding(Arc<Mutex<Option<String>>>);
 
@@ -54,7 +55,7 @@ impl Finding {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(text);
     }
 
-    /// What was found since the last call.
+    /// Returns and clears the reason.
     pub fn take(&self) -> Option<String> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
@@ -149,7 +150,8 @@ impl Connector {
         let secure = uri.scheme_str() == Some("https");
         let port = uri.port_u16().unwrap_or(if secure { 443 } else { 80 });
         let stream = connect(host, port).await?;
-        // Otherwise a small request may wait until the one before it was acknowledged. It works without this, too.
+        // Without `TCP_NODELAY`, a small request may wait for the acknowledgement of the previous one. Both options are
+        // optional.
         let _ = stream.set_nodelay(true);
         let _ = setsockopt(&stream, sockopt::TcpUserTimeout, &TCP_USER_TIMEOUT_MS);
         let stream: Box<dyn Stream> = match self.tls.as_ref().filter(|_| secure) {
@@ -193,7 +195,7 @@ async fn connect(host: &str, port: u16) -> io::Result<TcpStream> {
     Err(last)
 }
 
-/// A stream that looks at the beginning of the first answer, to see whether it is HTTP/2 at all.
+/// A stream that inspects the first bytes of the first response, to detect a server that does not speak HTTP/2.
 struct FirstAnswer {
     stream: Box<dyn Stream>,
     /// `None` after the first answer.

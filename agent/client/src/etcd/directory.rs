@@ -9,9 +9,9 @@ use garden_config::EtcdConfig;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// See the module.
+/// The endpoints and credentials that all etcd connections of this process share.
 pub struct Directory {
-    /// Zero until the first answer.
+    /// Zero until etcd has responded once.
     cluster_id: AtomicU64,
     list: Mutex<List>,
     /// Finds the endpoints by DNS, if the configuration says so.
@@ -28,11 +28,11 @@ pub struct Directory {
 struct List {
     /// The endpoints in the configuration, or in DNS.
     configured: Vec<Arc<str>>,
-    /// Whether they come from DNS.
+    /// Whether `configured` comes from DNS.
     from_dns: bool,
-    /// The same, and the addresses that etcd advertises.
+    /// The configured endpoints, and the addresses that etcd advertises.
     urls: Vec<Arc<str>>,
-    /// Counts the changes.
+    /// Incremented whenever `urls` changes.
     generation: u64,
 }
 
@@ -50,7 +50,7 @@ impl Directory {
         if let Some(wrong) = configured.iter().find(|url| !is_address(url)) {
             return Err(EtcdError::Address(wrong.to_string()));
         }
-        // The records may say that the servers want TLS.
+        // SRV records may name servers that require TLS.
         let secure = config.srv.is_some() || wants_tls(&configured);
         let tls = secure.then(|| files(config)).transpose()?;
         let suffix = config.srv_suffix.as_deref();
@@ -71,7 +71,7 @@ impl Directory {
         })
     }
 
-    /// Finds the servers with this.
+    /// Replaces the SRV lookup, for tests.
     #[cfg(test)]
     pub fn asking(mut self, srv: Srv) -> Self {
         self.srv = Some(srv);
@@ -87,13 +87,13 @@ impl Directory {
         self.list().configured.clone()
     }
 
-    /// Whether to ask DNS for the servers: until it has named some, and again when none of them answers (`silent`).
+    /// Whether a DNS lookup is needed: until DNS has returned servers, and again when no server responds (`silent`).
     pub fn needs_dns(&self, silent: bool) -> bool {
         self.srv.is_some() && (silent || !self.list().from_dns)
     }
 
-    /// Looks for the servers in DNS, if the configuration says so and the last look was not a moment ago. Returns what
-    /// was wrong if it finds none.
+    /// Looks up the servers in DNS, if `srv` is configured and there is no recent result. Returns the error if no
+    /// server is found.
     pub async fn look_up(&self) -> Option<String> {
         match self.srv.as_ref()?.look().await? {
             Ok(found) => {
@@ -139,12 +139,12 @@ impl Directory {
         }
     }
 
-    /// Whether a proxy may be between us and etcd. The only configured address may be one, too.
+    /// Whether a proxy may be between us and etcd. A single configured address may also be a proxy.
     pub fn may_be_proxy(&self) -> bool {
         self.use_proxies || self.configured().len() == 1
     }
 
-    /// The number of the current list, and the list itself unless the caller knows it already (`known`).
+    /// The generation of the endpoint list, and the list itself unless its generation equals `known`.
     pub fn urls(&self, known: u64) -> (u64, Option<Vec<Arc<str>>>) {
         let list = self.list();
         let news = (list.generation != known).then(|| list.urls.clone());
@@ -156,12 +156,12 @@ impl Directory {
         self.cluster_id.load(Ordering::Acquire)
     }
 
-    /// Another etcd cluster has replaced ours.
+    /// Accepts the etcd cluster `id` as the replacement of the known cluster.
     pub fn adopt_cluster(&self, id: u64) {
         self.cluster_id.store(id, Ordering::Release);
     }
 
-    /// Whether an answer comes from our cluster. The first answer says which one that is.
+    /// Fails with [`Fault::Other`] if a response comes from another etcd cluster than the first response did.
     pub fn check(&self, header: Option<&ResponseHeader>) -> Result<(), Fault> {
         let Some(is) = header.map(ResponseHeader::cluster_id).filter(|id| *id != 0) else {
             return Ok(());
@@ -176,7 +176,7 @@ impl Directory {
     }
 }
 
-/// Name and password.
+/// The configured user name and password.
 pub fn user(config: &EtcdConfig) -> Option<(String, String)> {
     let password = config.password.as_ref();
     let password = password.map(|password| password.reveal().to_owned());

@@ -24,11 +24,11 @@ use tokio::time::timeout;
 /// A transaction is sent only to an endpoint that has answered within this time, or more while etcd is slow.
 const PROVEN_FOR: Duration = Duration::from_secs(2);
 
-/// A connection that was opened in search of an answer takes memory of etcd. It is closed when another endpoint answers,
-/// and it has not been used for this long.
+/// Connections that were opened while searching for a working endpoint use memory in etcd. They are closed once another
+/// endpoint responds and they have been idle for this long.
 const SPARE_FOR: Duration = Duration::from_secs(60);
 
-/// An answer of etcd. Its header says which cluster has answered.
+/// A response from etcd. Its header identifies the etcd cluster.
 pub trait Answer {
     /// The header, when there is one.
     fn head(&self) -> Option<&ResponseHeader>;
@@ -153,15 +153,16 @@ impl Endpoints {
             .map(f)
     }
 
-    /// Goes on to the next endpoint. The connection to this one is kept: a new one costs a busy etcd more than a request,
-    /// and [`connect`] ends those that are dead. With a proxy it is dropped, because a new one may reach a better server.
-    /// The only address that we know may be a proxy, too.
+    /// Switches from `url` to the next endpoint. The old connection stays open: reconnecting costs a busy etcd more
+    /// than a request, and [`connect`] closes dead connections. A connection to a proxy is dropped, because a new
+    /// connection may reach a better server. A single known address may also be a proxy.
     pub fn leave(&self, url: &str) {
         let mut slots = self.slots();
         let count = slots.list.len();
         if let Some(at) = slots.list.iter().position(|slot| &*slot.url == url) {
             if let Some(slot) = slots.list.get_mut(at) {
-                // One that has never answered may be in its first TLS handshake, which goes on with the next request.
+                // A connection without any response yet may be in its TLS handshake, which continues with the next
+                // request.
                 if slot.proven_at.take().is_some() && (self.directory.use_proxies || count == 1) {
                     slot.client = None;
                 }
@@ -209,7 +210,7 @@ impl Endpoints {
         self.attempt_until(url, give_up, request).await
     }
 
-    /// The same, until `give_up` returns how long it has waited.
+    /// Like [`Self::attempt`], but waits until `give_up` completes with the time that it has waited.
     pub async fn attempt_until<T, F, Fut>(
         &self,
         url: &Arc<str>,
@@ -253,7 +254,8 @@ impl Endpoints {
         answer.map_err(|fault| self.with_reason(url, fault))
     }
 
-    /// Leaves a server that does not answer. One that is still busy with our login gets more time.
+    /// Records the result of a request, and switches away from a server that does not respond. A server that is still
+    /// processing our login gets more time.
     fn judge<T>(&self, url: &Arc<str>, answer: &Result<T, Fault>, took: Duration) {
         let answered = answer.as_ref().err().is_none_or(Fault::is_answer);
         if matches!(answer, Err(Fault::Other { .. })) {
@@ -275,13 +277,13 @@ impl Endpoints {
         }
     }
 
-    /// This limit for one attempt, or more while all servers are slow ([`Patience`]). For requests that every member
-    /// sends again and again until they are answered.
+    /// The timeout for one attempt: `limit`, or longer while all servers are slow ([`Patience`]). For requests that
+    /// every member retries until they succeed.
     pub fn patient(&self, limit: Duration) -> Duration {
         self.slots().patience.stretch(limit, clock::now())
     }
 
-    /// The pause before such a request is sent again, when no server has answered it.
+    /// The pause before a request is retried after all servers have failed.
     pub fn pause(&self) -> Duration {
         self.slots().patience.pause(clock::now(), fastrand::u64(..))
     }
@@ -338,7 +340,7 @@ impl Endpoints {
                 let one = left.min(self.patient(attempt_limit).min(share).max(attempt_limit));
                 match self.attempt(&url, one, &request).await {
                     Ok(answer) => return Ok((answer, url)),
-                    // Another server would say the same.
+                    // Another server would return the same error.
                     Err(fault @ (Fault::LeaseGone | Fault::Denied(_) | Fault::Compacted)) => {
                         return Err(fault);
                     }
@@ -351,7 +353,7 @@ impl Endpoints {
         }
     }
 
-    /// Asks DNS for the servers, where it knows them. A slow answer is not lost: it counts for whoever asks next.
+    /// Looks up the servers in DNS, if necessary. A result that arrives after `limit` is kept for the next caller.
     async fn find_servers(&self, limit: Duration, silent: bool) -> Option<Fault> {
         if !self.directory.needs_dns(silent) {
             return None;
@@ -367,8 +369,8 @@ impl Endpoints {
     }
 
     /// Sends a request that must not be repeated blindly. First it looks for an endpoint that answers, with a harmless
-    /// question. Then it sends the request once, which may take the rest of `limit`. `Err((true, _))` means that it was
-    /// sent, so it may have been carried out.
+    /// read. Then it sends the request once, which may take the rest of `limit`. `Err((true, _))` means that the
+    /// request was sent, so it may have been carried out.
     pub async fn once<T, F, Fut>(&self, limit: Duration, request: F) -> Result<T, (bool, Fault)>
     where
         T: Answer,

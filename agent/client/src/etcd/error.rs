@@ -1,4 +1,4 @@
-//! Errors of etcd, and the few answers that are definite.
+//! Errors of etcd requests, classified by whether the outcome is certain.
 //!
 //! Only three answers end a lease: "lease not found", "compare failed", and a key that belongs to another member. After
 //! every other error we try the next endpoint, repeat the request if that does no harm, and treat the outcome of a
@@ -47,7 +47,7 @@ pub enum EtcdError {
     OtherCluster {
         /// The cluster that we know.
         was: u64,
-        /// The one that answered.
+        /// The cluster that responded.
         is: u64,
     },
 }
@@ -71,7 +71,7 @@ pub enum Fault {
     Busy(String),
     /// The endpoint belongs to another etcd cluster.
     Other {
-        /// Its cluster.
+        /// The id of that cluster.
         is: u64,
     },
     /// Any other error, or no answer. The request may have been carried out.
@@ -79,7 +79,7 @@ pub enum Fault {
 }
 
 impl Fault {
-    /// The fault in words.
+    /// The error message.
     pub fn text(&self) -> String {
         match self {
             Self::LeaseGone => String::from("the lease does not exist"),
@@ -122,7 +122,7 @@ pub fn classify(err: &etcd_client::Error) -> Fault {
     }
 }
 
-/// The same for a code and its message.
+/// Classifies a gRPC status code and its message.
 pub fn classify_status(code: i32, message: &str) -> Fault {
     if message.contains("requested lease not found") {
         return Fault::LeaseGone;

@@ -14,8 +14,8 @@ pub struct Failures {
 }
 
 impl Failures {
-    /// An attempt at `url` has failed. An operator has to do something about a refused password or another cluster, so a
-    /// missing answer of the next endpoint does not hide them.
+    /// Records a failed attempt at `url`. A refused password or a wrong cluster needs an operator, so a later timeout
+    /// at another endpoint does not replace that error.
     pub fn note(&mut self, url: Arc<str>, fault: Fault) {
         self.urls.insert(url);
         if !matches!(
@@ -26,7 +26,7 @@ impl Failures {
         }
     }
 
-    /// Notes why DNS has not named the servers, if it has not. That may explain all attempts so far.
+    /// Records the error of the DNS lookup, if any. It takes precedence, because it may explain all failed attempts.
     pub fn note_dns(&mut self, fault: Option<Fault>) {
         self.worst = fault.or(self.worst.take());
     }
@@ -46,7 +46,8 @@ impl Failures {
     }
 }
 
-/// The failure of one of so many `tried` addresses. Alone, it would send an operator to look at that host only.
+/// Appends the number of addresses `tried` to the error of one address, so that an operator does not suspect only that
+/// host.
 pub fn among(text: String, tried: usize) -> String {
     match tried {
         0 | 1 => text,
@@ -54,7 +55,7 @@ pub fn among(text: String, tried: usize) -> String {
     }
 }
 
-/// A timeout in words.
+/// The error message for a timeout.
 pub fn no_answer(url: &str, limit: Duration) -> String {
     format!("{url} did not answer within {}", human(limit))
 }

@@ -36,7 +36,7 @@ struct State {
     /// The number of the current token. An error that concerns an older token does not invalidate this one.
     generation: u64,
     token: Token,
-    /// Servers that have not answered yet, and when they were asked.
+    /// Servers with a login in progress, and when each login began.
     asked: Vec<(Arc<str>, MonoTime)>,
     refused: Option<Refusal>,
 }
@@ -82,7 +82,7 @@ impl State {
             Err(_) if !matches!(self.token, Token::Missing) => {}
             Err(fault) => {
                 let last = self.refused.take().map(|refusal| refusal.pause * 2);
-                // The server was not reached, so there is no need to spare it.
+                // The login did not reach the server and caused no load, so no backoff is needed.
                 let pause = match fault {
                     Fault::Away(_) => Duration::ZERO,
                     _ => last.unwrap_or_default().clamp(PAUSE_MIN, PAUSE_MAX),

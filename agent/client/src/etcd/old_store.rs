@@ -22,7 +22,7 @@ const KEY_NOT_FOUND: i64 = 100;
 /// The keys of one cluster in the v2 store.
 #[derive(Clone)]
 pub struct OldStore {
-    /// As the configuration names them, or DNS.
+    /// The servers from the configuration or from DNS.
     servers: Arc<Directory>,
     http: HttpClient,
     keyspace: Keyspace,
@@ -46,7 +46,7 @@ pub enum OldStoreError {
     /// The section names no usable endpoint.
     #[error(transparent)]
     Endpoints(#[from] EtcdError),
-    /// DNS does not say where etcd is.
+    /// The DNS lookup of the etcd servers failed.
     #[error("{0}")]
     Dns(String),
     /// No endpoint answered; the error of the last one.
@@ -54,13 +54,13 @@ pub enum OldStoreError {
     Silent {
         /// The endpoint that was asked last.
         endpoint: String,
-        /// The error there.
+        /// The error at that endpoint.
         source: HttpError,
     },
     /// etcd refused.
     #[error("{endpoint} answers {status}: {text}")]
     Refused {
-        /// Who answered.
+        /// The endpoint that responded.
         endpoint: String,
         /// HTTP status.
         status: u16,
@@ -162,14 +162,14 @@ impl OldStore {
                 }
             }
         }
-        // They may have moved: the next question goes to where DNS has them then.
+        // The servers may have moved, so refresh their addresses from DNS for the next request.
         let moved = self.find_servers(true).await;
         Err(problem
             .or(moved)
             .unwrap_or(OldStoreError::Endpoints(EtcdError::NoEndpoints)))
     }
 
-    /// Asks DNS for the servers, where the configuration leaves it to DNS; what was wrong.
+    /// Looks up the servers in DNS, if necessary. Returns the error, if any.
     async fn find_servers(&self, silent: bool) -> Option<OldStoreError> {
         if !self.servers.needs_dns(silent) {
             return None;

@@ -16,8 +16,8 @@ use tokio::sync::Mutex;
 use tokio::time::timeout;
 
 /// The names of the records, in the order in which Patroni looks for them; the first name with records counts. `peers`
-/// means that the records name the ports that etcd's servers use among themselves. There one can ask for the addresses
-/// for clients.
+/// means that the records name the ports that etcd's servers use among themselves. The client URLs are then requested
+/// from those ports.
 const SERVICES: [Service; 6] = [
     Service::new("etcd-client-ssl", "https", false),
     Service::new("etcd-client", "http", false),
@@ -49,12 +49,12 @@ impl Service {
     }
 }
 
-/// A domain to look in.
+/// The SRV lookup for one domain.
 pub struct Srv {
     domain: String,
     suffix: Option<String>,
     resolver: StubResolver,
-    /// When the last look ended, and what was wrong. The lock allows one look at a time.
+    /// The time and the error of the last lookup. The lock allows one lookup at a time.
     last: Mutex<Option<(MonoTime, Option<String>)>>,
 }
 
@@ -63,7 +63,7 @@ impl Srv {
         Self::with(StubResolver::new(), domain, suffix)
     }
 
-    /// The same with a resolver of one's own.
+    /// Like [`Self::new`], with the given resolver.
     pub fn with(resolver: StubResolver, domain: &str, suffix: Option<&str>) -> Self {
         Self {
             domain: domain.trim_end_matches('.').to_owned(),
@@ -73,7 +73,7 @@ impl Srv {
         }
     }
 
-    /// Looks for the servers; `None` if they were found a moment ago.
+    /// Looks up the URLs of the servers; `None` if a recent lookup has succeeded.
     pub async fn look(&self) -> Option<Result<Vec<Arc<str>>, String>> {
         let mut last = self.last.lock().await;
         let recent = |(at, _): &&(MonoTime, _)| clock::now().since(*at) < AGAIN;
@@ -150,8 +150,8 @@ impl Srv {
     }
 }
 
-/// Asks etcd's servers for the addresses for clients. Like Patroni, this does not verify the server's certificate; the
-/// connections to the addresses do.
+/// Requests the client URLs from etcd's peer ports. Like Patroni, this does not verify the server's certificate; later
+/// connections to the client URLs do.
 async fn clients_of(peers: &[String]) -> Vec<String> {
     let options = HttpOptions {
         authentication: None,
@@ -189,7 +189,7 @@ pub mod tests {
     /// Name of the service, priority, host and port.
     type Record = (&'static str, u16, &'static str, u16);
 
-    /// Starts a name server that has these records and no others; where to ask it.
+    /// Starts a name server with only these records, and returns the resolver configuration for it.
     pub(in crate::etcd) async fn name_server(records: Vec<Record>) -> ResolvConf {
         let socket = UdpSocket::bind("127.0.0.1:0").await.expect("a port");
         let server = ServerConf::new(socket.local_addr().expect("bound"), Transport::UdpTcp);

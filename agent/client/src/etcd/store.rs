@@ -203,8 +203,9 @@ fn newest_key() -> GetOptions {
         .with_sort(SortTarget::Mod, SortOrder::Descend)
 }
 
-/// A check or a renewal. A check is committed, writes nothing, and reads the [`Milestone`]. If a condition fails, either
-/// reads the record, which saves a second request when etcd is slow.
+/// The transaction that extends the leader lease, by a check or a renewal of the record. A check is committed, writes
+/// nothing, and reads the [`Milestone`]. If a condition fails, both kinds read the record, which saves a second request
+/// when etcd is slow.
 pub fn extension(request: &Request, keyspace: &Keyspace) -> etcd_client::Txn {
     let txn = match request.written {
         Some(_) => to_etcd(&request.txn, keyspace, request.session),

@@ -8,7 +8,7 @@ use proto::lease::ATTEMPT_LIMIT;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// More old revisions than anybody needs.
+/// If etcd retains more revisions than this, it is probably not being compacted.
 pub const REVISIONS_MAX: i64 = 100_000;
 
 /// The default of etcd's `--quota-backend-bytes`.
@@ -28,7 +28,7 @@ pub enum NoStatus {
 pub struct EtcdMember {
     /// Its name; empty when only root may see the list of servers.
     pub name: String,
-    /// Where it serves clients.
+    /// The server's client URLs.
     pub urls: Vec<String>,
     /// Its state, or why that is unknown.
     pub status: Result<EtcdStatus, NoStatus>,
@@ -37,17 +37,17 @@ pub struct EtcdMember {
 /// The state of a server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EtcdStatus {
-    /// Its release.
+    /// The server's etcd version.
     pub version: String,
     /// Size of its database file.
     pub size_bytes: u64,
-    /// The part of it that contains data. Defragmenting gives the rest back.
+    /// The part of the file that contains data, in bytes. Defragmentation frees the rest.
     pub used_bytes: u64,
-    /// The size at which it takes no more writes. etcd reports it from release 3.6 on.
+    /// The size in bytes at which etcd refuses writes. Reported by etcd 3.6 and later.
     pub quota_bytes: Option<u64>,
     /// Whether it is etcd's leader.
     pub leads: bool,
-    /// How far it has applied etcd's raft log.
+    /// The index of the last raft entry that the server has applied.
     pub applied: u64,
     /// Its alarms, such as `NOSPACE`.
     pub alarms: Vec<String>,
@@ -66,7 +66,7 @@ impl EtcdStatus {
 }
 
 impl EtcdClient {
-    /// Whether the server that has answered last says that etcd is full; `false` if it does not tell.
+    /// Whether the current server reports that etcd is full; `false` if its status is unavailable.
     pub async fn is_full(&self) -> bool {
         let endpoints = &self.endpoints;
         let status = status(endpoints, &[endpoints.current().to_string()]).await;
@@ -103,8 +103,8 @@ impl EtcdClient {
         Ok(found)
     }
 
-    /// Whether etcd still has the state of `back` revisions ago. If nobody compacts etcd, it has, and its database
-    /// grows for ever.
+    /// Whether etcd still has the state of `back` revisions ago. Without compaction etcd keeps every revision, and its
+    /// database grows for ever.
     ///
     /// # Errors
     /// No server answered within `limit`.

@@ -41,7 +41,7 @@ pub fn of_refusal(code: &SqlState) -> Option<Cause> {
     }
 }
 
-/// Whether we have refused the server's certificate.
+/// Whether the error is a failed verification of the server's certificate.
 pub fn is_bad_certificate(err: &std::io::Error) -> bool {
     let tls = err.get_ref().and_then(|inner| inner.downcast_ref());
     matches!(tls, Some(rustls::Error::InvalidCertificate(_)))

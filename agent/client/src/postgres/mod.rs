@@ -20,19 +20,19 @@ pub const CONNECT_LIMIT: Duration = Duration::from_secs(3);
 /// Why there is no connection.
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectError {
-    /// Nobody listens.
+    /// No server listens at the address.
     #[error("connection refused: {0}")]
     Refused(String),
     /// The server is starting up, shutting down or in recovery without hot standby (57P03).
     #[error("the server rejects connections: {0}")]
     Rejecting(String),
-    /// It has no connection left (53300).
+    /// The server has no free connection slot (53300).
     #[error("the server does not answer: {0}")]
     Full(String),
-    /// It has cancelled the statement, mostly at our `statement_timeout` (57014).
+    /// The server has cancelled the statement, mostly at our `statement_timeout` (57014).
     #[error("the server does not answer: {0}")]
     Cancelled(String),
-    /// It accepted but did not answer in time.
+    /// The server is unreachable, closed the connection, or did not respond in time.
     #[error("the server does not answer: {0}")]
     Silent(String),
     /// The login fails until somebody corrects a password, a rule, a certificate or the name of the database.
@@ -105,7 +105,7 @@ pub async fn plain(
     connect(&Address::Tcp(host.to_owned(), port), &session).await
 }
 
-/// The first address that answers; else the error of the last one.
+/// Connects to the first address that works, or returns the error of the last address.
 pub async fn first_of(
     addresses: &[Address],
     session: &Session<'_>,
@@ -124,7 +124,7 @@ pub async fn first_of(
 /// Red Hat's, then upstream's.
 const DEFAULT_SOCKET_DIRS: [&str; 2] = ["/var/run/postgresql", "/tmp"];
 
-/// One place to connect to.
+/// The address of a server, with its port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Address {
     /// A directory with a socket in it.
@@ -133,7 +133,7 @@ pub enum Address {
     Tcp(String, u16),
 }
 
-/// The user that an entry names, else the one that this process runs as, as libpq has it.
+/// The configured user name, or else the operating system user of this process, as in libpq.
 pub fn user_of(credentials: &Credentials) -> String {
     let os_user = || {
         nix::unistd::User::from_uid(nix::unistd::geteuid())

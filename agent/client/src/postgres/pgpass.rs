@@ -31,7 +31,7 @@ pub async fn kept_for_libpq(address: &Address, session: &Session<'_>) -> Option<
 fn find(file: &Path, wanted: &[String; 4]) -> Option<String> {
     let meta = std::fs::metadata(file).ok()?;
     if !meta.is_file() || meta.mode() & 0o077 != 0 {
-        // As libpq does.
+        // libpq also ignores a file that other users can access.
         return None;
     }
     let text = disk::read_small(file).ok()??;

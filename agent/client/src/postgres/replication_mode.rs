@@ -16,7 +16,7 @@ pub struct Startup<S> {
 
 #[derive(Debug)]
 enum Patch {
-    /// The packet has not come by yet.
+    /// The startup packet has not been written yet.
     Waiting,
     /// Part of the changed packet has been written.
     Writing {
@@ -29,7 +29,7 @@ enum Patch {
 }
 
 impl<S> Startup<S> {
-    /// Changes the packet, or nothing at all.
+    /// Wraps `inner`. The startup packet is changed only if `replication` is set.
     pub fn new(inner: S, replication: bool) -> Self {
         let state = if replication {
             Patch::Waiting

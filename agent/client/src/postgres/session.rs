@@ -29,13 +29,13 @@ const STATEMENT_TIMEOUT_MS: u32 = 2000;
 /// Dead peers are noticed after `idle + interval * count` seconds.
 pub const KEEPALIVE: (u32, u32, u32) = (2, 2, 3);
 
-/// The same for data that is not acknowledged, in milliseconds.
+/// The timeout for unacknowledged TCP data, in milliseconds.
 pub const TCP_USER_TIMEOUT_MS: u32 = 8000;
 
-/// What distinguishes our sessions.
+/// The kind of session, which determines its startup options.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SessionKind {
-    /// May set what only a superuser may.
+    /// A superuser session, which may set restricted parameters.
     Superuser,
     /// A normal session.
     Plain,
@@ -45,18 +45,18 @@ pub enum SessionKind {
     Proxied,
 }
 
-/// Who connects, for what.
+/// The parameters of a connection.
 #[derive(Clone, Copy, Debug)]
 pub struct Session<'a> {
     pub database: &'a str,
     pub application_name: &'a str,
     pub credentials: &'a Credentials,
     pub kind: SessionKind,
-    /// One that the user of this process keeps for libpq, where none is configured.
+    /// The password from `PGPASSWORD` or the password file, used if none is configured.
     pub kept_password: Option<&'a str>,
 }
 
-/// One host, with the fallbacks of `sslmode=prefer`.
+/// Connects to one host, with the fallback of `sslmode=prefer`.
 pub async fn connect(address: &Address, session: &Session<'_>) -> Result<Client, ConnectError> {
     let mode = match address {
         Address::Socket(..) => TlsMode::Disable,
@@ -151,8 +151,8 @@ async fn open(
     }
 }
 
-/// Tries each address of a host. One that this machine has no way to, such as `::1` for `localhost` where IPv6 is switched
-/// off, tells nothing of the server, so the answer of another one counts more.
+/// Tries each address of a host. An address without a route, such as `::1` for `localhost` when IPv6 is disabled, says
+/// nothing about the server, so the error of another address takes precedence.
 async fn reach(host: &str, port: u16) -> io::Result<TcpStream> {
     let (mut answer, mut no_way) = (None, None);
     for address in tokio::net::lookup_host((host, port)).await? {
@@ -189,7 +189,7 @@ where
 
 fn unreachable(err: &io::Error) -> ConnectError {
     match err.kind() {
-        // A socket that is not there is how a server that does not run looks from its own machine.
+        // A missing Unix socket means that the local server is not running.
         io::ErrorKind::ConnectionRefused | io::ErrorKind::NotFound => {
             ConnectError::Refused(err.to_string())
         }
@@ -204,12 +204,12 @@ fn unreachable(err: &io::Error) -> ConnectError {
     }
 }
 
-/// The verdict behind an error of a session (PostgreSQL documentation, "PostgreSQL Error Codes").
+/// Classifies an error of a session (PostgreSQL documentation, "PostgreSQL Error Codes").
 pub fn classify(err: &tokio_postgres::Error) -> ConnectError {
     let Some(db) = err.as_db_error() else {
         let source = std::error::Error::source(err).map(ToString::to_string);
         let text = source.map_or_else(|| err.to_string(), |source| format!("{err}: {source}"));
-        // The server hung up: it crashed, or it is out of memory. It is there all the same.
+        // A server that closes the connection has crashed or is out of memory, but may still be running.
         let io_error = std::error::Error::source(err).and_then(|e| e.downcast_ref::<io::Error>());
         // The library tells a failed handshake from other errors of I/O only by its message.
         let hung_up = err.is_closed() || (io_error.is_some() && !text.contains("TLS"));
@@ -241,7 +241,7 @@ pub fn classify(err: &tokio_postgres::Error) -> ConnectError {
     }
 }
 
-/// Notices a dead peer within seconds. A socket without these options still works.
+/// Enables TCP keepalive, to detect a dead peer within seconds. The socket also works without these options.
 fn tune(socket: &TcpStream) {
     let (idle, interval, count) = KEEPALIVE;
     let set = || {
@@ -289,7 +289,7 @@ impl Session<'_> {
             .filter(|value| !value.is_empty())
     }
 
-    /// The startup packet and what comes before it.
+    /// The settings for the TLS negotiation and the startup packet.
     fn startup(&self, mode: TlsMode) -> Result<Config, ConnectError> {
         let mut config = Config::new();
         config.user(user_of(self.credentials)).dbname(self.database);
@@ -299,8 +299,8 @@ impl Session<'_> {
             config.password(password);
         }
         match self.kind {
-            // A name that no loaded library defines is kept as a placeholder, so this one is no error
-            // where pg_stat_statements is absent; only superusers may set it where it is present.
+            // A parameter that no loaded library defines is kept as a placeholder, so this parameter is no error where
+            // pg_stat_statements is absent; only superusers may set it where it is present.
             SessionKind::Superuser => config.options(format!(
                 "-c statement_timeout={STATEMENT_TIMEOUT_MS} -c pg_stat_statements.track=none"
             )),

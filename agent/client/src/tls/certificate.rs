@@ -1,4 +1,4 @@
-//! A certificate taken apart, as far as trust depends on it, with the rules of OpenSSL for each part.
+//! Parses the parts of a certificate that verification needs, and checks each part by OpenSSL's rules.
 
 use rustls::CertificateError;
 use rustls::crypto::WebPkiSupportedAlgorithms;
@@ -78,7 +78,7 @@ impl<'a> Signed<'a> {
     }
 }
 
-/// See the module.
+/// A parsed X.509 certificate.
 pub(super) struct Certificate<'a> {
     pub(super) fields: TbsCertificate,
     signed: Signed<'a>,
@@ -103,7 +103,7 @@ impl<'a> Certificate<'a> {
         )
     }
 
-    /// Whether it is valid at this moment.
+    /// Checks that the certificate is valid at `now`.
     pub(super) fn check_validity(
         &self,
         now: UnixTime,
@@ -118,7 +118,7 @@ impl<'a> Certificate<'a> {
         }
     }
 
-    /// Whether everything that it demands of its reader is looked at here. Constraints on names are not.
+    /// Whether this module supports all critical extensions of the certificate. Name constraints are not supported.
     pub(super) fn is_understood(&self) -> bool {
         let known = [
             BasicConstraints::OID,
@@ -133,7 +133,8 @@ impl<'a> Certificate<'a> {
         })
     }
 
-    /// Whether the end of a connection may present it. Without the extensions that limit its use it may.
+    /// Whether the key usage extensions allow the certificate for `purpose`. Without those extensions, any use is
+    /// allowed.
     pub(super) fn serves(&self, purpose: Purpose) -> bool {
         let by_usage = match self.fields.get::<KeyUsage>() {
             Ok(None) => true,
@@ -150,8 +151,8 @@ impl<'a> Certificate<'a> {
         by_usage && by_purpose
     }
 
-    /// Whether it may issue a certificate below which there are `below` other authorities. Version 1 does not say;
-    /// there, one that issued itself may.
+    /// Whether the certificate may act as a CA with `below` intermediate CAs under it. Version 1 has no CA flag, so a
+    /// self-issued certificate counts as a CA.
     pub(super) fn is_authority(&self, below: usize) -> bool {
         if self.fields.version == Version::V1 {
             return self.fields.issuer == self.fields.subject;
@@ -196,7 +197,7 @@ pub(super) fn public_key(der: &[u8]) -> Result<SubjectPublicKeyInfoDer<'_>> {
     if reader.peek_tag()? == VERSION {
         reader.tlv_bytes()?;
     }
-    // Serial number, algorithm, issuer, validity and subject.
+    // Skip serial number, algorithm, issuer, validity and subject.
     for _ in 0..5 {
         reader.tlv_bytes()?;
     }

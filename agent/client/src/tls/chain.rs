@@ -1,19 +1,19 @@
-//! The way from a certificate to one that is trusted, for certificates that `webpki` does not read: those of X.509
-//! version 1, which `openssl x509 -req` makes without further options, and those that are marked as an authority and
-//! presented by a server or client all the same, as `openssl req -x509` makes them. OpenSSL accepts both.
+//! Chain validation for certificates that `webpki` does not read: those of X.509 version 1, which `openssl x509 -req`
+//! makes without further options, and those that are marked as an authority and presented by a server or client all the
+//! same, as `openssl req -x509` makes them. OpenSSL accepts both.
 
 use super::certificate::{Certificate, Purpose};
 use rustls::CertificateError;
 use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls_pki_types::{CertificateDer, UnixTime};
 
-/// Most authorities between a certificate and a trusted one.
+/// Maximum number of intermediate CAs in a chain.
 pub(super) const AUTHORITIES_MAX: usize = 8;
 
-/// Most certificates that a peer may send for us to choose from.
+/// Maximum number of certificates from a peer that are searched for an issuer.
 pub(super) const SENT_MAX: usize = 16;
 
-/// Who is trusted, with what, and when.
+/// The inputs of a validation: trust anchors, signature algorithms and the current time.
 pub(super) struct Trusted<'a> {
     pub(super) anchors: &'a [CertificateDer<'static>],
     pub(super) algorithms: &'a WebPkiSupportedAlgorithms,

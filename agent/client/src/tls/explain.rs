@@ -1,4 +1,4 @@
-//! What a failed handshake means, for people.
+//! Readable messages for failed TLS handshakes.
 
 use rustls::{AlertDescription, CertificateError, Error};
 use std::io;

@@ -1,4 +1,4 @@
-//! A client that lives long, whose files are renewed while it does.
+//! Reloads the TLS files of a long-lived client when they change.
 
 use super::{ClientTls, TlsError, Trust, client_config};
 use rustls::ClientConfig;
@@ -6,13 +6,14 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
-/// How long a new connection may wait for the look at the files. After that it uses what is known.
+/// How long a new connection waits for the check of the files. After that it uses the cached configuration.
 const LOOK_LIMIT: Duration = Duration::from_millis(500);
 
-/// Which version of a file: moment of the last change, and length. `None` when it cannot be seen.
+/// The modification time and length of a file; `None` if they cannot be read.
 type Version = Option<(SystemTime, u64)>;
 
-/// TLS of a client, as its files have it: when they have changed, the next connection uses the new ones. Cheap to clone.
+/// A client's TLS configuration that follows its files: after a change, the next connection uses the new files. Cheap
+/// to clone.
 #[derive(Clone, Debug)]
 pub struct ClientFiles(Arc<Inner>);
 
@@ -21,7 +22,7 @@ struct Inner {
     /// The section of the configuration that names the files.
     section: &'static str,
     tls: ClientTls,
-    /// What is offered as the protocol inside TLS.
+    /// The ALPN protocols to offer.
     protocols: Vec<Vec<u8>>,
     known: Mutex<Known>,
 }
@@ -36,13 +37,13 @@ impl ClientFiles {
     /// Reads the files for the first time. Blocks for as long as that takes.
     ///
     /// # Errors
-    /// They cannot be used.
+    /// A file cannot be read or is invalid.
     pub fn new(
         section: &'static str,
         tls: ClientTls,
         protocols: Vec<Vec<u8>>,
     ) -> Result<Self, TlsError> {
-        // The versions come first: what changes while the files are read is noticed later.
+        // Take the versions first, so that a change during the read is detected later.
         let versions = versions(&tls);
         let config = build(&tls, &protocols)?;
         let known = Mutex::new(Known { versions, config });
@@ -54,11 +55,11 @@ impl ClientFiles {
         })))
     }
 
-    /// What a new connection uses.
+    /// The configuration for a new connection.
     pub async fn current(&self) -> Arc<ClientConfig> {
         let this = self.0.clone();
         let look = tokio::task::spawn_blocking(move || this.refresh());
-        // A disk that hangs must not keep anybody from etcd.
+        // A stalled disk must not block connections to etcd.
         let _ = tokio::time::timeout(LOOK_LIMIT, look).await;
         self.0.known().config.clone()
     }

@@ -15,7 +15,7 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 
 /// A chain of certificates and the key of the first one; without `key_file` both are in one file. `rustls` would read
-/// the certificate to compare it with the key, and refuse some that its peers accept; so that is done here.
+/// the certificate to compare it with the key, and refuse some that its peers accept; so the comparison is done here.
 pub(super) fn certified_key(
     certificate_file: &Path,
     key_file: Option<&Path>,
@@ -130,8 +130,8 @@ fn decrypt(der: &[u8], password: &Secret) -> Option<Result<PrivateKeyDer<'static
     }
 }
 
-/// Keys in OpenSSL's own older forms are left to its program. The password goes through a pipe, so that it shows in no
-/// process list.
+/// Decrypts a key in a legacy format with the `openssl` program. The password goes through a pipe, so that it shows in
+/// no process list.
 fn decrypt_by_program(path: &Path, password: &Secret) -> Result<Vec<u8>, String> {
     let missing = |err| {
         format!(
@@ -148,7 +148,7 @@ fn decrypt_by_program(path: &Path, password: &Secret) -> Result<Vec<u8>, String>
         .spawn()
         .map_err(missing)?;
     if let Some(mut stdin) = child.stdin.take() {
-        // A child that does not want the password says so by its exit status.
+        // If the child does not read the password, its exit status reports the failure.
         let _ = writeln!(stdin, "{}", password.reveal());
     }
     let output = child.wait_with_output().map_err(|err| err.to_string())?;

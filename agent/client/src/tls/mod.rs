@@ -1,11 +1,11 @@
 //! TLS for everything that this program serves and talks to: the REST API, other members, etcd and PostgreSQL.
 //!
-//! People move here with the certificates that they have. What OpenSSL and libpq accept in a mode is accepted in the
-//! same mode, also where `rustls` alone would not: X.509 version 1, one self-signed certificate for everything, the host
-//! in the common name only, keys on P-521, encrypted keys.
+//! Users migrate from Patroni with their existing certificates. What OpenSSL and libpq accept in a mode is accepted in
+//! the same mode, also where `rustls` alone would not: X.509 version 1, one self-signed certificate for everything, the
+//! host in the common name only, keys on P-521, encrypted keys.
 //!
-//! `keys` reads files, `provider` has the cryptography, `verify` judges the other side with the help of `chain`,
-//! `names`, `revocation` and `certificate`, `explain` says why it was refused, and `files` notices that files have changed.
+//! `keys` reads files, `provider` has the cryptography, `verify` verifies the peer with the help of `chain`, `names`,
+//! `revocation` and `certificate`, `explain` says why a handshake failed, and `files` notices that files have changed.
 
 mod certificate;
 mod chain;
@@ -33,12 +33,12 @@ use std::sync::Arc;
 /// Why TLS cannot be set up. Messages name the file.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
-    /// A PEM file could not be read or holds nothing of the kind.
+    /// A PEM file could not be read, or lacks the expected certificate or key.
     #[error("read {what} from {path}: {problem}")]
     Pem {
         /// `certificates` or `private key`.
         what: &'static str,
-        /// Which file.
+        /// The path of the file.
         path: PathBuf,
         /// What was wrong.
         problem: String,
@@ -46,7 +46,7 @@ pub enum TlsError {
     /// An encrypted key that cannot be decrypted.
     #[error("decrypt private key {path}: {problem}")]
     EncryptedKey {
-        /// Which file.
+        /// The path of the key file.
         path: PathBuf,
         /// What was wrong.
         problem: String,
@@ -59,15 +59,15 @@ pub enum TlsError {
         /// Where the key is.
         key: PathBuf,
     },
-    /// rustls refused the parts.
+    /// rustls rejected the configuration.
     #[error("set up TLS")]
     Rustls(#[from] rustls::Error),
 }
 
-/// Whom a client trusts.
+/// Which server certificates a client trusts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Trust {
-    /// Everybody: encryption without authentication.
+    /// Any certificate: encryption without authentication.
     Anybody,
     /// The system's CAs.
     #[default]
@@ -90,8 +90,8 @@ pub struct ClientTls {
 }
 
 impl ClientTls {
-    /// What one agent uses for another: nothing is verified, unless a client
-    /// certificate is configured: then the chain is, but not the host name.
+    /// The settings for requests between agents. The server is verified only if a client certificate is configured, and
+    /// then only its chain, not its host name.
     pub fn between_agents(ctl: &CtlConfig) -> Self {
         let verified = ctl.certfile.is_some() && !ctl.insecure;
         Self {
@@ -100,7 +100,7 @@ impl ClientTls {
         }
     }
 
-    /// What an operator's tool uses.
+    /// The settings for `gardenctl`.
     pub fn for_operator(ctl: &CtlConfig) -> Self {
         Self::of(ctl, !ctl.insecure)
     }
@@ -120,8 +120,8 @@ impl ClientTls {
     }
 }
 
-/// Only members with `restapi.verify_client` ask for a certificate, so one without its key must not stop a program
-/// that may never need it.
+/// Only members with `restapi.verify_client` ask for a certificate, so a certificate without its key must not stop a
+/// program that may never need it.
 fn client_certificate(ctl: &CtlConfig) -> Option<(PathBuf, Option<PathBuf>)> {
     let certificate = ctl.certfile.clone()?;
     if ctl.keyfile.is_none() && certificate.exists() && !keys::holds_key(&certificate) {

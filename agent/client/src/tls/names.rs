@@ -8,7 +8,7 @@ use x509_cert::der::oid::db::rfc4519::COMMON_NAME;
 use x509_cert::ext::pkix::SubjectAltName;
 use x509_cert::ext::pkix::name::GeneralName;
 
-/// See the module.
+/// Whether the certificate is valid for `host`.
 pub(super) fn is_for(certificate: &Certificate<'_>, host: &ServerName<'_>) -> bool {
     let address = match host {
         ServerName::IpAddress(address) => Some(IpAddr::from(*address)),

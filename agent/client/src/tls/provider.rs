@@ -14,7 +14,7 @@ use rustls_pki_types::{
 use sha2::{Digest, Sha256, Sha384, Sha512};
 use std::sync::{Arc, LazyLock};
 
-/// What this process uses. It is put together once.
+/// The crypto provider of this process, built once.
 pub(super) fn provider() -> Arc<CryptoProvider> {
     static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
         let mut provider = ring::default_provider();

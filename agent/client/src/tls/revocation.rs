@@ -32,7 +32,7 @@ impl RevocationFiles {
             Some(file) => of_file(file)?,
             None => self.directory.as_ref().map(|_| Vec::new())?,
         };
-        // A list that cannot be read here is missing, and the certificate is refused for that.
+        // An unreadable list counts as missing, so the certificate is refused.
         let entries = self.directory.iter().flat_map(std::fs::read_dir).flatten();
         let paths = entries.flatten().map(|entry| entry.path());
         for path in paths.filter(|path| is_hashed(path)) {
@@ -102,7 +102,7 @@ pub(super) fn check(
     let sent = sent.iter().take(SENT_MAX).map(|der| der.as_ref());
     let candidates: Vec<&[u8]> = anchors.chain(sent).collect();
     let mut current: &[u8] = leaf.as_ref();
-    // The leaf and the root come on top of the authorities between them.
+    // Add two for the leaf and the root.
     for _ in 0..AUTHORITIES_MAX + 2 {
         let certificate = Certificate::read(current).map_err(|_| CertificateError::BadEncoding)?;
         let issuer = candidates.iter().copied().find(|candidate| {

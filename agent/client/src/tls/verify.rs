@@ -32,7 +32,7 @@ fn only_the_form(err: &Error) -> bool {
     )
 }
 
-/// `rustls` looks at the name last, so whatever else was wrong has been reported instead.
+/// Whether only the host name was refused. `rustls` checks the name last, so all other checks have passed.
 fn only_the_name(err: &Error) -> bool {
     matches!(
         err,
@@ -117,15 +117,15 @@ fn root_store(anchors: &[CertificateDer<'static>]) -> Result<Arc<RootCertStore>,
 /// Whose certificates a client accepts.
 #[derive(Debug)]
 enum Accepted {
-    /// All, if the server owns their keys.
+    /// Any certificate whose key the server owns.
     Any,
-    /// Those that lead to one of these.
+    /// Certificates that chain to one of these trust anchors.
     Trusted(Vec<CertificateDer<'static>>, Arc<WebPkiServerVerifier>),
     /// None: there is no CA certificate on this system.
     None,
 }
 
-/// Judges a server's certificate.
+/// Verifies a server's certificate.
 #[derive(Debug)]
 pub(super) struct Server {
     provider: Arc<CryptoProvider>,
@@ -146,8 +146,8 @@ impl Server {
         }
     }
 
-    /// Accepts what leads to one of the anchors. Without any this is no error yet: the server may never be talked to,
-    /// or without TLS.
+    /// Accepts certificates that chain to one of the anchors. An empty list is not an error yet, because the client may
+    /// never use TLS.
     pub(super) fn trusting(
         provider: &Arc<CryptoProvider>,
         anchors: Vec<CertificateDer<'static>>,
@@ -170,7 +170,7 @@ impl Server {
         })
     }
 
-    /// For certificates that `rustls` has refused: whether they are for this host all the same.
+    /// Checks the host name by libpq's rules, for a certificate that `rustls` has refused.
     fn check_name(&self, leaf: &CertificateDer<'_>, host: &ServerName<'_>) -> Result<(), Error> {
         let is_for = |certificate| names::is_for(&certificate, host);
         if self.any_host_name || Certificate::read(leaf).is_ok_and(is_for) {
@@ -203,7 +203,7 @@ impl ServerCertVerifier for Server {
         match chain.verify_server_cert(leaf, sent, host, ocsp, now) {
             Ok(_) => {}
             Err(err) if only_the_name(&err) => self.check_name(leaf, host).map_err(|_| err)?,
-            // One of the trusted certificates itself is refused as a stranger when it is not marked as an authority.
+            // `rustls` refuses a certificate that is itself a trust anchor but is not marked as a CA.
             Err(err) if only_the_form(&err) || anchors.contains(leaf) => {
                 trusted.check(leaf, sent, Purpose::Server)?;
                 self.check_name(leaf, host)?;
@@ -219,7 +219,7 @@ impl ServerCertVerifier for Server {
     check_signatures!();
 }
 
-/// Judges a client's certificate.
+/// Verifies a client's certificate.
 #[derive(Debug)]
 pub(super) struct Client {
     provider: Arc<CryptoProvider>,
@@ -229,7 +229,7 @@ pub(super) struct Client {
 }
 
 impl Client {
-    /// Accepts what leads to one of the anchors; without `mandatory` also no certificate at all.
+    /// Accepts certificates that chain to one of the anchors and, unless `mandatory`, clients without a certificate.
     pub(super) fn trusting(
         provider: &Arc<CryptoProvider>,
         anchors: Vec<CertificateDer<'static>>,

@@ -1,5 +1,6 @@
-//! The agents on the guardian's socket: at most one is served, and the newest one wins over one that has
-//! gone silent. Two agents that live at once are two managers of one PostgreSQL: the second is refused.
+//! The connections of agents to the guardian. At most one agent is served, and a new agent replaces an unresponsive
+//! one. While the current agent is responsive, a second agent is refused, because both would manage the same
+//! PostgreSQL.
 #![expect(unsafe_code, reason = "poll with absent descriptors")]
 
 use crate::{GuardianError, socket_address};
@@ -16,32 +17,32 @@ use std::os::linux::net::SocketAddrExt;
 use std::path::Path;
 use std::time::Duration;
 
-/// Connections that have not said who they are.
+/// Maximum number of connections that have not sent `Hello` yet.
 const PENDING_MAX: usize = 4;
 
-/// An agent that has said nothing for so long is stopped or dead: three signs of life.
+/// An agent that has sent nothing for this long, three heartbeats, counts as stalled or dead.
 const SILENT: Duration = Duration::from_secs(3);
 
-/// Descriptors of the loop, the listener, the agent, those pending.
+/// The number of polled descriptors: the loop's own, the listener, the current agent, and pending connections.
 const FDS: usize = 3 + 2 + PENDING_MAX;
 
 /// A connection.
 #[derive(Debug)]
 pub(super) struct Agent {
     fd: OwnedFd,
-    /// As the kernel knows it.
+    /// The agent's pid, from the socket's peer credentials.
     pub pid: i32,
     heard: MonoTime,
 }
 
-/// What an agent wants.
+/// An event on a connection from an agent.
 #[derive(Debug)]
 pub(super) enum Incoming {
-    /// To be served.
+    /// A new agent asks to be served.
     Hello(Agent, u32, u16),
-    /// Something, of the agent that is served.
+    /// A request from the current agent.
     Request(u32, Request),
-    /// Nothing any more: it closed its connection.
+    /// The current agent has closed its connection.
     Gone,
 }
 
@@ -67,7 +68,7 @@ pub(super) fn is_readable(fd: RawFd) -> bool {
 }
 
 impl Agents {
-    /// Takes the socket of this data directory.
+    /// Binds the socket of this data directory.
     pub fn listen(data_dir: &Path) -> Result<Self, GuardianError> {
         let system = |what| move |error| GuardianError::System(what, error);
         let address = socket_address(data_dir)
@@ -119,7 +120,7 @@ impl Agents {
         unsafe { libc::poll(fds.as_mut_ptr(), FDS as libc::nfds_t, -1) };
     }
 
-    /// Takes the connections that wait.
+    /// Accepts all waiting connections.
     pub fn accept(&mut self, now: MonoTime) {
         let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
         while let Ok(raw) = accept4(self.listener.as_raw_fd(), flags) {
@@ -143,7 +144,7 @@ impl Agents {
         }
     }
 
-    /// The next thing that an agent wants, if there is one now.
+    /// The next event from an agent, if any. Does not block.
     pub fn next(&mut self, now: MonoTime) -> Option<Incoming> {
         if let Some(agent) = &mut self.current {
             match read(&agent.fd, &mut self.buffer) {
@@ -171,7 +172,7 @@ impl Agents {
         None
     }
 
-    /// Serves this agent from now on, unless another one lives. Returns whether it does.
+    /// Makes `agent` the current agent, unless another agent is still responsive. Returns whether `agent` was admitted.
     pub fn admit(&mut self, mut agent: Agent, id: u32, greeting: Hello, now: MonoTime) -> bool {
         if let Some(old) = self.current.take() {
             if now.since(old.heard) < SILENT {
@@ -194,21 +195,21 @@ impl Agents {
             return;
         };
         match write(&agent.fd, &mut self.out, id, message) {
-            // One that has ended may have asked for more before it did, above all to be let go. That is
-            // read first, and then the end.
+            // An agent that has exited may have left requests in the socket, in particular `Leave`. Keep the connection
+            // until they are read.
             Ok(()) | Err(nix::Error::EPIPE | nix::Error::ECONNRESET) => {}
-            // It is stopped or stuck. It comes back, and the greeting then tells it everything.
+            // The agent is stalled. It will reconnect, and get the full state from the greeting.
             Err(_) => self.current = None,
         }
     }
 
-    /// Tells news.
+    /// Sends an unsolicited event to the current agent.
     pub fn tell(&mut self, message: &Message) {
         self.answer(0, message);
     }
 }
 
-/// What reading a connection gave.
+/// The result of reading from a connection.
 enum Read {
     Request(u32, Request),
     Nothing,
@@ -221,18 +222,18 @@ fn read(fd: &OwnedFd, buffer: &mut [u8]) -> Read {
             Ok(0) => Read::End,
             Ok(n) => match buffer.get(..n).map(Request::decode) {
                 Some(Ok((id, request))) => Read::Request(id, request),
-                // Nothing that we could have said yes to; a newer agent knows our version.
+                // Ignore unknown requests. A newer agent knows this guardian's protocol version.
                 _ => continue,
             },
             Err(nix::Error::EAGAIN) => Read::Nothing,
-            // Told once, when it ended without having read everything; what it sent comes after that.
+            // ECONNRESET is reported once if the agent exited with unread messages. Its own requests can still be read.
             Err(nix::Error::EINTR | nix::Error::ECONNRESET) => continue,
             Err(_) => Read::End,
         };
     }
 }
 
-/// Hands a message over, or says why not; EAGAIN is an agent that does not read.
+/// Sends a message without blocking. EAGAIN means that the agent is not reading.
 fn write(fd: &OwnedFd, out: &mut Vec<u8>, id: u32, message: &Message) -> nix::Result<()> {
     let flags = MsgFlags::MSG_DONTWAIT | MsgFlags::MSG_NOSIGNAL;
     message.encode(id, out).map_err(|_| nix::Error::EMSGSIZE)?;

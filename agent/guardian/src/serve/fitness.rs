@@ -1,4 +1,5 @@
-//! Whether this member may lead. A machine that was too busy at the start, as after a boot, is measured again.
+//! Runs the fencing self-test, which a member must pass to become leader. A machine that was too busy at the start, as
+//! after a boot, is measured again.
 
 use super::Guardian;
 use crate::note::note;
@@ -19,7 +20,7 @@ pub(super) struct Retry {
     pause: Duration,
 }
 
-/// Whether this machine lets us do our work in time.
+/// Runs the self-test and logs its result.
 pub(super) fn test(spared: &[i32], bound: Duration, namespace: bool) -> Verdict {
     let mut verdict = selftest::measure(spared, bound);
     if namespace && !namespace::is_possible() {
@@ -40,8 +41,8 @@ pub(super) fn test(spared: &[i32], bound: Duration, namespace: bool) -> Verdict 
 }
 
 impl Guardian {
-    /// Measures again if that is due, and returns whether it has. That blocks for up to the bound, so it is not done
-    /// while there is a deadline to keep.
+    /// Repeats a failed self-test when that is due, and returns whether the test ran. The test blocks for up to the
+    /// fencing time limit, so it is skipped while a deadline is armed.
     pub(super) fn measure_again(&mut self) -> bool {
         let guards =
             self.clock.armed().is_some() || self.clock.is_fencing() || self.sweep.is_some();

@@ -1,7 +1,7 @@
 //! The guardian's loop: agents, postmaster, clocks.
 //!
-//! One pass: look at the clocks, end processes if that is due, sleep until something happens or the
-//! clocks have to be looked at again, take what happened. Nothing in it waits for anything else.
+//! Each iteration checks the deadline, kills processes if that is due, sleeps until the next event or timer, and
+//! handles the events. Nothing else in the loop blocks.
 
 mod agents;
 mod fitness;
@@ -30,28 +30,26 @@ use std::path::PathBuf;
 use std::time::Duration;
 use sweep::{Cause, Sweep};
 
-/// With nothing to guard and nobody connected it ends after this long: an agent that is restarted is
-/// back before.
+/// Without PostgreSQL and without an agent, the guardian exits after this long. A restarted agent reconnects sooner.
 const LINGER: Duration = Duration::from_secs(15);
 
-/// The kernel timer while processes are being ended: a guardian that is stopped in the middle is killed,
-/// and the witness goes on.
+/// The kernel timer during fencing. If the guardian stalls, the timer kills it, and the witness completes the fencing.
 const BACKSTOP_FENCING: Duration = Duration::from_millis(100);
 
-/// Preferred over every other process of this machine when memory runs out, short of never.
+/// Makes the OOM killer choose almost any other process first.
 const OOM_SCORE: i32 = -900;
 
-/// Its priority among real-time processes: the lowest, which is above everything else.
+/// The lowest real-time priority, which is still above all normal processes.
 const PRIORITY: i32 = 1;
 
-/// The process.
+/// The state of the guardian process.
 #[derive(Debug)]
 pub struct Guardian {
     data_dir: PathBuf,
     session: String,
     clock: FenceClock,
     postmaster: Option<Postmaster>,
-    /// Processes are being ended.
+    /// Set while processes are being killed.
     sweep: Option<Sweep>,
     sweeper: fence::Sweeper,
     agents: Agents,
@@ -59,32 +57,31 @@ pub struct Guardian {
     backstop: Backstop,
     signals: SignalFd,
     witness: Witness,
-    /// Who writes the log.
+    /// The pid of the log writer.
     writer: i32,
-    /// For another one: the file of `--log`, and what the agent said about the form of lines.
+    /// The file of `--log` and the agent's log settings, needed to restart the log writer.
     log: (Option<PathBuf>, Vec<u8>),
-    /// Our own children that are not of the cluster.
+    /// The guardian's own helper processes, which fencing must not kill.
     spared: Vec<i32>,
     bound: Duration,
     verdict: selftest::Verdict,
     retry: fitness::Retry,
     kept: Option<Kept>,
-    /// What the postmaster gets: ours before we made ourselves precious.
+    /// The OOM score for the postmaster: the guardian's original score, before it was lowered.
     oom_score: i32,
-    /// Since when there is nothing to do.
+    /// Since when the guardian has been idle.
     idle_since: Option<MonoTime>,
-    /// An agent said that it may end.
+    /// The agent has allowed the guardian to exit.
     may_leave: bool,
     /// PostgreSQL gets a PID namespace.
     namespace: bool,
 }
 
 impl Guardian {
-    /// Takes the data directory's socket and gets ready.
+    /// Binds the data directory's socket, starts the helper processes, and runs the self-test.
     ///
     /// # Errors
-    /// [`GuardianError::Busy`] when another guardian has it; others when the kernel refuses something
-    /// that is needed.
+    /// [`GuardianError::System`] if another guardian has bound the socket, or another required system call fails.
     pub fn start(args: &Args) -> Result<Self, GuardianError> {
         let system = |what| move |error| GuardianError::System(what, error);
         let _ = setsid();
@@ -92,8 +89,8 @@ impl Guardian {
         let data_dir = canonical(&args.data_dir);
         let agents = Agents::listen(&data_dir)?;
         let mut set = SigSet::empty();
-        // TERM, INT and HUP are for the agent: whoever stops a whole unit at once means PostgreSQL to
-        // be stopped in order, and that is the agent's work.
+        // Ignore TERM, INT and HUP. A signal to the whole unit asks for a clean shutdown of PostgreSQL, which the agent
+        // performs.
         let ignored = [
             Signal::SIGTERM,
             Signal::SIGINT,
@@ -160,7 +157,7 @@ impl Guardian {
         }
     }
 
-    /// Looks at the clocks and does what is due. Returns when to look again.
+    /// Checks the deadline and fences if it has passed. Returns the time until the next check.
     fn tick(&mut self) -> Option<Duration> {
         let now = moment();
         let armed = self.clock.armed();
@@ -187,7 +184,7 @@ impl Guardian {
         }
     }
 
-    /// Says what has to end if this process ended now.
+    /// Tells the witness whether to kill PostgreSQL if the guardian dies now.
     fn tell_witness(&self) {
         let own_child = self.postmaster.as_ref().is_some_and(|p| p.is_child);
         let busy = self.clock.armed().is_some() || self.sweep.is_some() || own_child;
@@ -198,9 +195,9 @@ impl Guardian {
         });
     }
 
-    /// Whether there is nothing to guard, and has not been for a while. The deadline of an agent that has
-    /// left ends with the last process: the next server in this data directory is somebody else's, and is
-    /// not to be ended for a lease that nobody holds any more.
+    /// Whether the guardian may exit because it is idle. After the agent has left, its deadline lapses with the last
+    /// PostgreSQL process: the next server in this data directory has another manager, and must not be killed for an
+    /// abandoned lease.
     fn is_done(&mut self, now: MonoTime) -> bool {
         let armed = self.clock.armed().is_some() && !self.may_leave;
         let busy = self.postmaster.is_some()
@@ -218,7 +215,7 @@ impl Guardian {
 
     /// Sleeps until something happens.
     fn wait(&mut self, wake: Option<Duration>) {
-        // An idle guardian still has to notice that it may end.
+        // An idle guardian still has to notice that it may exit.
         let wake = wake.or_else(|| self.idle_since.map(|_| LINGER));
         self.alarm.set(wake);
         let postmaster = self.postmaster.as_ref().map_or(-1, |p| p.pidfd.as_raw_fd());
@@ -230,7 +227,7 @@ impl Guardian {
         self.agents.poll(&fds);
     }
 
-    /// Takes the status of whatever ended: the postmaster, and every orphan that came to us.
+    /// Reaps all children that have exited: the postmaster, orphans and helper processes.
     fn reap(&mut self) {
         while let Ok(Some(_)) = self.signals.read_signal() {}
         loop {
@@ -257,10 +254,10 @@ impl Guardian {
         }
     }
 
-    /// Somebody ended the writer of the log, perhaps the kernel for its memory.
+    /// Restarts the log writer after it was killed, for example by the OOM killer.
     fn replace_writer(&mut self) {
         let (file, settings) = &self.log;
-        // Without one there is nowhere to complain.
+        // Without a writer, a failure cannot be logged.
         if let Ok(writer) = note::start_writer(file.as_deref()) {
             note::configure(settings);
             self.spared.retain(|pid| *pid != self.writer);
@@ -269,7 +266,7 @@ impl Guardian {
         }
     }
 
-    /// Somebody ended the witness, which has to be there.
+    /// Restarts the witness after it was killed.
     fn replace_witness(&mut self) {
         note!("WARNING", "the witness was ended, starting another");
         match Witness::start(self.data_dir.as_os_str().as_bytes()) {
@@ -284,7 +281,7 @@ impl Guardian {
         }
     }
 
-    /// Notices the end of a postmaster that is not our child.
+    /// Detects the exit of a postmaster that is not the guardian's child.
     fn watch_postmaster(&mut self) {
         let Some(postmaster) = self.postmaster.as_ref().filter(|p| !p.is_child) else {
             return;
@@ -294,7 +291,7 @@ impl Guardian {
         }
     }
 
-    /// The postmaster ended. What it left behind can still commit (S10), so it is ended too.
+    /// Handles the exit of the postmaster. Its orphaned backends can still commit (S10), so they are killed.
     fn postmaster_exited(&mut self, status: Option<i32>) {
         let Some(postmaster) = self.postmaster.take() else {
             return;
@@ -308,7 +305,7 @@ impl Guardian {
         self.agents.tell(&Message::Exited { pid, status });
         if self.sweep.is_none() {
             let now = moment().boot;
-            // A postmaster that ended in order waited for everybody but its log writer.
+            // After a clean shutdown, only PostgreSQL's logger may still be running.
             let grace = if status == Some(0) {
                 sweep::LOGGER_GRACE
             } else {
@@ -318,7 +315,8 @@ impl Guardian {
         }
     }
 
-    /// Fencing begins, unless it is under way; `deadline` is what passed, if it was one.
+    /// Starts fencing, unless it is in progress. `deadline` is the expired deadline; `None` if the agent requested the
+    /// fencing.
     fn begin_fencing(&mut self, deadline: Option<MonoTime>, now: Moment) {
         if self
             .sweep
@@ -335,20 +333,20 @@ impl Guardian {
         }
         let since = deadline.map_or(now.boot, |deadline| deadline.min(now.boot));
         let mut sweep = Sweep::new(Cause::Fence, since, Duration::ZERO);
-        // It may end with its namespace before the first look.
+        // Count the postmaster now, because it may die with its namespace before the first pass.
         sweep.found = u32::from(self.postmaster.is_some());
         self.sweep = Some(sweep);
     }
 
-    /// One pass over the processes, if they are being ended. Returns the pause before the next one.
+    /// One pass over the processes, if they are being killed. Returns the pause before the next pass.
     fn sweep_once(&mut self) -> Option<Duration> {
         let sweep = self.sweep.as_mut()?;
         if let Some(init) = self.postmaster.as_ref().and_then(|p| p.init.as_ref()) {
-            // With it the kernel ends the whole namespace; the passes below see to that.
+            // Killing the init process kills the whole namespace. The passes below confirm that.
             init.kill();
         }
-        // Nobody of ours is here and no lease is held: the data directory may have been handed to Patroni,
-        // whose next server is no orphan. What our own child left behind came to us, and still ends.
+        // Without an agent and a lease, the data directory may have been handed to Patroni, whose next server is not an
+        // orphan. Orphans of the guardian's own postmaster were reparented to the guardian, and are still killed.
         let handed_over = sweep.cause == Cause::Orphans
             && self.clock.armed().is_none()
             && !self.agents.is_connected();
@@ -360,7 +358,7 @@ impl Guardian {
         };
         let now = moment().boot;
         let news = sweep.pass(&mut self.sweeper, &scope, now);
-        // The postmaster itself counts until its status was taken.
+        // The postmaster counts as present until it is reaped.
         let over = sweep.is_over && self.postmaster.is_none();
         let (cause, took, found) = (sweep.cause, sweep.took(now), sweep.found);
         if let Some(found) = news {
@@ -370,7 +368,8 @@ impl Guardian {
             }
         }
         if !over {
-            // What is left by now waits for a disk, perhaps for hours, and this process has real-time priority.
+            // Processes that remain this long are blocked on a disk, perhaps for hours. Poll less often, because the
+            // guardian has real-time priority.
             let stuck = took > 2 * self.bound;
             return Some(if stuck {
                 BACKSTOP_FENCING / 4
@@ -401,7 +400,7 @@ fn wait_raw(pid: Pid) -> Option<i32> {
     }
 }
 
-/// Makes this process one that is scheduled, resident and not chosen by the kernel, as far as it may.
+/// Protects the guardian from the OOM killer, swapping and CPU starvation, as far as its privileges allow.
 fn harden() {
     if !spawn::set_oom_score(OOM_SCORE) {
         note!("INFO", "may not lower its OOM score");
@@ -416,5 +415,5 @@ fn harden() {
     }
 }
 
-/// For `poll`.
+/// The loop's own descriptors for `poll`: timer, signals and postmaster.
 pub(super) type Fds = [RawFd; 3];

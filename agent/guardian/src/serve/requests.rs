@@ -1,4 +1,4 @@
-//! What agents ask, carried out.
+//! Executes the agent's requests.
 
 use super::agents::{Agent, Incoming};
 use super::sweep::{Cause, Sweep};
@@ -16,11 +16,11 @@ use rustix::process::{Signal, pidfd_send_signal};
 use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
 
-/// Requests taken per pass of the loop, so that the clocks are looked at in between.
+/// Maximum number of requests per iteration, so that the deadline is checked in between.
 const BATCH: usize = 32;
 
 impl Guardian {
-    /// Does what agents want.
+    /// Accepts connections and executes pending requests.
     pub(super) fn listen(&mut self) {
         let now = moment().boot;
         self.agents.accept(now);
@@ -140,8 +140,8 @@ impl Guardian {
         }
     }
 
-    /// With no postmaster known, looks for one that others started, and for what a postmaster left that
-    /// ended before anybody watched it. The first is guarded, the second is ended.
+    /// If no postmaster is known, scans for PostgreSQL processes. A postmaster that was started externally is adopted.
+    /// Orphans of a dead postmaster are killed.
     fn look_around(&mut self) {
         if self.not_startable().is_some() {
             return;
@@ -153,7 +153,7 @@ impl Guardian {
                 let news = self.guard(postmaster);
                 self.agents.tell(&news);
             }
-            // Gone meanwhile, or not ours to hold: the next look tells.
+            // The process has exited or cannot be adopted. The next scan tries again.
             Some(Err(_)) => {}
             None if children => {
                 note!("WARNING", "found processes of a postmaster that is gone");
@@ -203,7 +203,7 @@ impl Guardian {
                 if first {
                     note!("INFO", "armed, epoch {}", armed.epoch);
                 }
-                // Confirmed only once the timers hold it: whoever hears it may let PostgreSQL write.
+                // Confirm only after the timers are set, because the agent may then let PostgreSQL accept writes.
                 let _ = self.tick();
                 Message::Armed(armed)
             }
@@ -218,7 +218,7 @@ impl Guardian {
 
     fn disarm(&mut self, epoch: Epoch, basis: Basis) -> Message {
         let alive = self.postmaster.is_some() || self.sweep.is_some();
-        // The agent asks again until it has the answer.
+        // The agent repeats the request until it gets the response. Log only the first.
         let first = self.clock.armed().is_some();
         match self.clock.disarm(epoch, basis, alive) {
             Ok(()) => {

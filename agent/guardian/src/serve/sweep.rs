@@ -1,31 +1,31 @@
-//! One round of ending processes, pass by pass, so that the loop goes on meanwhile.
+//! Kills processes one pass at a time, so that the guardian's loop keeps running.
 
 use crate::fence::{Pass, Scope, Sweeper};
 use proto::time::MonoTime;
 use std::time::Duration;
 
-/// How long the log writer of a postmaster that ended in order may take to write what is left.
+/// How long PostgreSQL's logger may take to flush after a clean shutdown.
 pub(super) const LOGGER_GRACE: Duration = Duration::from_millis(200);
 
-/// Why processes are ended.
+/// Why processes are killed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Cause {
-    /// The deadline, or an order.
+    /// The deadline has passed, or the agent has requested fencing.
     Fence,
     /// The postmaster is gone.
     Orphans,
 }
 
-/// A round.
+/// A series of passes that continues until no process is left.
 #[derive(Debug)]
 pub(super) struct Sweep {
     pub cause: Cause,
     since: MonoTime,
     spare_until: MonoTime,
-    /// How many the first pass that killed found.
+    /// The number of processes that the first killing pass found.
     pub found: u32,
     killed: bool,
-    /// The last pass saw nobody.
+    /// The last pass found no process.
     pub is_over: bool,
 }
 
@@ -41,7 +41,7 @@ impl Sweep {
         }
     }
 
-    /// One pass. Returns how many are being ended, the first time that any are.
+    /// Runs one pass. Only the first pass that kills processes returns their number.
     pub fn pass(&mut self, sweeper: &mut Sweeper, scope: &Scope<'_>, now: MonoTime) -> Option<u32> {
         let Pass { alive, blind } = if now < self.spare_until {
             sweeper.count(scope)
@@ -57,7 +57,7 @@ impl Sweep {
         Some(alive)
     }
 
-    /// How long it has been going on.
+    /// The time since the sweep began.
     pub fn took(&self, now: MonoTime) -> Duration {
         now.since(self.since)
     }

@@ -14,13 +14,13 @@ use tokio::time::timeout;
 /// No message is longer.
 const MESSAGE_BYTES_MAX: usize = 4096;
 
-/// A message that cannot be sent within this time has a receiver that reads nothing.
+/// If a message cannot be sent within this time, the receiver is not reading.
 const SEND_LIMIT: Duration = Duration::from_secs(1);
 
 /// One end of the connection.
 pub(super) struct Line {
     stream: Box<dyn Stream>,
-    /// What was read, and is no whole message yet.
+    /// Received bytes that do not form a complete message yet.
     unread: Vec<u8>,
 }
 
@@ -32,7 +32,7 @@ impl Line {
         }
     }
 
-    /// `None` if the connection is of no use any more.
+    /// Sends a message; `None` if the connection has failed.
     pub(super) async fn send(&mut self, message: &impl Serialize) -> Option<()> {
         let mut bytes = serde_json::to_vec(message).ok()?;
         bytes.push(b'\n');
@@ -60,9 +60,10 @@ impl Line {
     }
 }
 
-/// Where a member's heartbeats go.
+/// Handles the heartbeats that a member receives.
 pub(crate) trait Receiver: Sync {
-    /// Judges a heartbeat with [`Listener::receive`]. Returns the response, if one is wanted; `None` ends the connection.
+    /// Evaluates a heartbeat with [`Listener::receive`]. Returns the response, if one is wanted; `None` closes the
+    /// connection.
     fn receive(
         &self,
         listener: &mut Listener,

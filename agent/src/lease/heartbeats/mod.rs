@@ -1,5 +1,5 @@
 //! The connections for [heartbeats](proto::lease::heartbeat): one from the leader to each other member of its record.
-//! This file is the leader's end, and `line` has the member's.
+//! This file is the leader's end, and `connection` has the member's.
 
 mod connection;
 
@@ -26,12 +26,12 @@ use tokio_util::task::AbortOnDropHandle;
 pub type Dial = dyn Fn(String) -> Dialing + Send + Sync;
 type Dialing = Pin<Box<dyn Future<Output = Result<Box<dyn Stream>, NoLine>> + Send>>;
 
-/// Why there is no connection to a member, for people.
+/// Why there is no connection to a member, as text for the log.
 #[derive(Debug)]
 pub enum NoLine {
-    /// It does not let us in, or the certificates do not fit. Our question without etcd would fail, too.
+    /// The member denies access, or certificate verification fails. A failsafe request would fail, too.
     Refused(String),
-    /// Anything else. It may be down.
+    /// Any other error. The member may be down.
     Failed(String),
 }
 
@@ -39,7 +39,7 @@ pub enum NoLine {
 const DIAL_PAUSE_MIN: Duration = Duration::from_millis(100);
 const DIAL_PAUSE_MAX: Duration = Duration::from_secs(10);
 
-/// A connection is given up when so many questions in a row have had no answer.
+/// A connection is closed after this many consecutive requests without a response.
 const UNANSWERED_MAX: u32 = 3;
 
 /// What the heartbeats need from the leader's keeper.
@@ -50,7 +50,8 @@ pub(crate) trait Leader: Send + Sync {
     /// Where this member's REST API is.
     fn api_url(&self, member: &MemberName) -> Option<String>;
 
-    /// The heartbeat to send now, if any: a question about a sight, or else what the leader sees at this moment.
+    /// The heartbeat to send now, if any. It asks the members to confirm a view of etcd (`question`), or else reports
+    /// the leader's current view.
     fn heartbeat(&self, plan: &Plan, question: Option<(u64, Sight)>) -> Option<Heartbeat>;
 
     /// Notes why the member refuses our requests, or that it does not. Returns the previous note.
@@ -59,18 +60,18 @@ pub(crate) trait Leader: Send + Sync {
 
 type Answers = watch::Sender<Heard>;
 
-/// Lives on the keeper's thread.
+/// The sender of heartbeats. Runs on the keeper's thread.
 pub(crate) struct Heartbeats {
     leader: Arc<dyn Leader>,
     plan: RefCell<Option<Plan>>,
-    /// The next heartbeat is due at another time now.
+    /// Notified when the time of the next heartbeat changes.
     changed: Notify,
     sent_at: Cell<MonoTime>,
     questions: Cell<u64>,
     latest: watch::Sender<Option<Heartbeat>>,
     answers: Answers,
     lines: RefCell<BTreeMap<MemberName, AbortOnDropHandle<()>>>,
-    /// How the lines were opened.
+    /// The function that opened the current connections.
     dial: RefCell<Option<Arc<Dial>>>,
 }
 
@@ -89,8 +90,8 @@ impl Heartbeats {
         }
     }
 
-    /// Sets what to send from now on. Without a plan the connections fall silent, and the members end them. If we did, they
-    /// would doubt a leader that is just handing over.
+    /// Sets what to send. Without a plan, the connections stay idle until the members close them. If the leader closed
+    /// them, the members would suspect a failure during a switchover.
     pub(crate) fn plan(&self, plan: Option<Plan>) {
         if let Some(plan) = &plan {
             self.connect(&plan.others);
@@ -158,7 +159,7 @@ impl Heartbeats {
         self.latest.send_replace(heartbeat);
     }
 
-    /// Whether every member of the plan says that it sees this, too. Waits for as long as one is silent.
+    /// Whether every member of the plan confirms this view of etcd. Waits without a timeout for missing responses.
     pub(crate) async fn ask(&self, sight: Sight) -> bool {
         let Some(members) = self.plan.borrow().as_ref().map(|plan| plan.others.clone()) else {
             return false;
@@ -194,7 +195,7 @@ impl Caller {
             }
             match failure {
                 Some(NoLine::Refused(why)) => self.refused(Some(why)),
-                // A member that restarts is back before the pauses have grown so long.
+                // Log only at the longest backoff, which a normal restart of a member does not reach.
                 Some(NoLine::Failed(why)) if pause == DIAL_PAUSE_MAX && !told => {
                     let member = &self.member;
                     tracing::info!(
@@ -239,7 +240,7 @@ impl Caller {
         Ok(())
     }
 
-    /// Until the connection is of no use any more.
+    /// Exchanges heartbeats until the connection fails.
     async fn talk(&mut self, mut line: Line) -> Option<()> {
         let mut unanswered = 0;
         // The last heartbeat may be older than the connection.

@@ -1,4 +1,4 @@
-//! Files as people really write them, with the real programs.
+//! Runs the real programs with configuration files as users write them in practice.
 
 use super::{Case, NOWHERE, words};
 use nix::sys::signal::{Signal, kill};

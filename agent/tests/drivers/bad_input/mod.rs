@@ -41,7 +41,7 @@ postgresql:
 struct Case {
     dir: PathBuf,
     text: String,
-    /// Who starts the agent, where this test may choose.
+    /// The user that starts the agent, if the test can switch users.
     user: &'static str,
 }
 
@@ -79,7 +79,7 @@ impl Case {
     /// A program as the user of this case, in its directory.
     fn command(&self, program: &str) -> Command {
         let mut command = Command::new("setpriv");
-        // Seldom as root: PostgreSQL refuses to run as root, and missing permissions would not be noticed.
+        // Avoid root: PostgreSQL refuses to run as root, and missing permissions would not be noticed.
         let (uid, gid) = (
             format!("--reuid={}", self.user),
             format!("--regid={}", self.user),
@@ -208,7 +208,7 @@ fn a_missing_key_is_named() {
     case.with(&line, "").is_refused(&["data_dir"]);
 }
 
-/// What it would write could not be used by PostgreSQL afterwards.
+/// PostgreSQL could not use the files that root would write.
 #[test]
 fn root_is_refused_and_nothing_is_written() {
     let mut case = Case::new("root", NOWHERE).with("restapi:", "log: {dir: LOGS}\nrestapi:");

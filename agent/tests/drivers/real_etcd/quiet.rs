@@ -59,7 +59,7 @@ async fn a_quiet_record_is_checked_and_a_challenge_is_answered() {
         .revision;
     assert_eq!(stands(&agent).await, written, "nothing was written");
 
-    // Another member doubts this one.
+    // Another member challenges this leader.
     let doubted = written.record.challenged(&"b".into()).expect("it is quiet");
     assert_eq!(doubted.w_ms, 3_600);
     let unchanged = Compare::Unchanged(Key::Record, written.modified);

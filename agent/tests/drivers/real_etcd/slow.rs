@@ -1,4 +1,4 @@
-//! An etcd that answers everything, but later than a member waits at first.
+//! An etcd that responds to every request, but later than a member's initial timeout.
 
 use garden_agent::lease::{Etcd, EtcdEvent, LeaseEvent};
 use garden_client::etcd::EtcdClient;

@@ -1,4 +1,5 @@
-//! Members that vouch for their leader, with a real etcd. It is frozen, so only they can extend the lease.
+//! Members that confirm their leader's lease by heartbeats. The real etcd is frozen, so only the members can extend the
+//! lease.
 
 use garden_agent::clock;
 use garden_agent::lease::{EtcdEvent, LeaseEvent};
@@ -130,7 +131,7 @@ async fn a_leader_whose_loop_hangs_falls_silent_and_is_heard_again_afterwards() 
     wait_for(&mut other.events, "heartbeat", came).await;
 }
 
-/// The other members wait for their own server meanwhile, so nobody else can tell.
+/// The other members keep waiting for their own server, so only the leader can report that all servers have failed.
 #[tokio::test]
 async fn the_leader_tells_when_it_has_tried_all_servers() {
     let cluster = Cluster::start(3).await;
@@ -190,7 +191,7 @@ async fn a_member_leaves_its_silent_server_when_the_leader_sees_more() {
     let leader = lead(&cluster, ("b", &other)).await;
     wait_for(&mut other.events, "heartbeat", heartbeat).await;
     cluster.servers[frozen].freeze();
-    // The first attempts fail if that was etcd's leader.
+    // The first attempts fail if the frozen server was etcd's leader.
     let put = Txn::always(vec![Op::put(Key::Status, "new")]);
     while !matches!(
         leader.etcd.commit(&put, LIMIT).await,

@@ -203,7 +203,7 @@ fn every_test_that_a_page_names_exists() {
     assert!(named > 40, "pages name their tests: {named}");
 }
 
-/// Rules that a page explains must be rules.
+/// Every rule that a page explains must exist in the code.
 #[test]
 fn rules_that_are_explained_exist() {
     let known: BTreeSet<&str> = Reason::RULES.iter().map(|(id, _)| *id).collect();

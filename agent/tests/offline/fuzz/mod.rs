@@ -1,4 +1,4 @@
-//! Feeds damaged examples to everything that reads what others wrote.
+//! Feeds mutated examples to every parser of external input.
 //!
 //! `GARDEN_LONG=1` runs 2,000 times as many, with a new seed. `FUZZ_RUNS=n` sets the number for each target,
 //! `FUZZ_TARGET=text` runs only the targets with that text in their name, and `FUZZ_SEED=n` repeats a run.

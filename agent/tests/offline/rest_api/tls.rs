@@ -175,7 +175,7 @@ async fn one_self_signed_ca_serves_as_server_and_client_certificate() {
     );
 }
 
-/// A member that is down is no news. One whose certificates do not fit the leader's must be told of.
+/// A member that is down needs no warning, but a certificate mismatch with the leader must be reported.
 #[tokio::test]
 async fn certificates_that_do_not_fit_refuse_the_leader() {
     let folder = Folder::new();

@@ -79,7 +79,7 @@ impl Server {
     pub fn freeze(&self) {
         let Some(pid) = self.pid() else { return };
         kill(pid, Signal::SIGSTOP).expect("stop etcd");
-        // One thread gets the signal. Until that one has had a processor, the others go on answering.
+        // One thread gets the signal. Until that thread is scheduled, the other threads keep responding.
         let stopped = WaitPidFlag::WSTOPPED | WaitPidFlag::WEXITED | WaitPidFlag::WNOWAIT;
         waitid(Id::Pid(pid), stopped).expect("wait until etcd has stopped");
     }
@@ -98,20 +98,20 @@ impl Server {
         }
     }
 
-    /// Starts it again with its old data.
+    /// Restarts the server with its data.
     pub fn restart(&mut self) {
         self.kill();
         self.spawn();
     }
 
-    /// Starts it again with etcd's own heartbeat and election timeout, which the tests shorten.
+    /// Restarts the server with etcd's own heartbeat and election timeout, which the tests shorten.
     pub fn restart_with_default_times(&mut self) {
         let short = |arg: &String| arg.starts_with("--heartbeat") || arg.starts_with("--election");
         self.args.retain(|arg| !short(arg));
         self.restart();
     }
 
-    /// Starts it again without data, as a new etcd cluster.
+    /// Restarts the server without data, as a new etcd cluster.
     pub fn wipe(&mut self) {
         self.kill();
         std::fs::remove_dir_all(&self.data_dir).expect("remove the data directory");

@@ -213,7 +213,7 @@ impl Server {
         Self::start_with(JournalReader::default(), config, records, describe).await
     }
 
-    /// The same with a journal.
+    /// Like `start`, with a journal.
     pub async fn start_with(
         journal: JournalReader,
         config: Arc<AgentConfig>,
@@ -266,7 +266,7 @@ impl Server {
         self.ask_with(method, target, "", body).await
     }
 
-    /// The same with more header lines, each ended by CRLF.
+    /// Like `ask`, with more header lines, each ended by CRLF.
     pub async fn ask_with(
         &self,
         method: &str,

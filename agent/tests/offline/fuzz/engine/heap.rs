@@ -3,10 +3,10 @@
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 
-/// What any input may cost: tables, buffers and the promise's own work.
+/// The allocation allowance for any input: tables, buffers and the property check itself.
 const BASE: u64 = 256 << 10;
 
-/// What each byte of it may cost.
+/// The additional allowance per byte of input.
 const PER_BYTE: u64 = 512;
 
 /// Bytes that may be allocated, and freed again, for an input of this length.

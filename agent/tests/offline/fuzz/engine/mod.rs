@@ -1,5 +1,5 @@
-//! A small fuzz engine for the stable toolchain: a corpus of real examples, mutations of them, and a promise for
-//! each reader that is more than "does not panic". `docs/internals/fuzzing.md` says how to use it.
+//! A small fuzz engine for the stable toolchain: a corpus of real examples, mutations of them, and a property for each
+//! parser that is stronger than "does not panic". `docs/internals/fuzzing.md` says how to use it.
 //!
 //! ```text
 //!  corpus/<target>/* ──▶ as they are ──▶ reader ──▶ accepted: becomes a parent of further mutations
@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Once;
 use watch::Watch;
 
-/// What a reader made of an input.
+/// The result of parsing an input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Seen {
     Accepted,
@@ -37,22 +37,22 @@ impl From<bool> for Seen {
     }
 }
 
-/// Which answers a reader has; a target in which one of them never comes tests nothing.
+/// The results that a parser can have. A target in which one result never occurs tests nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Answers {
     Both,
-    /// Whatever it is given means something.
+    /// The parser accepts every input.
     AcceptsAll,
 }
 
-/// A reader of what others wrote, and what it promises.
+/// A parser of external input, with the property that it must satisfy.
 pub struct Target {
     /// Also the directory of its corpus.
     pub name: &'static str,
-    /// Panics when a promise is broken.
+    /// Panics when the property is violated.
     pub read: fn(&[u8]) -> Seen,
     pub answers: Answers,
-    /// Pieces of the language that no file of the corpus has.
+    /// Tokens of the input language that the corpus lacks.
     pub words: &'static [&'static str],
     /// Its share of the mutations of a run.
     pub weight: u64,
@@ -92,17 +92,17 @@ impl Plan {
     }
 }
 
-/// Different failures of one target that are told.
+/// Maximum number of distinct failures that are reported per target.
 const FAILURES_MAX: usize = 8;
 
-/// Most parents; above it a new one takes the place of another.
+/// Maximum number of inputs kept for mutation. Beyond it, a new input replaces an old one.
 const PARENTS_MAX: usize = 2048;
 
-/// Most attempts to make a failing input smaller, and what they may allocate in all.
+/// Limits for shrinking a failing input: attempts, and total allocation.
 const SHRINK_MAX: usize = 4000;
 const SHRINK_BYTES_MAX: u64 = 1 << 30;
 
-/// What became of one target.
+/// The result of fuzzing one target.
 #[derive(Debug, Default)]
 pub struct Report {
     pub runs: u64,
@@ -113,8 +113,8 @@ pub struct Report {
     pub failures: BTreeMap<String, String>,
 }
 
-/// Runs all targets, prints their table, and fails when a promise was broken, a file of the corpus is not read as
-/// its name says, or a target does not bite.
+/// Runs all targets, prints their table, and fails when a property is violated, a file of the corpus is not read as its
+/// name says, or a target never produces one of its expected results.
 pub fn run_all(targets: &[Target], corpus: &Path, plan: &Plan) {
     let mut lines = Vec::new();
     let mut wrong = strangers(targets, corpus);
@@ -210,7 +210,7 @@ pub fn run(target: &Target, examples: &[Example], plan: &Plan) -> Report {
             if parents.len() < PARENTS_MAX {
                 parents.push(input);
             } else {
-                // The examples themselves stay.
+                // The corpus examples are never replaced.
                 let at = mutator.below(parents.len() - examples.len()) + examples.len();
                 parents[at] = input;
             }
@@ -239,7 +239,7 @@ impl Course<'_> {
         }
     }
 
-    /// `None` when a promise was broken.
+    /// `None` if the property is violated.
     fn try_one(&mut self, input: &[u8]) -> Option<Seen> {
         self.watch.see(input);
         self.report.runs += 1;
@@ -279,7 +279,7 @@ impl Course<'_> {
     }
 }
 
-/// A broken promise: what was said, and where.
+/// A violated property: the panic message and its location.
 struct Fault {
     place: String,
     message: String,
@@ -298,7 +298,7 @@ fn attempt(target: &Target, input: &[u8]) -> Result<(Seen, u64), Fault> {
             place: String::from("unknown place"),
             message: String::from("panicked"),
         })),
-        // In place of a clock: work that grows faster than its input also allocates so, nearly always.
+        // Allocation substitutes for time: superlinear work nearly always allocates superlinearly, too.
         Ok(_) if used > heap::limit(input.len()) => Err(Fault {
             place: String::from("heap limit"),
             message: format!("{used} bytes allocated for {} bytes of input", input.len()),

@@ -1,4 +1,4 @@
-//! Turns examples into what nobody wrote: damage as disks and networks do it, and damage that knows the language.
+//! Mutates examples, by random corruption and by syntax-aware changes.
 
 use std::collections::BTreeSet;
 
@@ -7,10 +7,10 @@ const SIZE_MAX: usize = 2 << 10;
 const LARGE_MAX: usize = 32 << 10;
 const LARGE_EVERY: usize = 500;
 
-/// Enough for days.
+/// Maximum number of remembered input shapes, enough for a run of several days.
 const SHAPES_MAX: usize = 1 << 22;
 
-/// Numbers at which arithmetic and formats end.
+/// Boundary values of integer types and formats.
 const NUMBERS: [&str; 24] = [
     "0",
     "-0",
@@ -38,7 +38,7 @@ const NUMBERS: [&str; 24] = [
     "0.1",
 ];
 
-/// What means something to more than one reader, or breaks text that is cut at a byte.
+/// Tokens that are significant to several parsers, or that break code which slices text at a byte offset.
 const COMMON: [&str; 46] = [
     "null", "true", "false", "on", "off", "{}", "[]", "\"\"", "{", "}", "[", "]", "(", ")", "\"",
     "'", ":", ",", ";", "=", "/", "\\", "\\u0000", "\\ud800", "%", "%2", "%00", "%ff", "+", "-",
@@ -50,7 +50,7 @@ const COMMON: [&str; 46] = [
 pub struct Mutator {
     rng: fastrand::Rng,
     words: Vec<Vec<u8>>,
-    /// Of the parents.
+    /// The shapes of the inputs that are kept for mutation.
     shapes: BTreeSet<u64>,
     size_max: usize,
 }
@@ -76,7 +76,7 @@ impl Mutator {
         self.rng.usize(..limit)
     }
 
-    /// Whether an input that was accepted is to be a parent: none had its shape, and it is not too long.
+    /// Whether to keep an accepted input for further mutation: its shape is new, and it is not too long.
     pub fn keeps(&mut self, input: &[u8]) -> bool {
         input.len() <= self.size_max && self.shapes.len() < SHAPES_MAX && {
             let shape = self.shape(input);
@@ -84,7 +84,7 @@ impl Mutator {
         }
     }
 
-    /// What is left when unknown words are all the same, and numbers of the same length.
+    /// A hash of the input's structure, in which all unknown words are equal, and so are numbers of the same length.
     fn shape(&self, input: &[u8]) -> u64 {
         let mut shape = Vec::with_capacity(input.len());
         let mut done = 0;
@@ -177,7 +177,7 @@ impl Mutator {
         input.splice(at..at, word);
     }
 
-    /// A token by a word, or by a token of another input.
+    /// Replaces a token with a dictionary word or a token of another input.
     fn replace_token(&mut self, input: &mut Vec<u8>, other: &[u8]) {
         let Some((start, end)) = self.pick(&spans(input, is_word)) else {
             return;
@@ -230,7 +230,7 @@ impl Mutator {
         input.splice(start..end, other[from..to].iter().copied());
     }
 
-    /// A whole part of another input, with the word before it, behind a bracket or a separator of this one.
+    /// Inserts a part of another input, with its preceding word, after a bracket or separator.
     fn nest(&mut self, input: &mut Vec<u8>, other: &[u8]) {
         let breaks = |input: &[u8]| spans(input, |byte| b"{[(,;\n".contains(byte));
         let Some((from, to)) = self.pick(&parts(other)) else {
@@ -275,7 +275,7 @@ impl Mutator {
         }
     }
 
-    /// Thousands of the same thing: where work that grows with the square shows.
+    /// Repeats a piece thousands of times, to expose quadratic work.
     fn blow_up(&mut self, input: &mut Vec<u8>) {
         let (start, end) = self.range(input);
         let block = if self.rng.bool() {
@@ -317,7 +317,7 @@ fn word_before(input: &[u8], at: usize) -> usize {
         .map_or(0, |before| before + 1)
 }
 
-/// Words of an example, and words with what stands around them.
+/// The words of an example, alone and with their surrounding characters.
 fn tokens(example: &[u8]) -> Vec<Vec<u8>> {
     let joined = |byte: &u8| is_word(byte) || b"-./:+@%\"'".contains(byte);
     let all = spans(example, is_word)

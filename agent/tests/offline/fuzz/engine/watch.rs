@@ -1,5 +1,5 @@
-//! Keeps the input of the moment in a file, for what cannot be caught: a stack that overflows, memory that is used
-//! up, a reader that never comes back.
+//! Saves the current input to a file, for failures that cannot be caught: stack overflow, memory exhaustion or an
+//! endless loop.
 
 use std::cell::Cell;
 use std::fs::File;

@@ -101,7 +101,7 @@ pub fn config(input: &[u8]) -> Seen {
     }
 }
 
-/// The safety conditions of `ClusterConfig`, by whole numbers of another kind than those of the code.
+/// Checks the safety conditions of `ClusterConfig`, with other integer types than the product uses.
 fn assert_config_fits_together(config: &ClusterConfig) {
     let (ttl, loop_wait) = (
         config.timing.ttl().as_secs(),
@@ -318,7 +318,7 @@ pub fn key(input: &[u8]) -> Seen {
     Seen::Accepted
 }
 
-/// All of a cluster: a line is a key, a blank and its value. Then what is told of it to clients and operators.
+/// All keys of a cluster, one `key value` per line. Also builds the documents that clients and operators get.
 pub fn snapshot(input: &[u8]) -> Seen {
     let mut snapshot = Snapshot::default();
     for (line, modified) in text(input).lines().zip(1..) {

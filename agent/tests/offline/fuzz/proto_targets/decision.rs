@@ -1,6 +1,5 @@
-//! The decision itself, from moments that the simulator recorded: whatever etcd, members and PostgreSQL
-//! say, it is taken, twice in the same way, and told in a sentence. A panic there would take down every member that
-//! reads the same key.
+//! Fuzzes `decide` with observations that the simulator recorded. For any input it must return a deterministic decision
+//! with a message. A panic would take down every member that reads the same key.
 
 use crate::fuzz::engine::Seen;
 use proto::config::Settings;

@@ -67,7 +67,7 @@ pub const TARGETS: [Target; 27] = [
     both("handover_body", requests::handover, requests::WORDS, 30),
 ];
 
-/// Values in etcd and answers of programs are read so everywhere.
+/// Decodes bytes as the product does for etcd values and program output.
 fn text(input: &[u8]) -> Cow<'_, str> {
     String::from_utf8_lossy(input)
 }
@@ -106,7 +106,7 @@ fn alike(left: &Value, right: &Value) -> bool {
     }
 }
 
-/// What a value may grow to when it is written anew: `\u0000` for a byte, and the names of fields.
+/// Checks the size of a value after it is written again, allowing `\u0000` for each byte, plus field names.
 fn fits(written: &str, input: &[u8]) {
     let limit = 8 * input.len() + 512;
     assert!(

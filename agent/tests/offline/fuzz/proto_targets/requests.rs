@@ -1,4 +1,4 @@
-//! What REST is asked: the part behind `?`, and bodies.
+//! Query strings and bodies of REST requests.
 
 use super::{object, text};
 use crate::fuzz::engine::Seen;
@@ -27,10 +27,10 @@ pub const WORDS: &[&str] = &[
     "\"15.1\"",
 ];
 
-/// In July 2026: examples have moments before and after it.
+/// A time in July 2026. The examples have timestamps before and after it.
 const NOW: WallTime = WallTime(1_784_887_932_000);
 
-/// An answer is a short page with a code that the interface has.
+/// Checks that a refusal is short and has a status code of the REST API.
 fn refused(reply: &Reply, input: &[u8]) {
     assert!([400, 412, 422, 500, 503].contains(&reply.code), "{reply:?}");
     assert!(reply.text.len() <= 2 * input.len() + 200, "{reply:?}");
@@ -56,7 +56,7 @@ pub fn query(input: &[u8]) -> Seen {
     Seen::Accepted
 }
 
-/// Written another way than the code under test: by pieces between the `%`.
+/// An independent implementation of percent decoding, which splits at `%`.
 fn decoded(text: &str) -> String {
     let mut bytes = Vec::new();
     for (index, piece) in text.replace('+', " ").split('%').enumerate() {
@@ -157,7 +157,7 @@ fn assert_stored(request: &HandoverRequest) {
     }
 }
 
-/// A moment that was accepted is ahead, and means the same to the readers of the record.
+/// An accepted timestamp is in the future, and members read the same time from the record.
 fn assert_moment(shown: &str, at: WallTime) {
     assert!(at >= NOW, "{shown} is past");
     assert_eq!(WallTime::parse(shown), Some(at), "{shown}");

@@ -1,5 +1,5 @@
-//! The engine against readers with a known fault: it must find each, make the input small, and call a target that
-//! tests nothing by its name.
+//! Tests the engine on parsers with known bugs. It must find each bug, shrink the input, and report a target that tests
+//! nothing.
 
 use crate::fuzz::engine::{Answers, Example, Plan, Report, Seen, Target, run, run_all};
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! Small languages: PostgreSQL's, people's, and those between agents, and between agent and guardian.
+//! Small text formats of PostgreSQL and of operators, and the protocols between agents and to the guardian.
 
 use super::text;
 use crate::fuzz::engine::Seen;
@@ -14,7 +14,7 @@ use proto::wal::{Lsn, Timeline, TimelineHistory};
 use serde_json::Value;
 use std::collections::BTreeSet;
 
-/// Above those of the examples.
+/// A timeline above those in the examples.
 const TIMELINE: Timeline = Timeline(1000);
 
 pub fn waldump(input: &[u8]) -> Seen {
@@ -87,7 +87,7 @@ pub fn lsn(input: &[u8]) -> Seen {
     Seen::from(by_grammar)
 }
 
-/// `synchronous_standby_names`: what we write in place of a value enforces the same.
+/// `synchronous_standby_names`: a value that is parsed and written again enforces the same quorum.
 pub fn names(input: &[u8]) -> Seen {
     let text = text(input);
     let Some(parsed) = parse_names(&text) else {
@@ -146,7 +146,7 @@ pub fn size(input: &[u8]) -> Seen {
     let text = text(input);
     let bytes = size::bytes(&text);
     if let Some(bytes) = bytes {
-        // Beyond that a number with a fraction does not hold every whole one.
+        // Above 2^53, an `f64` cannot represent every integer.
         if bytes.unsigned_abs() < 1 << 53 {
             assert_eq!(size::bytes(&bytes.to_string()), Some(bytes), "{text:?}");
         }

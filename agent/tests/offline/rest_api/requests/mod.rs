@@ -293,7 +293,7 @@ async fn a_scheduled_switchover_is_stored_and_deleted() {
         server.etcd.get("failover").as_deref(),
         Some(r#"{"leader":"gd-a","scheduled_at":"2099-01-01T00:00:00+00:00"}"#)
     );
-    // There is room for one, and whoever asked for the first learns that it is gone.
+    // Only one switchover can be scheduled, and the response reports that the first was dropped.
     let body = r#"{"leader": "gd-a", "scheduled_at": "2099-01-02T00:00:00Z"}"#;
     let reply = server.ask("POST", "/switchover", Some(body)).await;
     assert_eq!(
