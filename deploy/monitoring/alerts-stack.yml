@@ -1,4 +1,4 @@
-# Alert rules for what is around the agents in the production stack: HAProxy, etcd, PostgreSQL's own figures,
+# Alert rules for what is around the agents in the production stack: HAProxy, etcd, PostgreSQL's metrics,
 # backups. Those for the agents are in alerts.yml.
 groups:
 - name: gardenos-haproxy
@@ -47,7 +47,7 @@ groups:
     labels: {severity: warning}
     annotations:
       summary: "{{ $labels.instance }} is down"
-      description: "With one of three lost nothing happens; with two nobody can be elected. scripts/replace-etcd-member."
+      description: "etcd tolerates the loss of one of three servers; after two, no leader can be elected. See scripts/replace-etcd-member."
   - alert: EtcdNoLeader
     expr: max(etcd_server_has_leader) == 0
     for: 15s
@@ -60,7 +60,7 @@ groups:
     labels: {severity: warning}
     annotations:
       summary: "{{ $labels.instance }} takes {{ $value | humanizeDuration }} to write to its disk"
-      description: "It shares the disk with PostgreSQL; give its volume another one."
+      description: "etcd shares the disk with PostgreSQL; move etcd's volume to a separate disk."
   - alert: EtcdElections
     expr: increase(etcd_server_leader_changes_seen_total[1h]) > 4
     labels: {severity: warning}
@@ -71,7 +71,7 @@ groups:
     for: 5m
     labels: {severity: critical}
     annotations:
-      summary: "{{ $labels.instance }} is nearly full; then it takes no writes and nobody can lead"
+      summary: "{{ $labels.instance }} is nearly full; a full etcd accepts no writes, so no leader can be elected"
 - name: gardenos-postgres
   rules:
   - alert: PostgresExporterDown
@@ -79,7 +79,7 @@ groups:
     for: 2m
     labels: {severity: warning}
     annotations:
-      summary: "no figures of PostgreSQL from {{ $labels.instance }}"
+      summary: "no PostgreSQL metrics from {{ $labels.instance }}"
   - alert: PostgresConnectionsNearLimit
     expr: sum by (instance) (pg_stat_activity_count) / on (instance) pg_settings_max_connections > 0.85
     for: 5m
@@ -91,12 +91,12 @@ groups:
     for: 30m
     labels: {severity: warning}
     annotations:
-      summary: "nobody reads the slot {{ $labels.slot_name }} on {{ $labels.instance }}"
-      description: "It keeps WAL up to max_slot_wal_keep_size, then it is lost."
+      summary: "no consumer reads the slot {{ $labels.slot_name }} on {{ $labels.instance }}"
+      description: "The slot retains WAL up to max_slot_wal_keep_size, and is then invalidated."
   - alert: ArchiveFails
     expr: increase(pg_stat_archiver_failed_count[15m]) > 0 and on (instance) increase(pg_stat_archiver_archived_count[15m]) == 0
     for: 15m
     labels: {severity: critical}
     annotations:
       summary: "WAL of {{ $labels.instance }} does not reach the backup repository"
-      description: "Point-in-time recovery ends where it stopped, and the disk fills. scripts/backup check."
+      description: "Point-in-time recovery ends at the last archived file, and the disk fills up. Run scripts/backup check."

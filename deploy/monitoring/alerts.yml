@@ -18,7 +18,7 @@ groups:
     labels: {severity: critical}
     annotations:
       summary: "{{ $labels.scope }} has more than one primary"
-      description: "For some seconds after a failover the old primary's last scrape may still count. Longer: look at once."
+      description: "For some seconds after a failover the old primary's last scrape may still count. If the alert lasts longer, investigate immediately."
       runbook: docs/how-to/alerts.md#postgrestwoprimaries
   - alert: PostgresClusterUnlocked
     # A member that cannot read etcd reports "unlocked", too.
@@ -26,7 +26,7 @@ groups:
     for: 30s
     labels: {severity: critical}
     annotations:
-      summary: "nobody holds the leader lock of {{ $labels.scope }}"
+      summary: "no member holds the leader lock of {{ $labels.scope }}"
       runbook: docs/how-to/alerts.md#postgresclusterunlocked
   - alert: AgentDown
     expr: up{job="patroni"} == 0
@@ -47,7 +47,7 @@ groups:
     for: 30s
     labels: {severity: critical}
     annotations:
-      summary: "the agent of {{ $labels.name }} decides nothing any more"
+      summary: "the agent of {{ $labels.name }} has stalled"
       runbook: docs/how-to/alerts.md#agentstandsstill
   - alert: LeaseShort
     # Zero means that the member is not the leader.
@@ -56,7 +56,7 @@ groups:
     labels: {severity: warning}
     annotations:
       summary: "the lease of {{ $labels.name }} is renewed late"
-      description: "Checks leave it above three quarters of its length. Look at etcd's latency."
+      description: "Normally more than three quarters of the lease remain. Check etcd's latency."
       runbook: docs/how-to/alerts.md#leaseshort
   - alert: PrimaryHeldBack
     # A former primary is held back, too, but holds no lease.
@@ -65,7 +65,7 @@ groups:
     labels: {severity: critical}
     annotations:
       summary: "{{ $labels.name }} leads but takes no clients"
-      description: "What was recovered is not on enough synchronous standbys, or it can neither renew nor commit."
+      description: "WAL recovered after a crash has not reached enough synchronous standbys, or the leader can neither renew its lease nor commit."
       runbook: docs/how-to/alerts.md#primaryheldback
   - alert: EtcdNotSeen
     expr: time() - patroni_dcs_last_seen > 60
@@ -79,7 +79,7 @@ groups:
     for: 10s
     labels: {severity: critical}
     annotations:
-      summary: "{{ $labels.scope }} goes on without etcd"
+      summary: "{{ $labels.scope }} runs in failsafe mode without etcd"
       runbook: docs/how-to/alerts.md#failsafemode
   - alert: ReplicaNotStreaming
     expr: patroni_replica == 1 and patroni_postgres_streaming == 0

@@ -1,4 +1,4 @@
-//! The table of members that `gardenctl list` shows: what each cell says. `gardenctl` draws it.
+//! The content of the table that `gardenctl list` shows. `gardenctl` renders it.
 
 use crate::config::{ClusterConfig, Tags};
 use crate::dcs::{ClusterView, MemberRecord, Snapshot};
@@ -10,15 +10,15 @@ use crate::wal::megabytes;
 use serde_json::{Map, Value};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The port that is not shown.
+/// PostgreSQL's default port, which the table omits.
 const DEFAULT_PORT: u16 = 5432;
 
 /// One member.
 #[derive(Clone, Debug, PartialEq)]
 pub struct MemberRow {
-    /// Its name.
+    /// The name of the member.
     pub name: MemberName,
-    /// Where it stands, if its configuration says so.
+    /// The site of the member, if one is configured.
     pub site: Option<String>,
     /// Levels below the root of the replication tree; the leader is at zero.
     pub depth: usize,
@@ -26,32 +26,32 @@ pub struct MemberRow {
     pub host: String,
     /// `Leader`, `Standby Leader`, `Sync Standby`, `Quorum Standby` or `Replica`.
     pub role: String,
-    /// As published.
+    /// The state that the member has published.
     pub state: String,
-    /// Its timeline, when known.
+    /// The timeline of the member, if known.
     pub timeline: Option<u32>,
-    /// How far it has received WAL.
+    /// The WAL position that the member has received.
     pub receive: WalCell,
-    /// How far it has replayed WAL.
+    /// The WAL position that the member has replayed.
     pub replay: WalCell,
     /// A restart of its PostgreSQL is pending.
     pub pending_restart: bool,
-    /// Each parameter that needs it, and `old->new`.
+    /// Each parameter with a pending restart, and its change as `old->new`.
     pub pending_reasons: Vec<(String, String)>,
-    /// When a restart is scheduled, and for which versions.
+    /// The time of a scheduled restart, with its version condition.
     pub scheduled_restart: Option<String>,
-    /// Its tags.
+    /// The tags of the member.
     pub tags: Map<String, Value>,
 }
 
-/// A position and its distance from the leader.
+/// A WAL position and its lag behind the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WalCell {
-    /// Of the leader nothing is shown.
+    /// The cell is empty for the leader.
     Leader,
-    /// Not published.
+    /// The member has not published the position.
     Unknown,
-    /// Published.
+    /// The member has published the position.
     At {
         /// The position.
         lsn: Lsn,
@@ -60,7 +60,7 @@ pub enum WalCell {
     },
 }
 
-/// What stands in `/initialize`, for the caption.
+/// The system identifier or the initialization state from `/initialize`, for the caption.
 pub fn identity(snapshot: &Snapshot) -> &str {
     match snapshot.entries.get("initialize").map(|e| e.value.as_str()) {
         None => "uninitialized",
@@ -69,7 +69,7 @@ pub fn identity(snapshot: &Snapshot) -> &str {
     }
 }
 
-/// All members by name.
+/// All members, ordered by name.
 pub fn rows(view: &ClusterView, config: &ClusterConfig) -> Vec<MemberRow> {
     let with_port = ports_matter(view);
     view.members
@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn half_a_megabyte_goes_to_the_even_neighbour() {
+    fn half_a_megabyte_is_rounded_to_even() {
         let half = 1u64 << 19;
         for (halves, expected) in [(0, 0), (1, 0), (2, 1), (3, 2), (4, 2), (5, 2), (7, 4)] {
             assert_eq!(megabytes(halves * half), expected, "{halves} halves");
@@ -308,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_leader_everybody_hangs_below_nothing() {
+    fn without_a_leader_the_tree_has_no_root() {
         assert_eq!(
             tree_of(&[("members/a", "{}"), ("members/b", "{}")]),
             ["+a", "+b"]
@@ -333,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn ports_appear_when_they_tell_something() {
+    fn ports_are_shown_only_if_unusual_or_needed_to_distinguish_members() {
         let hosts = |first: &str, second: &str| {
             let value =
                 |address: &str| format!(r#"{{"conn_url":"postgres://{address}/postgres"}}"#);

@@ -74,7 +74,8 @@ pub async fn adopt_upgrade(session: &Session, args: AdoptUpgrade) -> CtlResult<(
     Ok(())
 }
 
-/// The identifier and the record of a cluster that was shut down in order. The error is a reason and advice.
+/// The system identifier and the lease record of a cluster that was shut down cleanly. The error is a reason and
+/// advice.
 fn stopped(
     view: &ClusterView,
     paused: bool,
@@ -141,7 +142,7 @@ mod tests {
 
     /// In each refused case a primary of the old version may still run.
     #[test]
-    fn only_a_cluster_that_was_shut_down_in_order_gets_a_new_identifier() {
+    fn only_a_cleanly_stopped_cluster_gets_a_new_identifier() {
         let released = json!({"initialize": ID, "record": record("released")});
         assert_eq!(refusal(&released, false), None);
         assert!(refusal(&released, true).is_some_and(|text| text.contains("paused")));

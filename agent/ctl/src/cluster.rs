@@ -13,34 +13,34 @@ use proto::overview::{EtcdState, Facts, Reports};
 use proto::rest::live::Heard;
 use std::time::Duration;
 
-/// Budget of one read or write in etcd.
+/// Timeout of one read or write in etcd.
 pub const ETCD_LIMIT: Duration = Duration::from_secs(10);
 
-/// See the module.
+/// The state of one cluster, read from etcd and from its members.
 pub struct Cluster {
-    /// Its name.
+    /// The name of the cluster.
     pub scope: String,
     /// Citus group, when one was asked for.
     pub group: Option<i64>,
     /// The raw records.
     pub snapshot: Snapshot,
-    /// Their meaning.
+    /// The parsed records.
     pub view: ClusterView,
-    /// The meaning of the dynamic configuration.
+    /// The parsed dynamic configuration.
     pub config: ClusterConfig,
-    /// Why etcd does not answer; then all this comes from the members.
+    /// Why etcd is unavailable. If this is set, the other fields come from the members.
     pub etcd_away: Option<String>,
-    /// etcd has said that it is full, so that nobody can take the lock.
+    /// etcd has reached its quota, so no member can take the leader lock.
     pub etcd_full: bool,
-    /// What the agents have told beyond the records.
+    /// Facts from the responses of the agents that the records in etcd do not contain.
     pub heard: Heard,
-    /// What the agents say of themselves, from the same question. Nothing while etcd is away.
+    /// The response of each agent to `GET /garden`. Empty while etcd is unavailable.
     pub words: Reports,
     etcd: EtcdClient,
 }
 
 impl Cluster {
-    /// From these records.
+    /// Builds the cluster from a snapshot of its keys.
     pub fn new(scope: &str, group: Option<i64>, snapshot: Snapshot, etcd: EtcdClient) -> Self {
         let view = ClusterView::read(&snapshot);
         let config = view
@@ -93,7 +93,7 @@ impl Cluster {
         Ok(Self::new(&self.scope, self.group, snapshot, etcd))
     }
 
-    /// Writes to etcd; `false` when somebody else was faster.
+    /// Commits a transaction in etcd; `false` if a concurrent change made it fail.
     pub async fn commit(&self, txn: &Txn) -> CtlResult<bool> {
         match self.etcd.commit(txn, ETCD_LIMIT).await {
             TxnOutcome::Committed(_) => Ok(true),
@@ -123,7 +123,7 @@ impl Cluster {
         Some((name, &entry.record))
     }
 
-    /// All members by name.
+    /// All members, ordered by name.
     pub fn members(&self) -> impl Iterator<Item = (&MemberName, &MemberRecord)> {
         self.view
             .members
@@ -146,7 +146,7 @@ impl Cluster {
             .collect()
     }
 
-    /// Where the agents of the members are.
+    /// The REST API URL of each member.
     pub fn contacts(&self) -> Contacts {
         let url = |(name, record): (&MemberName, &MemberRecord)| {
             Some((name.clone(), record.api_url.clone()?))
@@ -154,7 +154,7 @@ impl Cluster {
         self.members().filter_map(url).collect()
     }
 
-    /// The names of all members, for people.
+    /// The names of the members, separated by commas.
     pub fn names(&self) -> String {
         let names: Vec<&str> = self.members().map(|(name, _)| name.as_str()).collect();
         match names.as_slice() {

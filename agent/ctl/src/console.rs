@@ -1,4 +1,4 @@
-//! Talking to the operator: output, questions, and times.
+//! Interaction with the operator: output, prompts and timestamps.
 
 use super::error::{CtlError, CtlResult, says};
 use super::terminal;
@@ -8,7 +8,7 @@ use proto::rest::stamp::Stamp;
 use std::io::{self, BufRead, IsTerminal, Write};
 use std::os::fd::AsFd;
 
-/// Asks until there is an answer. An empty one means the default, if there is one.
+/// Prompts until the operator enters a value. Empty input selects the default, if there is one.
 pub fn prompt(question: &str, default: Option<&str>) -> CtlResult<String> {
     loop {
         match default {
@@ -24,7 +24,7 @@ pub fn prompt(question: &str, default: Option<&str>) -> CtlResult<String> {
     }
 }
 
-/// A question whose default is no.
+/// Asks a yes/no question. The default is no.
 pub fn confirm(question: &str) -> CtlResult<bool> {
     loop {
         write(&format!("{question} [y/N]: "));
@@ -36,7 +36,7 @@ pub fn confirm(question: &str) -> CtlResult<bool> {
     }
 }
 
-/// Asks, on standard error, without showing what is typed where there is a terminal.
+/// Prompts on standard error for a secret. A terminal does not echo the input.
 pub fn secret(question: &str) -> CtlResult<String> {
     eprint!("{question}: ");
     let quiet = Quiet::new();
@@ -47,7 +47,7 @@ pub fn secret(question: &str) -> CtlResult<String> {
     answer
 }
 
-/// Writes to standard output. A terminal gets no commands that stand in names or results.
+/// Writes to standard output. On a terminal, control sequences in names or query results are neutralized.
 pub fn write(text: &str) {
     if io::stdout().is_terminal() {
         write_bytes(terminal::harmless(text).as_bytes());
@@ -63,7 +63,7 @@ pub fn clear() {
     }
 }
 
-/// Ends the program when nobody reads its output any more.
+/// Writes to standard output, and exits if that fails, for example because the pipe is closed.
 fn write_bytes(bytes: &[u8]) {
     let mut out = io::stdout();
     if out.write_all(bytes).and_then(|()| out.flush()).is_err() {
@@ -71,17 +71,17 @@ fn write_bytes(bytes: &[u8]) {
     }
 }
 
-/// A remark beside the output, on standard error.
+/// Prints a `Note:` line on standard error.
 pub fn note(text: &str) {
     eprintln!("Note: {}", terminal::harmless(text));
 }
 
-/// What to do next, on standard error. `text` is a sentence without its full stop.
+/// Prints advice as a `Hint:` line on standard error. `text` is a sentence without its full stop.
 pub fn hint(text: &str) {
     eprintln!("Hint: {}.", terminal::harmless(text));
 }
 
-/// A line without its end. The end of input aborts the command.
+/// Reads a line, without its newline. The end of input aborts the command.
 fn read_line() -> CtlResult<String> {
     let mut line = String::new();
     match io::stdin().lock().read_line(&mut line) {
@@ -90,7 +90,7 @@ fn read_line() -> CtlResult<String> {
     }
 }
 
-/// Keeps a terminal from showing what is typed, for as long as it lives.
+/// Disables the echo of the terminal until this value is dropped.
 struct Quiet(nix::libc::termios);
 
 impl Quiet {
@@ -141,7 +141,7 @@ pub fn timestamp_seconds() -> String {
     Zoned::now().strftime("%Y-%m-%d %H:%M:%S").to_string()
 }
 
-/// A time as an example in a question: an hour from now.
+/// The time one hour from now, as an example for prompts.
 pub fn example_time() -> String {
     let now = Zoned::now();
     let later = now.checked_add(jiff::Span::new().hours(1)).unwrap_or(now);
@@ -181,7 +181,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn moments_without_a_zone_are_local() {
+    fn timestamps_without_a_zone_are_local_time() {
         let zone = TimeZone::fixed(jiff::tz::offset(2));
         let read = |text: &str| parse_moment(text, &zone).map(|stamp| stamp.render('T'));
         assert_eq!(
@@ -197,16 +197,16 @@ mod tests {
         assert_eq!(read("soon"), None);
     }
 
-    /// People have `TZ=Asia/Tokyo` in their session. It needs the time zones of the system.
+    /// Operators may have `TZ=Asia/Tokyo` in their session. This test needs the time zone database of the system.
     #[test]
-    fn a_zone_has_its_offset_by_name() {
+    fn a_named_time_zone_resolves_to_its_offset() {
         let tokyo = TimeZone::get("Asia/Tokyo").expect("the package tzdata is installed");
         let read = parse_moment("2031-01-05 9:00", &tokyo).map(|stamp| stamp.render('T'));
         assert_eq!(read.as_deref(), Some("2031-01-05T09:00:00+09:00"));
     }
 
     #[test]
-    fn messages_have_five_digits() {
+    fn timestamps_have_five_fractional_digits() {
         let shown = timestamp();
         assert_eq!(shown.len(), "2026-01-01 00:00:00.12345".len(), "{shown}");
     }

@@ -1,5 +1,5 @@
-//! The addresses of the members, remembered for the time when etcd does not answer: one file in the user's cache
-//! directory, written whenever a cluster that was read has other members than before.
+//! A cache of the members' addresses, for use while etcd is unavailable. It is one file in the user's cache directory,
+//! and is rewritten when the members of a cluster change.
 
 use proto::ids::MemberName;
 use serde_json::{Map, Value, json};
@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 /// Members and the URLs of their agents.
 pub type Contacts = BTreeMap<MemberName, String>;
 
-/// The file; `None` where there is no home.
+/// The path of the cache file; `None` if the user has no home directory.
 pub fn file() -> Option<PathBuf> {
     let named = std::env::var_os("XDG_CACHE_HOME").filter(|path| !path.is_empty());
     let base = named.map(PathBuf::from);
@@ -17,7 +17,7 @@ pub fn file() -> Option<PathBuf> {
     Some(base.join("gardenctl").join("members.json"))
 }
 
-/// The members of a cluster as they were seen last.
+/// The cached members of a cluster.
 pub fn recall(file: &Path, cluster: &str) -> Contacts {
     let all = read(file);
     let members = all.get(cluster).and_then(Value::as_object);
@@ -28,7 +28,7 @@ pub fn recall(file: &Path, cluster: &str) -> Contacts {
     members.into_iter().flatten().filter_map(url).collect()
 }
 
-/// Keeps the members of a cluster. Nothing depends on it, so a file that cannot be written is left alone.
+/// Stores the members of a cluster. The cache is optional, so write errors are ignored.
 pub fn keep(file: &Path, cluster: &str, members: &Contacts) {
     if members.is_empty() || recall(file, cluster) == *members {
         return;
@@ -39,7 +39,7 @@ pub fn keep(file: &Path, cluster: &str, members: &Contacts) {
         return;
     };
     let _ = std::fs::create_dir_all(directory);
-    // Whoever reads at the same moment sees the old file or the new one.
+    // The rename is atomic, so a concurrent reader sees either the old or the new file.
     let new = file.with_extension(format!("{}.new", std::process::id()));
     let written = std::fs::write(&new, Value::Object(all).to_string());
     if written.and_then(|()| std::fs::rename(&new, file)).is_err() {
@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_cluster_has_its_members_and_a_broken_file_has_none() {
+    fn members_are_cached_per_cluster_and_a_corrupt_cache_is_empty() {
         let directory = tempfile::tempdir().expect("a directory");
         let file = directory.path().join("a").join("members.json");
         let members = |url: &str| Contacts::from([("a".into(), url.to_owned())]);

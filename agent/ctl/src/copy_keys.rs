@@ -1,5 +1,5 @@
-//! `copy-keys`: what etcd holds about a cluster goes from one of its two stores into the other, while the cluster is
-//! paused and its agents are exchanged.
+//! `copy-keys`: copies the keys of a paused cluster between the v2 and v3 stores of etcd, while its agents are
+//! replaced.
 
 use super::args::{CopyKeys, StoreVersion};
 use super::cluster::Cluster;
@@ -16,8 +16,8 @@ use std::time::Duration;
 /// How long each etcd server has to answer.
 const LIMIT: Duration = Duration::from_secs(5);
 
-/// What a cluster is: which data belongs to it, how it is configured, how it came to its timeline, and who may be
-/// promoted without losing a commit. Who leads and who is a member is written by those who do and are.
+/// The persistent state: system identifier, configuration, timeline history and synchronous standbys. The leader key
+/// and the member keys are not copied, because the agents write them.
 const COPIED: [Key; 4] = [Key::Initialize, Key::Config, Key::History, Key::Sync];
 
 type Keys = BTreeMap<Key, String>;
@@ -31,7 +31,7 @@ impl From<OldStoreError> for CtlError {
     }
 }
 
-/// Copies the keys, unless somebody leads there already.
+/// Copies the keys, unless the cluster already has a leader in the target store.
 pub async fn copy_keys(session: &Session, args: CopyKeys) -> CtlResult<()> {
     let cluster = session
         .cluster_or(args.cluster_name.as_deref(), args.group)
@@ -80,7 +80,8 @@ fn copied_from(cluster: &Cluster) -> Keys {
     COPIED.into_iter().filter_map(value).collect()
 }
 
-/// What is written, or why nothing may be.
+/// The keys to write. Fails if the source has no such cluster or is not paused, or if the target has a different
+/// cluster.
 fn plan(scope: &str, from: &Keys, to: &Keys) -> CtlResult<Keys> {
     let system = from
         .get(&Key::Initialize)
@@ -113,7 +114,7 @@ fn plan(scope: &str, from: &Keys, to: &Keys) -> CtlResult<Keys> {
         .collect())
 }
 
-/// One transaction, that comes to nothing when somebody begins to lead meanwhile.
+/// Writes the keys to the v3 store in one transaction, which fails if they or the leader key have changed.
 async fn commit(cluster: &Cluster, copy: &Keys) -> CtlResult<()> {
     let unchanged = |key: &Key| match cluster.snapshot.entries.get(&key.to_string()) {
         Some(entry) => Compare::Unchanged(key.clone(), entry.modified),
@@ -127,8 +128,8 @@ async fn commit(cluster: &Cluster, copy: &Keys) -> CtlResult<()> {
     match cluster.commit(&Txn::when(when, then)).await? {
         true => Ok(()),
         false => says(
-            "somebody else changed the keys meanwhile: nothing was copied",
-            "look at the cluster with `gardenctl list`, then repeat the command",
+            "the keys were changed concurrently: nothing was copied",
+            "check the cluster with `gardenctl list`, then repeat the command",
         ),
     }
 }
@@ -159,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_a_cluster_is_goes_over_and_only_in_pause() {
+    fn only_persistent_keys_are_copied_and_only_while_paused() {
         let none = Keys::new();
         let copied = plan("demo", &keys("7", true), &none).expect("paused");
         assert_eq!(

@@ -1,4 +1,4 @@
-//! `edit-config`: writes to etcd, unless somebody else has changed the configuration meanwhile.
+//! `edit-config`: changes the dynamic configuration in etcd, unless it was changed concurrently.
 
 use super::args::EditConfig;
 use super::cluster::Cluster;
@@ -19,7 +19,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Largest file that is read; no configuration comes near.
+/// Maximum size of an input file, far above that of any real configuration.
 const INPUT_BYTES_MAX: u64 = 16 << 20;
 
 /// `edit-config`.
@@ -74,7 +74,7 @@ pub async fn edit(session: &Session, args: EditConfig) -> CtlResult<()> {
     if !cluster.commit(&txn).await? {
         return says(
             "Config modification aborted due to concurrent changes",
-            "look with `gardenctl show-config`, and repeat your change if it is still needed",
+            "check `gardenctl show-config`, and repeat your change if it is still needed",
         );
     }
     say!("Configuration changed");
@@ -82,8 +82,8 @@ pub async fn edit(session: &Session, args: EditConfig) -> CtlResult<()> {
     Ok(())
 }
 
-/// Refuses a new value that can have no meaning, unless somebody insists, and tells of other slips. What was wrong before
-/// does not keep anybody from another change.
+/// Refuses new invalid values unless `insists` (`--force`) is set, and warns of other new mistakes. Existing mistakes
+/// do not block a change.
 fn judge(before: &Map<String, Value>, after: &Map<String, Value>, insists: bool) -> CtlResult<()> {
     if let Some(why) = rules::refusal(before, after) {
         return says(
@@ -101,8 +101,7 @@ fn judge(before: &Map<String, Value>, after: &Map<String, Value>, insists: bool)
     if !problems.is_empty() && !insists {
         return says(
             problems.join("; "),
-            "nothing was changed. Correct it, or repeat the command with --force; the members would go on with the \
-             value that they have",
+            "nothing was changed. Correct it, or repeat the command with --force; the members would then keep the previous value",
         );
     }
     for slip in slips(after).iter().filter(|slip| news(slip)) {
@@ -111,7 +110,7 @@ fn judge(before: &Map<String, Value>, after: &Map<String, Value>, insists: bool)
     Ok(())
 }
 
-/// All that the members do not take as it is written.
+/// A message for each setting that the members reject, adjust or ignore.
 pub fn slips(document: &Map<String, Value>) -> Vec<String> {
     let (usable, problems) = dynamic::usable(document, &Map::new());
     let unknown = dynamic::unknown(document);
@@ -129,7 +128,7 @@ fn changes_named(args: &EditConfig) -> bool {
     args.replace.is_some() || args.apply.is_some() || !args.set.is_empty() || !args.pg.is_empty()
 }
 
-/// How a setting is written.
+/// The hint after a malformed `-s` or `-p`.
 const SETTING: &str = "write KEY=VALUE, for example -s synchronous_mode=true or -p work_mem=64MB";
 
 /// The result of all options: --replace first, then --apply, then single settings.
@@ -205,7 +204,7 @@ fn edited(cluster: &Cluster, before: &Map<String, Value>) -> CtlResult<Map<Strin
         let code = status.code().unwrap_or(1);
         return says(
             format!("Editor exited with return code {code}"),
-            "nothing was changed; EDITOR names another editor",
+            "nothing was changed; set EDITOR to use another editor",
         );
     }
     let text = std::fs::read_to_string(&file.0).map_err(|source| CtlError::Io {
@@ -234,7 +233,7 @@ fn editor() -> CtlResult<Vec<String>> {
     }
 }
 
-/// A file that only this user can read. It is removed in the end.
+/// A temporary file that only this user can read. It is removed on drop.
 struct Scratch(PathBuf);
 
 impl Scratch {

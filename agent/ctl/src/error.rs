@@ -1,5 +1,4 @@
-//! Why a command could not be carried out. Each error ends with one line, `Error: …`, a line with what to do next, and
-//! exit code 1.
+//! The errors of commands. An error is printed as a line `Error: …` and a hint, and the exit status is 1.
 
 use garden_client::etcd::EtcdError;
 use garden_client::http::HttpError;
@@ -7,15 +6,15 @@ use garden_client::tls::TlsError;
 use garden_config::ConfigError;
 use std::io;
 
-/// See the module.
+/// Why a command has failed.
 #[derive(Debug, thiserror::Error)]
 pub enum CtlError {
-    /// A sentence that scripts may know, and what to do next.
+    /// An error message that scripts may match, with advice.
     #[error("{text}")]
     Says {
-        /// The sentence.
+        /// The error message.
         text: String,
-        /// A sentence without its full stop.
+        /// The recommended action, without a final full stop.
         advice: String,
     },
     /// The operator has answered no.
@@ -24,38 +23,38 @@ pub enum CtlError {
     /// The operator has ended the dialogue: end of input, or Ctrl-C.
     #[error("Aborted!")]
     Aborted,
-    /// `doctor` has found something, and has said so.
+    /// The command has failed, and has already printed the details.
     #[error("the cluster has problems that need attention")]
     Failed,
-    /// The command line is not understood; clap's text and exit code 2.
+    /// The command line is invalid. clap prints the message, and the exit status is 2.
     #[error(transparent)]
     Usage(#[from] clap::Error),
-    /// The configuration.
+    /// The configuration is missing or invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// etcd.
+    /// A request to etcd has failed.
     #[error("failed to {}", chain(.0))]
     Etcd(EtcdError),
     /// A write whose outcome is unknown.
     #[error("the write to etcd may or may not have happened: {0}")]
     Ambiguous(String),
-    /// TLS files of the REST client.
+    /// The TLS files of the REST client cannot be loaded.
     #[error("failed to {}", chain(.0))]
     Tls(TlsError),
     /// The agent of a member does not answer.
     #[error("member {member} is not accessible")]
     Member {
-        /// Its name.
+        /// The name of the member.
         member: String,
-        /// Why.
+        /// The underlying error.
         source: HttpError,
     },
-    /// The terminal or a file.
+    /// An I/O error on the terminal or a file.
     #[error("{what}")]
     Io {
-        /// What was tried.
+        /// The operation that has failed.
         what: String,
-        /// Why it did not work.
+        /// The underlying error.
         source: io::Error,
     },
 }
@@ -74,7 +73,7 @@ impl From<TlsError> for CtlError {
 }
 
 impl CtlError {
-    /// What to do next. `None` where the operator has decided, or the text of the error says it.
+    /// The recommended action. `None` if the operator has cancelled, or if the output already contains advice.
     pub fn advice(&self) -> Option<&str> {
         Some(match self {
             Self::Says { advice, .. } => advice,
@@ -96,7 +95,7 @@ impl CtlError {
                  with -d etcd3://HOST:2379/NAMESPACE"
             }
             Self::Ambiguous(_) => {
-                "look with `gardenctl show-config` or `gardenctl list` whether it has happened before you repeat it"
+                "check with `gardenctl show-config` or `gardenctl list` whether the write has happened before you repeat it"
             }
             Self::Tls(_) => "check the files that section ctl of the configuration names",
             Self::Member { source, .. } => match source {
@@ -105,13 +104,13 @@ impl CtlError {
                 }
                 HttpError::Connect { .. } => {
                     "check that its agent runs and that its port can be reached from here; `gardenctl doctor` asks \
-                     all members. The members after it were not asked"
+                     all members. The request was not sent to the remaining members"
                 }
                 HttpError::Broken(_)
                 | HttpError::NotUpgraded(_)
                 | HttpError::Timeout(_)
                 | HttpError::Stalled(_) => {
-                    "the request may have been carried out: look with `gardenctl list` before you repeat it"
+                    "the request may have been carried out: check `gardenctl list` before you repeat it"
                 }
             },
             Self::Io { .. } => "check that the path exists and that you may use it",
@@ -119,10 +118,10 @@ impl CtlError {
     }
 }
 
-/// What commands return.
+/// The result of a command.
 pub type CtlResult<T> = Result<T, CtlError>;
 
-/// An error with a sentence that scripts may know, and with what to do next.
+/// An error message that scripts may match, with advice.
 pub fn says<T>(text: impl Into<String>, advice: impl Into<String>) -> CtlResult<T> {
     Err(CtlError::Says {
         text: text.into(),
@@ -130,7 +129,7 @@ pub fn says<T>(text: impl Into<String>, advice: impl Into<String>) -> CtlResult<
     })
 }
 
-/// The end of a command to which the operator has answered no.
+/// The error for a confirmation that the operator has declined.
 pub fn declined<T>(text: impl Into<String>) -> CtlResult<T> {
     Err(CtlError::Declined(text.into()))
 }
@@ -153,7 +152,7 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn a_request_that_may_have_been_carried_out_is_not_simply_repeated() {
+    fn the_advice_after_a_timeout_warns_against_repeating_the_request() {
         let lost = |source| CtlError::Member {
             member: String::from("a"),
             source,

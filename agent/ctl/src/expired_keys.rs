@@ -1,8 +1,8 @@
-//! A leader whose keys in etcd have lapsed.
+//! Handles a leader whose keys in etcd have expired.
 //!
-//! `/leader` and the members' keys hang on etcd leases, which may run out while etcd stands still. The lock is `/record`,
-//! so the leader goes on, and writes its keys again within seconds. Meanwhile the keys alone would show a primary that is
-//! not the leader, and the advice for that is to stop it.
+//! `/leader` and the member keys are attached to etcd leases, which may expire while etcd stalls. The leader lock is
+//! `/record`, so the leader keeps its role and writes its keys again within seconds. Meanwhile the keys alone would
+//! show a primary without the lock, and gardenctl would wrongly advise stopping that primary.
 
 use super::cluster::Cluster;
 use super::console;
@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep};
 const RETURN_LIMIT: Duration = Duration::from_secs(5);
 const READ_EVERY: Duration = Duration::from_millis(200);
 
-/// Puts the missing keys into the view, if the owner of the record says that it still has its lease.
+/// Adds the missing keys to the view, if the owner of the lease record reports a valid lease.
 pub async fn complete(session: &Session, scope: &str, view: &mut ClusterView) {
     let Some(owner) = leader(session, scope, view).await else {
         return;
@@ -36,7 +36,7 @@ pub async fn complete(session: &Session, scope: &str, view: &mut ClusterView) {
     });
 }
 
-/// The cluster as it is when the members have written their keys again. A change of the leader needs the real ones.
+/// Waits until the members have written their keys again, because a switchover or failover needs the keys in etcd.
 ///
 /// # Errors
 /// When the leader still has its lease after [`RETURN_LIMIT`], and no keys.
@@ -65,7 +65,7 @@ pub async fn wait_for_keys(session: &Session, mut cluster: Cluster) -> CtlResult
     Ok(cluster)
 }
 
-/// The owner of the record, if its keys have lapsed and it says that it still has its lease.
+/// The owner of the lease record, if its keys have expired and it reports a valid lease.
 async fn leader(session: &Session, scope: &str, view: &ClusterView) -> Option<MemberName> {
     let held = view.record.as_ref().map(|entry| &entry.record);
     let owner = &held
@@ -85,7 +85,7 @@ async fn leader(session: &Session, scope: &str, view: &ClusterView) -> Option<Me
         .then(|| owner.clone())
 }
 
-/// The members by `/failsafe`, which hangs on no lease.
+/// The members listed in `/failsafe`, which does not expire.
 fn listed(view: &ClusterView) -> Contacts {
     let listed = view.failsafe.as_ref().map(|list| list.members.clone());
     listed.unwrap_or_default()
@@ -103,7 +103,8 @@ async fn has_lease(session: &Session, scope: &str, name: &MemberName, url: &str)
     left.is_some_and(|ms| ms > 0)
 }
 
-/// A member of which only the address is known. It is one of ours, or the record would not be the lock.
+/// A member of which only the address is known. It runs garden-agent, because `/record` is not the lock if any member
+/// runs Patroni.
 fn member_at(api_url: String) -> MemberEntry {
     MemberEntry {
         record: MemberRecord {

@@ -1,4 +1,4 @@
-//! `explain`: why each member leads or does not, in its own words if it is ours, and what happens if the leader is lost.
+//! `explain`: the role and the last decision of each member, and what happens if the leader is lost.
 
 use super::args::Explain;
 use super::cluster::Cluster;
@@ -15,13 +15,13 @@ use proto::overview::{problems, tree, verdict};
 use proto::rest::live::SILENT;
 use serde_json::Value;
 
-/// Lines below a member are set in by so much.
+/// Indentation of the lines below a member, in columns.
 const INDENT: usize = 4;
 
 /// `explain`.
 pub async fn explain(session: &Session, args: Explain) -> CtlResult<()> {
     let cluster = session.look_or(args.cluster.as_deref(), args.group).await?;
-    // Most commands begin with the name of the cluster, so it is often written here, too.
+    // Most commands take the cluster name first, so operators often pass it here instead of a member.
     let is_member = |name: &&str| *name != cluster.scope || cluster.member(name).is_some();
     let members: Vec<_> = match args.member.as_deref().filter(is_member) {
         None => cluster.leader_first(),
@@ -56,7 +56,7 @@ pub async fn explain(session: &Session, args: Explain) -> CtlResult<()> {
     Ok(())
 }
 
-/// Prints a sentence, on a terminal in lines that fit.
+/// Prints a sentence, wrapped to the width of the terminal.
 fn print(text: &str, indent: usize) {
     let blanks = " ".repeat(indent);
     match Screen::of_output().width {
@@ -73,7 +73,7 @@ fn print(text: &str, indent: usize) {
     }
 }
 
-/// What the member says about its last decision. One that has not told yet is asked again, and patiently.
+/// The member's report of its last decision. If there is no report yet, the request is repeated with a longer timeout.
 async fn own_words(
     session: &Session,
     cluster: &Cluster,
@@ -96,7 +96,7 @@ async fn own_words(
                 words(scope, name, &document)
             }
             _ => vec![String::from(
-                "its agent is Patroni, which does not explain itself: see its log",
+                "its agent is Patroni, which does not report its decisions: see its log",
             )],
         },
     }
@@ -123,7 +123,7 @@ fn words(scope: &str, name: &MemberName, document: &Value) -> Vec<String> {
     }
     if let Some(timeline) = number("target_timeline") {
         lines.push(format!(
-            "it was started for timeline {timeline}, since the archive has a newer one that no leader had: see `gardenctl doctor`"
+            "it was started for timeline {timeline}, because the archive has a newer timeline that no leader created: see `gardenctl doctor`"
         ));
     }
     if let Some(why) = text("failure").filter(|why| !reason.contains(why)) {
@@ -147,7 +147,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_members_words_leave_out_what_it_does_not_say() {
+    fn fields_that_a_member_does_not_report_are_omitted() {
         let words = |document: &Value| words("demo", &"n1".into(), document);
         let document = json!({"rule": "leading", "reason": "I lead", "lease_remaining_ms": 7});
         assert_eq!(
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn trouble_comes_with_advice_and_is_told_once() {
+    fn a_failure_is_printed_once_and_with_advice() {
         let why = "start failed: postmaster 7 ended";
         let document = json!({"rule": "wait-start", "failure": why,
             "reason": format!("PostgreSQL failed to start 2 times: {why}")});

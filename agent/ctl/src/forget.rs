@@ -11,7 +11,7 @@ use proto::ids::MemberName;
 /// How often the transaction is tried while the leader keeps changing the same keys.
 const ATTEMPTS: usize = 3;
 
-/// Removes a member that is gone for good from the cluster's list of members, and gives up its replication slot.
+/// Removes a permanently lost member from the cluster's list of members, and releases its replication slot.
 pub async fn forget(session: &Session, args: Forget) -> CtlResult<()> {
     let scope = session.scope_or(args.cluster.as_deref())?;
     let mut cluster = session.cluster(scope, args.group).await?;
@@ -26,7 +26,8 @@ pub async fn forget(session: &Session, args: Forget) -> CtlResult<()> {
                 return says(format!("Cannot forget {name}: {why}"), advice);
             }
         };
-        let question = format!("Is {name} gone for good? Its replication slot will be dropped.");
+        let question =
+            format!("Is {name} permanently removed? Its replication slot will be dropped.");
         if !std::mem::replace(&mut confirmed, true) && !confirm(&question)? {
             return declined("Aborting forget");
         }

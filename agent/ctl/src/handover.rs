@@ -19,7 +19,7 @@ use proto::rest::json::to_text;
 use proto::rest::stamp::Stamp;
 use serde_json::{Map, Value, json};
 
-/// Which of the two.
+/// Whether the request is a switchover or a failover.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
     Switchover,
@@ -42,7 +42,7 @@ impl Kind {
     }
 }
 
-/// What is asked for.
+/// The switchover or failover that the operator has requested.
 struct OperatorRequest {
     kind: Kind,
     leader: Option<String>,
@@ -105,7 +105,7 @@ pub async fn failover(session: &Session, args: Failover) -> CtlResult<()> {
     }
     if cluster.view.sync.quorum > 0 && cluster.leader().is_none() {
         tracing::warn!(
-            "the last commits may be on another standby than {name}; an election without a request loses none"
+            "the last commits may be on another standby than {name}; an automatic failover would lose no commits"
         );
     }
     let wish = OperatorRequest {
@@ -122,7 +122,8 @@ pub async fn failover(session: &Session, args: Failover) -> CtlResult<()> {
     go(session, &cluster, wish, force).await
 }
 
-/// For a request that no leader will carry out. The candidate refuses it, too, unless it is Patroni or an old version.
+/// Refuses a failover without the leader's cooperation if it could leave two primaries. The candidate checks that, too,
+/// unless it runs Patroni or an older agent.
 fn refuse_second_primary(cluster: &Cluster, wish: &OperatorRequest) -> CtlResult<()> {
     let checked = wish.kind == Kind::Failover && !wish.old_primary_is_down;
     let candidate = wish.candidate.as_deref().filter(|_| checked);
@@ -187,7 +188,7 @@ fn best_of_site(cluster: &Cluster, site: &str) -> CtlResult<String> {
     Ok(name.to_string())
 }
 
-/// Asks for a candidate where none was named, and checks it.
+/// Prompts for a candidate if none was named, and validates the candidate.
 fn candidate(
     cluster: &Cluster,
     kind: Kind,
@@ -279,7 +280,7 @@ async fn go(
             );
             sayn!("{}", members::table(cluster));
             let who = match cluster.leader() {
-                Some(_) => "the leader does it",
+                Some(_) => "the leader executes the request",
                 None => "there is no leader, so the candidate takes over",
             };
             console::hint(&format!(
@@ -298,7 +299,7 @@ async fn go(
             sayn!("{}", members::table(&now));
             if let Some(old) = coming_back(cluster, &now) {
                 console::note(&format!(
-                    "{old} is on its way back as a standby; `gardenctl list` shows when it streams"
+                    "{old} is rejoining as a standby; `gardenctl list` shows when it streams"
                 ));
             }
         }
@@ -306,7 +307,7 @@ async fn go(
             say!("{title} failed, details: {code}, {body}");
             if body.to_lowercase().contains("status unknown") {
                 console::hint(
-                    "it may still happen: look with `gardenctl list` who leads before you repeat it",
+                    "the request may still be executed: check the leader with `gardenctl list` before you repeat it",
                 );
             } else {
                 console::hint(&advice(cluster, &wish, &body));
@@ -324,7 +325,7 @@ fn coming_back<'c>(before: &'c Cluster, now: &Cluster) -> Option<&'c MemberName>
     (!streams && now.leader().is_some()).then_some(old)
 }
 
-/// What to do after a refusal. The refusal itself stays as scripts know it.
+/// Advice after a refusal. The text of the refusal is not changed, because scripts match it.
 fn advice(cluster: &Cluster, wish: &OperatorRequest, refusal: &str) -> String {
     let scope = &cluster.scope;
     let candidate = wish.candidate.as_deref().unwrap_or_default();
@@ -346,7 +347,9 @@ fn advice(cluster: &Cluster, wish: &OperatorRequest, refusal: &str) -> String {
     if refusal.contains("leader name does not match") {
         return String::from("another member leads by now: `gardenctl list` shows which");
     }
-    String::from("`gardenctl explain` says of each member whether it could take over, and why not")
+    String::from(
+        "`gardenctl explain` shows for each member whether it could take over, and why not",
+    )
 }
 
 fn confirm_wish(cluster: &Cluster, wish: &OperatorRequest) -> CtlResult<()> {
@@ -367,7 +370,7 @@ fn confirm_wish(cluster: &Cluster, wish: &OperatorRequest) -> CtlResult<()> {
     })
 }
 
-/// Sends the request to the leader's agent, without a leader to the candidate's.
+/// Sends the request to the leader's agent or, if there is no leader, to the candidate's agent.
 async fn ask(
     session: &Session,
     cluster: &Cluster,
@@ -404,7 +407,7 @@ async fn ask(
         )
     };
     let answer = send(wish.kind.name()).await?;
-    // Very old agents know only the other endpoint.
+    // Very old versions of Patroni have only `/failover`.
     let unknown = answer.status.as_u16() == 501
         && answer
             .text()

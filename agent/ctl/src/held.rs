@@ -1,4 +1,4 @@
-//! Reports what the clients of the poolers noticed of a switchover or a restart.
+//! Reports how the clients of the poolers were held during a switchover or restart.
 
 use super::cluster::Cluster;
 use super::say;
@@ -6,13 +6,13 @@ use proto::dcs::HoldRecord;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// A hold ends by itself within this time.
+/// The agents resume paused poolers within this time.
 const LIMIT: Duration = Duration::from_secs(11);
 
 const POLL: Duration = Duration::from_millis(50);
 
-/// The hold that was made since `before` was read, after waiting for its end. `None` if there was none, or if etcd does
-/// not respond.
+/// Waits for the end of the pooler pause that began after `before` was read, and returns its record. `None` if there
+/// was no pause, or if etcd does not respond.
 pub async fn outcome(before: &Cluster) -> Option<HoldRecord> {
     if before.config.poolers.is_empty() {
         return None;

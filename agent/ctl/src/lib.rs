@@ -103,7 +103,7 @@ pub fn main<Log>(start_log: impl FnOnce(&LogConfig) -> Log) -> ExitCode {
     let outcome = match runtime {
         Ok(runtime) => {
             let outcome = runtime.block_on(async {
-                // Questions block the thread that asks them, so another one waits for Ctrl-C.
+                // A prompt blocks its thread, so another thread waits for Ctrl-C.
                 tokio::spawn(abort_on_interrupt());
                 run(cli).await
             });
@@ -142,7 +142,8 @@ async fn abort_on_interrupt() {
     }
 }
 
-/// Warnings go to standard error. The last of three variables that is set names the level.
+/// The log goes to standard error. The first of the listed variables that is set gives the level; the default is
+/// WARNING.
 fn log_config() -> LogConfig {
     let variables = ["PATRONI_LOG_LEVEL", "PATRONI_LOGLEVEL", "LOGLEVEL"];
     let level = variables.iter().find_map(|name| std::env::var(name).ok());
@@ -153,7 +154,7 @@ fn log_config() -> LogConfig {
     }
 }
 
-/// The version. Scripts that call this program `patronictl` read the version of Patroni.
+/// The version line. If the program is invoked as `patronictl`, it reports the compatible Patroni version, for scripts.
 fn own_version() -> String {
     let name = std::env::args_os().next();
     let name = name.as_deref().map(Path::new).and_then(Path::file_stem);
@@ -210,7 +211,7 @@ async fn run(cli: Cli) -> CtlResult<()> {
         Command::Lost(args) => lost::lost(session, args).await,
         Command::Explain(args) => explain::explain(session, args).await,
         Command::Doctor(args) => doctor::doctor(session, args).await,
-        // Done above, because they need no configuration.
+        // These commands were handled above, because they need no configuration.
         Command::Completion(_) | Command::Man(_) => Ok(()),
     }
 }

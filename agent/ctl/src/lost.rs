@@ -1,4 +1,4 @@
-//! `lost`: what each change of leader has cost, and the approval for a member that would discard commits.
+//! `lost`: shows the commits lost by each change of leader, and approves a rewind that would discard commits.
 
 use super::args::{Format, Lost};
 use super::cluster::Cluster;
@@ -15,7 +15,7 @@ use proto::overview::receipt::{self, Receipt};
 use proto::time::WallTime;
 use serde_json::{Value, json};
 
-/// All entries that an agent keeps in memory.
+/// The number of journal entries that an agent keeps in memory.
 const JOURNAL_ENTRIES: u32 = 500;
 
 const ROUTE: &str = "garden/lost";
@@ -54,7 +54,7 @@ pub async fn lost(session: &Session, args: Lost) -> CtlResult<()> {
     Ok(())
 }
 
-/// Replaces the records of the open route by those that need authentication.
+/// Replaces the public records of discarded WAL with the full records, which need authentication.
 async fn add_tables_and_paths(session: &Session, cluster: &Cluster, records: &mut Records) {
     let mut urls = cluster.contacts();
     urls.retain(|name, _| {
@@ -170,7 +170,7 @@ fn documents(receipts: &[Receipt]) -> Sheet {
     }
 }
 
-/// What each member has discarded, and where it is now.
+/// Prints what each member has discarded, and where the WAL is saved.
 fn details(cluster: &Cluster, receipt: &Receipt) {
     for (index, tail) in receipt
         .tails
@@ -194,7 +194,7 @@ fn details(cluster: &Cluster, receipt: &Receipt) {
             let early = tail.commits_with_unknown_tables;
             say!("{early} of them began before that position, and may have changed other tables.");
         }
-        // The others have a part of the same commits.
+        // Only the largest record lists its tables: the other members have a subset of the same commits.
         if index == 0 && !tail.tables.is_empty() {
             sayn!("{}", tables(&tail.tables).draw(None, Screen::of_output()));
         }

@@ -1,5 +1,4 @@
-//! What is made from the command lines themselves: shell completion, man pages, and the reference page
-//! of the options.
+//! Generates shell completion, man pages and the reference page from the definition of a command line.
 
 use clap::{Arg, Args, Command};
 use clap_complete::Shell;
@@ -17,7 +16,7 @@ pub struct Completion {
 /// `man`.
 #[derive(Clone, Debug, Args)]
 pub struct Man {
-    /// Directory to write the pages into; made when it is not there
+    /// Directory for the pages; created if it does not exist
     pub directory: PathBuf,
 }
 
@@ -71,7 +70,7 @@ fn examples(command: &Command) -> String {
     format!("\n```sh\n{}\n```\n", lines.join("\n"))
 }
 
-/// One row for each argument. Options of the program itself are those of every command.
+/// A table with one row for each argument. Global options are listed only if `own` is set.
 fn table(command: &Command, own: bool) -> String {
     let shown =
         |arg: &&Arg| !arg.is_hide_set() && !["help", "version"].contains(&arg.get_id().as_str());

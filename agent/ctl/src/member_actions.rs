@@ -18,8 +18,8 @@ use proto::rest::json::to_text;
 use proto::rest::stamp::Stamp;
 use serde_json::{Map, json};
 
-/// What an agent answers whose pending restart has to wait for that of the leader, or is over: `max_connections` and its
-/// like are raised on the standbys first, and lowered on the leader first.
+/// The response of an agent whose restart is no longer pending, or must follow the leader's restart: parameters such as
+/// `max_connections` are raised on the standbys first, and lowered on the leader first.
 const NOT_NOW: &str = "restart conditions are not satisfied";
 
 /// `restart`.
@@ -85,7 +85,7 @@ pub async fn restart(session: &Session, args: Restart) -> CtlResult<()> {
     .await
 }
 
-/// Sends the request to one member after the other. Of several immediate restarts, the first that fails is the last.
+/// Sends the request to one member at a time. A series of immediate restarts stops at the first failure.
 async fn restart_each(
     session: &Session,
     cluster: &Cluster,
@@ -95,7 +95,7 @@ async fn restart_each(
 ) -> CtlResult<()> {
     let mut again = Vec::new();
     for (index, &(name, record)) in chosen.iter().enumerate() {
-        // Without --force the refusal of the agent is shown.
+        // --force replaces an existing schedule. Without --force, the agent refuses the request.
         if args.force.force && scheduled && record.scheduled_restart.is_some() {
             flush_one(session, (name, record), Quiet::WhenDone).await?;
         }
@@ -153,7 +153,7 @@ fn confirm_restart(
     }
 }
 
-/// How a version is written.
+/// The hint after an invalid `--pg-version`.
 const VERSION: &str = "write it like 16.4; members with a lower version are restarted";
 
 fn restart_body(args: &Restart, version: &str, scheduled: Option<&Stamp>) -> CtlResult<String> {
@@ -204,7 +204,7 @@ pub async fn reload(session: &Session, args: Reload) -> CtlResult<()> {
         let answer = session.demand(name, record, Method::POST, "reload", None);
         let answer = match answer.await {
             Ok(answer) => answer,
-            // A reload disturbs nobody, and the others may wait for it.
+            // Continue with the other members: a reload is harmless, and they may need it.
             Err(CtlError::Member { source, .. }) => {
                 say!("Failed: reload for member {name}, {}", chain(&source));
                 silent = true;

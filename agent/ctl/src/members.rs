@@ -1,7 +1,7 @@
 //! `list` and `topology`: the table of the members, which most other commands print, too.
 //!
-//! In a pipe it is exactly that of `patronictl`. On a terminal it has colours, and what does not fit beside each other is
-//! written below.
+//! In a pipe, the table is identical to that of `patronictl`. On a terminal it has colours, and columns that do not fit
+//! are printed below the table.
 
 use super::args::{Format, Group, List, Topology, Watch};
 use super::cluster::Cluster;
@@ -21,13 +21,13 @@ use std::time::Duration;
 /// A longer reason for a pending restart is left out of a table.
 const REASON_CHARS_MAX: usize = 50;
 
-/// `-W`.
+/// The interval of `-W`.
 const REPEAT_EVERY: Duration = Duration::from_secs(2);
 
 /// How the members are shown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Layout {
-    /// By name, in a format.
+    /// Ordered by name, in this format.
     List(Format),
     /// As a tree, in a table.
     Topology,
@@ -69,7 +69,8 @@ pub async fn topology(session: &Session, args: Topology) -> CtlResult<()> {
     }
 }
 
-/// The clusters that were named, else the configured one; and for people, what is wrong with the members.
+/// The output for the named clusters, or else for the configured cluster, and the notes about problems that follow a
+/// table.
 async fn read(
     session: &Session,
     named: &[String],
@@ -102,7 +103,7 @@ async fn read(
     Ok((text, trouble))
 }
 
-/// Waits for the next round; `false` when there is none.
+/// Waits until the command is due again; `false` if it is not repeated.
 pub async fn again(watch: Watch) -> bool {
     match period(watch) {
         Some(pause) => {
@@ -128,7 +129,7 @@ pub fn table(cluster: &Cluster) -> String {
     members(cluster, layout, false, Screen::of_output())
 }
 
-/// The cluster, read for a command about it, which prints the table first.
+/// Reads a cluster and prints its table of members, before a command changes the cluster.
 pub async fn read_and_show(session: &Session, scope: &str, group: Group) -> CtlResult<Cluster> {
     let cluster = session.cluster(scope, group).await?;
     let cluster = super::expired_keys::wait_for_keys(session, cluster).await?;
@@ -137,7 +138,7 @@ pub async fn read_and_show(session: &Session, scope: &str, group: Group) -> CtlR
     Ok(cluster)
 }
 
-/// The members in a layout.
+/// Renders the members in the given layout.
 pub fn members(cluster: &Cluster, layout: Layout, extended: bool, screen: Screen) -> String {
     let rows = match layout {
         Layout::List(_) => cluster_table::rows(&cluster.view, &cluster.config),
@@ -172,7 +173,7 @@ fn caption(cluster: &Cluster) -> String {
     }
 }
 
-/// A column, and what each member has in it.
+/// A column, and the function that computes its cell for a member.
 type Filled<'r> = (Column, Box<dyn Fn(&'r MemberRow) -> Value + 'r>);
 
 fn sheet<'r>(cluster: &'r Cluster, rows: &'r [MemberRow], layout: Layout, extended: bool) -> Sheet {
@@ -265,7 +266,7 @@ fn optional_columns<'r>(layout: Layout) -> [Filled<'r>; 4] {
     ]
 }
 
-/// What matters most, for a narrow terminal: one lag instead of two positions and two lags.
+/// The reduced table for a narrow terminal: one lag instead of two positions and two lags.
 fn narrow(rows: &[MemberRow]) -> Sheet {
     let mut columns: Vec<Filled<'_>> = columns_of_members().into();
     let behind = |row: &MemberRow| match (row.receive, row.replay) {
@@ -280,7 +281,7 @@ fn narrow(rows: &[MemberRow]) -> Sheet {
     filled(columns, rows)
 }
 
-/// What a narrow table has no room for.
+/// The details that the narrow table omits, one on each line.
 fn details(rows: &[MemberRow]) -> String {
     let mut text = String::new();
     for row in rows {
@@ -372,7 +373,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn eighty_columns_are_enough() {
+    fn the_table_fits_into_eighty_columns() {
         let member = |host: &str, more: Value| {
             let mut record = json!({"conn_url": format!("postgres://{host}:5432/postgres"),
                 "state": "running", "role": "replica", "replication_state": "streaming",
@@ -410,7 +411,7 @@ mod tests {
     }
 
     #[test]
-    fn a_period_of_zero_is_none() {
+    fn a_watch_interval_of_zero_runs_once() {
         let watch = |repeat, watch| period(Watch { repeat, watch });
         assert_eq!(watch(true, None), Some(REPEAT_EVERY));
         assert_eq!(watch(true, Some(0.5)), Some(Duration::from_millis(500)));

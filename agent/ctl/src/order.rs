@@ -1,6 +1,5 @@
-//! In which order members are restarted. Some parameters must not be lower on a standby than on its primary: there a
-//! standby pauses its replay, or does not start. So they are raised on the standbys first, and lowered on the primary
-//! first.
+//! The order of restarts. If certain parameters are lower on a standby than on its primary, the standby pauses replay
+//! or does not start. They are therefore raised on the standbys first, and lowered on the primary first.
 
 use super::select::Chosen;
 use proto::dcs::MemberRecord;
@@ -8,7 +7,7 @@ use proto::ids::MemberName;
 use serde_json::Value;
 use std::cmp::Ordering;
 
-/// PostgreSQL documentation, "Hot Standby", "Administrator's Overview".
+/// The parameters that must not be lower on a standby; see "Hot Standby" in the PostgreSQL manual.
 const ORDERED: [&str; 5] = [
     "max_connections",
     "max_locks_per_transaction",
@@ -17,18 +16,18 @@ const ORDERED: [&str; 5] = [
     "max_worker_processes",
 ];
 
-/// Who is restarted first.
+/// Which members are restarted first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum First {
     /// A parameter is lowered.
     Leader,
     /// A parameter is raised.
     Standbys,
-    /// It does not matter.
+    /// The order does not matter.
     Anybody,
 }
 
-/// What the pending restart of the leader asks for.
+/// The order that the leader's pending parameter changes require.
 pub fn first(leader: &MemberRecord) -> First {
     // A standby that is restarted too early keeps the old value, and needs another restart.
     if lowered(leader) > 0 {
@@ -40,12 +39,12 @@ pub fn first(leader: &MemberRecord) -> First {
     }
 }
 
-/// How many of these parameters the pending restart of a member lowers.
+/// How many of the `ORDERED` parameters the pending restart of a member lowers.
 pub fn lowered(record: &MemberRecord) -> usize {
     changes(record).filter(|change| change.is_gt()).count()
 }
 
-/// The old value compared with the new one, for each of these parameters that waits for a restart.
+/// The old value compared with the new one, for each `ORDERED` parameter with a pending restart.
 fn changes(record: &MemberRecord) -> impl Iterator<Item = Ordering> {
     let reasons = record.pending_restart_reason.as_ref();
     let reasons = reasons.and_then(Value::as_object).into_iter().flatten();

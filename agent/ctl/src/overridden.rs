@@ -10,7 +10,8 @@ use std::time::Duration;
 /// The change is stored already, so a member that does not respond must not delay the command for long.
 const ASK_LIMIT: Duration = Duration::from_secs(2);
 
-/// Asks the members, and prints a note for each such setting. Patroni and older agents do not report theirs.
+/// Prints a note for each changed setting that a member's file overrides. Patroni and older agents do not report
+/// overrides.
 pub(super) async fn report(
     session: &Session,
     cluster: &Cluster,

@@ -14,7 +14,7 @@ use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Pause between two looks at the cluster.
+/// Interval between reads of the cluster.
 const POLL: Duration = Duration::from_secs(1);
 
 /// `pause` when `wanted`, else `resume`.
@@ -84,19 +84,20 @@ pub async fn pause(session: &Session, args: Pause, wanted: bool) -> CtlResult<()
     }
     says(
         "Can not find accessible cluster member",
-        "check that the agents run; `gardenctl doctor` says what each of them answers",
+        "check that the agents run; `gardenctl doctor` shows the response of each agent",
     )
 }
 
-/// A leader that has vanished in pause, when its PostgreSQL had no deadline.
+/// The leader, if its agent has disappeared during the pause. Nothing fences PostgreSQL in a pause, so it may still
+/// run.
 fn lost_leader(cluster: &Cluster) -> Option<&MemberName> {
     let record = &cluster.view.record.as_ref()?.record;
     let is_held = record.state == proto::dcs::RecordState::Held;
     (is_held && cluster.view.member(&record.owner).is_none()).then_some(&record.owner)
 }
 
-/// Waits until the records of all members show the wanted state. A member that has died does not write its record any
-/// more, so in the end only the others are named.
+/// Waits until all member keys show the wanted pause state. After the timeout, returns a message that names the members
+/// which lag. Members that have not updated their key are considered dead and are not named.
 async fn wait(cluster: &Cluster, wanted: bool, verb: &str) -> CtlResult<Option<String>> {
     say!("'{verb}' request sent, waiting until it is recognized by all nodes");
     let revisions = |cluster: &Cluster| -> BTreeMap<MemberName, Revision> {
@@ -207,7 +208,7 @@ async fn change_cluster(
     let Some((name, record)) = cluster.leader_member() else {
         return says(
             format!("Cluster has no leader, {noun} is not possible"),
-            "`gardenctl explain` says why there is none",
+            "`gardenctl explain` shows why there is no leader",
         );
     };
     if record.role.as_deref() == Some(target) {
@@ -223,12 +224,12 @@ async fn change_cluster(
     }
     let body = to_text(&json!({"standby_cluster": document}));
     let failed = |why: String| {
-        // Patroni repeats the text, too.
+        // The prefix appears twice, as in the message of `patronictl`.
         let text = format!("Failed to {verb} {scope} cluster");
         CtlError::Says {
             text: format!("{text}: {text}: {why}"),
             advice: String::from(
-                "look with `gardenctl show-config` what is in force, then repeat it",
+                "check the current setting with `gardenctl show-config`, then repeat the command",
             ),
         }
     };

@@ -1,5 +1,5 @@
-//! A line that shows the progress of a long command: how long it has taken, what each member is doing, and the size of a
-//! copy. Only a terminal gets it, on standard error.
+//! The progress line of a long command: the elapsed time, each member's activity, and the size of a clone. It is
+//! written to standard error, and only on a terminal.
 
 use super::session::Session;
 use hyper::Method;
@@ -17,13 +17,13 @@ const STEP: Duration = Duration::from_secs(1);
 /// A member that does not answer within this time is shown without an activity.
 const LOOK_LIMIT: Duration = Duration::from_millis(800);
 
-/// Characters of the line: it must not be longer than a terminal is wide.
+/// Maximum length of the line, so that it does not wrap on a terminal.
 const LINE_CHARS: usize = 79;
 
-/// A member, and where its agent is.
+/// The name and the record of a member.
 pub type Watched<'a> = (&'a MemberName, &'a MemberRecord);
 
-/// A long command, from its beginning on.
+/// The progress display of one long command.
 pub struct Progress {
     what: String,
     since: Instant,
@@ -31,7 +31,7 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// Begins now.
+    /// Starts measuring the elapsed time.
     pub fn start(what: String) -> Self {
         Self {
             what,
@@ -74,7 +74,7 @@ impl Progress {
     }
 }
 
-/// What each member says that it is doing.
+/// Requests `GET /garden` from each member.
 async fn look(session: &Session, members: &[Watched<'_>]) -> Vec<(String, Value)> {
     let mut states = Vec::new();
     for (name, record) in members {
@@ -91,7 +91,7 @@ async fn look(session: &Session, members: &[Watched<'_>]) -> Vec<(String, Value)
     states
 }
 
-/// The line. A member of Patroni has only a state to show.
+/// Formats the progress line. A Patroni member reports only its state.
 fn line(what: &str, since: Duration, states: &[(String, Value)]) -> String {
     let mut text = format!("{what} … {} s", since.as_secs());
     for (name, document) in states {
@@ -111,7 +111,7 @@ fn line(what: &str, since: Duration, states: &[(String, Value)]) -> String {
 
 fn write_line(text: &str) {
     let mut err = io::stderr();
-    // A terminal that is gone needs no progress.
+    // Errors are ignored: a closed terminal must not fail the command.
     let _ = err.write_all(text.as_bytes()).and_then(|()| err.flush());
 }
 
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn the_line_has_phases_and_bytes_and_stays_one() {
+    fn the_progress_line_shows_phases_and_bytes_without_wrapping() {
         let states = [
             (
                 "a".to_owned(),

@@ -10,7 +10,7 @@ use proto::overview::receipt::Sources;
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-/// What the members have responded.
+/// The responses of the members.
 pub struct Records {
     /// The entries of all journals.
     pub entries: Vec<Entry>,
@@ -34,7 +34,7 @@ impl Records {
                 Ok(answer) if answer.status.is_success() => {
                     entries.extend(change::parse(&answer.text(), name.as_str()));
                 }
-                Ok(_) => tracing::warn!("{name} is a member of Patroni and keeps no journal"),
+                Ok(_) => tracing::warn!("{name} runs Patroni and keeps no journal"),
                 Err(err) => tracing::warn!("the journal of {name} cannot be read: {}", chain(&err)),
             }
         }

@@ -13,13 +13,13 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Pause between two looks at a member that is being copied anew.
+/// Interval between status requests to a member that is being reinitialized.
 const REINIT_POLL: Duration = Duration::from_secs(2);
 
-/// A copy that has not begun after so many looks has failed.
+/// A clone that has not begun after this many requests is considered failed.
 const REINIT_LOOKS: u32 = 15;
 
-/// Without a terminal, the progress is printed after every so many requests.
+/// Without a terminal, the progress is printed once in this many requests.
 const PRINT_EVERY: u32 = 5;
 
 /// Waits until each member runs with its new data. The state alone would not do: for a moment after the request
@@ -34,7 +34,7 @@ pub async fn wait_for_copies(session: &Session, mut waiting: Vec<Chosen<'_>>) ->
         let mut busy = false;
         round = round.wrapping_add(1);
         for (name, record) in waiting {
-            // A member of Patroni answers with its status, too.
+            // Patroni responds to this path with its status document.
             let answer = session
                 .demand(name, record, Method::GET, "garden", None)
                 .await?;
@@ -74,16 +74,16 @@ pub async fn wait_for_copies(session: &Session, mut waiting: Vec<Chosen<'_>>) ->
     Ok(())
 }
 
-/// How far a copy is.
+/// The state of a reinitialization.
 #[derive(Debug, PartialEq, Eq)]
 enum Copy {
     /// PostgreSQL runs, and the agent has nothing else to do.
     Done,
-    /// The agent is working on it.
+    /// The agent is running a job.
     Busy,
     /// The clone has failed, and PostgreSQL runs with its old data. The agent does not try again.
     Failed(String),
-    /// PostgreSQL does not run, and the agent may try again. With a sentence about the state.
+    /// PostgreSQL is not running, and the agent may try again. The text describes the state.
     Idle(String),
 }
 
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_is_complete_when_postgres_runs_and_the_agent_is_idle() {
+    fn a_clone_is_complete_when_postgres_runs_and_the_agent_is_idle() {
         let copy = |document: Value| copy_of(&document);
         let old = json!({"state": "running", "job": "reinitialize"});
         assert_eq!(copy(old), Copy::Busy, "with the old data");

@@ -10,13 +10,13 @@ use super::terminal::Screen;
 use proto::dcs::{Key, Snapshot};
 use std::collections::BTreeSet;
 
-/// What to do after a wrong answer.
+/// The hint after a wrong confirmation.
 const AGAIN: &str = "nothing was removed; repeat the command if you mean this cluster";
 
-/// What has to be typed.
+/// The sentence that the operator must type to confirm.
 const SENTENCE: &str = "Yes I am aware";
 
-/// Deletes the records of the cluster, after three answers that no option can replace.
+/// Deletes the keys of the cluster, after up to three confirmations that no option can skip.
 pub async fn remove(session: &Session, args: Remove) -> CtlResult<()> {
     let scope = args.cluster_name.as_str();
     let cluster = session.cluster(scope, args.group).await?;
@@ -24,7 +24,7 @@ pub async fn remove(session: &Session, args: Remove) -> CtlResult<()> {
     if !others.is_empty() {
         return says(
             format!("other clusters have their keys below {scope}: {others}"),
-            "nothing was removed; if these are to go as well, remove each of them first, with its own configuration",
+            "nothing was removed; to remove those clusters as well, remove each of them first, with its own configuration",
         );
     }
     let screen = match args.format {

@@ -1,5 +1,5 @@
-//! Asking the members how they are: all at once, and for a second at most. A garden-agent tells its status and why it is
-//! so in one answer, a Patroni only its status.
+//! Requests the status of all members in parallel, with a timeout of one second. garden-agent returns its status and
+//! its last decision in one response; Patroni returns only its status.
 
 use super::args::Group;
 use super::cluster::Cluster;
@@ -22,14 +22,14 @@ use std::io::ErrorKind;
 use std::time::Duration;
 use tokio::task::JoinSet;
 
-/// What came back from each member.
+/// The response or error of each member.
 pub type Answers = BTreeMap<MemberName, Result<HttpResponse, HttpError>>;
 
-/// `list` shows a dead member within two seconds.
+/// Timeout of a status request, short enough for `list` to show a dead member within two seconds.
 pub const ASK_LIMIT: Duration = Duration::from_secs(1);
 
 impl Session {
-    /// Brings the records of a cluster up to date with what its members say now.
+    /// Updates the records of a cluster with the current status of its members.
     pub async fn refresh(&self, cluster: &mut Cluster) {
         let is_ours = |name: &MemberName| {
             let record = cluster.view.member(name);
@@ -41,7 +41,7 @@ impl Session {
             self.ask_all(&cluster.scope, &ours, Some("garden"), ASK_LIMIT),
             self.ask_all(&cluster.scope, &others, None, ASK_LIMIT)
         );
-        // Version 0.1.0 tells its status only where Patroni does.
+        // Version 0.1.0 reports its status only at `/patroni`.
         ours.retain(|name, _| told.get(name).is_some_and(lacks_status));
         if !ours.is_empty() {
             statuses.extend(self.ask_all(&cluster.scope, &ours, None, ASK_LIMIT).await);
@@ -51,8 +51,7 @@ impl Session {
             Some(answers) => cluster.heard = live::refresh(&mut cluster.view, &answers),
             None if told.is_empty() && statuses.is_empty() => {}
             None => console::note(
-                "no agent can be reached from here, so this is what etcd holds. A member that has died is still in \
-                 it for up to half a minute",
+                "no agent can be reached from here, so this is what etcd holds. A dead member stays in etcd for up to half a minute",
             ),
         }
         let words = |(name, answer): (MemberName, Result<HttpResponse, HttpError>)| {
@@ -65,7 +64,7 @@ impl Session {
         cluster.words = told.into_iter().filter_map(words).collect();
     }
 
-    /// Puts a cluster together from what its members say, when etcd does not answer; `None` when they do not either.
+    /// Builds the cluster from the members' responses while etcd is unavailable; `None` if no member responds.
     pub async fn ask_members(
         &self,
         scope: &str,
@@ -97,7 +96,8 @@ impl Session {
         let answers = judged(self.ask_all(scope, &urls, None, ASK_LIMIT).await.iter())?;
         cluster.heard = live::refresh(&mut cluster.view, &answers);
         live::name_leader(&mut cluster.view);
-        // For some seconds the members confirm each other's records without etcd, so the last reading may be older.
+        // For some seconds the members confirm each other's view without etcd, so the last read of etcd may be older
+        // than reported.
         let age = match newest {
             None => String::new(),
             Some((0, _)) => String::from(". They last read etcd some seconds ago"),
@@ -105,7 +105,7 @@ impl Session {
         };
         let writes = match cluster.leader() {
             Some(_) => "",
-            None => ", and as nobody leads, there are no writes until it is back",
+            None => ", and as nobody leads, there are no writes until etcd is back",
         };
         console::note(&format!(
             "etcd does not answer, so this comes from the members{age}. Without etcd there is no failover{writes}"
@@ -114,7 +114,8 @@ impl Session {
         Some(cluster)
     }
 
-    /// `GET` of all at the same time. `endpoint` replaces the path. The status of another member or cluster is an error.
+    /// Sends `GET` to all members in parallel. `endpoint` replaces the path. A response from the wrong member or
+    /// cluster is an error.
     pub async fn ask_all(
         &self,
         scope: &str,
@@ -166,8 +167,8 @@ fn from_member(
     }
 }
 
-/// What the answers mean. `None` when nothing came back from any member: then this machine may not be allowed to reach
-/// them, and nothing can be said.
+/// Classifies the responses. `None` if no member was reachable: a firewall may block this machine, so their state is
+/// unknown.
 fn judged<'a>(
     answers: impl Iterator<Item = (&'a MemberName, &'a Result<HttpResponse, HttpError>)> + Clone,
 ) -> Option<BTreeMap<MemberName, Answer>> {
@@ -184,7 +185,7 @@ fn judged<'a>(
     })
 }
 
-/// The status document, which is an answer of its own, or a part of one.
+/// The status document: either the whole response, or its field `status`.
 fn status(response: &HttpResponse) -> Option<Map<String, Value>> {
     let Ok(Value::Object(mut document)) = response.json() else {
         return None;
@@ -204,7 +205,7 @@ fn lacks_status(answer: &Result<HttpResponse, HttpError>) -> bool {
     answer.as_ref().is_ok_and(|response| !tells(response))
 }
 
-/// Whether nothing came back at all, as from a machine that is off, or behind a firewall.
+/// Whether the request timed out or the host was unreachable, as when a machine is off or behind a firewall.
 fn is_silence(answer: &Result<HttpResponse, HttpError>) -> bool {
     match answer {
         Err(HttpError::Timeout(_) | HttpError::Stalled(_)) => true,
@@ -216,7 +217,7 @@ fn is_silence(answer: &Result<HttpResponse, HttpError>) -> bool {
     }
 }
 
-/// Whether the machine says that nobody listens there.
+/// Whether the connection was refused.
 fn is_refusal(err: &HttpError) -> bool {
     let HttpError::Connect { source, .. } = err else {
         return false;
@@ -224,7 +225,7 @@ fn is_refusal(err: &HttpError) -> bool {
     source.kind() == ErrorKind::ConnectionRefused
 }
 
-/// The records that a member remembers, and how many seconds old they are.
+/// The age in seconds and the content of the etcd keys that a member has cached.
 fn seen(answer: &Result<HttpResponse, HttpError>) -> Option<(u64, Map<String, Value>)> {
     let response = answer.as_ref().ok().filter(|r| r.status.is_success())?;
     let document = response.json().ok()?;
@@ -232,7 +233,7 @@ fn seen(answer: &Result<HttpResponse, HttpError>) -> Option<(u64, Map<String, Va
     Some((document.get("age_seconds")?.as_u64()?, texts))
 }
 
-/// Records that say no more than where the members are.
+/// A snapshot that contains only the addresses of the members.
 fn members_alone(known: &Contacts) -> Snapshot {
     let member = |(name, url): (&MemberName, &String)| {
         let value = json!({ "api_url": url }).to_string();
@@ -261,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn silence_of_one_member_is_news_and_silence_of_all_is_none() {
+    fn an_unreachable_member_counts_as_down_unless_all_are_unreachable() {
         let judge = |answers: Vec<Result<HttpResponse, HttpError>>| {
             let names = ["a", "b"].map(MemberName::from);
             let answers: Answers = names.into_iter().zip(answers).collect();
@@ -283,7 +284,7 @@ mod tests {
         let refused = || failed(ErrorKind::ConnectionRefused);
         let both = judge(vec![refused(), refused()]);
         assert_eq!(both, Some(vec![Answer::Silent, Answer::Silent]));
-        // A certificate that is not trusted here is no sign of death.
+        // An untrusted certificate does not mean that the member is down.
         let both = judge(vec![answer("ok"), failed(ErrorKind::InvalidData)]);
         assert_eq!(both, Some(vec![Answer::Other, Answer::Other]));
     }

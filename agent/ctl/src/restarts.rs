@@ -1,4 +1,4 @@
-//! What keeps `restart` of several members from stopping the whole cluster.
+//! Safeguards that prevent a `restart` of several members from stopping the whole cluster.
 
 use super::cluster::Cluster;
 use super::error::{CtlResult, says};

@@ -9,24 +9,24 @@ use super::sayn;
 use proto::dcs::MemberRecord;
 use proto::ids::MemberName;
 
-/// A member and what it says of itself.
+/// The name and the record of a member.
 pub type Chosen<'c> = (&'c MemberName, &'c MemberRecord);
 
-/// What is going to happen to them.
+/// The action for which members are selected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
     /// Restart.
     Restart,
     /// Reload.
     Reload,
-    /// Copy anew: only standbys, and without names one is asked for.
+    /// Reinitialize. Only standbys qualify; if no member is named, the operator is prompted.
     Reinitialize,
     /// Cancel scheduled restarts.
     Flush,
 }
 
 impl Purpose {
-    /// The verb.
+    /// The name of the action in prompts.
     pub fn verb(self) -> &'static str {
         match self {
             Self::Restart => "restart",
@@ -84,7 +84,7 @@ pub fn choose<'c>(
     Ok(chosen)
 }
 
-/// The candidates that were named. Like `patronictl` it goes on when only some of them are.
+/// The named members that are candidates. As in `patronictl`, other names are skipped if at least one name matches.
 fn among<'c>(
     cluster: &Cluster,
     named: &[String],
@@ -121,7 +121,7 @@ pub fn confirmed(chosen: &[Chosen<'_>], force: bool, purpose: Purpose) -> CtlRes
     declined(format!("Aborted {verb}"))
 }
 
-/// Names, for people.
+/// The names of the members, separated by commas.
 pub fn names(members: &[Chosen<'_>]) -> String {
     let names = members.iter().map(|(name, _)| name.as_str());
     names.collect::<Vec<_>>().join(", ")

@@ -17,26 +17,26 @@ use serde_json::{Map, Value};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// How long etcd may take before the members are asked instead.
+/// Timeout of etcd for read-only commands, after which the state is requested from the members.
 const LOOK_LIMIT: Duration = Duration::from_secs(3);
 
 /// How long each server of etcd may take in [`Session::glance`], and all of them together.
 const GLANCE_LIMITS: (Duration, Duration) =
     (Duration::from_millis(300), Duration::from_millis(900));
 
-/// A restart blocks for as long as PostgreSQL needs to write its checkpoint and come back.
+/// Timeout of a restart request, which blocks until PostgreSQL has written its checkpoint and started again.
 pub const RESTART_LIMIT: Duration = Duration::from_secs(3600);
 
-/// Any other request. A switchover takes up to twice `loop_wait`, and at least 20 s.
+/// Timeout of other actions. An agent waits for a switchover for twice `loop_wait`, and for at least 20 s.
 pub const REQUEST_LIMIT: Duration = Duration::from_secs(300);
 
-/// A question that an agent answers at once.
+/// Timeout of a request to which an agent responds immediately.
 pub const QUESTION_LIMIT: Duration = Duration::from_secs(5);
 
-/// Further attempts when no connection came about, or it broke.
+/// Number of retries after a connection has failed or was broken.
 const RETRIES: u32 = 3;
 
-/// Where agents have their configuration. It is used on their machines, where nothing else is named.
+/// The usual configuration files of an agent. They are used if gardenctl has no configuration of its own.
 const AGENT_FILES: [&str; 4] = [
     "/etc/garden-agent/patroni.yml",
     "/etc/patroni/config.yml",
@@ -93,7 +93,7 @@ impl Session {
         })
     }
 
-    /// Sentences about the text of the configuration. Only `doctor` shows them.
+    /// Warnings about the configuration file. Only `doctor` shows them.
     pub fn notes(&self) -> &[String] {
         &self.notes
     }
@@ -129,7 +129,7 @@ impl Session {
         }
     }
 
-    /// Reads a cluster for a command that changes it. One that etcd does not know is an empty one.
+    /// Reads a cluster for a command that changes it. A cluster without keys in etcd is returned as empty.
     pub async fn cluster(&self, scope: &str, group: Group) -> CtlResult<Cluster> {
         let etcd = self.etcd(scope, group)?;
         let snapshot = etcd.read(ETCD_LIMIT).await?;
@@ -138,14 +138,14 @@ impl Session {
         Ok(cluster)
     }
 
-    /// The v2 store of the same etcd servers, where the same cluster may be.
+    /// A client for this cluster's keys in the v2 store of the same etcd servers.
     pub fn old_store(&self, cluster: &Cluster) -> CtlResult<OldStore> {
         let keyspace = self.keyspace(&cluster.scope, cluster.group);
         Ok(OldStore::new(&self.config.etcd, keyspace)?)
     }
 
-    /// Reads a cluster for a command that only looks, or needs nothing but the members. When etcd does not answer, the
-    /// members are asked instead.
+    /// Reads a cluster for a command that does not write to etcd. If etcd is unavailable, the state is requested from
+    /// the members.
     pub async fn look(&self, scope: &str, group: Group) -> CtlResult<Cluster> {
         let etcd = self.etcd(scope, group)?;
         match etcd.read(LOOK_LIMIT).await {
@@ -172,14 +172,14 @@ impl Session {
         self.cluster(&scope, group).await
     }
 
-    /// [`Self::look`] at the cluster that was named, else at the configured one.
+    /// [`Self::look`] for the named cluster, or else for the configured cluster.
     pub async fn look_or(&self, named: Option<&str>, group: Group) -> CtlResult<Cluster> {
         let scope = self.scope_or(named)?.to_owned();
         self.look(&scope, group).await
     }
 
-    /// The records in etcd without the members' own reports, so that a host that is down costs little time. If etcd is
-    /// slow or away, this is [`Self::look_or`].
+    /// Reads only etcd, so that a host that is down causes little delay. Falls back to [`Self::look`] if etcd is slow
+    /// or unavailable.
     pub async fn glance(&self, named: Option<&str>, group: Group) -> CtlResult<Cluster> {
         let scope = self.scope_or(named)?;
         let (etcd, (each, all)) = (self.etcd(scope, group)?, GLANCE_LIMITS);
@@ -201,7 +201,7 @@ impl Session {
                 },
             );
         }
-        // Anything else would be a part of another cluster, or all of them.
+        // An empty name would address all clusters, and a name with a slash would address keys of another cluster.
         if scope.is_empty() || scope.contains('/') {
             return says(
                 format!("{scope:?} is not the name of a cluster"),
@@ -222,7 +222,7 @@ impl Session {
         }
     }
 
-    /// Under this name the members of a cluster are remembered.
+    /// The key of a cluster in the cache of member addresses.
     pub fn contact_name(&self, scope: &str) -> String {
         format!("{}/{scope}", self.config.namespace)
     }
@@ -248,7 +248,7 @@ impl Session {
             Some(endpoint) => sibling_url(api_url, endpoint)?,
             None => api_url.to_owned(),
         };
-        // A request whose answer was lost may have been carried out; only these may be sent again.
+        // A request whose response was lost may have been executed, so only idempotent methods are repeated.
         let repeatable = matches!(method, Method::GET | Method::DELETE);
         let mut retries = 0;
         loop {
@@ -274,7 +274,7 @@ impl Session {
         }
     }
 
-    /// A request without which the command cannot go on.
+    /// Sends a request, and fails the command if the member does not respond.
     pub async fn demand(
         &self,
         name: &MemberName,
@@ -298,7 +298,7 @@ impl Session {
     }
 }
 
-/// The first file of an agent that can be read here.
+/// The first readable file in `AGENT_FILES`.
 fn agent_file() -> Option<PathBuf> {
     let files = AGENT_FILES.iter().map(Path::new);
     files
@@ -345,7 +345,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn the_agent_of_a_configuration_has_its_address() {
+    fn the_url_of_the_local_agent_comes_from_its_configuration() {
         let url = |section: Value| {
             let document = json!({ "restapi": section });
             own_agent(document.as_object().expect("an object"))

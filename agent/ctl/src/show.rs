@@ -1,4 +1,4 @@
-//! Commands that only look: `history`, `dsn`, `show-config`, `version`.
+//! Read-only commands: `history`, `dsn`, `show-config`, `version`.
 
 use super::args::{Dsn, History, OneCluster, Role, Version};
 use super::cluster::Cluster;
@@ -55,7 +55,7 @@ pub async fn show_config(session: &Session, args: OneCluster) -> CtlResult<()> {
     Ok(())
 }
 
-/// The dynamic configuration as people see and edit it.
+/// The dynamic configuration as YAML, for display and editing.
 pub fn config_text(document: &Value) -> String {
     yaml::to_string_wide(document, YAML_WIDTH)
 }
@@ -148,7 +148,7 @@ pub async fn version(session: Option<&Session>, args: Version, own: &str) -> Ctl
         let shown = match document(session, record, None).await {
             Ok(status) => match member_version(&status) {
                 Some(version) => version + &agent_version(session, record).await,
-                None => String::from("failed to get version: the answer names none"),
+                None => String::from("failed to get version: the response contains no version"),
             },
             Err(why) => format!("failed to get version: {}", chain(&why)),
         };
@@ -157,7 +157,7 @@ pub async fn version(session: Option<&Session>, args: Version, own: &str) -> Ctl
     Ok(())
 }
 
-/// A document of a member. What is no JSON is an empty one.
+/// Requests a JSON document from a member. A response that is not JSON gives `null`.
 async fn document(
     session: &Session,
     record: &MemberRecord,
@@ -169,7 +169,7 @@ async fn document(
     Ok(answer.json().unwrap_or_default())
 }
 
-/// The release of Patroni that a member is, or is compatible with, and the version of its PostgreSQL.
+/// The Patroni version that a member runs or is compatible with, and the version of its PostgreSQL.
 fn member_version(status: &Value) -> Option<String> {
     let agent = status.get("patroni")?.get("version")?.as_str()?;
     let server = status.get("server_version").and_then(Value::as_u64);
@@ -179,7 +179,7 @@ fn member_version(status: &Value) -> Option<String> {
     })
 }
 
-/// Which agent of ours a member runs; nothing for a member of Patroni.
+/// The garden-agent version of a member; empty for a Patroni member.
 async fn agent_version(session: &Session, record: &MemberRecord) -> String {
     if record.capabilities.is_none() {
         return String::new();
@@ -193,7 +193,7 @@ async fn agent_version(session: &Session, record: &MemberRecord) -> String {
     }
 }
 
-/// A remark if `GET /garden` of a member says that newer programs are installed than its server runs.
+/// A note if the member reports that the installed PostgreSQL binaries are newer than its running server.
 pub fn newer_postgres(document: &Value) -> Option<String> {
     let installed = document.get("newer_postgres")?.as_u64()?;
     let running = document.pointer("/status/server_version")?.as_u64()?;
@@ -223,7 +223,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn server_versions_are_read_as_postgres_numbers_them() {
+    fn server_version_numbers_are_formatted_as_in_postgres() {
         assert_eq!(server_version(140_008), "14.8");
         assert_eq!(server_version(90_624), "9.6.24");
     }

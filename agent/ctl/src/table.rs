@@ -9,7 +9,7 @@ use serde_json::{Map, Value};
 use std::borrow::Cow;
 use unicode_width::UnicodeWidthChar;
 
-/// Cells are not made narrower than this.
+/// Minimum width of a wrapped column.
 const BROKEN_MIN: usize = 20;
 
 /// Column after which PyYAML folds a long text here.
@@ -18,18 +18,18 @@ const YAML_WIDTH: usize = 200;
 /// A column.
 #[derive(Clone, Debug)]
 pub struct Column {
-    /// Its title in a table.
+    /// The heading of the column in a table.
     pub title: Cow<'static, str>,
-    /// Its key in the other formats.
+    /// The key of the column in TSV, JSON and YAML.
     pub key: Cow<'static, str>,
     /// Numbers are aligned to the right.
     pub right: bool,
-    /// Its cells may be broken into lines where the screen is too narrow.
+    /// The cells may be wrapped if the screen is too narrow.
     pub breaks: bool,
 }
 
 impl Column {
-    /// Left-aligned, one name everywhere.
+    /// A left-aligned column with the same name in all formats.
     pub const fn left(name: &'static str) -> Self {
         Self {
             title: Cow::Borrowed(name),
@@ -39,7 +39,7 @@ impl Column {
         }
     }
 
-    /// Right-aligned, one name everywhere.
+    /// A right-aligned column with the same name in all formats.
     pub const fn right(name: &'static str) -> Self {
         Self {
             title: Cow::Borrowed(name),
@@ -49,7 +49,7 @@ impl Column {
         }
     }
 
-    /// Left-aligned sentences, which may be broken into lines.
+    /// A left-aligned column whose text may be wrapped.
     pub fn text(name: &'static str) -> Self {
         Self {
             breaks: true,
@@ -57,7 +57,7 @@ impl Column {
         }
     }
 
-    /// Left-aligned, with a name that comes from outside.
+    /// A left-aligned column whose name is known only at run time.
     pub fn named(name: String) -> Self {
         Self {
             title: Cow::Owned(name.clone()),
@@ -76,7 +76,7 @@ pub type ToneOf = fn(&str, &str) -> Option<Tone>;
 pub struct Sheet {
     /// Columns.
     pub columns: Vec<Column>,
-    /// Each has as many cells as there are columns.
+    /// The rows, each with one cell for each column.
     pub rows: Vec<Vec<Value>>,
     /// How cells are coloured on a terminal.
     pub tone: Option<ToneOf>,
@@ -87,21 +87,21 @@ pub struct Sheet {
 pub enum Empty {
     /// An empty text.
     Keep,
-    /// Nothing, not even the key.
+    /// The key is omitted.
     Drop,
     /// `null`.
     Null,
 }
 
 impl Sheet {
-    /// The text in a format other than a table's, with its last newline.
+    /// Renders the rows in a format, including the final newline.
     pub fn render(&self, format: Format, empty: Empty) -> String {
         match format {
             Format::Pretty => self.table(None),
             Format::Tsv => self.tsv("\t"),
             Format::Json => format!("{}\n", to_text(&self.documents(empty))),
             Format::Yaml | Format::Yml => {
-                // An empty line follows, as scripts have always seen it.
+                // The output ends with an empty line, as that of `patronictl` does.
                 format!(
                     "{}\n",
                     yaml::to_string_wide(&self.documents(empty), YAML_WIDTH)
@@ -133,7 +133,8 @@ impl Sheet {
         format!("{}\n{}", header.join(delimiter), self.tsv_rows(delimiter))
     }
 
-    /// [`Self::tsv`] without the header. A tab in a cell would move the others; line breaks stay, as scripts know them.
+    /// [`Self::tsv`] without the header. Tabs in a cell are escaped, because they would shift the fields. Newlines are
+    /// kept for compatibility.
     pub fn tsv_rows(&self, delimiter: &str) -> String {
         let line = |row: &Vec<Value>| {
             let cells: Vec<String> = row
@@ -145,19 +146,19 @@ impl Sheet {
         self.rows.iter().map(line).collect()
     }
 
-    /// The table as it is in a pipe. The caption overwrites the beginning of its top rule.
+    /// The table without colours or wrapping. The caption overwrites the beginning of the top border.
     pub fn table(&self, caption: Option<&str>) -> String {
         self.draw(caption, Screen::default())
     }
 
-    /// The table for a screen: a column that may be broken makes it as narrow as the screen is.
+    /// The table for a screen. A wrappable column is narrowed until the table fits.
     pub fn draw(&self, caption: Option<&str>, screen: Screen) -> String {
         let mut rows: Vec<Vec<Cell>> = self
             .rows
             .iter()
             .map(|row| row.iter().map(Cell::new).collect())
             .collect();
-        // Only what has lines of its own is separated by rules, not what is broken for the screen.
+        // Rows get separator lines only if a cell contains newlines, not if it is merely wrapped.
         let tall = rows.iter().flatten().any(|cell| cell.lines.len() > 1);
         self.fit(&mut rows, screen);
         let widths = self.widths(&rows);
@@ -181,7 +182,7 @@ impl Sheet {
         out
     }
 
-    /// Characters of a line of the whole table.
+    /// The width of the table, in terminal columns.
     pub fn width(&self) -> usize {
         let rows = self.rows.iter();
         let rows: Vec<Vec<Cell>> = rows
@@ -199,7 +200,7 @@ impl Sheet {
         self.columns.iter().enumerate().map(widest).collect()
     }
 
-    /// Breaks the cells of the column that allows it, when the table is wider than the screen.
+    /// Wraps the first wrappable column if the table is wider than the screen.
     fn fit(&self, rows: &mut [Vec<Cell>], screen: Screen) {
         let widths = self.widths(rows);
         let breakable = self.columns.iter().position(|column| column.breaks);
@@ -255,7 +256,7 @@ impl Cell {
     }
 }
 
-/// Characters of a line with columns of these widths.
+/// The width of a table whose columns have these widths.
 fn total(widths: &[usize]) -> usize {
     widths.iter().map(|width| width + 3).sum::<usize>() + 1
 }
@@ -289,7 +290,7 @@ fn block(cell: &Value) -> String {
     }
 }
 
-/// Overwrites the rule behind its first corner, but never its last one.
+/// Writes the caption into the top border, keeping both corners.
 fn captioned(rule: &str, caption: &str) -> String {
     let rule: Vec<char> = rule.trim_end().chars().collect();
     let room = rule.len().saturating_sub(2);
@@ -322,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cell_of_several_lines_puts_rules_between_all_rows() {
+    fn a_multiline_cell_puts_separators_between_all_rows() {
         let rows = vec![
             vec![
                 json!("a"),
@@ -346,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_gives_two_rules_and_a_long_caption_is_cut() {
+    fn an_empty_table_keeps_its_borders_and_a_long_caption_is_truncated() {
         assert_eq!(
             sheet(Vec::new()).table(Some("Cluster: much-too-long (uninitialized)")),
             "+ Cluster: much-too-l+\n\
@@ -377,7 +378,7 @@ mod tests {
         );
     }
     #[test]
-    fn on_a_narrow_screen_sentences_are_broken_and_nothing_else() {
+    fn only_text_columns_are_wrapped_on_a_narrow_screen() {
         let sheet = Sheet {
             columns: vec![Column::left("Check"), Column::text("Finding")],
             rows: vec![

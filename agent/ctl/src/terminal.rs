@@ -4,25 +4,25 @@
 use std::io::{self, IsTerminal};
 use std::os::fd::AsRawFd;
 
-/// What tables are drawn for.
+/// The width and colour support of the output.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Screen {
-    /// Columns; `None` where lines may have any length.
+    /// The width in columns; `None` if it is unlimited.
     pub width: Option<usize>,
     /// Whether colours are shown.
     pub colours: bool,
 }
 
-/// A colour, by what it tells.
+/// The meaning of a colour.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Tone {
-    /// As it should be.
+    /// Healthy: green.
     Good,
-    /// Worth a look.
+    /// A warning: yellow.
     Notice,
-    /// Wrong.
+    /// A failure: red.
     Bad,
-    /// Stands out.
+    /// Emphasis: bold.
     Strong,
 }
 
@@ -53,7 +53,7 @@ impl Screen {
         }
     }
 
-    /// The text in a colour, where there are any.
+    /// Colours the text, if the screen supports colours.
     pub fn paint(self, tone: Option<Tone>, text: &str) -> String {
         match tone.filter(|_| self.colours && !text.trim().is_empty()) {
             Some(tone) => format!("\x1b[{}m{text}\x1b[0m", tone.code()),
@@ -74,7 +74,7 @@ fn columns(terminal: i32) -> Option<usize> {
     Some(usize::from(size.ws_col)).filter(|columns| done == 0 && *columns > 0)
 }
 
-/// A text without control characters, for a cell of a table. Names and results come from outside.
+/// Replaces control characters in a table cell, because names and query results are untrusted.
 pub fn printable(text: &str) -> String {
     let safe = |c: char| {
         if c.is_control() && c != '\n' {
@@ -86,7 +86,7 @@ pub fn printable(text: &str) -> String {
     text.chars().map(safe).collect()
 }
 
-/// What a terminal may get: colours, but no other command, whoever wrote the text.
+/// Neutralizes all terminal control sequences except colours.
 pub fn harmless(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     let mut rest = text;
@@ -107,7 +107,7 @@ pub fn harmless(text: &str) -> String {
 /// Shown for a control character.
 const REPLACED: char = '\u{fffd}';
 
-/// The length of the colour that a text begins with: `ESC [ 31 m`.
+/// The length of the colour sequence, such as `ESC [ 31 m`, at the start of the text.
 fn colour(text: &str) -> Option<usize> {
     let codes = text.strip_prefix("\x1b[")?;
     let end = codes.find(|c: char| !c.is_ascii_digit() && c != ';')?;
@@ -117,7 +117,7 @@ fn colour(text: &str) -> Option<usize> {
         .then_some("\x1b[".len() + end + 1)
 }
 
-/// The text in lines of at most `width` characters, broken between words where there are any.
+/// Wraps the text into lines of at most `width` characters, between words if possible.
 pub fn wrapped(text: &str, width: usize) -> Vec<String> {
     let width = width.max(1);
     let mut lines: Vec<String> = Vec::new();
@@ -146,7 +146,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn colours_are_for_terminals_alone() {
+    fn colours_are_used_only_on_a_terminal() {
         let terminal = Screen {
             width: Some(80),
             colours: true,
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_of_a_name_reaches_the_terminal_as_a_command() {
+    fn control_sequences_in_names_do_not_reach_the_terminal() {
         assert_eq!(printable("a\x1b[2Jb\tc\nd"), "a\u{fffd}[2Jb\u{fffd}c\nd");
         assert_eq!(harmless("a\x1b[2Jb\tc\nd"), "a\u{fffd}[2Jb\tc\nd");
         assert_eq!(harmless("\x1b[31mred\x1b[0m"), "\x1b[31mred\x1b[0m");

@@ -48,12 +48,12 @@ pub async fn timeline(session: &Session, args: Timeline) -> CtlResult<()> {
     }
     if not_released(&change) && change.waited_ms().is_none() {
         say!(
-            "If the old leader was lost and not stopped, the others had to be sure of that first, which takes about {} s.",
+            "If the old leader was lost and not stopped, the standbys first had to detect the loss, which takes about {} s.",
             proto::overview::forecast::after_loss(&cluster.facts())
         );
     }
     if let Some((waited, entry)) = change.held_back() {
-        // The sentence begins with Patroni's words, but there was no leader to follow.
+        // Patroni's prefix of this reason would mislead here, because there was no leader to follow.
         let why = (entry.reason).trim_start_matches("following a different leader because ");
         say!("{} had to wait for {waited} ms: {why}", change.to);
     }
@@ -79,8 +79,7 @@ fn summary(
     }
 }
 
-/// Whether the first that the journals tell is a free lock: nobody has released it, or the journal that would say so is
-/// missing.
+/// Whether the change begins with an election: the old leader did not release the lock, or its journal is missing.
 fn not_released(change: &Change) -> bool {
     let first = change.steps.first();
     first.is_some_and(|(_, entry)| entry.rule.starts_with("race-"))
@@ -143,7 +142,7 @@ fn steps(change: &Change) -> Sheet {
     }
 }
 
-/// The duration and both tables.
+/// The duration of the change, the table of its steps, and the table of all decisions.
 pub fn told(change: &Change) -> String {
     let (steps, all) = (steps(change), everything(change));
     format!(

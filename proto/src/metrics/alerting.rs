@@ -5,7 +5,7 @@ use super::{Page, Published};
 pub(super) fn part(page: &mut Page, published: &Published) {
     page.counter(
         "garden_agent_failovers_total",
-        "How often this member became the leader without a request that named it, since its agent started.",
+        "How often this member became the leader without being the candidate of a manual request, since its agent started.",
         published.failovers.count,
     );
     page.flag(

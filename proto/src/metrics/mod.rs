@@ -216,7 +216,8 @@ fn standby_part(page: &mut Page, sample: Option<&SqlSample>) {
     }
 }
 
-/// Without etcd the view ends, by which a mode that nobody has chosen is known.
+/// Whether failsafe mode is enabled. Its default depends on the view of etcd, which expires in an outage, so an active
+/// failsafe mode also counts as enabled.
 fn failsafe_enabled(published: &Published) -> bool {
     let view = published.view.as_deref();
     published.failsafe_active || failsafe::is_on(&published.settings.cluster, view)
@@ -247,7 +248,7 @@ fn cluster_part(page: &mut Page, published: &Published, failsafe_member: bool) {
     );
     page.flag(
         "patroni_failsafe_member",
-        "1 if this member must agree before a primary goes on without etcd.",
+        "1 if this member must agree before a primary continues without etcd.",
         failsafe_member,
     );
     page.gauge(
@@ -314,7 +315,7 @@ fn own_part(page: &mut Page, published: &Published, now: MonoTime) {
     );
     page.flag(
         "garden_agent_job_running",
-        "1 while this member starts, stops, copies or rewinds PostgreSQL.",
+        "1 while this member starts, stops, clones or rewinds PostgreSQL.",
         published.job.is_some(),
     );
     page.flag(
@@ -451,7 +452,7 @@ mod tests {
     }
 
     #[test]
-    fn values_are_those_of_the_status() {
+    fn metric_values_match_the_published_status() {
         let leading = page(&leader(), true, 0, NOW);
         for (name, expected) in [
             ("patroni_version", "040104"),

@@ -22,40 +22,40 @@ pub struct Evidence {
     /// This is the first decision after a start of the agent, so it has not seen what happened to the data before.
     #[serde(skip_serializing_if = "Not::not")]
     pub agent_started: bool,
-    /// The timeline of its data.
+    /// The timeline of the member's data.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub timeline: Option<Timeline>,
-    /// Its PostgreSQL runs as a primary and is not being stopped.
+    /// The member's PostgreSQL runs as a primary and is not being stopped.
     #[serde(skip_serializing_if = "Not::not")]
     pub primary: bool,
-    /// Its PostgreSQL streams from another server.
+    /// The member's PostgreSQL streams from another server.
     #[serde(skip_serializing_if = "Not::not")]
     pub streaming: bool,
     /// Since when its PostgreSQL could not write, or accepted no session.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stalled_since: Option<WallTime>,
-    /// The end of its WAL, after a clean shutdown as a primary.
+    /// The end of the member's WAL, after a clean shutdown as a primary.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub shutdown: Option<(Timeline, Lsn)>,
-    /// Its data directory is rewound, removed or copied again, or is empty.
+    /// The member's data directory is being rewound, removed or cloned, or is empty.
     #[serde(skip_serializing_if = "Not::not")]
     pub discards: bool,
-    /// The last leader that it knows of.
+    /// The last leader that the member knows of.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub leader: Option<MemberName>,
     /// The last sign of life of that leader, if it is another member.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub leader_seen: Option<WallTime>,
-    /// It requests the lock, and has every commit that was acknowledged synchronously (S3).
+    /// The member requests the lock, and has every commit that was acknowledged synchronously (S3).
     #[serde(skip_serializing_if = "Not::not")]
     pub synchronous: bool,
-    /// It promotes its PostgreSQL to this timeline.
+    /// The member promotes its PostgreSQL to this timeline.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub promotes_to: Option<Timeline>,
 }
 
 impl Evidence {
-    /// The evidence of a decision. `memory` is the one from before it.
+    /// The evidence of a decision. `memory` is the state from before the decision.
     pub fn of(seen: &Observation, memory: &Memory, settings: &Settings, made: &Decision) -> Self {
         let started = made.actions.iter().filter_map(|action| match action {
             Action::Start(job) => Some(job),
@@ -179,7 +179,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn only_a_member_that_commits_waited_for_is_covered() {
+    fn only_a_synchronous_standby_is_certain_to_have_all_commits() {
         use SyncMode::{Off, On, Quorum};
         let manual = Some(r#"{"member": "b"}"#);
         let cases = [

@@ -83,7 +83,7 @@ impl fmt::Display for Blocker {
 }
 
 impl Forecast {
-    /// Judges the facts.
+    /// Evaluates the state of the cluster.
     pub fn of(facts: &Facts) -> Self {
         if facts.others_may_reach_etcd() {
             return Self::Unknown;
@@ -101,7 +101,7 @@ impl Forecast {
                 successors: able.into_iter().cloned().collect(),
             };
         }
-        // A voter that may not lead has no vote in an election, but its cut-off counts.
+        // A synchronous standby that may not be promoted has no vote in an election, but its cut-off counts.
         let lacks_votes = |verdict: &Verdict| matches!(verdict, Verdict::NotEnoughVotes { .. });
         let by_cut_off = can_cut_off(facts) && verdicts.values().any(lacks_votes);
         let mut standbys = facts.standbys();
@@ -191,7 +191,7 @@ pub fn is(state: &str) -> String {
     }
 }
 
-/// Whether synchronous mode, if it is in force, knows this member.
+/// Whether `/sync` names this member, or synchronous mode is not in force.
 fn is_counted_on(facts: &Facts, name: &MemberName) -> bool {
     !election::sync_active(&facts.view, &facts.config) || facts.view.sync.involves(name)
 }

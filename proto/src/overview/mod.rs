@@ -47,13 +47,13 @@ impl Severity {
 pub struct Overview {
     /// The present state, as one short sentence: "node1 leads."
     pub headline: String,
-    /// What follows from it: "If it is lost, node3 takes over in about 5 s and nothing is lost."
+    /// The failover forecast: "If it is lost, node3 takes over in about 5 s and nothing is lost."
     pub outlook: String,
     /// The worst of the state, the forecast and the problems.
     pub severity: Severity,
     /// Whether a member would take over.
     pub forecast: Forecast,
-    /// The most severe first. A healthy cluster has none.
+    /// The problems, most severe first. A healthy cluster has none.
     pub problems: Vec<Problem>,
     /// Every member, depth first: the leader, and each standby after the member from which it replicates.
     pub tree: Vec<Node>,
@@ -62,7 +62,7 @@ pub struct Overview {
 }
 
 impl Overview {
-    /// Judges the facts.
+    /// Evaluates the state of the cluster.
     pub fn of(facts: &Facts) -> Self {
         let forecast = Forecast::of(facts);
         let mut problems = problems::all(facts);

@@ -16,7 +16,7 @@ const PAUSED: [&str; 2] = ["paused-leading", "paused-following"];
 pub struct Problem {
     /// Never [`Severity::Ok`].
     pub severity: Severity,
-    /// `None` if it concerns the whole cluster.
+    /// The affected member; `None` if the problem concerns the whole cluster.
     pub member: Option<MemberName>,
     /// The fact, then the action; without the name of the member and without a final full stop.
     pub text: String,
@@ -204,7 +204,7 @@ pub fn missing_members(facts: &Facts) -> Vec<Problem> {
     let gone = slots.filter(|slot| facts.members().all(|(name, _)| name.slot_name() != **slot));
     let problem = |slot| {
         let text = format!(
-            "the member with the replication slot {slot} is gone: start its agent. If it was removed for good, \
+            "the member with the replication slot {slot} is gone: start its agent. If it was removed permanently, \
              `gardenctl forget` drops the slot before member_slots_ttl has passed"
         );
         Problem::new(&text, None)
@@ -262,7 +262,7 @@ fn last_decision(facts: &Facts, name: &MemberName, report: &Value) -> Option<Pro
     if let Some(action) = action.filter(|_| !of_pause) {
         return Some(Problem::new(reason, Some(&action)));
     }
-    // Failed attempts may follow each other almost without a pause.
+    // A retry may start at once, so the last failure is reported while the job runs.
     report.get("job")?;
     let failure = report.get("failure")?.as_str()?;
     let fact = format!("{reason}; before that, {failure}");

@@ -69,7 +69,7 @@ impl fmt::Display for Progress {
     }
 }
 
-/// As `pg_size_pretty` does, a unit is used from ten of it on.
+/// Formats a size. As in `pg_size_pretty`, the unit changes at 10 MB and at 10 GB.
 pub fn size(bytes: u64) -> String {
     match bytes {
         ..0xA0_0000 => format!("{} kB", bytes >> 10),
@@ -98,7 +98,7 @@ pub fn parse_line(line: &str) -> Option<(u64, u64)> {
     Some((bytes(done)?, bytes(total)?))
 }
 
-/// The rate is that of this period, so that the estimate follows a network that becomes faster or slower.
+/// The rate is measured over this period, so that the estimate follows a network that becomes faster or slower.
 const WINDOW: Duration = Duration::from_secs(60);
 
 /// A shorter measurement gives no estimate.

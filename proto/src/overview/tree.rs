@@ -12,15 +12,15 @@ use serde_json::Value;
 /// The role of a member in replication.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// It holds the lock.
+    /// The member holds the leader lock.
     Leader,
-    /// It holds the lock of a standby cluster.
+    /// The member holds the leader lock of a standby cluster.
     StandbyLeader,
-    /// Every commit waits for it.
+    /// Every commit waits for this standby.
     Synchronous,
-    /// It counts in quorum commits.
+    /// This standby counts in quorum commits.
     Quorum,
-    /// No commit waits for it.
+    /// No commit waits for this standby.
     Replica,
 }
 
@@ -52,7 +52,7 @@ impl Role {
 pub struct Node {
     /// Its name.
     pub name: MemberName,
-    /// The leader is at 0; without a leader, the top standbys are.
+    /// The depth in the tree: 0 for the leader or, without a leader, for the topmost standbys.
     pub depth: usize,
     /// The member from which it is configured to replicate.
     pub upstream: Option<MemberName>,
@@ -60,9 +60,9 @@ pub struct Node {
     pub role: Role,
     /// As in `gardenctl list`.
     pub state: String,
-    /// That of its worst problem.
+    /// The severity of the member's worst problem.
     pub severity: Severity,
-    /// It is running, and receives WAL by streaming.
+    /// The member is running, and receives WAL by streaming.
     pub streaming: bool,
     /// As in `gardenctl list`.
     pub host: String,
@@ -74,7 +74,7 @@ pub struct Node {
     pub timeline: Option<u32>,
     /// Bytes of the leader's WAL that it has not received; `None` for the leader, and if unknown.
     pub receive_lag: Option<u64>,
-    /// Bytes that it has not replayed; `None` likewise.
+    /// Bytes that the member has not replayed; `None` for the leader, and if unknown.
     pub replay_lag: Option<u64>,
     /// A changed parameter needs a restart.
     pub pending_restart: bool,

@@ -32,7 +32,7 @@ pub(super) fn headline(facts: &Facts) -> String {
     }
 }
 
-/// The severity of the state and of the forecast. A cluster of one member is as its owner has built it.
+/// The severity of the state and of the forecast. A cluster with a single member is assumed to be intended.
 pub(super) fn severity(facts: &Facts, forecast: &Forecast) -> Severity {
     if facts.leader().is_none() || leader_fails(facts) {
         return Severity::Critical;
@@ -83,7 +83,7 @@ fn if_lost(facts: &Facts, forecast: &Forecast) -> String {
     }
 }
 
-/// The end of a sentence about a takeover.
+/// The clause that ends a sentence about a takeover, and states the loss.
 pub(super) fn cost(loss: Loss) -> String {
     match loss {
         Loss::Nothing => String::from(" and nothing is lost"),
@@ -275,7 +275,7 @@ fn with_all_commits(facts: &Facts) -> String {
     }
 }
 
-/// "a or b", and a count where a list would hide the rest of the sentence.
+/// "a or b", or the number of standbys if there are more than three.
 fn either(names: &[MemberName]) -> String {
     let names: Vec<&str> = names.iter().map(MemberName::as_str).collect();
     match names.len() {

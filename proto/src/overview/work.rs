@@ -23,11 +23,11 @@ pub enum WorkKind {
 pub struct Work {
     /// Its kind.
     pub kind: WorkKind,
-    /// The member that does it; `None` for a change of the leader.
+    /// The member that does the work; `None` for a change of the leader.
     pub member: Option<MemberName>,
-    /// A phrase without the name of that member. With `progress`, it is the text of that.
+    /// A description without the member's name: the text of `progress`, if that is set.
     pub text: String,
-    /// For a clone or a rewind, also for one that has failed.
+    /// The progress of a clone or rewind, even if it has failed.
     pub progress: Option<Progress>,
 }
 

@@ -9,7 +9,7 @@ use serde_json::{Map, Value, json};
 /// The port of a connection URL that names none.
 const DEFAULT_PORT: u16 = 5432;
 
-/// The document. Only the records count, not what a member runs as.
+/// The response to `GET /cluster`. It is built from the keys in etcd alone, not from the live state of the members.
 pub fn cluster_document(
     view: &ClusterView,
     config: &ClusterConfig,
@@ -51,14 +51,15 @@ pub fn member_role(view: &ClusterView, config: &ClusterConfig, name: &MemberName
 /// The state of a leader whose PostgreSQL is still in recovery and takes no writes.
 pub const PROMOTING: &str = "promoting";
 
-/// Whether the PostgreSQL of the leader is still being promoted. A member of Patroni publishes its role late, so nothing
-/// can be concluded from that.
+/// Whether the leader's PostgreSQL is still being promoted. Always false for Patroni, which publishes its new role
+/// late.
 pub fn is_promoting(record: &MemberRecord) -> bool {
     let primary = record.is_primary();
     record.capabilities.is_some() && record.is_running() && !primary
 }
 
-/// The state that is shown for a member with this role: of a leader its state, of others how they replicate.
+/// The state that is shown for a member: PostgreSQL's state for a primary leader, otherwise the replication state if
+/// there is one.
 pub fn member_state<'r>(role: &str, record: &'r MemberRecord) -> &'r str {
     if role == "leader" && is_promoting(record) {
         return PROMOTING;
@@ -139,7 +140,7 @@ fn member(
     doc
 }
 
-/// As with Patroni, a known pair has the lag first, and an unknown one the position.
+/// Adds a position and its lag in Patroni's field order: the lag first, unless the position is unknown.
 fn put_lag(doc: &mut Map<String, Value>, prefix: &str, position: Option<Lsn>, leader: Lsn) {
     let (lsn, lag) = (format!("{prefix}lsn"), format!("{prefix}lag"));
     match position.and_then(Lsn::some) {
@@ -167,7 +168,7 @@ fn scheduled_switchover(view: &ClusterView) -> Option<Map<String, Value>> {
     Some(doc)
 }
 
-/// `GET /history`: the rows as they are stored. Some lack their last parts.
+/// `GET /history`: the rows as they are stored. A row may lack its last fields.
 pub fn history_document(view: &ClusterView) -> Value {
     serde_json::from_str(&view.history.to_value()).unwrap_or_else(|_| json!([]))
 }
@@ -270,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn a_position_ahead_of_the_leader_lags_by_nothing() {
+    fn a_position_ahead_of_the_leader_has_zero_lag() {
         let shown = document(&[
             ("status", r#"{"optime":5}"#),
             ("members/a", r#"{"state":"running","receive_lsn":10}"#),
@@ -279,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_known_gives_an_empty_list() {
+    fn an_empty_view_gives_an_empty_member_list() {
         assert_eq!(document(&[]), r#"{"members": [], "scope": "garden"}"#);
     }
 

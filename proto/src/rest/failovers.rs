@@ -8,9 +8,9 @@ use serde::{Deserialize, Serialize};
 /// The counter, which begins at zero when the agent starts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Failovers {
-    /// How often this member took over without a request that named it.
+    /// How often this member became the leader without being the candidate of a manual request.
     pub count: u64,
-    /// Its last claim of the lock was such a takeover, and it does not lead yet.
+    /// This member last claimed the lock in such an automatic failover, and is not promoted yet.
     claimed: bool,
 }
 

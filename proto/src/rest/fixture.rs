@@ -1,4 +1,4 @@
-//! Members of a small cluster, as they publish themselves, for tests.
+//! Test fixtures: the published status of the members of a small cluster.
 
 use super::Published;
 use crate::config::{ClusterConfig, Settings, Tags};
@@ -11,7 +11,7 @@ use serde_json::{Map, Value};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The moment of all fixtures.
+/// The current time in all fixtures.
 pub(crate) const NOW: MonoTime = MonoTime(1_000_000_000_000);
 
 pub(crate) fn object(value: Value) -> Map<String, Value> {

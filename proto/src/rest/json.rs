@@ -5,12 +5,11 @@ use serde::Serialize;
 use serde_json::ser::{Formatter, Serializer};
 use std::io;
 
-/// The text of a value.
+/// Serializes a value in Patroni's JSON style.
 pub fn to_text<T: Serialize + ?Sized>(value: &T) -> String {
     let mut bytes = Vec::with_capacity(256);
     let mut out = Serializer::with_formatter(&mut bytes, Spaced);
-    // Writing to memory cannot fail, and JSON values have no keys that are not text; should a caller
-    // pass something else, an empty object is a better answer than a panic.
+    // Serialization fails only for a map whose keys are not strings. An empty object is then better than a panic.
     match value.serialize(&mut out).map(|()| String::from_utf8(bytes)) {
         Ok(Ok(text)) => text,
         Ok(Err(_)) | Err(_) => String::from("{}"),
@@ -68,7 +67,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn blanks_follow_commas_and_colons_and_the_rest_is_ascii() {
+    fn json_has_spaces_after_separators_and_escapes_non_ascii() {
         let value = json!({"a": [1, "é", "𝄞"], "b": {}, "c": [], "d\"": null});
         assert_eq!(
             to_text(&value),

@@ -1,5 +1,5 @@
-//! The records of the members, brought up to date with what their agents answer at this moment. A record in etcd stays
-//! for a while after its member has died, and says that all is well.
+//! Updates the member records with the current responses of the agents. The record of a dead member stays in etcd until
+//! it expires, and looks healthy.
 
 use super::Published;
 use super::status::sample;
@@ -12,30 +12,30 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The state of a member whose agent does not answer.
 pub const SILENT: &str = "no answer";
 
-/// What came back when a member was asked for its status document.
+/// The result of a request for a member's status document.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Answer {
-    /// The document.
+    /// The status document.
     Status(Map<String, Value>),
-    /// Something else: the agent lives, and says nothing that is understood.
+    /// The agent is running, but its response is not a status document.
     Other,
-    /// Nothing.
+    /// The agent did not respond.
     Silent,
 }
 
-/// What the answers tell beyond the records.
+/// Facts from the responses of the agents that the records in etcd do not contain.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Heard {
-    /// Their agents do not answer, but their PostgreSQL exchanges WAL with another member.
+    /// Members whose agent does not respond, but whose PostgreSQL replicates to or from another member.
     pub without_agent: BTreeSet<MemberName>,
-    /// They require a watchdog and have none, so they cannot lead.
+    /// Members that require a watchdog and have none, and so cannot become the leader.
     pub without_watchdog: BTreeSet<MemberName>,
     /// The position in `/status`, if [`refresh`] has replaced it with a newer position of the leader.
     pub stored_optime: Option<Lsn>,
 }
 
-/// Brings the records up to date. A member whose agent is silent is shown so, whatever its PostgreSQL does: nobody would
-/// promote it.
+/// Updates the records. A member whose agent does not respond gets the state [`SILENT`] even if its PostgreSQL runs,
+/// because that server cannot be promoted.
 pub fn refresh(view: &mut ClusterView, answers: &BTreeMap<MemberName, Answer>) -> Heard {
     let mut heard = Heard::default();
     let statuses = answers.values().filter_map(|answer| match answer {
@@ -89,8 +89,8 @@ pub fn standby_flush_lsn(published: &Published) -> Option<BTreeMap<&str, u64>> {
     (!flushed.is_empty()).then_some(flushed)
 }
 
-/// Who leads by what the members say, for a time when etcd does not: the running primary, or the leader of a standby
-/// cluster; of several the one on the newest timeline.
+/// Infers the leader from the members' roles while etcd is unavailable: the running primary or standby leader with the
+/// newest timeline.
 pub fn name_leader(view: &mut ClusterView) {
     let leads = |record: &MemberRecord| {
         record.is_running() && matches!(record.role.as_deref(), Some("primary" | "standby_leader"))
@@ -141,7 +141,7 @@ fn read(record: &mut MemberRecord, status: &Map<String, Value>) {
     };
 }
 
-/// Forgets what is true only of a member that lives.
+/// Marks a member as unresponsive, and clears its replication state, timeline and positions.
 fn silence(record: &mut MemberRecord) {
     record.state = Some(SILENT.to_owned());
     record.replication_state = None;
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_without_an_agent_is_shown_so_even_if_its_server_lives() {
+    fn a_member_without_an_agent_shows_no_answer_even_if_postgres_runs() {
         let mut view = view(&RECORDS);
         // The leader has a WAL sender for gd-b.
         let answers = BTreeMap::from([
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn a_status_counts_more_than_a_record_and_other_answers_change_nothing() {
+    fn a_status_response_overrides_the_record_and_other_responses_do_not() {
         let mut view = view(&RECORDS);
         let stopped = json!({"state": "stopped", "role": "demoted", "pending_restart": true});
         let answers = BTreeMap::from([
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn the_leader_lives_whose_wal_arrives_and_a_missing_watchdog_is_heard_of() {
+    fn a_standbys_status_reveals_a_running_primary_and_a_missing_watchdog() {
         let mut view = view(&RECORDS);
         let standby =
             json!({"state": "running", "replication_state": "streaming", "watchdog_failed": true});

@@ -1,9 +1,9 @@
-//! What a member publishes. REST, metrics and the member key are all made from [`Published`] and from nothing else, so
-//! that no answer ever waits for PostgreSQL, etcd or a lock.
+//! The status that a member publishes. REST responses, metrics and the member key are built from [`Published`] alone,
+//! so that no response waits for PostgreSQL, etcd or a lock.
 //!
-//! The rules of the interface are here, as plain functions over [`Published`]: which health check answers 200
-//! ([`health`]), what the documents hold ([`status`], [`cluster`], [`metrics`]), and which requests are allowed
-//! ([`requests`], [`handover`]). The server in the agent only moves bytes.
+//! The rules of the REST API are pure functions of [`Published`]: which health check passes ([`health`]), what the
+//! documents contain ([`status`], [`cluster`], [`crate::metrics`]), and which requests are allowed ([`requests`],
+//! [`handover`]). The server in the agent does only the I/O.
 
 pub mod cluster;
 pub mod failovers;
@@ -43,11 +43,11 @@ use std::time::Duration;
 /// The status of a member at one moment. The agent's loop replaces it as a whole.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Published {
-    /// When it was taken. Must be renewed at least every `ttl`: see [`Published::as_of`].
+    /// When this status was published. It must be renewed at least every `ttl`: see [`Published::as_of`].
     pub at: MonoTime,
     /// The settings in force.
     pub settings: Arc<Settings>,
-    /// The records of the cluster, when they were current less than `ttl` ago.
+    /// The keys of the cluster in etcd; `None` unless they were confirmed within the last `ttl`.
     pub view: Option<Arc<ClusterView>>,
     /// The records as they were last read, however long ago.
     #[serde(default)]
@@ -60,51 +60,52 @@ pub struct Published {
     pub state: PgState,
     /// `role` as members and clients read it.
     pub role: PgRole,
-    /// This member holds the lock until then. Compared with the clock when an answer is written (S16).
+    /// Until when this member holds the leader lock. Each response compares this time with the clock (S16).
     pub leader_until: Option<MonoTime>,
-    /// Its lease ends then, also while it is handing the lock over.
+    /// When this member's lease ends. It stays set during a switchover.
     #[serde(default)]
     pub lease_until: Option<MonoTime>,
-    /// PostgreSQL takes writes: it is out of recovery, and nobody stops it.
+    /// PostgreSQL accepts writes: it is not in recovery and is not being stopped.
     #[serde(default)]
     pub writable: bool,
-    /// Why checks for the primary answer 503 although this member holds the lock: what was recovered is not on a quorum
-    /// yet (S9), or the lock can neither be renewed nor can anybody commit.
+    /// Why checks for the primary return 503 although this member holds the lock: WAL recovered after a crash has not
+    /// reached a quorum yet (S9), or the leader can neither renew its lease nor commit.
     pub hold_back: Option<String>,
     /// Maintenance mode.
     pub paused: bool,
-    /// Failsafe mode keeps this member, or the primary that has asked it, in service.
+    /// Failsafe mode is keeping the primary in service: this member, or the primary that has requested its failsafe
+    /// grant.
     pub failsafe_active: bool,
     /// A watchdog is required and unusable.
     pub watchdog_failed: bool,
-    /// The highest epoch that is known here.
+    /// The highest epoch (leadership number) that this member knows.
     pub epoch: Epoch,
-    /// What operators have asked for.
+    /// The pending requests of operators.
     pub wishes: OperatorRequests,
-    /// The job under way, as REST names it.
+    /// The name of the running job, as the REST API shows it.
     pub job: Option<String>,
-    /// The last request for another leader that this member has refused, and why.
+    /// The last switchover or failover request that this member has refused, with the reason.
     #[serde(default)]
     pub refused: Option<Refusal>,
-    /// The cluster's identifier.
+    /// The system identifier of the cluster.
     pub system_id: Option<SystemId>,
     /// When the next cycle is due, for `/liveness`.
     pub next_run: MonoTime,
     /// The rule of the last decision.
     pub rule: String,
-    /// Its sentence.
+    /// The log message of the last decision.
     pub reason: String,
-    /// The cause of the failure that the sentence reports, if it is known.
+    /// The cause of the failure that `reason` reports, if it is known.
     #[serde(default)]
     pub cause: Option<Cause>,
-    /// How leadership is held.
+    /// What the last decision requires of the lease.
     pub goal: Option<LeaseGoal>,
     /// Duration of the last cycle in microseconds.
     pub cycle_micros: u64,
     /// What is wrong with this member's machine.
     #[serde(default)]
     pub trouble: Option<Trouble>,
-    /// The longest stall that this agent has survived.
+    /// The longest stall that this agent has measured since it started.
     #[serde(default)]
     pub longest_stall: Duration,
     /// The failovers that made this member the leader.
@@ -157,15 +158,15 @@ impl Published {
         }
     }
 
-    /// Whether this member holds the lock at `now`. Only the time counts, so that a loop that stands still cannot keep
-    /// `/primary` at 200 after the lease (S16).
+    /// Whether this member holds the lock at `now`. This depends only on the clock, so that a stalled main loop cannot
+    /// keep `/primary` at 200 after the lease has ended (S16).
     pub fn holds_lock(&self, now: MonoTime) -> bool {
         self.leader_until.is_some_and(|until| now < until)
     }
 
-    /// What still counts at `now`. The loop publishes in every cycle, so a status older than `ttl` means that the loop
-    /// stands still. Then the records and the last answer of PostgreSQL are left out, so that a member that cannot
-    /// decide does not look healthy. The lock has its own deadline and stays.
+    /// The part of the status that is still valid at `now`. A status older than `ttl` means that the main loop has
+    /// stalled. The view of etcd and the sample of PostgreSQL are then removed, so that the member does not look
+    /// healthy. The leader lock is kept, because it has its own deadline.
     pub fn as_of(self: &Arc<Self>, now: MonoTime) -> Arc<Self> {
         if now.since(self.at) < self.settings.cluster.timing.ttl() {
             return self.clone();

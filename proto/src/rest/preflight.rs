@@ -9,7 +9,7 @@ use serde::Serialize;
 pub enum Topic {
     /// A directory that the agent must write.
     Directory,
-    /// The journal, without which the member works.
+    /// The decision journal. The member works without it.
     Journal,
     /// A program of PostgreSQL.
     Program,
@@ -21,17 +21,17 @@ pub enum Topic {
     Rewind,
     /// A socket in the data directory, which only some versions of `pg_rewind` cannot handle.
     Socket,
-    /// A password from an example.
+    /// A password that was copied from an example configuration.
     Password,
     /// A topic of a later version.
     #[serde(other)]
     Other,
 }
 
-/// Something that is missing. `GET /garden/logins` has these in `problems`.
+/// A missing prerequisite. `GET /garden/logins` lists these in `problems`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Problem {
-    /// What it is about.
+    /// The subject of the problem.
     pub topic: Topic,
     /// The fact and what to do, without any secret.
     pub text: String,

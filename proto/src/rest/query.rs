@@ -1,10 +1,9 @@
-//! The parameters behind the question mark of a request, read as Patroni reads them.
+//! The query string of a request, parsed as Patroni does.
 
 use percent_encoding::percent_decode_str;
 use std::collections::BTreeMap;
 
-/// The parameters of a request. Empty values count as absent, and of repeated names the first
-/// counts.
+/// The query parameters. Empty values are ignored, and the first value of a repeated name wins.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Query(BTreeMap<String, String>);
 
@@ -23,7 +22,7 @@ impl Query {
         Self(pairs)
     }
 
-    /// The parameters whose names begin with `prefix`, without it.
+    /// The parameters whose names begin with `prefix`, with the prefix removed.
     pub fn with_prefix<'q>(&'q self, prefix: &str) -> impl Iterator<Item = (&'q str, &'q str)> {
         let pairs = self.0.iter();
         pairs.filter_map(move |(name, value)| Some((name.strip_prefix(prefix)?, value.as_str())))

@@ -1,11 +1,11 @@
-//! The records of a cluster as texts, as they stand in etcd. When etcd does not answer, `gardenctl` gets them from a
-//! member, which remembers what it read last, and reads them as if they came from etcd.
+//! The keys of a cluster as text, as they are stored in etcd. While etcd is unavailable, `gardenctl` gets a member's
+//! cached copy and parses that instead.
 
 use crate::dcs::{ClusterView, Entry, FailoverRecord, Initialize, Key, Snapshot, SyncRecord};
 use crate::ids::{LeaseId, Revision};
 use serde_json::{Map, Value};
 
-/// The records by key. What only members need, the lease record and the promises, is left out.
+/// The values by key. The lease record and the cut-offs are omitted, because only members need them.
 pub fn texts(view: &ClusterView) -> Map<String, Value> {
     let mut texts = Map::new();
     let mut put = |key: Key, value: String| {
@@ -44,7 +44,7 @@ pub fn texts(view: &ClusterView) -> Map<String, Value> {
     texts
 }
 
-/// The snapshot that these texts are. What is no text is left out.
+/// Builds a snapshot from the output of [`texts`]. Values that are not strings are skipped.
 pub fn snapshot(texts: &Map<String, Value>) -> Snapshot {
     let mut snapshot = Snapshot::default();
     for (key, value) in texts {
@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_read_back_says_the_same() {
+    fn records_survive_a_round_trip() {
         let records = [
             ("config", r#"{"ttl":30,"synchronous_mode":true}"#),
             (
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_known_is_nothing() {
+    fn an_empty_view_has_no_records() {
         assert_eq!(texts(&ClusterView::default()), Map::new());
         assert_eq!(snapshot(&Map::new()), Snapshot::default());
     }

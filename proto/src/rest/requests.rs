@@ -1,5 +1,4 @@
-//! The bodies of `/restart`, `/reinitialize` and `/failsafe`: what they mean, and why a request is refused. Nothing here
-//! acts.
+//! Parses and validates the bodies of `/restart`, `/reinitialize` and `/failsafe`. The agent executes the requests.
 
 use super::Published;
 use super::size::positive_seconds;
@@ -13,7 +12,7 @@ use crate::time::{MonoTime, WallTime};
 use serde_json::{Map, Value};
 use std::time::Duration;
 
-/// An answer in plain text, mostly a refusal. Clients compare the text.
+/// A plain-text response, usually a refusal. Clients match the text.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reply {
     /// HTTP status.
@@ -23,7 +22,7 @@ pub struct Reply {
 }
 
 impl Reply {
-    /// An answer with this code and text.
+    /// A response with this status code and text.
     pub fn new(code: u16, text: impl Into<String>) -> Self {
         Self {
             code,
@@ -31,7 +30,7 @@ impl Reply {
         }
     }
 
-    /// Another long action is under way. `patronictl reinit` looks at how this text ends.
+    /// The refusal while another job is running. `patronictl reinit` matches the end of this text.
     pub fn busy(action: &str) -> Self {
         Self::new(503, format!("{action} already in progress"))
     }
@@ -55,13 +54,13 @@ impl Scheduled {
     }
 }
 
-/// Reads a moment in the future: the text to store, and the moment.
+/// Parses a scheduled time, which must have a time zone and be in the future. Returns the text to store, and the time.
 pub fn schedule(
     value: &Value,
     what: Scheduled,
     wall: WallTime,
 ) -> Result<(String, WallTime), Reply> {
-    // A day that is not named is one of the zone that is: without a zone the request is refused below.
+    // A time without a date refers to the current date in UTC. A time without a zone is refused below.
     let now = jiff::Timestamp::from_millisecond(wall.0).unwrap_or_default();
     let today = jiff::tz::Offset::UTC.to_datetime(now).date();
     let read = |text: &str| Stamp::parse_loosely(text, today);
@@ -88,22 +87,22 @@ pub fn schedule(
 /// A checked body of `POST /restart`.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct RestartBody {
-    /// When: ISO text and moment. `None`: now.
+    /// The scheduled time, as ISO text and parsed. `None` means immediately.
     pub schedule: Option<(String, WallTime)>,
-    /// Only in this role: `primary`, `standby_leader` or `replica`.
+    /// Restart only if the member has this role: `primary`, `standby_leader` or `replica`.
     pub role: Option<String>,
-    /// Only below this server version, as PostgreSQL numbers it (160004).
+    /// Restart only if `server_version_num` is below this number, such as 160004.
     pub below_version: Option<u32>,
-    /// Limit of the start in seconds; none means `primary_start_timeout`.
+    /// Timeout of the start in seconds; `None` means `primary_start_timeout`.
     pub timeout: Option<u64>,
     /// Only if a restart is pending.
     pub restart_pending: bool,
-    /// The fields of the request, the schedule in its stored form: what the member key shows.
+    /// The fields of the request with the schedule normalized, as the member key shows them.
     pub raw: Map<String, Value>,
 }
 
 impl RestartBody {
-    /// Reads a body. The first wrong key decides about the answer.
+    /// Parses a request body. The first invalid key determines the error.
     pub fn parse(body: &Map<String, Value>, paused: bool, wall: WallTime) -> Result<Self, Reply> {
         let mut read = Self {
             raw: body.clone(),
@@ -130,9 +129,9 @@ impl RestartBody {
                     read.raw.insert(key.clone(), Value::from(seconds));
                     read.timeout = Some(seconds);
                 }
-                // Only its presence counts, as with Patroni.
+                // As in Patroni, the value of this key is ignored.
                 "restart_pending" => read.restart_pending = true,
-                // See `RequestedRestart::now`. It stays in `raw`.
+                // This key is read later from `raw`: see `RequestedRestart::now`.
                 "now" if value.is_boolean() => {}
                 other => {
                     let text = format!("Unknown filter for the scheduled restart: {other}");
@@ -166,7 +165,8 @@ impl RestartBody {
             let taken = published.wishes.scheduled_restart.is_some();
             return taken.then(|| Reply::new(409, "Another restart is already scheduled"));
         }
-        // A restart is what helps a standby that hangs while it starts.
+        // A standby that hangs during startup may be restarted despite the running job, because a restart is the
+        // remedy.
         let hangs = published.state == PgState::Starting && published.role != PgRole::Primary;
         if let Some(job) = published.job.as_ref().filter(|_| !hangs) {
             return Some(Reply::busy(job));
@@ -213,14 +213,15 @@ fn version_filter(value: &Value) -> Result<u32, Reply> {
 /// A checked body of `POST /reinitialize`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ReinitBody {
-    /// Cancel what runs.
+    /// Cancel the running job.
     pub force: bool,
-    /// Copy from the leader.
+    /// Clone from the leader.
     pub from_leader: bool,
 }
 
 impl ReinitBody {
-    /// Reads a body. The documentation of Patroni writes `from-leader`, its tool `from_leader`.
+    /// Parses a request body. Patroni documents `from-leader`, but `patronictl` sends `from_leader`, so both are
+    /// accepted.
     pub fn parse(body: &Map<String, Value>) -> Self {
         let flag = |key: &str| body.get(key).and_then(parse_bool).unwrap_or(false);
         Self {
@@ -229,7 +230,7 @@ impl ReinitBody {
         }
     }
 
-    /// Why this member cannot be copied anew. A leader refuses even when forced.
+    /// Why this member cannot be reinitialized. A leader refuses even with `force`.
     pub fn obstacle(&self, published: &Published) -> Option<Reply> {
         let leader = published
             .view
@@ -294,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn restart_bodies_are_judged_key_by_key() {
+    fn restart_bodies_are_validated_key_by_key() {
         let role = "PostgreSQL role should be either primary, standby_leader, or replica";
         let timeout = "Timeout should be a positive number of seconds";
         let stamp = "Unable to parse scheduled timestamp. It should be in an unambiguous format, e.g. ISO 8601";
@@ -420,7 +421,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_is_not_thrown_away() {
+    fn a_leader_refuses_to_be_reinitialized() {
         let force = ReinitBody::parse(&object(json!({"force": "YES", "from_leader": 1})));
         assert_eq!(
             force,
@@ -455,7 +456,7 @@ mod tests {
     }
 
     #[test]
-    fn failsafe_needs_a_caller_and_no_primary_here() {
+    fn a_failsafe_request_must_name_its_sender_and_is_refused_by_a_primary() {
         let body =
             json!({"name": "gd-b", "conn_url": "c", "api_url": "a", "slots": {"s": 5, "t": "x"}});
         let caller = failsafe_caller(&object(body), NOW).expect("complete");
@@ -475,7 +476,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_body_makes_it_panic(key in "schedule|role|timeout|postgres_version|\\PC*", text in "\\PC*") {
+        fn parsing_a_request_body_never_panics(key in "schedule|role|timeout|postgres_version|\\PC*", text in "\\PC*") {
             let _ = parse(json!({ key: text }));
         }
     }

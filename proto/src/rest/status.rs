@@ -8,10 +8,10 @@ use crate::core::seen::{ScheduledRestart, Sql, SqlSample, WalSender};
 use crate::dcs::{PgRole, PgState};
 use serde_json::{Map, Value, json};
 
-/// `state` when PostgreSQL should be running but did not answer. Only answers have it, no record in etcd.
+/// `state` if PostgreSQL should be running but does not respond. It appears only in REST responses, never in etcd.
 pub const STATE_UNKNOWN: &str = "unknown";
 
-/// The last answer of PostgreSQL. A server that is being stopped or created is described without one.
+/// The last sample of PostgreSQL; `None` while the server is being stopped or created.
 pub fn sample(published: &Published) -> Option<&SqlSample> {
     match (&published.postgres.sql, published.state) {
         (Sql::Sample(sample), PgState::Running | PgState::Starting | PgState::Restarting) => {
@@ -21,7 +21,7 @@ pub fn sample(published: &Published) -> Option<&SqlSample> {
     }
 }
 
-/// `state` as it is answered.
+/// The `state` in REST responses.
 pub fn shown_state(published: &Published) -> &'static str {
     match (published.state, sample(published)) {
         (PgState::Running, None) => STATE_UNKNOWN,
@@ -29,7 +29,7 @@ pub fn shown_state(published: &Published) -> &'static str {
     }
 }
 
-/// `role` as it is answered. What PostgreSQL says counts more than what the agent remembers.
+/// The `role` in REST responses. The sample of PostgreSQL takes precedence over the role that the agent has recorded.
 pub fn shown_role(published: &Published) -> PgRole {
     match sample(published) {
         Some(sample) if !sample.in_recovery => PgRole::Primary,
@@ -51,7 +51,7 @@ pub fn replication_state(sample: &SqlSample) -> Option<&'static str> {
     }
 }
 
-/// The field that says that commits wait for this standby, if they do.
+/// `sync_standby` or `quorum_standby`, if commits wait for this standby.
 pub fn sync_duty(published: &Published) -> Option<&'static str> {
     let view = published.view.as_deref()?;
     let listed = view.sync.lists(&published.settings.me);
@@ -71,7 +71,7 @@ pub fn cluster_unlocked(published: &Published) -> bool {
         .is_none_or(|view| view.leader.is_none())
 }
 
-/// The document. The fields have Patroni's order.
+/// The status document, with its fields in Patroni's order.
 pub fn status_document(published: &Published) -> Map<String, Value> {
     let mut doc = Map::new();
     let sample = sample(published);
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn a_synchronous_standby_says_so() {
+    fn a_synchronous_standby_reports_sync_standby() {
         let listed = r#"{"leader":"gd-b","sync_standby":"GD-A"}"#;
         let published = standby(
             json!({"synchronous_mode": true}),
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn a_standby_that_replays_its_own_wal_says_that_it_holds_more() {
+    fn a_standby_replaying_local_wal_reports_its_position_as_a_lower_bound() {
         let mut published = replica();
         assert!(!text(&published).contains("lower_bound"));
         super::super::fixture::edit_sample(&mut published, |s| s.lower_bound = true);
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_that_does_not_answer_is_described_from_memory() {
+    fn an_unresponsive_server_is_reported_with_its_last_known_role() {
         let mut published = leader();
         published.postgres = Arc::new(LocalPostgres {
             sql: Sql::Silent,
@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn everything_unusual_has_its_field() {
+    fn optional_fields_appear_when_they_apply() {
         let mut published = Published {
             view: None,
             paused: true,
@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn in_a_standby_cluster_the_role_is_the_one_we_remember() {
+    fn a_standby_cluster_reports_the_role_recorded_by_the_agent() {
         let config = json!({"standby_cluster": {"port": 5432}});
         let published = standby(config, json!(null), "{}");
         let leads = Published {

@@ -13,10 +13,10 @@ pub struct List {
     /// Show all columns
     #[arg(short, long)]
     pub extended: bool,
-    /// Print the time first
+    /// Print a timestamp before the table
     #[arg(short, long)]
     pub timestamp: bool,
-    /// Format
+    /// Output format
     #[arg(short, long, value_enum, default_value = "pretty")]
     pub format: Format,
     #[command(flatten)]
@@ -39,10 +39,10 @@ pub struct Dsn {
     pub cluster_name: Option<String>,
     #[command(flatten)]
     pub group: Group,
-    /// The first member with this role. Default: the leader
+    /// Use the first member with this role. Default: the leader
     #[arg(short, long, value_enum)]
     pub role: Option<Role>,
-    /// This member
+    /// Use the member with this name
     #[arg(short, long)]
     pub member: Option<String>,
     /// List all members, so that libpq finds one with the role, also after a failover
@@ -62,10 +62,10 @@ pub struct Query {
     /// File with SQL; - is standard input
     #[arg(short, long)]
     pub file: Option<PathBuf>,
-    /// The first member with this role. Default: the leader
+    /// Use the first member with this role. Default: the leader
     #[arg(short, long, value_enum)]
     pub role: Option<Role>,
-    /// This member
+    /// Use the member with this name
     #[arg(short, long)]
     pub member: Option<String>,
     /// User name
@@ -94,7 +94,7 @@ pub struct Query {
 
 #[derive(Clone, Debug, Args)]
 pub struct Restart {
-    /// Cluster
+    /// Name of the cluster
     pub cluster_name: String,
     /// Members. Default: all with the role
     pub member_names: Vec<String>,
@@ -103,10 +103,10 @@ pub struct Restart {
     /// Only members with this role
     #[arg(short, long, value_enum, default_value = "any")]
     pub role: Role,
-    /// Only one of them, chosen at random
+    /// Restart only one of the selected members, chosen at random
     #[arg(long)]
     pub any: bool,
-    /// Time, for example 2031-01-05T03:00 or 'sunday 03:00'
+    /// Schedule the restart for this time, for example 2031-01-05T03:00 or 'sunday 03:00'
     #[arg(long, value_name = "TIMESTAMP")]
     pub scheduled: Option<String>,
     /// Only if the version of PostgreSQL is lower than this
@@ -118,7 +118,7 @@ pub struct Restart {
     /// Seconds that the start may take. After that a leader may lose its role
     #[arg(long)]
     pub timeout: Option<String>,
-    /// Go ahead even if an open transaction keeps clients from being held in garden.poolers
+    /// Proceed even if an open transaction prevents pausing the PgBouncers in garden.poolers
     #[arg(long)]
     pub now: bool,
     #[command(flatten)]
@@ -127,7 +127,7 @@ pub struct Restart {
 
 #[derive(Clone, Debug, Args)]
 pub struct Reload {
-    /// Cluster
+    /// Name of the cluster
     pub cluster_name: String,
     /// Members. Default: all with the role
     pub member_names: Vec<String>,
@@ -142,16 +142,16 @@ pub struct Reload {
 
 #[derive(Clone, Debug, Args)]
 pub struct Reinit {
-    /// Cluster
+    /// Name of the cluster
     pub cluster_name: String,
-    /// Members
+    /// Members to reinitialize
     pub member_names: Vec<String>,
     #[command(flatten)]
     pub group: Group,
-    /// Copy from the leader instead of a standby
+    /// Clone from the leader instead of a standby
     #[arg(long)]
     pub from_leader: bool,
-    /// Wait until the copy is complete
+    /// Wait until the reinitialization is complete
     #[arg(long)]
     pub wait: bool,
     #[command(flatten)]
@@ -167,16 +167,16 @@ pub struct Switchover {
     /// The current leader
     #[arg(long, visible_alias = "primary")]
     pub leader: Option<String>,
-    /// The next leader
+    /// The member to promote
     #[arg(long)]
     pub candidate: Option<String>,
-    /// The next leader is the best standby of this site
+    /// Promote the best standby of this site
     #[arg(long, conflicts_with = "candidate")]
     pub site: Option<String>,
-    /// Time, for example 2031-01-05T03:00 or 'sunday 03:00'
+    /// Schedule the switchover for this time, for example 2031-01-05T03:00 or 'sunday 03:00'
     #[arg(long, value_name = "TIMESTAMP")]
     pub scheduled: Option<String>,
-    /// Go ahead even if an open transaction keeps clients from being held in garden.poolers
+    /// Proceed even if an open transaction prevents pausing the PgBouncers in garden.poolers
     #[arg(long)]
     pub now: bool,
     #[command(flatten)]
@@ -189,10 +189,10 @@ pub struct Failover {
     pub cluster_name: Option<String>,
     #[command(flatten)]
     pub group: Group,
-    /// The next leader
+    /// The member to promote
     #[arg(long)]
     pub candidate: Option<String>,
-    /// Fail over although the last leader may still take writes. Only when its PostgreSQL is down and stays down
+    /// Skip the check that the last leader cannot accept writes. Use only if its PostgreSQL is down and stays down
     #[arg(long)]
     pub old_primary_is_down: bool,
     #[command(flatten)]
@@ -201,7 +201,7 @@ pub struct Failover {
 
 #[derive(Clone, Debug, Args)]
 pub struct Flush {
-    /// Cluster
+    /// Name of the cluster
     pub cluster_name: String,
     /// Members, then what to cancel: restart or switchover
     #[arg(required = true, value_name = "MEMBER... restart|switchover")]
@@ -221,7 +221,7 @@ pub struct Pause {
     pub cluster_name: Option<String>,
     #[command(flatten)]
     pub group: Group,
-    /// Wait until all members know it
+    /// Wait until all members have applied the change
     #[arg(long)]
     pub wait: bool,
 }
@@ -247,7 +247,7 @@ pub struct EditConfig {
     /// Replace the whole configuration with a YAML file; - is standard input
     #[arg(long, value_name = "FILE", allow_hyphen_values = true)]
     pub replace: Option<String>,
-    /// Do not ask for confirmation, and write also a value that can have no meaning
+    /// Do not ask for confirmation, and store invalid values, too
     #[arg(long)]
     pub force: bool,
 }
@@ -258,14 +258,14 @@ pub struct History {
     pub cluster_name: Option<String>,
     #[command(flatten)]
     pub group: Group,
-    /// Format
+    /// Output format
     #[arg(short, long, value_enum, default_value = "pretty")]
     pub format: Format,
 }
 
 #[derive(Clone, Debug, Args)]
 pub struct Version {
-    /// Cluster
+    /// Name of the cluster
     pub cluster_name: Option<String>,
     /// Members. Default: all
     pub member_names: Vec<String>,
@@ -276,7 +276,7 @@ pub struct Version {
 /// `forget`.
 #[derive(Clone, Debug, Args)]
 pub struct Forget {
-    /// The member
+    /// The member to remove
     pub member_name: String,
     /// Cluster. Default: scope in the configuration
     #[arg(long, value_name = "NAME")]
@@ -289,11 +289,11 @@ pub struct Forget {
 
 #[derive(Clone, Debug, Args)]
 pub struct Remove {
-    /// Cluster
+    /// Name of the cluster
     pub cluster_name: String,
     #[command(flatten)]
     pub group: Group,
-    /// Format
+    /// Output format
     #[arg(short, long, value_enum, default_value = "pretty")]
     pub format: Format,
 }
@@ -305,13 +305,13 @@ pub struct DemoteCluster {
     /// Host of the primary of the other cluster
     #[arg(long)]
     pub host: Option<String>,
-    /// Port of that primary
+    /// Port of the primary of the other cluster
     #[arg(long)]
     pub port: Option<i64>,
-    /// Command that fetches its archived WAL
+    /// Command that fetches archived WAL of the other cluster
     #[arg(long, allow_hyphen_values = true)]
     pub restore_command: Option<String>,
-    /// Replication slot on that primary
+    /// Replication slot on the primary of the other cluster
     #[arg(long)]
     pub primary_slot_name: Option<String>,
     #[command(flatten)]
@@ -346,10 +346,10 @@ pub struct Lost {
     pub cluster_name: Option<String>,
     #[command(flatten)]
     pub group: Group,
-    /// Format
+    /// Output format
     #[arg(short, long, value_enum, default_value = "pretty")]
     pub format: Format,
-    /// Allow this member to discard the commits for which it waits
+    /// Approve that this member discards its diverged commits (see garden.rewind_needs_approval)
     #[arg(long, value_name = "MEMBER", conflicts_with = "format")]
     pub approve: Option<String>,
 }
@@ -371,7 +371,7 @@ pub struct Doctor {
     pub cluster_name: Option<String>,
     #[command(flatten)]
     pub group: Group,
-    /// Also show what is as it should be
+    /// Also show the checks that passed
     #[arg(long)]
     pub all: bool,
     /// Also measure what synchronous commits would cost, with a few empty transactions
@@ -385,7 +385,7 @@ pub struct CopyKeys {
     pub cluster_name: Option<String>,
     #[command(flatten)]
     pub group: Group,
-    /// Where the keys go: v3, or back to v2
+    /// The etcd store to copy the keys to
     #[arg(long, value_name = "STORE", default_value = "v3")]
     pub to: StoreVersion,
 }
@@ -393,8 +393,8 @@ pub struct CopyKeys {
 /// One of the two stores of an etcd server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum StoreVersion {
-    /// The first one, of Patroni's section `etcd`.
+    /// The legacy store, used by Patroni's section `etcd`.
     V2,
-    /// The present one, of its section `etcd3`.
+    /// The current store, used by the section `etcd3`.
     V3,
 }

@@ -22,7 +22,7 @@ pub struct Roll {
     /// Restart each member with this shell command, which gets the name of the member in $1
     #[arg(long, value_name = "CMD")]
     pub restart_command: Option<String>,
-    /// Do not wait for clients: do not drain the standbys, and terminate transactions that prevent the hold
+    /// Do not wait for clients: do not drain the standbys, and terminate transactions that prevent pausing PgBouncer
     #[arg(long)]
     pub now: bool,
     /// How long a standby fails the check /replica before its restart

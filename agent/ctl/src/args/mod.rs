@@ -1,4 +1,4 @@
-//! The command line: `patronictl`'s, and commands of our own.
+//! The command line: the commands of `patronictl`, and additional ones.
 
 mod commands;
 mod maintenance;
@@ -10,14 +10,14 @@ use crate::manual::{Completion, Man};
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use std::path::PathBuf;
 
-/// Looks at and controls clusters of garden-agent or Patroni
+/// Inspects and controls clusters of garden-agent or Patroni
 #[derive(Debug, Parser)]
 #[command(
     name = "gardenctl",
     version,
     arg_required_else_help = true,
     subcommand_required = true,
-    // As with patronictl, the last one counts: aliases and wrappers add options of their own.
+    // As with patronictl, the last occurrence of an option wins: aliases and wrappers add options of their own.
     args_override_self = true,
     after_help = "Examples:\n  gardenctl -c /etc/garden-agent/patroni.yml list\n  gardenctl doctor\n  gardenctl switchover --help"
 )]
@@ -35,7 +35,7 @@ pub struct Global {
     /// /etc/garden-agent or /etc/patroni
     #[arg(short = 'c', long, env = "PATRONICTL_CONFIG_FILE", value_name = "PATH")]
     pub config_file: Option<PathBuf>,
-    /// Another etcd than the configured one: [etcd3://][host][:port][/namespace]
+    /// Use this etcd instead of the configured one: [etcd3://][host][:port][/namespace]
     #[arg(
         short = 'd',
         long = "dcs-url",
@@ -52,10 +52,10 @@ pub struct Global {
 /// The commands.
 #[derive(Clone, Debug, Subcommand)]
 pub enum Command {
-    /// Show the members of a cluster and how they are
+    /// Show the members of a cluster and their state
     #[command(after_help = "Examples:\n  gardenctl list\n  gardenctl list demo -W")]
     List(List),
-    /// Show the members as a tree: who replicates from whom
+    /// Show the members as a replication tree
     #[command(after_help = "Example:\n  gardenctl topology")]
     Topology(Topology),
     /// Print host and port of a member's PostgreSQL
@@ -71,7 +71,7 @@ pub enum Command {
         after_help = "Examples:\n  gardenctl restart demo node2\n  gardenctl restart demo --pending\n  gardenctl restart demo node2 --scheduled 'sunday 03:00'"
     )]
     Restart(Restart),
-    /// Apply pending restarts and newly installed programs to all members, one at a time
+    /// Apply pending restarts and newly installed PostgreSQL binaries to all members, one at a time
     #[command(
         after_help = "Examples:\n  gardenctl roll --dry-run\n  gardenctl roll demo --all --force"
     )]
@@ -84,7 +84,7 @@ pub enum Command {
     /// Make the agents read their configuration files again
     #[command(after_help = "Example:\n  gardenctl reload demo")]
     Reload(Reload),
-    /// Delete the data of a standby and copy it again
+    /// Reinitialize a standby: replace its data with a new clone
     #[command(after_help = "Example:\n  gardenctl reinit demo node3 --wait")]
     Reinit(Reinit),
     /// Make a standby the leader, without losing a commit
@@ -92,7 +92,7 @@ pub enum Command {
         after_help = "Examples:\n  gardenctl switchover demo --candidate node2\n  gardenctl switchover demo --scheduled 'sunday 03:00'"
     )]
     Switchover(Switchover),
-    /// Make a standby the leader when there is no leader, or commits may be lost
+    /// Promote a standby, even if there is no leader. Commits may be lost
     #[command(after_help = "Example:\n  gardenctl failover demo --candidate node2")]
     Failover(Failover),
     /// Cancel scheduled restarts, or the scheduled switchover
@@ -114,19 +114,19 @@ pub enum Command {
         after_help = "Examples:\n  gardenctl edit-config -p work_mem=64MB\n  gardenctl edit-config -s synchronous_mode=true"
     )]
     EditConfig(EditConfig),
-    /// Show when which member became the leader
+    /// Show the history of failovers and switchovers
     #[command(after_help = "Example:\n  gardenctl history")]
     History(History),
     /// Show the versions of this program and of the members
     #[command(after_help = "Example:\n  gardenctl version demo")]
     Version(Version),
-    /// Remove a member that is gone for good from the cluster, and drop its replication slot
+    /// Remove a permanently lost member from the cluster, and drop its replication slot
     #[command(after_help = "Example:\n  gardenctl forget node3")]
     Forget(Forget),
     /// Delete everything that etcd holds about a cluster
     #[command(after_help = "Example:\n  gardenctl remove demo")]
     Remove(Remove),
-    /// Copy what etcd holds about a paused cluster between its v2 and its v3 store
+    /// Copy the keys of a paused cluster between the v2 and v3 stores of etcd
     #[command(after_help = "Example:\n  gardenctl copy-keys demo")]
     CopyKeys(CopyKeys),
     /// Turn a cluster into a standby cluster of another one
@@ -145,10 +145,10 @@ pub enum Command {
         after_help = "Examples:\n  gardenctl lost\n  gardenctl lost --format json\n  gardenctl lost --approve node1"
     )]
     Lost(Lost),
-    /// Say why each member leads or does not, and what happens if the leader is lost
+    /// Explain the role of each member, and what happens if the leader is lost
     #[command(after_help = "Examples:\n  gardenctl explain\n  gardenctl explain node2")]
     Explain(Explain),
-    /// Find what is wrong with a cluster, or soon will be
+    /// Check a cluster for current and imminent problems
     #[command(
         after_help = "Examples:\n  gardenctl doctor\n  gardenctl doctor --all\n  gardenctl doctor --commits"
     )]
@@ -171,7 +171,7 @@ pub struct Group {
     pub group: Option<i64>,
 }
 
-/// A cluster. The configuration may name it, too.
+/// The arguments of a command that takes only an optional cluster name.
 #[derive(Clone, Debug, Args)]
 pub struct OneCluster {
     /// Cluster. Default: scope in the configuration
@@ -188,13 +188,13 @@ pub struct Force {
     pub force: bool,
 }
 
-/// Repeating a command.
+/// The options that repeat a command.
 #[derive(Clone, Copy, Debug, Args)]
 pub struct Watch {
     /// Repeat every 2 seconds
     #[arg(short = 'W')]
     pub repeat: bool,
-    /// Repeat after so many seconds
+    /// Repeat at this interval
     #[arg(short = 'w', long, value_name = "SECONDS")]
     pub watch: Option<f64>,
 }
@@ -202,7 +202,7 @@ pub struct Watch {
 /// Output formats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Format {
-    /// A table for people.
+    /// A human-readable table.
     Pretty,
     /// Fields separated by tabs.
     Tsv,
@@ -217,17 +217,17 @@ pub enum Format {
 /// The role of members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Role {
-    /// Holds the leader key.
+    /// The member that holds the leader lock.
     Leader,
-    /// The same, unless it leads a standby cluster.
+    /// The leader, except in a standby cluster.
     Primary,
-    /// The same, unless it is a primary.
+    /// The leader of a standby cluster.
     StandbyLeader,
     /// All but the leader.
     Replica,
     /// All but the leader.
     Standby,
-    /// All.
+    /// All members.
     Any,
 }
 
@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn of_a_repeated_option_the_last_one_counts() {
+    fn the_last_value_of_a_repeated_option_wins() {
         let Ok(Command::List(list)) = parsed("-c a -c b list -f json -f tsv -e -e") else {
             panic!("list")
         };
@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn what_patronictl_gave_up_is_a_usage_error() {
+    fn options_that_patronictl_has_removed_are_usage_errors() {
         for line in [
             "failover --leader a",
             "failover --scheduled now",

@@ -1,4 +1,4 @@
-//! Certificates that run out: those with which the members and etcd answer, and those of the configuration.
+//! Checks the expiry of the server certificates of the members and of etcd, and of the configured certificate files.
 
 use super::Patient;
 use super::checks::Notes;
@@ -11,22 +11,22 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-/// Reported from so many days before the end on.
+/// A certificate is reported this many days before it expires.
 const DAYS_BEFORE: u64 = 30;
 
-/// How long one endpoint of etcd may take to show its certificate.
+/// Timeout of the TLS handshake with one etcd endpoint.
 const HANDSHAKE_LIMIT: Duration = Duration::from_secs(2);
 
 /// A certificate in use.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Certificate {
-    /// Whose it is.
+    /// The server or file that the certificate belongs to.
     pub of: String,
-    /// When it runs out, in seconds since 1970.
+    /// When the certificate expires, in seconds since 1970.
     pub until: u64,
 }
 
-/// Certificates that are missing here are reported where they are needed, not by this check.
+/// Reports certificates that have expired or expire soon. A missing certificate is reported by the code that needs it.
 pub fn check(patient: &Patient<'_>, notes: &mut Notes) {
     let now = u64::try_from(jiff::Timestamp::now().as_second()).unwrap_or(0);
     report(&patient.certificates, now, notes);
@@ -39,7 +39,7 @@ fn report(certificates: &[Certificate], now: u64, notes: &mut Notes) {
         if *until < now {
             notes.fail(
                 CHECK,
-                format!("the certificate of {of} has run out: renew it"),
+                format!("the certificate of {of} has expired: renew it"),
             );
         } else if days < DAYS_BEFORE {
             let when = match days {
@@ -48,14 +48,14 @@ fn report(certificates: &[Certificate], now: u64, notes: &mut Notes) {
             };
             notes.warn(
                 CHECK,
-                format!("the certificate of {of} runs out {when}: renew it"),
+                format!("the certificate of {of} expires {when}: renew it"),
             );
         }
     }
     notes.else_ok(
         CHECK,
         match certificates.len() {
-            0 => String::from("none is in use"),
+            0 => String::from("no certificate is in use"),
             count => format!("all {count} are valid for another {DAYS_BEFORE} days"),
         },
     );
@@ -72,7 +72,7 @@ pub fn of_files(config: &ControlConfig) -> Vec<Certificate> {
     let read = |(key, path): (&str, &Option<PathBuf>)| {
         let path = path.as_ref()?;
         let certificates = CertificateDer::pem_file_iter(path).ok()?;
-        // Of a list of authorities the first one to run out counts.
+        // In a CA bundle, the earliest expiry counts.
         let ends = certificates.flatten().filter_map(|cert| validity(&cert));
         Some(Certificate {
             of: format!("{key} ({})", path.display()),
@@ -82,7 +82,7 @@ pub fn of_files(config: &ControlConfig) -> Vec<Certificate> {
     files.into_iter().filter_map(read).collect()
 }
 
-/// The certificates with which the configured endpoints of etcd answer.
+/// The server certificates of the configured etcd endpoints.
 pub async fn of_etcd(config: &ControlConfig) -> Vec<Certificate> {
     let mut found = Vec::new();
     for endpoint in &config.etcd.endpoints {
@@ -98,7 +98,7 @@ pub async fn of_etcd(config: &ControlConfig) -> Vec<Certificate> {
     found
 }
 
-/// When the certificate of this endpoint runs out. Whether it can be trusted is judged by the connection to etcd.
+/// When the certificate of this endpoint expires. The certificate is not verified here; the etcd client does that.
 async fn end_of(address: &str, config: &ControlConfig) -> Option<u64> {
     let own = config.etcd.cert.clone();
     let tls = client_config(&ClientTls {
@@ -126,7 +126,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_certificate_is_reported_before_it_runs_out() {
+    fn a_certificate_is_reported_before_it_expires() {
         let day = 24 * 3600;
         let levels = |until: u64| {
             let certificate = Certificate {

@@ -1,14 +1,14 @@
-//! All checks, and how they report. Each reports at least one finding, so that `--all` shows what was looked at.
+//! The list of checks, and the collector of their findings. A check that passes reports that, too, for `--all`.
 
 use super::{
     Finding, Level, Patient, certificates, exposure, logins, machines, members, moving, preflight,
     records, replication, store,
 };
 
-/// A check looks at the patient and adds findings.
+/// A check examines the collected facts and adds findings.
 type Check = fn(&Patient<'_>, &mut Notes);
 
-/// In the order in which a person would look.
+/// The checks, in the order in which an operator would investigate.
 const CHECKS: &[Check] = &[
     records::configuration,
     store::etcd,
@@ -56,23 +56,23 @@ pub fn all(patient: &Patient<'_>) -> Vec<Finding> {
 pub struct Notes(Vec<Finding>);
 
 impl Notes {
-    /// Adds one.
+    /// Adds a finding.
     pub fn add(&mut self, check: &'static str, level: Level, text: impl Into<String>) {
         let text = text.into();
         self.0.push(Finding { check, level, text });
     }
 
-    /// Worth knowing.
+    /// Adds a warning.
     pub fn warn(&mut self, check: &'static str, text: impl Into<String>) {
         self.add(check, Level::Warn, text);
     }
 
-    /// Somebody must look at it now.
+    /// Adds a failure, which needs immediate attention.
     pub fn fail(&mut self, check: &'static str, text: impl Into<String>) {
         self.add(check, Level::Fail, text);
     }
 
-    /// Says that all is well, when this check has found nothing.
+    /// Adds an OK finding, unless this check has already reported a finding.
     pub fn else_ok(&mut self, check: &'static str, text: impl Into<String>) {
         if self.0.iter().all(|finding| finding.check != check) {
             self.add(check, Level::Ok, text);

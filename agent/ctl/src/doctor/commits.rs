@@ -1,8 +1,8 @@
-//! `--commits`: what a synchronous commit would cost in this cluster, and what it would bring. This is advice and no
-//! trouble.
+//! `--commits`: measures the latency that synchronous commits would add, and states their benefit. The result is
+//! advice, not a finding.
 //!
-//! A commit that waits for a standby takes longer by the time from the flush on the leader to the answer of the standby
-//! that it has flushed, too. PostgreSQL measures that itself (`flush_lag`), also while nobody waits for it.
+//! A synchronous commit takes longer by the time from the leader's flush until the standby confirms its own flush.
+//! PostgreSQL measures that time as `flush_lag`, even if commits are asynchronous.
 
 use super::super::cluster::Cluster;
 use super::super::error::chain;
@@ -20,13 +20,13 @@ use tokio_postgres::{Client, Row};
 /// How many commits are measured at most.
 const COMMITS: u32 = 30;
 
-/// No further one begins after this.
+/// No further test commit begins after this time.
 const TIME: Duration = Duration::from_secs(1);
 
-/// After this the measurement is given up.
+/// Timeout of the whole measurement.
 const LIMIT: Duration = Duration::from_millis(1800);
 
-/// Time between two looks at the standbys.
+/// Interval between queries of `pg_stat_replication`.
 const LOOK_EVERY: Duration = Duration::from_millis(1);
 
 /// The database, unless the configuration names another one.
@@ -35,8 +35,8 @@ const DATABASE: &str = "postgres";
 /// A transaction that writes WAL, and changes nothing.
 const COMMIT: &str = "SELECT pg_catalog.pg_logical_emit_message(true, 'gardenctl', '')";
 
-/// Whether commits of this session wait for a disk, and whether a consumer of logical replication would receive the
-/// messages of these transactions.
+/// Whether `synchronous_commit` is `off` or `local`, and whether a logical replication consumer would receive the
+/// messages of the test transactions.
 const SITUATION: &str = "SELECT pg_catalog.current_setting('synchronous_commit') IN ('off', 'local'), EXISTS \
     (SELECT FROM pg_catalog.pg_replication_slots WHERE database = pg_catalog.current_database())";
 
@@ -46,7 +46,7 @@ const STANDBYS: &str = "SELECT application_name, flush_lsn >= $1::text::pg_catal
     (extract(epoch FROM flush_lag) * 1000)::pg_catalog.float8 \
     FROM pg_catalog.pg_stat_replication WHERE coalesce(state, 'streaming') = 'streaming'";
 
-/// What synchronous commits would cost and bring, in a sentence; else why that is not known.
+/// One sentence with the cost and benefit of synchronous commits, or with the reason why they were not measured.
 pub async fn advice(session: &Session, cluster: &Cluster) -> String {
     let facts = cluster.facts();
     match cost(session, cluster).await {
@@ -60,7 +60,7 @@ pub async fn advice(session: &Session, cluster: &Cluster) -> String {
     }
 }
 
-/// The mode for a cluster with so many standbys, as the page about the modes recommends it.
+/// The `synchronous_mode` that the manual recommends for this number of standbys.
 fn mode(cluster: &Cluster) -> &'static str {
     match cluster.standbys().count() {
         0 | 1 => "true",
@@ -68,7 +68,7 @@ fn mode(cluster: &Cluster) -> &'static str {
     }
 }
 
-/// `cost` in milliseconds. `now` and `then`: the seconds without a leader, after it was lost.
+/// `cost` is in milliseconds. `now` and `then` are the failover times in seconds, without and with synchronous commits.
 fn sentence(mode: &str, cost: f64, now: u64, then: Option<u64>) -> String {
     let cost = match cost {
         cost if cost < 10.0 => format!("{cost:.1}"),
@@ -85,7 +85,7 @@ fn sentence(mode: &str, cost: f64, now: u64, then: Option<u64>) -> String {
     }
 }
 
-/// The median of what commits would wait for standbys, in milliseconds.
+/// The median time that a commit would wait for standbys, in milliseconds.
 async fn cost(session: &Session, cluster: &Cluster) -> Result<f64, String> {
     let config = &cluster.config;
     if config.synchronous_mode != SyncMode::Off {
@@ -94,7 +94,7 @@ async fn cost(session: &Session, cluster: &Cluster) -> Result<f64, String> {
     if config.standby_cluster.is_some() {
         return Err(String::from("a standby cluster takes no commits"));
     }
-    let leader = cluster.leader_member().ok_or("nobody leads")?;
+    let leader = cluster.leader_member().ok_or("the cluster has no leader")?;
     let (host, port) = address(leader.1).ok_or("the leader has no address in etcd")?;
     let may_be_synchronous = |name: &MemberName| {
         let record = cluster.view.member(name);
@@ -110,10 +110,15 @@ async fn cost(session: &Session, cluster: &Cluster) -> Result<f64, String> {
         measure(&client, &standbys, config.synchronous_node_count).await
     };
     let measured = tokio::time::timeout(LIMIT, measured).await;
-    measured.map_err(|_| format!("it takes more than {LIMIT:?}"))?
+    measured.map_err(|_| {
+        format!(
+            "the measurement timed out after {}",
+            proto::time::human(LIMIT)
+        )
+    })?
 }
 
-/// The superuser of the configuration, if it is that of an agent, else the one that `psql` would use.
+/// The superuser from an agent's configuration file, otherwise the user that `psql` would use.
 fn login(session: &Session) -> Credentials {
     let mut login = session.config().superuser.clone();
     let named = || std::env::var("PGUSER").ok().filter(|name| !name.is_empty());
@@ -142,7 +147,7 @@ async fn measure(client: &Client, standbys: &[MemberName], needed: u32) -> Resul
             done.map_err(|err| chain(&err))?;
         }
         let end = end_of_wal(client).await?;
-        // PostgreSQL goes on showing the last time when nobody writes.
+        // Without new WAL, `flush_lag` keeps its previous value, which must not be counted again.
         if end != before {
             values.extend(waited(client, standbys, needed, &end).await?);
         }
@@ -154,12 +159,12 @@ async fn measure(client: &Client, standbys: &[MemberName], needed: u32) -> Resul
     values.sort_by(f64::total_cmp);
     values.get(values.len() / 2).copied().ok_or_else(|| {
         String::from(
-            "a consumer of logical replication would receive the test commits, and nobody else commits at the moment",
+            "a consumer of logical replication would receive the test commits, and there are no other commits to measure",
         )
     })
 }
 
-/// Everything before it is on the leader's disk.
+/// The position up to which the leader has flushed its WAL.
 async fn end_of_wal(client: &Client) -> Result<String, String> {
     let sql = "SELECT pg_catalog.pg_current_wal_flush_lsn()::text";
     let asked = client.query_one(sql, &[]).await;
@@ -204,9 +209,9 @@ async fn waited(
 /// A standby in `pg_stat_replication`.
 struct Standby {
     name: String,
-    /// Whether it has everything on its disk; `None` where this user may not know.
+    /// Whether the standby has flushed the position; `None` if this user may not see that.
     flushed: Option<bool>,
-    /// Milliseconds.
+    /// `flush_lag` in milliseconds.
     took: Option<f64>,
 }
 
@@ -223,13 +228,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn advice_says_what_it_costs_and_what_it_brings() {
+    fn the_advice_states_cost_and_benefit() {
         assert_eq!(
             sentence("quorum", 0.437, 9, Some(2)),
             "synchronous_mode: quorum would cost about 0.4 ms a commit, as measured, and a lost leader would be \
              replaced in about 2 s instead of 9 s, with no acknowledged commit lost."
         );
-        // A member is Patroni, or the lease is shorter than the standbys' patience.
+        // Failover is not faster if a member is Patroni, or if the lease ends before the standbys would suspect the
+        // leader.
         for then in [None, Some(9)] {
             assert_eq!(
                 sentence("true", 23.7, 9, then),

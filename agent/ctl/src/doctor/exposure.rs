@@ -1,4 +1,4 @@
-//! Settings that let others in: an open etcd, access rules that are not in force, and passwords that everybody can read.
+//! Security checks: etcd without authentication, access rules that are not in force, and publicly readable passwords.
 
 use super::checks::Notes;
 use super::{Agent, Level, Patient};
@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::task::JoinSet;
 
-/// For finding an address, and again for the read.
+/// Timeout of the name lookup, and of the read that follows.
 const LIMIT: Duration = Duration::from_secs(1);
 
 /// The addresses of this cluster's etcd, other than loopback, at which its keys can be read without a password and without
@@ -50,7 +50,7 @@ pub async fn open_addresses(
     open
 }
 
-/// `None` if the host has no address.
+/// Whether the URL resolves to an address other than loopback; `None` if the lookup fails.
 async fn reachable_by_others(url: &str) -> Option<bool> {
     let url: Uri = url.parse().ok()?;
     let host = url.host()?.trim_start_matches('[').trim_end_matches(']');
@@ -75,7 +75,7 @@ pub fn etcd(patient: &Patient<'_>, notes: &mut Notes) {
     }
 }
 
-/// Shared settings that are not in force on a member. A parameter may differ on purpose; an access rule must not be ignored.
+/// Dynamic settings that a member's local file overrides. A parameter may differ on purpose; an access rule must not.
 pub fn overrides(patient: &Patient<'_>, notes: &mut Notes) {
     const CHECK: &str = "overridden settings";
     let mut found: BTreeMap<&str, Vec<&str>> = BTreeMap::new();

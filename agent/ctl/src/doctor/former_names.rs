@@ -3,7 +3,7 @@
 
 use super::{Finding, Level};
 
-/// Today's name, and the former one.
+/// Pairs of the current and the former name of a check.
 const RENAMED: [(&str, &str); 4] = [
     ("standbys", "servers"),
     ("synchronous commits", "synchronous mode"),

@@ -9,13 +9,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 const CHECK: &str = "logins";
 
-/// Who is refused: the user, what for, what PostgreSQL says, and the id of the [`Cause`].
+/// A refused login: the user, the purpose, PostgreSQL's error message, and the id of the [`Cause`].
 type Problem<'p> = (&'p str, &'p str, &'p str, Option<&'p str>);
 
-/// Members that are refused, each with one that refuses it.
+/// Pairs of the member that tried to log in and the member that refused the login.
 type Pairs<'p> = BTreeSet<(&'p str, &'p str)>;
 
-/// What the members have tried.
+/// Reports the test logins of the members that have failed.
 pub fn check(patient: &Patient<'_>, notes: &mut Notes) {
     let tried = patient
         .agents
@@ -28,7 +28,7 @@ pub fn check(patient: &Patient<'_>, notes: &mut Notes) {
     let mut nobody = true;
     for (from, refused) in tried {
         nobody = false;
-        // A server that is down lets nobody in, and other checks report it.
+        // Logins to a stopped server always fail, and other checks report that server.
         let runs = |name: &str| {
             patient
                 .cluster
@@ -41,7 +41,7 @@ pub fn check(patient: &Patient<'_>, notes: &mut Notes) {
                 .into_iter()
                 .flatten()
                 .filter_map(problem);
-            // An agent that is locked out cannot tell that its server runs.
+            // An agent that cannot log in to its own server cannot report that server as running.
             let locked_out = |cause: Option<&str>| from == to.as_str() && cause.is_some();
             for problem in problems.filter(|(.., cause)| runs(to) || locked_out(*cause)) {
                 found
@@ -51,7 +51,7 @@ pub fn check(patient: &Patient<'_>, notes: &mut Notes) {
             }
         }
     }
-    // PostgreSQL answers a missing user like a wrong password, which would lead to the wrong advice.
+    // PostgreSQL reports a missing user as a wrong password, which would lead to the wrong advice.
     found.retain(|(_, purpose, ..), _| *purpose != "pg_rewind" || !lacks_rewind_user(patient));
     for (problem, pairs) in found {
         // An agent without a login can neither check nor promote its server.
@@ -69,9 +69,7 @@ pub fn check(patient: &Patient<'_>, notes: &mut Notes) {
     notes.else_ok(
         CHECK,
         match nobody {
-            true => {
-                "not tried: the agents do it only for those who may change something (section ctl)"
-            }
+            true => "not tried: the check needs the credentials of the REST API (section ctl)",
             false => "the members can log in to each other",
         },
     );
@@ -87,7 +85,7 @@ fn lacks_rewind_user(patient: &Patient<'_>) -> bool {
     })
 }
 
-/// Members whose REST API does not let the leader in.
+/// Reports the members whose REST API rejects the leader's requests.
 fn refused_leader(patient: &Patient<'_>, notes: &mut Notes) {
     for (leader, agent) in &patient.agents {
         let Agent::Answers(documents) = agent else {
@@ -100,7 +98,7 @@ fn refused_leader(patient: &Patient<'_>, notes: &mut Notes) {
                 CHECK,
                 format!(
                     "the REST API of {member} refuses the leader {leader}: {why}. So failsafe_mode cannot keep the \
-                     primary running while etcd is away. Check restapi.authentication, restapi.allowlist and the \
+                     primary running while etcd is unavailable. Check restapi.authentication, restapi.allowlist and the \
                      certificates of {member} and the section ctl of {leader}, then run `systemctl reload garden-agent` there"
                 ),
             );
@@ -166,7 +164,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_refusal_names_who_it_is_and_what_helps() {
+    fn a_refused_login_is_reported_with_the_members_and_advice() {
         let told = |reason, pairs: &[(&'static str, &'static str)]| {
             let pairs = pairs.iter().copied().collect();
             let problem = ("rep", "replication", reason, cause_by_sqlstate(reason));

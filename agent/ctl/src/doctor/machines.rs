@@ -23,7 +23,7 @@ pub fn health(patient: &Patient<'_>, notes: &mut Notes) {
     );
 }
 
-/// Whether `garden.patience` leaves room above the stalls that the agents have survived.
+/// Checks that `garden.patience` is well above the longest stall that an agent has measured.
 pub fn stalls(patient: &Patient<'_>, notes: &mut Notes) {
     const CHECK: &str = "patience";
     let (scope, native) = (&patient.cluster.scope, &patient.cluster.config.native);
@@ -47,10 +47,11 @@ pub fn stalls(patient: &Patient<'_>, notes: &mut Notes) {
             ),
         );
     }
-    notes.else_ok(CHECK, "no stall so far calls for more");
+    notes.else_ok(CHECK, "no stall so far requires a higher garden.patience");
 }
 
-/// Seconds: half as much again as the stall, if `patience_ms` is less. Nobody wants to wait out an outage of minutes.
+/// The recommended `garden.patience` in seconds: 1.5 times the stall, if that exceeds `patience_ms`. Stalls above 20 s
+/// are ignored, because a failover is better than waiting that long.
 fn recommended(stall_ms: u64, patience_ms: u64) -> Option<u64> {
     let wanted_ms = stall_ms.saturating_add(stall_ms / 2);
     (wanted_ms > patience_ms && stall_ms <= 20_000).then(|| wanted_ms.div_ceil(1000))
@@ -61,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn more_patience_is_recommended_for_stalls_that_come_close() {
+    fn a_higher_patience_is_recommended_after_a_stall_near_the_limit() {
         let found = [2_000, 3_500, 8_000, 600_000].map(|stall| recommended(stall, 4_000));
         assert_eq!(found, [None, Some(6), Some(12), None]);
     }

@@ -1,4 +1,4 @@
-//! The members: who leads, whether their agents and servers work, and who needs a restart.
+//! Checks of the members: the leader, the agents, the PostgreSQL servers and pending restarts.
 
 use super::super::order::{self, First};
 use super::checks::Notes;
@@ -13,8 +13,8 @@ use proto::rest::live::SILENT;
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-/// Clocks that differ by more confuse people and schedules; leases do not depend on them. The answers have whole
-/// seconds.
+/// A larger clock difference confuses operators and scheduled actions; leases do not depend on it. The HTTP `Date`
+/// header has a resolution of one second.
 const CLOCK_SECONDS_MAX: i64 = 2;
 
 /// Whether there is a leader, and only one.
@@ -61,7 +61,7 @@ pub fn leader(patient: &Patient<'_>, notes: &mut Notes) {
     }
 }
 
-/// How the leader holds its lock.
+/// Checks that the leader renews its lease.
 pub fn lease(patient: &Patient<'_>, notes: &mut Notes) {
     const CHECK: &str = "lease";
     let cluster = patient.cluster;
@@ -83,7 +83,7 @@ pub fn lease(patient: &Patient<'_>, notes: &mut Notes) {
         (Some(entry), Some(false)) => notes.fail(
             CHECK,
             format!(
-                "{} has not renewed the lease record while we watched: see the log of its agent",
+                "{} has not renewed the lease record during this check: see the log of its agent",
                 entry.record.owner
             ),
         ),
@@ -112,17 +112,17 @@ pub fn lease(patient: &Patient<'_>, notes: &mut Notes) {
             format!("{owner} holds the lease record, but the leader key names {leader}. If this lasts, see their logs"),
         );
     }
-    // A promise stays after the takeover that it was made for, and means nothing any more.
+    // A cut-off stays in etcd after its failover, so cut-offs of earlier epochs are ignored.
     let epoch = record.map_or(Epoch(0), |entry| entry.record.epoch);
     let fences = cluster.view.fences.iter();
     for (name, _) in fences.filter(|(_, fence)| fence.promise.epoch >= epoch) {
         let text =
-            format!("{name} takes no WAL from the leader, because it takes part in a failover");
+            format!("{name} has disconnected from the leader for a failover, and receives no WAL");
         notes.warn(CHECK, text);
     }
 }
 
-/// Whether the owner of a quiet record says that it leads: it extends its lease without writing the record.
+/// Whether the leader reports a valid lease that it extends without rewriting the lease record (a quiet record).
 fn extends(patient: &Patient<'_>, entry: &RecordEntry) -> bool {
     let Some(Agent::Answers(documents)) = patient.agents.get(&entry.record.owner) else {
         return false;
@@ -131,7 +131,8 @@ fn extends(patient: &Patient<'_>, entry: &RecordEntry) -> bool {
     entry.record.challenge_ms.is_some() && left.and_then(Value::as_u64).is_some_and(|ms| ms > 0)
 }
 
-/// A quiet record stands still while all is well, so nothing is known about it if its owner cannot be asked.
+/// A healthy leader does not rewrite a quiet lease record, so the state of the lease is unknown if the leader does not
+/// respond.
 fn is_unknown(patient: &Patient<'_>, entry: &RecordEntry) -> bool {
     let owner = patient.agents.get(&entry.record.owner);
     entry.record.challenge_ms.is_some() && matches!(owner, Some(Agent::Silent(..)))
@@ -144,7 +145,7 @@ pub fn agents(patient: &Patient<'_>, notes: &mut Notes) {
     for (name, agent) in &patient.agents {
         let documents = match agent {
             Agent::Silent(why, cause) => {
-                // An agent that shows a certificate runs.
+                // A certificate error proves that the agent is running.
                 let what = if *cause == Some(Cause::Certificate) {
                     "renew the certificate, or correct its restapi.cafile or section ctl of the configuration"
                 } else {
@@ -164,7 +165,7 @@ pub fn agents(patient: &Patient<'_>, notes: &mut Notes) {
             notes.warn(
                 CHECK,
                 format!(
-                    "the clock of {name} is {} s {how} the one here: check its time service",
+                    "the clock of {name} is {} s {how} the local clock: check its time service",
                     ahead.abs()
                 ),
             );
@@ -198,7 +199,10 @@ pub fn agents(patient: &Patient<'_>, notes: &mut Notes) {
             "the cluster has no members: check its name, and start the agents",
         );
     }
-    notes.else_ok(CHECK, format!("all {} answer", patient.agents.len()));
+    notes.else_ok(
+        CHECK,
+        format!("all {} agents respond", patient.agents.len()),
+    );
 }
 
 fn version(garden: &Value, status: &Value) -> String {
@@ -247,10 +251,14 @@ pub fn servers(patient: &Patient<'_>, notes: &mut Notes) {
     for problem in problems::missing_members(&cluster.facts()) {
         notes.warn(CHECK, problem.text);
     }
-    notes.else_ok(CHECK, "all run, on the timeline of the leader");
+    notes.else_ok(
+        CHECK,
+        "all standbys are running on the timeline of the leader",
+    );
 }
 
-/// Whether somebody could take over. What keeps a single standby from it matters only when nobody is left.
+/// Checks that a standby could take over. The obstacles of individual standbys are reported only if no standby is
+/// eligible.
 pub fn candidates(patient: &Patient<'_>, notes: &mut Notes) {
     const CHECK: &str = "failover";
     let cluster = patient.cluster;
@@ -337,17 +345,21 @@ pub fn restarts(patient: &Patient<'_>, notes: &mut Notes) {
             format!("`gardenctl roll {scope}` restarts them one after the other{order}"),
         );
     }
-    notes.else_ok(CHECK, "nobody needs one");
+    notes.else_ok(CHECK, "no member needs a restart");
 }
 
-/// What is going to happen by itself.
+/// Reports scheduled restarts, and scheduled or running switchovers.
 pub fn schedules(patient: &Patient<'_>, notes: &mut Notes) {
     const CHECK: &str = "schedule";
     for (name, record) in patient.cluster.members() {
         let scheduled = record.scheduled_restart.as_ref();
         let at = scheduled.and_then(|s| s.get("schedule")?.as_str());
         if let Some(at) = at {
-            notes.add(CHECK, Level::Ok, format!("{name} is restarted at {at}"));
+            notes.add(
+                CHECK,
+                Level::Ok,
+                format!("a restart of {name} is scheduled at {at}"),
+            );
         }
     }
     if let Some(request) = &patient.cluster.view.failover {
@@ -363,7 +375,7 @@ pub fn schedules(patient: &Patient<'_>, notes: &mut Notes) {
             ),
         }
     }
-    notes.else_ok(CHECK, "no restart and no switchover");
+    notes.else_ok(CHECK, "no restart or switchover is scheduled");
 }
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
-//! `doctor`: finds what is wrong with a cluster, and what soon will be. On a terminal it shows passed checks only
-//! on request. Its exit code is 1 only for what somebody must look at now.
+//! `doctor`: checks a cluster for current and imminent problems. On a terminal, passed checks are shown only with
+//! `--all`. The exit status is 1 only if a problem needs immediate attention.
 //!
 //! ```text
 //! configuration, records in etcd, answers of the agents ─▶ checks ─▶ findings ─▶ a table
@@ -50,11 +50,11 @@ const LOGINS_LIMIT: Duration = Duration::from_secs(7);
 /// How serious a finding is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Level {
-    /// As it should be.
+    /// The check has passed.
     Ok,
-    /// Worth knowing.
+    /// A problem that is not urgent.
     Warn,
-    /// Somebody must look at it now.
+    /// A problem that needs immediate attention.
     Fail,
 }
 
@@ -71,60 +71,61 @@ impl Level {
 /// One line of the table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
-    /// What was looked at.
+    /// The name of the check.
     pub check: &'static str,
-    /// How serious it is.
+    /// The severity of the finding.
     pub level: Level,
-    /// A sentence, with what to do about it.
+    /// The finding and the recommended action.
     pub text: String,
 }
 
-/// What came back from the agent of a member.
+/// The result of the requests to the agent of a member.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Agent {
-    /// Its documents.
+    /// The agent has responded with these documents.
     Answers(Box<Documents>),
-    /// Nothing usable, and why: in words, and as a cause if that is known.
+    /// There is no usable response: the error message, and the cause if it is known.
     Silent(String, Option<Cause>),
 }
 
-/// What an agent says.
+/// The responses of one agent.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Documents {
     /// The status document.
     pub status: Value,
     /// `GET /garden`; null for a member of Patroni.
     pub garden: Value,
-    /// The members that do not let this one in; null when it has not told.
+    /// The members that refuse this member's logins; null if the agent has not reported them.
     pub logins: Value,
-    /// The problems that it has found in the poolers; null when it has not checked them.
+    /// The problems that the agent has found in the poolers; null if it has not checked them.
     pub poolers: Value,
-    /// What its first failover would lack; `None` if it has not checked that.
+    /// The prerequisites of a failover that the member lacks; `None` if the agent has not checked them.
     pub problems: Option<Vec<Problem>>,
-    /// How many seconds its clock is ahead of the one here; negative when it is behind.
+    /// Seconds by which the member's clock is ahead of the local clock; negative if it is behind.
     pub clock_ahead: Option<i64>,
 }
 
-/// Everything that the checks look at.
+/// The input of all checks.
 pub struct Patient<'c> {
     /// The cluster.
     pub cluster: &'c Cluster,
-    /// etcd itself.
+    /// The status of the etcd servers.
     pub store: Store,
-    /// The addresses of etcd that admit everybody.
+    /// The etcd addresses that can be read without credentials.
     pub open_etcd: Vec<String>,
-    /// The agents of its members.
+    /// The response of each member's agent.
     pub agents: BTreeMap<MemberName, Agent>,
-    /// Whether the lease record was renewed while we watched; `None` when nobody holds one.
+    /// Whether the lease record was renewed during the check; `None` if no member holds it.
     pub record_renewed: Option<bool>,
-    /// Sentences about the local configuration.
+    /// Warnings about the local configuration.
     pub notes: Vec<String>,
-    /// Certificates that are in use, and when they run out.
+    /// The certificates in use, with their expiry.
     pub certificates: Vec<Certificate>,
 }
 
 impl Patient<'_> {
-    /// The level of a setting that lets others in. It must not stop a migration from Patroni, which makes it no worse.
+    /// The level of a security finding. With Patroni members it is only a warning, so that it does not block a
+    /// migration, which does not make the problem worse.
     fn exposure(&self) -> Level {
         let mut members = self.cluster.members();
         match members.any(|(_, record)| record.capabilities.is_none()) {
@@ -133,7 +134,7 @@ impl Patient<'_> {
         }
     }
 
-    /// A text that the agent of a member says about itself; nothing for a member of Patroni.
+    /// A text field of the member's `GET /garden`; `None` for a Patroni member.
     fn says(&self, name: &str, key: &str) -> Option<&str> {
         let Agent::Answers(documents) = self.agents.get(&name.into())? else {
             return None;
@@ -141,7 +142,7 @@ impl Patient<'_> {
         documents.garden.get(key)?.as_str()
     }
 
-    /// What a member says of its trouble, with what to do next.
+    /// The problem that a member reports, with advice.
     fn trouble(&self, name: &MemberName) -> Option<String> {
         let Agent::Answers(documents) = self.agents.get(name)? else {
             return None;
@@ -157,7 +158,7 @@ pub async fn doctor(session: &Session, args: Doctor) -> CtlResult<()> {
     let look = || session.look_or(args.cluster_name.as_deref(), args.group);
     let mut cluster = look().await?;
     let mut findings = examine(session, &cluster).await?;
-    // A silent member makes that take as long as a failover.
+    // If a member does not respond, the checks take long enough for a failover to complete, so they may need repeating.
     if has_another_leader(&cluster).await {
         cluster = look().await?;
         findings = examine(session, &cluster).await?;
@@ -176,7 +177,7 @@ pub async fn doctor(session: &Session, args: Doctor) -> CtlResult<()> {
     } else if !args.all {
         findings.retain(|finding| finding.level > Level::Ok);
     }
-    // The worst comes first.
+    // The most severe findings come first.
     findings.sort_by_key(|finding| std::cmp::Reverse(finding.level));
     if !findings.is_empty() {
         let caption = format!("Cluster: {}", cluster.scope);
@@ -222,7 +223,7 @@ async fn examine(session: &Session, cluster: &Cluster) -> CtlResult<Vec<Finding>
     }))
 }
 
-/// Whether etcd names a leader now, and another one than when `cluster` was read.
+/// Whether a different member has become the leader since `cluster` was read.
 async fn has_another_leader(cluster: &Cluster) -> bool {
     if cluster.etcd_away.is_some() {
         return false;
@@ -252,7 +253,7 @@ fn table(findings: &[Finding]) -> Sheet {
     }
 }
 
-/// Asks all members for their documents, and notes the certificates with which they answer.
+/// Requests the documents of all members, and collects their server certificates.
 async fn ask_agents(
     session: &Session,
     cluster: &Cluster,
@@ -321,8 +322,8 @@ async fn ask_agents(
     (agents, served)
 }
 
-/// How many seconds the moment of an HTTP date is ahead of the clock here, at least. The answer was written between `asked`
-/// and `answered`, which a silent member keeps far apart.
+/// The minimum number of seconds by which an HTTP date is ahead of the local clock. The response was written between
+/// `asked` and `answered`, which are far apart if another member timed out.
 fn ahead(date: &str, asked: jiff::Timestamp, answered: jiff::Timestamp) -> Option<i64> {
     let theirs = jiff::fmt::rfc2822::parse(date)
         .ok()?
@@ -331,7 +332,8 @@ fn ahead(date: &str, asked: jiff::Timestamp, answered: jiff::Timestamp) -> Optio
     Some(theirs - theirs.max(asked.as_second()).min(answered.as_second()))
 }
 
-/// Watches the lease record until it is renewed. A quiet one stands still while all is well.
+/// Polls the lease record until it is renewed. A quiet record is not polled, because a healthy leader does not rewrite
+/// it.
 async fn watch_record(cluster: &Cluster) -> CtlResult<Option<bool>> {
     let record = cluster.view.record.as_ref();
     let Some(before) = record.filter(|r| r.record.state == RecordState::Held) else {

@@ -1,5 +1,5 @@
-//! What changes for a cluster that still has members of Patroni, when they are replaced by ours. All differences are in
-//! `docs/compatibility.md`; here are those that the configuration of this cluster makes matter.
+//! Warns of behaviour that changes when the remaining Patroni members are replaced by garden-agent.
+//! `docs/compatibility.md` lists all differences; this check reports those that affect this cluster's configuration.
 
 use super::Patient;
 use super::checks::Notes;
@@ -7,7 +7,7 @@ use proto::config::ClusterConfig;
 use proto::dcs::MemberRecord;
 use serde_json::{Map, Value};
 
-/// Only for clusters with a member of Patroni.
+/// Reports the differences if the cluster has a Patroni member.
 pub fn check(patient: &Patient<'_>, notes: &mut Notes) {
     let cluster = patient.cluster;
     let ours = |(_, record): (_, &MemberRecord)| record.capabilities.is_some_and(|c| c.record);
@@ -22,7 +22,7 @@ pub fn check(patient: &Patient<'_>, notes: &mut Notes) {
 /// The differences that matter with this dynamic configuration.
 fn differences(config: &ClusterConfig, document: Option<&Map<String, Value>>) -> Vec<String> {
     let mut found = Vec::new();
-    // Whoever has chosen the length of the lease knows it.
+    // An operator who has configured the lease explicitly needs no warning.
     let garden = document.and_then(|document| document.get("garden"));
     let keys = ["patience", "profile", "lease_ms"];
     let chosen = garden.is_some_and(|garden| keys.iter().any(|key| garden.get(key).is_some()));
@@ -43,7 +43,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn the_patience_is_reported_until_the_owner_has_chosen() {
+    fn the_default_patience_is_reported_until_it_is_configured() {
         for (document, count) in [(json!({}), 1), (json!({"garden": {"patience": "4s"}}), 0)] {
             let document = document.as_object().expect("an object");
             let found = differences(&ClusterConfig::parse(document), Some(document));

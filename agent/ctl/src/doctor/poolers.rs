@@ -1,4 +1,4 @@
-//! Whether clients can be held in the poolers. Each agent checks them, because any member may have to resume one.
+//! Checks that the PgBouncers can be paused. Each agent checks them, because any member may have to resume a PgBouncer.
 
 use super::checks::Notes;
 use super::{Agent, Patient};
@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 const CHECK: &str = "poolers";
 
-/// Only for clusters with `garden.poolers`.
+/// Reports poolers that are still paused, and problems with those in `garden.poolers`.
 pub fn check(patient: &Patient<'_>, notes: &mut Notes) {
     let hold = patient.cluster.view.hold.as_ref();
     if let Some(entry) = hold.filter(|entry| !entry.record.is_over()) {

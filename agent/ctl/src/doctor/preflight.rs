@@ -1,4 +1,4 @@
-//! What the members have found that their first failover would lack.
+//! Reports the prerequisites of a failover that the members have found missing.
 
 use super::checks::Notes;
 use super::{Agent, Level, Patient};
@@ -38,7 +38,7 @@ pub fn check(patient: &Patient<'_>, notes: &mut Notes) {
     if !checked.is_empty() {
         let members = checked.join(", ");
         parts.push(format!(
-            "directories, programs and rights are in order on {members}"
+            "directories, programs and permissions are correct on {members}"
         ));
     }
     if !unchecked.is_empty() {

@@ -1,4 +1,4 @@
-//! What stands in the configuration file and in etcd.
+//! Checks of the configuration file and of the keys in etcd.
 
 use super::super::edit::slips;
 use super::checks::Notes;
@@ -9,7 +9,7 @@ use proto::dcs::{ConfigRecord, Initialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-/// The configuration file that was read.
+/// Reports the warnings about the configuration file.
 pub fn configuration(patient: &Patient<'_>, notes: &mut Notes) {
     const CHECK: &str = "local configuration";
     for note in &patient.notes {
@@ -23,7 +23,7 @@ pub fn records(patient: &Patient<'_>, notes: &mut Notes) {
     const CHECK: &str = "records in etcd";
     let view = &patient.cluster.view;
     for garbled in &view.garbled {
-        // Without these two the cluster stands still; other records count as absent when they cannot be read.
+        // The cluster cannot operate without these two keys. Other unreadable keys are treated as absent.
         let stops = matches!(garbled.key.as_str(), "record" | "config");
         let level = if stops { Level::Fail } else { Level::Warn };
         let text = format!(
@@ -39,7 +39,7 @@ pub fn records(patient: &Patient<'_>, notes: &mut Notes) {
     );
 }
 
-/// Members without which the leader cannot continue in an outage of etcd.
+/// Reports missing members whose failsafe grant the leader would need during an outage of etcd.
 pub fn member_list(patient: &Patient<'_>, notes: &mut Notes) {
     const CHECK: &str = "list of members";
     for name in failsafe::missing(&patient.cluster.view, &patient.cluster.config) {
@@ -57,21 +57,21 @@ pub fn member_list(patient: &Patient<'_>, notes: &mut Notes) {
     );
 }
 
-/// The identifier of the database cluster.
+/// Checks the system identifier in `/initialize`.
 pub fn identifier(patient: &Patient<'_>, notes: &mut Notes) {
     const CHECK: &str = "system identifier";
     match &patient.cluster.view.initialize {
         Some(Initialize::System(id)) => notes.add(CHECK, Level::Ok, id.to_string()),
         Some(Initialize::Bootstrapping(_)) => notes.warn(
             CHECK,
-            "the cluster is being created. If this lasts, look into the log of the member that does it",
+            "the cluster is being created. If this lasts, see the log of the bootstrapping member",
         ),
         Some(Initialize::Invalid(_)) => {
             let text = identity(&patient.cluster.snapshot);
             notes.fail(
                 CHECK,
                 format!(
-                    "/initialize in etcd has {text:?} instead of a number: write the one that pg_controldata shows"
+                    "/initialize in etcd has {text:?} instead of a number: write the system identifier that pg_controldata shows"
                 ),
             );
         }
@@ -82,14 +82,14 @@ pub fn identifier(patient: &Patient<'_>, notes: &mut Notes) {
     }
 }
 
-/// The dynamic configuration.
+/// Reports invalid or ineffective settings in the dynamic configuration.
 pub fn dynamic(patient: &Patient<'_>, notes: &mut Notes) {
     const CHECK: &str = "dynamic configuration";
     let cluster = patient.cluster;
     if cluster.view.config == ConfigRecord::Absent {
         notes.warn(
             CHECK,
-            "there is none, so the defaults are in force. The leader writes it when it has started",
+            "/config is missing in etcd, so the defaults are in force. The leader writes the key when it has started",
         );
     }
     let document = cluster.view.config.document();
@@ -128,7 +128,7 @@ pub fn dynamic(patient: &Patient<'_>, notes: &mut Notes) {
     );
 }
 
-/// Parameters that are configured and not in force, each with the members that say so.
+/// The configured parameters that PostgreSQL has rejected, each with the members that report it.
 fn left_out<'p>(patient: &'p Patient<'_>) -> BTreeMap<&'p str, Vec<&'p str>> {
     let mut found: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for (name, agent) in &patient.agents {

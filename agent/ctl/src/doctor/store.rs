@@ -1,4 +1,4 @@
-//! etcd itself: its servers, its space, and its history.
+//! Checks of etcd: its servers, its free space and its compaction.
 
 use super::Patient;
 use super::checks::Notes;
@@ -8,26 +8,26 @@ use proto::ids::Revision;
 use proto::wal::megabytes;
 use std::time::Duration;
 
-/// How long etcd has to answer all questions.
+/// Timeout of the status requests to etcd.
 const LIMIT: Duration = Duration::from_secs(3);
 
-/// What etcd says about itself.
+/// The status of the etcd servers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Store {
-    /// Its servers; none when it does not tell.
+    /// The etcd servers; empty if the request has failed.
     pub servers: Vec<EtcdMember>,
-    /// Whether it still has the state of [`REVISIONS_MAX`] revisions ago.
+    /// Whether etcd still keeps the revision that is [`REVISIONS_MAX`] revisions old.
     pub keeps_history: bool,
 }
 
 impl Store {
-    /// Asks it. What it does not tell is left out: whether it answers at all is known already.
+    /// Requests the status of etcd. Errors are ignored, because the availability of etcd is already known.
     pub async fn ask(cluster: &Cluster) -> Self {
         if cluster.etcd_away.is_some() {
             return Self::default();
         }
         let etcd = cluster.etcd();
-        // A young etcd has never had so many revisions.
+        // A new etcd has too few revisions to show whether it is compacted.
         let old = cluster.view.revision.0 > REVISIONS_MAX;
         Self {
             servers: etcd.survey(LIMIT).await.unwrap_or_default(),
@@ -40,7 +40,7 @@ impl Store {
     }
 }
 
-/// Whether etcd answers, and goes on doing so.
+/// Checks that etcd responds, and is not about to lose its quorum or run out of space.
 pub fn etcd(patient: &Patient<'_>, notes: &mut Notes) {
     const CHECK: &str = "etcd";
     if let Some(why) = &patient.cluster.etcd_away {
@@ -90,7 +90,7 @@ fn report(servers: &[EtcdMember], keeps_history: bool, revision: Revision, notes
     notes.else_ok(CHECK, "all its servers answer and have space");
 }
 
-/// Old revisions fill an etcd that nobody compacts.
+/// Warns if etcd is not compacted, because old revisions fill it up.
 fn history(servers: &[EtcdMember], keeps_history: bool, notes: &mut Notes) {
     let statuses = servers
         .iter()
@@ -124,11 +124,11 @@ fn name(server: &EtcdMember) -> String {
 
 fn silent(server: &EtcdMember, why: &str, answering: usize, all: usize) -> String {
     let name = name(server);
-    // Half of the servers and one more must answer.
+    // etcd needs a majority of its servers.
     let spare = answering.saturating_sub(all / 2 + 1);
     let danger = match spare {
         0 => "If one more is lost, etcd stops, and there is no failover",
-        _ => "The others are enough",
+        _ => "The other servers still have a quorum",
     };
     format!("server {name} does not answer ({why}): start it, or remove it from etcd. {danger}")
 }
@@ -140,7 +140,7 @@ fn space(server: &EtcdMember, status: &EtcdStatus, revision: Revision, notes: &m
         return notes.fail(
             CHECK,
             format!(
-                "server {name} is full ({size} MB) and takes no writes. The cluster goes on, but nobody can take over: \
+                "server {name} is full ({size} MB) and takes no writes. The primary keeps running, but nobody can take over: \
                  run `etcdctl compact {revision}`, `etcdctl defrag --cluster` and `etcdctl alarm disarm`"
             ),
         );
@@ -151,21 +151,21 @@ fn space(server: &EtcdMember, status: &EtcdStatus, revision: Revision, notes: &m
             format!("server {name} has an alarm: {alarm}. See `etcdctl alarm list`"),
         );
     }
-    // From three quarters on.
+    // Warn above three quarters of the quota.
     if status.size_bytes > status.quota() / 4 * 3 {
         let what = if status.used_bytes < status.size_bytes / 2 {
-            "`etcdctl defrag` gives most of it back"
+            "`etcdctl defrag` frees most of that space"
         } else {
             "`etcdctl compact` and `defrag` make room"
         };
         let quota = megabytes(status.quota());
-        let takes = match status.quota_bytes {
-            Some(_) => "takes",
-            None => "by default takes",
+        let limit = match status.quota_bytes {
+            Some(_) => "quota",
+            None => "default quota",
         };
         notes.warn(
             CHECK,
-            format!("server {name} needs {size} MB, and {takes} no more than {quota} MB: {what}"),
+            format!("server {name} uses {size} MB of its {limit} of {quota} MB: {what}"),
         );
     }
 }
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn space_is_reported_before_it_is_gone() {
+    fn low_space_is_reported_before_etcd_is_full() {
         for (size, alarm, expected) in [
             (100, "", vec![]),
             (1600, "", vec![Level::Warn]),
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn much_history_that_nobody_compacts_is_reported() {
+    fn a_large_uncompacted_history_is_reported() {
         for (size, kept, told) in [(600, true, 1), (600, false, 0), (100, true, 0)] {
             let mut notes = Notes::default();
             history(&[server(Ok(status(size, "")))], kept, &mut notes);
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_that_refuses_its_status_is_not_called_silent() {
+    fn a_server_that_denies_the_status_request_is_not_reported_as_down() {
         let servers = [server(Err(NoStatus::Denied))];
         for (keeps_history, level) in [(false, Level::Ok), (true, Level::Warn)] {
             let mut notes = Notes::default();
@@ -251,9 +251,9 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_server_says_how_many_more_may_be_lost() {
+    fn the_warning_for_a_lost_server_says_whether_the_quorum_is_at_risk() {
         let lost = server(Err(NoStatus::Silent(String::from("connection refused"))));
         assert!(silent(&lost, "x", 2, 3).contains("If one more is lost"));
-        assert!(silent(&lost, "x", 4, 5).contains("The others are enough"));
+        assert!(silent(&lost, "x", 4, 5).contains("The other servers still have a quorum"));
     }
 }

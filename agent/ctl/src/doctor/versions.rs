@@ -1,4 +1,4 @@
-//! Installed programs that are newer than the running server, and settings with which a server would not start.
+//! Checks for PostgreSQL binaries that are newer than the running server, and for settings that would prevent a start.
 
 use super::checks::Notes;
 use super::{Agent, Finding, Level, Patient};
@@ -8,7 +8,7 @@ use crate::session::Session;
 use crate::show::newer_postgres;
 use std::time::Duration;
 
-/// An agent waits up to 3 s for PostgreSQL, and then runs a few programs.
+/// Timeout of `GET /garden/restart`. The agent waits up to 3 s for PostgreSQL, and then runs a few programs.
 const TRIAL_LIMIT: Duration = Duration::from_secs(7);
 
 /// Reports the members that have not been restarted since a newer PostgreSQL was installed.
@@ -21,7 +21,10 @@ pub fn installed(patient: &Patient<'_>, notes: &mut Notes) {
             notes.warn(CHECK, format!("{name}: {text}"));
         }
     }
-    notes.else_ok(CHECK, "no member reports newer programs than it runs");
+    notes.else_ok(
+        CHECK,
+        "no member has newer PostgreSQL binaries installed than it runs",
+    );
 }
 
 /// Reports the members with a pending restart whose PostgreSQL would not start again, also after a crash or a reboot.

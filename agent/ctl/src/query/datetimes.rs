@@ -1,19 +1,19 @@
 //! Dates, times and intervals as Python prints them: alone (`1 day, 2:00:00`) and in an array
-//! (`datetime.timedelta(days=1, seconds=7200)`). What Python has no form for, such as `infinity`, gives nothing.
+//! (`datetime.timedelta(days=1, seconds=7200)`). Values that Python cannot represent, such as `infinity`, give `None`.
 
 use super::values::Typed;
 
-/// In microseconds.
+/// Units of time, in microseconds.
 const SECOND: i128 = 1_000_000;
 const HOUR: i128 = 3600 * SECOND;
 const DAY: i128 = 24 * HOUR;
 
-/// `2031-01-05`.
+/// Parses a date such as `2031-01-05`.
 pub fn date(text: &str) -> Option<Typed> {
     Some(typed("date", &date_fields(text)?, text.to_owned(), true))
 }
 
-/// `2031-01-05 09:00:00.5+02`.
+/// Parses a timestamp such as `2031-01-05 09:00:00.5+02`.
 pub fn timestamp(text: &str) -> Option<Typed> {
     let (date, time) = text.split_once(' ')?;
     let clock = Clock::parse(time)?;
@@ -23,7 +23,7 @@ pub fn timestamp(text: &str) -> Option<Typed> {
     Some(typed("datetime", &fields, text, true))
 }
 
-/// `09:00:00.5+02`. YAML has no such type.
+/// Parses a time such as `09:00:00.5+02`. YAML has no such type.
 pub fn time(text: &str) -> Option<Typed> {
     let clock = Clock::parse(text)?;
     Some(typed("time", &clock.fields(), clock.text(), false))
@@ -64,7 +64,7 @@ fn typed(name: &str, fields: &[String], text: String, yaml: bool) -> Typed {
     }
 }
 
-/// Python has the years from 1 to 9999.
+/// Year, month and day; `None` outside Python's range of years, 1 to 9999.
 fn date_fields(text: &str) -> Option<Vec<String>> {
     let number = |part: &str| part.parse::<u32>().ok().map(|number| number.to_string());
     let fields: Vec<String> = text.split('-').map(number).collect::<Option<_>>()?;
@@ -86,7 +86,7 @@ fn length(text: &str) -> Option<i128> {
     Some(sign * total)
 }
 
-/// A time of day, and how far it is from UTC.
+/// A time of day and its UTC offset, in microseconds.
 struct Clock {
     since_midnight: i128,
     offset: Option<i128>,
@@ -120,7 +120,7 @@ impl Clock {
         )
     }
 
-    /// The arguments that give it back.
+    /// The arguments of the Python constructor for this time.
     fn fields(&self) -> Vec<String> {
         let time = self.since_midnight;
         let (second, micros) = (time / SECOND % 60, time % SECOND);
@@ -140,13 +140,13 @@ impl Clock {
     }
 }
 
-/// `09:00:00`.
+/// Formats a time with a two-digit hour: `09:00:00`.
 fn two_digits(micros: i128) -> String {
     let zero = if micros < 10 * HOUR { "0" } else { "" };
     format!("{zero}{}", clock_text(micros))
 }
 
-/// `9:00:00` or `9:00:00.500000`.
+/// Formats a time as `9:00:00` or `9:00:00.500000`.
 fn clock_text(micros: i128) -> String {
     let (hours, seconds) = (micros / HOUR, micros / SECOND);
     let whole = format!("{hours}:{:02}:{:02}", seconds / 60 % 60, seconds % 60);
@@ -156,7 +156,7 @@ fn clock_text(micros: i128) -> String {
     }
 }
 
-/// Python counts days down, and the rest up: an hour ago is `-1 day, 23:00:00`.
+/// Formats an interval as Python does, where only the days can be negative: minus one hour is `-1 day, 23:00:00`.
 fn delta_text(micros: i128) -> String {
     let (days, rest) = (micros.div_euclid(DAY), clock_text(micros.rem_euclid(DAY)));
     match days {
@@ -190,7 +190,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn moments_are_told_as_python_tells_them() {
+    fn dates_and_times_are_formatted_as_in_python() {
         let both = |typed: Option<Typed>| typed.map(|typed| (typed.text, typed.repr));
         let pair = |text: &str, repr: &str| Some((text.to_owned(), format!("datetime.{repr}")));
         for (found, expected) in [

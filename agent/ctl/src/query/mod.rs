@@ -24,7 +24,7 @@ use tokio_postgres::types::Type;
 use tokio_postgres::{Client, SimpleQueryMessage};
 use values::{Cell, unquoted};
 
-/// SQL from a file or a pipe may have so many bytes.
+/// Maximum size of SQL from a file or a pipe.
 const SQL_BYTES_MAX: u64 = 64 << 20;
 
 /// Names and rows of a result.
@@ -107,7 +107,7 @@ fn no_connection(args: &Query) -> String {
     }
 }
 
-/// A message takes the place of a result; it has no column names.
+/// An error message as a result with one row and no column names.
 fn failure(text: String) -> Table {
     (
         Vec::new(),
@@ -148,7 +148,7 @@ async fn run(client: &Client, sql: &str) -> Table {
     let messages = match client.simple_query(sql).await {
         Ok(messages) => messages,
         Err(err) => {
-            // Scripts know the code alone; people need the sentence.
+            // Scripts expect only the SQLSTATE on standard output, so the message goes to standard error.
             eprintln!("{}", harmless(&problem(&err)));
             let code = err.code().map(|code| code.code().to_owned());
             let code = code.unwrap_or_else(|| super::error::chain(&err));
@@ -156,16 +156,16 @@ async fn run(client: &Client, sql: &str) -> Table {
         }
     };
     let Some((names, rows)) = last_result(messages) else {
-        console::note("the last statement was carried out, and gives no rows");
+        console::note("the last statement was executed, and returns no rows");
         return failure(String::from("ERROR, SQLSTATE: no results to fetch"));
     };
-    // Asked for afterwards, when what the statements before have made is there.
+    // The types are requested after execution, because the last statement may use objects that earlier ones create.
     let types: Vec<Type> = match client.prepare(statement::last(sql)).await {
         Ok(statement) => {
             let columns = statement.columns().iter();
             columns.map(|column| column.type_().clone()).collect()
         }
-        // Then everything is text.
+        // Without types, all values are printed as text.
         Err(_) => Vec::new(),
     };
     let read = |row: Vec<Option<String>>| {
@@ -177,10 +177,10 @@ async fn run(client: &Client, sql: &str) -> Table {
     (names, rows.into_iter().map(read).collect())
 }
 
-/// What the server sends of a result: names and rows.
+/// The column names and rows of a result, as text.
 type Texts = (Vec<String>, Vec<Vec<Option<String>>>);
 
-/// Names and texts of what the last statement gave; `None` when it gives no rows at all.
+/// The result of the last statement; `None` if that statement returns no result set.
 fn last_result(messages: Vec<SimpleQueryMessage>) -> Option<Texts> {
     let (mut current, mut last) = (None, None);
     for message in messages {
@@ -208,7 +208,7 @@ fn print_result(args: &Query, names: Vec<String>, rows: Vec<Vec<Cell>>) {
         "tsv" => Format::Tsv,
         "json" => Format::Json,
         "yaml" | "yml" => Format::Yaml,
-        // `patronictl` prints nothing then.
+        // `patronictl` prints nothing for an unknown format.
         _ => return,
     };
     let shown = |cell: &Cell| match format {
@@ -226,7 +226,7 @@ fn print_result(args: &Query, names: Vec<String>, rows: Vec<Vec<Cell>>) {
         tone: None,
     };
     match format {
-        // A message has no header, and a table counts its fields.
+        // An error message has no column names: TSV omits the header, and a table numbers the columns.
         Format::Tsv if names.is_empty() => sayn!("{}", sheet.tsv_rows(&args.delimiter)),
         Format::Tsv => sayn!("{}", sheet.tsv(&args.delimiter)),
         Format::Pretty if names.is_empty() => {

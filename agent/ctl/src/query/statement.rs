@@ -1,6 +1,6 @@
-//! Where the last of several statements begins. PostgreSQL tells the types of a result only for one statement alone.
+//! Finds the last of several SQL statements, because PostgreSQL describes result types only for a single statement.
 
-/// The last statement, which may be the only one. What follows it is a part of it: blanks, comments, semicolons.
+/// The last statement, including trailing whitespace, comments and semicolons.
 pub fn last(sql: &str) -> &str {
     let (mut start, mut after) = (0, None);
     let mut at = 0;
@@ -16,8 +16,8 @@ pub fn last(sql: &str) -> &str {
     sql.get(start..).unwrap_or(sql)
 }
 
-/// The length of the token that a text begins with, and whether it means nothing: a blank or a comment. See "Lexical
-/// Structure" in PostgreSQL's manual.
+/// The length of the first token, and whether it is whitespace or a comment. See "Lexical Structure" in the PostgreSQL
+/// manual.
 fn token(text: &str) -> (usize, bool) {
     let until = |from: usize, end: &str| {
         let found = text.get(from..).and_then(|rest| rest.find(end));
@@ -30,7 +30,7 @@ fn token(text: &str) -> (usize, bool) {
         c if c.is_whitespace() => (c.len_utf8(), true),
         '-' if text.starts_with("--") => (until(2, "\n"), true),
         '/' if text.starts_with("/*") => (comment(text), true),
-        // A doubled quotation mark ends one token and begins the next, with the same result.
+        // A doubled quote needs no special case: it is read as two adjacent quoted tokens.
         '\'' => (until(1, "'"), false),
         '"' => (until(1, "\""), false),
         'e' | 'E' if text.get(1..2) == Some("'") => (escaped(text), false),
@@ -44,14 +44,14 @@ fn is_of_word(c: char) -> bool {
     c.is_alphanumeric() || matches!(c, '_' | '$')
 }
 
-/// The length of a comment, which may hold others.
+/// The length of a block comment, which may be nested.
 fn comment(text: &str) -> usize {
     let (mut at, mut depth) = (2, 1);
     while depth > 0 {
         match text.get(at..at + 2) {
             Some("/*") => (at, depth) = (at + 2, depth + 1),
             Some("*/") => (at, depth) = (at + 2, depth - 1),
-            // Also `None` in the middle of a character.
+            // `get` also returns `None` inside a multibyte character.
             _ if at < text.len() => at += 1,
             _ => return text.len(),
         }
@@ -59,7 +59,7 @@ fn comment(text: &str) -> usize {
     at
 }
 
-/// The length of `E'…'`, in which a backslash takes the next character as it is.
+/// The length of `E'…'`, in which a backslash escapes the next character.
 fn escaped(text: &str) -> usize {
     let mut taken = false;
     let end = text.char_indices().skip(2).find(|(_, c)| {

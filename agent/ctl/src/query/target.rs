@@ -1,4 +1,4 @@
-//! Where to connect, and as whom: user, database, password and TLS have the defaults of libpq.
+//! The connection parameters of `query`. User, database, password and TLS have the defaults of libpq.
 
 use crate::args::Query;
 use crate::error::chain;
@@ -15,10 +15,10 @@ const CONNECT_LIMIT: Duration = Duration::from_secs(5);
 /// The name under which PostgreSQL lists the session, as with `patronictl`.
 const APPLICATION_NAME: &str = "Patroni ctl";
 
-/// The forms of moments that are read here, and their settings. The order of day and month stays as it is set.
+/// The date and interval styles that gardenctl can parse. The configured order of day and month is kept.
 const FORMS: [(&str, &str); 2] = [("DateStyle", "ISO"), ("IntervalStyle", "postgres")];
 
-/// What the server says, else what the network says.
+/// The server's error message if there is one, otherwise the connection error.
 pub fn problem(err: &tokio_postgres::Error) -> String {
     match err.as_db_error() {
         Some(db) => format!("{}:  {}", db.severity(), db.message()),
@@ -26,7 +26,7 @@ pub fn problem(err: &tokio_postgres::Error) -> String {
     }
 }
 
-/// Where to connect, and as whom.
+/// The parameters of a connection to PostgreSQL.
 pub struct Target {
     config: Config,
     mode: String,
@@ -67,7 +67,7 @@ impl Target {
         Self { config, mode }
     }
 
-    /// Logs in. Dates and intervals come in the forms that can be read here.
+    /// Connects, and sets the date and interval styles that gardenctl can parse.
     pub async fn connect(&self) -> Result<Client, String> {
         use tokio_postgres::config::SslMode;
         let mut config = self.config.clone();
@@ -99,7 +99,7 @@ impl Target {
         Ok(client)
     }
 
-    /// libpq verifies certificates only when it is told to.
+    /// As in libpq, the server's certificate is verified only with `verify-ca` or `verify-full`.
     fn tls(&self) -> ClientTls {
         let file = |name: &str| std::env::var_os(name).map(PathBuf::from);
         let verified = matches!(self.mode.as_str(), "verify-ca" | "verify-full");
@@ -133,7 +133,7 @@ fn passfile(host: &str, port: u16, database: &str, user: &str) -> Option<String>
         })
 }
 
-/// Fields between colons; a backslash takes the next character as it is.
+/// Splits a line at colons; a backslash escapes the next character.
 fn passfile_fields(line: &str) -> Vec<String> {
     let mut fields = vec![String::new()];
     let mut chars = line.chars();

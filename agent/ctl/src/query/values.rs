@@ -1,25 +1,25 @@
-//! The values of a result as `patronictl query` prints them: Python has types for what PostgreSQL sends as text. Where
-//! Python has none, or none that can be read (`<memory at 0x7f38…>`), it is PostgreSQL's text.
+//! Formats result values as `patronictl query` does, which converts them to Python types. If Python has no type for a
+//! value, or prints it unreadably (`<memory at 0x7f38…>`), PostgreSQL's text is used.
 
 use super::datetimes;
 use garden_config::value::{python_repr, python_text};
 use serde_json::{Number, Value};
 use tokio_postgres::types::{Kind, Type};
 
-/// Stands before a text that is no text in YAML, until it is written: Unicode keeps this character for such uses.
+/// Marks a string that must appear unquoted in YAML. It is a Unicode noncharacter, and is removed before output.
 const UNQUOTED: char = '\u{fdd0}';
 
-/// Digits that every whole number of JSON may have here.
+/// An integer with at most this many digits is parsed from JSON without loss.
 const DIGITS_MAX: usize = 18;
 
-/// A value.
+/// One value of a query result.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Cell {
-    /// What JSON has, too.
+    /// A value that JSON can represent.
     Json(Value),
     /// Infinity, or not a number.
     Float(f64),
-    /// What Python has a type for, and JSON has not.
+    /// A value that has a type in Python, but not in JSON.
     Typed(Typed),
     /// An array.
     List(Vec<Cell>),
@@ -28,18 +28,18 @@ pub enum Cell {
 /// See [`Cell::Typed`].
 #[derive(Clone, Debug, PartialEq)]
 pub struct Typed {
-    /// In a table.
+    /// The text in a table: Python's `str()`.
     pub text: String,
-    /// In an array in a table.
+    /// The text as an array element in a table: Python's `repr()`.
     pub repr: String,
-    /// In JSON, where Python fails.
+    /// The text in JSON output. `patronictl` fails on such values.
     pub json: String,
     /// Whether YAML has such a type.
     pub yaml: bool,
 }
 
 impl Cell {
-    /// Reads what the server has sent. Without a type it is a text.
+    /// Parses a value from the server. A value without a type stays text.
     pub fn read(text: Option<&str>, kind: Option<&Type>) -> Self {
         let Some(text) = text else {
             return Self::Json(Value::Null);
@@ -70,7 +70,7 @@ impl Cell {
         }
     }
 
-    /// In a JSON document.
+    /// The value for JSON output.
     pub fn json(&self) -> Value {
         match self {
             Self::Json(value) => value.clone(),
@@ -82,7 +82,7 @@ impl Cell {
         }
     }
 
-    /// In a YAML document, which has to go through [`unquoted`].
+    /// The value for YAML output. The rendered document must pass through [`unquoted`].
     pub fn yaml(&self) -> Value {
         match self {
             Self::Typed(typed) if typed.yaml => Value::from(format!("{UNQUOTED}{}", typed.text)),
@@ -97,7 +97,7 @@ impl Cell {
     }
 }
 
-/// A YAML text, with its moments and floats as YAML has them.
+/// Removes the markers that kept timestamps and special floats unquoted in YAML.
 pub fn unquoted(text: &str) -> String {
     text.replace(UNQUOTED, "")
 }
@@ -127,7 +127,7 @@ fn typed(text: &str, kind: &Type) -> Option<Cell> {
     })
 }
 
-/// A document. A whole number that would lose digits leaves it a text.
+/// Parses a JSON value; `None` if an integer would lose digits, so that the value stays text.
 fn json(text: &str) -> Option<Value> {
     let mut runs = text.split(|c: char| !c.is_ascii_digit());
     let value = serde_json::from_str(text).ok()?;
@@ -144,7 +144,8 @@ fn has_float(value: &Value) -> bool {
     }
 }
 
-/// Python's `Decimal`: with an exponent where the first digit that counts is the seventh behind the point, or a later one.
+/// Formats like Python's `Decimal`, with an exponent if the first significant digit is in the seventh decimal place or
+/// later.
 fn decimal(text: &str) -> Typed {
     let shown = scientific(text).unwrap_or_else(|| text.to_owned());
     Typed {
@@ -233,7 +234,7 @@ fn items(rest: &mut &str, element: &Type) -> Option<Vec<Cell>> {
     }
 }
 
-/// Takes a word up to one of `ends`, with its quotation marks undone; whether it had any.
+/// Consumes a word up to one of `ends`. Returns the unquoted word, and whether it was quoted.
 fn word(rest: &mut &str, ends: &[char]) -> Option<(String, bool)> {
     let (mut word, mut quoted, mut inside) = (String::new(), false, false);
     let mut chars = rest.char_indices();
@@ -251,7 +252,7 @@ fn word(rest: &mut &str, ends: &[char]) -> Option<(String, bool)> {
     None
 }
 
-/// A range: `[1, 5)`, with `None` for a side that has no end.
+/// Formats a range as `[1, 5)`, with `None` for an unbounded side.
 fn range(text: &str, element: &Type) -> Option<Cell> {
     let bounds = text.strip_prefix(['[', '('])?;
     let mut rest = bounds;
@@ -273,9 +274,10 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    /// What the released `patronictl` prints; `ctl_runs/query.rs` asks it, where there is one.
+    /// The expected texts are the output of the released `patronictl`. `ctl_runs/query.rs` compares with that program,
+    /// if installed.
     #[test]
-    fn values_have_the_forms_of_python() {
+    fn values_are_formatted_as_in_python() {
         for (text, kind, expected) in [
             ("t", Type::BOOL, "True"),
             ("100", Type::FLOAT8, "100.0"),
@@ -332,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn yaml_has_moments_and_infinity() {
+    fn yaml_has_unquoted_timestamps_and_infinity() {
         let yaml = |text: &str, kind: &Type| {
             let value = Cell::read(Some(text), Some(kind)).yaml();
             unquoted(&garden_config::yaml::to_string(&json!({ "v": value })))

@@ -10,7 +10,7 @@ use tokio::process::Command;
 /// # Errors
 /// When the shell cannot be started, or exits with a status other than 0.
 pub async fn run(command: &str, member: &MemberName) -> CtlResult<()> {
-    // The command's output must follow ours. A closed output is no reason to stop the roll.
+    // Flush first, to keep the output in order. A closed output is no reason to stop the roll.
     let _ = io::stdout().flush();
     let mut shell = Command::new("sh");
     shell.args(["-c", command, "sh", member.as_str()]);

@@ -1,4 +1,4 @@
-//! Parameters whose name or value is not valid. The default applies to them, and a restart would put it into effect.
+//! Checks for parameters with an invalid name or value. A restart would reset such a parameter to its default.
 
 use crate::cluster::Cluster;
 use crate::console;

@@ -107,7 +107,7 @@ fn refuse_unknown(cluster: &Cluster, names: &[String]) -> CtlResult<()> {
     )
 }
 
-/// Refuses a roll while the operator has other plans for the cluster.
+/// Refuses a roll if the cluster has no members, is paused, or has a scheduled switchover.
 fn refuse_now(cluster: &Cluster) -> CtlResult<()> {
     let scope = &cluster.scope;
     if cluster.members().next().is_none() {

@@ -12,7 +12,7 @@ use std::fmt;
 /// How a member is restarted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Way {
-    /// A standby is taken out of `/replica` and restarted.
+    /// A standby is drained (it fails the health check `/replica`) and restarted.
     Standby,
     /// The leader hands over, and starts again as a standby.
     Switchover,
@@ -25,9 +25,9 @@ pub enum Way {
 pub struct Step {
     /// The member.
     pub member: MemberName,
-    /// How it is restarted.
+    /// How the member is restarted.
     pub way: Way,
-    /// What changes, for people.
+    /// A description of what the restart changes.
     changes: String,
 }
 
@@ -51,7 +51,7 @@ impl fmt::Display for Step {
 /// The steps, and what the operator should know about them.
 #[derive(Debug)]
 pub struct Plan {
-    /// In their order.
+    /// The steps, in order of execution.
     pub steps: Vec<Step>,
     notes: Vec<String>,
 }
@@ -69,11 +69,11 @@ impl fmt::Display for Plan {
 #[derive(Clone, Debug)]
 struct Facts {
     name: MemberName,
-    /// Why it needs a restart; empty if it needs none.
+    /// Why the member needs a restart; empty if it needs none.
     changes: Vec<String>,
     /// How many of the changes lower a parameter that the primary must lower first.
     lowered: usize,
-    /// It can become the leader in a switchover.
+    /// The member can become the leader in a switchover.
     candidate: bool,
 }
 
@@ -112,7 +112,7 @@ impl Plan {
         };
         let leader = cluster.leader_member().map(facts);
         let mut standbys: Vec<Facts> = cluster.standbys().map(facts).collect();
-        // If a setting prevents the start, it stops a standby for which no commit waits.
+        // Asynchronous standbys go first, so that a setting which prevents the start blocks no commits.
         standbys.sort_by_key(|standby| cluster.view.sync.involves(&standby.name));
         Self {
             steps: leader.map_or_else(Vec::new, |leader| steps(&leader, &standbys)),

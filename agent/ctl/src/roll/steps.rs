@@ -16,22 +16,22 @@ use proto::wal::Lsn;
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
-/// If this program is killed, the standby returns to `/replica` after this many seconds.
+/// A drain expires after this many seconds, so the standby passes `/replica` again even if gardenctl is killed.
 const DRAIN_SECONDS: u64 = 8;
 
 /// How often the drain is renewed.
 const DRAIN_POLL: Duration = Duration::from_millis(500);
 
-/// How long transactions may keep a drained standby from its restart.
+/// How long open transactions may delay the restart of a drained standby.
 const TRANSACTIONS_LIMIT: Duration = Duration::from_secs(10);
 
 /// A roll in progress.
 pub struct Run<'r> {
-    /// The clients.
+    /// The clients for etcd and the REST API.
     pub session: &'r Session,
     /// The command line.
     pub args: &'r Roll,
-    /// What each step must restore.
+    /// The health that the cluster must regain after each step.
     pub health: Health,
     /// The state after the last step.
     pub cluster: Cluster,
@@ -53,7 +53,9 @@ impl Run<'_> {
             match held::outcome(&now).await {
                 Some(hold) => say!("      {hold}"),
                 None => {
-                    say!("      no pooler held the clients, so those of {name} had to reconnect")
+                    say!(
+                        "      no pooler held the clients, so the clients of {name} had to reconnect"
+                    )
                 }
             }
         }
@@ -132,7 +134,8 @@ impl Run<'_> {
         }
     }
 
-    /// Keeps a standby out of `/replica` for `seconds`. Returns its open transactions; `None` if it cannot be drained.
+    /// Makes a standby fail `/replica` for `seconds`. Returns its number of open transactions; `None` if it cannot be
+    /// drained.
     async fn drain(&self, record: &MemberRecord, seconds: u64) -> Option<u64> {
         let (endpoint, body) = (
             Some("garden/drain"),
@@ -179,7 +182,7 @@ impl Run<'_> {
         // With the role, the agent refuses the request if it has been promoted since the last check.
         let mut body = json!({ "timeout": self.args.timeout, "role": "replica" });
         if cluster.leader() == Some(name) {
-            // A leader that exceeds a timeout loses its role, so the cluster's own setting decides.
+            // No timeout is sent: a leader that exceeds it loses its role, so `primary_start_timeout` should apply.
             body = json!({});
         }
         self.request(cluster, (name, record), "restart", body)

@@ -11,13 +11,13 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-/// An agent waits up to 3 s for PostgreSQL, and then runs a few programs.
+/// Timeout of `GET /garden/restart`. The agent waits up to 3 s for PostgreSQL, and then runs a few programs.
 const REQUEST_LIMIT: Duration = Duration::from_secs(30);
 
 /// How long a member may take to load the configuration.
 const APPLY_LIMIT: Duration = Duration::from_secs(30);
 
-/// Pause between two requests to a member that has not loaded it yet.
+/// Interval between requests to a member that has not loaded the configuration yet.
 const POLL: Duration = Duration::from_millis(200);
 
 /// The response to `GET /garden/restart`.
@@ -69,7 +69,8 @@ pub async fn when_applied(session: &Session, cluster: &Cluster) -> CtlResult<Rep
         reports.insert(name.clone(), report);
     }
     if reports.len() < cluster.members().count() {
-        // The other members do not report it. They read the configuration once in each cycle.
+        // Patroni and older agents do not report when they have loaded the configuration, so wait for one of their
+        // cycles.
         tokio::time::sleep(cluster.config.timing.loop_wait() + Duration::from_secs(2)).await;
     }
     Ok(reports)

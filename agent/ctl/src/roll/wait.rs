@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 /// Pause between two checks.
 const POLL: Duration = Duration::from_millis(200);
 
-/// What a healthy cluster has.
+/// The conditions under which the cluster counts as healthy.
 pub struct Health {
     members: Vec<MemberName>,
     /// The number of synchronous standbys.
@@ -61,7 +61,7 @@ impl Health {
         self.reached_and(session, cluster, |_| None).await
     }
 
-    /// The same, until `more` also returns nothing that is missing. The error names what was missing last.
+    /// Like [`Self::reached`], but also waits until `more` returns `None`. The error names the last unmet condition.
     pub async fn reached_and(
         &self,
         session: &Session,

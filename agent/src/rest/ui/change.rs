@@ -97,7 +97,7 @@ fn label(step: Step) -> &'static str {
     }
 }
 
-/// The watcher may be in another time zone than the member.
+/// Formats a time in UTC, because the viewer and the member may be in different time zones.
 pub(super) fn utc(time: WallTime) -> String {
     let stamp = jiff::Timestamp::from_millisecond(time.0).unwrap_or_default();
     stamp.strftime("%Y-%m-%d %H:%M:%S UTC").to_string()

@@ -22,7 +22,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::task::JoinSet;
 
-/// Limit of each request. `gardenctl` has the same, so both call the same members silent.
+/// Timeout of each request. `gardenctl` uses the same, so both report the same members as unresponsive.
 const ASK_LIMIT: Duration = Duration::from_secs(1);
 
 /// Asks all members at once, for [`ASK_LIMIT`] at most.

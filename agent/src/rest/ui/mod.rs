@@ -1,6 +1,6 @@
 //! The status page, `GET /garden/ui`. It judges nothing: `proto::overview` does.
 //!
-//! Only a request for the page causes requests to the other members, and all watchers share their responses.
+//! Only a request for the page causes requests to the other members, and all viewers share their responses.
 
 mod change;
 mod collect;
@@ -18,10 +18,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Mutex;
 
-/// How long a collection is used. It counts from the end, so that watchers who have waited for a slow one share it.
+/// How long collected responses are cached. It counts from the last response, so that waiting viewers share them.
 const REUSE_FOR: Duration = Duration::from_secs(1);
 
-/// What the watchers share. The request that collects holds the lock.
+/// The cache that all viewers share. The request that collects holds the lock.
 #[derive(Default)]
 pub(super) struct Cache(Arc<Mutex<Cached>>);
 
@@ -59,7 +59,7 @@ async fn current(shared: Arc<Shared>) -> Option<Collection> {
     if let Some(last) = kept.last.as_ref().filter(is_fresh) {
         return Some(last.clone());
     }
-    // In a task of its own: a watcher that disconnects would otherwise cancel it, and the next one would start another.
+    // In a task of its own: otherwise a viewer that disconnects would cancel the requests, and the next would repeat them.
     let collecting = tokio::spawn(async move {
         let began = clock::now();
         let published = shared.published();

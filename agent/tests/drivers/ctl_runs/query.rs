@@ -1,28 +1,28 @@
-//! `query` against a real PostgreSQL, by gardenctl and by a released `patronictl`: the same values, printed in the same
-//! forms. `GARDEN_PATRONICTL_BIN` names the other program; without it gardenctl is held against what it printed.
+//! Compares the output of `query` from gardenctl and from a released `patronictl`, on a real PostgreSQL.
+//! `GARDEN_PATRONICTL_BIN` names `patronictl`; without it, gardenctl is compared with recorded output.
 
 use crate::ctl_support::{Outcome, Stage};
 use crate::postgres::{as_postgres, primary};
 
-/// What Python can print in every format.
+/// Values that `patronictl` can print in every format.
 const EVERYWHERE: &str = r#"
     1::int2 a, 9223372036854775807 b, 1.1::float4 c, 100::float8 d, true e, null f, 'é' g, E'a\'b' h,
     '{"b":1,"a":[1,2.5,null,true,"x"]}'::json i, '{"b":1,"a":[1.0]}'::jsonb j, '5'::json k,
     '{a,NULL,"b c","d\"e"}'::text[] l, '{{1,2},{3,4}}'::int[] m, '{}'::int[] n, '{t,f}'::bool[] o, '{1.5,2}'::float8[] p,
     '{a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11}'::uuid[] q, '10.0.0.1/8'::inet r, '{10.0.0.1}'::inet[] s, '101'::bit(3) t"#;
 
-/// What it can print in all but JSON.
+/// Values that `patronictl` can print in every format except JSON.
 const NOT_IN_JSON: &str = "
     '2031-01-05'::date a, '2031-01-05 09:00:00'::timestamp b, '2031-01-05 09:00:00.12+02'::timestamptz c,
     '{2031-01-05}'::date[] d, '{2031-01-05 09:00:01}'::timestamp[] e, 'Infinity'::float8 f, 'NaN'::float8 g, 1e30::float8 h";
 
-/// What it can print as text alone.
+/// Values that `patronictl` can print only as text.
 const AS_TEXT: &str = "
     1.50 a, 0.00000012 b, '{1.5,NaN}'::numeric[] c, '1 day 02:00'::interval d, '-1 hour'::interval e,
     '1 year 2 mons'::interval f, '{1 day,0}'::interval[] g, '09:00:01.5'::time h, '09:00+02'::timetz i, '{09:00-02:30}'::timetz[] j,
     '[1,5)'::int4range k, '[2031-01-05,)'::daterange l, 'empty'::numrange m";
 
-/// Several statements, of which the last one counts.
+/// Several statements; only the result of the last one is printed.
 const SEVERAL: &str =
     "create temp table t as select '{1,2}'::int[] a; select ';' b; select a from t;";
 
@@ -58,7 +58,7 @@ impl Query<'_> {
 #[test]
 fn values_are_printed_as_patronictl_prints_them() {
     as_postgres(async {
-        // Dates of this server have another form until somebody asks for the usual one.
+        // This server has a non-default date style, which the client must override.
         let rules = "postgresql: {pg_hba: ['local all all trust', 'host all all 127.0.0.1/32 trust'], \
                      parameters: {datestyle: 'German, DMY', timezone: UTC}}";
         let server = primary("query", 23760, rules).await;
@@ -91,7 +91,7 @@ fn values_are_printed_as_patronictl_prints_them() {
         }
         assert_eq!(query.same("json", SEVERAL), "[{\"a\": [1, 2]}]\n");
 
-        // Where Python fails, or prints an address in its memory, there is PostgreSQL's text.
+        // Where `patronictl` fails or prints a memory address, gardenctl prints PostgreSQL's text.
         let gardenctl = env!("CARGO_BIN_EXE_gardenctl");
         let sql = r"select 1.50 a, '1 day'::interval b, '\x00ff'::bytea c, '2031-01-05'::date d";
         let json = query.ask(gardenctl, "json", sql).stdout;
@@ -105,12 +105,12 @@ fn values_are_printed_as_patronictl_prints_them() {
                 .ends_with("\tERROR, SQLSTATE: no results to fetch\n"),
             "{made:?}"
         );
-        assert!(made.stderr.contains("was carried out"), "{made:?}");
+        assert!(made.stderr.contains("was executed"), "{made:?}");
         pipes_and_errors(&stage);
     });
 }
 
-/// SQL may come from a pipe. An error has its code where scripts look for it, and its sentence where people do.
+/// SQL may come from a pipe. An error prints its SQLSTATE on standard output, and its message on standard error.
 fn pipes_and_errors(stage: &Stage) {
     let args = ["query", "-U", "postgres", "-d", "postgres", "--file", "-"];
     assert_eq!(stage.gardenctl(&args, "select 7 a").stdout, "a\n7\n");

@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 /// Longest time that one command may take.
 const COMMAND_LIMIT: Duration = Duration::from_secs(60);
 
-/// Limit of a read or write in etcd.
+/// Timeout of one read or write in etcd.
 const ETCD_LIMIT: Duration = Duration::from_secs(5);
 
 /// The name of the cluster; [`etcd::keyspace`] has it, too.
@@ -36,7 +36,7 @@ pub struct Agents {
 }
 
 impl Agents {
-    /// Starts one for each name, on free ports.
+    /// Starts a mock agent for each name, on free ports.
     pub fn start(names: &[&str]) -> Self {
         let (answers, asked) = (Arc::<Mutex<Answers>>::default(), Arc::default());
         let mut ports = BTreeMap::new();
@@ -65,7 +65,7 @@ impl Agents {
         }
     }
 
-    /// Its `api_url`.
+    /// The `api_url` of the named agent.
     pub fn api_url(&self, name: &str) -> String {
         let port = self.ports.get(name).expect("an agent of this name");
         format!("http://127.0.0.1:{port}/patroni")
@@ -147,7 +147,7 @@ pub struct Stage {
     directory: PathBuf,
 }
 
-/// How a program ended.
+/// The exit status and output of a program.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Outcome {
     /// Exit status.
@@ -178,7 +178,7 @@ impl Stage {
         }
     }
 
-    /// A path in a directory of its own.
+    /// A path in the temporary directory of this test.
     pub fn file(&self, name: &str) -> PathBuf {
         self.directory.join(name)
     }

@@ -10,7 +10,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
 const PAGE: &str = "/garden/ui";
-/// Longer than a collection is used.
+/// Longer than the page caches the members' responses.
 const EXPIRY: Duration = Duration::from_millis(1200);
 
 /// A streaming standby.
@@ -69,7 +69,7 @@ async fn serve(others: &[(&str, &str)]) -> Server {
 }
 
 #[tokio::test]
-async fn text_from_outside_stays_text_and_only_http_is_linked() {
+async fn untrusted_text_is_escaped_and_only_http_is_linked() {
     let standby = Standby::start("<script>").await;
     let server = serve(&[("<script>", &standby.url), ("gd-c", "javascript://x/%0a1")]).await;
     let page = server.ask("GET", PAGE, None).await.body;
@@ -131,7 +131,7 @@ async fn members_are_asked_only_while_the_page_is_watched_and_journals_only_afte
 }
 
 #[tokio::test]
-async fn many_watchers_share_one_collection_also_while_a_member_hangs() {
+async fn concurrent_viewers_share_one_round_of_requests_while_a_member_hangs() {
     let standby = Standby::start("gd-b").await;
     let hanging = TcpListener::bind("127.0.0.1:0").await.expect("binds");
     let url = format!("http://{}/patroni", hanging.local_addr().expect("bound"));
@@ -144,7 +144,7 @@ async fn many_watchers_share_one_collection_also_while_a_member_hangs() {
     for reply in watchers.join_all().await {
         assert!(reply.body.contains("no answer"), "{}", reply.body);
     }
-    // A collection takes a second here, and is used for another. Only a very busy machine needs a second one.
+    // A round of requests takes 1 s here, and is cached for 1 s. Only a very busy machine needs a second round.
     let allowed = 1 + began.elapsed().as_secs() as usize / 2;
     assert!((1..=allowed).contains(&standby.requests("/garden")));
 }

@@ -17,7 +17,7 @@ pub struct Entry {
     pub member: String,
     /// The rule's id.
     pub rule: String,
-    /// Its sentence.
+    /// The log message of the decision.
     pub reason: String,
     /// What the member knew then; `None` from older versions.
     pub evidence: Option<Evidence>,
@@ -26,15 +26,15 @@ pub struct Entry {
 /// A step of a change of leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// A member has noticed that the leader is lost, or has been asked for another one.
+    /// A member has noticed that the leader is lost, or has received a switchover or failover request.
     Detected,
     /// The old leader cannot commit any more: it has released the lock, or the standbys have cut it off.
     Fenced,
     /// The new leader has asked for the lock.
     Elected,
-    /// It has the lock, and its PostgreSQL is being promoted.
+    /// The new leader holds the lock, and its PostgreSQL is being promoted.
     Promoted,
-    /// It leads, and health checks for the primary answer 200.
+    /// The new leader passes the health check for the primary.
     Routed,
 }
 
@@ -54,11 +54,11 @@ impl Step {
 /// A change of leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
-    /// The old leader, if the journals tell.
+    /// The old leader, if the journals show it.
     pub from: Option<String>,
     /// The new leader.
     pub to: String,
-    /// Its steps, as far as the journals tell, in the order of time.
+    /// The steps that the journals show, in chronological order.
     pub steps: Vec<(Step, Entry)>,
     /// All decisions of all members in that time.
     pub entries: Vec<Entry>,
@@ -99,7 +99,7 @@ impl Change {
         entry.evidence.as_ref()?.promotes_to
     }
 
-    /// If the new leader had to leave the free lock alone for a while: for how many milliseconds, and its first such
+    /// If the new leader had to wait before taking the free lock: the wait in milliseconds, and its first such
     /// decision.
     pub fn held_back(&self) -> Option<(i64, &Entry)> {
         let held = |entry: &Entry| HELD_BACK.contains(&entry.rule.as_str());
@@ -110,7 +110,7 @@ impl Change {
     }
 }
 
-/// Rules by which a member goes on as before.
+/// Rules by which a member keeps its role.
 const STEADY: &[&str] = &[
     "leading",
     "standby-leading",
@@ -201,7 +201,7 @@ const FENCED: &[&str] = &[
     "race-ask",
 ];
 
-/// Rules by which a member leaves a free lock alone, whatever the others do.
+/// Rules by which a member must not take a free lock, whatever the other members do.
 const HELD_BACK: &[&str] = &["race-not-allowed", "race-backoff"];
 
 /// Rules of a primary that may be partitioned from the other members and from its clients.
@@ -297,7 +297,7 @@ pub fn last_change(mut entries: Vec<Entry>) -> Option<Change> {
     let before = entries.get(..decided).unwrap_or_default();
     let after = entries.get(decided..).unwrap_or_default();
 
-    // For each member the change begins after its last decision to go on as before.
+    // For each member the change begins after its last decision to keep its role.
     let mut begins: BTreeMap<&str, usize> = BTreeMap::new();
     let mut led: Option<&str> = None;
     for (at, entry) in before.iter().enumerate() {
@@ -307,7 +307,7 @@ pub fn last_change(mut entries: Vec<Entry>) -> Option<Change> {
         if is(entry, LED) && entry.member != to {
             led = Some(&entry.member);
         }
-        // It led before another member, whose journal cannot be read.
+        // This member was an earlier leader. The journal of the last leader is missing.
         if is(entry, FOLLOWING) && led == Some(&*entry.member) {
             led = None;
         }

@@ -37,7 +37,7 @@ fn every_rule_that_is_named_exists() {
 }
 
 #[test]
-fn a_quorum_fenced_failover_is_told_by_the_standbys_alone() {
+fn a_failover_by_cut_off_is_reconstructed_from_the_standbys_journals() {
     let (from, to, steps) = told(&[
         (0, "b", "following"),
         (0, "c", "following"),
@@ -66,9 +66,9 @@ fn a_quorum_fenced_failover_is_told_by_the_standbys_alone() {
     );
 }
 
-/// Its machine is lost, and with it the journal of who led last.
+/// The machine of the last leader is lost, and so is its journal.
 #[test]
-fn who_led_before_the_last_leader_is_not_taken_for_it() {
+fn an_earlier_leader_is_not_mistaken_for_the_last_leader() {
     let (from, to, _) = told(&[
         (0, "a", "leading"),
         (0, "b", "following"),
@@ -116,7 +116,7 @@ fn a_failover_from_a_stalled_primary_begins_with_its_request() {
 }
 
 #[test]
-fn a_quiet_cluster_has_no_story() {
+fn a_stable_cluster_has_no_change_of_leader() {
     assert_eq!(
         last_change(entries(&[(0, "a", "leading"), (0, "b", "following")])),
         None
@@ -174,7 +174,7 @@ fn clients_wait_from_the_last_evidence_that_the_old_primary_worked() {
 
 proptest! {
     #[test]
-    fn any_journal_is_told_in_order(
+    fn the_steps_of_any_journal_are_in_chronological_order(
         lines in proptest::collection::vec((0..50i64, 0..3usize, 0..Reason::RULES.len()), 0..60),
     ) {
         let entries = lines.iter().map(|(at, member, rule)| Entry {

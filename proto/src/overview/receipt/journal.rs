@@ -22,9 +22,9 @@ const UNMANAGED: &[&str] = &[
 /// What became of the old leader's WAL, according to its own journal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fate {
-    /// It ended with a clean shutdown at the fork.
+    /// The WAL ends with a clean shutdown at the fork of the timelines.
     ShutDown,
-    /// The member has reached a later timeline with all of it.
+    /// The member has reached a later timeline without discarding WAL.
     Rejoined,
     /// The member has discarded nothing so far.
     Untouched,

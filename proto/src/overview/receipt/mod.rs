@@ -1,4 +1,4 @@
-//! What each change of leader has cost, from `/history`, the journals and the records of discarded WAL.
+//! Which commits each change of leader has lost, from `/history`, the journals and the records of discarded WAL.
 //!
 //! "Nothing lost" needs positive evidence. A member without a record of discarded WAL proves nothing: it may be Patroni,
 //! have a new disk, or have let the record expire.
@@ -30,7 +30,7 @@ pub struct Sources<'a> {
     pub documents: &'a BTreeMap<MemberName, Value>,
 }
 
-/// The three things that a receipt can say.
+/// Whether a change of leader has lost commits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum State {
@@ -70,14 +70,14 @@ pub enum Basis {
     OldLeaderUnknown,
 }
 
-/// What one change of leader has cost.
+/// A receipt: the report of which commits one change of leader has lost.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Receipt {
     /// The timeline that began; `None` for discarded WAL that belongs to no line of `/history`.
     pub timeline: Option<Timeline>,
-    /// Where it left the old one.
+    /// The WAL position at which the new timeline forked from the old timeline.
     pub fork: Lsn,
-    /// When it began.
+    /// When the new timeline began.
     pub at: Option<WallTime>,
     /// The old leader.
     pub from: Option<String>,
@@ -148,9 +148,9 @@ impl Receipt {
 /// The last change of leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LastChange {
-    /// Its phases; `None` if no journal has them.
+    /// The phases of the change; `None` if no journal has them.
     pub change: Option<Change>,
-    /// Its receipt; `None` until the new leader has written `/history`.
+    /// The receipt of the change; `None` until the new leader has written `/history`.
     pub receipt: Option<Receipt>,
 }
 
@@ -212,7 +212,7 @@ pub fn all(sources: &Sources<'_>) -> Vec<Receipt> {
     receipts
 }
 
-/// The line of `/history` at which a tail forks off.
+/// The line of `/history` at which discarded WAL forks off.
 pub fn line_of<'v>(view: &'v ClusterView, tail: &Tail) -> Option<&'v HistoryLine> {
     view.history.lines.iter().find(|line| belongs(tail, line))
 }
@@ -222,7 +222,7 @@ pub fn was_synchronous(entries: &[Entry], line: &HistoryLine) -> bool {
     journal::claim(entries, line).is_some_and(|claim| claim.synchronous)
 }
 
-/// A promotion that has skipped numbers has a line with a higher number than the timeline that it left.
+/// A promotion that has skipped timeline numbers has a line with a higher number than the timeline that it left.
 fn belongs(tail: &Tail, line: &HistoryLine) -> bool {
     tail.fork == line.lsn && tail.timeline <= line.timeline
 }
@@ -259,7 +259,7 @@ fn of_line(
     receipt
 }
 
-/// What the old leader can show.
+/// The evidence from the old leader's records and journal.
 fn old_leader(sources: &Sources<'_>, line: &HistoryLine, old: &str, tails: &[Tail]) -> Basis {
     if let Some(own) = tails.iter().find(|tail| tail.member.as_str() == old) {
         return match own.complete {

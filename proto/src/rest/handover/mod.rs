@@ -12,17 +12,17 @@ use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Which of the two.
+/// Whether the request is a switchover or a failover.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HandoverKind {
-    /// Planned, from a leader that is named.
+    /// A planned change from a named leader.
     Switchover,
-    /// To a candidate, also when there is no leader.
+    /// A change to a named candidate, even if there is no leader.
     Failover,
 }
 
 impl HandoverKind {
-    /// As in the path of the request.
+    /// The name, as in the path of the request.
     pub fn name(self) -> &'static str {
         match self {
             Self::Switchover => "switchover",
@@ -37,7 +37,7 @@ impl HandoverKind {
         }
     }
 
-    /// At the beginning of a sentence, and inside of one.
+    /// The verb in the past tense, capitalized and in lower case.
     fn past(self) -> (&'static str, &'static str) {
         match self {
             Self::Switchover => ("Switched", "switched"),
@@ -60,9 +60,9 @@ pub struct HandoverRequest {
     pub leader: Option<MemberName>,
     /// The next leader.
     pub candidate: Option<MemberName>,
-    /// When, in the form that is stored. `None`: now.
+    /// The scheduled time, as stored in etcd. `None` means immediately.
     pub scheduled_at: Option<String>,
-    /// Of a failover: the operator has made sure that the last leader takes no writes.
+    /// For a failover: the operator has confirmed that the last leader accepts no writes.
     pub old_primary_is_down: bool,
     /// The switchover goes ahead even if clients cannot be held in the poolers.
     pub now: bool,
@@ -76,7 +76,7 @@ impl HandoverRequest {
         paused: bool,
         wall: WallTime,
     ) -> Result<Self, Reply> {
-        // What is no text is taken for a name that no member has, as with Patroni.
+        // As in Patroni, a value that is not a string is treated as the name of an unknown member.
         let name = |key: &str| match body.get(key)? {
             Value::String(text) => (!text.is_empty()).then(|| MemberName::new(text.clone())),
             value => (!is_nothing(value)).then(|| MemberName::new(value.to_string())),
@@ -139,15 +139,15 @@ impl HandoverRequest {
         )
     }
 
-    /// The refusal of a failover that could leave a second primary. It applies unless the leader responds, and so can hand
-    /// over in order.
+    /// The refusal of a failover that could leave two primaries. It does not apply if the leader responds, because the
+    /// leader then steps down first.
     pub fn second_primary(&self, view: &ClusterView, config: &ClusterConfig) -> Option<Reply> {
         let checked = self.kind == HandoverKind::Failover && !self.old_primary_is_down;
         let candidate = self.candidate.as_ref().filter(|_| checked)?;
         failsafe::second_primary(view, config, candidate).map(|why| Reply::new(412, why))
     }
 
-    /// What this request ends: etcd holds one, so a switchover that somebody has scheduled goes when another is written.
+    /// A message about the scheduled switchover that this request replaces, because `/failover` holds only one request.
     pub fn drops(&self, view: &ClusterView) -> Option<String> {
         let before = view.failover.as_ref()?;
         let at = &before.scheduled_at.as_ref()?.text;
@@ -158,7 +158,7 @@ impl HandoverRequest {
         ))
     }
 
-    /// The members that could take over, with the URLs at which they are asked; or why nobody can.
+    /// The members that could take over, with their REST API URLs. The error shows why there is no leader.
     pub fn candidates(
         &self,
         view: &ClusterView,
@@ -209,7 +209,7 @@ impl HandoverRequest {
             .collect())
     }
 
-    /// Whether one of the answers is from a member that may lead. The leader looks at their lag later.
+    /// Checks that at least one responding member may be promoted. The leader checks the lag later.
     pub fn judge(&self, answers: &BTreeMap<MemberName, PeerAnswer>) -> Result<(), Reply> {
         let good = answers
             .values()
@@ -226,8 +226,8 @@ impl HandoverRequest {
         Err(Reply::new(412, text))
     }
 
-    /// What the records say about a request that was written at `written`, while `before` was the leader: the final
-    /// answer, or `None` while it is under way.
+    /// The final response to a request that was written at revision `written`, when `before` was the leader. `None`
+    /// while the request is in progress.
     pub fn progress(
         &self,
         view: &ClusterView,
@@ -241,7 +241,8 @@ impl HandoverRequest {
         match leader.filter(|leader| Some(*leader) != before) {
             Some(leader) if awaits_promotion(view, leader) => None,
             Some(leader) => Some(self.succeeded(leader)),
-            // If the request is gone and there is no leader, the next one is about to take the lock.
+            // If the request is gone and the lock was released, the next leader is about to take the lock, so this is
+            // no failure.
             None if view.failover.is_none() && (leader.is_some() || before.is_none()) => {
                 Some(Reply::new(503, format!("{} failed", self.kind.title())))
             }
@@ -265,7 +266,7 @@ impl HandoverRequest {
         config.timing.loop_wait().max(Duration::from_secs(10)) * 2
     }
 
-    /// The answer after that time.
+    /// The response if there is no result within [`Self::patience`].
     pub fn undecided(&self, waited: Duration) -> Reply {
         let (title, seconds) = (self.kind.title(), waited.as_secs());
         let text = format!(
@@ -275,15 +276,15 @@ impl HandoverRequest {
     }
 }
 
-/// Whether this member is still a standby, whose `pre_promote` may refuse. A Patroni member may take a `loop_wait` to
-/// publish its new role, so its lock has to be enough.
+/// Whether the new leader is still a standby, whose `pre_promote` may fail. Patroni may take `loop_wait` to publish its
+/// new role, so for Patroni holding the lock counts as success.
 fn awaits_promotion(view: &ClusterView, leader: &MemberName) -> bool {
     view.member(leader).is_some_and(|member| {
         member.capabilities.is_some() && member.role.as_deref() == Some("replica")
     })
 }
 
-/// Whether a value is empty, which means "now" for a time.
+/// Whether a value is falsy in Python. A falsy scheduled time means "now".
 fn is_nothing(value: &Value) -> bool {
     match value {
         Value::Null | Value::Bool(false) => true,

@@ -31,7 +31,7 @@ fn refused() -> Vec<(HandoverKind, Value, bool, u16, &'static str)> {
 }
 
 #[test]
-fn bodies_are_validated_in_the_published_order() {
+fn bodies_are_validated_in_patronis_order() {
     for (kind, body, paused, code, text) in refused() {
         let answer = parse(kind, body.clone(), paused);
         assert_eq!(answer, Err(Reply::new(code, text)), "{body}");
@@ -82,7 +82,7 @@ fn candidates(
 }
 
 #[test]
-fn feasibility_names_what_is_missing() {
+fn an_impossible_request_is_refused_with_the_reason() {
     let off = json!(null);
     let on = json!({"synchronous_mode": true});
     let quorum = json!({"synchronous_mode": "quorum"});
@@ -227,7 +227,7 @@ fn the_result_is_read_from_the_records() {
 }
 
 #[test]
-fn a_scheduled_switchover_that_another_request_ends_is_named() {
+fn replacing_a_scheduled_switchover_is_reported() {
     let now = parse(Switchover, json!({"leader": "a", "candidate": "b"}), false).expect("valid");
     let standing = |value| now.drops(&view(&[("failover", value)]));
     let at = "2030-01-01T00:00:00+00:00";

@@ -1,5 +1,5 @@
-//! Health checks: what HAProxy, Kubernetes and monitoring ask. The answer decides which server gets
-//! connections, so the rules live here: [`CHECKS`] has one entry for each check.
+//! The health checks for HAProxy, Kubernetes and monitoring. Their status codes decide which server gets connections.
+//! [`CHECKS`] has one entry for each check.
 //!
 //! To add a check, add an entry, and a row to the table in `health/tests.rs`. The server and its
 //! OpenAPI document read the list.
@@ -16,16 +16,16 @@ use serde_json::{Map, Value};
 
 /// One health check.
 pub struct Check {
-    /// The path under which it is documented.
+    /// The documented path of the check.
     pub path: &'static str,
-    /// When it answers 200, for people.
+    /// The condition for status 200, as text for the documentation.
     pub passes_when: &'static str,
     paths: Paths,
     filters: Filters,
     passes: fn(&Member) -> bool,
 }
 
-/// Which paths mean a check. Patroni finds most of them anywhere in the path: `/foo/primary` works, too.
+/// The paths that select a check. Patroni matches most names anywhere in the path: `/foo/primary` works, too.
 enum Paths {
     /// One of these texts is a part of the path.
     With(&'static [&'static str]),
@@ -42,8 +42,8 @@ enum Filters {
     Tags,
 }
 
-/// All checks. The first one that the path fits decides: Patroni's fit every path that contains their word, so ours are
-/// exact and stand before them if they contain one.
+/// All checks. The first match wins. Patroni's checks match by substring, so a new check whose path contains such a
+/// substring must match exactly and come earlier.
 pub const CHECKS: &[Check] = &[
     Check {
         path: "/standby-leader",
@@ -154,8 +154,8 @@ fn check_of(path: &str) -> Option<&'static Check> {
     CHECKS.iter().find(|check| check.is_meant_by(path))
 }
 
-/// Whether this path asks for the leader, and this standby is about to become it: a switchover names it, or it holds
-/// the lock already. Never true of a primary, whose 503 must not be late.
+/// Whether this path checks for the leader, and this standby is about to become the leader: a switchover names it, or
+/// it already holds the lock. Never true for a primary, whose 503 must not be delayed.
 pub fn passes_soon(published: &Published, path: &str, now: MonoTime) -> bool {
     let for_leader = check_of(path).is_some_and(|c| ["/primary", "/leader"].contains(&c.path));
     let standby = matches!(published.role, PgRole::Replica | PgRole::Promoted);
@@ -166,23 +166,23 @@ pub fn passes_soon(published: &Published, path: &str, now: MonoTime) -> bool {
     for_leader && standby && (named || published.holds_lock(now))
 }
 
-/// What a standby does for commits on the primary.
+/// The role of a standby in synchronous replication.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Duty {
-    /// Commits wait for it.
+    /// Commits wait for this standby.
     Sync,
-    /// It is one of those of which some must confirm.
+    /// This standby counts towards the commit quorum.
     Quorum,
-    /// Commits do not wait for it.
+    /// Commits do not wait for this standby.
     Async,
 }
 
-/// What can be said of this member, before the path is looked at.
+/// The properties of this member that the health checks test.
 struct Member {
-    /// Holds the lock, and clients may come.
+    /// The member holds the leader lock, and may receive clients.
     leader: bool,
-    /// Takes writes. Patroni looks at the lock alone, but whoever holds it may still be in recovery, for as long as
-    /// the promotion lasts.
+    /// The member accepts writes. Patroni checks only the lock, but the lock holder is still in recovery during its
+    /// promotion.
     primary: bool,
     standby_leader: bool,
     /// Runs as a standby that takes its share of reads: without the tag `noloadbalance`, and with the lag and the
@@ -209,8 +209,8 @@ impl Member {
         } else {
             (true, published.writable, false)
         };
-        // What was recovered after a crash must be on a quorum before anybody writes here (S9), or reads what may
-        // still vanish.
+        // S9: WAL recovered after a crash must reach a quorum of standbys before clients write, or read commits that
+        // could still be lost.
         let open = published.hold_back.is_none();
         Self {
             leader: leader && open,
@@ -229,7 +229,7 @@ impl Member {
         }
     }
 
-    /// Leads, and can be read from. A leader that is still in recovery serves reads as a standby does.
+    /// Whether the member is the leader and can serve reads. A leader that is still in recovery is judged as a standby.
     fn serves_reads(&self) -> bool {
         self.primary || self.standby_leader || (self.leader && self.replica)
     }
@@ -255,8 +255,7 @@ fn replica_ok(published: &Published, role: PgRole, query: &Query) -> bool {
     !published.settings.tags.noloadbalance() && in_state && !limit.is_some_and(behind)
 }
 
-/// Bytes from `position` to the leader's end of WAL as far as we know it. A leader position of zero
-/// is unknown, and nobody lags behind it.
+/// Bytes from `position` to the leader's last known WAL position. If that position is unknown, every lag limit is met.
 fn lag_from(published: &Published, position: Lsn) -> i128 {
     match leader_position(published) {
         Some(leader) => i128::from(leader.0) - i128::from(position.0),
@@ -290,7 +289,7 @@ fn tags_match(published: &Published, query: &Query) -> bool {
     })
 }
 
-/// `GET /liveness`: the agent's loop still cycles, or the cluster is paused and nobody needs it to.
+/// `GET /liveness`: the agent's main loop is running, or the cluster is paused.
 pub fn alive(published: &Published, now: MonoTime) -> bool {
     let ttl = published.settings.cluster.timing.ttl();
     let runs = matches!(published.postgres.process, Process::Alive { .. });
@@ -302,8 +301,8 @@ pub fn alive(published: &Published, now: MonoTime) -> bool {
     published.paused || published.next_run + patience > now
 }
 
-/// `GET /readiness`. A leader that takes no clients is not ready: the same clients would come through this check.
-/// One that is still in recovery is judged as the standby that it is.
+/// `GET /readiness`. A leader that fails `/primary` to keep clients away is not ready either, because this check also
+/// routes clients. A leader that is still in recovery is judged as a standby.
 pub fn ready(published: &Published, query: &Query, now: MonoTime) -> bool {
     let leads = published.writable || published.settings.cluster.standby_cluster.is_some();
     if leads && published.holds_lock(now) {

@@ -87,7 +87,7 @@ const ANSWERS: &[(&[&str], [bool; 8])] = &[
 ];
 
 #[test]
-fn every_member_answers_every_path_as_published() {
+fn each_path_has_the_documented_status_for_each_role() {
     let none = json!(null);
     let members = [
         leader(),
@@ -119,16 +119,16 @@ fn every_member_answers_every_path_as_published() {
 }
 
 #[test]
-fn the_lock_ends_by_time_alone() {
+fn the_leader_lock_expires_without_a_status_update() {
     let published = leader();
     let path = |now| verdict(&published, "/primary", &Query::default(), now);
     assert!(path(NOW + Duration::from_millis(19_999)));
     assert!(!path(NOW + Duration::from_secs(20)));
 }
 
-/// Silence is judged before it is published: see `standing::writable`.
+/// An unresponsive PostgreSQL is evaluated before the status is published: see `standing::writable`.
 #[test]
-fn who_writes_is_sent_only_to_a_leader_that_takes_writes() {
+fn the_primary_check_passes_only_on_a_writable_leader() {
     for state in [PgState::Starting, PgState::Stopping, PgState::Running] {
         let mut published = down(leader(), state, Sql::Silent);
         assert_eq!(check(&published, "/primary"), 200, "{state}");
@@ -162,7 +162,7 @@ fn a_leader_that_is_held_back_takes_no_clients() {
 }
 
 #[test]
-fn without_a_view_only_the_paths_that_need_none_work() {
+fn without_etcd_only_checks_that_need_no_cluster_state_pass() {
     let sync = standby(json!({"synchronous_mode": true}), json!(null), LISTED);
     let blind = Published { view: None, ..sync };
     for path in ["/replica", "/read-only", "/health"] {
@@ -185,7 +185,7 @@ fn without_a_view_only_the_paths_that_need_none_work() {
 }
 
 #[test]
-fn in_pause_without_a_view_the_role_decides() {
+fn when_paused_and_without_etcd_the_postgres_role_decides() {
     let paused = Published {
         view: None,
         paused: true,
@@ -262,7 +262,7 @@ fn lag_is_measured_from_the_replayed_position() {
 }
 
 #[test]
-fn the_state_of_replication_can_be_asked_for() {
+fn a_check_can_filter_by_replication_state() {
     let mut archive = replica();
     edit_sample(&mut archive, |s| {
         s.receiver = None;
@@ -288,7 +288,7 @@ fn the_state_of_replication_can_be_asked_for() {
 }
 
 #[test]
-fn tags_must_match_where_they_count() {
+fn tag_filters_must_match_on_checks_that_support_them() {
     let tags = json!({"dc": "East", "a": true, "n": 1, "f": 1.0, "noloadbalance": false});
     let tagged = standby(json!(null), tags, "{}");
     for (query, code) in [
@@ -314,7 +314,7 @@ fn tags_must_match_where_they_count() {
 }
 
 #[test]
-fn liveness_follows_the_loop() {
+fn liveness_fails_when_the_main_loop_stalls() {
     // The next cycle is due in 5 s, ttl is 30 s.
     let after =
         |published: &Published, seconds| alive(published, NOW + Duration::from_secs(seconds));
@@ -372,7 +372,7 @@ fn readiness_needs_a_stream_and_little_lag() {
 }
 
 #[test]
-fn a_snapshot_that_is_not_renewed_loses_all_but_the_lock() {
+fn a_stale_status_keeps_only_the_leader_lock() {
     let at = |published: Published, seconds| {
         Arc::new(published).as_of(NOW + Duration::from_secs(seconds))
     };
@@ -395,7 +395,7 @@ fn a_snapshot_that_is_not_renewed_loses_all_but_the_lock() {
 }
 
 #[test]
-fn of_repeated_parameters_the_first_counts() {
+fn the_first_value_of_a_repeated_parameter_wins() {
     let query = Query::parse("a=1&a=2&b=&c&d=%41%zz%4&e+f=g");
     assert_eq!(query.get("a"), Some("1"));
     assert_eq!((query.get("b"), query.get("c")), (None, None));
@@ -404,7 +404,7 @@ fn of_repeated_parameters_the_first_counts() {
 }
 
 #[test]
-fn only_a_standby_that_is_promoted_lets_a_check_for_the_primary_wait() {
+fn the_primary_check_waits_only_on_a_standby_about_to_be_promoted() {
     assert!(passes_soon(&promoting(), "/master", NOW));
     assert!(!passes_soon(&promoting(), "/replica", NOW));
     assert!(!passes_soon(&replica(), "/primary", NOW));

@@ -1,6 +1,6 @@
-//! Moments as people type them: `Jan 5 2031 9:00`, `2031/01/05 21:00`, `9pm`, `sunday 03:00`.
+//! Parses informal timestamps: `Jan 5 2031 9:00`, `2031/01/05 21:00`, `9pm`, `sunday 03:00`.
 //!
-//! What could be two days, such as `01/05/2031`, is no moment.
+//! Ambiguous dates, such as `01/05/2031`, are rejected.
 
 use super::{Stamp, parse_time, parse_zone};
 use jiff::civil::{Date, DateTime, Time, Weekday};
@@ -30,10 +30,10 @@ const WEEKDAYS: [&str; 7] = [
     "sunday",
 ];
 
-/// Names may be shortened to so many letters.
+/// Minimum length of an abbreviated month or weekday.
 const LETTERS_MIN: usize = 3;
 
-/// The moment, if the text is one. What is not said is taken from `today`; without a time it is midnight.
+/// Parses a timestamp. Missing parts of the date come from `today`; a missing time is midnight.
 pub(super) fn parse(text: &str, today: Date) -> Option<Stamp> {
     let text = text.to_lowercase().replace(',', " ");
     let mut parts = Parts::default();
@@ -46,7 +46,7 @@ pub(super) fn parse(text: &str, today: Date) -> Option<Stamp> {
     })
 }
 
-/// What has been found.
+/// The parts of the timestamp that have been parsed so far.
 #[derive(Default)]
 struct Parts {
     year: Option<i16>,
@@ -54,12 +54,12 @@ struct Parts {
     day: Option<i8>,
     weekday: Option<usize>,
     time: Option<Time>,
-    /// `Some(None)`: a zone whose name says nothing.
+    /// The UTC offset in seconds; `Some(None)` for a zone name whose offset is unknown.
     zone: Option<Option<i32>>,
 }
 
 impl Parts {
-    /// Reads one word; `None` when it has no meaning, or says something a second time.
+    /// Parses one word; `None` if the word is invalid or repeats a part.
     fn take(&mut self, word: &str) -> Option<()> {
         if matches!(word, "at" | "on") {
             return Some(());
@@ -108,7 +108,8 @@ impl Parts {
                 (i8::try_from(month + 1).ok()?, day)
             }
             (_, [Some(month), Some(day)]) if first.len() == 4 => (month, day),
-            // Without the year in front both orders are in use, so only one may be possible.
+            // Unless the year comes first, day and month may be in either order, so only an unambiguous date is
+            // accepted.
             (_, [Some(day), Some(month)]) if day > 12 => (month, day),
             (_, [Some(month), Some(day)]) if day > 12 => (month, day),
             _ => return None,
@@ -155,7 +156,7 @@ impl Parts {
                     let next = || today.nth_weekday(1, wanted).ok();
                     if same { Some(today) } else { next() }
                 }
-                // A time alone is one of today.
+                // A time without a date means today.
                 None => self.time.map(|_| today),
             },
             _ => None,
@@ -163,7 +164,7 @@ impl Parts {
     }
 }
 
-/// Keeps a value, unless there is another one.
+/// Stores a value; `None` if one was already set.
 fn put<T>(place: &mut Option<T>, value: T) -> Option<()> {
     place.replace(value).is_none().then_some(())
 }
@@ -172,7 +173,7 @@ fn number<T: std::str::FromStr>(digits: &str) -> Option<T> {
     super::number(digits)
 }
 
-/// Which name a word is, perhaps shortened.
+/// The index of the name that the word spells or abbreviates.
 fn position(names: &[&str], word: &str) -> Option<usize> {
     let word = word.trim_end_matches('.');
     let fits = |name: &&str| word.len() >= LETTERS_MIN && name.starts_with(word);
@@ -185,7 +186,7 @@ fn is_date(word: &str) -> bool {
     parts.len() == 3 && parts.iter().all(is_part)
 }
 
-/// The time on a clock with twelve hours.
+/// Converts a time with `am` or `pm` to the 24-hour clock.
 fn in_half(time: Time, half: &str) -> Option<Time> {
     let hour = match (time.hour(), half) {
         (12, "am") => 0,
@@ -211,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn everyday_spellings_mean_their_moment() {
+    fn informal_timestamps_are_parsed() {
         for text in [
             "2031-01-05 9:00",
             "2031-1-5 09:00",
@@ -245,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_moment_or_could_be_two_is_refused() {
+    fn invalid_and_ambiguous_timestamps_are_rejected() {
         for text in [
             "soon",
             "12",
@@ -267,7 +268,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn reading_never_panics(text in "\\PC*", typed in "[0-9:/. apmjansuz+-]{0,20}") {
+        fn parsing_never_panics(text in "\\PC*", typed in "[0-9:/. apmjansuz+-]{0,20}") {
             let _ = (read(&text), read(&typed));
         }
     }

@@ -1,11 +1,11 @@
-//! Moments as people and PostgreSQL write them, and the one form in which they are written here.
+//! Parses timestamps from operators and from PostgreSQL, and formats them in one canonical form.
 
 mod loose;
 
 use crate::time::WallTime;
 use jiff::civil::{Date, DateTime, Time};
 
-/// A moment; or a date and time without a zone, which are one only together with a place.
+/// A date and time, with an optional UTC offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stamp {
     local: DateTime,
@@ -23,7 +23,8 @@ impl Stamp {
         Self::parse_iso(text).or_else(|| Self::parse_mail(text))
     }
 
-    /// The same, and whatever else people type, such as `Jan 5 9:00` or `9pm`. What is not said is taken from `today`.
+    /// Like [`Self::parse`], but also accepts informal text such as `Jan 5 9:00` or `9pm`. Missing parts come from
+    /// `today`.
     pub fn parse_loosely(text: &str, today: Date) -> Option<Self> {
         Self::parse(text).or_else(|| loose::parse(text, today))
     }
@@ -57,7 +58,7 @@ impl Stamp {
         i64::try_from(stamp.as_nanosecond().div_euclid(1000)).ok()
     }
 
-    /// The moment; `None` without a zone.
+    /// The absolute time; `None` without a zone.
     pub fn wall(&self) -> Option<WallTime> {
         self.micros()
             .map(|micros| WallTime(micros.div_euclid(1000)))
@@ -95,7 +96,7 @@ impl Stamp {
             let sign = if offset < 0 { '-' } else { '+' };
             let (hours, rest) = (offset.abs() / 3600, offset.abs() % 3600);
             text.push_str(&format!("{sign}{hours:02}:{:02}", rest / 60));
-            // Zones of the nineteenth century have seconds.
+            // Some historical time zones have offsets with seconds.
             if rest % 60 != 0 {
                 text.push_str(&format!(":{:02}", rest % 60));
             }
@@ -151,7 +152,7 @@ fn parse_time(text: &str) -> Option<Time> {
     Time::new(part(0)?, part(2)?, part(4)?, nanos).ok()
 }
 
-/// The offset in seconds. `Some(None)`: there is no zone, or only a name, which says nothing here.
+/// The UTC offset in seconds. `Some(None)` if there is no zone, or only a name whose offset is unknown.
 fn parse_zone(text: &str) -> Option<Option<i32>> {
     if matches!(text, "Z" | "z" | "UTC" | "GMT") {
         return Some(Some(0));
@@ -186,7 +187,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn every_accepted_form_means_its_moment() {
+    fn each_accepted_format_is_parsed_correctly() {
         let moment = |text: &str| Stamp::parse(text).and_then(|s| s.micros());
         for text in [
             "2030-01-01T00:00:00Z",
@@ -216,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn other_text_is_no_moment() {
+    fn invalid_timestamps_are_rejected() {
         for text in [
             "",
             "soon",
@@ -230,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn database_times_are_brought_into_one_form() {
+    fn postgres_timestamps_are_normalized() {
         assert_eq!(
             status_form("2026-07-24 10:00:00.5+00"),
             "2026-07-24 10:00:00.500000+00:00"
@@ -253,12 +254,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn reading_never_panics(text in "\\PC*") {
+        fn parsing_never_panics(text in "\\PC*") {
             let _ = status_form(&text);
         }
 
         #[test]
-        fn what_is_written_is_read_back(micros in 0i64..4_000_000_000_000_000) {
+        fn timestamps_survive_a_round_trip(micros in 0i64..4_000_000_000_000_000) {
             let stamp = jiff::Timestamp::from_microsecond(micros).expect("in range");
             let read = Stamp::parse(&stamp.to_string()).expect("an ISO moment");
             prop_assert_eq!(read.micros(), Some(micros));

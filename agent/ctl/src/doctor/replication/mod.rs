@@ -44,12 +44,12 @@ pub fn streams(patient: &Patient<'_>, notes: &mut Notes) {
         let lag = record
             .position()
             .map_or(0, |position| written.bytes_ahead_of(position));
-        // Why another member is behind has been said above.
+        // A standby that is not streaming was reported above, which explains its lag.
         let streams = record.replication_state.as_deref() == Some("streaming");
         if streams && lag > cluster.config.maximum_lag_on_failover {
             notes.warn(
                 CHECK,
-                format!("{name} is {} MB behind the leader. If this lasts, look at its disk and its network", megabytes(lag).max(1)),
+                format!("{name} is {} MB behind the leader. If this lasts, check its disk and its network", megabytes(lag).max(1)),
             );
         }
     }
@@ -59,7 +59,7 @@ pub fn streams(patient: &Patient<'_>, notes: &mut Notes) {
     );
 }
 
-/// What the server says from which the member wants to stream, with what to do next.
+/// The reason that a member reports for not streaming, with advice.
 fn not_streaming(patient: &Patient<'_>, name: &MemberName) -> Option<String> {
     let trouble = patient.trouble(name)?;
     let why = trouble.split_once("not streaming: ");
@@ -74,7 +74,7 @@ pub fn synchronous(patient: &Patient<'_>, notes: &mut Notes) {
         return notes.add(
             CHECK,
             Level::Ok,
-            "off: a failover may lose the last commits. `gardenctl doctor --commits` measures what synchronous ones would cost",
+            "off: a failover may lose the last commits. `gardenctl doctor --commits` measures what synchronous commits would cost",
         );
     }
     let sync = &view.sync;
@@ -100,7 +100,7 @@ pub fn synchronous(patient: &Patient<'_>, notes: &mut Notes) {
         if !members.any(|(name, _)| name.same_standby(standby)) {
             notes.warn(
                 CHECK,
-                format!("commits wait for {standby}, which is no member any more. The leader corrects that within seconds"),
+                format!("commits wait for {standby}, which is no longer a member. The leader corrects that within seconds"),
             );
         }
     }
@@ -110,7 +110,8 @@ pub fn synchronous(patient: &Patient<'_>, notes: &mut Notes) {
     );
 }
 
-/// A timeline in the archive that no leader had. Standbys are started past it, and then say so.
+/// Reports a timeline in the WAL archive that no leader has created. Standbys avoid it with an explicit target
+/// timeline.
 pub fn timeline_in_archive(patient: &Patient<'_>, notes: &mut Notes) {
     const CHECK: &str = "WAL archive";
     let bound = patient.agents.iter().find_map(|(member, agent)| {
@@ -123,16 +124,16 @@ pub fn timeline_in_archive(patient: &Patient<'_>, notes: &mut Notes) {
         Some((member, timeline)) => notes.warn(
             CHECK,
             format!(
-                "{member} follows timeline {timeline} by its number, since the archive has a newer one that no leader had: \
-                 somebody has promoted a server by hand. A restore to the latest timeline ends there, until \
-                 `gardenctl switchover` begins the next one"
+                "{member} follows timeline {timeline} instead of the latest, because the archive has a newer timeline that no leader created: \
+                 a server was promoted manually. A restore to the latest timeline follows that server, until \
+                 `gardenctl switchover` begins a new timeline"
             ),
         ),
-        None => notes.add(CHECK, Level::Ok, "no standby had to be kept from a timeline that no leader had"),
+        None => notes.add(CHECK, Level::Ok, "no standby reports an archived timeline that no leader created"),
     }
 }
 
-/// WAL that cannot be archived stays until the disk is full.
+/// Reports failures of WAL archiving, because unarchived WAL accumulates until the disk is full.
 pub fn archive(patient: &Patient<'_>, notes: &mut Notes) {
     const CHECK: &str = "archive";
     for (name, agent) in &patient.agents {
@@ -142,5 +143,5 @@ pub fn archive(patient: &Patient<'_>, notes: &mut Notes) {
             notes.warn(CHECK, format!("{name}: {trouble}"));
         }
     }
-    notes.else_ok(CHECK, "WAL is archived, or need not be");
+    notes.else_ok(CHECK, "no member reports a failure of WAL archiving");
 }

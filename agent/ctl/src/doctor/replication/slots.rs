@@ -9,7 +9,7 @@ use serde::Deserialize;
 
 const CHECK: &str = "replication slots";
 
-/// A slot that nobody uses is reported when it keeps more WAL than this: the default of `max_wal_size`.
+/// An inactive slot is reported if it retains more WAL than this, the default of `max_wal_size`.
 const SLOT_BYTES_MAX: u64 = 1 << 30;
 
 /// A slot as `GET /garden` shows it. An older agent sends only the first four fields.
@@ -36,7 +36,7 @@ impl Slot {
     }
 }
 
-/// The slots of a member; `None` if its agent or its PostgreSQL does not tell.
+/// The slots of a member; `None` if the member has not reported them.
 fn slots_of(agent: &Agent) -> Option<Vec<Slot>> {
     let Agent::Answers(documents) = agent else {
         return None;
@@ -58,7 +58,7 @@ pub fn slots(patient: &Patient<'_>, notes: &mut Notes) {
         }
     }
     without_effect(patient, notes);
-    notes.else_ok(CHECK, "none keeps much WAL without being used");
+    notes.else_ok(CHECK, "no inactive slot retains much WAL");
 }
 
 fn retained_wal(member: &MemberName, slot: &Slot, notes: &mut Notes) {
@@ -120,7 +120,7 @@ fn copies(patient: &Patient<'_>, slot: &Slot, notes: &mut Notes) {
     }
 }
 
-/// The operator relies on a setting that cannot work here.
+/// Warns if `garden.manage_synchronized_standby_slots` is on but cannot work in this cluster.
 fn without_effect(patient: &Patient<'_>, notes: &mut Notes) {
     let config = &patient.cluster.config;
     let is_old = |agent: &Agent| match agent {

@@ -1,4 +1,4 @@
-//! What gardenctl adds to Patroni's sentences when somebody makes a mistake, and what it refuses to do.
+//! The hints that gardenctl adds to Patroni's error messages, and the actions that it refuses.
 
 use super::usual;
 use garden_client::etcd::EtcdClient;
@@ -12,7 +12,7 @@ use std::ptr::{null, null_mut};
 use std::time::Duration;
 
 #[tokio::test]
-async fn a_mistake_is_answered_with_what_to_do() {
+async fn an_error_comes_with_a_hint() {
     let stage = usual().await;
     std::fs::write(stage.file("empty.yml"), "{}\n").expect("write");
     let empty = stage.file("empty.yml").display().to_string();
@@ -39,7 +39,7 @@ async fn a_mistake_is_answered_with_what_to_do() {
 }
 
 #[tokio::test]
-async fn an_error_gives_no_commands_to_the_terminal() {
+async fn an_error_sends_no_control_sequences_to_the_terminal() {
     let stage = usual().await;
     let outcome = stage.gardenctl(&["explain", "a\x1b[2Jb"], "");
     assert!(outcome.stderr.contains("is not a member"), "{outcome:?}");
@@ -121,9 +121,9 @@ async fn the_doctor_names_slots_that_a_failover_would_lose_and_a_paused_replay()
     assert!(said.contains("WAL replay is paused"), "{said}");
 }
 
-/// Where machines stand still for a snapshot, a shorter lease means failovers that Patroni did not make.
+/// If machines freeze during snapshots, a shorter lease causes failovers that did not happen with Patroni.
 #[tokio::test]
-async fn the_doctor_tells_a_cluster_of_patroni_that_the_lease_will_be_shorter() {
+async fn doctor_warns_a_patroni_cluster_of_the_shorter_lease() {
     let stage = usual().await;
     super::diagnosis::healthy(&stage);
     for (config, told) in [
@@ -137,9 +137,10 @@ async fn the_doctor_tells_a_cluster_of_patroni_that_the_lease_will_be_shorter() 
     }
 }
 
-/// A leader may be well although its agent cannot be asked, and a standby may have commits that a new copy destroys.
+/// A leader may be healthy although its agent is unreachable, and a standby may have commits that a reinitialization
+/// destroys.
 #[tokio::test]
-async fn the_doctor_concludes_no_more_than_it_knows() {
+async fn doctor_draws_no_conclusions_from_missing_information() {
     let stage = usual().await;
     super::diagnosis::healthy(&stage);
     let quiet = r#"{"v":1,"epoch":3,"owner":"gd-a","session":"s","seq":7,"state":"held","l_ms":5000,
@@ -150,7 +151,7 @@ async fn the_doctor_concludes_no_more_than_it_knows() {
     let said = stage.gardenctl(&["doctor"], "").stdout;
     assert!(said.contains("gd-c is on timeline 4"), "{said}");
     assert!(!said.contains("reinit"), "{said}");
-    // It answers, and says nothing of a lease.
+    // Now the agent responds, but reports no lease.
     assert!(said.contains("gd-a has not renewed"), "{said}");
     for request in ["GET /patroni", "GET /garden"] {
         stage.agents.answer("gd-a", request, 0, "");
@@ -163,9 +164,9 @@ async fn the_doctor_concludes_no_more_than_it_knows() {
 const HELD: &str = r#"{"v":1,"epoch":3,"owner":"gd-a","session":"s","seq":7,"state":"held","l_ms":5000,
     "w_ms":71000,"challenge_ms":5600,"members":["gd-a","gd-b","gd-c"]}"#;
 
-/// After etcd has stood still for `ttl`, the keys that hang on its leases are gone for some seconds.
+/// After etcd has stalled for `ttl`, the keys that are attached to leases are missing for some seconds.
 #[tokio::test]
-async fn a_leader_whose_keys_have_lapsed_is_still_the_leader() {
+async fn a_leader_whose_keys_have_expired_is_still_the_leader() {
     let stage = usual().await;
     super::diagnosis::healthy(&stage);
     let url = |name| stage.agents.api_url(name);
@@ -220,7 +221,7 @@ async fn a_switchover_waits_for_the_keys_of_a_leader_that_has_its_lease() {
     assert!(asked.contains("POST /switchover"), "{asked}");
 }
 
-/// A repeated `query` is a running record.
+/// The output of a repeated `query` serves as a log, so earlier results must stay visible.
 #[tokio::test]
 async fn on_a_terminal_list_clears_the_screen_and_query_does_not() {
     let stage = usual().await;
@@ -251,7 +252,7 @@ async fn on_a_terminal_list_clears_the_screen_and_query_does_not() {
     }
 }
 
-/// A new terminal: what it shows, and the device that a program writes to.
+/// Opens a pseudo-terminal: the side that the test reads, and the side that the program writes to.
 fn terminal() -> (File, File) {
     let (mut screen, mut device) = (0, 0);
     // SAFETY: the last three arguments may be null. After a success both descriptors are open and have no other owner.

@@ -41,7 +41,7 @@ async fn timeline_uses_the_journals_that_it_can_read() {
 }
 
 #[tokio::test]
-async fn timeline_counts_and_names_the_wait_of_a_member_that_had_promised_not_to_lead() {
+async fn timeline_reports_how_long_a_failsafe_grant_delayed_the_new_leader() {
     let stage = usual().await;
     let journal = [
         r#"{"wall_ms":1000,"rule":"following","reason":"as ever"}"#,
@@ -69,20 +69,20 @@ async fn explain_asks_the_members_and_reads_etcd_for_the_others() {
     let outcome = stage.gardenctl(&["explain"], "");
     expect![[r#"
         gd-a: leads
-            its agent is Patroni, which does not explain itself: see its log
+            its agent is Patroni, which does not report its decisions: see its log
         gd-b: follows gd-a, and could take over
             no action [following]
             in progress: clone
         gd-c: should follow gd-a, and could not take over: its PostgreSQL is stopped
-            its agent is Patroni, which does not explain itself: see its log
+            its agent is Patroni, which does not report its decisions: see its log
         Failover: if gd-a is lost, gd-b can take over, within about 30 s and nothing is lost.
     "#]]
     .assert_eq(&outcome.stdout);
 }
 
-/// The members wait for a failover that never comes by itself.
+/// After etcd was wiped, no automatic failover happens, so the operator needs the command.
 #[tokio::test]
-async fn explain_names_the_way_out_when_etcd_was_wiped() {
+async fn explain_suggests_a_manual_failover_after_etcd_was_wiped() {
     let stage = usual().await;
     let mut keys = stage.usual();
     keys.retain(|(key, _)| key.starts_with("members/"));
@@ -121,7 +121,7 @@ async fn the_doctor_finds_nothing_in_a_healthy_cluster_and_fails_on_serious_prob
     let line = "No problems found in cluster demo (gd-a, gd-b, gd-c); --all shows what was checked";
     assert!(outcome.stdout.starts_with(line), "{outcome:?}");
     assert_eq!(outcome.code, Some(0));
-    // This is no terminal, so scripts find the passed checks, also under the names of version 0.1.0.
+    // The output is not a terminal, so it includes the passed checks, also under their names in version 0.1.0.
     for check in [
         "leader",
         "standbys",
@@ -216,7 +216,7 @@ async fn members_that_cannot_log_in_to_each_other_are_named() {
     let line = r#"gd-b cannot log in to gd-a as rep (for replication): password authentication failed for user "rep" (28P01). Write"#;
     assert!(outcome.stdout.contains(line), "{}", outcome.stdout);
     assert_eq!(outcome.code, Some(0), "clients notice nothing yet");
-    // One that is down lets nobody in.
+    // Failed logins to a stopped member are expected.
     stage.agents.answer(
         "gd-a",
         "GET /patroni",
@@ -231,7 +231,7 @@ async fn members_that_cannot_log_in_to_each_other_are_named() {
     );
 }
 
-/// A garden-agent tells its status and what is wrong with it in one answer, and a Patroni only its status.
+/// garden-agent returns its status and its problems in one response; Patroni returns only its status.
 #[tokio::test]
 async fn list_asks_each_agent_once() {
     let stage = usual().await;
@@ -260,7 +260,7 @@ async fn list_asks_each_agent_once() {
     let remark = "gd-b: it does not start. Look at it";
     assert!(outcome.stderr.contains(remark), "{outcome:?}");
 
-    // Version 0.1.0 has no status there.
+    // Version 0.1.0 has no status in `GET /garden`.
     let alone = format!("{{{words}}}");
     stage.agents.answer("gd-b", "GET /garden", 200, &alone);
     let outcome = stage.gardenctl(&["list"], "");
@@ -273,7 +273,7 @@ async fn list_asks_each_agent_once() {
 
 /// Writes hang, although there is a leader and PostgreSQL runs.
 #[tokio::test]
-async fn commits_that_wait_for_a_lost_standby_are_told() {
+async fn commits_that_wait_for_a_lost_standby_are_reported() {
     let stage = usual().await;
     healthy(&stage);
     for (strict, stream, waits) in [
@@ -308,7 +308,7 @@ async fn commits_that_wait_for_a_lost_standby_are_told() {
     assert!(!outcome.stderr.contains("commits wait"), "{outcome:?}");
 }
 
-/// In quorum mode it may vote although commits do not wait for it, but not lead with less than the others have.
+/// In quorum mode, an asynchronous standby takes part in elections, but cannot win with less WAL than the others.
 #[tokio::test]
 async fn a_standby_that_is_behind_and_not_synchronous_could_not_take_over() {
     let stage = usual().await;
@@ -336,9 +336,9 @@ async fn a_standby_that_is_behind_and_not_synchronous_could_not_take_over() {
     }
 }
 
-/// etcd forgets a member after `ttl`, and people forget it, too.
+/// The key of a dead member expires after `ttl`, so operators easily overlook that the member is missing.
 #[tokio::test]
-async fn the_doctor_misses_a_member_that_is_gone() {
+async fn doctor_reports_a_missing_member() {
     let stage = usual().await;
     healthy(&stage);
     for (slots, told) in [
@@ -355,7 +355,7 @@ async fn the_doctor_misses_a_member_that_is_gone() {
 
 /// A mistyped name looks like a cluster that has lost everything.
 #[tokio::test]
-async fn a_cluster_that_etcd_does_not_know_is_no_empty_one() {
+async fn an_unknown_cluster_is_reported_instead_of_shown_as_empty() {
     let stage = usual().await;
     let outcome = stage.gardenctl(&["list", "dmeo"], "");
     assert!(
@@ -364,12 +364,12 @@ async fn a_cluster_that_etcd_does_not_know_is_no_empty_one() {
     );
     let outcome = stage.gardenctl(&["list"], "");
     assert!(!outcome.stderr.contains("etcd knows no"), "{outcome:?}");
-    // The name of the cluster is no member here, and is understood all the same.
+    // `explain` expects a member name, but also accepts the name of the cluster.
     let outcome = stage.gardenctl(&["explain", "demo"], "");
     assert!(outcome.stdout.contains("Failover: "), "{outcome:?}");
 }
 
-/// Whoever saw writes fail for ten seconds must not be told that a failover took half a second.
+/// If writes failed for ten seconds, the output must not suggest that the failover took half a second.
 #[tokio::test]
 async fn timeline_says_that_a_lease_had_to_end_before_the_lock_was_free() {
     let stage = usual().await;
@@ -385,7 +385,7 @@ async fn timeline_says_that_a_lease_had_to_end_before_the_lock_was_free() {
         ]
         .join("\n")
     };
-    let line = "If the old leader was lost and not stopped, the others had to be sure of that first, which takes about 30 s.";
+    let line = "If the old leader was lost and not stopped, the standbys first had to detect the loss, which takes about 30 s.";
     for (first, told) in [("race-ask", true), ("suspect", false)] {
         let request = "GET /garden/journal?limit=500";
         stage.agents.answer("gd-b", request, 200, &journal(first));
@@ -398,7 +398,7 @@ async fn timeline_says_that_a_lease_had_to_end_before_the_lock_was_free() {
     }
 }
 
-/// The leader is replaced when its record has stood still for the wait that candidates heed.
+/// The leader is replaced when its lease record has not changed for the takeover wait.
 #[tokio::test]
 async fn explain_names_the_time_until_a_failover() {
     let stage = usual().await;
@@ -417,7 +417,7 @@ async fn explain_names_the_time_until_a_failover() {
             r#""w_ms":5600,"challenge_ms":5600,"challenger":"gd-b""#,
             6,
         ),
-        // Its lease in etcd decides, which lasts for `ttl`.
+        // Without a lease record, the etcd lease of the leader key decides, which lasts for `ttl`.
         ("without", "", 30),
     ] {
         let mut keys = stage.usual_but(&[("record", &record(wait))]);

@@ -1,4 +1,4 @@
-//! `gardenctl doctor`: who else has access to the cluster, and a leader that changes while it checks.
+//! `gardenctl doctor`: the security checks, and a change of leader during the checks.
 
 use super::diagnosis::healthy;
 use super::usual;
@@ -33,7 +33,7 @@ async fn expose(stage: &Stage) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn an_etcd_that_admits_everybody_on_the_network_is_a_failure() {
+async fn an_etcd_without_authentication_on_the_network_is_a_failure() {
     const OPEN: &str = "needs neither a password nor a client certificate";
     let stage = usual().await;
     healthy(&stage);
@@ -82,7 +82,7 @@ async fn credentials_in_the_dynamic_configuration_are_named_but_not_shown() {
 }
 
 #[test]
-fn the_doctor_names_the_leader_of_now_if_it_has_changed_during_the_checks() {
+fn doctor_names_the_new_leader_after_a_change_during_the_checks() {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let stage = runtime.block_on(usual());
     healthy(&stage);

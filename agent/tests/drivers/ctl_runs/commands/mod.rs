@@ -46,7 +46,7 @@ async fn a_dead_member_is_shown_at_once() {
     let text = list(&stage);
     let row = "demo\tgd-b\t192.0.2.12\tSync Standby\tno answer\t\tunknown\t\tunknown\t";
     assert!(text.contains(row), "{text}");
-    // Its PostgreSQL goes on without the agent, but nobody would promote it.
+    // The member's PostgreSQL keeps running without its agent, but cannot be promoted.
     let running = r#"{"state": "running", "role": "primary", "timeline": 5, "xlog": {"location": 67419744},
         "replication": [{"application_name": "gd-b", "state": "streaming"}]}"#;
     stage.agents.answer("gd-a", "GET /patroni", 200, running);
@@ -179,7 +179,7 @@ async fn a_switchover_with_unknown_outcome_warns_against_repeating_it() {
     let line = format!("Switchover failed, details: 503, {text}\n");
     assert!(outcome.stdout.ends_with(&line), "{outcome:?}");
     assert!(
-        outcome.stderr.contains("it may still happen"),
+        outcome.stderr.contains("may still be executed"),
         "{outcome:?}"
     );
     assert_eq!(outcome.code, Some(0));
@@ -284,7 +284,7 @@ async fn edit_config_does_not_overwrite_a_concurrent_change() {
 }
 
 #[tokio::test]
-async fn edit_config_refuses_what_has_no_meaning_and_tells_of_misspelt_keys() {
+async fn edit_config_refuses_invalid_values_and_warns_of_misspelt_keys() {
     let stage = usual().await;
     let maybe = ["edit-config", "-q", "-s", "synchronous_mode=maybe"];
     let outcome = stage.gardenctl(&maybe, "y\n");
@@ -302,7 +302,7 @@ async fn edit_config_refuses_what_has_no_meaning_and_tells_of_misspelt_keys() {
     let listed = stage.gardenctl(&["list"], "");
     assert!(listed.stderr.contains(note), "{listed:?}");
 
-    // What somebody has insisted on does not keep others from their changes.
+    // An invalid value that was stored with --force does not block later changes.
     let misspelt = ["edit-config", "-s", "maximum_lag_on_failver=5"];
     let outcome = stage.gardenctl(&misspelt, "y\n");
     let note = "Note: unknown key maximum_lag_on_failver is ignored; did you mean maximum_lag_on_failover?\n";
@@ -393,7 +393,7 @@ async fn pause_does_not_complain_about_dead_members() {
 }
 
 #[tokio::test]
-async fn reinit_waits_until_the_copy_is_done() {
+async fn reinit_waits_until_the_clone_is_done() {
     let stage = usual().await;
     stage
         .agents
