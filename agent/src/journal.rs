@@ -374,7 +374,7 @@ mod tests {
     use proto::core::Action;
 
     #[test]
-    fn a_new_agent_shows_the_entries_of_the_one_before() {
+    fn a_restarted_agent_shows_earlier_journal_entries() {
         let scratch = tempfile::tempdir().expect("a directory");
         let dir = scratch.path();
         let path = path(&dir.join("data"));

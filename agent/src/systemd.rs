@@ -4,7 +4,7 @@ use sd_notify::NotifyState;
 
 fn notify(states: &[NotifyState<'_>]) {
     if let Err(err) = sd_notify::notify(states) {
-        tracing::debug!("systemd was not told: {err}");
+        tracing::debug!("could not notify systemd: {err}");
     }
 }
 
@@ -17,7 +17,7 @@ pub fn ready() {
 pub fn reloading() {
     match NotifyState::monotonic_usec_now() {
         Ok(now) => notify(&[NotifyState::Reloading, now]),
-        Err(err) => tracing::debug!("systemd was not told: {err}"),
+        Err(err) => tracing::debug!("could not notify systemd: {err}"),
     }
 }
 

@@ -81,7 +81,7 @@ pub enum HttpError {
     #[error("no complete answer")]
     Broken(#[source] Box<dyn std::error::Error + Send + Sync>),
     /// The server did not switch to the requested protocol.
-    #[error("it answers {0}")]
+    #[error("the server answers {0}")]
     NotUpgraded(StatusCode),
     /// No complete response arrived within the timeout.
     #[error("no answer within {}", human(*.0))]

@@ -3,10 +3,10 @@
 //! ```text
 //! agent ──socket──▶ guardian ──▶ postmaster ──▶ backends …
 //!  (may die, hang,    │  ▲  │
-//!   be upgraded)      │  │  └─ kernel timer: SIGKILL to itself if it has stopped looking;
+//!   be upgraded)      │  │  └─ kernel timer: SIGKILL to itself if it stalls;
 //!                     │  │     the parent-death signal takes the postmaster along
-//!                     │  └─ witness: sees the guardian die, ends what is left
-//!                     └─ at the deadline: ends every process of the cluster, until none is left
+//!                     │  └─ witness: sees the guardian die, kills what is left
+//!                     └─ at the deadline: kills every process of the cluster, until none is left
 //! ```
 //!
 //! The agent sends the guardian a new deadline after each lease renewal. If the deadline passes because the agent was
@@ -243,7 +243,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_words_of_arguments_give_them_back() {
+    fn arguments_survive_a_round_trip_through_the_command_line() {
         let args = Args {
             data_dir: "/var/lib/x y".into(),
             log: Some("/log".into()),
@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn a_guardian_has_one_name_before_and_after_its_cluster_is_made() {
+    fn the_socket_name_does_not_change_when_the_data_directory_is_created() {
         let scratch = tempfile::tempdir().expect("a directory");
         let base = scratch.path();
         let data_dir = base.join("15/main");
@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_has_one_name_whether_it_exists_or_not() {
+    fn the_canonical_path_resolves_links_even_for_a_missing_directory() {
         let scratch = tempfile::tempdir().expect("a directory");
         let base = scratch.path();
         std::fs::create_dir_all(base.join("real")).unwrap();

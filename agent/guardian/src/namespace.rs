@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! guardian ── first process of the namespace ── postmaster ── backends …
-//!      └─ dies: SIGKILL (parent death) ─┘ dies: the kernel ends all that is in the namespace
+//!      └─ dies: SIGKILL (parent death) ─┘ dies: the kernel kills everything in the namespace
 //! ```
 //!
 //! Fencing then needs no user-space process to run: the guardian's kernel timer kills PostgreSQL even while every
@@ -123,7 +123,7 @@ fn agree(init: &Init) -> Result<Postmaster, SpawnError> {
         let answer = answer(&init.line)?;
         if answer < 0 && wanted == ANY {
             return Err(SpawnError::Namespace(
-                "its first process cannot start another",
+                "the init process of the namespace cannot fork",
             ));
         }
         if answer < 0 {
@@ -134,7 +134,7 @@ fn agree(init: &Init) -> Result<Postmaster, SpawnError> {
         proc::all(&mut list)?;
         let child = list.iter().find(|p| p.parent == init.process.pid);
         let pid = child
-            .ok_or(SpawnError::Namespace("its postmaster is gone"))?
+            .ok_or(SpawnError::Namespace("the postmaster has exited"))?
             .pid;
         if pid == answer || wanted == ANY || left == 0 {
             let postmaster = spawn::hold(pid)?;
@@ -171,8 +171,9 @@ fn answer(line: &OwnedFd) -> Result<i32, SpawnError> {
         &mut fds,
         PollTimeout::try_from(STEP_LIMIT).unwrap_or(PollTimeout::ZERO),
     );
-    receive(line, MsgFlags::MSG_DONTWAIT)
-        .ok_or(SpawnError::Namespace("its first process is silent"))
+    receive(line, MsgFlags::MSG_DONTWAIT).ok_or(SpawnError::Namespace(
+        "the init process of the namespace does not respond",
+    ))
 }
 
 /// Like fork, with these flags and, unless [`ANY`], this pid in the namespace of the child.

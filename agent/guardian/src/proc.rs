@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn servers_are_told_apart_by_their_words() {
+    fn server_processes_are_classified_by_their_command_line() {
         let server = |words: &str| Server::from_words(words.as_bytes());
         assert_eq!(server("/bin/postgres\0-D\0/data\0"), Server::Postmaster);
         assert_eq!(server("/bin/postgres\0--port=1\0"), Server::Postmaster);

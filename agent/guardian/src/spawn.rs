@@ -340,7 +340,7 @@ mod tests {
 
     /// `postgresql.bin_name.postgres`: the lock file says that this is the server, whatever it is called.
     #[test]
-    fn a_server_with_a_name_of_its_own_is_adopted() {
+    fn a_server_with_a_renamed_executable_is_adopted() {
         let scratch = tempfile::tempdir().expect("a directory");
         let dir = scratch.path().canonicalize().unwrap();
         let mut server = Command::new("sleep")

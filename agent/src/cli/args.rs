@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn helpers_for_people_are_told_apart_from_a_run() {
+    fn schema_completion_and_man_commands_are_parsed() {
         assert_eq!(parsed("g --print-schema"), Ok(Invocation::PrintSchema));
         assert_eq!(
             parsed("g completion zsh"),
@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn the_version_is_the_last_word_for_who_asks_patroni() {
+    fn called_as_patroni_the_version_output_ends_with_patronis_version() {
         let version = |line: &str| match parsed(line) {
             Ok(Invocation::Version(text)) => text,
             other => panic!("{other:?}"),

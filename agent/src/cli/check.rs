@@ -52,7 +52,7 @@ mod tests {
     use std::path::PathBuf;
 
     #[test]
-    fn a_required_watchdog_that_is_not_there_is_told() {
+    fn a_missing_required_watchdog_is_reported() {
         let watchdog = |mode, device: &str| {
             watchdog(&WatchdogConfig {
                 mode,

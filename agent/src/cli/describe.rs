@@ -54,7 +54,7 @@ pub enum DescribeError {
     #[error("The provided user does not have superuser privilege")]
     NotSuperuser,
     /// A query failed.
-    #[error("ask PostgreSQL")]
+    #[error("query PostgreSQL")]
     Query(#[source] tokio_postgres::Error),
     /// The password prompt failed.
     #[error("ask for the password")]

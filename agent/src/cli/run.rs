@@ -172,7 +172,7 @@ fn not_as_root(data_dir: &Path) -> String {
     let owner = owner.and_then(|owner| User::from_uid(owner).ok().flatten());
     let owner = owner.map_or_else(|| String::from("postgres"), |user| user.name);
     format!(
-        "root must not run PostgreSQL, and so not its agent: start it as {owner}, with systemd or with \
+        "root must not run PostgreSQL or its agent: start it as {owner}, with systemd or with \
          `runuser -u {owner} -- garden-agent FILE`"
     )
 }

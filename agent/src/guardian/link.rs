@@ -203,7 +203,7 @@ impl Link {
             if self.unanswered > HOPELESS
                 && let Some(guardian) = &self.guardian
             {
-                tracing::error!("the guardian does not answer, ending and replacing it");
+                tracing::error!("the guardian does not respond: killing and replacing it");
                 let _ = pidfd_send_signal(guardian, Signal::KILL);
             }
         }
@@ -416,7 +416,8 @@ fn try_connect(shared: &Shared) -> Result<Option<(OwnedFd, Hello)>, GuardianErro
         Err(nix::Error::ECONNREFUSED | nix::Error::EAGAIN | nix::Error::EINTR) => return Ok(None),
         Err(error) => return Err(system("connect to the guardian")(error)),
     }
-    let peer = getsockopt(&fd, PeerCredentials).map_err(system("ask who the guardian is"))?;
+    let peer = getsockopt(&fd, PeerCredentials)
+        .map_err(system("read the credentials of the guardian's socket"))?;
     if peer.uid() != nix::unistd::geteuid().as_raw() && peer.uid() != 0 {
         return Err(GuardianError::Impostor { uid: peer.uid() });
     }

@@ -137,7 +137,7 @@ impl Compactor {
         match self.endpoints.repeat(LIMIT, ATTEMPT_LIMIT, compact).await {
             Ok(_) => {
                 tracing::warn!(
-                    "nobody compacts etcd, which would fill up: removed the revisions before {before} of all keys. Start \
+                    "etcd is nearly full and is not being compacted: removed the revisions before {before} of all keys. Start \
                      etcd with --auto-compaction-retention=1h (garden.compact_etcd: false switches this off)"
                 );
                 Ok(())

@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_has_the_form_and_the_level_of_the_agents() {
+    fn guardian_lines_use_the_agents_format_and_log_level() {
         let config = LogConfig {
             format: Value::from("%(levelname)s|%(name)s|%(process)d|%(created).1f|%(message)s"),
             ..LogConfig::default()
@@ -130,7 +130,7 @@ mod tests {
 
     /// An agent of another version may send such settings.
     #[test]
-    fn settings_that_are_not_understood_leave_the_usual_form() {
+    fn invalid_settings_fall_back_to_the_defaults() {
         let usual = read(b"");
         assert_eq!((usual.level.as_str(), usual.json), ("INFO", false));
         assert_eq!(read(br#"{"level": 7, "dir": null, "new": []}"#), usual);

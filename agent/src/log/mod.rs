@@ -68,7 +68,7 @@ pub enum TelemetryError {
     #[error("logging has ended")]
     Ended,
     /// The last records could not be written before the process exited.
-    #[error("log records were lost at the end")]
+    #[error("log records were lost at shutdown")]
     Lost,
 }
 

@@ -91,7 +91,7 @@ mod tests {
     const TEN: Duration = Duration::from_secs(10);
 
     #[test]
-    fn a_state_that_lasts_is_a_sign_of_life_and_two_that_alternate_are_no_flood() {
+    fn each_state_is_logged_once_per_interval_even_if_states_alternate() {
         let mut pauses = Pauses::default();
         let mut told = Vec::new();
         for second in 0..30 {
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn a_problem_is_told_once_and_then_with_growing_pauses() {
+    fn a_problem_is_logged_once_and_then_at_growing_intervals() {
         let mut pauses = Pauses::default();
         let told: Vec<u64> = (0..200)
             .filter(|second| pauses.problem("no password", at(*second), TEN))

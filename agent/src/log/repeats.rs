@@ -29,7 +29,10 @@ impl Repeats {
         }
         let left_out = self.last.remove(&text).map_or(0, |(_, more)| more);
         if left_out > 0 {
-            record.message = format!("{} ({left_out} more of these before)", record.message);
+            record.message = format!(
+                "{} ({left_out} identical messages were suppressed)",
+                record.message
+            );
         }
         self.last.retain(|_, (at, _)| recent(*at));
         self.last.insert(text, (now, 0));

@@ -68,7 +68,7 @@ fn custom_formats_have_pythons_attributes() {
 }
 
 #[test]
-fn a_format_that_is_none_gives_the_default_and_a_note() {
+fn an_invalid_format_gives_one_warning() {
     for format in [
         json!("%(nonsense)s"),
         json!("%d"),
@@ -202,7 +202,7 @@ fn uneventful_heartbeats_are_one_line() {
 }
 
 #[test]
-fn what_fails_a_thousand_times_a_second_is_no_flood() {
+fn identical_errors_are_rate_limited() {
     let config = LogConfig {
         format: json!("%(message)s"),
         ..LogConfig::default()
@@ -251,7 +251,7 @@ fn files_rotate_before_they_pass_their_size() {
 
 /// logrotate with `copytruncate` empties the file that we have open.
 #[test]
-fn a_file_that_others_empty_is_not_rotated_for_what_it_held() {
+fn a_truncated_log_file_is_rotated_by_its_new_size() {
     let scratch = tempfile::tempdir().expect("a directory");
     let dir = scratch.path();
     let config = LogConfig {

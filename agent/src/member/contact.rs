@@ -77,7 +77,7 @@ impl Contact {
             return Err(StartError::NameTaken(self.me.clone()));
         }
         tracing::info!(
-            "waiting on etcd; this member answers the others meanwhile, and decides nothing"
+            "waiting on etcd; until etcd responds, this member serves its REST API but takes no action"
         );
         Ok(None)
     }

@@ -53,10 +53,13 @@ impl Member {
             }
             Action::Arm { epoch, deadline } => {
                 self.deadlines.armed(epoch);
-                told("take a deadline", self.guardian.arm(epoch, deadline));
+                told(
+                    "set the fencing deadline",
+                    self.guardian.arm(epoch, deadline),
+                );
             }
             Action::Disarm => self.disarm(),
-            Action::Fence => told("end PostgreSQL", self.guardian.fence()),
+            Action::Fence => told("kill PostgreSQL", self.guardian.fence()),
             Action::Configure(wanted) => {
                 self.begin(Task::Configure);
                 self.postgres.configure(wanted);
@@ -148,7 +151,7 @@ impl Member {
         let epoch = self.guardian.armed().map_or(Epoch(0), |armed| armed.epoch);
         let basis = holder::disarm_basis(&self.observation, self.settings.cluster.pause);
         told(
-            "drop its deadline",
+            "clear the fencing deadline",
             self.guardian.disarm_because(epoch, basis),
         );
     }
@@ -244,7 +247,9 @@ impl Member {
         tokio::spawn(async move {
             let verdict = client.failsafe(&cluster, &peers, &message).await;
             let problem = |(name, why): (&MemberName, &String)| {
-                format!("failsafe: {name} does not let this primary go on: {why}")
+                format!(
+                    "failsafe: {name} has not allowed this primary to continue without etcd: {why}"
+                )
             };
             let problems = verdict.refusals.iter().map(problem).collect();
             let accepted = verdict.accepted;
@@ -327,6 +332,6 @@ impl Member {
 
 fn told(what: &str, result: Result<(), GuardianError>) {
     if let Err(err) = result {
-        tracing::warn!("the guardian could not be told to {what}: {err}");
+        tracing::warn!("could not send the guardian the request to {what}: {err}");
     }
 }

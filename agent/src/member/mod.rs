@@ -205,7 +205,9 @@ impl Member {
         loop {
             let wait = clock::now().until(wake_at).min(ROUND_EVERY);
             let Some(event) = inputs.next(wait).await else {
-                tracing::error!("the agent ends, because a part of it has ended unexpectedly");
+                tracing::error!(
+                    "the agent exits, because an internal task has stopped unexpectedly"
+                );
                 return 1;
             };
             let began = clock::now();
@@ -336,17 +338,17 @@ fn label(task: Task) -> &'static str {
         Task::Initialize => "/initialize",
         Task::Config => "/config",
         Task::Failsafe => "/failsafe",
-        Task::Challenge => "question to the leader in /record",
-        Task::Promise => "promise not to follow the old leader",
+        Task::Challenge => "liveness challenge to the leader in /record",
+        Task::Promise => "cut-off from the old leader",
         Task::Configure => "PostgreSQL configuration",
         Task::ClientHold => "/hold",
         Task::Poolers => "poolers",
         Task::Slots => "replication slots",
         Task::Checkpoint => "checkpoint",
-        Task::Peers => "question to the other members",
+        Task::Peers => "status request to the other members",
         Task::ClearMark => "end of the bootstrap",
         Task::Lineage => "comparison with the leader's timelines",
-        Task::AskFailsafe => "failsafe question to the other members",
+        Task::AskFailsafe => "failsafe request to the other members",
     }
 }
 

@@ -67,7 +67,7 @@ impl Member {
             LeaseEvent::SessionLost(id) => {
                 if dcs.session.is_some_and(|session| session.id == id) {
                     tracing::warn!(
-                        "our etcd lease is gone: this member's session has ended, and it opens a new one"
+                        "our etcd lease is gone: it has expired or was revoked; requesting a new lease"
                     );
                     dcs.session = None;
                 }
@@ -117,27 +117,31 @@ impl Member {
         match event {
             GuardianEvent::Armed(_) | GuardianEvent::Disarmed | GuardianEvent::Empty => {}
             GuardianEvent::PostmasterFound(pid) => {
-                tracing::info!("guarding a PostgreSQL that was started by others (process {pid})");
+                tracing::info!(
+                    "guarding a PostgreSQL that was started outside the agent (process {pid})"
+                );
             }
             GuardianEvent::PostmasterExited { pid, status } => {
                 postgres_ended(pid, status);
             }
             GuardianEvent::Orphans(count) => {
                 tracing::warn!(
-                    "ending {count} processes of PostgreSQL that outlived the postmaster"
+                    "killing {count} processes of PostgreSQL that outlived the postmaster"
                 );
             }
             GuardianEvent::Fenced { count: 0, .. } => {
-                tracing::info!("the guardian found no process of PostgreSQL left to end");
+                tracing::info!("the guardian found no process of PostgreSQL left to kill");
             }
             GuardianEvent::Fenced { took, .. } => {
                 tracing::error!("the guardian ended PostgreSQL, which took {}", human(took));
             }
-            GuardianEvent::Refused(why) => tracing::warn!("the guardian refused an order: {why}"),
-            GuardianEvent::Silent => tracing::warn!("the guardian has been silent for a while"),
+            GuardianEvent::Refused(why) => tracing::warn!("the guardian refused a request: {why}"),
+            GuardianEvent::Silent => {
+                tracing::warn!("the guardian has not responded for several seconds")
+            }
             GuardianEvent::Back => tracing::info!("the guardian answers again"),
             GuardianEvent::Lost => {
-                tracing::error!("the guardian has ended, and PostgreSQL ends with it");
+                tracing::error!("the guardian process has died, which also kills PostgreSQL");
             }
             GuardianEvent::Attached(hello) => {
                 tracing::info!("connected to guardian {}", hello.pid);

@@ -156,7 +156,12 @@ impl Member {
         let postgres = self.postgres.clone();
         tokio::spawn(async move {
             let kept = postgres.promise_time(now.boot).await;
-            let refused = |why| (500, format!("this member cannot store its promise: {why}"));
+            let refused = |why| {
+                (
+                    500,
+                    format!("this member cannot store its failsafe grant: {why}"),
+                )
+            };
             respond(reply, kept.map_or_else(refused, |()| accepted));
         });
     }

@@ -103,7 +103,7 @@ impl Member {
             self.refused_dynamic = Some(document.clone());
             for problem in problems {
                 tracing::error!(
-                    "Exception when setting dynamic_configuration: {problem}; the value before it stays in force"
+                    "Exception when setting dynamic_configuration: {problem}; the previous value stays in force"
                 );
             }
             for key in dynamic::unknown(document) {
@@ -220,7 +220,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_change_is_told_by_its_keys() {
+    fn a_configuration_change_lists_the_changed_keys() {
         let map = |value: Value| value.as_object().cloned().expect("a map");
         let old = json!({"ttl": 30, "pause": true, "postgresql": {"parameters": {"a": 1, "b": 1}}});
         let new = json!({"ttl": 30, "slots": {}, "postgresql": {"parameters": {"a": 1, "b": 2}}});

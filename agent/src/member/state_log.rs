@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn a_standby_gives_a_sign_of_life_in_each_loop_wait() {
+    fn a_standby_logs_its_state_once_per_loop_wait() {
         let state = "no action. I am (n1), a secondary, and following a leader (n0)";
         let owner = "Lock owner: n0; I am n1";
         assert_eq!(
@@ -282,7 +282,7 @@ mod tests {
         assert!(trouble.ends_with("`gardenctl reload demo`"), "{trouble}");
     }
     #[test]
-    fn what_to_do_is_told_once_and_then_every_five_minutes() {
+    fn advice_is_logged_once_and_then_every_five_minutes() {
         let paused = Reason::PausedFollowing { me: "n1".into() };
         let lines = written(&paused, &mut standby("streaming"), 320);
         let state = "PAUSE: no action. I am (n1), a secondary";

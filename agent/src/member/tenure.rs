@@ -55,7 +55,7 @@ impl Deadlines {
         if holder::extension(self.guardian.armed(), earned, paused).is_some()
             && let Err(err) = self.guardian.extend(epoch, deadline)
         {
-            tracing::warn!("the guardian could not be told that the lease was renewed: {err}");
+            tracing::warn!("could not send the renewed lease deadline to the guardian: {err}");
         }
     }
 }

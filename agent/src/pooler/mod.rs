@@ -105,7 +105,7 @@ async fn pause(
             sleep(Duration::from_millis(5)).await;
         }
         if clock::now() > not_after {
-            let late = "it was not paused in time".to_owned();
+            let late = "the database was not paused in time".to_owned();
             return Err(ConsoleError::Unreachable(late));
         }
         let limit = drained.saturating_duration_since(Instant::now());

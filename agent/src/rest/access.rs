@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_list_of_nothing_but_errors_lets_nobody_in() {
+    async fn an_allowlist_without_valid_entries_refuses_every_client() {
         let list = Allowlist {
             configured: true,
             ..Allowlist::default()
@@ -325,7 +325,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_name_without_an_address_is_looked_up_when_somebody_asks() {
+    async fn an_unresolved_host_name_is_looked_up_for_each_request() {
         let list = Allowlist {
             unresolved: vec![String::from("localhost")],
             configured: true,

@@ -136,7 +136,7 @@ fn explanation(code: u16) -> &'static str {
     match code {
         400 => "the request is malformed",
         409 => {
-            "somebody else has changed the same thing at the same time: check the result and try again"
+            "another client has changed the same key concurrently: check the result and try again"
         }
         411 => "the request must have a Content-Length",
         501 => "Server does not support this operation",

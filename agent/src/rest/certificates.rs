@@ -116,9 +116,9 @@ fn warning(certfile: &Path) -> Option<String> {
     let left = until.checked_sub(now.ok()?.as_secs());
     let end = match left.map(|seconds| seconds / (24 * 3600)) {
         Some(days) if days >= DAYS_BEFORE => return None,
-        Some(0 | 1) => String::from("runs out within two days"),
-        Some(days) => format!("runs out in {days} days"),
-        None => String::from("has run out"),
+        Some(0 | 1) => String::from("expires within two days"),
+        Some(days) => format!("expires in {days} days"),
+        None => String::from("has expired"),
     };
     Some(format!(
         "the certificate of the REST API {end}. Renew {}; the new file is used within seconds",
@@ -132,7 +132,7 @@ mod tests {
     use rcgen::{CertificateParams, KeyPair, date_time_ymd};
 
     #[test]
-    fn a_certificate_is_told_of_before_and_after_its_end() {
+    fn an_expired_certificate_gives_a_warning_and_a_valid_one_does_not() {
         let scratch = tempfile::tempdir().expect("a directory");
         let path = scratch.path().join("server.crt");
         let told = |year: i32| {
@@ -145,7 +145,7 @@ mod tests {
             warning(&path)
         };
         let old = told(2001).expect("a warning");
-        assert!(old.contains("has run out. Renew"), "{old}");
+        assert!(old.contains("has expired. Renew"), "{old}");
         assert_eq!(told(2999), None);
     }
 }

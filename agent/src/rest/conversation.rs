@@ -79,7 +79,7 @@ async fn accept(door: Door, listener: TcpListener) {
                 None => tracing::warn!("REST: too many requests at once, refused {address}"),
             },
             Err(err) => {
-                tracing::warn!("REST: accept a connection: {err}");
+                tracing::warn!("REST: could not accept a connection: {err}");
                 tokio::time::sleep(ACCEPT_PAUSE).await;
             }
         }

@@ -16,11 +16,13 @@ pub(super) const CONNECTIONS_MAX: usize = 4;
 pub(super) async fn open(State(shared): State<Arc<Shared>>, mut request: Request) -> Answer {
     let wanted = request.headers().get(UPGRADE);
     if wanted.is_none_or(|protocol| protocol != HEARTBEATS) {
-        let why = format!("only the leader's agent asks for this, with Upgrade: {HEARTBEATS}");
+        let why = format!(
+            "this endpoint is for the leader's heartbeats and requires Upgrade: {HEARTBEATS}"
+        );
         return Answer::page_because(426, why).with("upgrade", HEARTBEATS);
     }
     let Ok(permit) = shared.heartbeats.clone().try_acquire_owned() else {
-        return Answer::page_because(503, "too many others send heartbeats to this member");
+        return Answer::page_because(503, "this member has too many heartbeat connections");
     };
     let upgraded = hyper::upgrade::on(&mut request);
     tokio::spawn(async move {

@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn careless_requests_are_put_right_however_they_arrive() {
+    async fn malformed_requests_are_corrected_however_they_are_fragmented() {
         for (sent, wanted) in [
             (
                 "OPTIONS master HTTP/1.0\r\n\r\n",
@@ -246,7 +246,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_bytes_make_it_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200), from in 0usize..200) {
+        fn correcting_arbitrary_bytes_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..200), from in 0usize..200) {
             let _ = corrected(&bytes, from);
         }
     }

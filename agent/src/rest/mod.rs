@@ -3,7 +3,7 @@
 //! ```text
 //!  socket ─▶ conversation ─▶ routes ─▶ access ─▶ read | config | jobs | handover ─▶ Answer ─▶ answer
 //!            TLS, limits     axum's    may the   what to say (rules: proto::rest)           headers
-//!            careless        router    caller?
+//!            lenient_http    router    caller?
 //! ```
 //!
 //! The server decides nothing. Health checks read [`Published`] and the clock and wait for nothing, so neither a
@@ -90,7 +90,7 @@ pub enum RestRequest {
         /// 200, or 404 when there is none.
         reply: ReplyTo,
     },
-    /// Delete the data directory and copy it again.
+    /// Delete the data directory and clone it again.
     Reinitialize {
         /// Cancel the running job.
         force: bool,

@@ -91,7 +91,7 @@ pub(super) async fn rebind(wanted: &RestApiConfig, before: &RestApiConfig) -> Ve
         for config in [wanted, before] {
             match bind(config).await {
                 Ok(listeners) => return listeners,
-                Err(err) => tracing::error!("attempt {attempt}: {err}"),
+                Err(err) => tracing::error!("failed to {err} (attempt {attempt})"),
             }
         }
         tokio::time::sleep(REBIND_PAUSE).await;

@@ -85,7 +85,7 @@ fn a_fifo_that_nobody_reads_does_not_block() {
 }
 
 #[test]
-fn timings_that_leave_no_room_are_refused() {
+fn a_timeout_below_loop_wait_is_refused() {
     let (_scratch, path, _reader) = fifo();
     let mut watchdog = Watchdog::new(config(WatchdogMode::Required, &path));
     let slow = Duration::from_secs(17);
@@ -105,7 +105,7 @@ fn timings_that_leave_no_room_are_refused() {
 }
 
 #[test]
-fn switching_it_off_closes_it_at_once() {
+fn mode_off_closes_the_device_at_once() {
     let (_scratch, path, mut reader) = fifo();
     let mut watchdog = Watchdog::new(config(WatchdogMode::Automatic, &path));
     watchdog.activate(TTL, LOOP).unwrap();

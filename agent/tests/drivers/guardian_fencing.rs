@@ -72,7 +72,7 @@ fn postgresql_is_ended_at_the_deadline_while_the_agent_is_silent() {
 
 /// The log reports fencing only if a process was killed.
 #[test]
-fn a_deadline_after_an_orderly_stop_ends_nobody() {
+fn a_deadline_after_a_clean_shutdown_kills_no_process() {
     as_postgres(|| {
         let cluster = Cluster::new("in-order", 27024);
         let mut agent = cluster.agent();

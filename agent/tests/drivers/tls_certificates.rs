@@ -396,7 +396,7 @@ fn encrypted_keys_are_read_in_all_forms_that_openssl_writes() {
             "aes.key: the password is wrong",
         ),
         (with("aes.key", None), "aes.key: no password is configured"),
-        (with("plain.crt", None), "plain.crt: there is none in it"),
+        (with("plain.crt", None), "plain.crt: the file contains none"),
     ];
     for (result, expected) in problems {
         let problem = result.expect_err(expected).to_string();

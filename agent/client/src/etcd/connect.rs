@@ -70,7 +70,7 @@ pub async fn client(
     finding: &Finding,
 ) -> Result<Client, Fault> {
     let endpoint = Endpoint::from_shared(url.to_owned())
-        .map_err(|err| Fault::Away(format!("{url} is no address of a server: {err}")))?
+        .map_err(|err| Fault::Away(format!("{url} is not a valid server address: {err}")))?
         .http2_keep_alive_interval(if by_proxy {
             PING_PROXY_EVERY
         } else {
@@ -207,11 +207,13 @@ fn not_http2(answer: &[u8]) -> Option<&'static str> {
     const TLS_ALERT: &[u8] = &[0x15, 0x03];
     if answer.starts_with(b"HTTP/1.") {
         Some(
-            "it answers in HTTP/1.1, but this program needs etcd's gRPC interface, which is HTTP/2: name the address \
+            "the server answers in HTTP/1.1, but this program needs etcd's gRPC interface, which is HTTP/2: name the address \
              where etcd itself serves clients (--listen-client-urls), or have the proxy pass HTTP/2 or plain TCP",
         )
     } else if answer.starts_with(TLS_ALERT) {
-        Some("it wants TLS: write https in front of the address, or set etcd3.protocol to https")
+        Some(
+            "the server wants TLS: write https in front of the address, or set etcd3.protocol to https",
+        )
     } else {
         None
     }

@@ -18,6 +18,7 @@ pub struct Directory {
     srv: Option<Srv>,
     /// The endpoints are proxies, so do not ask etcd for the addresses of its servers.
     pub use_proxies: bool,
+    /// The login that all connections share.
     pub login: Arc<Login>,
     /// `None` if no configured endpoint uses TLS.
     pub tls: Option<ClientFiles>,

@@ -363,7 +363,7 @@ impl Endpoints {
         match timeout(limit, look).await {
             Ok(found) => found.ok().flatten().map(Fault::Away),
             Err(_) => Some(Fault::Away(String::from(
-                "DNS has not answered yet where etcd is (srv)",
+                "the DNS lookup of the etcd servers has timed out (srv)",
             ))),
         }
     }

@@ -161,7 +161,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_missing_lease_is_definite() {
+    fn only_lease_not_found_counts_as_a_lost_lease() {
         let gone = classify_status(5, "etcdserver: requested lease not found");
         assert_eq!(gone, Fault::LeaseGone);
         let odd = [

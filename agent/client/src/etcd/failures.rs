@@ -41,7 +41,7 @@ impl Failures {
         match self.worst {
             Some(Fault::Away(text)) => Fault::Away(among(text, self.urls.len())),
             Some(fault) => fault,
-            None => Fault::Away(String::from("no time left")),
+            None => Fault::Away(String::from("timed out before a request could be sent")),
         }
     }
 }

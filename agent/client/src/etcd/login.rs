@@ -155,7 +155,8 @@ impl Login {
                     return Ok(state.generation);
                 }
                 if state.asked.is_empty() {
-                    let lost = || Fault::Login(String::from("the login was lost"));
+                    let lost =
+                        || Fault::Login(String::from("the authentication token has expired"));
                     let refused = state.refused.as_ref();
                     return Err(refused.map_or_else(lost, |refusal| refusal.fault.clone()));
                 }

@@ -228,7 +228,7 @@ mod tests {
 
     /// A section with `srv` and no hosts is what etcd's own manual shows for discovery.
     #[tokio::test]
-    async fn the_first_store_is_found_by_dns_alone() {
+    async fn the_v2_store_is_found_by_dns_alone() {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let port = listener.local_addr().expect("bound").port();
         let etcd = tokio::spawn(async move {

@@ -59,6 +59,7 @@ pub struct Srv {
 }
 
 impl Srv {
+    /// Uses the system's resolver. `suffix` is the setting `srv_suffix`.
     pub fn new(domain: &str, suffix: Option<&str>) -> Self {
         Self::with(StubResolver::new(), domain, suffix)
     }
@@ -112,7 +113,7 @@ impl Srv {
             if !urls.is_empty() {
                 return Ok(urls.into_iter().map(Arc::from).collect());
             }
-            problem = format!("the servers of {name} do not say where they serve clients");
+            problem = format!("the servers of {name} do not report their client URLs");
         }
         Err(format!(
             "no SRV records of etcd in the domain {} (srv): {problem}",
@@ -179,7 +180,7 @@ async fn clients_of(peers: &[String]) -> Vec<String> {
 }
 
 #[cfg(test)]
-pub mod tests {
+pub(super) mod tests {
     use super::*;
     use domain::base::message_builder::MessageBuilder;
     use domain::base::{Message, Ttl};

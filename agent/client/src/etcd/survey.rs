@@ -121,7 +121,7 @@ impl EtcdClient {
 /// Asks a server for its state, at the first of its addresses that answers.
 pub async fn status(endpoints: &Endpoints, urls: &[String]) -> Result<EtcdStatus, NoStatus> {
     let ask = |mut client: Client| async move { client.status().await };
-    let mut why = String::from("it has no address for clients");
+    let mut why = String::from("the server has no client URL");
     for url in urls {
         let url: Arc<str> = Arc::from(url.trim_end_matches('/'));
         match endpoints.attempt(&url, ATTEMPT_LIMIT, &ask).await {

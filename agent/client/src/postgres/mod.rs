@@ -144,6 +144,7 @@ pub fn user_of(credentials: &Credentials) -> String {
     credentials.username.clone().unwrap_or_else(os_user)
 }
 
+/// The socket directories to try: that of the `running` server, if known, and then the existing default directories.
 pub fn default_socket_dirs(running: Option<String>) -> Vec<PathBuf> {
     let running = running.map(PathBuf::from).filter(|dir| dir.is_absolute());
     let mut dirs: Vec<PathBuf> = running.into_iter().collect();

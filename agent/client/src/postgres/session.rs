@@ -48,9 +48,13 @@ pub enum SessionKind {
 /// The parameters of a connection.
 #[derive(Clone, Copy, Debug)]
 pub struct Session<'a> {
+    /// The name of the database.
     pub database: &'a str,
+    /// The name that `pg_stat_activity` shows.
     pub application_name: &'a str,
+    /// The user, the password and the TLS options.
     pub credentials: &'a Credentials,
+    /// The kind of session.
     pub kind: SessionKind,
     /// The password from `PGPASSWORD` or the password file, used if none is configured.
     pub kept_password: Option<&'a str>,

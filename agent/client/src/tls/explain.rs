@@ -11,9 +11,11 @@ pub(crate) fn explain(err: &io::Error) -> String {
     match inner {
         Some(Error::InvalidCertificate(problem)) => certificate(problem),
         Some(Error::AlertReceived(alert)) => refused(*alert),
-        Some(Error::InvalidMessage(_)) => String::from("it does not speak TLS here"),
+        Some(Error::InvalidMessage(_)) => {
+            String::from("the server does not speak TLS on this port")
+        }
         Some(Error::PeerIncompatible(_)) => {
-            String::from("it speaks neither TLS 1.2 nor 1.3 with a cipher that we know")
+            String::from("the server offers neither TLS 1.2 nor 1.3 with a supported cipher")
         }
         _ => err.to_string(),
     }
@@ -40,9 +42,11 @@ fn certificate(problem: &CertificateError) -> String {
 fn refused(alert: AlertDescription) -> String {
     let name = alert.as_str().unwrap_or("unknown");
     match alert {
-        AlertDescription::CertificateRequired => String::from("it wants a client certificate"),
+        AlertDescription::CertificateRequired => {
+            String::from("the server wants a client certificate")
+        }
         AlertDescription::NoApplicationProtocol => {
-            String::from("it does not speak the protocol that we need (HTTP/2 for etcd)")
+            String::from("the server does not support the required protocol (HTTP/2 for etcd)")
         }
         AlertDescription::BadCertificate
         | AlertDescription::CertificateExpired
@@ -50,8 +54,8 @@ fn refused(alert: AlertDescription) -> String {
         | AlertDescription::CertificateUnknown
         | AlertDescription::UnknownCA
         | AlertDescription::UnsupportedCertificate => {
-            format!("it refuses our client certificate: TLS alert {name}")
+            format!("the server refuses our client certificate: TLS alert {name}")
         }
-        _ => format!("it ended the TLS handshake: TLS alert {name}"),
+        _ => format!("the server aborted the TLS handshake: TLS alert {name}"),
     }
 }

@@ -56,7 +56,7 @@ pub(super) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, 
         .and_then(Iterator::collect)
         .map_err(|err| unreadable(what, path, err))?;
     if found.is_empty() {
-        Err(unreadable(what, path, "there is none in it"))
+        Err(unreadable(what, path, "the file contains none"))
     } else {
         Ok(found)
     }
@@ -74,7 +74,11 @@ pub(super) fn anchors(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsEr
         found.extend(certificates(&entry.path()).unwrap_or_default());
     }
     if found.is_empty() {
-        Err(unreadable(what, path, "no file in it holds one"))
+        Err(unreadable(
+            what,
+            path,
+            "no file in the directory contains a certificate",
+        ))
     } else {
         Ok(found)
     }
@@ -91,7 +95,7 @@ fn private_key(path: &Path, password: Option<&Secret>) -> Result<PrivateKeyDer<'
     if encrypted.is_none() && !text.contains("\nProc-Type: 4,ENCRYPTED") {
         return PrivateKeyDer::from_pem_slice(&pem).map_err(|err| match err {
             rustls_pki_types::pem::Error::NoItemsFound => {
-                unreadable("private key", path, "there is none in it")
+                unreadable("private key", path, "the file contains none")
             }
             err => unreadable("private key", path, err),
         });
@@ -135,8 +139,8 @@ fn decrypt(der: &[u8], password: &Secret) -> Option<Result<PrivateKeyDer<'static
 fn decrypt_by_program(path: &Path, password: &Secret) -> Result<Vec<u8>, String> {
     let missing = |err| {
         format!(
-            "its form needs the program openssl, which cannot be run ({err}); \
-             `openssl pkcs8 -topk8 -in KEY -out NEWKEY` writes it in a form that does not"
+            "the key's format needs the program openssl, which cannot be run ({err}); \
+             `openssl pkcs8 -topk8 -in KEY -out NEWKEY` converts the key to a supported format"
         )
     };
     let mut child = Command::new("openssl")

@@ -79,7 +79,7 @@ impl Agents {
         let listener = socket(AddressFamily::Unix, SockType::SeqPacket, flags, None)
             .map_err(system("create its socket"))?;
         bind(listener.as_raw_fd(), &address)
-            .map_err(system("take the socket of the data directory"))?;
+            .map_err(system("bind the socket for the data directory"))?;
         let backlog = Backlog::new(8).map_err(system("listen"))?;
         listen(&listener, backlog).map_err(system("listen"))?;
         Ok(Self {

@@ -24,15 +24,19 @@ pub(super) struct Retry {
 pub(super) fn test(spared: &[i32], bound: Duration, namespace: bool) -> Verdict {
     let mut verdict = selftest::measure(spared, bound);
     if namespace && !namespace::is_possible() {
-        note!("ERROR", "this machine does not let us make a PID namespace");
+        note!("ERROR", "cannot create a PID namespace on this machine");
         verdict.fit = false;
     }
     if verdict.fit {
-        note!("INFO", "fencing takes {} here", human(verdict.took));
+        note!(
+            "INFO",
+            "self-test passed: fencing (killing all processes) takes {}",
+            human(verdict.took)
+        );
     } else {
         note!(
             "ERROR",
-            "not fit to lead: fencing took {}, the bound is {}. It is measured again until it is quick enough",
+            "not fit to lead: the fencing self-test failed (it took {}, and must stay within half of {}). The test is repeated until it passes",
             human(verdict.took),
             human(bound)
         );
@@ -64,7 +68,7 @@ impl Guardian {
         if self.verdict.fit {
             note!(
                 "INFO",
-                "fit to lead now: fencing takes {} here",
+                "fit to lead now: the fencing self-test passed in {}",
                 human(self.verdict.took)
             );
         }

@@ -147,7 +147,10 @@ impl Guardian {
             let wake = self.tick();
             if self.is_done(moment().boot) {
                 self.witness.dismiss();
-                note!("INFO", "nothing left to guard, ending");
+                note!(
+                    "INFO",
+                    "exiting: PostgreSQL is not running and no agent is connected"
+                );
                 return 0;
             }
             self.wait(wake);
@@ -268,7 +271,10 @@ impl Guardian {
 
     /// Restarts the witness after it was killed.
     fn replace_witness(&mut self) {
-        note!("WARNING", "the witness was ended, starting another");
+        note!(
+            "WARNING",
+            "restarting the witness process, which kills PostgreSQL if the guardian dies"
+        );
         match Witness::start(self.data_dir.as_os_str().as_bytes()) {
             Ok(witness) => {
                 let old = self.witness.pid();
@@ -277,7 +283,7 @@ impl Guardian {
                 self.witness = witness;
                 self.tell_witness();
             }
-            Err(error) => note!("ERROR", "no witness: {error}"),
+            Err(error) => note!("ERROR", "could not restart the witness process: {error}"),
         }
     }
 
@@ -328,7 +334,7 @@ impl Guardian {
         if deadline.is_some() {
             note!(
                 "WARNING",
-                "the deadline has passed, ending what is left of PostgreSQL"
+                "the deadline has passed without a lease renewal: killing all PostgreSQL processes"
             );
         }
         let since = deadline.map_or(now.boot, |deadline| deadline.min(now.boot));
@@ -362,7 +368,7 @@ impl Guardian {
         let over = sweep.is_over && self.postmaster.is_none();
         let (cause, took, found) = (sweep.cause, sweep.took(now), sweep.found);
         if let Some(found) = news {
-            note!("INFO", "ending {found} processes");
+            note!("INFO", "killing {found} PostgreSQL processes");
             if cause == Cause::Orphans {
                 self.agents.tell(&Message::Orphans { count: found });
             }
@@ -382,7 +388,10 @@ impl Guardian {
         if cause == Cause::Fence {
             // Not `human`, which allocates: memory may be exhausted.
             let millis = took.as_millis();
-            note!("INFO", "fenced: {found} processes ended within {millis} ms");
+            note!(
+                "INFO",
+                "fenced: {found} processes killed within {millis} ms"
+            );
             self.agents.tell(&Message::Fenced { took, count: found });
         }
         self.agents.tell(&Message::Empty);
@@ -403,15 +412,15 @@ fn wait_raw(pid: Pid) -> Option<i32> {
 /// Protects the guardian from the OOM killer, swapping and CPU starvation, as far as its privileges allow.
 fn harden() {
     if !spawn::set_oom_score(OOM_SCORE) {
-        note!("INFO", "may not lower its OOM score");
+        note!("INFO", "no permission to lower the guardian's OOM score");
     }
     // Pages are locked as they are touched: the program as a whole is much larger than this part of it.
     let on_fault = MlockAllFlags::from_bits_retain(libc::MCL_ONFAULT);
     if mlockall(MlockAllFlags::MCL_CURRENT | MlockAllFlags::MCL_FUTURE | on_fault).is_err() {
-        note!("INFO", "may not lock its memory");
+        note!("INFO", "no permission to lock the guardian's memory");
     }
     if !super::timer::become_real_time(PRIORITY) {
-        note!("INFO", "may not use real-time priority");
+        note!("INFO", "no permission to use real-time priority");
     }
 }
 

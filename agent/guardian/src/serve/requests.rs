@@ -156,7 +156,10 @@ impl Guardian {
             // The process has exited or cannot be adopted. The next scan tries again.
             Some(Err(_)) => {}
             None if children => {
-                note!("WARNING", "found processes of a postmaster that is gone");
+                note!(
+                    "WARNING",
+                    "found orphaned PostgreSQL processes without a postmaster"
+                );
                 self.sweep = Some(Sweep::new(Cause::Orphans, moment().boot, Duration::ZERO));
             }
             None => {}
@@ -167,7 +170,7 @@ impl Guardian {
         if self.postmaster.is_some() {
             Some("a postmaster is guarded already")
         } else if self.sweep.is_some() || self.clock.is_fencing() {
-            Some("processes of the cluster are being ended")
+            Some("PostgreSQL processes are being killed")
         } else {
             None
         }
@@ -208,7 +211,7 @@ impl Guardian {
                 Message::Armed(armed)
             }
             Err(why) => {
-                note!("WARNING", "not armed: {why}");
+                note!("WARNING", "refused to set the fencing deadline: {why}");
                 Message::Refused {
                     why: why.to_string(),
                 }
@@ -228,7 +231,7 @@ impl Guardian {
                 Message::Disarmed
             }
             Err(why) => {
-                note!("WARNING", "not disarmed: {why}");
+                note!("WARNING", "refused to clear the fencing deadline: {why}");
                 Message::Refused {
                     why: why.to_string(),
                 }

@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_line_ends_with_the_first_thing_that_is_no_message() {
+    async fn a_connection_ends_at_the_first_invalid_message() {
         assert_eq!(received(b"1\n23456\n7\n8").await, [1, 23456, 7]);
         assert_eq!(received(b"1\nGET /\n2\n").await, [1]);
         let endless = [&b"1\n"[..], &[b' '; 2 * MESSAGE_BYTES_MAX], b"2\n"].concat();

@@ -199,7 +199,7 @@ impl Caller {
                 Some(NoLine::Failed(why)) if pause == DIAL_PAUSE_MAX && !told => {
                     let member = &self.member;
                     tracing::info!(
-                        "{member} takes no heartbeats, so this leader asks etcd more often: {why}"
+                        "{member} does not accept heartbeats, so this leader queries etcd more often: {why}"
                     );
                     told = true;
                 }
@@ -217,8 +217,8 @@ impl Caller {
         match &why {
             Some(why) if before.as_ref() != Some(why) => tracing::warn!(
                 "{member} refuses the leader's requests: {why}. So failsafe_mode cannot keep this primary \
-                 running while etcd is away. Check restapi.authentication, restapi.allowlist and the certificates \
-                 there, and the section ctl here"
+                 running during an etcd outage. Check restapi.authentication, restapi.allowlist and the certificates \
+                 on that member, and the section ctl on this member"
             ),
             None if before.is_some() => {
                 tracing::info!("{member} accepts the leader's requests again")
@@ -229,7 +229,7 @@ impl Caller {
 
     async fn call(&mut self) -> Result<(), NoLine> {
         let url = self.leader.api_url(&self.member);
-        let url = url.ok_or_else(|| NoLine::Failed("etcd has no address of it".into()))?;
+        let url = url.ok_or_else(|| NoLine::Failed("the member has no api_url in etcd".into()))?;
         let line = Line::new((self.dial)(url).await?);
         self.refused(None);
         self.note(None);

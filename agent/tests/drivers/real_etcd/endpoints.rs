@@ -132,7 +132,7 @@ async fn an_etcd_on_new_hosts_is_accepted_when_its_name_has_moved() {
 
 /// With one address in the message, an operator looks for the fault on that host alone.
 #[tokio::test]
-async fn an_outage_of_all_servers_is_not_told_as_that_of_one() {
+async fn an_outage_of_all_servers_is_not_reported_as_a_single_failure() {
     let cluster = Cluster::start(3).await;
     let started = Etcd::connect(&cluster.config(), keyspace(), Timing::default());
     let (etcd, mut events) = started.expect("fine");

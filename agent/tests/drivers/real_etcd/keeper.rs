@@ -56,7 +56,7 @@ fn refused(event: &EtcdEvent) -> bool {
 
 /// The key of a new leader is written a moment after the goal is set.
 #[tokio::test]
-async fn a_missing_leader_key_is_told_only_after_a_while_however_often_the_keeper_looks() {
+async fn a_missing_leader_key_is_reported_only_after_a_grace_period() {
     let cluster = Cluster::start(1).await;
     let mut agent = Agent::start(&cluster.config());
     agent.short_session().await;
@@ -123,7 +123,7 @@ async fn a_leader_gets_new_deadlines_only_while_its_key_is_on_its_lease() {
 }
 
 #[tokio::test]
-async fn another_length_moves_the_leader_key_to_the_new_lease() {
+async fn a_changed_ttl_moves_the_leader_key_to_the_new_lease() {
     let cluster = Cluster::start(1).await;
     let mut agent = Agent::start(&cluster.config());
     let first = agent.short_session().await;

@@ -155,11 +155,11 @@ async fn an_endpoint_without_grpc_is_reported_with_advice() {
     let cases: [(&'static [u8], &str); 2] = [
         (
             b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\r\n",
-            "it answers in HTTP/1.1",
+            "the server answers in HTTP/1.1",
         ),
         (
             &[0x15, 0x03, 0x01, 0x00, 0x02, 0x02, 0x46],
-            "it wants TLS: write https",
+            "the server wants TLS: write https",
         ),
     ];
     for (answer, expected) in cases {

@@ -107,7 +107,7 @@ async fn checks_extend_the_lease_while_a_full_etcd_refuses_the_new_list_of_membe
 
 /// etcd is frozen in the second half, so each confirmation there can only come from a reading.
 #[tokio::test]
-async fn the_leaders_reading_confirms_only_a_watch_that_has_come_as_far() {
+async fn the_leaders_reading_confirms_only_a_watch_that_has_caught_up() {
     let cluster = Cluster::start(1).await;
     let mut leader = Agent::start(&cluster.config());
     leader.short_session().await;

@@ -93,7 +93,7 @@ async fn members_extend_the_lease_until_the_next_check_is_due() {
 }
 
 #[tokio::test]
-async fn a_member_that_sees_something_else_does_not_vouch() {
+async fn a_member_with_a_different_view_of_etcd_does_not_confirm_the_lease() {
     let (cluster, elsewhere) = (Cluster::start(1).await, Cluster::start(1).await);
     let mut other = Agent::start(&elsewhere.config());
     other.session().await;
@@ -133,7 +133,7 @@ async fn a_leader_whose_loop_hangs_falls_silent_and_is_heard_again_afterwards() 
 
 /// The other members keep waiting for their own server, so only the leader can report that all servers have failed.
 #[tokio::test]
-async fn the_leader_tells_when_it_has_tried_all_servers() {
+async fn the_leader_reports_an_outage_after_trying_all_etcd_servers() {
     let cluster = Cluster::start(3).await;
     let mut other = Agent::start(&cluster.config());
     let mut leader = lead_for(Duration::from_secs(3), &cluster, ("b", &other)).await;
@@ -184,7 +184,7 @@ async fn a_member_looks_for_no_other_server_while_its_leader_finds_none() {
 }
 
 #[tokio::test]
-async fn a_member_leaves_its_silent_server_when_the_leader_sees_more() {
+async fn a_member_leaves_a_stalled_etcd_server_when_the_leader_sees_newer_keys() {
     let (cluster, frozen) = (Cluster::start(3).await, 2);
     let urls = [frozen, 1].map(|at| cluster.servers[at].url());
     let mut other = member_with(urls).await;

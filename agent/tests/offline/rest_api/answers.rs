@@ -237,7 +237,7 @@ async fn unsafe_requests_need_the_password() {
 
 /// Nobody listens where these members should be.
 #[tokio::test]
-async fn logins_are_tried_for_those_who_may_change_something() {
+async fn login_checks_run_only_for_authorized_clients() {
     let user = ("user".to_owned(), Secret::new("pass"));
     let locked = config(|c| c.restapi.authentication = Some(user));
     let other = r#"{"conn_url":"postgres://127.0.0.1:1/postgres","state":"running"}"#;

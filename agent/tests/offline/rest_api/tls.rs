@@ -177,7 +177,7 @@ async fn one_self_signed_ca_serves_as_server_and_client_certificate() {
 
 /// A member that is down needs no warning, but a certificate mismatch with the leader must be reported.
 #[tokio::test]
-async fn certificates_that_do_not_fit_refuse_the_leader() {
+async fn a_certificate_mismatch_is_reported_as_a_refusal_of_the_leader() {
     let folder = Folder::new();
     let cert = self_signed(&folder, "one", |_| ());
     let other = self_signed(&folder, "other", |_| ());
@@ -197,8 +197,12 @@ async fn certificates_that_do_not_fit_refuse_the_leader() {
     let down = dial(1, &cert.0, Some(&cert)).await;
     assert!(matches!(down, Some(NoLine::Failed(_))), "{down:?}");
     for (ca, own, expected) in [
-        (&cert.0, None, "it wants a client certificate"),
-        (&cert.0, Some(&other), "it refuses our client certificate"),
+        (&cert.0, None, "the server wants a client certificate"),
+        (
+            &cert.0,
+            Some(&other),
+            "the server refuses our client certificate",
+        ),
         (&other.0, Some(&cert), "its certificate"),
     ] {
         // The member may close the connection before its alert is read. The leader tries again, too.

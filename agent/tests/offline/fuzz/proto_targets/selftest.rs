@@ -82,7 +82,7 @@ fn a_fault_deep_in_a_grammar_is_found_and_made_small() {
 }
 
 #[test]
-fn the_same_seed_gives_the_same_course() {
+fn the_same_seed_gives_the_same_run() {
     assert_eq!(format!("{:?}", planted()), format!("{:?}", planted()));
 }
 
@@ -96,13 +96,13 @@ fn quadratic(input: &[u8]) -> Seen {
 }
 
 #[test]
-fn work_that_grows_with_the_square_is_found() {
+fn quadratic_work_is_detected() {
     let report = run(&target(quadratic), &examples(&["a,b,c"]), &plan(3_000));
     assert!(report.failures.contains_key("heap limit"), "{report:?}");
 }
 
 #[test]
-fn a_corpus_that_is_read_otherwise_than_its_names_say_is_told() {
+fn a_corpus_file_whose_result_contradicts_its_name_is_reported() {
     let good: Vec<Example> = vec![(String::from("bad-one"), b"a = 1;".to_vec())];
     let report = run(&target(nested), &good, &plan(100));
     assert!(

@@ -87,7 +87,7 @@ async fn a_member_reports_the_age_of_its_position_and_the_highest_epoch() {
 }
 
 #[tokio::test]
-async fn a_position_counts_as_fresh_only_if_it_was_read_after_the_question_came() {
+async fn a_wal_position_is_fresh_only_if_sampled_after_the_request_arrived() {
     let mut server = Server::start(config(|_| ()), RECORDS, replica).await;
     let url = format!("http://{}/patroni", server.address);
     let peers = Peers::new(&config(|_| ()).ctl).expect("client");
@@ -166,7 +166,7 @@ async fn members_are_asked_at_the_same_time_and_within_the_limit() {
 }
 
 #[tokio::test]
-async fn repeated_questions_share_a_connection_and_outlive_it() {
+async fn status_polls_reuse_a_connection_and_reconnect_when_it_closes() {
     let server = Server::start(config(|_| ()), RECORDS, leader).await;
     let relay = TcpListener::bind("127.0.0.1:0").await.expect("listen");
     let url = format!("http://{}/patroni", relay.local_addr().expect("bound"));
