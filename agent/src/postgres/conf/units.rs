@@ -1,6 +1,6 @@
 //! What the values of settings mean: numbers, units, and comparison with the running server.
 
-use garden_config::value::{MEMORY, TIME};
+use proto::units;
 
 /// `on`, `true`, `yes`, `1` and their opposites in any case.
 pub fn parse_bool(text: &str) -> Option<bool> {
@@ -11,99 +11,17 @@ pub fn parse_bool(text: &str) -> Option<bool> {
     }
 }
 
-/// A unit as `pg_settings.unit` reports it, in the smallest unit of its family.
-#[derive(Clone, Copy, Debug, PartialEq)]
-enum Family {
-    /// Bytes.
-    Memory,
-    /// Microseconds.
-    Time,
-}
-
-fn find_unit(name: &str) -> Option<(Family, f64)> {
-    let find = |table: &[(&str, f64)]| table.iter().find(|(n, _)| *n == name).map(|(_, f)| *f);
-    find(&MEMORY)
-        .map(|factor| (Family::Memory, factor))
-        .or_else(|| find(&TIME).map(|factor| (Family::Time, factor)))
-}
-
-/// A base unit, possibly with a multiplier: `8kB`, `16MB`, `s`.
-fn base_unit(unit: &str) -> Option<(Family, f64)> {
-    let split = unit
-        .find(|c: char| !c.is_ascii_digit())
-        .unwrap_or(unit.len());
-    let (digits, name) = unit.split_at(split);
-    let multiplier = if digits.is_empty() {
-        1.0
-    } else {
-        digits.parse().ok()?
-    };
-    let (family, factor) = find_unit(name)?;
-    Some((family, factor * multiplier))
-}
-
-/// A number with an optional unit, in `unit`; not rounded.
-fn quantity(text: &str, unit: Option<&str>) -> Option<f64> {
-    let text = text.trim();
-    let (number, rest) = leading_number(text)?;
-    let rest = rest.trim();
-    if rest.is_empty() {
-        return Some(number);
-    }
-    let (family, factor) = find_unit(rest)?;
-    let (base_family, base_factor) = base_unit(unit?)?;
-    (family == base_family).then_some(number * factor / base_factor)
-}
-
-/// The number at the beginning as C reads it: decimal, hexadecimal, or octal with a leading zero.
-fn leading_number(text: &str) -> Option<(f64, &str)> {
-    let unsigned = text.trim_start_matches(['-', '+']);
-    let sign = if text.starts_with('-') { -1.0 } else { 1.0 };
-    if text.len() - unsigned.len() > 1 {
-        return None;
-    }
-    if let Some(hex) = unsigned
-        .strip_prefix("0x")
-        .or_else(|| unsigned.strip_prefix("0X"))
-    {
-        let end = hex
-            .find(|c: char| !c.is_ascii_hexdigit())
-            .unwrap_or(hex.len());
-        let number = i64::from_str_radix(hex.get(..end)?, 16).ok()? as f64;
-        return Some((sign * number, hex.get(end..)?));
-    }
-    let digits = |s: &str| s.find(|c: char| !c.is_ascii_digit()).unwrap_or(s.len());
-    let whole = digits(unsigned);
-    let mut end = whole;
-    if unsigned.get(end..)?.starts_with('.') {
-        end += 1 + digits(unsigned.get(end + 1..)?);
-    }
-    let exponent = unsigned.get(end..)?;
-    if exponent.starts_with(['e', 'E']) {
-        let signed = exponent.get(1..)?;
-        let body = signed.strip_prefix(['-', '+']).unwrap_or(signed);
-        let length = digits(body);
-        if length > 0 {
-            end += exponent.len() - body.len() + length;
-        }
-    }
-    let body = unsigned.get(..end)?;
-    let rest = unsigned.get(end..)?;
-    if end == whole && body.len() > 1 && body.starts_with('0') {
-        return Some((sign * i64::from_str_radix(body, 8).ok()? as f64, rest));
-    }
-    Some((sign * body.parse::<f64>().ok()?, rest))
-}
-
-/// A whole number in `unit`, rounded half to even.
+/// Like [`parse_real`], rounded half to even.
 pub fn parse_int(text: &str, unit: Option<&str>) -> Option<i64> {
-    let value = quantity(text, unit)?.round_ties_even();
-    (value.abs() < 9.0e18).then_some(value as i64)
+    units::round(parse_real(text, unit)?)
 }
 
-/// A number in `unit`.
+/// Parses a number with an optional unit and converts it to `unit`. `None` if the text is invalid for that unit.
 pub fn parse_real(text: &str, unit: Option<&str>) -> Option<f64> {
-    quantity(text, unit)
+    match units::split_number(text)? {
+        (number, "") => Some(number),
+        (number, written) => units::convert_exact(number, written, unit?),
+    }
 }
 
 /// One row of `pg_settings`.
@@ -151,35 +69,12 @@ pub fn human(value: &str, row: &Setting) -> String {
             None => value.to_owned(),
         },
         "integer" => match (parse_int(value, unit), unit) {
-            (Some(number), Some(unit)) => with_unit(number, unit),
+            (Some(number), Some(unit)) => units::show(number, unit),
             (Some(number), None) => number.to_string(),
             (None, _) => value.to_owned(),
         },
         _ => value.to_owned(),
     }
-}
-
-fn with_unit(number: i64, unit: &str) -> String {
-    let Some((family, factor)) = base_unit(unit) else {
-        return number.to_string();
-    };
-    // Zero and the special values below it have no unit.
-    if number <= 0 {
-        return number.to_string();
-    }
-    let total = number as f64 * factor;
-    let table: &[(&str, f64)] = match family {
-        Family::Memory => &MEMORY,
-        Family::Time => &TIME,
-    };
-    table
-        .iter()
-        .rev()
-        .find(|(_, size)| *size <= total && total % size == 0.0)
-        .map_or_else(
-            || number.to_string(),
-            |(name, size)| format!("{}{name}", total / size),
-        )
 }
 
 #[cfg(test)]
