@@ -26,6 +26,7 @@ const RENAMED: &[(&str, &str)] = &[
     ("garden_client.postgres", "postgres.connect"),
     ("garden_client.tls", "tls"),
     ("garden_ctl", "ctl"),
+    ("garden_ctl.records", "ctl.timeline"),
 ];
 
 /// The rest of `name`, if `name` is `parent` or a logger below it.
