@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn names_that_cannot_work_everywhere_say_why() {
+    fn problematic_member_names_produce_a_warning() {
         let trouble = |name: &str| MemberName::new(name).trouble();
         for good in ["node-1", "münchen-2", "a b", "db1.example.org"] {
             assert_eq!(trouble(good), None);

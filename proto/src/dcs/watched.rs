@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn a_read_that_missed_our_commit_gets_it_folded_in_and_a_newer_one_does_not() {
+    fn our_commit_is_applied_only_to_a_read_that_is_older() {
         let mut watched = Watched::default();
         assert!(!watched.own(&status(), LeaseId(0), Revision(5)));
         assert!(!watched.is_live());
@@ -139,10 +139,10 @@ mod tests {
         assert!(watched.snapshot().entries.is_empty());
     }
 
-    /// The answer to a renewal came after the news that somebody had deleted what it wrote: the deleted key
-    /// stood in the view for ever, and nobody wrote it again.
+    /// The response to a write may arrive after the watch has reported the key's deletion. Applying it would leave the
+    /// deleted key in the view forever.
     #[test]
-    fn an_answer_that_the_watch_has_overtaken_brings_nothing_back() {
+    fn a_late_response_does_not_restore_a_deleted_key() {
         let mut watched = Watched::default();
         watched.list(world(4), true);
         assert!(watched.put("leader", &entry("a", 5)));
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn own_commits_do_not_count_as_watched_and_their_echo_is_no_news() {
+    fn own_commits_do_not_advance_the_watch_and_their_events_change_nothing() {
         let mut watched = Watched::default();
         watched.list(world(4), true);
         assert!(watched.own(&status(), LeaseId(0), Revision(6)));

@@ -18,7 +18,7 @@ fn moment(millis: u64) -> Moment {
     }
 }
 
-/// S2: what was ordered while a deadline stood does not start a server after it.
+/// S2: a start that was ordered under a deadline is refused after that deadline.
 #[test]
 fn a_bounded_start_needs_a_deadline() {
     let mut clock = FenceClock::default();
@@ -36,7 +36,7 @@ fn a_bounded_start_needs_a_deadline() {
     assert_eq!(clock.may_start(true), Ok(()), "of the next tenure");
 }
 
-/// The request of an agent that does not know of it ends before the field.
+/// An older agent's request ends before the field `bounded`.
 #[test]
 fn a_start_of_an_older_agent_is_not_bounded() {
     let mut bytes = Vec::new();

@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_counts_the_longer_the_more_heartbeats_have_told_of_it() {
+    fn an_outage_is_assumed_for_longer_the_more_heartbeats_report_it() {
         let at = |seconds| MonoTime(0) + Duration::from_secs(seconds);
         let mut outage = Outage::default();
         outage.heard(false, at(0));

@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn other_text_is_no_reading() {
+    fn a_malformed_header_is_rejected() {
         for text in [
             "",
             "7 90 80 9",

@@ -106,7 +106,7 @@ mod tests {
     const NOW: MonoTime = MonoTime(0);
 
     #[test]
-    fn servers_that_hang_or_refuse_are_left_as_soon_as_ever_while_one_may_answer() {
+    fn timeouts_stay_short_until_all_servers_have_failed() {
         let mut patience = Patience::default();
         for _ in 0..3 {
             patience.failed(USUAL, 3, NOW);

@@ -354,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_response_confirms_the_view_unless_nobody_would_wait_for_it() {
+    fn a_slow_response_confirms_the_view_only_within_the_longest_timeout() {
         for (answered, verdict) in [
             (2, Verdict::Confirmed(Duration::ZERO)),
             (3, Verdict::Confirmed(Duration::from_secs(2))),

@@ -1,8 +1,8 @@
-//! A new cluster, from its first key to the moment it is presented.
+//! The bootstrap of a cluster, from the claim on `/initialize` until its keys are published.
 
 use crate::fixture::*;
 
-/// A member that has just made the cluster, of which etcd holds its claim.
+/// A member that has just bootstrapped the cluster and holds `/initialize`.
 fn made(dynamic: Value) -> Fixture {
     let mut made = scene("node1", dynamic, json!({}));
     made.keys = vec![("initialize".into(), String::new())];
@@ -31,9 +31,9 @@ fn orders(scene: &Fixture) -> (Option<Armed>, bool) {
     (armed, decision.actions.iter().any(written))
 }
 
-/// S2: a claim was committed, its answer was lost, and its server went on without a deadline.
+/// S2: if the keys are committed and the response is lost, the server must not run without a deadline.
 #[test]
-fn a_new_cluster_is_presented_only_under_a_deadline() {
+fn a_new_cluster_is_published_only_after_the_guardian_is_armed() {
     let made_now = made(json!({}));
     let deadline = NOW + Duration::from_secs(29);
     let armed = Armed {
@@ -45,14 +45,14 @@ fn a_new_cluster_is_presented_only_under_a_deadline() {
         scene.o.guardian.armed = Some(armed);
     });
     assert_eq!(orders(&confirmed), (None, true));
-    // S7: what etcd may name is not thrown away by an agent that knows nothing of it.
+    // S7: the bootstrap marker is removed first, or a restarted agent could discard a published cluster.
     let marked = confirmed.clone().with(|scene| {
         scene.o.postgres.data_dir = DataDir::Unfinished("bootstrap of garden".into());
         scene.o.postgres.control = None;
     });
     assert_eq!(orders(&marked), (None, false));
     assert!(marked.decide().0.actions.contains(&Action::ClearMark));
-    // Any try may have been the one that was committed: a later one does not move the deadline on.
+    // Any attempt may have committed, so a retry does not extend the deadline.
     let renewed = confirmed.with(|scene| {
         scene.o.now = NOW + Duration::from_secs(9);
         if let Some(session) = &mut scene.o.dcs.session {
@@ -73,9 +73,9 @@ fn a_new_cluster_is_presented_only_under_a_deadline() {
     assert_eq!(orders(&other), (None, false));
 }
 
-/// It ended with its server running, which no agent looked after from then on.
+/// If the agent simply exited, its server would keep running unmanaged.
 #[test]
-fn a_cluster_that_another_member_overtook_is_set_aside() {
+fn our_bootstrap_is_moved_aside_if_another_member_was_first() {
     let overtaken = made(json!({}))
         .key("initialize", Some("7000000000000000001"))
         .key("leader", Some("node2"));
@@ -104,23 +104,23 @@ fn a_cluster_that_another_member_overtook_is_set_aside() {
         });
     });
     assert_eq!(aside.job().0, "clone");
-    // Not before it is known to be another cluster.
+    // The directory is moved only once it is known to belong to a different cluster.
     let unknown = overtaken.clone().key("initialize", None);
     assert!(
         matches!(unknown.job().1, Some(Job::Stop { .. })),
         "{unknown:?}"
     );
     assert_eq!(unknown.down().job().1, None);
-    // Ours: what we wrote was committed, and somebody else leads it by now.
+    // The cluster is ours: our write was committed, and another member leads it by now.
     let ours = overtaken.key("initialize", Some(&SYSTEM.to_string()));
     let (decision, memory) = ours.decide();
     assert_eq!(decision.reason.rule(), "bootstrap-finish");
     assert!(!memory.bootstrap.made);
 }
 
-/// S7: an agent that cannot set it aside leaves nothing that runs, and the data where they are.
+/// S7: if the directory cannot be moved, PostgreSQL is killed and the data stays in place.
 #[test]
-fn a_cluster_that_cannot_be_set_aside_does_not_run_on() {
+fn postgres_is_fenced_if_a_bootstrap_cannot_be_moved_aside() {
     let failed = made(json!({})).with(|scene| {
         scene.o.finished = Some(Finished {
             id: JobId(1),
@@ -135,8 +135,7 @@ fn a_cluster_that_cannot_be_set_aside_does_not_run_on() {
     assert!(decision.actions.iter().any(ends));
 }
 
-/// A second one began in the moment of the exit and was killed in the middle, and the next start waited for the lease of
-/// the claim to end.
+/// Otherwise the next start would wait until the claim's lease has expired. No second bootstrap may begin meanwhile.
 #[test]
 fn a_bootstrap_that_fails_gives_its_claim_back_before_the_agent_ends() {
     let failed = made(json!({})).down().with(|scene| {

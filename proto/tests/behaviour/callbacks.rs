@@ -1,10 +1,10 @@
-//! What the operator's scripts are told of the role, by which many of them move an address.
+//! The roles reported to callbacks, which often move a virtual IP address.
 
 use crate::fixture::*;
 
-/// The agent had only read from the data directory that the server was a primary, and told of a change.
+/// A role that was only inferred from the data directory must not be reported as a role change.
 #[test]
-fn after_a_reboot_a_former_primary_is_told_of_as_started() {
+fn after_a_reboot_a_former_primary_calls_on_start() {
     let calls = |earlier_call: bool| {
         let off = scene("node2", json!({}), json!({})).down().with(|scene| {
             scene.o.postgres.signal_file = false;
@@ -33,9 +33,9 @@ fn after_a_reboot_a_former_primary_is_told_of_as_started() {
     assert_eq!(calls(true), ["on_role_change replica"], "told of its stop");
 }
 
-/// It was noted without a call, and the address stayed on both nodes.
+/// Without the callback, a virtual IP address would stay on both nodes.
 #[test]
-fn a_standby_leader_that_was_replaced_is_told_of_as_a_replica() {
+fn a_replaced_standby_leader_calls_on_role_change() {
     let replaced =
         scene("node2", far(), json!({})).with(|scene| scene.m.role = Some(PgRole::StandbyLeader));
     let (decision, memory) = replaced.decide();
@@ -45,7 +45,7 @@ fn a_standby_leader_that_was_replaced_is_told_of_as_a_replica() {
 }
 
 #[test]
-fn the_stop_before_a_new_copy_is_told_once() {
+fn reinitializing_calls_on_stop_once() {
     let copying = scene("node2", json!({}), json!({})).down().with(|scene| {
         scene.m.server.was_running = true;
         scene.o.job = Some(RunningJob {

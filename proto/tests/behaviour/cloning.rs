@@ -1,9 +1,9 @@
-//! Members that have no data yet: what they copy from whom, when, and what others are told meanwhile.
+//! Members without data: when they clone, from which source, and what they publish meanwhile.
 
 use crate::fixture::*;
 
 #[test]
-fn a_copy_comes_from_the_same_site_if_a_member_there_offers_itself() {
+fn a_clone_prefers_a_source_in_the_same_site() {
     let source = |site: Option<&str>, dice: u64| {
         let mut copied = scene("node2", json!({}), json!({}));
         let all = [("node1", "south"), ("node3", "east"), ("node4", "west")];
@@ -50,13 +50,13 @@ fn a_copy_comes_from_the_same_site_if_a_member_there_offers_itself() {
     );
     assert_eq!([0, 1].map(|dice| source(None, dice)), [east.clone(), west]);
     assert_eq!(source(Some("north"), 0), east);
-    // The leader offers itself to everybody, and is the only one there.
+    // The leader is always a possible source, and is the only member in this site.
     assert_eq!(source(Some("south"), 0), follows("node1"));
 }
 
-/// The pauses between attempts grow up to a minute, and whoever asks for a new copy has removed what stood in its way.
+/// The retry delay grows up to a minute. An operator who requests `reinit` has presumably fixed the cause.
 #[test]
-fn a_copy_that_is_asked_for_begins_at_once_however_often_others_have_failed() {
+fn a_requested_reinit_skips_the_retry_delay() {
     let fails = |dir: DataDir| {
         scene("node2", json!({}), json!({})).down().with(|scene| {
             scene.o.postgres.data_dir = dir;
@@ -83,7 +83,7 @@ fn a_copy_that_is_asked_for_begins_at_once_however_often_others_have_failed() {
     }
 }
 
-/// As Patroni publishes it: the old data are gone, and the new ones are no standby yet.
+/// As in Patroni: the old data is gone, and the clone is not a standby yet.
 #[test]
 fn a_member_whose_data_are_being_copied_is_uninitialized() {
     let standing = |dir: DataDir, phase: Option<&str>| {

@@ -1,10 +1,10 @@
-//! Without etcd: promised time, and slots.
+//! Failsafe grants and replication slots while etcd is unavailable.
 
 use crate::fixture::*;
 use proto::core::judge::grant;
 
 #[test]
-fn time_that_was_promised_ends_with_a_record_that_was_released() {
+fn a_released_record_ends_a_failsafe_grant() {
     let record = |state: &str, epoch: u64| {
         json!({"v": 1, "owner": "node1", "epoch": epoch, "state": state, "seq": 3, "session": "life",
             "members": ["node1", "node2", "node3"], "w_ms": 10_000, "l_ms": 8_000})
@@ -29,12 +29,12 @@ fn time_that_was_promised_ends_with_a_record_that_was_released() {
             .0
     };
     assert_eq!(after(&record("released", 4)), "race-ask");
-    // What an etcd says that was restored from a backup is not about the primary that was promised time.
+    // A record from a restored backup of etcd says nothing about the primary that holds our grant.
     assert_eq!(after(&record("released", 3)), "race-not-allowed");
 }
 
 #[test]
-fn idle_slots_move_along_in_failsafe_mode_and_none_comes_or_goes() {
+fn in_failsafe_mode_idle_slots_advance_and_none_is_created_or_dropped() {
     let slot = |name: &str| SlotRow {
         name: name.into(),
         restart_lsn: Lsn(50),
@@ -74,7 +74,7 @@ fn idle_slots_move_along_in_failsafe_mode_and_none_comes_or_goes() {
 }
 
 #[test]
-fn a_primary_without_etcd_tells_where_its_slots_are() {
+fn a_failsafe_request_carries_the_slot_positions() {
     let failsafe =
         json!({"node1": "http://node1:8008/patroni", "node2": "http://node2:8008/patroni"});
     let primary = scene("node1", json!({"failsafe_mode": true}), json!({})).with(|scene| {
@@ -97,7 +97,7 @@ fn a_primary_without_etcd_tells_where_its_slots_are() {
     assert_eq!(told, Some(wanted), "{:?}", decision.reason);
 }
 
-/// The primary has no stream of a member that follows another one, only the member's word.
+/// The primary knows a cascading standby's position only from that member's response.
 #[test]
 fn a_primary_without_etcd_moves_the_slot_of_a_cascading_member() {
     let (key, record) = member("node3", "replica");
@@ -149,7 +149,7 @@ fn alone(mode: Value, challenge: Option<u64>, silent: u64) -> Fixture {
         })
 }
 
-/// For how long it asks the others to wait, if it asks.
+/// The duration of the failsafe grant that the leader requests, if it requests one.
 fn asks(scene: &Fixture) -> Option<Option<Duration>> {
     let (decision, _) = scene.decide();
     decision.actions.iter().find_map(|action| match action {
@@ -159,7 +159,7 @@ fn asks(scene: &Fixture) -> Option<Option<Duration>> {
 }
 
 #[test]
-fn where_all_members_are_ours_a_primary_goes_on_without_etcd_unless_its_owner_forbids_it() {
+fn without_patroni_members_failsafe_mode_is_on_unless_disabled() {
     let wait = Some(Duration::from_millis(8_600));
     assert_eq!(asks(&alone(json!(null), Some(8_600), 3)), Some(wait));
     assert_eq!(asks(&alone(json!(true), Some(8_600), 3)), Some(wait));
@@ -171,9 +171,9 @@ fn where_all_members_are_ours_a_primary_goes_on_without_etcd_unless_its_owner_fo
     );
 }
 
-/// Everybody has promised, a second ago.
+/// All members gave a failsafe grant a second ago.
 #[test]
-fn a_promise_moves_the_deadline_on_by_the_length_of_the_lease() {
+fn a_failsafe_grant_extends_the_deadline_by_the_lease_length() {
     let until = |silent: u64| {
         let scene = alone(json!(null), Some(8_600), silent).with(|scene| {
             let asked = MonoTime(NOW.0 - 1_000_000_000);
@@ -193,12 +193,12 @@ fn a_promise_moves_the_deadline_on_by_the_length_of_the_lease() {
     };
     assert_eq!(until(3), ("failsafe", 7));
     assert_eq!(until(600), ("failsafe", 7), "ten minutes without etcd");
-    // A member of version 0.1.0 that has come meanwhile takes the record over when it has stood still for 700 s.
+    // A member of version 0.1.0 that has joined meanwhile takes the record over when it has been unchanged for 700 s.
     assert_eq!(until(680), ("failsafe", 2));
 }
 
 #[test]
-fn whoever_has_promised_waits_for_as_long_as_the_primary_has_asked() {
+fn a_granting_member_waits_as_long_as_the_primary_has_requested() {
     let rule = |hold: Option<u64>, asked: u64| {
         let scene = scene("node2", json!({}), json!({})).key("leader", None);
         let scene = scene.with(|scene| {
@@ -219,9 +219,9 @@ fn whoever_has_promised_waits_for_as_long_as_the_primary_has_asked() {
     assert_eq!(rule(None, 31), "race-ask");
 }
 
-/// Every member of the scene is a Patroni, which promises nothing that nobody has chosen.
+/// All members here run Patroni, which honours failsafe mode only if it is configured.
 #[test]
-fn nobody_promises_time_beside_a_member_that_would_not() {
+fn by_default_no_failsafe_grant_is_given_while_a_patroni_member_exists() {
     let answer = |mode: Value, etcd: bool| {
         let mut scene = scene("node2", json!({"failsafe_mode": mode}), json!({}));
         scene.o.dcs.confirmed = etcd;

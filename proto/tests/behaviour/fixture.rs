@@ -1,4 +1,4 @@
-//! What one member sees, and what it is asked: the beginning of every row.
+//! The observation, memory and settings from which every test starts.
 
 pub use proto::config::{ClusterConfig, Settings, Tags};
 pub use proto::core::decision::{OperatorRequest, RequestOutcome};
@@ -204,7 +204,7 @@ impl Fixture {
         })
     }
 
-    /// The walreceiver is gone, and we have begun to doubt our branch.
+    /// The WAL receiver has stopped, and a divergence check is requested.
     pub fn doubts(self) -> Self {
         self.with(|scene| {
             if let Sql::Sample(sample) = &mut scene.o.postgres.sql {
@@ -249,7 +249,7 @@ impl Fixture {
         o
     }
 
-    /// Rule and job.
+    /// The rule that decides, and the job that it starts.
     pub fn job(&self) -> (String, Option<Job>) {
         let (decision, _) = self.decide();
         let job = decision.actions.iter().find_map(|action| match action {

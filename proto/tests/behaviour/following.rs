@@ -1,9 +1,9 @@
-//! Whom a standby follows; standby clusters.
+//! The choice of a standby's upstream, and standby clusters.
 
 use crate::fixture::*;
 
 #[test]
-fn nostream_lets_the_source_go_and_an_unknown_address_does_not() {
+fn nostream_removes_the_upstream_and_an_unknown_leader_address_keeps_it() {
     let (rule, job) = scene("node2", json!({}), json!({"nostream": true})).job();
     assert_eq!(rule, "change-upstream");
     assert!(
@@ -100,7 +100,7 @@ fn a_standby_cluster_begins_as_a_copy_of_the_remote_primary() {
         matches!(&job, Job::Clone { source: Some(from), follow, .. } if *from == remote() && *follow == remote()),
         "{job:?}"
     );
-    // When it is there, the keys are written.
+    // The keys are written when the clone has finished.
     let made = won.with(|scene| {
         scene.o.postgres.data_dir = DataDir::Initialised;
         scene.o.finished = Some(proto::core::seen::Finished {
@@ -186,7 +186,7 @@ fn a_primary_whose_cluster_became_a_standby_cluster_stops_and_follows() {
     );
 }
 
-/// The stop of a standby has no end of WAL to wait for; the request was dropped for the lack of one.
+/// A stopped standby has no end of WAL, and the handover must not fail for that reason.
 #[test]
 fn a_standby_leader_hands_over_without_an_end_of_wal() {
     let stopped = scene("node1", far(), json!({}))
@@ -212,8 +212,8 @@ fn a_standby_leader_hands_over_without_an_end_of_wal() {
     assert!(memory.stepping_down.is_some());
 }
 
-/// The record of a cluster whose last one was deleted by hand may begin below what a member has on its disk: it
-/// ordered the same note a thousand times a second.
+/// After a manual deletion, the record may restart below the epoch on disk. Trying to store the lower epoch would cause
+/// a busy loop.
 #[test]
 fn the_epoch_on_disk_does_not_go_back() {
     let notes = |on_disk: u64| {
@@ -269,10 +269,10 @@ fn told(timeline: u32, position: u64) -> impl Fn(&mut Fixture) {
 }
 
 /// What a WAL receiver reports first is how far it has replayed, and its source counts that, on whatever timeline it
-/// was: a standby that was ahead of the new leader acknowledged commits that it did not have
+/// was: a standby that is ahead of the new leader would acknowledge commits that it does not have
 /// (`real_postgres/jobs.rs::a_diverged_standby_acknowledges_what_it_does_not_have`).
 #[test]
-fn a_leader_is_connected_to_only_when_it_is_known_to_have_as_much() {
+fn a_standby_connects_only_to_a_leader_that_is_known_to_have_its_wal() {
     let alone = Job::Follow {
         follow: Upstream::None,
     };
@@ -281,7 +281,7 @@ fn a_leader_is_connected_to_only_when_it_is_known_to_have_as_much() {
         assert_eq!(rule, "check-lineage");
         job
     };
-    // What goes on coming from elsewhere would be missing in the comparison.
+    // The comparison would miss WAL that still arrives from the old upstream.
     assert_eq!(checks(new_leader()), Some(alone.clone()));
     assert_eq!(checks(new_leader().with(told(1, 500))), Some(alone));
 
@@ -298,7 +298,7 @@ fn a_leader_is_connected_to_only_when_it_is_known_to_have_as_much() {
     let has_as_much = uncompared.clone().with(told(1, 100));
     assert_eq!(has_as_much.job(), ("change-upstream".into(), Some(follow)));
 
-    // Once it is a primary, its history tells.
+    // Once the leader is a primary, its timeline history decides.
     let primary = uncompared.key("members/node1", Some(&member("node1", "primary").1));
     let asks = |action: &Action| matches!(action, Action::AskLineage { .. });
     assert!(primary.decide().0.actions.iter().any(asks));
@@ -310,7 +310,7 @@ fn a_leader_is_connected_to_only_when_it_is_known_to_have_as_much() {
 
 /// A restarted agent does not know which upstream was configured before.
 #[test]
-fn a_new_agent_takes_a_stream_of_the_leaders_timeline_for_the_leaders() {
+fn a_restarted_agent_accepts_a_stream_on_the_leaders_timeline() {
     let found = |timeline: u32| {
         let scene = scene("node2", json!({}), json!({}));
         scene.with(|scene| {
@@ -333,9 +333,9 @@ fn a_new_agent_takes_a_stream_of_the_leaders_timeline_for_the_leaders() {
     );
 }
 
-/// Where its WAL ends is known when it runs.
+/// The end of a crashed server's WAL is known only after it has started.
 #[test]
-fn a_crashed_primary_comes_back_alone_until_it_was_compared() {
+fn a_crashed_primary_starts_without_an_upstream_until_timelines_are_compared() {
     let crashed = scene("node2", json!({}), json!({})).down().with(|scene| {
         scene.o.postgres.conf.upstream = Upstream::None;
         scene.o.postgres.signal_file = false;
@@ -356,9 +356,8 @@ fn a_crashed_primary_comes_back_alone_until_it_was_compared() {
     );
 }
 
-/// 5 % of packets were lost while the primary was stopped. Before it streams nothing bounds a WAL receiver
-/// but TCP, whose keepalives begin after two hours; with a leader, without one, in pause and
-/// without etcd.
+/// Only TCP limits a connecting WAL receiver, and keepalives begin after two hours. The agent's limit applies with or
+/// without a leader, during a pause, and without etcd.
 #[test]
 fn a_wal_receiver_does_not_connect_for_ever() {
     let ends = |scene: Fixture, secs: u64| {
@@ -393,9 +392,9 @@ fn a_wal_receiver_does_not_connect_for_ever() {
     assert!(!ends(busy, 10), "what it is told next may end it");
 }
 
-/// Somebody led while it was down, and positions from before that counted when the lock was free again.
+/// Another member may have led while this one was down, so positions from the previous race must not count.
 #[test]
-fn a_race_begins_when_the_lock_is_free_this_time() {
+fn positions_from_an_earlier_race_do_not_count() {
     let since = |scene: Fixture| {
         let known = scene.with(|scene| {
             scene.m.race.free_since = Some(NOW - Duration::from_secs(1));
@@ -422,10 +421,9 @@ fn a_race_begins_when_the_lock_is_free_this_time() {
     assert_eq!(same.decide().1.race.free_since, same.m.race.free_since);
 }
 
-/// etcd was emptied while it was rewound. Without its source it was starting for minutes, since nothing tells
-/// another one to a server that has not come up.
+/// Without an upstream, as after etcd was emptied, a rewound server would stay in startup for minutes.
 #[test]
-fn what_was_rewound_is_not_started_without_a_source() {
+fn a_rewound_server_is_not_started_without_an_upstream() {
     let rewound = |state: RewindState| {
         scene("node2", json!({}), json!({}))
             .down()
@@ -449,9 +447,9 @@ fn what_was_rewound_is_not_started_without_a_source() {
     );
 }
 
-/// It was stopped before the end of its lease, and its sessions were cut, although it writes nothing.
+/// A standby leader writes nothing, so there is no reason to terminate its sessions when the lease expires.
 #[test]
-fn a_standby_leader_runs_on_without_etcd() {
+fn a_standby_leader_keeps_running_without_etcd() {
     let leads = |seconds: u64| {
         scene("node1", far(), json!({})).with(|scene| {
             scene.o.now = NOW + Duration::from_secs(seconds);
@@ -469,7 +467,7 @@ fn a_standby_leader_runs_on_without_etcd() {
     assert!(decision.actions.contains(&Action::Disarm), "{decision:?}");
     assert_eq!(called(&decision), []);
     assert_eq!(leads(40).job(), stays);
-    // S2: one that writes, or is about to, ends with its lease.
+    // S2: a server that accepts writes, or is about to, is stopped with its lease.
     let promoted = leads(25).with(|scene| {
         if let Sql::Sample(sample) = &mut scene.o.postgres.sql {
             sample.in_recovery = false;

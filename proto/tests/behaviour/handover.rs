@@ -1,11 +1,11 @@
-//! Requests for another leader: to a member that lags, and while a promotion stands still.
+//! Switchover and failover requests, with a lagging candidate or a stalled promotion.
 
 use super::requests::{FAILOVER, SWITCHOVER, asked, running};
 use crate::fixture::*;
 
 const MB: u64 = 1 << 20;
 
-/// node1 has written so much more than it has published last, and node2 has received so much of that.
+/// node1 is `written` bytes ahead of its published position, and node2 has `received` bytes of these.
 fn wrote(request: &str, written: u64, received: u64) -> Fixture {
     asked(request, json!({})).with(|scene| {
         if let Sql::Sample(sample) = &mut scene.o.postgres.sql {
@@ -38,7 +38,7 @@ fn a_member_that_lags_is_refused_before_anything_is_stopped() {
         assert_eq!(decision.reason.rule(), "handover-refused");
         let why = memory.leader_request.refused.expect("a reason").why;
         assert!(why.contains("node2 is 12 MB behind"), "{why}");
-        // Where much is written, the last published position is old, and so is what node2 has told.
+        // Under heavy writes, both the published position and node2's reported position are outdated.
         let (rule, _) = wrote(request, 12 * MB, 12 * MB).job();
         assert_eq!(rule, "handover-stop");
     }
@@ -81,7 +81,7 @@ fn the_candidate_loads_the_configuration_of_its_promotion_early() {
 }
 
 #[test]
-fn another_standby_lets_go_of_the_leader_when_its_stream_has_ended() {
+fn in_a_switchover_other_standbys_drop_their_upstream_when_the_stream_ends() {
     let record = json!({"v": 1, "owner": "node1", "epoch": 3, "state": "held", "seq": 3, "session": "other",
         "members": ["node1", "node2", "node3"], "l_ms": 5000, "w_ms": 5600});
     let job = |request: Option<&str>, streams: bool, source: Upstream| {
@@ -132,16 +132,16 @@ fn promotion_hangs(request: Option<&str>, seconds: u64) -> Fixture {
 }
 
 #[test]
-fn a_request_ends_a_promotion_that_stands_still() {
+fn a_failover_request_aborts_a_stalled_promotion() {
     assert_eq!(promotion_hangs(None, 10).job().0, "job-running");
     let (decision, memory) = promotion_hangs(Some(FAILOVER), 10).decide();
     assert_eq!(decision.reason.rule(), "promotion-stuck");
     assert!(decision.actions.contains(&Action::Cancel(JobId(3))));
     assert!(memory.stepping_down.is_some(), "the lock goes next");
-    // It may be over in a moment.
+    // A promotion that has just begun is not aborted.
     let (rule, _) = promotion_hangs(Some(FAILOVER), 0).job();
     assert_eq!(rule, "job-running");
-    // Nobody is better off with a member that cannot lead either.
+    // The promotion is not aborted for a candidate that cannot lead either.
     let silent = promotion_hangs(Some(FAILOVER), 10).with(|scene| {
         let answer = scene.o.peers.get_mut(&"node2".into()).expect("answered");
         answer.status = None;

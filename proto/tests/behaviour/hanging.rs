@@ -141,7 +141,7 @@ fn a_failover_from_a_stalled_primary_is_not_called_manual() {
 }
 
 #[test]
-fn a_standby_that_has_left_synchronous_duty_and_stopped_shows_its_own_tags() {
+fn a_stopped_standby_no_longer_publishes_the_temporary_nosync_tag() {
     let publishes_nosync = |standby: Fixture| {
         let standby = standby.with(|scene| {
             scene.o.wishes.shutdown = true;

@@ -1,8 +1,8 @@
-//! A member's memory as journals have it: all fields side by side, whatever they belong to.
+//! The journal format of a member's memory: all fields in one flat object.
 
 use crate::fixture::*;
 
-/// Every field, each with something in it.
+/// Every field, each with a non-default value.
 const WRITTEN: &str = r#"{
     "began": 1, "last_rule": "following", "role": "Replica", "seen_job": 2, "epoch_seen": 3, "paused_at": 4,
     "was_paused": true,
@@ -53,7 +53,7 @@ fn as_far_as(written: &Value, kept: &Value) -> Value {
 /// Fields of released versions that no rule reads any more.
 const RETIRED: [&str; 2] = ["sql_asked", "found_alive"];
 
-/// Every field of `written` comes back, when it was read and is written again.
+/// Asserts that every field of `written` survives deserializing and serializing.
 fn assert_is_kept(written: &Map<String, Value>) {
     let memory: Memory = serde_json::from_value(written.clone().into()).expect("a memory");
     let again = serde_json::to_value(&memory).expect("an object");
@@ -78,7 +78,7 @@ fn each_field_is_read_from_a_journal_and_written_as_it_was() {
 }
 
 #[test]
-fn moments_that_the_released_version_wrote_are_read_whole() {
+fn decision_inputs_from_the_released_version_are_read_completely() {
     let corpus = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/corpus/decision");
     let mut read = 0;
     for file in std::fs::read_dir(corpus).expect("the corpus") {

@@ -19,7 +19,7 @@ fn ours(name: &str, tags: &Value) -> (String, String) {
     (format!("members/{name}"), record.to_string())
 }
 
-/// node1 is silent, and both standbys have promised to follow it no more: where their WAL ends, and their tags.
+/// node1 is unresponsive and both standbys have cut it off, with these WAL positions and tags.
 fn cut_off(me: &str, more: Value, ends: [u64; 2], tags: [Value; 2]) -> Fixture {
     let mut dynamic = json!({"synchronous_mode": "quorum"});
     for (key, value) in object(more) {
@@ -60,7 +60,7 @@ fn rules(more: &Value, ends: [u64; 2], tags: [Value; 2]) -> [String; 2] {
 }
 
 #[test]
-fn a_quorum_prefers_whom_an_election_prefers() {
+fn quorum_failover_prefers_the_same_candidate_as_the_leader_race() {
     let plain = || json!({});
     let chosen = |ends, tags| rules(&plain(), ends, tags);
     let (second, third) = (
@@ -82,7 +82,7 @@ fn a_quorum_prefers_whom_an_election_prefers() {
 }
 
 #[test]
-fn a_quorum_makes_nobody_lead_whom_an_election_would_not() {
+fn quorum_failover_excludes_the_same_members_as_the_leader_race() {
     let nobody = |more: Value, key: &str, value: &str| {
         for me in ["node2", "node3"] {
             let plain = [json!({}), json!({})];
@@ -104,7 +104,7 @@ fn a_quorum_makes_nobody_lead_whom_an_election_would_not() {
             );
         }
     };
-    // The one that may lead lacks what the other has, which may have been acknowledged.
+    // The eligible standby lacks WAL that the other one has, and that may have been acknowledged.
     let tags = [json!({"nofailover": true}), json!({})];
     let found = rules(&json!({}), [120, 100], tags);
     assert_eq!(found, ["race-not-best", "leave-to-promised"]);
@@ -141,9 +141,9 @@ fn a_quorum_waits_for_a_member_that_cannot_lead_now() {
     assert_eq!(held_back(promised), "race-not-allowed");
 }
 
-/// node2 has promised five seconds ago, and nobody else has.
+/// Only node2 has recorded a cut-off, five seconds ago.
 #[test]
-fn a_promise_is_withdrawn_when_the_leader_says_that_it_leads() {
+fn a_cut_off_is_withdrawn_when_the_leader_confirms_that_it_leads() {
     let rule = |lease_left: Option<u64>| {
         let record = json!({"v": 1, "owner": "node1", "epoch": EPOCH, "state": "held", "seq": 3,
             "session": "other", "members": ["node1", "node2", "node3"], "w_ms": 604_800_000,
@@ -199,7 +199,7 @@ fn asked_for_node2(request: &str) -> Fixture {
 }
 
 #[test]
-fn a_named_candidate_has_its_time_from_the_request_on() {
+fn the_grace_period_of_a_named_candidate_starts_with_the_request() {
     let clears = |scene: &Fixture| {
         let (decision, memory) = scene.decide();
         assert_eq!(decision.reason.rule(), "race-leave");
@@ -228,7 +228,7 @@ fn a_named_candidate_has_its_time_from_the_request_on() {
         }
         scene
     };
-    // node2 is a Patroni here, which looks around once in a cycle of ten seconds.
+    // node2 runs Patroni here, which checks etcd once per cycle of ten seconds.
     assert!(!clears(&later(14)).0);
     assert!(clears(&later(16)).0, "it does not take the lock");
     let member = ours("node2", &json!({}));
@@ -238,7 +238,7 @@ fn a_named_candidate_has_its_time_from_the_request_on() {
 }
 
 #[test]
-fn a_standby_whose_pre_promote_said_no_goes_on_serving_reads() {
+fn a_standby_whose_pre_promote_failed_keeps_serving_reads() {
     let disarms = |end: JobEnd| {
         let scene = scene("node2", json!({}), json!({}))
             .key("leader", None)
@@ -261,7 +261,7 @@ fn a_standby_whose_pre_promote_said_no_goes_on_serving_reads() {
         decision.actions.contains(&Action::Disarm)
     };
     assert!(disarms(JobEnd::Failed(Failure::PrePromote("no".into()))));
-    // It may have been ordered, and still come.
+    // After any other failure, PostgreSQL may have been signalled and may still finish the promotion.
     assert!(!disarms(JobEnd::Failed(Failure::Other(
         "no session".into()
     ))));
@@ -333,14 +333,14 @@ fn a_peer_that_replays_its_own_wal_is_waited_for_but_not_for_ever() {
     };
     assert_eq!(rule(json!({}), 9), "race-not-best");
     assert_eq!(rule(json!({}), 11), "race-claim");
-    // What was acknowledged last may be there alone.
+    // That peer may be the only one with the last acknowledged commits.
     let quorum = json!({"synchronous_mode": "quorum"});
     assert_eq!(rule(quorum, 600), "race-not-best");
 }
 
-/// The promotion failed, or its power did: nobody has ever led on that timeline.
+/// The promotion failed or the machine lost power, so the reserved timeline never had a leader.
 #[test]
-fn a_timeline_that_was_claimed_and_never_led_outdates_nobody() {
+fn an_unused_timeline_reservation_disqualifies_no_member() {
     let rule = |key: &str, value: Value| {
         scene("node3", json!({"check_timeline": true}), json!({}))
             .key("leader", None)
@@ -376,7 +376,7 @@ fn a_timeline_that_was_claimed_and_never_led_outdates_nobody() {
 
 /// Clients and other servers are in the site of the last leader. If the standby there does not lead, another one does.
 #[test]
-fn of_standbys_that_are_equally_far_the_one_in_the_leaders_site_leads() {
+fn with_equal_positions_the_standby_in_the_leaders_site_wins() {
     let rule = |site: &str, tags: Value, free: u64| {
         let mut race = scene("node2", json!({}), tags).key("leader", None);
         for (name, site) in [("node1", "west"), ("node2", site), ("node3", "west")] {

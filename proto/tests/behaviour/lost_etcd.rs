@@ -4,7 +4,7 @@ use crate::fixture::*;
 use proto::core::seen::LastLocked;
 use std::collections::BTreeMap;
 
-/// node1 runs as the primary of three, and finds etcd emptied a moment ago. Fenced failover was possible before.
+/// node1 runs as the primary of three, and finds etcd emptied a moment ago. Quorum failover was possible before.
 fn emptied(dynamic: Value) -> Fixture {
     let mut scene = scene("node1", dynamic, json!({}));
     scene.keys.clear();
@@ -55,10 +55,10 @@ fn claims(scene: &Fixture) -> bool {
     scene.decide().0.actions.iter().any(lock)
 }
 
-/// It stood still while a quorum cut it off and another took over, etcd was emptied before it went on, and it led
-/// on in the old line of WAL; the others threw the new one away.
+/// A quorum failover may have happened while the primary was stalled, before etcd was emptied. If the old primary
+/// remained the leader, the other members would discard the newer commits.
 #[test]
-fn a_running_primary_asks_the_others_before_it_leads_on() {
+fn a_running_primary_queries_the_members_before_reclaiming_the_lock() {
     let unasked = emptied(quorum());
     let (decision, _) = unasked.decide();
     assert_eq!(decision.reason.rule(), "race-ask");
@@ -82,7 +82,8 @@ fn a_running_primary_asks_the_others_before_it_leads_on() {
     assert!(matches!(job, Some(Job::Stop { .. })), "{job:?}");
 }
 
-/// It stopped at once, and led again only after `ttl`: the record was missed before the rest of the new etcd was read.
+/// The record may be found missing before the rest of the new etcd is read. Stopping at once would cause an outage of
+/// `ttl`.
 #[test]
 fn a_primary_whose_record_has_vanished_waits_for_the_reason_while_its_lease_lasts() {
     let held = json!({"v": 1, "epoch": 1, "owner": "node1", "session": "life", "seq": 7, "state": "held",
@@ -117,9 +118,9 @@ fn a_primary_that_hears_from_nobody_stops_before_its_lease_ends() {
     assert!(matches!(job, Some(Job::Stop { .. })), "{job:?}");
 }
 
-/// Nobody can have taken over then without the lease having ended.
+/// In these cases no member can have taken over before the lease has expired.
 #[test]
-fn without_fenced_failover_or_in_pause_it_leads_on_at_once() {
+fn without_quorum_failover_or_in_pause_the_primary_reclaims_the_lock_at_once() {
     let no_votes = json!({"synchronous_mode": "quorum", "garden": {"quorum_failover": false}});
     let no_record = json!({"synchronous_mode": "quorum", "garden": {"record_lease": false}});
     for dynamic in [json!({}), no_votes, no_record, paused()] {
@@ -127,9 +128,9 @@ fn without_fenced_failover_or_in_pause_it_leads_on_at_once() {
     }
 }
 
-/// The last primary, restarted, must not win with what it has when somebody has led since.
+/// A restarted former primary must not win if another member has led since.
 #[test]
-fn the_last_primary_is_none_when_another_knows_of_a_later_epoch() {
+fn a_former_primary_does_not_lead_if_a_peer_knows_a_later_epoch() {
     let restarted = |epoch: u64| {
         let answers = told(&[("node2", Some(epoch)), ("node3", Some(1))]);
         emptied(quorum()).with(answers).with(|scene| {
@@ -150,10 +151,9 @@ fn the_last_primary_is_none_when_another_knows_of_a_later_epoch() {
     assert!(!outdated.decide().1.leading.last_primary);
 }
 
-/// A record that cannot be read was deleted, and an agent that knew of no epoch led: those who had later ones on
-/// their disks had no vote any more.
+/// After the record is deleted, a lower epoch would leave members with a higher one on disk without a vote.
 #[test]
-fn the_next_record_begins_above_what_peers_know_of() {
+fn the_next_epoch_exceeds_all_epochs_that_peers_know() {
     let epoch = |told_of: Option<u64>| {
         let scene = scene("node1", json!({}), json!({})).with(told(&[("node2", told_of)]));
         let scene = scene.with(|scene| {
@@ -185,7 +185,7 @@ fn the_next_record_begins_above_what_peers_know_of() {
     assert_eq!(epoch(Some(5)), Some(6));
 }
 
-/// A restarted standby that was the primary of its data last, or looks like it, and has waited long enough.
+/// A restarted standby whose data directory last ran as a primary. Its wait after the loss of etcd is over.
 fn restarted(led: Option<u64>, followed: u64) -> Fixture {
     let answers = told(&[("node2", Some(1)), ("node3", Some(1))]);
     emptied(quorum()).with(answers).with(|scene| {
@@ -204,8 +204,7 @@ fn restarted(led: Option<u64>, followed: u64) -> Fixture {
     })
 }
 
-/// It had been promoted by hand, stopped, and its agent started again: of its data it was the primary last (seed
-/// 3405767).
+/// After a manual promotion, a stop and a restart of the agent, the data directory looks like that of the last primary.
 #[test]
 fn a_standby_that_was_promoted_by_hand_is_not_the_last_primary() {
     assert!(claims(&restarted(Some(1), 1)));
@@ -226,7 +225,7 @@ fn a_standby_that_was_promoted_by_hand_is_not_the_last_primary() {
 
 /// An epoch has one leader: a newer timeline of somebody who knows of no later one was promoted by hand.
 #[test]
-fn who_led_last_does_not_yield_to_a_timeline_that_was_made_by_hand() {
+fn the_last_leader_does_not_yield_to_a_manually_created_timeline() {
     let newer = |epoch: u64, native: bool| {
         restarted(Some(2), 2).with(|scene| {
             scene.m.epoch_seen = Epoch(2);
@@ -261,10 +260,10 @@ fn who_led_last_does_not_yield_to_a_timeline_that_was_made_by_hand() {
     assert!(!claims(&ordered(newer(0, true))), "a Patroni knows of none");
 }
 
-/// An operator deleted the record while nobody led, and promoted a standby that stopped again: it had not enough votes,
-/// and the last primary took its newer timeline for a leader's, so nobody led.
+/// The record was deleted, and a manually promoted standby lacks votes. If the last primary deferred to that standby's
+/// newer timeline, the cluster would have no leader.
 #[test]
-fn who_led_last_leads_again_after_its_record_was_deleted() {
+fn the_last_leader_leads_again_after_its_record_was_deleted() {
     let deleted =
         |history: &str, capable: bool, epoch: u64| {
             let scene = scene("node1", json!({}), json!({}));
@@ -313,7 +312,7 @@ fn who_led_last_leads_again_after_its_record_was_deleted() {
     assert!(!deleted("", false, 1), "a Patroni may have been promoted");
 }
 
-/// Its record stood still, while the primary was promised time.
+/// The record may be unchanged while the real primary continues under a failsafe grant.
 #[test]
 fn a_standby_that_was_promoted_by_hand_takes_no_free_lock() {
     let held = json!({
@@ -338,10 +337,10 @@ fn a_standby_that_was_promoted_by_hand_takes_no_free_lock() {
     assert!(matches!(running(None).job().1, Some(Job::Stop { .. })));
 }
 
-/// A leader by `/leader` has no epoch. It noted that it had led in none, and when etcd was emptied again before the
-/// next record was there, it took itself for promoted by hand and stopped (seeds 4298997, 4474407, 5034759).
+/// Compatible mode has no epochs. If the leader forgot its last epoch and etcd were emptied again, it would mistake
+/// itself for manually promoted and stop.
 #[test]
-fn who_leads_without_a_record_has_still_led_in_the_last_epoch() {
+fn a_leader_in_compatible_mode_remembers_its_last_epoch() {
     let before = Led {
         epoch: Epoch(3),
         native: true,

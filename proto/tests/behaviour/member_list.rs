@@ -210,7 +210,7 @@ fn a_synchronous_standby_with_etcd_grants_time_only_while_it_streams() {
 }
 
 #[test]
-fn no_time_is_granted_beside_an_agent_that_the_leader_does_not_ask() {
+fn no_failsafe_grant_is_given_while_an_unlisted_member_exists() {
     let beside = |name: &str, address: &str| {
         let scene = abandoned(json!({}), &["node1", "node2"]);
         grants(&scene.key(&format!("members/{name}"), Some(&agent(name, address))))
@@ -263,7 +263,7 @@ fn an_absent_member_is_forgotten_with_its_slot() {
 }
 
 #[test]
-fn a_promise_is_withdrawn_when_a_takeover_by_promises_is_off() {
+fn a_cut_off_is_withdrawn_when_quorum_failover_is_disabled() {
     let sync = r#"{"leader": "node1", "sync_standby": "node2"}"#;
     for (dynamic, expected) in [
         (json!({"synchronous_mode": true}), "wait-promises"),
@@ -349,7 +349,7 @@ fn a_later_leader_that_a_peer_has_reported_is_remembered_when_the_peer_falls_sil
 }
 
 #[test]
-fn a_record_stays_visible_and_its_lease_grows_while_a_listed_member_is_absent() {
+fn while_a_listed_member_is_absent_the_record_is_still_rewritten_and_the_lease_is_longer() {
     let terms = |listed: &[&str]| {
         let visible = record(json!({"challenge_ms": null, "challenger": null}));
         let scene = abandoned(json!({}), listed)

@@ -2,7 +2,7 @@
 
 use crate::fixture::*;
 
-/// Only the leader of a one-member cluster was affected: nobody else could make it in its place.
+/// This matters in a cluster of one member, where no other member could bootstrap instead.
 #[test]
 fn a_bootstrap_that_was_killed_is_begun_again() {
     let left = |what: &str| {
@@ -24,7 +24,7 @@ fn a_bootstrap_that_was_killed_is_begun_again() {
 }
 
 #[test]
-fn a_server_that_ran_before_the_agent_is_told_of_once() {
+fn an_already_running_server_calls_on_start_once() {
     let fresh = scene("node2", json!({}), json!({})).with(|scene| {
         scene.m.server.callback_called = false;
         scene.m.role = None;
@@ -38,14 +38,14 @@ fn a_server_that_ran_before_the_agent_is_told_of_once() {
 }
 
 #[test]
-fn a_member_whose_required_watchdog_cannot_be_used_does_not_stand() {
+fn a_member_with_an_unusable_required_watchdog_is_no_candidate() {
     let free = scene("node2", json!({}), json!({}))
         .key("leader", None)
         .with(|scene| scene.o.watchdog_failed = true);
     assert_eq!(free.job().0, "race-not-allowed");
 }
 
-/// Conditions are looked at when the time has come.
+/// The conditions are evaluated at the scheduled time.
 #[test]
 fn a_scheduled_restart_keeps_its_conditions() {
     let outcome =
@@ -81,8 +81,7 @@ fn a_scheduled_restart_keeps_its_conditions() {
     }
 }
 
-/// What it starts now is stopped again at once: its lease is almost over. It came up as a standby and went
-/// down some four times before the deadline (L10).
+/// The lease is about to expire, so PostgreSQL would be started and stopped repeatedly (L10).
 #[test]
 fn a_leader_that_has_almost_no_lease_left_starts_nothing() {
     let at = |seconds: u64| {
@@ -105,11 +104,10 @@ fn a_leader_that_has_almost_no_lease_left_starts_nothing() {
     );
 }
 
-/// A leader by `/leader` had been cut off past its deadline, and its etcd lease stood still: it wrote the
-/// key five hundred times a second, on the session that it was on, until the keeper had an answer (L10, seed
-/// 12589413).
+/// The deadline has passed, but etcd still has the lease. Rewriting `/leader` would loop until the next keepalive is
+/// answered (L10).
 #[test]
-fn a_key_that_is_on_our_session_is_not_written_anew() {
+fn a_leader_key_on_our_session_is_not_rewritten() {
     let over = |session: i64| {
         let over = scene("node1", json!({}), json!({})).down().with(|scene| {
             scene.o.now = NOW + Duration::from_secs(40);
@@ -133,8 +131,8 @@ fn a_key_that_is_on_our_session_is_not_written_anew() {
     assert_eq!(over(7), ("inherit".into(), true), "an earlier life's");
 }
 
-/// Its disk was full: it started as a standby, ended in the promotion, was started again, and each start
-/// that succeeded made it forget the promotions that had not. It kept the lock for minutes (L10).
+/// With a full disk, each start as a standby succeeds and each promotion fails. If a start reset the count of failed
+/// promotions, the member would keep the lock for minutes (L10).
 #[test]
 fn a_leader_whose_promotions_fail_after_each_start_steps_aside() {
     let leader = scene("node1", json!({}), json!({})).with(|scene| {
@@ -191,8 +189,7 @@ fn a_leader_whose_promotions_fail_after_each_start_steps_aside() {
     );
 }
 
-/// Its own key went with its lease, and it took itself for a Patroni: it led by `/leader` for a moment, and the next
-/// lease that was taken away was the lock.
+/// An expired member key must not switch the cluster to compatible mode, in which losing the etcd lease loses the lock.
 #[test]
 fn a_leader_without_a_key_of_its_own_goes_on_leading_by_the_record() {
     let compatible = |ours: bool, theirs: bool| {
@@ -251,8 +248,8 @@ fn a_member_publishes_its_site() {
     assert!(value.contains(r#""site":"west""#), "{value}");
 }
 
-/// All members were lost at once, and the leader does not come back. Who was to be compared with it first would not run
-/// when somebody has to take over.
+/// After all members have failed, the leader may never return. A standby that waited to compare timelines with it could
+/// not take over.
 #[test]
 fn a_stopped_standby_does_not_wait_for_a_leader_that_is_gone() {
     let comes_back = |state: ControlState| {
@@ -275,13 +272,13 @@ fn a_stopped_standby_does_not_wait_for_a_leader_that_is_gone() {
     assert_eq!(rule, "start-standby");
     let alone = |job: &Job| matches!(job, Job::StartStandby { follow, .. } if !follow.streams());
     assert!(job.as_ref().is_some_and(alone), "{job:?}");
-    // Its leader mostly answers that it has to be rewound.
+    // A crashed primary waits, because it usually needs a rewind.
     let crashed = comes_back(ControlState::InProduction);
     assert_eq!(crashed, ("check-lineage".into(), None));
 }
 
-/// The certificate of the new leader cannot be verified, or the password is wrong. The old primary stayed down for ever,
-/// where Patroni runs it as a standby without a stream.
+/// The certificate of the new leader cannot be verified, or the password is wrong. Like Patroni, the agent runs the old
+/// primary as a standby without a stream.
 #[test]
 fn an_old_primary_that_cannot_log_in_to_the_leader_runs_without_a_stream() {
     let returns = |history: &str, result: TaskResult| {
@@ -316,14 +313,14 @@ fn an_old_primary_that_cannot_log_in_to_the_leader_runs_without_a_stream() {
     assert_eq!(rule, "start-standby");
     let alone = |job: &Job| matches!(job, Job::StartStandby { follow, .. } if !follow.streams());
     assert!(job.as_ref().is_some_and(alone), "{job:?}");
-    // It runs, and still says why it does not stream.
+    // The running standby still reports why it does not stream.
     let runs = scene("node2", json!({}), json!({})).doubts().with(|scene| {
         scene.o.postgres.conf.upstream = Upstream::None;
         scene.o.outcomes = later.o.outcomes.clone();
     });
     assert_eq!(runs.job(), ("wait-login".into(), None));
 
-    // The cluster went on without what it has written, so pg_rewind has to come first.
+    // `/history` shows that its WAL has diverged, so pg_rewind must run first.
     let (reason, later) = returns(r#"[[1,40,"why","then","node1"]]"#, refused());
     let told = reason.to_string();
     assert!(
@@ -332,7 +329,7 @@ fn an_old_primary_that_cannot_log_in_to_the_leader_runs_without_a_stream() {
     );
     assert_eq!(later.job(), ("diverged".into(), None));
 
-    // A leader that is gone has refused nothing.
+    // An unreachable leader does not count as a refused login.
     let silent = TaskResult::Failed("no answer".into());
     let (_, later) = returns("[]", silent);
     assert_eq!(later.job(), ("check-lineage".into(), None));

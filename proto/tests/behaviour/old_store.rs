@@ -15,7 +15,7 @@ fn led_by(leader: Option<&str>) -> impl Fn(&mut Fixture) + use<> {
     }
 }
 
-/// A member without data, in front of a v3 store that knows nothing.
+/// A member without data, and an empty v3 store.
 fn newcomer() -> Fixture {
     let mut scene = scene("node2", json!({}), json!({})).down();
     scene.keys.clear();
@@ -42,9 +42,9 @@ fn no_second_cluster_is_made_beside_one_in_the_old_store() {
     }
 }
 
-/// Its agents were exchanged one after the other in pause, and somebody ended the pause too early.
+/// The members are migrated one by one during a pause, and the pause was ended too early.
 #[test]
-fn a_standby_that_has_moved_does_not_lead_while_its_leader_has_not() {
+fn a_migrated_standby_does_not_lead_while_the_leader_is_in_the_v2_store() {
     let moved = scene("node2", json!({}), json!({})).key("leader", None);
     assert!(rule(&moved).starts_with("race"), "{}", rule(&moved));
     assert_eq!(
@@ -60,7 +60,7 @@ fn a_standby_that_has_moved_does_not_lead_while_its_leader_has_not() {
             rule(&last)
         );
     }
-    // A cluster that has moved does not hang on a store that nobody needs any more.
+    // A migrated cluster does not wait for an unreadable v2 store.
     let unread = moved.with(|scene| scene.o.dcs.old_store = OldStore::Unread);
     assert!(rule(&unread).starts_with("race"), "{}", rule(&unread));
     let led = scene("node2", json!({}), json!({})).with(led_by(Some("node1")));

@@ -1,8 +1,8 @@
-//! What the owner of a data directory allows is done with it, and nothing else.
+//! A data directory is removed or rewound only as the settings allow.
 
 use crate::fixture::*;
 
-/// A standby that is down, in whose data directory this was found; node1 leads.
+/// A stopped standby whose data directory is unfinished for this reason; node1 leads.
 fn found(what: &str) -> Fixture {
     let dir = DataDir::Unfinished(what.into());
     let scene = scene("node2", json!({}), json!({})).down();
@@ -18,7 +18,7 @@ fn asked(scene: &mut Fixture) {
 
 /// An owner who forbids the removal wants to look at the directory first.
 #[test]
-fn a_half_rewound_directory_is_copied_anew_only_where_its_owner_allows_it() {
+fn a_half_rewound_directory_is_reinitialized_only_if_the_settings_allow_it() {
     let half = found("rewind");
     assert_eq!(half.job(), ("left-alone".into(), None));
     let nobody = half.clone().key("leader", None);
@@ -46,18 +46,18 @@ fn a_half_rewound_directory_is_copied_anew_only_where_its_owner_allows_it() {
     }
 }
 
-/// It holds what was fetched until then, and nothing of its owner's.
+/// An interrupted clone holds no unique data.
 #[test]
-fn a_copy_that_the_agent_began_itself_is_begun_again() {
+fn an_interrupted_clone_is_repeated() {
     let (rule, job) = found("clone by pg_basebackup").job();
     assert_eq!(rule, "recopy");
     assert!(matches!(job, Some(Job::Reinitialize { wish: None, .. })));
 }
 
-/// A cluster whose control file was lost passed for a copy that had not ended: with an empty etcd a new
-/// cluster was made in its place.
+/// If a lost control file were mistaken for an interrupted clone, a bootstrap could replace the data after etcd is
+/// emptied.
 #[test]
-fn a_directory_without_a_control_file_is_nobodys_to_throw_away() {
+fn a_directory_without_a_control_file_is_never_removed_automatically() {
     let damaged = found("no global/pg_control").with(|scene| {
         scene.s.wipe_on_rewind_failure = true;
         scene.s.wipe_on_divergence = true;
@@ -69,7 +69,7 @@ fn a_directory_without_a_control_file_is_nobodys_to_throw_away() {
     assert_eq!(damaged.with(asked).job().0, "reinitialize");
 }
 
-/// New connections failed, and it kept the lock for as long as that lasted.
+/// New connections fail, so the leader must not keep the lock indefinitely.
 #[test]
 fn a_leader_whose_data_directory_cannot_be_read_gives_up_when_another_can_lead() {
     let unreadable = |after: u64| {
@@ -107,9 +107,9 @@ fn a_leader_whose_data_directory_cannot_be_read_gives_up_when_another_can_lead()
     assert_eq!(paused.job().1, None);
 }
 
-/// The archive was away for a minute, and the member stayed down until its agent was restarted.
+/// A short outage of the archive must not leave the member down until its agent is restarted.
 #[test]
-fn a_rewind_that_changed_nothing_is_tried_again_at_leisure() {
+fn a_failed_rewind_that_changed_nothing_is_retried_after_a_delay() {
     let mut scene = scene("node2", json!({}), json!({}))
         .down()
         .doubts()

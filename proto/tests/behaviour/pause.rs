@@ -33,7 +33,8 @@ fn a_standby_that_is_down_in_pause_is_started_only_when_asked() {
     );
 }
 
-/// Otherwise nobody could be named as the next leader, since a quiet record stands still for a week.
+/// Otherwise a manual failover would be impossible, because the takeover wait of an unchallenged quiet record is a
+/// week.
 #[test]
 fn a_leader_that_does_not_answer_is_challenged_in_pause_too() {
     let record = json!({"v": 1, "owner": "node1", "epoch": 4, "state": "held", "seq": 3, "session": "other",
@@ -78,21 +79,20 @@ fn a_former_primary_is_not_started_as_a_second_one_in_pause() {
     };
     assert!(decision.actions.iter().any(refused), "{decision:?}");
     assert_eq!(memory.requests.restart_done, Some(9));
-    // It has handed over, and the candidate has not taken the lock yet.
+    // The former primary has handed over, and the candidate has not taken the lock yet.
     let handed_over = former
         .clone()
         .key("leader", None)
         .key("failover", Some(r#"{"leader":"node2","member":"node1"}"#));
     let (decision, _) = handed_over.decide();
     assert!(decision.actions.iter().any(refused), "{decision:?}");
-    // Nobody leads: it comes back as what it was, and takes the lock then.
+    // Without a leader it starts as a primary and then takes the lock.
     let (rule, job) = former.key("leader", None).job();
     assert_eq!(rule, "restart");
     assert!(matches!(job, Some(Job::Restart { .. })), "{job:?}");
 }
 
-/// It released the lock at the second of several steps, since the request was gone with its claim; nobody
-/// led until the pause ended.
+/// The claim clears the request. The candidate must still keep the lock through all steps of the promotion.
 #[test]
 fn the_named_candidate_is_promoted_in_pause_step_by_step() {
     let standby = scene("node1", paused(), json!({})).with(|scene| {
@@ -108,7 +108,7 @@ fn the_named_candidate_is_promoted_in_pause_step_by_step() {
         .key("failover", Some(r#"{"leader":"node2","member":"node1"}"#));
     let (decision, memory) = free.decide();
     assert_eq!(decision.reason.rule(), "race-candidate");
-    // The claim took the request along. Neither of the steps to a promotion gives the lock back.
+    // The claim has cleared the request. No step of the promotion releases the lock.
     let mut mine = standby.clone().with(|scene| scene.m = memory);
     for step in ["prepare-promotion", "promote"] {
         let (decision, memory) = mine.decide();
@@ -132,8 +132,7 @@ fn the_named_candidate_is_promoted_in_pause_step_by_step() {
     assert_eq!(standby.decide().0.reason.rule(), "release-pause");
 }
 
-/// The lock was given up before the candidate was known to have everything.
-/// node1 has stopped for a switchover, its WAL ends at 150, and node2 has answered that it is here.
+/// node1 has stopped for a switchover and its WAL ends at 150. node2 has reported `position`.
 fn stopped_to_hand_over(dynamic: Value, position: u64) -> Fixture {
     scene("node1", dynamic, json!({}))
         .down()
@@ -187,10 +186,9 @@ fn a_switchover_in_pause_waits_for_the_end_of_wal() {
     assert_eq!(rule(150), "releasing");
 }
 
-/// L10: a candidate that answers at once was asked again at once, and the end of the time to renew was
-/// awaited a millisecond at a time when it had passed.
+/// L10: neither a candidate that responds immediately nor a passed soft deadline may cause a busy loop.
 #[test]
-fn the_end_of_wal_is_awaited_at_a_walking_pace() {
+fn waiting_for_the_end_of_wal_is_no_busy_loop() {
     let after = |ms: u64| {
         let waiting = stopped_to_hand_over(json!({}), 149)
             .with(|scene| scene.o.now = NOW + Duration::from_millis(ms));
@@ -207,7 +205,7 @@ fn the_end_of_wal_is_awaited_at_a_walking_pace() {
 }
 
 #[test]
-fn a_server_that_is_down_does_not_hurry_at_the_end_of_its_lease() {
+fn a_stopped_leader_does_not_busy_loop_near_the_end_of_its_lease() {
     // A fifth of the lease is left, in which it is not renewed any more.
     let spent = stopped_to_hand_over(json!({}), 149).with(|scene| {
         let session = scene.o.dcs.session.as_mut().expect("a session");
@@ -243,9 +241,9 @@ fn in_pause_a_diverged_standby_is_rewound_but_nothing_is_thrown_away() {
     assert!(matches!(job, Some(Job::Reinitialize { .. })), "{job:?}");
 }
 
-/// S18: it said that all was well, and would never stream again.
+/// S18: a standby that can never stream again must not report that it is healthy.
 #[test]
-fn a_diverged_standby_says_so_where_nothing_may_be_done_about_it() {
+fn divergence_is_reported_even_if_no_repair_is_allowed() {
     let stuck = scene("node2", json!({}), json!({})).doubts().with(|scene| {
         scene.s.use_pg_rewind = false;
         scene.m.last_locked = Some(std::sync::Arc::new(proto::core::seen::LastLocked {
@@ -270,10 +268,10 @@ fn a_diverged_standby_says_so_where_nothing_may_be_done_about_it() {
     assert_eq!(streams.job(), ("following".into(), None));
 }
 
-/// A primary has no deadline in pause, and may hear of its end late: another led at once, since the record had not
-/// moved during the pause.
+/// A primary has no deadline during a pause, and may learn late that the pause has ended. So time during the pause does
+/// not count towards the takeover wait.
 #[test]
-fn what_stood_still_in_pause_counts_from_the_end_of_the_pause() {
+fn the_takeover_wait_restarts_at_the_end_of_a_pause() {
     let held = json!({
         "v": 1, "epoch": 1, "owner": "node1", "session": "other", "seq": 7, "state": "held",
         "l_ms": 2500, "w_ms": 2900, "members": ["node1", "node2", "node3"],
@@ -292,11 +290,11 @@ fn what_stood_still_in_pause_counts_from_the_end_of_the_pause() {
     assert_eq!(rule(json!({}), None), "race-ask");
     assert_eq!(rule(json!({}), Some(2_000)), "following");
     assert_eq!(rule(json!({}), Some(9_000)), "race-ask");
-    // In pause an operator may name somebody.
+    // During a pause the lock counts as free, so that an operator can name a candidate.
     assert_eq!(rule(paused(), Some(0)), "paused-free");
 }
 
-/// Another identifier stands in etcd.
+/// etcd has a different system identifier.
 fn stranger(dynamic: Value) -> Fixture {
     let held = json!({
         "v": 1, "epoch": 1, "owner": "node1", "session": "life", "seq": 7, "state": "held",
@@ -316,10 +314,9 @@ fn stranger(dynamic: Value) -> Fixture {
         })
 }
 
-/// The record said that it was released while its server could write, and the next one led beside it when the pause
-/// had ended (seeds 2709740, 2780695).
+/// If the record were released while the server can write, there would be two primaries after the pause.
 #[test]
-fn a_primary_that_stands_back_in_pause_leaves_its_record_as_it_is() {
+fn a_system_id_mismatch_in_pause_leaves_the_record_held() {
     let (decision, memory) = stranger(paused()).decide();
     assert_eq!(decision.reason.rule(), "foreign-system");
     let writes: Vec<&Vec<Op>> = decision
@@ -336,7 +333,7 @@ fn a_primary_that_stands_back_in_pause_leaves_its_record_as_it_is() {
     );
     assert_eq!(decision.standing.leader_until, None, "nobody is sent here");
     assert!(memory.stepping_down.is_none());
-    // It takes the lock again when the identifier is right, and not before.
+    // The primary takes the lock again when the identifier is right, and not before.
     let gone = stranger(paused())
         .key("leader", None)
         .with(|scene| scene.o.dcs.held = None);
@@ -370,7 +367,7 @@ fn no_agent_leaves_a_primary_without_a_deadline_when_a_pause_has_ended() {
         });
     });
     assert!(guarded.decide().0.actions.iter().any(exits));
-    // Nobody waits for that deadline any more.
+    // Without the lock, no other member waits for the guardian's deadline.
     let free = guarded.key("record", None).key("leader", None);
     assert!(!free.decide().0.actions.iter().any(exits));
     assert!(matches!(free.job().1, Some(Job::Stop { .. })));
@@ -416,14 +413,14 @@ fn the_candidate_of_a_switchover_in_pause_is_compared_too() {
     let switchover = r#"{"leader":"node1","member":"node2"}"#;
     assert_eq!(named(switchover, 100), "race-claim");
     assert_eq!(named(switchover, 200), "race-not-best");
-    // Who names no leader takes that upon himself.
+    // A manual failover skips the comparison: the operator accepts the loss.
     assert_eq!(named(r#"{"member":"node2"}"#, 200), "race-candidate");
 }
 
-/// Its loop had stood still through a pause. It was told to end, began to stop its server, then heard that there was a
-/// pause, left, and nobody stopped the primary when that was over (S2).
+/// A stalled agent may learn of a past pause while it shuts down. Exiting then would leave a primary without a deadline
+/// (S2).
 #[test]
-fn a_stop_under_way_is_not_left_because_of_a_pause() {
+fn a_pause_does_not_interrupt_a_running_stop() {
     let told = |stopping: bool| {
         let told = scene("node1", paused(), json!({})).with(|scene| {
             scene.o.wishes.shutdown = true;
@@ -450,8 +447,8 @@ fn a_stop_under_way_is_not_left_because_of_a_pause() {
     assert_eq!(told(false), ("shutdown-done".into(), true));
 }
 
-/// It had heard of the end of the pause, could not renew, and did not answer: it was taken for a standby, and wrote on
-/// without a deadline while another led.
+/// If the unresponsive primary were mistaken for a standby, it could write without a deadline while another member
+/// leads.
 #[test]
 fn a_silent_primary_that_cannot_see_etcd_after_a_pause_is_stopped() {
     let silent = |dynamic: Value, role: PgRole| {

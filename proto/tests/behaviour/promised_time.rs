@@ -1,10 +1,10 @@
-//! Time that is promised to a primary without etcd, from one agent to the next (S20).
+//! Failsafe grants across restarts of the agent (S20).
 
 use crate::fixture::*;
 use std::collections::BTreeMap;
 
 #[test]
-fn nobody_waits_for_time_that_was_never_promised() {
+fn a_member_without_a_stored_failsafe_grant_does_not_wait() {
     let rule = |promised: TimePromised| {
         scene("node2", json!({"failsafe_mode": true}), json!({}))
             .key("leader", None)
@@ -23,7 +23,7 @@ fn nobody_waits_for_time_that_was_never_promised() {
 }
 
 #[test]
-fn what_was_promised_is_forgotten_when_it_is_over() {
+fn an_expired_failsafe_grant_is_removed_from_disk() {
     let forgets = |promised: TimePromised, mode: bool, asked: Option<u64>| {
         let scene = scene("node2", json!({"failsafe_mode": mode}), json!({})).with(|scene| {
             scene.o.postgres.time_promised = promised;
@@ -59,7 +59,7 @@ fn what_was_promised_is_forgotten_when_it_is_over() {
 }
 
 #[test]
-fn a_disk_that_takes_nothing_is_told_once_in_a_while() {
+fn a_failed_removal_of_a_grant_is_not_retried_at_once() {
     let mut scene = scene("node2", json!({"failsafe_mode": true}), json!({}));
     let mut orders = 0;
     for _ in 0..40 {

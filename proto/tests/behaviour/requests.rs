@@ -18,7 +18,7 @@ fn copy_wish(scene: &mut Fixture) {
     });
 }
 
-/// Its `restore_command` hangs on a dead archive: nothing but a restart or a new copy helps it.
+/// `restore_command` hangs on a dead archive, so only restarting or reinitializing helps.
 #[test]
 fn a_standby_that_hangs_while_it_starts_is_restarted_or_copied_at_once() {
     assert_eq!(hanging("node2").job(), ("starting".into(), None));
@@ -34,7 +34,7 @@ fn a_standby_that_hangs_while_it_starts_is_restarted_or_copied_at_once() {
     );
 }
 
-/// A restart needs nobody else: not etcd, not a leader.
+/// A restart needs neither etcd nor a leader.
 #[test]
 fn a_standby_is_restarted_while_etcd_is_away() {
     for hangs in [false, true] {
@@ -80,9 +80,9 @@ fn answers(decision: &Decision) -> Vec<RequestOutcome> {
     decision.actions.iter().filter_map(answer).collect()
 }
 
-/// PostgreSQL would not start again with its files, so nothing was stopped, and whoever asked reads why.
+/// PostgreSQL would fail to start with its current files, so it is not stopped, and the caller gets the reason.
 #[test]
-fn a_restart_that_would_not_come_back_is_refused_with_its_reason() {
+fn a_restart_is_refused_if_postgres_would_not_start_again() {
     let refused = scene("node2", json!({}), json!({}))
         .with(restart_wish)
         .with(|scene| {
@@ -105,9 +105,9 @@ fn a_restart_that_would_not_come_back_is_refused_with_its_reason() {
     assert!(!memory.starts.last_failed);
 }
 
-/// Nobody leads, so there is nothing to copy from. When somebody does, hours later, nobody expects it any more.
+/// Without a leader there is no source. The request must not run unexpectedly hours later.
 #[test]
-fn a_copy_that_cannot_be_made_now_is_not_made_later() {
+fn a_reinit_that_cannot_start_now_is_not_run_later() {
     let waits = scene("node2", json!({}), json!({}))
         .key("leader", None)
         .with(copy_wish);
@@ -127,7 +127,7 @@ fn a_copy_that_cannot_be_made_now_is_not_made_later() {
     let led = scene("node2", json!({}), json!({})).with(copy_wish);
     let refused = led.clone().with(|scene| scene.m = memory);
     assert_eq!(refused.job(), ("following".into(), None));
-    // Nor by an agent that has stood still meanwhile.
+    // An agent that has stalled meanwhile does not run the request late either.
     let thawed = led.with(|scene| {
         scene.m = waits_since_now;
         scene.o.now = NOW + Duration::from_secs(6);
@@ -165,7 +165,7 @@ pub fn asked(request: &str, dynamic: Value) -> Fixture {
 pub const SWITCHOVER: &str = r#"{"leader":"node1","member":"node2"}"#;
 pub const FAILOVER: &str = r#"{"member":"node2"}"#;
 
-/// A changed password, a wrong `pg_hba.conf`, no connection left. PostgreSQL is stopped in order without a login.
+/// The login may fail because of a password, `pg_hba.conf` or the connection limit. A clean shutdown needs no login.
 #[test]
 fn a_leader_that_its_agent_cannot_log_in_to_hands_over() {
     for dynamic in [json!({}), paused()] {
@@ -190,7 +190,7 @@ fn a_leader_that_its_agent_cannot_log_in_to_hands_over() {
 
 /// A password that was changed in SQL alone is wrong everywhere: with synchronous commits nobody could be promoted.
 #[test]
-fn with_synchronous_commits_a_switchover_needs_a_leader_that_lets_its_agent_in() {
+fn a_synchronous_switchover_needs_a_working_login_on_the_leader() {
     let synchronous = json!({"synchronous_mode": true});
     let rule = |request: &str| {
         let scene = asked(request, synchronous.clone());
@@ -250,7 +250,7 @@ fn a_leader_in_a_long_crash_recovery_is_replaced_by_hand() {
         let (rule, job) = recovers(request, 60).with(|scene| scene.o.job = None).job();
         assert_eq!(rule, "handover-stop");
         assert!(job.as_ref().is_some_and(at_once), "{job:?}");
-        // It may be over in a moment, and then nothing is lost.
+        // A short recovery is awaited, because then no commit is lost.
         let (decision, _) = recovers(request, 1).decide();
         assert_eq!(decision.reason.rule(), "job-running");
     }
@@ -258,7 +258,7 @@ fn a_leader_in_a_long_crash_recovery_is_replaced_by_hand() {
 
 // --- a stop with an archiver that is behind -----------------------------------------------------------
 
-/// node1 has been told to end, its shutdown checkpoint is written, and its archiver works on.
+/// node1 is stopping: its shutdown checkpoint is written, and its archiver is still running.
 fn archiving(why: StopReason, position: u64) -> Fixture {
     asked(SWITCHOVER, json!({})).with(|scene| {
         scene.o.postgres.sql = Sql::Rejecting;
@@ -302,9 +302,9 @@ fn lets_go(decision: &Decision) -> bool {
     decision.actions.iter().any(lets_go)
 }
 
-/// The backlog of an archiver may last for hours, and every one of them was without a primary.
+/// Waiting for the archiver's backlog could leave the cluster without a primary for hours.
 #[test]
-fn the_lock_goes_when_the_candidate_has_the_end_of_wal_and_not_when_all_is_archived() {
+fn the_lock_is_released_without_waiting_for_the_archiver() {
     for (position, gone) in [(149, false), (150, true)] {
         let (decision, _) = archiving(StopReason::Switchover, position).decide();
         assert_eq!(lets_go(&decision), gone, "{decision:?}");
@@ -319,7 +319,7 @@ fn the_lock_goes_when_the_candidate_has_the_end_of_wal_and_not_when_all_is_archi
 
 /// The guardian would end the archiver at the deadline, and what it had not archived would be missing for ever.
 #[test]
-fn an_archiver_that_goes_on_after_the_lock_has_no_deadline() {
+fn the_guardian_is_disarmed_for_an_archiver_that_outlasts_the_lock() {
     let disarms = |scene: &Fixture| {
         let (decision, _) = scene.decide();
         decision.actions.contains(&Action::Disarm)
@@ -337,7 +337,7 @@ fn an_archiver_that_goes_on_after_the_lock_has_no_deadline() {
 }
 
 #[test]
-fn nobody_is_sent_to_a_leader_that_is_going_down() {
+fn no_clients_are_routed_to_a_stopping_leader() {
     let until = |phase: &str| {
         let stops = archiving(StopReason::Switchover, 149).with(|scene| {
             if let Some(job) = &mut scene.o.job {
@@ -351,9 +351,10 @@ fn nobody_is_sent_to_a_leader_that_is_going_down() {
     assert_eq!(until("stopping immediately"), None);
 }
 
-/// The candidate does not get the end of WAL. The old leader does not wait for its archiver before it leads on.
+/// The candidate does not get the end of WAL. The old leader does not wait for its archiver before it restarts as the
+/// primary.
 #[test]
-fn a_leader_that_nobody_replaces_ends_its_archiver_and_leads_on() {
+fn without_a_successor_the_leader_terminates_its_archiver_and_restarts() {
     let waits = archiving(StopReason::Switchover, 149);
     let (_, memory) = waits.decide();
     let late = waits.with(|scene| {
@@ -383,7 +384,7 @@ fn a_leader_that_nobody_replaces_ends_its_archiver_and_leads_on() {
     assert!(job.as_ref().is_some_and(quits), "{job:?}");
 }
 
-/// Asynchronous clusters, too.
+/// The timeout also applies to asynchronous clusters.
 #[test]
 fn primary_stop_timeout_bounds_the_stop_of_an_agent() {
     for (seconds, limit) in [(0, None), (20, Some(Duration::from_secs(20)))] {
@@ -398,7 +399,7 @@ fn primary_stop_timeout_bounds_the_stop_of_an_agent() {
 
 // --- what does not fit --------------------------------------------------------------------------------
 
-/// The leader is being restarted for minutes. Whoever asked has long had the answer that nothing is known.
+/// The leader's restart takes minutes, and the caller's request would time out long before it ends.
 #[test]
 fn a_switchover_that_cannot_be_begun_is_refused_with_the_reason() {
     let restarts = asked(SWITCHOVER, json!({})).with(|scene| {
@@ -425,7 +426,7 @@ fn a_switchover_that_cannot_be_begun_is_refused_with_the_reason() {
     assert!(clears(&decision), "{decision:?}");
     let refused = memory.leader_request.refused.expect("a reason");
     assert_eq!(refused.why, "restart is in progress");
-    // The watch has not shown yet that it is gone, and PostgreSQL is up again.
+    // The watch has not shown yet that the request is removed, and PostgreSQL is up again.
     let up = later.with(|scene| {
         scene.m.leader_request.refused = Some(refused);
         scene.o.job = None;
@@ -435,9 +436,10 @@ fn a_switchover_that_cannot_be_begun_is_refused_with_the_reason() {
 
 // --- scripts that move an address with the primary ----------------------------------------------------
 
-/// A bad parameter in `postgresql.auto.conf` keeps it down, and another takes over beside the old address.
+/// A bad parameter in `postgresql.auto.conf` keeps PostgreSQL down. Callbacks must move the address before another
+/// member takes over.
 #[test]
-fn a_leader_that_does_not_come_up_again_is_told_to_scripts_as_demoted() {
+fn a_leader_that_fails_to_start_is_reported_to_callbacks_as_demoted() {
     let down = |change: fn(&mut Fixture)| scene("node1", json!({}), json!({})).down().with(change);
     let demoted = [("on_role_change", "demoted")];
     let gives_up = down(|scene| scene.m.starts.failed = 3);
@@ -450,9 +452,9 @@ fn a_leader_that_does_not_come_up_again_is_told_to_scripts_as_demoted() {
     assert_eq!(called(&deposed.decide().0), demoted);
 }
 
-/// As Patroni tells it: the role that it had, but after a hand-over another may lead already.
+/// Like Patroni, report the previous role, except after a handover, when another member may already lead.
 #[test]
-fn the_stop_of_a_primary_is_told_with_its_role() {
+fn on_stop_receives_the_role_of_the_stopped_primary() {
     for (why, role) in [
         (StopReason::Shutdown, "primary"),
         (StopReason::LostLock, "primary"),
@@ -474,7 +476,7 @@ fn the_stop_of_a_primary_is_told_with_its_role() {
 
 /// The other cluster may follow by the archive alone, which takes as long as it takes; the lock is kept meanwhile.
 #[test]
-fn a_primary_that_follows_another_cluster_is_stopped_without_haste() {
+fn demotion_to_a_standby_cluster_has_no_stop_timeout() {
     let demoted = scene("node1", far(), json!({})).with(|scene| {
         if let Sql::Sample(sample) = &mut scene.o.postgres.sql {
             sample.in_recovery = false;

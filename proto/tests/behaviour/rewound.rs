@@ -14,7 +14,7 @@ fn rewound(wal_ends_at_minimum: bool) -> Fixture {
 }
 
 #[test]
-fn it_starts_with_the_leader_as_its_source_only_if_the_end_of_its_wal_is_known() {
+fn a_rewound_standby_starts_with_an_upstream_only_if_its_end_of_wal_is_known() {
     let source = |known| match rewound(known).down().job().1 {
         Some(Job::StartStandby { follow, .. }) => follow,
         other => panic!("{other:?}"),
@@ -55,7 +55,7 @@ fn a_standby_is_compared_again_when_the_same_leader_has_a_new_timeline() {
 }
 
 #[test]
-fn a_promise_that_keeps_a_start_from_its_source_is_withdrawn_first() {
+fn a_cut_off_that_blocks_a_start_is_withdrawn_first() {
     let starting = rewound(true).with(|scene| {
         scene.o.postgres.sql = Sql::Rejecting;
         scene.o.postgres.promised = Some(Epoch(3));
@@ -90,7 +90,7 @@ fn a_sample_from_before_the_end_of_a_rewind_causes_no_new_copy() {
 }
 
 #[test]
-fn it_releases_a_lock_that_a_restore_of_etcd_has_given_back() {
+fn a_rewound_member_releases_a_lock_that_a_restore_of_etcd_has_returned() {
     let leader = scene("node1", json!({}), json!({})).down();
     let leader = leader.with(|scene| scene.m.rejoin.state = RewindState::Done);
     assert_eq!(leader.job(), ("release-start".into(), None));

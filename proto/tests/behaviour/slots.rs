@@ -43,7 +43,7 @@ fn standbys_copy_logical_slots_one_after_the_other() {
     };
     assert_eq!((slots, leader), (vec!["cdc".to_owned()], follows("node1")));
     assert_eq!(follow, follows("node1"));
-    // Both notice at the same moment; the second waits until the first must have begun, and is back.
+    // Both standbys miss the slot at the same time. The second waits until the first has restarted.
     assert_eq!(lacking("node3").job(), ("following".into(), None));
     let restarting = |scene: Fixture| {
         let (key, record) = member("node2", "replica");
@@ -52,7 +52,7 @@ fn standbys_copy_logical_slots_one_after_the_other() {
     assert_eq!(later(lacking("node3"), 5).job().0, "copy-slots");
     let other_restarts = later(restarting(lacking("node3")), 5);
     assert_eq!(other_restarts.job(), ("following".into(), None));
-    // One that does not come back is no reason to go without the slot.
+    // A standby that stays down does not delay the copy forever.
     assert_eq!(
         later(restarting(lacking("node3")), 60).job().0,
         "copy-slots"

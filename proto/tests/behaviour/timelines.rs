@@ -2,7 +2,7 @@
 
 use crate::fixture::*;
 
-/// A standby of node1, started for timeline 1, while node1 is on this one.
+/// A standby of node1, started for timeline 1, while node1 is on timeline `leader`.
 fn bound(dynamic: Value, leader: u32) -> Fixture {
     let record = json!({
         "conn_url": conn_url("node1"), "api_url": "http://node1:8008/patroni",
@@ -45,7 +45,7 @@ fn the_timeline_that_counts_is_the_leaders() {
     );
 }
 
-/// Somebody may have put a higher timeline into the archive, and there is no `/history` that tells.
+/// The archive may hold a higher timeline, and there is no `/history` to show that no leader created it.
 #[test]
 fn a_leader_in_a_cluster_without_a_failover_starts_on_its_own_timeline() {
     let (decision, _) = scene("node1", json!({}), json!({})).decide();

@@ -3,7 +3,7 @@
 use crate::fixture::*;
 use std::sync::Arc;
 
-/// Its agent was stopped in pause, so nothing ends it when the pause does.
+/// The agent was stopped during a pause, so nothing stops the primary when the pause ends.
 #[test]
 fn nobody_takes_over_from_a_primary_that_runs_on_without_its_agent() {
     let rule = |dynamic: Value, streams: bool, lost_in_pause: bool| {
@@ -35,7 +35,7 @@ fn nobody_takes_over_from_a_primary_that_runs_on_without_its_agent() {
 
 /// The watch has broken, or this agent was restarted, long after the pause.
 #[test]
-fn a_standby_that_has_lost_sight_of_the_pause_still_waits() {
+fn a_standby_that_has_forgotten_the_pause_still_waits_for_the_unattended_primary() {
     let rule = |host: Option<Host>, request: Option<&str>| {
         let free = scene("node2", json!({}), json!({})).key("failover", request);
         let record = json!({"v": 1, "epoch": 1, "owner": "node1", "session": "other", "seq": 7, "state": "held",
@@ -114,7 +114,7 @@ fn the_wait_after_a_pause_counts_from_its_end() {
 }
 
 #[test]
-fn a_primary_from_a_pause_stops_if_it_cannot_get_the_lock() {
+fn after_a_pause_a_primary_stops_if_it_cannot_get_the_lock() {
     let rule = |seconds| {
         let primary = scene("node1", json!({}), json!({})).key("leader", None);
         let primary = primary.with(|scene| {

@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn members_would_decide_as_they_do_when_the_leader_is_lost() {
+    fn the_forecast_matches_the_election_after_the_loss_of_the_leader() {
         let (none, best) = (json!({}), Some(Verdict::Best));
         assert_eq!(
             decide(&none, &none, &none, &[]),

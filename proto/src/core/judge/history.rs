@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn older_lines_keep_what_was_known_of_them() {
+    fn older_history_lines_keep_their_time_and_leader() {
         check(
             r#"[[1,16777216,"why","then","pg0"]]"#,
             3,
@@ -249,7 +249,7 @@ mod tests {
         }
     }
 
-    /// The number of what is to be written.
+    /// The timeline that the claim would reserve.
     fn taken(claim: Claim) -> Option<u32> {
         match claim {
             Claim::Write(claim) => Some(claim.timeline.0),
@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_that_somebody_has_taken_is_not_taken_again() {
+    fn a_reserved_timeline_is_not_reserved_again() {
         const SYSTEM: (&str, &str) = ("initialize", "7268616322854375442");
         let me = MemberName::from("pg1");
         let history = ("history", r#"[[1,50,"why","then","pg2"]]"#);
@@ -292,9 +292,9 @@ mod tests {
         );
     }
 
-    /// A member of the first version has claimed a number, and its promotion has come to nothing.
+    /// A member of version 0.1.0 has reserved a timeline, and its promotion has failed.
     #[test]
-    fn a_line_that_only_claims_a_number_is_no_failover_and_goes_with_the_next_one() {
+    fn a_reservation_line_is_no_failover_and_is_removed_at_the_next_failover() {
         let key = r#"[[1,50,"why","then","pg2"],[2,77,"claimed for a promotion","now","pg0"]]"#;
         let view = view(&[("history", key)]);
         assert_eq!(view.history.cluster_timeline(), Some(Timeline(2)));

@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_primary_stands_where_it_flushed_and_a_standby_at_the_larger_of_both() {
+    fn the_position_is_the_flush_lsn_or_the_larger_of_received_and_replayed() {
         let mut sample = SqlSample {
             flush_lsn: Lsn(7),
             receive_lsn: Lsn(20),
@@ -62,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn the_limit_itself_is_not_excessive() {
+    fn a_lag_equal_to_the_limit_is_allowed() {
         let mut view = ClusterView::default();
         let config = ClusterConfig::default();
         assert_eq!(

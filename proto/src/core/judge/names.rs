@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_no_standby_answers_to_is_no_members() {
+    fn an_untranslated_standby_name_matches_no_member() {
         let mut sample = sample(15, &[], "\"münchen\"");
         from_server(&mut sample, &view(&["münchen"]));
         let names = parse_names(&sample.synchronous_standby_names).expect("a list");
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn a_standby_that_could_be_one_of_two_is_neither() {
+    fn an_ambiguous_standby_name_matches_no_member() {
         let view = view(&["münchen", "mönchen", "m??nchen"]);
         let mut before = sample(15, &["m??nchen"], "");
         from_server(&mut before, &view);
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn names_that_cannot_be_told_apart_are_named() {
+    fn colliding_names_are_reported() {
         let config = |slots| {
             let document = json!({ "slots": slots });
             ClusterConfig::parse(document.as_object().expect("an object"))

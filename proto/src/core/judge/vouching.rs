@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_agrees_only_while_its_watch_stands_and_shows_the_same() {
+    fn a_member_vouches_only_while_its_watch_runs_and_matches_the_leaders_view() {
         let keys = [("record", 5), ("leader", 5), ("status", 7)];
         let mut heartbeat = Heartbeat {
             leader: "a".into(),
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn every_member_must_agree_to_this_question_in_its_own_name() {
+    fn vouching_needs_every_members_own_response_to_the_current_request() {
         let said = |member: &str, question, agrees| {
             Some(Answer {
                 member: member.into(),

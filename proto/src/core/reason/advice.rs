@@ -193,7 +193,7 @@ mod tests {
     ];
 
     #[test]
-    fn each_rule_has_advice_or_needs_nobody() {
+    fn each_rule_has_advice_or_needs_no_operator() {
         let rules: BTreeSet<&str> = Reason::RULES.iter().map(|(id, _)| *id).collect();
         let advised: BTreeSet<&str> = ABOUT_RULES.iter().map(|(id, _)| *id).collect();
         let fine: BTreeSet<&str> = NEED_NO_OPERATOR.iter().copied().collect();

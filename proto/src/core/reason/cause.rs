@@ -36,7 +36,7 @@ macro_rules! causes {
 
 causes! {
     WrongPassword = "wrong-password", "PostgreSQL refuses the password (SQLSTATE 28P01).",
-        "Set the role's current password in postgresql.authentication of each member, then run `gardenctl \
+        "Write the password that the database has into postgresql.authentication of each member, then run `gardenctl \
          reload {scope}`";
     LoginRejected = "login-rejected", "No rule admits the user, or the user does not exist (SQLSTATE 28000).",
         "Add a line for this user to postgresql.pg_hba of the member that refuses the connection, then run `gardenctl reload \

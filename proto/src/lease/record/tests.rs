@@ -127,7 +127,7 @@ fn a_record_of_another_session_or_owner_means_that_we_lead_no_more() {
 /// of it. The old primary then still has the later deadline, so another member must not take over earlier than
 /// that.
 #[test]
-fn others_wait_less_only_when_the_longer_deadline_is_near() {
+fn the_takeover_wait_shrinks_only_when_the_longer_deadline_is_near() {
     let at = |seconds: u64| MonoTime(seconds * 1_000_000_000);
     let mut renewal = adopted();
     let shorter = Terms {
@@ -274,7 +274,7 @@ fn members_vouch_only_for_the_record_that_we_wrote_and_a_lease_that_still_runs()
 }
 
 #[test]
-fn who_is_not_asked_to_vouch_waits_longer_after_a_challenge() {
+fn a_member_that_does_not_vouch_waits_longer_after_a_challenge() {
     let (renewal, _, _) = vouched();
     let (listed, newcomer) = ("b".into(), "c".into());
     assert_eq!(renewal.base.stands_ms(&listed), QUIET_WAIT_MS);

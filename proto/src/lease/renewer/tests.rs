@@ -9,7 +9,7 @@ struct Leader {
 }
 
 impl Leader {
-    /// It has written a quiet record at second 2, with revision 11.
+    /// A leader that has written a quiet record at second 2, with revision 11.
     fn quiet() -> Self {
         let held = HeldRecord {
             epoch: Epoch(3),

@@ -26,7 +26,7 @@ fn leading() -> Sessions {
     sessions
 }
 
-/// The same, and lease 2, of 20 s from second 10.
+/// Like `leading`, plus lease 2, of 20 s from second 10.
 fn lowered() -> Sessions {
     let mut sessions = leading();
     assert_eq!(

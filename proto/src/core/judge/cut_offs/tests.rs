@@ -1,4 +1,4 @@
-//! Whose WAL belongs to the leader's line.
+//! Which timelines count as created by a leader.
 
 use super::*;
 use crate::dcs::{Entry, LeaseRecord, RECORD_VERSION, RecordState, Snapshot};
@@ -19,7 +19,7 @@ fn view(keys: &[(String, String)]) -> ClusterView {
     ClusterView::read(&snapshot)
 }
 
-/// `a`, `b` and `c`, all of our kind or none; `owner` leads on the timeline `published`.
+/// Members `a`, `b` and `c`, all garden-agent or all Patroni. `owner` leads on the timeline `published`.
 fn members(owner: &str, published: u32, ours: bool) -> Vec<(String, String)> {
     let member = |name: &str| {
         let timeline = if name == owner { published } else { 1 };
@@ -59,7 +59,7 @@ fn native(record_owner: &str, history: &str, published: u32) -> ClusterView {
 
 /// `/history` says that timeline 1 has ended: the leader is on 2. A promotion by hand made a 3.
 #[test]
-fn a_timeline_that_no_leader_has_claimed_is_of_no_leader() {
+fn an_unreserved_timeline_does_not_count_as_a_leaders_timeline() {
     let history = r#"[[1,100,"claimed for a promotion","2026-01-01T00:00:00+00:00","a"]]"#;
     let view = native("a", history, 2);
     assert!(
@@ -80,9 +80,9 @@ fn a_timeline_that_no_leader_has_claimed_is_of_no_leader() {
     assert!(!of_a_leader(&view, Timeline(4)));
 }
 
-/// Where Patroni may have led, numbers are claimed by nobody, and none is refused.
+/// Patroni does not reserve timelines, so none is rejected if it may have led.
 #[test]
-fn beside_patroni_no_timeline_is_refused() {
+fn with_patroni_members_no_timeline_is_rejected() {
     let history = r#"[[1,100,"no recovery target specified","2026-01-01T00:00:00+00:00","a"]]"#;
     let mut keys = members("a", 1, false);
     keys.push(("leader".into(), "a".into()));

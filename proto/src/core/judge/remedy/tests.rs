@@ -85,10 +85,10 @@ fn name(found: &Remedy) -> &'static str {
     }
 }
 
-/// As the released Patroni does it, but that a copy which the agent has begun itself is begun again, and that a
-/// directory which `pg_rewind` may have left half done is not started.
+/// The behaviour is Patroni's, except that the agent repeats its own interrupted clone, and never starts a half-rewound
+/// directory.
 #[test]
-fn what_is_thrown_away_follows_from_the_two_settings() {
+fn the_two_remove_data_directory_settings_decide_on_removal() {
     let nothing = Allowed::default();
     let after_rewind = Allowed {
         on_rewind_failure: true,
@@ -111,7 +111,7 @@ fn what_is_thrown_away_follows_from_the_two_settings() {
 }
 
 #[test]
-fn a_rewind_comes_before_a_copy_where_one_is_possible() {
+fn rewinding_is_preferred_to_reinitializing() {
     let mut s = settings();
     let state = RewindState::Check;
     let at = |s: &Settings, rewindable| {
@@ -132,7 +132,7 @@ fn a_rewind_comes_before_a_copy_where_one_is_possible() {
 }
 
 #[test]
-fn nothing_is_done_before_it_is_known_to_have_diverged() {
+fn the_data_is_not_changed_before_divergence_is_known() {
     let (local, mut lineage) = diverged(true);
     let s = settings();
     for state in [
@@ -164,7 +164,7 @@ fn the_reason_names_the_setting() {
 
 /// A comparison is made once, and a failure is not forgotten before its time.
 #[test]
-fn what_was_found_out_is_remembered() {
+fn comparisons_and_failed_rewinds_are_remembered() {
     let s = settings();
     let (local, lineage) = diverged(true);
     let mut facts = RejoinFacts {

@@ -51,7 +51,7 @@ fn a_standby_that_has_reconnected_is_waited_for_before_its_first_reply() {
 }
 
 #[test]
-fn a_successor_that_is_lost_before_its_proof_is_waited_for() {
+fn a_new_synchronous_standby_that_disconnects_before_catching_up_is_waited_for() {
     let mut w = world(ON(), &["a"]);
     w.key(&[], 0);
     w.names("a");
@@ -105,7 +105,7 @@ fn strict_mode_holds_on_to_the_members_of_the_key_after_promotion() {
 }
 
 #[test]
-fn a_better_standby_proves_itself_while_the_old_one_still_counts() {
+fn the_old_standby_stays_synchronous_until_its_replacement_has_caught_up() {
     let mut w = world(ON(), &["a"]);
     w.run();
     w.member("b", json!({"sync_priority": 2}));
@@ -125,7 +125,7 @@ fn a_lagging_standby_is_dropped_and_replaced() {
 }
 
 #[test]
-fn more_or_fewer_standbys_are_wanted() {
+fn the_standbys_follow_a_change_of_synchronous_node_count() {
     let mut w = world(ON(), &["a", "b"]);
     w.run();
     w.config.synchronous_node_count = 2;
@@ -144,7 +144,7 @@ fn a_standby_with_more_wal_does_not_displace_a_listed_one() {
 }
 
 #[test]
-fn nothing_is_proved_by_state_alone() {
+fn sync_state_alone_does_not_put_a_standby_into_the_key() {
     let mut w = world(ON(), &["a", "b"]);
     w.run();
     w.config.synchronous_node_count = 2;
@@ -177,7 +177,7 @@ fn an_idle_cluster_settles_without_new_wal() {
 }
 
 #[test]
-fn waiting_that_was_off_is_not_trusted_before_it_has_settled() {
+fn after_empty_standby_names_a_standby_is_listed_only_after_the_settle_time() {
     let mut w = world(ON(), &["a"]);
     w.key(&[], 0);
     w.step();
@@ -228,7 +228,7 @@ fn a_listed_standby_that_is_not_waited_for_leaves_the_key_first() {
 }
 
 #[test]
-fn a_quorum_key_is_emptied_and_built_up_anew() {
+fn mode_on_empties_and_rebuilds_a_quorum_key() {
     let mut w = world(ON(), &["a", "b"]);
     w.key(&["a", "b"], 1);
     w.names("ANY 1 (a,b)");
@@ -258,7 +258,7 @@ fn names_are_compared_without_case_and_written_as_the_members_spell_them() {
 }
 
 #[test]
-fn only_running_connected_standbys_that_may_are_candidates() {
+fn only_running_connected_and_eligible_standbys_are_candidates() {
     let mut w = world(ON(), &["a", "b", "c", "d", "e"]);
     w.member("b", json!({"nosync": true}));
     w.member("d", json!({"replicatefrom": "a"}));
@@ -304,7 +304,7 @@ fn candidates_are_ordered_by_use_priority_state_and_position() {
 }
 
 #[test]
-fn a_new_primary_starts_alone_or_strictly_with_those_before() {
+fn a_new_primary_waits_for_the_previous_standbys_only_in_strict_mode() {
     let mut w = world(ON(), &["a", "b"]);
     w.key(&["a", "b"], 0);
     let me = "a".into();
@@ -324,7 +324,7 @@ fn a_new_primary_starts_alone_or_strictly_with_those_before() {
 }
 
 #[test]
-fn a_primary_starts_with_the_names_that_its_key_promises() {
+fn a_primary_starts_with_the_standby_names_from_the_sync_key() {
     let record = |list: &[&str], quorum| SyncRecord {
         standbys: list.iter().map(|n| (*n).to_owned()).collect(),
         quorum,
@@ -351,8 +351,8 @@ fn switching_off_deletes_the_key_before_anything_else() {
     assert_eq!(switch_off(&record), SyncStep::Settled);
 }
 
-/// Every way in which a sequence can be cut off and the agent start anew without memory, at every
-/// point, with every set of living standbys, ends in the same place and keeps the invariant.
+/// Wherever a sequence is interrupted by a restart of the agent, and whichever standbys are running, it reaches the
+/// same final state and keeps the invariant.
 #[test]
 fn interrupted_sequences_resume_from_any_state() {
     let all = ["a", "b", "c"];
@@ -424,10 +424,10 @@ fn resume(config: &Value, all: &[&str; 3], before: u8, after: u8, cut: usize) {
     }
 }
 
-/// The model found it: a write of the key that left a standby out was not answered, the names took the
-/// standby back in, and then the write was committed.
+/// An unanswered write of `/sync` may commit after `synchronous_standby_names` has changed, and the two would then
+/// disagree.
 #[test]
-fn names_stay_while_a_write_of_the_key_is_in_doubt() {
+fn standby_names_do_not_change_while_the_outcome_of_a_sync_write_is_unknown() {
     let me = "p".into();
     let key = SyncRecord {
         leader: Some("p".into()),
@@ -442,7 +442,7 @@ fn names_stay_while_a_write_of_the_key_is_in_doubt() {
         quorum: 1,
     };
     assert_eq!(unless_in_doubt(names(), &key, &me, false), again);
-    // What another has left behind compares with its own name in `/leader`.
+    // Another member's delayed write cannot commit, because it requires that member's name in `/leader`.
     let other = "q".into();
     assert_eq!(unless_in_doubt(names(), &key, &other, false), names());
 }

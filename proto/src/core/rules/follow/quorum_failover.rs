@@ -2,10 +2,10 @@
 //! for a lease to run out.
 //!
 //! ```text
-//! streaming ──suspicion──▶ promise stored, stream cut, key written ──▶ promises of F counted
+//! streaming ──suspicion──▶ cut-off stored, stream cut, key written ──▶ cut-offs of F counted
 //!     ▲                            │                                        │ we are the most advanced
 //!     └── key deleted, then forgotten ◀── no quorum, or a newer epoch leads  ▼
-//!                                                       one transaction: record, /sync, each promise
+//!                                                       one transaction: record, /sync, each cut-off
 //! ```
 //!
 //! Why it is safe: an acknowledged commit is flushed on at least `k` members of the synchronous set `S`. The set `F` of

@@ -1,4 +1,4 @@
-//! The leader's side of synchronous replication, each as one decision: where the rules of `judge::sync` are asked.
+//! Single decisions of the leader about synchronous replication, recovery and timelines.
 
 use super::promotion::highest_timeline;
 use crate::core::decision::{Action, WantedConf};
@@ -32,14 +32,14 @@ fn standbys(key: Option<SyncRecord>) -> Option<(Vec<String>, u32)> {
 
 /// The call of [`sync::unless_in_doubt`]: the names would be widened to what the key says.
 #[test]
-fn names_are_changed_only_when_the_outcome_of_the_last_write_of_the_key_is_known() {
+fn standby_names_change_only_when_the_outcome_of_the_last_sync_write_is_known() {
     let scene = || leader(quorum()).synchronous("a", "b,c", 1, "ANY 2 (b,c)");
     let both = Some((vec!["b".to_owned(), "c".to_owned()], 1));
     for (outcome, rewritten) in [
         (Some(committed()), false),
         (Some(TxnOutcome::Refused), false),
         (Some(unknown()), true),
-        // An agent that has just started does not know what the one before it has sent.
+        // A restarted agent does not know which writes were sent before the restart.
         (None, true),
     ] {
         let scene = match &outcome {
@@ -55,19 +55,19 @@ fn names_are_changed_only_when_the_outcome_of_the_last_write_of_the_key_is_known
 
 /// The call of [`prepare_sync`] in mode `quorum`.
 #[test]
-fn a_key_of_an_earlier_life_is_written_again_before_the_promotion() {
+fn a_sync_key_from_before_an_agent_restart_is_rewritten_before_the_promotion() {
     let key = Some((vec!["b".to_owned(), "c".to_owned()], 1));
     let mine = || candidate(quorum()).synchronous("a", "b,c", 1, "");
     assert_eq!(standbys(mine().orders().0), key);
     assert_eq!(standbys(mine().wrote_sync(unknown()).orders().0), key);
     let (written, names) = mine().wrote_sync(committed()).orders();
     assert_eq!((standbys(written), names.is_some()), (None, true));
-    // Another's needs no second write: nothing of ours can come late.
+    // Another leader's key needs no rewrite, because no write of ours can be in flight.
     let (written, names) = candidate(quorum()).synchronous("b", "a,c", 1, "").orders();
     assert_eq!((standbys(written), names.is_some()), (None, true));
 }
 
-/// The same in mode `on`, where the key must name its new leader first.
+/// In mode `on`, `/sync` must name the new leader before the promotion.
 #[test]
 fn in_mode_on_the_key_names_the_new_primary_before_its_names_are_set() {
     let on = json!({"synchronous_mode": true, "synchronous_mode_strict": true});
@@ -84,10 +84,10 @@ fn in_mode_on_the_key_names_the_new_primary_before_its_names_are_set() {
     );
 }
 
-/// Without strict mode a primary that is promoted again starts alone: whoever its key still names would be let
-/// take over without what it acknowledges (S3).
+/// Without strict mode, a member that is promoted again starts without synchronous standbys. A standby left in `/sync`
+/// could take over without the acknowledged commits (S3).
 #[test]
-fn in_mode_on_a_key_of_our_own_shrinks_before_the_promotion() {
+fn in_mode_on_stale_standbys_leave_our_sync_key_before_the_promotion() {
     let on = json!({"synchronous_mode": true});
     let scene = candidate(on.clone()).synchronous("a", "b", 0, "");
     let (written, names) = scene.wrote_sync(committed()).orders();
@@ -109,7 +109,7 @@ fn configured(scene: &Fixture) -> Option<WantedConf> {
         })
 }
 
-/// Whoever has names of their own in `parameters` keeps them through every promotion.
+/// An operator's `synchronous_standby_names` in `parameters` survive every promotion.
 #[test]
 fn without_synchronous_mode_the_operators_own_names_are_in_force_at_the_promotion() {
     let own = WantedConf {
@@ -121,7 +121,7 @@ fn without_synchronous_mode_the_operators_own_names_are_in_force_at_the_promotio
     assert_eq!(configured(&scene), None, "they are");
     scene.seen.postgres.conf.as_primary = false;
     assert_eq!(configured(&scene), Some(own.clone()));
-    // What synchronous mode has left is replaced, by a running primary as well.
+    // A value left by synchronous mode is replaced, by a running primary as well.
     for mut scene in [candidate(json!({})), leader(json!({}))] {
         scene.seen.postgres.conf.sync_names = "b".into();
         assert_eq!(configured(&scene), Some(own.clone()));
@@ -130,7 +130,7 @@ fn without_synchronous_mode_the_operators_own_names_are_in_force_at_the_promotio
 
 // --- S9: what recovery makes visible ----------------------------------------------------------------
 
-/// Nobody has what was recovered yet, then `b` has.
+/// A primary whose standbys do not have the recovered WAL yet.
 fn behind() -> Fixture {
     let mut scene = leader(quorum())
         .synchronous("a", "b,c", 1, "ANY 1 (b,c)")
@@ -171,7 +171,7 @@ fn a_restart_of_the_primary_holds_clients_back_until_a_quorum_has_everything() {
 }
 
 #[test]
-fn a_new_agent_does_not_know_what_its_primary_has_recovered() {
+fn a_restarted_agent_holds_clients_back_until_a_quorum_has_the_wal() {
     let mut scene = behind();
     scene.memory = Memory::default();
     let (held, memory) = scene.hold_back();
@@ -179,7 +179,7 @@ fn a_new_agent_does_not_know_what_its_primary_has_recovered() {
     scene.memory = memory;
     scene.sample().wal_senders = vec![sender("c", 100)];
     assert_eq!(scene.hold_back().0, None);
-    // One that has led before knows.
+    // An agent that was already leading knows that no recovery took place.
     assert_eq!(behind().hold_back().0, None);
     let mut alone = leader(json!({}));
     alone.memory = Memory::default();
@@ -189,7 +189,7 @@ fn a_new_agent_does_not_know_what_its_primary_has_recovered() {
 
 /// The agent was upgraded, or etcd replaced, in pause.
 #[test]
-fn in_pause_clients_come_back_by_the_same_proof() {
+fn in_pause_clients_are_admitted_once_a_quorum_has_the_recovered_wal() {
     let mut scene = behind();
     scene.settings = settings("a", json!({"synchronous_mode": "quorum", "pause": true}));
     scene.memory = Memory::default();
@@ -216,7 +216,7 @@ fn an_agent_that_is_restarted_during_crash_recovery_holds_clients_back() {
     assert!(scene.hold_back().0.is_some(), "once it is open");
 }
 
-/// A crash inside a living postmaster: nobody has started anything.
+/// The postmaster restarts its backends after a crash, without a job of the agent.
 #[test]
 fn a_primary_that_restarts_itself_holds_clients_back() {
     let mut scene = behind();
@@ -271,7 +271,7 @@ fn a_server_takes_writes_while_it_is_out_of_recovery_and_not_told_to_stop() {
 
 // --- timelines ----------------------------------------------------------------------------------------
 
-/// Every number that is known anywhere is taken: our own, a history file, a member key, an answer.
+/// Every timeline that is known anywhere is taken: our own, a history file, a member key, an answer.
 #[test]
 fn the_next_timeline_is_above_every_number_that_is_known() {
     type Change = fn(&mut Fixture);
@@ -318,9 +318,9 @@ fn the_next_timeline_is_above_every_number_that_is_known() {
     }
 }
 
-/// S4: somebody has deleted the record, and every process that led by it is new.
+/// S4: the lease record was deleted, and every process that had led by it was restarted.
 #[test]
-fn an_epoch_that_was_seen_is_not_given_again() {
+fn a_known_epoch_is_never_reused() {
     let record = r#"{"v":1,"epoch":7,"owner":"b","session":"g","seq":1,"state":"released","l_ms":8000,"w_ms":9000,"members":["a","b","c"]}"#;
     let seen = leader(json!({})).key("record", record);
     let promise = r#"{"v":1,"epoch":6,"wal_epoch":6,"timeline":1,"lsn":9}"#;

@@ -4,7 +4,7 @@
 //! ```text
 //! standby: no heartbeat ──▶ asks the leader ── it leads ──▶ asks again
 //!                               └── no answer ──▶ challenge ── record renewed ──▶ asks again
-//!                                                     └── record stands still for W ──▶ the lock is free
+//!                                                     └── unchanged for the takeover wait ──▶ the lock is free
 //! ```
 
 use super::ask;

@@ -464,8 +464,7 @@ fn handing_over_respects_sync_and_quorum() {
     assert!(quorum.answer("C", 1).handover(|_| ()).possible);
 }
 
-/// PostgreSQL was restarted there, and replays its own WAL: what it holds beyond its position may be what was
-/// acknowledged last.
+/// A restarted voter replays its local WAL, whose remainder may hold the last acknowledged commits.
 #[test]
 fn a_voter_that_replays_its_own_wal_gives_no_vote() {
     let voters = |names: &[&str], replays: bool| {

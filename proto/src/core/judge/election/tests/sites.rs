@@ -1,4 +1,4 @@
-//! Who comes first of several that could lead, also in several sites.
+//! Tie-breaking between eligible candidates, including by site.
 
 use super::*;
 
@@ -47,6 +47,6 @@ fn a_member_leaves_the_lock_to_one_in_the_last_leaders_site() {
     assert_eq!(sites().ask("B", 101), Verdict::Best);
     let silent = sites().with(|s| s.answers.clear());
     assert_eq!(silent.ask("B", 100), Verdict::Best);
-    // A key of the leader that says nothing: there was no site.
+    // The leader has published no site.
     assert_eq!(in_sites(&[("C", "west")]).ask("B", 100), Verdict::Best);
 }

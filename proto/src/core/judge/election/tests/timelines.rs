@@ -36,7 +36,7 @@ fn history(last: u32, leader: &str) -> HistoryRecord {
 }
 
 #[test]
-fn a_timeline_made_by_hand_outranks_no_leader() {
+fn a_manually_created_timeline_does_not_outrank_a_leaders_timeline() {
     let by_hand = || {
         native()
             .sync("A", &["B", "C"], 2)
@@ -83,7 +83,7 @@ fn the_leader_in_the_key_needs_votes_when_another_promotion_has_begun() {
 }
 
 #[test]
-fn members_of_ours_order_by_timeline_before_position() {
+fn garden_agent_members_compare_timelines_before_positions() {
     let ours = |timeline: u32| {
         situation(json!({})).answer("C", 50).with(|s| {
             s.status("C").timeline = Some(Timeline(timeline));
@@ -127,7 +127,7 @@ fn members_of_ours_order_by_timeline_before_position() {
 /// B was promoted, acknowledged with C by its own names, and died before it had written the key, which still names
 /// A. A alone lacks what B acknowledged.
 #[test]
-fn the_keeper_of_the_key_needs_votes_once_another_has_been_promoted() {
+fn the_leader_in_the_sync_key_needs_votes_after_another_promotion() {
     let alone = situation(json!({"synchronous_mode": "quorum"})).sync("A", &["B", "C"], 1);
     assert!(alone.ask("A", 100).is_yes());
     let superseded = alone.with(|s| {
@@ -144,14 +144,14 @@ fn the_keeper_of_the_key_needs_votes_once_another_has_been_promoted() {
         };
     });
     assert!(!superseded.ask("A", 100).is_yes());
-    // Nor when it has received a part of what the other wrote.
+    // A also needs votes if it has received part of B's WAL.
     let followed = superseded.with(|s| s.timeline = Some(Timeline(2)));
     assert!(!followed.ask("A", 100).is_yes());
 }
 
 /// B was promoted by hand, from wherever it was on a timeline of a leader.
 #[test]
-fn who_was_promoted_by_hand_gives_no_vote() {
+fn a_manually_promoted_member_gives_no_vote() {
     let by_hand = |timeline: u32| {
         native()
             .sync("A", &["B", "C"], 1)
@@ -176,7 +176,7 @@ fn before_the_first_promotion_the_timeline_of_the_leader_counts() {
     assert_eq!(first.ask("B", 50), Verdict::Best);
 }
 
-/// Its server was gone, and its key did not say any more on which timeline it had led.
+/// The leader's key no longer shows its timeline after its server has stopped.
 #[test]
 fn the_timeline_of_the_leader_is_remembered_while_its_server_is_gone() {
     let by_hand = |remembered: Option<u32>| {
@@ -197,10 +197,10 @@ fn the_timeline_of_the_leader_is_remembered_while_its_server_is_gone() {
     assert_eq!(by_hand(None), Verdict::Best, "nothing tells that it was");
 }
 
-/// It died before it could write the key, which names one that was copied anew, and the keeper, which had as much
-/// when it was promoted.
+/// The promoted member died before it updated `/sync`, which still names the previous leader and a standby that has
+/// been reinitialized since.
 #[test]
-fn who_was_promoted_last_needs_no_votes() {
+fn the_member_promoted_last_needs_no_votes() {
     let last = |by: &str| {
         native().sync("A", &["B", "C"], 1).with(|s| {
             s.view.history = history(1, by);

@@ -67,14 +67,14 @@ fn changes_follow_the_published_vectors() {
 }
 
 #[test]
-fn a_removed_voter_takes_its_share_of_the_promise_along() {
+fn removing_a_voter_lowers_the_number_of_standbys_known_to_hold_each_commit() {
     // One commit may be on C alone, and B has proved nothing.
     check("BC 1 BC 1 B 0 1", "S1(B)");
     check("BCD 1 BCD 2 B 0 2", "S2(BD) K1(BD) S1(B)");
 }
 
 #[test]
-fn an_addition_keeps_what_the_key_promises_without_new_proof() {
+fn adding_a_standby_keeps_the_guarantee_without_a_new_confirmation() {
     check("B 0 B 1 BC 0 2", "S2(BC) K1(BC)");
     check("BC 1 BC 1 BCD 0 1", "K2(BCD) S1(BCD)");
 }
@@ -174,7 +174,7 @@ fn sequences_end_where_they_should_from_every_state() {
                 (n, size(&now.active) - n),
                 "{state:?}"
             );
-            // Nobody proves anything: it must end all the same.
+            // The sequence must also terminate if no standby catches up.
             plan(&state);
         });
     }

@@ -88,7 +88,7 @@ fn mode_on_becomes_quorum() {
 }
 
 #[test]
-fn a_promise_under_the_placeholder_is_kept() {
+fn the_voters_are_kept_while_the_placeholder_blocks_commits() {
     let mut w = quorum_world(&["a"], true);
     w.key(&["a", "b"], 1);
     w.names(&placeholder());
@@ -96,7 +96,7 @@ fn a_promise_under_the_placeholder_is_kept() {
 }
 
 #[test]
-fn members_that_may_not_be_promoted_fill_up_only() {
+fn nofailover_standbys_are_used_only_to_reach_the_wanted_count() {
     let mut w = quorum_world(&["a", "b"], false);
     w.member("b", json!({"nofailover": true}));
     w.run();
@@ -138,7 +138,7 @@ fn a_new_primary_without_names_sets_them_before_it_takes_the_key() {
 }
 
 #[test]
-fn pre_promotion_counts_the_rest() {
+fn before_a_promotion_the_names_list_the_other_members_of_the_sync_key() {
     let mut w = quorum_world(&["b", "c"], false);
     let me = "p".into();
     assert_eq!(pre_promotion(&w.view, &me, false), "");

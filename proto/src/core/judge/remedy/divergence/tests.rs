@@ -186,10 +186,9 @@ fn a_stopped_standby_counts_to_its_minimum_recovery_end() {
     );
 }
 
-/// Found by a member that was promoted by hand and stopped at once: it was started as it was, followed its
-/// own timeline, and never streamed.
+/// A member that was promoted manually and killed at once would otherwise start on its own timeline and never stream.
 #[test]
-fn a_crashed_server_has_diverged_as_soon_as_its_control_file_tells() {
+fn the_control_file_can_show_that_a_crashed_server_has_diverged() {
     let crashed = |timeline: u32, checkpoint, min_recovery: (u32, Lsn)| {
         let local = stopped(ControlData {
             state: ControlState::InProduction,
@@ -233,7 +232,7 @@ fn a_starting_server_is_judged_by_its_control_file() {
 }
 
 #[test]
-fn nothing_is_concluded_from_half_knowledge() {
+fn divergence_is_unknown_if_facts_are_missing() {
     let mut recovering = lineage();
     recovering.is_primary = false;
     let local = standby(2, SWITCH, Lsn::NONE);
@@ -258,7 +257,7 @@ fn nothing_is_concluded_from_half_knowledge() {
 }
 
 #[test]
-fn a_request_does_not_forget_what_is_known() {
+fn requesting_a_check_keeps_a_known_divergence_or_failure() {
     use RewindState::*;
     for (before, after) in [
         (Initial, Check),
@@ -276,9 +275,9 @@ fn a_request_does_not_forget_what_is_known() {
     }
 }
 
-/// Two members had made a timeline of one number, and the leader has gone on from its own.
+/// Two members created timelines with the same number, and the leader descends from the other one.
 #[test]
-fn a_timeline_of_a_number_in_the_leaders_history_may_be_another() {
+fn a_timeline_with_an_ancestors_number_may_be_a_different_branch() {
     let at = |history: &str| {
         let file = TimelineHistory::parse(Timeline(2), history).expect("well formed");
         let mut local = standby(2, Lsn(0x0250_0000), Lsn::NONE);
@@ -296,7 +295,7 @@ fn a_timeline_of_a_number_in_the_leaders_history_may_be_another() {
 }
 
 #[test]
-fn the_history_in_etcd_tells_of_wal_that_the_cluster_lacks() {
+fn the_history_key_reveals_diverged_wal() {
     // The promotion after timeline 2 has skipped a number, and a number was only claimed.
     let lines = r#"[[1,33554432,"why"],[2,1,"claimed for a promotion"],[3,50331648,"why"]]"#;
     let history = HistoryRecord::parse(lines).expect("well formed");

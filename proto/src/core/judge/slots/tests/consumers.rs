@@ -59,7 +59,7 @@ fn each_use_or_gap_in_the_observation_starts_the_time_again() {
 }
 
 #[test]
-fn a_logical_slot_of_the_leader_is_named_once_and_never_dropped() {
+fn an_unknown_logical_slot_on_the_leader_is_logged_once_and_never_dropped() {
     let (mut node, mut history) = (node("pg1"), SlotHistory::default());
     node.row(SlotRow {
         active: true,

@@ -170,7 +170,7 @@ fn a_leader_has_slots_whatever_its_tags_say() {
 }
 
 #[test]
-fn an_old_leader_publishes_too_little_so_members_speak_for_themselves() {
+fn under_an_old_patroni_leader_slot_positions_come_from_member_keys() {
     let mut node = node("pg4");
     let leader = node
         .view
@@ -185,7 +185,7 @@ fn an_old_leader_publishes_too_little_so_members_speak_for_themselves() {
 }
 
 #[test]
-fn members_that_name_each_other_have_the_slots_of_those_that_follow_the_leader() {
+fn members_in_a_replicatefrom_cycle_get_slots_on_the_leader() {
     let mut node = node("pg4");
     let source = node
         .view
@@ -263,7 +263,7 @@ fn missing_slots_are_created_on_the_primary_and_copied_to_standbys() {
 }
 
 #[test]
-fn idle_slots_move_along_and_used_or_retained_ones_do_not() {
+fn idle_slots_are_advanced_and_active_or_retained_ones_are_not() {
     let mut node = node("pg4");
     node.row(physical("pg1", 100))
         .row(physical("pg2", 100))
@@ -283,7 +283,7 @@ fn idle_slots_move_along_and_used_or_retained_ones_do_not() {
 }
 
 #[test]
-fn slots_that_hold_back_vacuum_for_nobody_are_dropped() {
+fn idle_slots_that_hold_back_vacuum_are_dropped() {
     let mut node = node("pg2");
     node.row(SlotRow {
         has_xmin: true,
@@ -298,7 +298,7 @@ fn slots_that_hold_back_vacuum_for_nobody_are_dropped() {
 }
 
 #[test]
-fn slots_that_reserve_nothing_or_lost_their_wal_are_made_anew() {
+fn slots_without_reserved_wal_are_recreated() {
     let mut node = node("pg2");
     node.row(physical("pg1", 0)).row(SlotRow {
         lost: true,
@@ -337,9 +337,9 @@ fn old_failover_slots_make_room_for_synchronised_ones() {
     assert_eq!(node.plan().drop, ["cdc"]);
 }
 
-/// The members connect without them, and the old ones held back WAL until the disk was full.
+/// Without `use_slots` the members connect without slots, so the old slots would retain WAL until the disk is full.
 #[test]
-fn without_slots_those_of_the_cluster_are_dropped_and_others_stay() {
+fn without_use_slots_only_managed_slots_are_dropped() {
     let mut node = node("pg1");
     node.row(physical("pg2", 5)).row(physical("gone", 5));
     node.row(logical("lg", 5)).row(physical("foreign", 5));
@@ -364,7 +364,7 @@ fn without_slots_those_of_the_cluster_are_dropped_and_others_stay() {
 }
 
 #[test]
-fn feedback_is_needed_where_logical_slots_are_and_on_the_way_to_them() {
+fn hot_standby_feedback_is_needed_on_members_with_logical_slots_and_their_upstreams() {
     let needs = |me: &str| node(me).ask(|input| input.needs_feedback());
     assert!(needs("pg2") && needs("pg4"));
     assert!(needs("pg3"), "pg4 streams through it");
@@ -372,7 +372,7 @@ fn feedback_is_needed_where_logical_slots_are_and_on_the_way_to_them() {
 }
 
 #[test]
-fn the_leader_publishes_its_slots_and_itself() {
+fn the_leader_publishes_its_slots_and_its_own_position() {
     let mut node = node("pg1");
     node.row(physical("pg2", 540))
         .row(logical("lg", 380))

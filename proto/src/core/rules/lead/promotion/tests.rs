@@ -1,4 +1,4 @@
-//! A promotion ends: by itself, or by leaving the lock to somebody else.
+//! A promotion either completes, or the lock is released for another member.
 
 use super::*;
 use crate::core::decision::{Action, Decision};
@@ -11,7 +11,7 @@ use serde_json::json;
 /// The pid of every scene's postmaster.
 const POSTMASTER: i32 = 7;
 
-/// Has held the lock for a minute, and replay has stood still since.
+/// A leader that has held the lock for a minute without progress in WAL replay.
 fn stuck() -> Fixture {
     let mut scene = candidate(json!({"ttl": 30}));
     let minute_ago = NOW - Duration::from_secs(60);
@@ -70,7 +70,7 @@ fn lets_go(decision: &Decision) -> bool {
 }
 
 #[test]
-fn a_promotion_that_stands_still_leaves_the_lock_to_whoever_can_lead() {
+fn a_stalled_promotion_releases_the_lock_if_another_member_can_lead() {
     let (decision, memory) = stuck().decide();
     assert_eq!(decision.reason.rule(), "promotion-stuck");
     assert!(stops(&decision) && !lets_go(&decision), "it stops first");
@@ -78,7 +78,7 @@ fn a_promotion_that_stands_still_leaves_the_lock_to_whoever_can_lead() {
     let (decision, _) = promoting(stuck()).decide();
     assert!(decision.actions.contains(&Action::Cancel(JobId(3))));
 
-    // It goes on while WAL is replayed, and while nobody else could do better.
+    // The promotion continues while WAL is replayed, or while no other member could take over.
     let mut replays = stuck();
     replays.sample().replay_lsn = Lsn(101);
     let mut alone = stuck();
@@ -92,7 +92,7 @@ fn a_promotion_that_stands_still_leaves_the_lock_to_whoever_can_lead() {
     }
 }
 
-/// What held it up may end at any moment, and then it writes.
+/// A delayed promotion may complete at any time, and the server would then accept writes.
 #[test]
 fn a_server_that_was_told_to_leave_recovery_is_stopped_before_another_leads() {
     let (_, memory) = promoting(stuck()).decide();
@@ -109,9 +109,9 @@ fn a_server_that_was_told_to_leave_recovery_is_stopped_before_another_leads() {
     assert!(!stops(&lost.decide().0), "a standby like any other");
 }
 
-/// The operator's script has a limit of its own, and PostgreSQL has not been told anything.
+/// `pre_promote` has its own timeout, and PostgreSQL has not been signalled yet.
 #[test]
-fn a_slow_pre_promote_is_no_promotion_that_stands_still() {
+fn a_slow_pre_promote_script_is_not_a_stalled_promotion() {
     let mut scene = promoting(stuck());
     scene.seen.job.as_mut().expect("it runs").phase = "pre_promote".into();
     let (decision, memory) = scene.decide();
