@@ -39,13 +39,12 @@ mod tests {
 
     #[test]
     fn a_broken_cache_is_told_and_a_missing_one_is_not() {
-        let dir = std::env::temp_dir().join(format!("garden-cache-{}", std::process::id()));
-        fs::create_dir_all(&dir).expect("directory");
-        assert_eq!(read(&dir), Ok(None));
+        let temporary = tempfile::tempdir().expect("directory");
+        let dir = temporary.path();
+        assert_eq!(read(dir), Ok(None));
         fs::write(dir.join(FILE), "{\"ttl\": 20}").expect("written");
-        assert!(read(&dir).is_ok_and(|doc| doc.is_some_and(|d| d.contains_key("ttl"))));
+        assert!(read(dir).is_ok_and(|doc| doc.is_some_and(|d| d.contains_key("ttl"))));
         fs::write(dir.join(FILE), "[1]").expect("written");
-        assert!(read(&dir).is_err_and(|why| why.contains("expected a JSON object")));
-        fs::remove_dir_all(&dir).expect("removed");
+        assert!(read(dir).is_err_and(|why| why.contains("expected a JSON object")));
     }
 }

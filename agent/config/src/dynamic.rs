@@ -1,10 +1,11 @@
 //! The dynamic configuration as far as it can be used. A part that has the wrong form keeps the value that it had
 //! before, and everything else takes effect: one slip in `/config` must not freeze the whole cluster.
 
-use super::effective::LOCAL_ONLY;
-use super::keys::{self, Described};
+use super::keys::{self, Described, LOCAL_ONLY};
 use super::known::nearest;
 use super::merge;
+use super::value::python_int;
+use proto::config::Timing;
 use serde_json::{Map, Value};
 use std::fmt;
 
@@ -109,7 +110,7 @@ pub fn usable(
 ) -> (Map<String, Value>, Vec<Problem>) {
     let mut usable = document.clone();
     let mut problems = Vec::new();
-    for Described { path, key } in keys::all() {
+    for Described { path, key, .. } in keys::all() {
         // The shared PostgreSQL section has all keys of a member's own.
         let dynamic = match path.strip_prefix(PREFIX) {
             Some(dynamic) => dynamic,
@@ -131,6 +132,26 @@ pub fn usable(
         merge::set(&mut usable, &parts, last_good.cloned().unwrap_or_default());
     }
     (usable, problems)
+}
+
+/// Adjusts the three timeouts as Patroni does before `bootstrap.dcs` becomes `/config`, with a sentence for each
+/// change; the others stay as written.
+pub fn clamp(mut dcs: Map<String, Value>) -> (Map<String, Value>, Vec<String>) {
+    let given = |key: &str, default: i64| dcs.get(key).and_then(python_int).unwrap_or(default);
+    let written = [
+        ("ttl", given("ttl", 30)),
+        ("loop_wait", given("loop_wait", 10)),
+        ("retry_timeout", given("retry_timeout", 10)),
+    ];
+    let [(_, ttl), (_, loop_wait), (_, retry_timeout)] = written;
+    let (timing, notes) = Timing::new(ttl, loop_wait, retry_timeout);
+    let clamped = [timing.ttl(), timing.loop_wait(), timing.retry_timeout()];
+    for ((key, before), after) in written.into_iter().zip(clamped) {
+        if u64::try_from(before) != Ok(after.as_secs()) {
+            dcs.insert(key.to_owned(), Value::from(after.as_secs()));
+        }
+    }
+    (dcs, notes)
 }
 
 /// The value at a path, when there is one.

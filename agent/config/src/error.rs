@@ -112,3 +112,19 @@ impl ConfigError {
         line
     }
 }
+
+/// Why no configuration was written.
+#[derive(Debug, thiserror::Error)]
+pub enum GenerateError {
+    /// The connection string cannot be understood.
+    #[error("--dsn: {0}")]
+    Dsn(String),
+    /// A file cannot be read or written.
+    #[error("{path}")]
+    File {
+        /// The file.
+        path: String,
+        /// Why.
+        source: io::Error,
+    },
+}

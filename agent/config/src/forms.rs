@@ -61,7 +61,7 @@ impl Form {
             Self::Word(words) => is_word(words),
             Self::FlagOrWord(words) => parse_bool(value).is_some() || is_word(words),
             Self::Texts => value.is_array(),
-            Self::Rules => super::rules::lines(value).is_some(),
+            Self::Rules => rule_lines(value).is_some(),
             Self::TextOrTexts | Self::LogFormat => value.is_string() || value.is_array(),
             Self::Options => value.is_array() || value.is_object(),
             Self::Mapping | Self::Section | Self::SectionWithMethods => value.is_object(),
@@ -85,11 +85,28 @@ impl Form {
             Self::Word(words) => return or(words),
             Self::FlagOrWord(words) => return format!("true, false or {}", or(words)),
             Self::Texts => "a list",
-            Self::Rules => super::rules::EXPECTED,
+            Self::Rules => EXPECTED_RULES,
             Self::TextOrTexts | Self::LogFormat => "a text or a list",
             Self::Options => "a list or a mapping of options",
             Self::Mapping | Self::Section | Self::SectionWithMethods => "a mapping",
             Self::Mappings => "a list of mappings",
         })
+    }
+}
+
+/// What to write instead of a value that [`rule_lines`] cannot read.
+pub(crate) const EXPECTED_RULES: &str =
+    "a list with one rule in each item; put a rule in quotes if it contains \": \"";
+
+/// The rules of a list. `None` for any other value, except empty text.
+pub(crate) fn rule_lines(value: &Value) -> Option<Vec<String>> {
+    match value {
+        Value::String(text) if text.is_empty() => Some(Vec::new()),
+        Value::Array(items) => items
+            .iter()
+            .filter(|item| !item.is_null())
+            .map(|item| item.as_str().map(str::to_owned))
+            .collect(),
+        _ => None,
     }
 }

@@ -4,6 +4,7 @@
 
 use super::forms::Form;
 use proto::config::garden::{GardenConfig, Kind, NativeConfig, PROFILES, Setting};
+use std::sync::LazyLock;
 
 /// One key.
 #[derive(Clone, Copy, Debug)]
@@ -16,6 +17,15 @@ pub struct Key {
     pub default: &'static str,
     /// What it does.
     pub meaning: &'static str,
+    /// See [`Described::variable`].
+    variable: Option<&'static str>,
+}
+
+impl Key {
+    const fn env(mut self, variable: &'static str) -> Self {
+        self.variable = Some(variable);
+        self
+    }
 }
 
 const fn key(path: &'static str, form: Form, default: &'static str, meaning: &'static str) -> Key {
@@ -24,6 +34,7 @@ const fn key(path: &'static str, form: Form, default: &'static str, meaning: &'s
         form,
         default,
         meaning,
+        variable: None,
     }
 }
 
@@ -32,82 +43,93 @@ use Form::{
     SectionWithMethods, Text, TextOrTexts, Texts, Whole, Word,
 };
 
+/// Dynamic keys that would differ between members and are dropped.
+pub(crate) const LOCAL_ONLY: [&str; 7] = [
+    "connect_address",
+    "proxy_address",
+    "listen",
+    "config_dir",
+    "data_dir",
+    "pgpass",
+    "authentication",
+];
+
 const ROLES: &[&str] = &["superuser", "replication", "rewind"];
 
 /// All keys but those of `own`, sections before their contents.
 #[rustfmt::skip]
 pub const KEYS: &[Key] = &[
-    key("name", Text, "required", "Name of this member, unique in the cluster."),
-    key("scope", Text, "required", "Name of the cluster."),
-    key("namespace", Text, "/service", "Prefix of all keys in etcd."),
-    key("site", Text, "", "Where this member stands, such as a data centre. `gardenctl list` shows it. Copies come from the same site if a member there may lend them, and of standbys with the same WAL, one in the leader's site takes over."),
-    key("thread_pool_size", Number(5), "5", "Accepted, without effect."),
-    key("thread_stack_size", Amount, "512kB", "Accepted, without effect."),
+    key("name", Text, "required", "Name of this member, unique in the cluster.").env("PATRONI_NAME"),
+    key("scope", Text, "required", "Name of the cluster.").env("PATRONI_SCOPE"),
+    key("namespace", Text, "/service", "Prefix of all keys in etcd.").env("PATRONI_NAMESPACE"),
+    key("site", Text, "", "Where this member stands, such as a data centre. `gardenctl list` shows it. Copies come from the same site if a member there may lend them, and of standbys with the same WAL, one in the leader's site takes over.").env("PATRONI_SITE"),
+    key("thread_pool_size", Number(5), "5", "Accepted, without effect.").env("PATRONI_THREAD_POOL_SIZE"),
+    key("thread_stack_size", Amount, "512kB", "Accepted, without effect.").env("PATRONI_THREAD_STACK_SIZE"),
 
     key("log", Section, "", "The agent's log."),
-    key("log.type", Word(&["plain", "json"]), "plain", "Write plain lines, or one JSON object a line."),
-    key("log.level", Word(&["DEBUG", "INFO", "WARN", "WARNING", "ERROR", "FATAL", "CRITICAL"]), "INFO", "Lowest level that is written."),
-    key("log.traceback_level", Text, "ERROR", "Accepted, without effect: an error is always one line."),
-    key("log.format", LogFormat, "%(asctime)s %(levelname)s: %(message)s", "What a line looks like: a percent-style text, or for JSON a list of field names."),
-    key("log.dateformat", Text, "", "What a moment looks like, as for strftime."),
-    key("log.static_fields", Mapping, "", "Fields that are added to each line of JSON."),
-    key("log.max_queue_size", Number(1), "1000", "Lines that can wait for a slow disk. More are dropped and counted."),
-    key("log.dir", Text, "standard error", "Directory of patroni.log."),
-    key("log.mode", Number(0), "0644 by umask", "File mode of the logs."),
-    key("log.file_size", Number(0), "25000000", "Size in bytes at which the log is rotated; 0: never."),
-    key("log.file_num", Number(0), "4", "Number of rotated logs to keep."),
-    key("log.loggers", Mapping, "", "Levels of single modules."),
-    key("log.deduplicate_heartbeat_logs", Flag, "false", "Leave out heartbeat lines that repeat the one before."),
+    key("log.type", Word(&["plain", "json"]), "plain", "Write plain lines, or one JSON object a line.").env("PATRONI_LOG_TYPE"),
+    key("log.level", Word(&["DEBUG", "INFO", "WARN", "WARNING", "ERROR", "FATAL", "CRITICAL"]), "INFO", "Lowest level that is written.").env("PATRONI_LOG_LEVEL"),
+    key("log.traceback_level", Text, "ERROR", "Accepted, without effect: an error is always one line.").env("PATRONI_LOG_TRACEBACK_LEVEL"),
+    key("log.format", LogFormat, "%(asctime)s %(levelname)s: %(message)s", "What a line looks like: a percent-style text, or for JSON a list of field names.").env("PATRONI_LOG_FORMAT"),
+    key("log.dateformat", Text, "", "What a moment looks like, as for strftime.").env("PATRONI_LOG_DATEFORMAT"),
+    key("log.static_fields", Mapping, "", "Fields that are added to each line of JSON.").env("PATRONI_LOG_STATIC_FIELDS"),
+    key("log.max_queue_size", Number(1), "1000", "Lines that can wait for a slow disk. More are dropped and counted.").env("PATRONI_LOG_MAX_QUEUE_SIZE"),
+    key("log.dir", Text, "standard error", "Directory of patroni.log.").env("PATRONI_LOG_DIR"),
+    key("log.mode", Number(0), "0644 by umask", "File mode of the logs.").env("PATRONI_LOG_MODE"),
+    key("log.file_size", Number(0), "25000000", "Size in bytes at which the log is rotated; 0: never.").env("PATRONI_LOG_FILE_SIZE"),
+    key("log.file_num", Number(0), "4", "Number of rotated logs to keep.").env("PATRONI_LOG_FILE_NUM"),
+    key("log.loggers", Mapping, "", "Levels of single modules.").env("PATRONI_LOG_LOGGERS"),
+    key("log.deduplicate_heartbeat_logs", Flag, "false", "Leave out heartbeat lines that repeat the one before.").env("PATRONI_LOG_DEDUPLICATE_HEARTBEAT_LOGS"),
 
     key("restapi", Section, "", "The REST API of this member."),
-    key("restapi.listen", Text, "required", "Address to listen on, host:port."),
-    key("restapi.connect_address", Text, "listen", "Address that others use, host:port."),
+    key("restapi.listen", Text, "required", "Address to listen on, host:port.").env("PATRONI_RESTAPI_LISTEN"),
+    key("restapi.connect_address", Text, "listen", "Address that others use, host:port.").env("PATRONI_RESTAPI_CONNECT_ADDRESS"),
     key("restapi.authentication", Section, "", "User and password that requests must carry to change something."),
-    key("restapi.authentication.username", Text, "", "User name."),
-    key("restapi.authentication.password", Text, "", "Password."),
+    key("restapi.authentication.username", Text, "", "User name.").env("PATRONI_RESTAPI_USERNAME"),
+    key("restapi.authentication.password", Text, "", "Password.").env("PATRONI_RESTAPI_PASSWORD"),
     key("restapi.auth", Text, "", "The same in one text, user:password."),
-    key("restapi.certfile", Text, "", "File with the certificate chain; switches TLS on. A renewed file is used without a reload."),
-    key("restapi.keyfile", Text, "in certfile", "File with the private key."),
-    key("restapi.keyfile_password", Text, "", "Password of the private key."),
-    key("restapi.cafile", Text, "", "File with the CAs that sign certificates of clients."),
-    key("restapi.ciphers", Text, "", "Accepted, without effect: TLS 1.2 and 1.3 with modern cipher suites."),
-    key("restapi.verify_client", Word(&["none", "optional", "required"]), "none", "Which requests need a client certificate: none, those that change something, or all. Needs certfile and cafile."),
-    key("restapi.allowlist", Texts, "", "Addresses, networks and host names that may send requests that change something."),
-    key("restapi.allowlist_include_members", Flag, "false", "Also allow all members of the cluster."),
-    key("restapi.http_extra_headers", Mapping, "", "Headers that are added to every answer."),
-    key("restapi.https_extra_headers", Mapping, "", "Headers that are added with TLS."),
-    key("restapi.request_queue_size", Number(0), "5", "Connections that can wait to be accepted; at least 4096 here."),
-    key("restapi.server_tokens", Text, "original", "What the Server header tells: original, minimal or productonly."),
+    key("restapi.certfile", Text, "", "File with the certificate chain; switches TLS on. A renewed file is used without a reload.").env("PATRONI_RESTAPI_CERTFILE"),
+    key("restapi.keyfile", Text, "in certfile", "File with the private key.").env("PATRONI_RESTAPI_KEYFILE"),
+    key("restapi.keyfile_password", Text, "", "Password of the private key.").env("PATRONI_RESTAPI_KEYFILE_PASSWORD"),
+    key("restapi.cafile", Text, "", "File with the CAs that sign certificates of clients.").env("PATRONI_RESTAPI_CAFILE"),
+    key("restapi.ciphers", Text, "", "Accepted, without effect: TLS 1.2 and 1.3 with modern cipher suites.").env("PATRONI_RESTAPI_CIPHERS"),
+    key("restapi.verify_client", Word(&["none", "optional", "required"]), "none", "Which requests need a client certificate: none, those that change something, or all. Needs certfile and cafile.").env("PATRONI_RESTAPI_VERIFY_CLIENT"),
+    key("restapi.allowlist", Texts, "", "Addresses, networks and host names that may send requests that change something.").env("PATRONI_RESTAPI_ALLOWLIST"),
+    key("restapi.allowlist_include_members", Flag, "false", "Also allow all members of the cluster.").env("PATRONI_RESTAPI_ALLOWLIST_INCLUDE_MEMBERS"),
+    key("restapi.http_extra_headers", Mapping, "", "Headers that are added to every answer.").env("PATRONI_RESTAPI_HTTP_EXTRA_HEADERS"),
+    key("restapi.https_extra_headers", Mapping, "", "Headers that are added with TLS.").env("PATRONI_RESTAPI_HTTPS_EXTRA_HEADERS"),
+    key("restapi.request_queue_size", Number(0), "5", "Connections that can wait to be accepted; at least 4096 here.").env("PATRONI_RESTAPI_REQUEST_QUEUE_SIZE"),
+    key("restapi.server_tokens", Text, "original", "What the Server header tells: original, minimal or productonly.").env("PATRONI_RESTAPI_SERVER_TOKENS"),
     key("restapi.thread_pool_size", Number(5), "5", "Accepted, without effect."),
 
     key("ctl", Section, "", "How members and gardenctl call the REST API."),
     key("ctl.authentication", Section, "restapi.authentication", "User and password to send."),
-    key("ctl.authentication.username", Text, "", "User name."),
-    key("ctl.authentication.password", Text, "", "Password."),
+    key("ctl.authentication.username", Text, "", "User name.").env("PATRONI_CTL_USERNAME"),
+    key("ctl.authentication.password", Text, "", "Password.").env("PATRONI_CTL_PASSWORD"),
     key("ctl.auth", Text, "", "The same in one text, user:password."),
-    key("ctl.insecure", Flag, "false", "Accept any certificate."),
-    key("ctl.cacert", Text, "restapi.cafile", "File with the CAs that sign certificates of members."),
-    key("ctl.certfile", Text, "", "File with the client certificate."),
-    key("ctl.keyfile", Text, "in certfile", "File with its private key."),
-    key("ctl.keyfile_password", Text, "", "Password of the private key."),
+    key("ctl.insecure", Flag, "false", "Accept any certificate.").env("PATRONI_CTL_INSECURE"),
+    key("ctl.cacert", Text, "restapi.cafile", "File with the CAs that sign certificates of members.").env("PATRONI_CTL_CACERT"),
+    key("ctl.certfile", Text, "", "File with the client certificate.").env("PATRONI_CTL_CERTFILE"),
+    key("ctl.keyfile", Text, "in certfile", "File with its private key.").env("PATRONI_CTL_KEYFILE"),
+    key("ctl.keyfile_password", Text, "", "Password of the private key.").env("PATRONI_CTL_KEYFILE_PASSWORD"),
 
     key("etcd3", Section, "", "How to reach etcd."),
-    key("etcd3.host", Text, "", "One endpoint, host:port."),
-    key("etcd3.hosts", TextOrTexts, "", "All endpoints, host:port."),
-    key("etcd3.port", Number(1), "2379", "Port of endpoints that have none."),
-    key("etcd3.url", Text, "", "One endpoint as a URL."),
-    key("etcd3.proxy", Text, "", "URL of a proxy; other members of etcd are not looked for."),
-    key("etcd3.use_proxies", Flag, "false", "Use the endpoints as they are, and do not ask etcd for its members."),
-    key("etcd3.srv", Text, "", "DNS domain whose SRV records name the endpoints."),
+    key("etcd3.host", Text, "", "One endpoint, host:port.").env("PATRONI_ETCD3_HOST"),
+    key("etcd3.hosts", TextOrTexts, "", "All endpoints, host:port.").env("PATRONI_ETCD3_HOSTS"),
+    key("etcd3.port", Number(1), "2379", "Port of endpoints that have none.").env("PATRONI_ETCD3_PORT"),
+    key("etcd3.url", Text, "", "One endpoint as a URL.").env("PATRONI_ETCD3_URL"),
+    key("etcd3.proxy", Text, "", "URL of a proxy; other members of etcd are not looked for.").env("PATRONI_ETCD3_PROXY"),
+    key("etcd3.use_proxies", Flag, "false", "Use the endpoints as they are, and do not ask etcd for its members.").env("PATRONI_ETCD3_USE_PROXIES"),
+    key("etcd3.srv", Text, "", "DNS domain whose SRV records name the endpoints.").env("PATRONI_ETCD3_SRV"),
     key("etcd3.discovery_srv", Text, "", "Another name of srv."),
     key("etcd3.srv_domain", Text, "", "Another name of srv."),
-    key("etcd3.srv_suffix", Text, "", "Suffix of the service names in SRV records."),
-    key("etcd3.protocol", Word(&["http", "https"]), "http", "Protocol of endpoints without one."),
-    key("etcd3.username", Text, "", "User name for etcd."),
-    key("etcd3.password", Text, "", "Password for etcd."),
-    key("etcd3.cacert", Text, "", "File with the CAs that sign certificates of etcd."),
-    key("etcd3.cert", Text, "", "File with the client certificate."),
-    key("etcd3.key", Text, "in cert", "File with its private key."),
+    key("etcd3.srv_suffix", Text, "", "Suffix of the service names in SRV records.").env("PATRONI_ETCD3_SRV_SUFFIX"),
+    key("etcd3.protocol", Word(&["http", "https"]), "http", "Protocol of endpoints without one.").env("PATRONI_ETCD3_PROTOCOL"),
+    key("etcd3.username", Text, "", "User name for etcd.").env("PATRONI_ETCD3_USERNAME"),
+    key("etcd3.password", Text, "", "Password for etcd.").env("PATRONI_ETCD3_PASSWORD"),
+    key("etcd3.cacert", Text, "", "File with the CAs that sign certificates of etcd.").env("PATRONI_ETCD3_CACERT"),
+    key("etcd3.cert", Text, "", "File with the client certificate.").env("PATRONI_ETCD3_CERT"),
+    key("etcd3.key", Text, "in cert", "File with its private key.").env("PATRONI_ETCD3_KEY"),
 
     key("etcd", Mapping, "", "The same keys as etcd3. Patroni speaks etcd's v2 API with them, this agent v3 with the same endpoints."),
 
@@ -160,21 +182,21 @@ pub const KEYS: &[Key] = &[
     key("bootstrap.users", Mapping, "", "Not supported, as in Patroni 4: create users in post_bootstrap."),
 
     key("postgresql", SectionWithMethods, "", "PostgreSQL of this member."),
-    key("postgresql.listen", Text, "required", "Addresses to listen on, host,host:port."),
-    key("postgresql.connect_address", Text, "listen", "Address that others use, host:port."),
-    key("postgresql.proxy_address", Text, "", "Address of a connection pooler in front of it, host:port."),
-    key("postgresql.data_dir", Text, "required", "Data directory."),
-    key("postgresql.config_dir", Text, "data_dir", "Directory of its configuration files."),
-    key("postgresql.bin_dir", Text, "PATH", "Directory of PostgreSQL's programs."),
+    key("postgresql.listen", Text, "required", "Addresses to listen on, host,host:port.").env("PATRONI_POSTGRESQL_LISTEN"),
+    key("postgresql.connect_address", Text, "listen", "Address that others use, host:port.").env("PATRONI_POSTGRESQL_CONNECT_ADDRESS"),
+    key("postgresql.proxy_address", Text, "", "Address of a connection pooler in front of it, host:port.").env("PATRONI_POSTGRESQL_PROXY_ADDRESS"),
+    key("postgresql.data_dir", Text, "required", "Data directory.").env("PATRONI_POSTGRESQL_DATA_DIR"),
+    key("postgresql.config_dir", Text, "data_dir", "Directory of its configuration files.").env("PATRONI_POSTGRESQL_CONFIG_DIR"),
+    key("postgresql.bin_dir", Text, "PATH", "Directory of PostgreSQL's programs.").env("PATRONI_POSTGRESQL_BIN_DIR"),
     key("postgresql.bin_name", Section, "", "Other names of the programs."),
-    key("postgresql.bin_name.pg_ctl", Text, "pg_ctl", ""),
-    key("postgresql.bin_name.initdb", Text, "initdb", ""),
-    key("postgresql.bin_name.pg_controldata", Text, "pg_controldata", ""),
-    key("postgresql.bin_name.pg_basebackup", Text, "pg_basebackup", ""),
-    key("postgresql.bin_name.postgres", Text, "postgres", ""),
-    key("postgresql.bin_name.pg_isready", Text, "pg_isready", ""),
-    key("postgresql.bin_name.pg_rewind", Text, "pg_rewind", ""),
-    key("postgresql.pgpass", Text, "~/pgpass", "Password file that the agent writes for replication."),
+    key("postgresql.bin_name.pg_ctl", Text, "pg_ctl", "").env("PATRONI_POSTGRESQL_BIN_PG_CTL"),
+    key("postgresql.bin_name.initdb", Text, "initdb", "").env("PATRONI_POSTGRESQL_BIN_INITDB"),
+    key("postgresql.bin_name.pg_controldata", Text, "pg_controldata", "").env("PATRONI_POSTGRESQL_BIN_PG_CONTROLDATA"),
+    key("postgresql.bin_name.pg_basebackup", Text, "pg_basebackup", "").env("PATRONI_POSTGRESQL_BIN_PG_BASEBACKUP"),
+    key("postgresql.bin_name.postgres", Text, "postgres", "").env("PATRONI_POSTGRESQL_BIN_POSTGRES"),
+    key("postgresql.bin_name.pg_isready", Text, "pg_isready", "").env("PATRONI_POSTGRESQL_BIN_PG_ISREADY"),
+    key("postgresql.bin_name.pg_rewind", Text, "pg_rewind", "").env("PATRONI_POSTGRESQL_BIN_PG_REWIND"),
+    key("postgresql.pgpass", Text, "~/pgpass", "Password file that the agent writes for replication.").env("PATRONI_POSTGRESQL_PGPASS"),
     key("postgresql.authentication", Section, "", "Users that the agent connects as."),
     key("postgresql.parameters", Mapping, "", "PostgreSQL parameters of this member."),
     key("postgresql.parameters_primary", Mapping, "", "Parameters on the primary, over those."),
@@ -209,7 +231,7 @@ pub const KEYS: &[Key] = &[
     key("postgresql.use_slots", Flag, "true", "Ignored here: it belongs to the dynamic configuration."),
     key("postgresql.use_unix_socket", Flag, "false", "Connect to the local PostgreSQL by Unix socket."),
     key("postgresql.use_unix_socket_repl", Flag, "false", "Do the same for replication connections."),
-    key("postgresql.database", Text, "postgres", "Database of the agent's own connections."),
+    key("postgresql.database", Text, "postgres", "Database of the agent's own connections.").env("PATRONI_POSTGRESQL_DATABASE"),
     key("postgresql.config_base_name", Text, "postgresql", "Name of postgresql.conf without its ending."),
     key("postgresql.krbsrvname", Text, "", "Kerberos service name."),
     key("postgresql.name", Text, "", "Old place of name."),
@@ -229,7 +251,7 @@ pub const KEYS: &[Key] = &[
 
 /// Keys of one role of `postgresql.authentication`.
 #[rustfmt::skip]
-const ACCOUNT: &[Key] = &[
+pub(crate) const ACCOUNT: &[Key] = &[
     key("username", Text, "", "User name."),
     key("password", Text, "", "Password."),
     key("sslmode", Text, "", "As for libpq."),
@@ -281,6 +303,8 @@ pub struct Described {
     pub path: String,
     /// The rest.
     pub key: Key,
+    /// The environment variable that sets the key.
+    pub variable: Option<String>,
 }
 
 /// All keys with their paths, those that repeat and `OWN` included; sections before their contents.
@@ -288,6 +312,7 @@ pub fn all() -> Vec<Described> {
     let plain = KEYS.iter().map(|key| Described {
         path: key.path.to_owned(),
         key: *key,
+        variable: key.variable.map(str::to_owned),
     });
     let mut all: Vec<Described> = plain.collect();
     for (section, settings) in OWN {
@@ -301,12 +326,14 @@ pub fn all() -> Vec<Described> {
         let section = format!("postgresql.authentication.{role}");
         all.push(Described {
             path: section.clone(),
+            variable: None,
             key: key("", Section, "", "A user, and how to connect."),
         });
         all.extend(below(&section, ACCOUNT.iter().copied()));
     }
     all.push(Described {
         path: String::from("tags"),
+        variable: None,
         key: key(
             "",
             Mapping,
@@ -318,8 +345,25 @@ pub fn all() -> Vec<Described> {
     all
 }
 
+/// The result of [`all`], computed once.
+pub(crate) static ALL: LazyLock<Vec<Described>> = LazyLock::new(all);
+
+/// The key that an environment variable sets.
+pub(crate) fn by_variable(name: &str) -> Option<&'static Described> {
+    ALL.iter().find(|key| key.variable.as_deref() == Some(name))
+}
+
 fn below(section: &str, keys: impl Iterator<Item = Key>) -> impl Iterator<Item = Described> {
+    let prefix = match section.strip_prefix("postgresql.authentication.") {
+        Some(role) => Some(format!("patroni_{role}")),
+        None => section
+            .starts_with("garden")
+            .then(|| section.replace('.', "_")),
+    };
     keys.map(move |key| Described {
+        variable: prefix
+            .as_ref()
+            .map(|prefix| format!("{prefix}_{}", key.path).to_uppercase()),
         path: format!("{section}.{}", key.path),
         key,
     })

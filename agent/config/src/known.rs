@@ -2,7 +2,7 @@
 //! silently; a typo then looks like a setting that does not work.
 
 use super::keys;
-use super::source::Origins;
+use super::origins::Origins;
 use serde_json::{Map, Value};
 
 /// Sections that mean something here beside [`keys::KEYS`]: other stores, which are refused elsewhere,
@@ -18,39 +18,14 @@ const OTHERS: &[&str] = &[
     "dcs_api",
 ];
 
-/// Dynamic keys that Patroni ignores in a file.
-const DYNAMIC_ONLY: &[&str] = &[
-    "ttl",
-    "loop_wait",
-    "retry_timeout",
-    "standby_cluster",
-    "maximum_lag_on_failover",
-    "maximum_lag_on_syncnode",
-    "synchronous_mode",
-    "synchronous_mode_strict",
-    "synchronous_node_count",
-    "failsafe_mode",
-    "primary_start_timeout",
-    "master_start_timeout",
-    "primary_stop_timeout",
-    "master_stop_timeout",
-    "primary_race_backoff",
-    "check_timeline",
-    "max_timelines_history",
-    "pause",
-    "member_slots_ttl",
-    "slots",
-    "permanent_slots",
-    "permanent_replication_slots",
-    "ignore_slots",
-];
-
 /// A sentence for each key that means nothing.
 pub(super) fn unknown_keys(doc: &Map<String, Value>, origins: &Origins) -> Vec<String> {
     let mut notes = Vec::new();
     let top = [keys::of("").as_slice(), OTHERS].concat();
+    let mut dynamic_only = keys::of("bootstrap.dcs");
+    dynamic_only.retain(|key| !top.contains(key));
     for key in doc.keys() {
-        if DYNAMIC_ONLY.contains(&key.as_str()) {
+        if dynamic_only.contains(&key.as_str()) {
             notes.push(format!(
                 "{}: {key} is ignored here: it belongs to the dynamic configuration (gardenctl \
                  edit-config), which bootstrap.dcs starts",
@@ -109,27 +84,10 @@ pub(super) fn nearest<'k>(key: &str, known: &[&'k str]) -> Option<&'k str> {
         .iter()
         // So far from it at least; it spares comparing a long text with everything, letter by letter.
         .filter(|candidate| candidate.chars().count().abs_diff(length) <= limit)
-        .map(|candidate| (distance(key, candidate), *candidate))
+        .map(|candidate| (strsim::levenshtein(key, candidate), *candidate))
         .filter(|(distance, _)| *distance <= limit)
         .min()
         .map(|(_, candidate)| candidate)
-}
-
-/// Levenshtein distance.
-fn distance(left: &str, right: &str) -> usize {
-    let right: Vec<char> = right.chars().collect();
-    let mut row: Vec<usize> = (0..=right.len()).collect();
-    for (i, l) in left.chars().enumerate() {
-        let mut next = vec![i + 1];
-        for ((j, r), pair) in right.iter().enumerate().zip(row.windows(2)) {
-            let (diagonal, above) = (pair.first().copied(), pair.last().copied());
-            let replace = diagonal.unwrap_or(0) + usize::from(l != *r);
-            let insert = next.get(j).copied().unwrap_or(0) + 1;
-            next.push(replace.min(insert).min(above.unwrap_or(0) + 1));
-        }
-        row = next;
-    }
-    row.last().copied().unwrap_or(0)
 }
 
 #[cfg(test)]
@@ -143,17 +101,5 @@ mod tests {
         assert_eq!(nearest("safety_magrin", &watchdog), Some("safety_margin"));
         assert_eq!(nearest("monitoring", &top), None);
         assert_eq!(nearest("x", &top), None);
-    }
-
-    #[test]
-    fn distance_counts_edits() {
-        for (left, right, expected) in [
-            ("", "", 0),
-            ("a", "", 1),
-            ("kitten", "sitting", 3),
-            ("scope", "scpoe", 2),
-        ] {
-            assert_eq!(distance(left, right), expected, "{left} {right}");
-        }
     }
 }

@@ -1,20 +1,20 @@
 //! The local configuration: the files with the environment over them, as written.
 
-use super::dynamic;
+use super::dynamic::{self, clamp};
 use super::effective;
+use super::env::GardenVariables;
 use super::error::ConfigError;
 use super::known;
-use super::source::{Origins, Source};
-use super::value::{python_int, truthy};
-use super::{AgentConfig, ControlConfig};
-use proto::config::Timing;
+use super::origins::Origins;
+use super::types::{AgentConfig, ControlConfig};
+use super::value::truthy;
 use serde_json::{Map, Value};
 
 /// The merged document and where its keys came from. [`LocalConfig::effective`] gives it a meaning.
 #[derive(Clone, Debug)]
 pub struct LocalConfig {
     doc: Document,
-    source: Source,
+    variables: GardenVariables,
     origins: Origins,
     notes: Vec<String>,
     /// Sentences about passwords that YAML has changed. A member goes on with them, as Patroni does; a new cluster
@@ -37,14 +37,14 @@ impl std::fmt::Debug for Document {
 impl LocalConfig {
     pub(super) fn new(
         doc: Map<String, Value>,
-        source: Source,
+        variables: GardenVariables,
         origins: Origins,
         mut notes: Vec<String>,
     ) -> Self {
         notes.extend(known::unknown_keys(&doc, &origins));
         Self {
             doc: Document(doc),
-            source,
+            variables,
             origins,
             notes,
             changed_passwords: Vec::new(),
@@ -55,11 +55,6 @@ impl LocalConfig {
     /// The merged document as written. It holds passwords.
     pub fn doc(&self) -> &Map<String, Value> {
         &self.doc.0
-    }
-
-    /// Where it was read from.
-    pub fn source(&self) -> &Source {
-        &self.source
     }
 
     /// Sentences about the text itself: unknown keys, variables that could not be used.
@@ -82,11 +77,13 @@ impl LocalConfig {
         dynamic: &Map<String, Value>,
     ) -> Result<(AgentConfig, Vec<String>), ConfigError> {
         let (dynamic, problems) = dynamic::usable(dynamic, &Map::new());
-        let (mut config, warnings) = effective::build(self.doc(), &dynamic, &self.origins)
-            .map_err(|error| match self.odd_characters.first() {
-                Some(hint) => ConfigError::Hinted(Box::new(error), hint.clone()),
-                None => error,
-            })?;
+        let (mut config, warnings) =
+            effective::build(self.doc(), &dynamic, &self.variables, &self.origins).map_err(
+                |error| match self.odd_characters.first() {
+                    Some(hint) => ConfigError::Hinted(Box::new(error), hint.clone()),
+                    None => error,
+                },
+            )?;
         if let Some(bootstrap) = &mut config.bootstrap {
             let problems = self.changed_passwords.iter().cloned();
             bootstrap.problems.extend(problems);
@@ -170,24 +167,4 @@ impl LocalConfig {
             .unwrap_or_default();
         truthy(bootstrap).then(|| clamp(dynamic::usable(&dcs, &Map::new()).0).0)
     }
-}
-
-/// Adjusts the three timeouts as Patroni does before `bootstrap.dcs` becomes `/config`, with a sentence for each
-/// change; the others stay as written.
-pub fn clamp(mut dcs: Map<String, Value>) -> (Map<String, Value>, Vec<String>) {
-    let given = |key: &str, default: i64| dcs.get(key).and_then(python_int).unwrap_or(default);
-    let written = [
-        ("ttl", given("ttl", 30)),
-        ("loop_wait", given("loop_wait", 10)),
-        ("retry_timeout", given("retry_timeout", 10)),
-    ];
-    let [(_, ttl), (_, loop_wait), (_, retry_timeout)] = written;
-    let (timing, notes) = Timing::new(ttl, loop_wait, retry_timeout);
-    let clamped = [timing.ttl(), timing.loop_wait(), timing.retry_timeout()];
-    for ((key, before), after) in written.into_iter().zip(clamped) {
-        if u64::try_from(before) != Ok(after.as_secs()) {
-            dcs.insert(key.to_owned(), Value::from(after.as_secs()));
-        }
-    }
-    (dcs, notes)
 }

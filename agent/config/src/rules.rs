@@ -5,23 +5,6 @@
 use super::dynamic::{self, Problem};
 use serde_json::{Map, Value};
 
-/// What to write instead of a value that [`lines`] cannot read.
-pub(crate) const EXPECTED: &str =
-    "a list with one rule in each item; put a rule in quotes if it contains \": \"";
-
-/// The rules of a list. `None` for any other value, except empty text.
-pub(crate) fn lines(value: &Value) -> Option<Vec<String>> {
-    match value {
-        Value::String(text) if text.is_empty() => Some(Vec::new()),
-        Value::Array(items) => items
-            .iter()
-            .filter(|item| !item.is_null())
-            .map(|item| item.as_str().map(str::to_owned))
-            .collect(),
-        _ => None,
-    }
-}
-
 /// The access rules of a dynamic document that cannot be read.
 pub(crate) fn unreadable(document: &Map<String, Value>) -> Vec<Problem> {
     let mut problems = dynamic::problems(document);

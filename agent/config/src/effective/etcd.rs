@@ -3,8 +3,8 @@
 use super::read::Section;
 use crate::error::ConfigError;
 use crate::secret::Secret;
-use crate::value::{HostPort, python_text, split_host_port, truthy};
-use crate::{EtcdConfig, EtcdSection};
+use crate::types::{EtcdConfig, EtcdSection};
+use crate::value::{HostPort, percent_decode, python_text, split_host_port, truthy};
 use serde_json::Value;
 
 const PORT: u16 = 2379;
@@ -222,31 +222,4 @@ fn parse_url(url: &str) -> Option<(String, Option<String>, Option<Secret>)> {
         username.filter(|u| !u.is_empty()),
         password,
     ))
-}
-
-/// `%41` is `A`; anything that is no escape stays as it is.
-pub fn percent_decode(text: &str) -> String {
-    let mut bytes = Vec::with_capacity(text.len());
-    let mut rest = text.as_bytes();
-    while let Some((first, tail)) = rest.split_first() {
-        // Digits are looked at one by one: `from_str_radix` alone would take a sign for one of them.
-        let escape = (*first == b'%')
-            .then(|| {
-                tail.get(..2)
-                    .filter(|hex| hex.iter().all(u8::is_ascii_hexdigit))
-            })
-            .flatten()
-            .and_then(|hex| u8::from_str_radix(std::str::from_utf8(hex).ok()?, 16).ok());
-        match escape {
-            Some(byte) => {
-                bytes.push(byte);
-                rest = tail.get(2..).unwrap_or_default();
-            }
-            None => {
-                bytes.push(*first);
-                rest = tail;
-            }
-        }
-    }
-    String::from_utf8_lossy(&bytes).into_owned()
 }

@@ -4,8 +4,8 @@
 use super::read::Section;
 use crate::error::ConfigError;
 use crate::keys;
+use crate::types::{CustomMethod, ReplicaMethod};
 use crate::value::{python_text, shell_words, truthy};
-use crate::{CustomMethod, ReplicaMethod};
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 

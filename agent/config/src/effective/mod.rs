@@ -7,6 +7,7 @@
 //! ```
 
 mod etcd;
+mod garden;
 mod methods;
 mod overrides;
 mod parameters;
@@ -16,15 +17,13 @@ mod read;
 mod restapi;
 mod sections;
 
-pub use etcd::percent_decode;
-pub use overrides::Overrides;
 pub use parameters::{CONTROLLED, RECOVERY, Rule, invalid_controlled};
-pub(crate) use postgres::LOCAL_ONLY;
 
+use super::env::GardenVariables;
 use super::error::ConfigError;
-use super::source::Origins;
+use super::origins::Origins;
+use super::types::{AgentConfig, ControlConfig, EtcdConfig};
 use super::value::python_text;
-use super::{AgentConfig, ControlConfig, EtcdConfig};
 use read::{Notes, Section};
 use serde_json::{Map, Value};
 
@@ -38,6 +37,7 @@ const NAMESPACE: &str = "service";
 pub(super) fn build(
     local: &Map<String, Value>,
     dynamic: &Map<String, Value>,
+    variables: &GardenVariables,
     origins: &Origins,
 ) -> Result<(AgentConfig, Vec<String>), ConfigError> {
     let notes = Notes::default();
@@ -57,7 +57,7 @@ pub(super) fn build(
         .ok_or_else(|| top.missing("scope", "the cluster's name"))?;
     refuse_citus(&top)?;
     let section = |name: &str| Section::of(local, name, origins, &notes);
-    let garden = sections::garden(&section("garden")?);
+    let (garden, pooler_authentication) = garden::build(&section("garden")?, variables)?;
     let restapi_section = section("restapi")?;
     let restapi = restapi::restapi(&restapi_section)?;
     let mut config = AgentConfig {
@@ -73,9 +73,7 @@ pub(super) fn build(
         tags: sections::tags(&section("tags")?),
         watchdog: sections::watchdog(&section("watchdog")?)?,
         garden,
-        pooler_authentication: postgres::credentials(
-            &section("garden")?.sub("pooler_authentication")?,
-        )?,
+        pooler_authentication,
         bootstrap: sections::bootstrap(local, &section("bootstrap")?)?,
         postgresql: postgres::build(&section("postgresql")?, dynamic, &scope)?,
         overrides: overrides::find(local, dynamic),

@@ -1,19 +1,11 @@
 //! Which shared settings a member's file takes precedence over. Only names are kept, because values may be secrets.
 
 use super::parameters::is_controlled;
-use super::postgres::LOCAL_ONLY;
+use crate::keys::LOCAL_ONLY;
 use crate::merge;
+use crate::types::Overrides;
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
-
-/// Keys with dots, as `gardenctl edit-config --set` spells them. Names of parameters are in lower case.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Overrides {
-    /// The file sets these, so a change of the dynamic configuration has no effect on this member.
-    pub local: Vec<String>,
-    /// Those of them that have another value in the dynamic configuration.
-    pub differing: Vec<String>,
-}
 
 /// Compares the `postgresql` sections of two whole documents.
 pub(super) fn find(local: &Map<String, Value>, dynamic: &Map<String, Value>) -> Overrides {

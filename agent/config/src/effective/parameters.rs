@@ -2,12 +2,19 @@
 //! document alone, and are checked.
 
 use super::read::Section;
-use crate::ConfRole;
 use crate::known::nearest;
 use crate::merge;
+use crate::types::ConfRole;
 use crate::value::{parse_bool, parse_int, python_text};
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
+
+/// The roles and the suffixes of their keys.
+pub(super) const ROLES: [(ConfRole, &str); 3] = [
+    (ConfRole::Primary, "primary"),
+    (ConfRole::Replica, "replica"),
+    (ConfRole::StandbyLeader, "standby_leader"),
+];
 
 /// What a controlled setting may be.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -198,7 +205,7 @@ fn check(rule: Rule, value: &Value) -> Option<Value> {
 /// `parameters_<role>`, without the controlled settings.
 pub(super) fn by_role(postgresql: &Section<'_>) -> BTreeMap<ConfRole, BTreeMap<String, Value>> {
     let mut roles = BTreeMap::new();
-    for (role, suffix) in super::postgres::ROLES {
+    for (role, suffix) in ROLES {
         let key = format!("parameters_{suffix}");
         let Some(map) = postgresql.get(&key).and_then(Value::as_object) else {
             continue;

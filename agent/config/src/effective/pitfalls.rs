@@ -1,7 +1,9 @@
 //! Settings that are valid one by one, and fail later or have no effect together.
 
+use crate::forms::EXPECTED_RULES;
+use crate::rules;
+use crate::types::{AgentConfig, BootstrapConfig, PostgresConfig};
 use crate::value::{parse_int, python_text, truthy};
-use crate::{AgentConfig, BootstrapConfig, PostgresConfig, rules};
 use serde_json::{Map, Value};
 use std::path::{Component, Path, PathBuf};
 
@@ -117,7 +119,7 @@ pub(super) fn of_new_cluster(config: &AgentConfig, local: &Map<String, Value>) -
         .collect();
     let unread = config.unread_rules.iter();
     let unread = unread.filter(|key| key.starts_with("postgresql."));
-    problems.extend(unread.map(|key| format!("{key}: expected {}", rules::EXPECTED)));
+    problems.extend(unread.map(|key| format!("{key}: expected {EXPECTED_RULES}")));
     let pg = &config.postgresql;
     if pg.pg_hba.is_none() && pg.pg_hba_by_role.is_empty() && bootstrap.pg_hba.is_empty() {
         // The cluster would run with the rules of initdb, which trust every local user.

@@ -1,11 +1,12 @@
 //! The `postgresql` section: the local one over the dynamic one.
 
 use super::methods;
-use super::parameters;
+use super::parameters::{self, ROLES};
 use super::read::Section;
 use crate::error::ConfigError;
+use crate::keys::{ACCOUNT, LOCAL_ONLY};
+use crate::types::{ConfRole, Credentials, PostgresConfig};
 use crate::value::{HostPort, parse_real, split_host_port, truthy};
-use crate::{ConfRole, Credentials, PostgresConfig, env};
 use proto::config::SECONDS_MAX;
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
@@ -17,24 +18,6 @@ const PORT: u16 = 5432;
 
 /// Default of `pg_ctl_timeout`, in seconds.
 const PG_CTL_TIMEOUT: f64 = 60.0;
-
-/// The roles and the suffixes of their keys.
-pub(super) const ROLES: [(ConfRole, &str); 3] = [
-    (ConfRole::Primary, "primary"),
-    (ConfRole::Replica, "replica"),
-    (ConfRole::StandbyLeader, "standby_leader"),
-];
-
-/// Dynamic keys that would differ between members and are dropped.
-pub(crate) const LOCAL_ONLY: [&str; 7] = [
-    "connect_address",
-    "proxy_address",
-    "listen",
-    "config_dir",
-    "data_dir",
-    "pgpass",
-    "authentication",
-];
 
 /// Builds the section.
 pub(super) fn build(
@@ -307,7 +290,7 @@ pub(super) fn superuser_of(section: &Section<'_>) -> Result<Credentials, ConfigE
 /// One role, reduced to the 12 keys.
 pub(super) fn credentials(section: &Section<'_>) -> Result<Credentials, ConfigError> {
     let mut options = BTreeMap::new();
-    for key in env::CREDENTIAL_KEYS.into_iter().skip(2) {
+    for key in ACCOUNT.iter().skip(2).map(|key| key.path) {
         if let Some(text) = section.text(key)? {
             let text = match (key, text.as_str()) {
                 ("sslrootcert", "system") => text,

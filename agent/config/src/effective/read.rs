@@ -1,9 +1,9 @@
 //! Reading typed values out of a section, with messages that name source and key.
 
 use crate::error::ConfigError;
-use crate::rules;
+use crate::forms::{EXPECTED_RULES, rule_lines};
+use crate::origins::Origins;
 use crate::secret::Secret;
-use crate::source::Origins;
 use crate::value::{parse_int, python_text, truthy};
 use serde_json::{Map, Value};
 use std::cell::RefCell;
@@ -200,7 +200,7 @@ impl<'a> Section<'a> {
     pub(super) fn lines(&self, key: &str) -> Result<Option<Vec<String>>, ConfigError> {
         self.get(key)
             .filter(|value| value.is_array() || truthy(value))
-            .map(|value| rules::lines(value).ok_or_else(|| self.wrong(key, rules::EXPECTED)))
+            .map(|value| rule_lines(value).ok_or_else(|| self.wrong(key, EXPECTED_RULES)))
             .transpose()
     }
 
@@ -208,7 +208,7 @@ impl<'a> Section<'a> {
     /// for years. A list with such an item counts as empty, so that no other rules are written in its place.
     pub(super) fn readable_lines(&self, key: &str) -> Option<Vec<String>> {
         self.lines(key).unwrap_or_else(|_| {
-            self.unread_rule(key, rules::EXPECTED, "these access rules are NOT in force");
+            self.unread_rule(key, EXPECTED_RULES, "these access rules are NOT in force");
             self.get(key)?.is_array().then(Vec::new)
         })
     }

@@ -2,8 +2,8 @@
 
 use super::read::Section;
 use crate::error::ConfigError;
+use crate::types::{CtlConfig, RestApiConfig, ServerTls, VerifyClient};
 use crate::value::{python_text, split_host_port, truthy};
-use crate::{CtlConfig, RestApiConfig, ServerTls, VerifyClient};
 use serde_json::Value;
 
 /// `restapi`.

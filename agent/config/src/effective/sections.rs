@@ -1,11 +1,11 @@
-//! The smaller sections: `log`, `watchdog`, `garden`, `tags`, `bootstrap`.
+//! The smaller sections: `log`, `watchdog`, `tags`, `bootstrap`.
 
 use super::methods;
 use super::read::Section;
+use crate::dynamic;
 use crate::error::ConfigError;
-use crate::local::clamp;
+use crate::types::{BootstrapConfig, LogConfig, WatchdogConfig, WatchdogMode};
 use crate::value::{parse_bool, parse_int, python_text, shell_words, truthy};
-use crate::{BootstrapConfig, GardenConfig, LogConfig, WatchdogConfig, WatchdogMode, dynamic};
 use proto::config::Tags;
 use serde_json::{Map, Value};
 use std::path::PathBuf;
@@ -19,7 +19,6 @@ impl Default for LogConfig {
         Self {
             json: false,
             level: String::from("INFO"),
-            traceback_level: String::from("ERROR"),
             format: Value::Null,
             dateformat: None,
             static_fields: Map::new(),
@@ -72,9 +71,6 @@ pub(super) fn log(section: &Section<'_>) -> Result<LogConfig, ConfigError> {
             .text("type")?
             .is_some_and(|t| t.eq_ignore_ascii_case("json")),
         level,
-        traceback_level: section
-            .text("traceback_level")?
-            .unwrap_or(default.traceback_level),
         format: section.get("format").cloned().unwrap_or(Value::Null),
         dateformat: match section.get("dateformat") {
             Some(Value::String(text)) if !text.is_empty() => Some(text.clone()),
@@ -134,15 +130,6 @@ pub(super) fn watchdog(section: &Section<'_>) -> Result<WatchdogConfig, ConfigEr
             .unwrap_or_else(|| String::from("default")),
         safety_margin,
     })
-}
-
-/// `garden`, our own section.
-pub(super) fn garden(section: &Section<'_>) -> GardenConfig {
-    let (read, notes) = GardenConfig::parse(&section.map);
-    for note in notes {
-        section.notes.push(note);
-    }
-    read
 }
 
 /// `tags`, as given.
@@ -245,7 +232,7 @@ fn bootstrap_dcs(section: &Section<'_>) -> Result<Map<String, Value>, ConfigErro
             .notes
             .push(format!("{origin}: bootstrap.dcs.{problem}; leaving it out"));
     }
-    let (clamped, notes) = clamp(usable);
+    let (clamped, notes) = dynamic::clamp(usable);
     for note in notes {
         section.notes.push(note);
     }

@@ -4,8 +4,10 @@
 //! passwords. Changing the environment of a running process is unsound with threads, so here every
 //! child gets an environment of its own instead, without them.
 
+use super::forms::Form;
+use super::secret::Secret;
 use super::value::{parse_bool, parse_int};
-use super::yaml;
+use super::{keys, yaml};
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -17,7 +19,18 @@ pub type Captured = BTreeMap<String, String>;
 pub fn capture() -> Captured {
     std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
-        .filter(|(name, _)| name.starts_with("PATRONI_"))
+        .filter(|(name, _)| name.starts_with("PATRONI_") || is_setting(name))
+        .collect()
+}
+
+/// The non-empty `GARDEN_*` variables by name. Any value may be a password.
+pub(crate) type GardenVariables = BTreeMap<String, Secret>;
+
+pub(crate) fn garden_variables(captured: &Captured) -> GardenVariables {
+    captured
+        .iter()
+        .filter(|(name, text)| name.starts_with("GARDEN_") && !text.is_empty())
+        .map(|(name, text)| (name.clone(), Secret::new(text)))
         .collect()
 }
 
@@ -87,7 +100,7 @@ pub(super) fn layer(captured: &Captured) -> (Map<String, Value>, Vec<String>) {
         .map(|(n, v)| (n.as_str(), v.as_str()))
         .collect();
     // Legacy names first, so that the new ones win.
-    names.sort_by_key(|(name, _)| (!is_legacy(name), *name));
+    names.sort_by_key(|(name, _)| (current_name(name).is_none(), *name));
     for (name, text) in names {
         let Some(target) = target(name) else { continue };
         if text.is_empty() {
@@ -178,16 +191,19 @@ fn mapping(text: &str) -> Option<Value> {
     yaml::from_str(&text).ok().filter(Value::is_object)
 }
 
-fn is_legacy(name: &str) -> bool {
-    matches!(
-        name,
-        "PATRONI_LOGLEVEL" | "PATRONI_LOGFORMAT" | "PATRONI_LOG_DATEFMT"
-    )
+/// The variable that has replaced a legacy variable.
+fn current_name(legacy: &str) -> Option<&'static str> {
+    match legacy {
+        "PATRONI_LOGLEVEL" => Some("PATRONI_LOG_LEVEL"),
+        "PATRONI_LOGFORMAT" => Some("PATRONI_LOG_FORMAT"),
+        "PATRONI_LOG_DATEFMT" => Some("PATRONI_LOG_DATEFORMAT"),
+        _ => None,
+    }
 }
 
 /// Whether the configuration consumes the variable, so that children must not see it.
 fn is_setting(name: &str) -> bool {
-    name == "PATRONI_CONFIGURATION" || target(name).is_some()
+    name == "PATRONI_CONFIGURATION" || keys::by_variable(name).is_some() || target(name).is_some()
 }
 
 /// etcd credentials count only beside another variable of their section.
@@ -203,118 +219,34 @@ fn is_credential_alone(name: &str, captured: &Captured) -> bool {
     is_credential(name) && !captured.iter().any(is_other)
 }
 
-const ROLES: [&str; 3] = ["replication", "superuser", "rewind"];
-const PROGRAMS: [&str; 7] = [
-    "pg_ctl",
-    "initdb",
-    "pg_controldata",
-    "pg_basebackup",
-    "postgres",
-    "pg_isready",
-    "pg_rewind",
-];
-
-/// The 12 keys of `postgresql.authentication.<role>`.
-pub(super) const CREDENTIAL_KEYS: [&str; 12] = [
-    "username",
-    "password",
-    "sslmode",
-    "sslcert",
-    "sslkey",
-    "sslpassword",
-    "sslrootcert",
-    "sslcrl",
-    "sslcrldir",
-    "gssencmode",
-    "channel_binding",
-    "sslnegotiation",
-];
-
-/// Where a variable's value goes; `None` for variables that mean nothing to us.
+/// The key that a `PATRONI_*` variable sets; `None` for any other variable.
 fn target(name: &str) -> Option<Target> {
     let rest = name.strip_prefix("PATRONI_")?;
+    if let Some(described) = keys::by_variable(current_name(name).unwrap_or(name)) {
+        let path: Vec<&str> = described.path.split('.').collect();
+        let kind = match described.key.form {
+            // Top-level values stay strings, even if they are numbers.
+            _ if path.len() == 1 => Kind::Text,
+            Form::Flag => Kind::Boolean,
+            Form::Number(_) => Kind::Integer,
+            Form::Texts | Form::TextOrTexts => Kind::List,
+            Form::Mapping => Kind::Mapping,
+            Form::LogFormat => Kind::Format,
+            _ => Kind::Text,
+        };
+        return Some(Target::new(&path, kind));
+    }
     if rest != rest.to_uppercase() {
         return None;
     }
-    let key = rest.to_lowercase();
-    match key.as_str() {
-        "loglevel" => return Some(Target::new(&["log", "level"], Kind::Text)),
-        "logformat" => return Some(Target::new(&["log", "format"], Kind::Format)),
-        "log_datefmt" => return Some(Target::new(&["log", "dateformat"], Kind::Text)),
-        "name" | "namespace" | "scope" | "site" | "thread_pool_size" | "thread_stack_size" => {
-            return Some(Target::new(&[&key], Kind::Text));
-        }
-        _ => {}
-    }
-    let (section, key) = key.split_once('_')?;
-    match section {
-        "log" => log(key).map(|kind| Target::new(&["log", key], kind)),
-        "restapi" => authentication("restapi", key)
-            .or_else(|| restapi(key).map(|kind| Target::new(&["restapi", key], kind))),
-        "ctl" => authentication("ctl", key)
-            .or_else(|| ctl(key).map(|kind| Target::new(&["ctl", key], kind))),
-        "postgresql" => postgresql(key),
-        role if ROLES.contains(&role) && CREDENTIAL_KEYS.contains(&key) => Some(Target::new(
-            &["postgresql", "authentication", role, key],
-            Kind::Text,
-        )),
-        "etcd" | "etcd3" if matches!(key, "username" | "password") => {
-            Some(Target::new(&[section, key], Kind::Text))
-        }
-        "citus" if key == "group" => Some(Target::new(&["citus", "group"], Kind::Integer)),
-        _ => None,
-    }
-    .or_else(|| generic(key).map(|kind| Target::new(&[section, key], kind)))
-}
-
-fn authentication(section: &str, key: &str) -> Option<Target> {
-    matches!(key, "username" | "password")
-        .then(|| Target::new(&[section, "authentication", key], Kind::Text))
-}
-
-fn log(key: &str) -> Option<Kind> {
-    match key {
-        "type" | "level" | "traceback_level" | "dateformat" | "dir" => Some(Kind::Text),
-        "format" => Some(Kind::Format),
-        "static_fields" | "loggers" => Some(Kind::Mapping),
-        "max_queue_size" | "file_size" | "file_num" | "mode" => Some(Kind::Integer),
-        "deduplicate_heartbeat_logs" => Some(Kind::Boolean),
-        _ => None,
-    }
-}
-
-fn restapi(key: &str) -> Option<Kind> {
-    match key {
-        "listen" | "connect_address" | "certfile" | "keyfile" | "keyfile_password" | "cafile"
-        | "ciphers" | "verify_client" | "server_tokens" => Some(Kind::Text),
-        "http_extra_headers" | "https_extra_headers" => Some(Kind::Mapping),
-        "allowlist" => Some(Kind::List),
-        "allowlist_include_members" => Some(Kind::Boolean),
-        "request_queue_size" => Some(Kind::Integer),
-        _ => None,
-    }
-}
-
-fn ctl(key: &str) -> Option<Kind> {
-    match key {
-        "insecure" => Some(Kind::Boolean),
-        "cacert" | "certfile" | "keyfile" | "keyfile_password" => Some(Kind::Text),
-        _ => None,
-    }
-}
-
-fn postgresql(key: &str) -> Option<Target> {
-    match key {
-        "listen" | "connect_address" | "proxy_address" | "config_dir" | "data_dir" | "pgpass"
-        | "bin_dir" => Some(Target::new(&["postgresql", key], Kind::Text)),
-        _ => {
-            let program = key.strip_prefix("bin_").filter(|p| PROGRAMS.contains(p))?;
-            Some(Target::new(
-                &["postgresql", "bin_name", program],
-                Kind::Text,
-            ))
-        }
-    }
+    let lower = rest.to_lowercase();
+    let (section, key) = lower.split_once('_')?;
+    let kind = match (section, key) {
+        ("etcd", "username" | "password") => Kind::Text,
+        ("citus", "group") => Kind::Integer,
+        _ => generic(key)?,
+    };
+    Some(Target::new(&[section, key], kind))
 }
 
 /// The suffixes that set a key in a section of any name.

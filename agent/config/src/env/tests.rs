@@ -80,6 +80,9 @@ fn what_the_configuration_reads_is_hidden_from_children() {
         ("PATRONI_SUPERUSER_PASSWORD", true),
         ("PATRONI_ETCD3_PASSWORD", true),
         ("PATRONI_RESTAPI_PASSWORD", true),
+        ("GARDEN_POOLER_AUTHENTICATION_PASSWORD", true),
+        ("GARDEN_POOLER_AUTHENTICATION_SSLPASSWORD", true),
+        ("GARDEN_NODE1", false),
         ("PATRONI_SCRIPT_SETTING", false),
         ("PATH", false),
         ("PGPASSWORD", false),
@@ -87,4 +90,16 @@ fn what_the_configuration_reads_is_hidden_from_children() {
         assert_eq!(is_setting(name), hidden, "{name}");
     }
     assert!(child_env().iter().any(|(name, _)| name == "PATH"));
+}
+
+#[test]
+fn the_reference_page_lists_every_variable() {
+    let path = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../../docs/reference/environment.md"
+    );
+    let page = std::fs::read_to_string(path).expect("the page");
+    for name in keys::all().into_iter().filter_map(|key| key.variable) {
+        assert!(page.contains(&format!("`{name}`")), "{name}");
+    }
 }

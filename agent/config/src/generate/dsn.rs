@@ -1,9 +1,9 @@
 //! Connection strings as libpq reads them: `key=value` words or a URL, over the `PG*` environment.
 
-use super::GenerateError;
-use crate::Credentials;
-use crate::effective::percent_decode;
+use crate::error::GenerateError;
 use crate::secret::Secret;
+use crate::types::Credentials;
+use crate::value::percent_decode;
 use std::collections::BTreeMap;
 
 /// Where to connect, and as whom.

@@ -3,6 +3,8 @@
 
 pub mod dsn;
 
+pub use crate::error::GenerateError;
+
 use super::effective::{CONTROLLED, Rule};
 use super::env::{self, Captured};
 use super::{merge, yaml};
@@ -14,22 +16,6 @@ use std::path::Path;
 
 /// What nobody but the operator knows.
 pub const FIXME: &str = "#FIXME";
-
-/// Why no configuration was written.
-#[derive(Debug, thiserror::Error)]
-pub enum GenerateError {
-    /// The connection string cannot be understood.
-    #[error("--dsn: {0}")]
-    Dsn(String),
-    /// A file cannot be read or written.
-    #[error("{path}")]
-    File {
-        /// The file.
-        path: String,
-        /// Why.
-        source: io::Error,
-    },
-}
 
 /// `--generate-sample-config`.
 ///

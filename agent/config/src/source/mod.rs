@@ -3,40 +3,12 @@
 use super::env::{self, Captured};
 use super::error::ConfigError;
 use super::local::LocalConfig;
-use super::{characters, merge, value, yaml};
+use super::origins::{Origins, Source};
+use super::{characters, merge, yaml};
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
-
-/// The source that was chosen at start.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Source {
-    /// One YAML file, read again on each reload.
-    File(PathBuf),
-    /// All `*.yml` and `*.yaml` of a directory, in the order of their names.
-    Directory(PathBuf),
-    /// The text of `PATRONI_CONFIGURATION`; every other variable is disregarded.
-    Text,
-    /// The `PATRONI_*` variables alone.
-    Environment,
-}
-
-impl Source {
-    /// How messages name it.
-    pub fn name(&self) -> String {
-        match self {
-            Self::File(path) | Self::Directory(path) => path.display().to_string(),
-            Self::Text => String::from("PATRONI_CONFIGURATION"),
-            Self::Environment => String::from("the PATRONI_* environment"),
-        }
-    }
-
-    /// Whether a reload can bring anything new.
-    pub fn is_reloadable(&self) -> bool {
-        matches!(self, Self::File(_) | Self::Directory(_))
-    }
-}
 
 /// One layer: a document and its name.
 struct Layer {
@@ -159,7 +131,8 @@ impl Loader {
             base: self.base.clone(),
         };
         notes.extend(odd_characters.iter().cloned());
-        let mut local = LocalConfig::new(doc, self.source.clone(), origins, notes);
+        let variables = env::garden_variables(&self.environment);
+        let mut local = LocalConfig::new(doc, variables, origins, notes);
         local.changed_passwords = changed_passwords;
         local.odd_characters = odd_characters;
         Ok(local)
@@ -247,37 +220,6 @@ fn parse_layer(name: String, file: Option<PathBuf>, text: &str) -> Result<Layer,
         name,
         doc,
     })
-}
-
-/// Knows which file or variable a key came from. It holds no values, so no secret gets into a message.
-#[derive(Clone, Debug)]
-pub(super) struct Origins {
-    /// Each key with its sections, separated by dots, and the name of the layer that set it last.
-    keys: BTreeMap<String, String>,
-    variables: Vec<String>,
-    whole: String,
-    base: PathBuf,
-}
-
-impl Origins {
-    /// A configured path, made absolute with the directory in which the program was started.
-    pub(super) fn resolve(&self, text: &str) -> PathBuf {
-        self.base.join(value::path(text)).components().collect()
-    }
-
-    /// The file or variable that set a key, else the whole source.
-    pub(super) fn of(&self, dotted: &str) -> String {
-        let Some(layer) = self.keys.get(dotted) else {
-            return self.whole.clone();
-        };
-        if *layer == Source::Environment.name() {
-            let path: Vec<&str> = dotted.split('.').collect();
-            if let Some(name) = env::variable_of(&self.variables, &path) {
-                return name;
-            }
-        }
-        layer.clone()
-    }
 }
 
 fn note_keys(

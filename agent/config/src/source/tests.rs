@@ -1,24 +1,12 @@
 use super::*;
 
-struct Dir(PathBuf);
-
-impl Dir {
-    fn new(name: &str, files: &[(&str, &str)]) -> Self {
-        let path =
-            std::env::temp_dir().join(format!("garden-source-{}-{name}", std::process::id()));
-        let _ = fs::remove_dir_all(&path);
-        fs::create_dir_all(&path).expect("directory");
-        for (name, text) in files {
-            fs::write(path.join(name), text).expect("file");
-        }
-        Self(path)
+/// A temporary directory with these files. Its name ends with `suffix`.
+fn directory(suffix: &str, files: &[(&str, &str)]) -> tempfile::TempDir {
+    let dir = tempfile::TempDir::with_suffix(suffix).expect("directory");
+    for (name, text) in files {
+        fs::write(dir.path().join(name), text).expect("file");
     }
-}
-
-impl Drop for Dir {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.0);
-    }
+    dir
 }
 
 fn env(variables: &[(&str, &str)]) -> Captured {
@@ -35,7 +23,7 @@ fn doc(path: Option<&Path>, variables: &[(&str, &str)]) -> Result<String, Config
 
 #[test]
 fn files_of_a_directory_are_laid_over_each_other_by_name() {
-    let dir = Dir::new(
+    let dir = directory(
         "layers",
         &[
             (
@@ -51,15 +39,15 @@ fn files_of_a_directory_are_laid_over_each_other_by_name() {
         ],
     );
     assert_eq!(
-        doc(Some(&dir.0), &[]).expect("loads"),
+        doc(Some(dir.path()), &[]).expect("loads"),
         r#"{"postgresql":{"pg_hba":["c"],"data_dir":"d","listen":"x"},"name":"c"}"#
     );
 }
 
 #[test]
 fn the_environment_wins_over_the_file() {
-    let dir = Dir::new("env", &[("a.yml", "name: file\nscope: s\n")]);
-    let path = dir.0.join("a.yml");
+    let dir = directory("env", &[("a.yml", "name: file\nscope: s\n")]);
+    let path = dir.path().join("a.yml");
     let with = doc(Some(&path), &[("PATRONI_NAME", "env")]).expect("loads");
     assert_eq!(with, r#"{"name":"env","scope":"s"}"#);
 }
@@ -98,8 +86,8 @@ fn what_is_no_configuration_is_refused_with_its_name() {
         ("a: [\n", "line 2"),
         ("a: 1\n---\nb: 1\n", "single document"),
     ] {
-        let dir = Dir::new("bad", &[("a.yml", text)]);
-        let error = doc(Some(&dir.0), &[]).expect_err("refused").to_string();
+        let dir = directory("bad", &[("a.yml", text)]);
+        let error = doc(Some(dir.path()), &[]).expect_err("refused").to_string();
         assert!(
             error.contains("a.yml") && error.contains(expected),
             "{text:?}: {error}"
@@ -113,14 +101,15 @@ fn what_is_no_configuration_is_refused_with_its_name() {
 
 #[test]
 fn keys_know_where_they_came_from() {
-    let dir = Dir::new(
+    let dir = directory(
         "origins",
         &[
             ("a.yml", "name: x\nlog: {level: a}\n"),
             ("b.yml", "log: {level: b}\n"),
         ],
     );
-    let loader = Loader::new(Some(&dir.0), env(&[("PATRONI_LOG_DIR", "/x")])).expect("a source");
+    let loader =
+        Loader::new(Some(dir.path()), env(&[("PATRONI_LOG_DIR", "/x")])).expect("a source");
     let local = loader.load().expect("loads");
     for (key, place) in [
         ("name", "a.yml"),
@@ -138,12 +127,12 @@ fn keys_know_where_they_came_from() {
 
 #[test]
 fn a_reload_reads_the_file_again() {
-    let dir = Dir::new("reload", &[("a.yml", "scope: one\nttl: 1\n")]);
-    let loader = Loader::new(Some(&dir.0.join("a.yml")), env(&[])).expect("a source");
+    let dir = directory("reload", &[("a.yml", "scope: one\nttl: 1\n")]);
+    let loader = Loader::new(Some(&dir.path().join("a.yml")), env(&[])).expect("a source");
     let before = loader.load().expect("loads");
-    fs::write(dir.0.join("a.yml"), "ttl: '1'\nscope: one\n").expect("written");
+    fs::write(dir.path().join("a.yml"), "ttl: '1'\nscope: one\n").expect("written");
     assert!(before.same(&loader.load().expect("loads")));
-    fs::write(dir.0.join("a.yml"), "scope: two\n").expect("written");
+    fs::write(dir.path().join("a.yml"), "scope: two\n").expect("written");
     assert!(!before.same(&loader.load().expect("loads")));
 }
 

@@ -9,25 +9,16 @@ mod world;
 
 pub(super) use schema::STORES;
 
-pub(super) use world::World;
+pub use world::ValidateOptions;
 
+use super::local::LocalConfig;
 use super::value::{parse_int, python_text, truthy};
-use super::{LocalConfig, yaml};
+use super::yaml;
 use proto::ids::MemberName;
 use schema::{Field, Shape};
 use serde_json::{Map, Value};
 use std::io::Write as _;
-
-/// The switches that go with `--validate-config`.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct ValidateOptions {
-    /// Ports in `listen` may be in use.
-    pub ignore_listen_port: bool,
-    /// Print the merged configuration when it is fine.
-    pub print: bool,
-    /// Refuse only what the agent cannot start with. The other findings of Patroni's checks become warnings.
-    pub startable: bool,
-}
+use world::World;
 
 /// Runs the checks, prints problems to stderr and, when asked, the configuration to stdout. Returns whether the
 /// configuration is fine. `outside` is what the caller has found wrong outside of the text.
@@ -203,6 +194,11 @@ impl Checker<'_> {
 
     fn value(&mut self, path: &str, value: &Value, shape: &Shape) {
         match shape {
+            Shape::Declared => {
+                if let Some(shape) = schema::declared_shape(path) {
+                    self.value(path, value, &shape);
+                }
+            }
             Shape::Text if value.is_string() => {}
             Shape::Text => self.complain(path, value, "is not a string"),
             Shape::Boolean if value.is_boolean() => {}

@@ -3,6 +3,8 @@
 
 use super::checks;
 use super::world::World;
+use crate::forms::Form;
+use crate::keys;
 use serde_json::{Map, Value};
 
 /// A check of one value beyond its type; the text follows `didn't pass validation: `.
@@ -10,6 +12,8 @@ pub(super) type Check = fn(&Value, &World<'_>) -> Result<(), String>;
 
 /// What a value must be.
 pub(super) enum Shape {
+    /// The form that [`keys`] declares for the key.
+    Declared,
     /// Text.
     Text,
     /// `true` or `false`, not a text that means it.
@@ -58,6 +62,27 @@ const fn may(key: &'static str, shape: Shape) -> Field {
     }
 }
 
+/// An optional key whose check follows from its form in [`keys`].
+const fn declared(key: &'static str) -> Field {
+    may(key, Shape::Declared)
+}
+
+/// Resolves [`Shape::Declared`] for a dotted path. `None` if Patroni has no check for the key's form.
+pub(super) fn declared_shape(path: &str) -> Option<Shape> {
+    let path = path.replace("etcd.", "etcd3.");
+    let described = keys::ALL.iter().find(|key| key.path == path)?;
+    Some(match described.key.form {
+        Form::Text => Shape::Text,
+        Form::Flag => Shape::Boolean,
+        Form::Mapping => Shape::Mapping,
+        Form::Texts | Form::Rules => Shape::Texts,
+        Form::Options => Shape::Options,
+        Form::Word(words) => Shape::OneOf(words),
+        Form::Number(min) => at_least(min),
+        _ => return None,
+    })
+}
+
 /// A required key.
 const fn must(key: &'static str, shape: Shape) -> Field {
     Field {
@@ -96,7 +121,7 @@ const fn setting(min: i64, max: i64) -> Shape {
 pub(super) const BEFORE: &[Field] = &[
     must("name", Shape::Text),
     must("scope", Shape::Text),
-    may("thread_pool_size", at_least(5)),
+    declared("thread_pool_size"),
     // Patroni tests divisibility by 65535 here and so refuses every sane value; ours is the check
     // that was meant.
     may("thread_stack_size", at_least(65_536)),
@@ -107,55 +132,47 @@ pub(super) const BEFORE: &[Field] = &[
 ];
 
 const LOG: &[Field] = &[
-    may("type", Shape::OneOf(&["plain", "json"])),
-    may(
-        "level",
-        Shape::OneOf(&[
-            "DEBUG", "INFO", "WARN", "WARNING", "ERROR", "FATAL", "CRITICAL",
-        ]),
-    ),
+    declared("type"),
+    declared("level"),
     may("traceback_level", Shape::OneOfAnyCase(&["debug", "error"])),
     may("format", Shape::Checked(checks::log_format)),
-    may("dateformat", Shape::Text),
-    may("static_fields", Shape::Mapping),
+    declared("dateformat"),
+    declared("static_fields"),
     may("max_queue_size", ANY),
-    may("dir", Shape::Text),
+    declared("dir"),
     may("file_num", ANY),
     may("file_size", ANY),
     may("mode", Shape::Integer { min: 0, max: 511 }),
-    may("loggers", Shape::Mapping),
-    may("deduplicate_heartbeat_logs", Shape::Boolean),
+    declared("loggers"),
+    declared("deduplicate_heartbeat_logs"),
 ];
 
 const CTL: &[Field] = &[
-    may("insecure", Shape::Boolean),
-    may("cacert", Shape::Text),
-    may("certfile", Shape::Text),
-    may("keyfile", Shape::Text),
-    may("keyfile_password", Shape::Text),
+    declared("insecure"),
+    declared("cacert"),
+    declared("certfile"),
+    declared("keyfile"),
+    declared("keyfile_password"),
 ];
 
 const RESTAPI: &[Field] = &[
-    may("thread_pool_size", at_least(5)),
+    declared("thread_pool_size"),
     must("listen", Shape::TextChecked(checks::listen)),
     must(
         "connect_address",
         Shape::TextChecked(checks::connect_address),
     ),
     may("authentication", Shape::Section(BASIC)),
-    may("certfile", Shape::Text),
-    may("keyfile", Shape::Text),
-    may("keyfile_password", Shape::Text),
-    may("cafile", Shape::Text),
-    may("ciphers", Shape::Text),
-    may(
-        "verify_client",
-        Shape::OneOf(&["none", "optional", "required"]),
-    ),
-    may("allowlist", Shape::Texts),
-    may("allowlist_include_members", Shape::Boolean),
-    may("http_extra_headers", Shape::Mapping),
-    may("https_extra_headers", Shape::Mapping),
+    declared("certfile"),
+    declared("keyfile"),
+    declared("keyfile_password"),
+    declared("cafile"),
+    declared("ciphers"),
+    declared("verify_client"),
+    declared("allowlist"),
+    declared("allowlist_include_members"),
+    declared("http_extra_headers"),
+    declared("https_extra_headers"),
     may("request_queue_size", Shape::Integer { min: 0, max: 4096 }),
     may(
         "server_tokens",
@@ -167,8 +184,8 @@ const BASIC: &[Field] = &[must("username", Shape::Text), must("password", Shape:
 
 const BOOTSTRAP: &[Field] = &[
     must("dcs", Shape::Section(DCS)),
-    may("initdb", Shape::Options),
-    may("method", Shape::Text),
+    declared("initdb"),
+    declared("method"),
 ];
 
 const DCS: &[Field] = &[
@@ -190,17 +207,17 @@ const DCS: &[Field] = &[
     may("primary_stop_timeout", amount(0)),
     may("standby_cluster", Shape::Section(STANDBY)),
     may("synchronous_mode", Shape::Checked(checks::synchronous_mode)),
-    may("synchronous_mode_strict", Shape::Boolean),
+    declared("synchronous_mode_strict"),
     may("synchronous_node_count", amount(1)),
 ];
 
 const DCS_POSTGRESQL: &[Field] = &[
     may("parameters", Shape::Section(PARAMETERS)),
-    may("use_pg_rewind", Shape::Boolean),
-    may("pg_hba", Shape::Texts),
-    may("pg_ident", Shape::Texts),
+    declared("use_pg_rewind"),
+    declared("pg_hba"),
+    declared("pg_ident"),
     may("pg_ctl_timeout", amount(0)),
-    may("use_slots", Shape::Boolean),
+    declared("use_slots"),
 ];
 
 /// PostgreSQL's own ranges, looser than those that are enforced at run time.
@@ -215,7 +232,7 @@ const PARAMETERS: &[Field] = &[
 
 /// Beside the rule that one of the first three must be there, which is checked on its own.
 const STANDBY: &[Field] = &[
-    may("host", Shape::Text),
+    declared("host"),
     may(
         "port",
         Shape::Integer {
@@ -223,10 +240,10 @@ const STANDBY: &[Field] = &[
             max: 65_535,
         },
     ),
-    may("restore_command", Shape::Text),
-    may("primary_slot_name", Shape::Text),
-    may("create_replica_methods", Shape::Texts),
-    may("archive_cleanup_command", Shape::Text),
+    declared("restore_command"),
+    declared("primary_slot_name"),
+    declared("create_replica_methods"),
+    declared("archive_cleanup_command"),
     may("recovery_min_apply_delay", Shape::Text),
 ];
 
@@ -234,16 +251,16 @@ const STANDBY: &[Field] = &[
 pub(super) const ETCD: &[Field] = &[
     may("host", Shape::TextChecked(checks::reachable)),
     may("hosts", Shape::TextOrList(checks::reachable)),
-    may("srv", Shape::Text),
-    may("srv_suffix", Shape::Text),
-    may("url", Shape::Text),
-    may("proxy", Shape::Text),
-    may("username", Shape::Text),
-    may("password", Shape::Text),
+    declared("srv"),
+    declared("srv_suffix"),
+    declared("url"),
+    declared("proxy"),
+    declared("username"),
+    declared("password"),
     may("protocol", Shape::Text),
-    may("cacert", Shape::Text),
-    may("cert", Shape::Text),
-    may("key", Shape::Text),
+    declared("cacert"),
+    declared("cert"),
+    declared("key"),
 ];
 
 /// `postgresql`, without the look for the programs.
@@ -280,10 +297,10 @@ const BIN_NAME: &[Field] = &[
 /// `postgresql`, after the look for the programs.
 pub(super) const POSTGRESQL_AFTER: &[Field] = &[
     may("parameters", Shape::Section(LOCAL_PARAMETERS)),
-    may("pg_hba", Shape::Texts),
-    may("pg_ident", Shape::Texts),
+    declared("pg_hba"),
+    declared("pg_ident"),
     may("pg_ctl_timeout", amount(0)),
-    may("use_pg_rewind", Shape::Boolean),
+    declared("use_pg_rewind"),
 ];
 
 const LOCAL_PARAMETERS: &[Field] = &[may("unix_socket_directories", Shape::Text)];
@@ -291,24 +308,18 @@ const LOCAL_PARAMETERS: &[Field] = &[may("unix_socket_directories", Shape::Text)
 /// `watchdog`.
 pub(super) const WATCHDOG: &[Field] = &[
     may("mode", Shape::Checked(checks::watchdog_mode)),
-    may("device", Shape::Text),
-    may("safety_margin", at_least(-1)),
+    declared("device"),
+    declared("safety_margin"),
 ];
 
 /// `tags`: keys, and pairs of a boolean tag and its priority tag, which exclude each other.
 pub(super) const TAGS: &[&[Field]] = &[
-    &[
-        may("nofailover", Shape::Boolean),
-        may("failover_priority", at_least(0)),
-    ],
-    &[may("clonefrom", Shape::Boolean)],
-    &[may("noloadbalance", Shape::Boolean)],
-    &[may("replicatefrom", Shape::Text)],
-    &[
-        may("nosync", Shape::Boolean),
-        may("sync_priority", at_least(0)),
-    ],
-    &[may("nostream", Shape::Boolean)],
+    &[declared("nofailover"), declared("failover_priority")],
+    &[declared("clonefrom")],
+    &[declared("noloadbalance")],
+    &[declared("replicatefrom")],
+    &[declared("nosync"), declared("sync_priority")],
+    &[declared("nostream")],
 ];
 
 /// The kinds of stores that Patroni knows.
@@ -325,4 +336,32 @@ pub(crate) const STORES: [&str; 7] = [
 /// The keys of a mapping of which at least one must be there.
 pub(super) fn none_of(map: &Map<String, Value>, keys: &[&str]) -> bool {
     !keys.iter().any(|key| map.contains_key(*key))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn assert_declared(prefix: &str, fields: &[Field]) {
+        for field in fields {
+            let path = format!("{prefix}{}", field.key);
+            match field.shape {
+                Shape::Declared => assert!(declared_shape(&path).is_some(), "{path}"),
+                Shape::Section(fields) => assert_declared(&format!("{path}."), fields),
+                _ => {}
+            }
+        }
+    }
+
+    #[test]
+    fn every_declared_field_gets_a_check_from_the_key_table() {
+        assert_declared("", BEFORE);
+        assert_declared("etcd.", ETCD);
+        assert_declared("postgresql.", POSTGRESQL);
+        assert_declared("postgresql.", POSTGRESQL_AFTER);
+        assert_declared("watchdog.", WATCHDOG);
+        for group in TAGS {
+            assert_declared("tags.", group);
+        }
+    }
 }

@@ -1,7 +1,6 @@
 //! What the checks look at outside the configuration: ports, programs, addresses. Every look is
 //! bounded.
 
-use super::ValidateOptions;
 use crate::value::{python_text, split_host_port};
 use serde_json::{Map, Value};
 use std::io::{Read as _, Write as _};
@@ -16,6 +15,17 @@ const CONNECT_LIMIT: Duration = Duration::from_secs(3);
 
 /// Limit of `postgres --version`.
 const VERSION_LIMIT: Duration = Duration::from_secs(10);
+
+/// The switches that go with `--validate-config`.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ValidateOptions {
+    /// Ports in `listen` may be in use.
+    pub ignore_listen_port: bool,
+    /// Print the merged configuration when it is fine.
+    pub print: bool,
+    /// Refuse only what the agent cannot start with. The other findings of Patroni's checks become warnings.
+    pub startable: bool,
+}
 
 /// See the module.
 pub(crate) struct World<'a> {

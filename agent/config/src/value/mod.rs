@@ -3,6 +3,7 @@
 
 pub use proto::config::parse_bool;
 
+use proto::units;
 use serde_json::{Number, Value};
 use std::path::{Path, PathBuf};
 
@@ -128,7 +129,7 @@ pub fn python_int(value: &Value) -> Option<i64> {
 /// no unit is accepted.
 pub fn parse_int(value: &Value, base_unit: Option<&str>) -> Option<i64> {
     match value {
-        Value::Number(number) if number.is_f64() => round_half_even(number.as_f64()?),
+        Value::Number(number) if number.is_f64() => units::round(number.as_f64()?),
         Value::Number(number) => number.as_i64(),
         Value::String(text) => parse_int_text(text.trim(), base_unit),
         _ => None,
@@ -136,21 +137,16 @@ pub fn parse_int(value: &Value, base_unit: Option<&str>) -> Option<i64> {
 }
 
 fn parse_int_text(text: &str, base_unit: Option<&str>) -> Option<i64> {
-    let (number, rest) = split_integer(text)
-        .map(|(n, rest)| (n as f64, rest))
-        .or_else(|| {
-            // Looks like an octal number, but is none.
-            (!looks_octal(text)).then(|| split_real(text)).flatten()
-        })?;
-    let (number, rest) = match (rest.starts_with(['.', 'e', 'E']), split_real(text)) {
-        (true, Some(real)) => real,
-        _ => (number, rest),
-    };
-    let unit = rest.trim();
-    if unit.is_empty() {
-        return round_half_even(number);
+    // `08.5` begins with an invalid octal number, and is not a valid integer setting.
+    let unsigned = text.trim_start_matches(['-', '+']);
+    let mut digits = unsigned.bytes().take_while(u8::is_ascii_digit);
+    if digits.next() == Some(b'0') && digits.any(|digit| digit > b'7') {
+        return None;
     }
-    round_half_even(convert(number, unit, base_unit?)?)
+    match units::split_number(text)? {
+        (number, "") => units::round(number),
+        (number, unit) => units::round(units::convert(number, unit, base_unit?)?),
+    }
 }
 
 /// A real number with an optional unit, in the base unit.
@@ -158,140 +154,28 @@ pub fn parse_real(value: &Value, base_unit: Option<&str>) -> Option<f64> {
     match value {
         Value::Number(number) => number.as_f64(),
         Value::String(text) => {
-            let (number, rest) = split_real(text.trim())?;
-            let unit = rest.trim();
+            let (number, unit) = units::split_decimal(text)?;
             if unit.is_empty() {
                 Some(number)
             } else {
-                convert(number, unit, base_unit?)
+                units::convert(number, unit, base_unit?)
             }
         }
         _ => None,
     }
 }
 
-/// A leading integer as C's `strtol` with base 0 reads it: `0x10`, `010`, `10`.
-fn split_integer(text: &str) -> Option<(i64, &str)> {
-    let (body, negative) = match text.strip_prefix('-') {
-        Some(rest) => (rest, true),
-        None => (text.strip_prefix('+').unwrap_or(text), false),
-    };
-    let hex = body.strip_prefix("0x").or_else(|| body.strip_prefix("0X"));
-    let (radix, digits) = match hex {
-        Some(digits) if digits.starts_with(|c: char| c.is_ascii_hexdigit()) => (16, digits),
-        _ if looks_octal(body) => (8, body),
-        _ => (10, body),
-    };
-    let end = digits
-        .find(|c: char| !c.is_digit(radix))
-        .unwrap_or(digits.len());
-    let value = i64::from_str_radix(digits.get(..end)?, radix).ok()?;
-    let rest = digits.get(end..)?;
-    // `08`: the octal number ends before a decimal digit.
-    if rest.starts_with(|c: char| c.is_ascii_digit()) {
-        return None;
-    }
-    Some((if negative { -value } else { value }, rest))
-}
-
-fn looks_octal(text: &str) -> bool {
-    let body = text.strip_prefix(['-', '+']).unwrap_or(text);
-    let mut bytes = body.bytes();
-    bytes.next() == Some(b'0') && bytes.next().is_some_and(|b| b.is_ascii_digit())
-}
-
-/// A leading number as C's `strtod` reads it, without its rarer forms.
-fn split_real(text: &str) -> Option<(f64, &str)> {
-    let bytes = text.as_bytes();
-    let digits_from = |mut at: usize| {
-        while bytes.get(at).is_some_and(u8::is_ascii_digit) {
-            at += 1;
-        }
-        at
-    };
-    let start = usize::from(text.starts_with(['-', '+']));
-    let whole = digits_from(start);
-    let mut end = whole;
-    let mut count = whole - start;
-    if bytes.get(end) == Some(&b'.') {
-        let fraction = digits_from(end + 1);
-        count += fraction - end - 1;
-        end = fraction;
-    }
-    if count == 0 {
-        return None;
-    }
-    if matches!(bytes.get(end), Some(b'e' | b'E')) {
-        let sign = usize::from(matches!(bytes.get(end + 1), Some(b'+' | b'-')));
-        let exponent = digits_from(end + 1 + sign);
-        if exponent > end + 1 + sign {
-            end = exponent;
-        }
-    }
-    Some((text.get(..end)?.parse().ok()?, text.get(end..)?))
-}
-
-/// PostgreSQL's units of memory, in bytes.
-pub const MEMORY: [(&str, f64); 5] = [
-    ("B", 1.0),
-    ("kB", 1024.0),
-    ("MB", 1_048_576.0),
-    ("GB", 1_073_741_824.0),
-    ("TB", 1_099_511_627_776.0),
-];
-/// Its units of time, in microseconds.
-pub const TIME: [(&str, f64); 6] = [
-    ("us", 1.0),
-    ("ms", 1e3),
-    ("s", 1e6),
-    ("min", 6e7),
-    ("h", 3.6e9),
-    ("d", 8.64e10),
-];
-
-/// `number` of `unit` in `base`; PostgreSQL tries a fraction in the next smaller unit first.
-fn convert(number: f64, unit: &str, base: &str) -> Option<f64> {
-    let at = base
-        .find(|c: char| !c.is_ascii_digit())
-        .unwrap_or(base.len());
-    let multiplier: f64 = match base.get(..at)? {
-        "" => 1.0,
-        digits => digits.parse().ok()?,
-    };
-    let base = base.get(at..)?;
-    let family: &[(&str, f64)] = if MEMORY.iter().any(|(name, _)| *name == base) {
-        &MEMORY
-    } else {
-        &TIME
-    };
-    let scale = |name: &str| {
-        family
-            .iter()
-            .find(|(n, _)| *n == name)
-            .map(|(_, scale)| *scale)
-    };
-    let position = family.iter().position(|(n, _)| *n == unit)?;
-    let (mut number, mut unit_scale) = (number, scale(unit)?);
-    if number.fract() != 0.0 && position > 0 {
-        let (_, smaller) = *family.get(position - 1)?;
-        number = (number * unit_scale / smaller).round_ties_even();
-        unit_scale = smaller;
-    }
-    Some(number * unit_scale / (scale(base)? * multiplier))
-}
-
-fn round_half_even(number: f64) -> Option<i64> {
-    let rounded = number.round_ties_even();
-    // The bounds are exact in floating point; the cast below cannot overflow within them.
-    (-9.2e18..=9.2e18)
-        .contains(&rounded)
-        .then_some(rounded as i64)
-}
-
 /// A path without what means nothing: slashes at its end or doubled, and single dots. Names are made by adding to
 /// it, so `data/` would become `data/.failed`, inside the directory instead of beside it.
 pub fn path(text: &str) -> PathBuf {
     Path::new(text).components().collect()
+}
+
+/// Decodes the percent escapes of a URL: `%41` becomes `A`. An invalid escape is left unchanged.
+pub fn percent_decode(text: &str) -> String {
+    percent_encoding::percent_decode_str(text)
+        .decode_utf8_lossy()
+        .into_owned()
 }
 
 /// A host, without brackets, and a port.

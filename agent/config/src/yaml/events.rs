@@ -1,19 +1,17 @@
-//! The events of libyaml, safely: the parser that `serde_norway` itself stands on (libyaml translated
-//! to Rust). Its serde interface cannot be used here, since it resolves plain scalars by the rules of
-//! YAML 1.2 and does not say which scalars were quoted.
+//! YAML events from `libyaml-safer`. A serde YAML crate cannot be used, because it resolves plain scalars by the rules
+//! of YAML 1.2 and does not report which scalars were quoted.
 //!
-//! This is the only module of the crate that opts in to `unsafe` for YAML. What makes it sound:
-//! the parser and its input live in one box that never moves, events are copied into owned values
-//! and deleted before the next call, and nothing borrows from the parser.
+//! Version 0.3 of the parser panics on three kinds of input. [`FINAL_BREAK`] and [`reject_tag_before_comma`] prevent that.
 
-use std::ffi::CStr;
-use std::mem::MaybeUninit;
-use std::os::raw::c_char;
-#[expect(
-    clippy::unsafe_removed_from_name,
-    reason = "every use stands in an unsafe block anyway"
-)]
-use unsafe_libyaml_norway as sys;
+use libyaml_safer::{Encoding, EventData, ScalarStyle, Scanner, TokenData};
+use std::io::Cursor;
+
+/// Appended to input without a final newline, because the parser panics if the input ends inside a block scalar or after
+/// a backslash in double quotes. The parser keeps this kind of line break unchanged, so it can be removed from the value.
+const FINAL_BREAK: char = '\u{2028}';
+
+/// More nested brackets than the parser can reach, with its lookahead, before the document is rejected as too deep.
+const SCAN_DEPTH_LIMIT: usize = 1200;
 
 /// Line and column of an event, counted from one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -55,159 +53,125 @@ pub(super) struct ParseError {
     pub(super) mark: Mark,
 }
 
-/// A parser over a text that outlives it.
-pub(super) struct Parser<'t> {
-    // Boxed because libyaml keeps pointers into its own structure.
-    sys: Box<MaybeUninit<sys::yaml_parser_t>>,
-    _text: &'t str,
+impl From<libyaml_safer::Error> for ParseError {
+    fn from(error: libyaml_safer::Error) -> Self {
+        let problem = match error.context() {
+            Some(context) => format!("{} {context}", error.problem()),
+            None => error.problem().to_owned(),
+        };
+        let advice = if problem.contains("cannot start any token") {
+            ": a text that begins with @, ` or % needs quotes, and only spaces indent a line, not tabs"
+        } else if problem.ends_with("while scanning a tag") {
+            ": a text that begins with ! needs quotes"
+        } else {
+            ""
+        };
+        Self {
+            problem: problem + advice,
+            mark: mark(error.problem_mark().unwrap_or_default()),
+        }
+    }
 }
 
-impl<'t> Parser<'t> {
+/// Produces the events of one text.
+pub(super) struct Parser {
+    inner: libyaml_safer::Parser<Cursor<String>>,
+    /// The length of the text in bytes, without [`FINAL_BREAK`].
+    length: u64,
+}
+
+impl Parser {
     /// A parser at the start of `text`.
-    pub(super) fn new(text: &'t str) -> Result<Self, ParseError> {
-        let mut sys = Box::new(MaybeUninit::<sys::yaml_parser_t>::uninit());
-        // SAFETY: `initialize` accepts uninitialised memory and fills all of it.
-        if unsafe { sys::yaml_parser_initialize(sys.as_mut_ptr()) }.fail {
-            let problem = String::from("the YAML parser cannot be set up");
-            return Err(ParseError {
-                problem,
-                mark: Mark::default(),
-            });
+    pub(super) fn new(text: &str) -> Result<Self, ParseError> {
+        let mut input = text.to_owned();
+        if !input.ends_with('\n') {
+            input.push(FINAL_BREAK);
         }
-        // SAFETY: the parser is initialised; `text` lives as long as `Self` by its lifetime, and its
-        // length is given.
-        unsafe {
-            sys::yaml_parser_set_encoding(sys.as_mut_ptr(), sys::YAML_UTF8_ENCODING);
-            sys::yaml_parser_set_input_string(sys.as_mut_ptr(), text.as_ptr(), text.len() as u64);
-        }
-        Ok(Self { sys, _text: text })
+        reject_tag_before_comma(&input)?;
+        let mut inner = libyaml_safer::Parser::new();
+        inner.set_input(Cursor::new(input));
+        inner.set_encoding(Encoding::Utf8);
+        Ok(Self {
+            inner,
+            length: text.len() as u64,
+        })
     }
 
-    /// The next event and where it starts. Not to be called again after `StreamEnd` or an error.
+    /// The next event and its position. Must not be called after `StreamEnd` or an error.
     pub(super) fn next(&mut self) -> Result<(Event, Mark), ParseError> {
-        let mut event = MaybeUninit::<sys::yaml_event_t>::uninit();
-        // SAFETY: the parser is initialised, and `parse` writes the whole event before anything else.
-        if unsafe { sys::yaml_parser_parse(self.sys.as_mut_ptr(), event.as_mut_ptr()) }.fail {
-            return Err(self.error());
-        }
-        // SAFETY: `parse` succeeded, so the event is initialised.
-        let event_ref = unsafe { event.assume_init_ref() };
-        let mark = mark(event_ref.start_mark);
-        // SAFETY: the event is the one that the parser has just filled in.
-        let converted = unsafe { convert(event_ref) };
-        // SAFETY: the event is initialised and not used any more; `converted` owns its text.
-        unsafe { sys::yaml_event_delete(event.as_mut_ptr()) };
-        match converted {
-            Some(event) => Ok((event, mark)),
-            None => Err(ParseError {
-                problem: String::from("unexpected YAML event"),
-                mark,
-            }),
-        }
-    }
-
-    fn error(&self) -> ParseError {
-        // SAFETY: the parser is initialised.
-        let parser = unsafe { self.sys.assume_init_ref() };
-        // SAFETY: `problem` and `context` are null or point to static, NUL-terminated literals.
-        let (problem, context) = unsafe { (literal(parser.problem), literal(parser.context)) };
-        let problem = problem.unwrap_or_else(|| String::from("not YAML"));
-        let advice = match problem.contains("cannot start any token") {
-            true => {
-                ": a text that begins with @, ` or % needs quotes, and only spaces indent a line, not tabs"
+        let event = self.inner.parse()?;
+        let converted = match event.data {
+            EventData::StreamStart { .. } => Event::StreamStart,
+            EventData::StreamEnd => Event::StreamEnd,
+            EventData::DocumentStart { .. } => Event::DocumentStart,
+            EventData::DocumentEnd { .. } => Event::DocumentEnd,
+            EventData::Alias { anchor } => Event::Alias(anchor),
+            EventData::Scalar {
+                anchor,
+                tag,
+                mut value,
+                style,
+                ..
+            } => {
+                if event.end_mark.index > self.length && value.ends_with(FINAL_BREAK) {
+                    value.pop();
+                }
+                Event::Scalar {
+                    properties: Properties { anchor, tag },
+                    text: value,
+                    plain: style == ScalarStyle::Plain,
+                }
             }
-            false => "",
+            EventData::SequenceStart { anchor, tag, .. } => {
+                Event::SequenceStart(Properties { anchor, tag })
+            }
+            EventData::SequenceEnd => Event::SequenceEnd,
+            EventData::MappingStart { anchor, tag, .. } => {
+                Event::MappingStart(Properties { anchor, tag })
+            }
+            EventData::MappingEnd => Event::MappingEnd,
         };
-        let problem = match context {
-            Some(context) => format!("{problem} {context}{advice}"),
-            None => format!("{problem}{advice}"),
-        };
-        ParseError {
-            problem,
-            mark: mark(parser.problem_mark),
+        Ok((converted, mark(event.start_mark)))
+    }
+}
+
+/// The parser panics if a comma directly follows a tag, as in `{password: !abc, username: x}`. To find such a tag, a copy
+/// is scanned with `^` before each comma that might follow one: `^` is harmless in a scalar, and an error after a tag.
+fn reject_tag_before_comma(text: &str) -> Result<(), ParseError> {
+    let mut copy = String::with_capacity(text.len());
+    let mut may_be_tag = false;
+    for character in text.chars() {
+        if may_be_tag && character == ',' {
+            copy.push('^');
+        }
+        copy.push(character);
+        may_be_tag = matches!(character, '!' | '>')
+            || (may_be_tag && !",<[]{}\" \t\r\n".contains(character));
+    }
+    if copy.len() == text.len() {
+        return Ok(());
+    }
+    let mut scanner = Scanner::new();
+    scanner.set_input(copy.as_bytes());
+    scanner.set_encoding(Encoding::Utf8);
+    let mut depth = 0_usize;
+    // The scanner's time grows with the square of the depth.
+    while depth < SCAN_DEPTH_LIMIT {
+        match Scanner::scan(&mut scanner)?.data {
+            TokenData::FlowSequenceStart | TokenData::FlowMappingStart => depth += 1,
+            TokenData::FlowSequenceEnd | TokenData::FlowMappingEnd => {
+                depth = depth.saturating_sub(1)
+            }
+            TokenData::StreamEnd => break,
+            _ => {}
         }
     }
+    Ok(())
 }
 
-impl Drop for Parser<'_> {
-    fn drop(&mut self) {
-        // SAFETY: the parser was initialised in `new` and is deleted once.
-        unsafe { sys::yaml_parser_delete(self.sys.as_mut_ptr()) };
-    }
-}
-
-fn mark(mark: sys::yaml_mark_t) -> Mark {
+fn mark(mark: libyaml_safer::Mark) -> Mark {
     Mark {
         line: mark.line + 1,
         column: mark.column + 1,
     }
-}
-
-/// # Safety
-/// `text` is null or a NUL-terminated string that lives during the call.
-unsafe fn literal(text: *const impl Sized) -> Option<String> {
-    if text.is_null() {
-        return None;
-    }
-    // SAFETY: by the contract of this function.
-    let text = unsafe { CStr::from_ptr(text.cast::<c_char>()) };
-    Some(text.to_string_lossy().into_owned())
-}
-
-/// # Safety
-/// Both are null or NUL-terminated strings that live during the call.
-unsafe fn properties(anchor: *mut u8, tag: *mut u8) -> Properties {
-    // SAFETY: by the contract of this function.
-    unsafe {
-        Properties {
-            anchor: literal(anchor),
-            tag: literal(tag),
-        }
-    }
-}
-
-/// # Safety
-/// `event` was filled in by `yaml_parser_parse` and is not deleted yet.
-unsafe fn convert(event: &sys::yaml_event_t) -> Option<Event> {
-    // In each block below the union field read is the one that belongs to the event's type, and its
-    // strings are null or NUL-terminated.
-    Some(match event.type_ {
-        sys::YAML_STREAM_START_EVENT => Event::StreamStart,
-        sys::YAML_STREAM_END_EVENT => Event::StreamEnd,
-        sys::YAML_DOCUMENT_START_EVENT => Event::DocumentStart,
-        sys::YAML_DOCUMENT_END_EVENT => Event::DocumentEnd,
-        // SAFETY: see above.
-        sys::YAML_ALIAS_EVENT => Event::Alias(unsafe { literal(event.data.alias.anchor) }?),
-        sys::YAML_SCALAR_EVENT => {
-            // SAFETY: see above; `value` points to `length` initialised bytes.
-            let (data, bytes) = unsafe {
-                let data = event.data.scalar;
-                (
-                    data,
-                    std::slice::from_raw_parts(data.value, usize::try_from(data.length).ok()?),
-                )
-            };
-            Event::Scalar {
-                // SAFETY: see above.
-                properties: unsafe { properties(data.anchor, data.tag) },
-                text: String::from_utf8_lossy(bytes).into_owned(),
-                plain: data.style == sys::YAML_PLAIN_SCALAR_STYLE,
-            }
-        }
-        sys::YAML_SEQUENCE_START_EVENT => {
-            // SAFETY: see above.
-            let data = unsafe { event.data.sequence_start };
-            // SAFETY: see above.
-            Event::SequenceStart(unsafe { properties(data.anchor, data.tag) })
-        }
-        sys::YAML_SEQUENCE_END_EVENT => Event::SequenceEnd,
-        sys::YAML_MAPPING_START_EVENT => {
-            // SAFETY: see above.
-            let data = unsafe { event.data.mapping_start };
-            // SAFETY: see above.
-            Event::MappingStart(unsafe { properties(data.anchor, data.tag) })
-        }
-        sys::YAML_MAPPING_END_EVENT => Event::MappingEnd,
-        _ => return None,
-    })
 }

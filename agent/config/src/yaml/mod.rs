@@ -113,14 +113,14 @@ fn compose(text: &str) -> Result<Document, YamlError> {
 }
 
 /// Builds the value of one document from the events.
-struct Composer<'t> {
-    parser: Parser<'t>,
+struct Composer {
+    parser: Parser,
     anchors: HashMap<String, Value>,
     nodes: usize,
     changed_passwords: Vec<u64>,
 }
 
-impl Composer<'_> {
+impl Composer {
     fn document(&mut self) -> Result<Value, YamlError> {
         let mut value = None;
         loop {

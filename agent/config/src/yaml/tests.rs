@@ -76,6 +76,32 @@ fn passwords_without_quotes_are_told() {
 }
 
 #[test]
+fn input_may_end_without_a_newline() {
+    for (text, expected) in [
+        ("a: |\n  x", "x"),
+        ("a: >-\n  x\n  y", "x y"),
+        ("a: |\n  x\n  ", "x\n"),
+        ("a: |+\n  x\n  ", "x\n"),
+        ("a: \"\\L\"", "\u{2028}"),
+    ] {
+        assert_eq!(from_str(text), Ok(json!({"a": expected})), "{text:?}");
+    }
+    assert!(from_str("a: \"x\\").is_err());
+}
+
+#[test]
+fn a_comma_is_an_error_after_a_tag_but_not_in_a_scalar() {
+    for text in ["{password: !abc, username: x}", "[!, a]", "[!<a,b>, c]"] {
+        let error = from_str(text).expect_err(text);
+        assert!(error.problem.contains("! needs quotes"), "{error}");
+    }
+    assert_eq!(
+        from_str("a: x!:,y\nb: ['!c,', 'd!', e!, !!str 1] # !f,\n"),
+        Ok(json!({"a": "x!:,y", "b": ["!c,", "d!", "e!", "1"]}))
+    );
+}
+
+#[test]
 fn later_duplicates_win_and_keep_the_first_place() {
     let doc = from_str("b: 1\na: 2\nb: 3\n").expect("valid");
     assert_eq!(

@@ -154,6 +154,7 @@ macro_rules! settings {
                 meaning: $meaning.trim_ascii_start(),
             },)+];
 
+            #[allow(dead_code, reason = "the local section is read through serde instead")]
             fn read(section: &Map<String, Value>, otherwise: &Self, notes: &mut Vec<String>) -> Self {
                 Self { $($field: read(section, stringify!($field), otherwise.$field, notes),)+ $($derived: otherwise.$derived,)? }
             }
@@ -207,15 +208,6 @@ settings! {
         compact_etcd: bool = true,
         /// Run PostgreSQL in a PID namespace of its own, which the kernel ends as a whole. Backends then have other pids inside than outside.
         pid_namespace: bool = false,
-    }
-}
-
-impl GardenConfig {
-    /// Reads the section; also returns sentences about values that cannot be used.
-    pub fn parse(section: &Map<String, Value>) -> (Self, Vec<String>) {
-        let mut notes = Vec::new();
-        let read = Self::read(section, &Self::default(), &mut notes);
-        (read, notes)
     }
 }
 

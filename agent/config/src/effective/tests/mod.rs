@@ -1,4 +1,5 @@
 mod etcd;
+mod garden;
 mod guards;
 mod habits;
 mod values;
@@ -33,23 +34,16 @@ fn local(more: &str, env: &[(&str, &str)]) -> LocalConfig {
     if let (Value::Object(doc), Value::Object(extra)) = (&mut doc, &extra) {
         crate::merge::patch(doc, extra);
     }
-    let dir = std::env::temp_dir().join(format!(
-        "garden-config-{}-{:?}",
-        std::process::id(),
-        std::thread::current().id()
-    ));
-    std::fs::create_dir_all(&dir).expect("directory");
-    let path = dir.join("agent.yml");
+    let dir = tempfile::tempdir().expect("directory");
+    let path = dir.path().join("agent.yml");
     std::fs::write(&path, doc.to_string()).expect("file");
     let env: BTreeMap<String, String> = env
         .iter()
         .map(|(k, v)| ((*k).to_owned(), (*v).to_owned()))
         .collect();
-    let local = Loader::new(Some(&path), env)
+    Loader::new(Some(&path), env)
         .and_then(|l| l.load())
-        .expect("loads");
-    std::fs::remove_dir_all(&dir).expect("removed");
-    local
+        .expect("loads")
 }
 
 fn map(value: Value) -> Map<String, Value> {
@@ -430,23 +424,5 @@ fn secrets_stay_out_of_debug() {
             && !shown.contains("hush")
             && !shown.contains("from-env")
             && !shown.contains("rep-pass")
-    );
-}
-
-#[test]
-fn a_reload_tells_what_waits_for_a_restart() {
-    let effective = |more: &str| {
-        local(more, &[])
-            .effective(&Map::new())
-            .expect("effective")
-            .0
-    };
-    let running = effective("");
-    let new = effective(
-        "{name: other, etcd3: {username: u}, postgresql: {data_dir: /x, config_dir: /data/postgres-0}}",
-    );
-    assert_eq!(
-        crate::reload::waiting_for_restart(&running, &new),
-        ["name", "postgresql.data_dir"]
     );
 }

@@ -1,0 +1,111 @@
+//! The local `garden` section, layered with figment: the defaults, then the file, then the `GARDEN_*` variables.
+//!
+//! figment's `Env` provider is not used, because it infers types and would turn the password `0123` into a number.
+//! figment's error texts are not shown, because they quote the value.
+
+use super::postgres::credentials;
+use super::read::Section;
+use crate::env::GardenVariables;
+use crate::error::ConfigError;
+use crate::forms::Form;
+use crate::types::Credentials;
+use crate::value::{parse_bool, python_text};
+use crate::{dynamic, keys};
+use figment::Figment;
+use figment::providers::Serialized;
+use proto::config::GardenConfig;
+use serde::Deserialize;
+use serde_json::Value;
+use std::collections::BTreeMap;
+
+const LOGIN: &str = "pooler_authentication";
+
+/// The whole section. It has no `Debug`, because it contains passwords.
+#[derive(Default, Deserialize)]
+struct Settings {
+    #[serde(flatten)]
+    garden: GardenConfig,
+    #[serde(default)]
+    pooler_authentication: BTreeMap<String, String>,
+}
+
+/// One value from one source. Each value is a separate layer, so that an invalid value does not affect the others.
+struct Layer {
+    /// The name of the file or variable.
+    origin: String,
+    /// The dotted path below `garden`.
+    key: &'static str,
+    form: Form,
+    value: Value,
+}
+
+/// Returns the settings and the credentials for the poolers. An invalid setting is ignored with a warning; invalid
+/// credentials are an error.
+pub(super) fn build(
+    section: &Section<'_>,
+    variables: &GardenVariables,
+) -> Result<(GardenConfig, Credentials), ConfigError> {
+    let mut login = section.sub(LOGIN)?;
+    // Warns if the password in the file lacks its quotes.
+    login.secret("password")?;
+    let mut settings = Settings::default();
+    let mut merged = Figment::from(Serialized::defaults(GardenConfig::default()));
+    for layer in layers(section, variables) {
+        let value = normalized(layer.form, layer.value);
+        let candidate = merged.clone().merge(Serialized::default(layer.key, value));
+        if let Ok(extracted) = candidate.extract::<Settings>() {
+            (merged, settings) = (candidate, extracted);
+            continue;
+        }
+        let error = ConfigError::Value {
+            origin: layer.origin,
+            key: section.key(layer.key),
+            expected: layer.form.expected(),
+        };
+        if layer.key.starts_with(LOGIN) {
+            return Err(error);
+        }
+        section.notes.push(format!("{error}; the value is ignored"));
+    }
+    let pairs = settings.pooler_authentication.into_iter();
+    login.map = pairs
+        .map(|(key, text)| (key, Value::String(text)))
+        .collect();
+    Ok((settings.garden, credentials(&login)?))
+}
+
+/// For each known key, the value from the file and then the value from the environment.
+fn layers(section: &Section<'_>, variables: &GardenVariables) -> Vec<Layer> {
+    let mut layers = Vec::new();
+    for described in keys::ALL.iter() {
+        let (Some(key), Some(variable)) =
+            (described.path.strip_prefix("garden."), &described.variable)
+        else {
+            continue;
+        };
+        let form = described.key.form;
+        let layer = |origin: String, value: Value| Layer {
+            origin,
+            key,
+            form,
+            value,
+        };
+        let path: Vec<&str> = key.split('.').collect();
+        if let Some(value) = dynamic::at(&section.map, &path).filter(|value| !value.is_null()) {
+            layers.push(layer(section.origin(key), value.clone()));
+        }
+        if let Some(text) = variables.get(variable) {
+            layers.push(layer(variable.clone(), Value::from(text.reveal())));
+        }
+    }
+    layers
+}
+
+/// Accepts the same spellings as the rest of the file: `"on"` for a Boolean, and a number for a string.
+fn normalized(form: Form, value: Value) -> Value {
+    match form {
+        Form::Flag => parse_bool(&value).map_or(value, Value::Bool),
+        Form::Text if form.takes(&value) => Value::String(python_text(&value)),
+        _ => value,
+    }
+}

@@ -1,0 +1,60 @@
+//! Records which file or variable set each key, so that messages can name it.
+
+use crate::{env, value};
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+/// The source that was chosen at start.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Source {
+    /// One YAML file, read again on each reload.
+    File(PathBuf),
+    /// All `*.yml` and `*.yaml` of a directory, in the order of their names.
+    Directory(PathBuf),
+    /// The text of `PATRONI_CONFIGURATION`; every other variable is disregarded.
+    Text,
+    /// The `PATRONI_*` variables alone.
+    Environment,
+}
+
+impl Source {
+    /// How messages name it.
+    pub fn name(&self) -> String {
+        match self {
+            Self::File(path) | Self::Directory(path) => path.display().to_string(),
+            Self::Text => String::from("PATRONI_CONFIGURATION"),
+            Self::Environment => String::from("the PATRONI_* environment"),
+        }
+    }
+}
+
+/// Knows which file or variable a key came from. It holds no values, so no secret gets into a message.
+#[derive(Clone, Debug)]
+pub(super) struct Origins {
+    /// Each key with its sections, separated by dots, and the name of the layer that set it last.
+    pub(super) keys: BTreeMap<String, String>,
+    pub(super) variables: Vec<String>,
+    pub(super) whole: String,
+    pub(super) base: PathBuf,
+}
+
+impl Origins {
+    /// A configured path, made absolute with the directory in which the program was started.
+    pub(super) fn resolve(&self, text: &str) -> PathBuf {
+        self.base.join(value::path(text)).components().collect()
+    }
+
+    /// The file or variable that set a key, else the whole source.
+    pub(super) fn of(&self, dotted: &str) -> String {
+        let Some(layer) = self.keys.get(dotted) else {
+            return self.whole.clone();
+        };
+        if *layer == Source::Environment.name() {
+            let path: Vec<&str> = dotted.split('.').collect();
+            if let Some(name) = env::variable_of(&self.variables, &path) {
+                return name;
+            }
+        }
+        layer.clone()
+    }
+}
