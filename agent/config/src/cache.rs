@@ -1,5 +1,5 @@
-//! `patroni.dynamic.json`, the dynamic document kept in PGDATA for the time when etcd is away or was
-//! wiped. It is written by `postgres`, read once at start.
+//! `patroni.dynamic.json`: a copy of the dynamic configuration in PGDATA, used when etcd is unavailable or has lost its
+//! data. The agent reads it once at startup.
 
 use serde_json::{Map, Value};
 use std::fs;
@@ -8,11 +8,11 @@ use std::path::Path;
 /// The file's name.
 pub const FILE: &str = "patroni.dynamic.json";
 
-/// Larger than any document that etcd takes (1.5 MB).
+/// In bytes; larger than any value that etcd accepts (1.5 MB).
 const SIZE_LIMIT: u64 = 4 << 20;
 
-/// The cached document; `None` when there is no regular file. A broken one is a sentence for the log:
-/// the agent goes on without it.
+/// Reads the cached configuration; `None` if there is no regular file. The error for an invalid file is a log message,
+/// and the agent continues without the cache.
 pub fn read(data_dir: &Path) -> Result<Option<Map<String, Value>>, String> {
     let path = data_dir.join(FILE);
     let Ok(found) = fs::symlink_metadata(&path) else {
@@ -23,7 +23,10 @@ pub fn read(data_dir: &Path) -> Result<Option<Map<String, Value>>, String> {
     }
     let broken = |why: String| format!("{} is not used: {why}", path.display());
     if found.len() > SIZE_LIMIT {
-        return Err(broken(format!("{} bytes are too many", found.len())));
+        return Err(broken(format!(
+            "the file is too large ({} bytes)",
+            found.len()
+        )));
     }
     let text = fs::read_to_string(&path).map_err(|error| broken(error.to_string()))?;
     match serde_json::from_str(&text) {
@@ -38,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_broken_cache_is_told_and_a_missing_one_is_not() {
+    fn an_invalid_cache_is_reported_and_a_missing_cache_is_not() {
         let temporary = tempfile::tempdir().expect("directory");
         let dir = temporary.path();
         assert_eq!(read(dir), Ok(None));

@@ -4,7 +4,7 @@
 use serde_json::{Map, Value};
 use std::fmt;
 
-/// At most so many lines of one file are reported.
+/// The maximum number of lines reported for one file.
 pub(crate) const REPORTED_MAX: usize = 10;
 
 /// A suspicious character.
@@ -12,7 +12,7 @@ pub(crate) const REPORTED_MAX: usize = 10;
 pub(crate) struct Odd {
     character: char,
     name: &'static str,
-    /// What was probably meant.
+    /// The ASCII replacement that the author probably intended.
     plain: &'static str,
 }
 
@@ -80,7 +80,7 @@ pub(crate) fn in_text(text: &str) -> impl Iterator<Item = Found> {
     })
 }
 
-/// The text with the characters that were probably meant.
+/// Replaces each suspicious character with its ASCII equivalent.
 pub(crate) fn replaced(text: &str) -> String {
     let mut plain = String::with_capacity(text.len());
     for character in text.chars() {
@@ -92,7 +92,7 @@ pub(crate) fn replaced(text: &str) -> String {
     plain
 }
 
-/// A sentence for each key of a document whose name or value has a suspicious character. Values are not quoted.
+/// Returns a warning for each key whose name or value contains a suspicious character. Values are not quoted.
 pub fn in_document(document: &Map<String, Value>) -> Vec<String> {
     let mut notes = Vec::new();
     for (key, value) in document {

@@ -1,5 +1,5 @@
-//! The dynamic configuration as far as it can be used. A part that has the wrong form keeps the value that it had
-//! before, and everything else takes effect: one slip in `/config` must not freeze the whole cluster.
+//! Validation of the dynamic configuration. An invalid value keeps its previous value and everything else takes effect,
+//! so that one mistake in `/config` does not block all configuration changes.
 
 use super::keys::{self, Described, LOCAL_ONLY};
 use super::known::nearest;
@@ -9,12 +9,12 @@ use proto::config::Timing;
 use serde_json::{Map, Value};
 use std::fmt;
 
-/// A part that cannot be used.
+/// An invalid value in the dynamic configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Problem {
-    /// Its key, with dots.
+    /// The dotted path of the key.
     pub key: String,
-    /// What it should have been.
+    /// A description of the valid values.
     pub expected: String,
 }
 
@@ -24,7 +24,7 @@ impl fmt::Display for Problem {
     }
 }
 
-/// A key that means nothing, and is ignored.
+/// An unknown key, which is ignored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Unknown {
     /// The key, with dots.
@@ -43,15 +43,15 @@ impl fmt::Display for Unknown {
     }
 }
 
-/// Where dynamic keys stand in the file of a new cluster.
+/// The prefix of the dynamic keys in a configuration file.
 const PREFIX: &str = "bootstrap.dcs.";
 
-/// The parts of a dynamic document that cannot be used.
+/// Lists the invalid values of a dynamic configuration.
 pub fn problems(document: &Map<String, Value>) -> Vec<Problem> {
     usable(document, &Map::new()).1
 }
 
-/// The keys of a dynamic document that mean nothing. Patroni ignores them without a word.
+/// Lists the unknown keys of a dynamic configuration. Patroni ignores them silently.
 pub fn unknown(document: &Map<String, Value>) -> Vec<Unknown> {
     let mut found = Vec::new();
     for section in ["", "postgresql", "standby_cluster", "garden"] {
@@ -64,7 +64,7 @@ pub fn unknown(document: &Map<String, Value>) -> Vec<Unknown> {
             known.extend(keys::of(section));
         }
         for (key, value) in map.into_iter().flatten() {
-            // A mapping below postgresql is a method with a name of its own.
+            // A mapping below postgresql is a replica method, whose name the operator chooses.
             let method = section == "postgresql" && value.is_object();
             if known.contains(&key.as_str()) || method || value.is_null() {
                 continue;
@@ -86,7 +86,8 @@ pub fn unknown(document: &Map<String, Value>) -> Vec<Unknown> {
     found
 }
 
-/// A sentence for each key of a dynamic document that is read from the members' own files only.
+/// Returns a warning for each key that has no effect in the dynamic configuration, because it is read only from each
+/// member's file.
 pub fn ineffective(document: &Map<String, Value>) -> Vec<String> {
     let sentence = |key: &&str| {
         at(document, &["postgresql", *key]).filter(|value| !value.is_null())?;
@@ -103,7 +104,8 @@ pub fn ineffective(document: &Map<String, Value>) -> Vec<String> {
     LOCAL_ONLY.iter().filter_map(sentence).collect()
 }
 
-/// The document with each part that cannot be used as it was in `before`, and what was wrong with them.
+/// Returns the document with each invalid value replaced by its value in `before`, and the list of those invalid
+/// values.
 pub fn usable(
     document: &Map<String, Value>,
     before: &Map<String, Value>,
@@ -111,7 +113,7 @@ pub fn usable(
     let mut usable = document.clone();
     let mut problems = Vec::new();
     for Described { path, key, .. } in keys::all() {
-        // The shared PostgreSQL section has all keys of a member's own.
+        // The dynamic postgresql section accepts all keys of the local section.
         let dynamic = match path.strip_prefix(PREFIX) {
             Some(dynamic) => dynamic,
             None if path.starts_with("postgresql.") => &path,
@@ -134,8 +136,8 @@ pub fn usable(
     (usable, problems)
 }
 
-/// Adjusts the three timeouts as Patroni does before `bootstrap.dcs` becomes `/config`, with a sentence for each
-/// change; the others stay as written.
+/// Adjusts `ttl`, `loop_wait` and `retry_timeout` as Patroni does before `bootstrap.dcs` becomes `/config`. Also
+/// returns a warning for each change.
 pub fn clamp(mut dcs: Map<String, Value>) -> (Map<String, Value>, Vec<String>) {
     let given = |key: &str, default: i64| dcs.get(key).and_then(python_int).unwrap_or(default);
     let written = [
@@ -236,7 +238,7 @@ mod tests {
             }
             let (mut usable, problems) = judged(document, before.clone());
             assert_eq!(problems, [sentence], "{patch}");
-            // A section that is left empty means nothing.
+            // An empty section is equivalent to a missing section.
             for value in [&mut usable, &mut expected] {
                 if let Value::Object(map) = value {
                     map.retain(|_, value| value != &json!({}));
@@ -247,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn a_patience_beyond_its_limits_keeps_the_last_good_one() {
+    fn an_out_of_range_patience_keeps_its_previous_value() {
         let before = json!({"garden": {"patience": "10s"}});
         for wrong in [json!(0), json!("500ms"), json!("6min"), json!("1MB")] {
             let (usable, problems) = judged(json!({"garden": {"patience": wrong}}), before.clone());
@@ -260,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn a_misspelt_key_comes_with_the_right_one() {
+    fn a_misspelt_key_is_reported_with_a_suggestion() {
         let document = json!({
             "maximum_lag_on_failver": 1, "ttl": 30, "shop": "x", "garden": {"profil": "fast", "lease_ms": 8000},
             "standby_cluster": {"hst": "a", "port": 5432},

@@ -5,10 +5,10 @@ use super::yaml::YamlError;
 use std::io;
 use std::path::PathBuf;
 
-/// See the module.
+/// An error in loading or interpreting the configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
-    /// No file, no text, no variables.
+    /// Neither a file, `PATRONI_CONFIGURATION` nor any `PATRONI_*` variable is given.
     #[error(
         "Config is empty: name a configuration file or directory, or set PATRONI_CONFIGURATION or PATRONI_* variables"
     )]
@@ -21,34 +21,34 @@ pub enum ConfigError {
     Read {
         /// The file or directory.
         path: PathBuf,
-        /// Why.
+        /// The underlying I/O error.
         source: io::Error,
     },
     /// Neither a file nor a directory.
     #[error("config path {0} is neither directory nor file")]
     InvalidPath(PathBuf),
-    /// The text is no YAML of the dialect.
+    /// The text is not valid YAML 1.1.
     #[error("{origin}: {error}")]
     Yaml {
         /// File name, or variable name.
         origin: String,
-        /// What and where.
+        /// The problem and its position.
         error: YamlError,
     },
-    /// The text is YAML, but no mapping.
+    /// The top level of the YAML document is not a mapping.
     #[error("{0} does not contain a mapping: invalid config file")]
     NotAMapping(String),
     /// A key is missing.
     #[error("{key} is not set in {origin}: expected {expected}")]
     Missing {
-        /// Where it was looked for.
+        /// The source in which the key was expected.
         origin: String,
         /// Dotted path.
         key: String,
-        /// What it should be.
+        /// A description of the valid values.
         expected: String,
     },
-    /// No store at all. The first line is Patroni's.
+    /// No DCS is configured. The first line of the message is the same as in Patroni.
     #[error(
         "Can not find suitable configuration of distributed configuration store\n\
          Expected a section etcd3 with host or hosts in {0}, or PATRONI_ETCD3_HOST"
@@ -57,32 +57,32 @@ pub enum ConfigError {
     /// A value cannot be used.
     #[error("{origin}: {key}: expected {expected}")]
     Value {
-        /// Where it comes from.
+        /// The file or variable that set the key.
         origin: String,
         /// Dotted path.
         key: String,
-        /// What it should have been.
+        /// A description of the valid values.
         expected: String,
     },
     /// A section of something that this agent does not support.
     #[error("{origin}: section {key}: {why}")]
     Unsupported {
-        /// Where it comes from.
+        /// The file or variable that set the key.
         origin: String,
         /// The section.
         key: String,
-        /// What to do about it.
+        /// The reason, with advice for the operator.
         why: String,
     },
-    /// `-d` names a kind of store that nobody knows.
+    /// The URL given with `-d` has an unknown scheme.
     #[error("Unknown dcs scheme: {0}")]
     UnknownStore(String),
-    /// The control tool was given a file that is not there.
+    /// The file given to gardenctl does not exist or is not accessible.
     #[error(
         "Provided config file {0} not existing or no read rights. Check the -c/--config-file parameter"
     )]
     ProvidedFile(PathBuf),
-    /// An error, and a sentence about a character in the file that may have caused it.
+    /// An error, and a hint about a character in the file that may have caused it.
     #[error("{0}; possible cause: {1}")]
     Hinted(Box<ConfigError>, String),
 }
@@ -124,7 +124,7 @@ pub enum GenerateError {
     File {
         /// The file.
         path: String,
-        /// Why.
+        /// The underlying I/O error.
         source: io::Error,
     },
 }

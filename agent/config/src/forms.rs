@@ -1,18 +1,18 @@
-//! What values look like: for the schema of editors, and for judging the dynamic configuration.
+//! The types of configuration values, used for the JSON schema and for validation.
 
 use super::value::{parse_bool, parse_int, parse_real, python_int, python_text};
 use proto::config::garden::Millis;
 use serde_json::Value;
 
-/// The form of a value. Patroni takes many spellings (`"30"` for 30, `on` for true); these are the ones
-/// to write.
+/// The type of a value in its canonical spelling. Patroni also accepts other spellings, such as `"30"` for 30 and `on`
+/// for true.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Form {
     /// Text.
     Text,
     /// `true` or `false`.
     Flag,
-    /// A whole number, at least this.
+    /// An integer with this minimum.
     Number(i64),
     /// A whole number, or a text of digits.
     Whole,
@@ -40,12 +40,12 @@ pub enum Form {
     Mappings,
     /// A section whose keys are all known.
     Section,
-    /// A section that may also have sections with names of the operator's choice: methods.
+    /// A section that may also contain bootstrap or replica methods, whose names the operator chooses.
     SectionWithMethods,
 }
 
 impl Form {
-    /// Whether a value can be used, in any spelling that Patroni takes. Null is no value, and always fine.
+    /// Whether a value is valid in any spelling that Patroni accepts. Null means unset and is always valid.
     pub fn takes(self, value: &Value) -> bool {
         let is_word = |words: &[&str]| words.contains(&python_text(value).to_lowercase().as_str());
         match self {
@@ -71,7 +71,7 @@ impl Form {
         }
     }
 
-    /// What to write instead of a value that cannot be used.
+    /// Describes the valid values, for error messages.
     pub fn expected(self) -> String {
         let or = |words: &[&str]| words.join(" or ");
         String::from(match self {
@@ -94,7 +94,7 @@ impl Form {
     }
 }
 
-/// What to write instead of a value that [`rule_lines`] cannot read.
+/// Describes valid access rules, for error messages.
 pub(crate) const EXPECTED_RULES: &str =
     "a list with one rule in each item; put a rule in quotes if it contains \": \"";
 

@@ -1,6 +1,6 @@
-//! Every key of the configuration: its form, its default and its meaning. The notes about unknown keys, the JSON
-//! schema for editors ([`super::schema`]), the table of the reference and the judgement of the dynamic configuration
-//! ([`super::dynamic`]) are made from this. The sections `garden` are declared in [`proto::config::garden`].
+//! Every configuration key with its type, default, description and environment variable. The warnings about unknown
+//! keys, the JSON schema, the reference page and the type checks are derived from this table. The `garden` sections are
+//! declared in [`proto::config::garden`].
 
 use super::forms::Form;
 use proto::config::garden::{GardenConfig, Kind, NativeConfig, PROFILES, Setting};
@@ -9,13 +9,13 @@ use std::sync::LazyLock;
 /// One key.
 #[derive(Clone, Copy, Debug)]
 pub struct Key {
-    /// Where it stands, with dots.
+    /// The dotted path of the key.
     pub path: &'static str,
-    /// What its value looks like.
+    /// The type of the value.
     pub form: Form,
-    /// Without it.
+    /// The default, as the reference page shows it.
     pub default: &'static str,
-    /// What it does.
+    /// The description for the reference page and the JSON schema.
     pub meaning: &'static str,
     /// See [`Described::variable`].
     variable: Option<&'static str>,
@@ -43,7 +43,7 @@ use Form::{
     SectionWithMethods, Text, TextOrTexts, Texts, Whole, Word,
 };
 
-/// Dynamic keys that would differ between members and are dropped.
+/// The keys below `postgresql` that are specific to a member, and are therefore ignored in the dynamic configuration.
 pub(crate) const LOCAL_ONLY: [&str; 7] = [
     "connect_address",
     "proxy_address",
@@ -56,13 +56,13 @@ pub(crate) const LOCAL_ONLY: [&str; 7] = [
 
 const ROLES: &[&str] = &["superuser", "replication", "rewind"];
 
-/// All keys but those of `own`, sections before their contents.
+/// The keys with a fixed path, each section before its contents. [`all`] adds credentials, tags and `garden` settings.
 #[rustfmt::skip]
 pub const KEYS: &[Key] = &[
     key("name", Text, "required", "Name of this member, unique in the cluster.").env("PATRONI_NAME"),
     key("scope", Text, "required", "Name of the cluster.").env("PATRONI_SCOPE"),
     key("namespace", Text, "/service", "Prefix of all keys in etcd.").env("PATRONI_NAMESPACE"),
-    key("site", Text, "", "Where this member stands, such as a data centre. `gardenctl list` shows it. Copies come from the same site if a member there may lend them, and of standbys with the same WAL, one in the leader's site takes over.").env("PATRONI_SITE"),
+    key("site", Text, "", "Location of this member, such as a data centre. `gardenctl list` shows it. A member is cloned from an eligible member in the same site if possible. Among standbys with the same WAL position, a standby in the leader's site is promoted.").env("PATRONI_SITE"),
     key("thread_pool_size", Number(5), "5", "Accepted, without effect.").env("PATRONI_THREAD_POOL_SIZE"),
     key("thread_stack_size", Amount, "512kB", "Accepted, without effect.").env("PATRONI_THREAD_STACK_SIZE"),
 
@@ -70,24 +70,24 @@ pub const KEYS: &[Key] = &[
     key("log.type", Word(&["plain", "json"]), "plain", "Write plain lines, or one JSON object a line.").env("PATRONI_LOG_TYPE"),
     key("log.level", Word(&["DEBUG", "INFO", "WARN", "WARNING", "ERROR", "FATAL", "CRITICAL"]), "INFO", "Lowest level that is written.").env("PATRONI_LOG_LEVEL"),
     key("log.traceback_level", Text, "ERROR", "Accepted, without effect: an error is always one line.").env("PATRONI_LOG_TRACEBACK_LEVEL"),
-    key("log.format", LogFormat, "%(asctime)s %(levelname)s: %(message)s", "What a line looks like: a percent-style text, or for JSON a list of field names.").env("PATRONI_LOG_FORMAT"),
-    key("log.dateformat", Text, "", "What a moment looks like, as for strftime.").env("PATRONI_LOG_DATEFORMAT"),
+    key("log.format", LogFormat, "%(asctime)s %(levelname)s: %(message)s", "Format of a log line: a percent-style string, or for JSON a list of field names.").env("PATRONI_LOG_FORMAT"),
+    key("log.dateformat", Text, "", "Format of timestamps, as for strftime.").env("PATRONI_LOG_DATEFORMAT"),
     key("log.static_fields", Mapping, "", "Fields that are added to each line of JSON.").env("PATRONI_LOG_STATIC_FIELDS"),
-    key("log.max_queue_size", Number(1), "1000", "Lines that can wait for a slow disk. More are dropped and counted.").env("PATRONI_LOG_MAX_QUEUE_SIZE"),
+    key("log.max_queue_size", Number(1), "1000", "Maximum number of lines queued for writing. Further lines are dropped and counted.").env("PATRONI_LOG_MAX_QUEUE_SIZE"),
     key("log.dir", Text, "standard error", "Directory of patroni.log.").env("PATRONI_LOG_DIR"),
     key("log.mode", Number(0), "0644 by umask", "File mode of the logs.").env("PATRONI_LOG_MODE"),
     key("log.file_size", Number(0), "25000000", "Size in bytes at which the log is rotated; 0: never.").env("PATRONI_LOG_FILE_SIZE"),
     key("log.file_num", Number(0), "4", "Number of rotated logs to keep.").env("PATRONI_LOG_FILE_NUM"),
-    key("log.loggers", Mapping, "", "Levels of single modules.").env("PATRONI_LOG_LOGGERS"),
+    key("log.loggers", Mapping, "", "Log levels of individual modules.").env("PATRONI_LOG_LOGGERS"),
     key("log.deduplicate_heartbeat_logs", Flag, "false", "Leave out heartbeat lines that repeat the one before.").env("PATRONI_LOG_DEDUPLICATE_HEARTBEAT_LOGS"),
 
     key("restapi", Section, "", "The REST API of this member."),
     key("restapi.listen", Text, "required", "Address to listen on, host:port.").env("PATRONI_RESTAPI_LISTEN"),
     key("restapi.connect_address", Text, "listen", "Address that others use, host:port.").env("PATRONI_RESTAPI_CONNECT_ADDRESS"),
-    key("restapi.authentication", Section, "", "User and password that requests must carry to change something."),
+    key("restapi.authentication", Section, "", "User name and password required for requests that change something."),
     key("restapi.authentication.username", Text, "", "User name.").env("PATRONI_RESTAPI_USERNAME"),
     key("restapi.authentication.password", Text, "", "Password.").env("PATRONI_RESTAPI_PASSWORD"),
-    key("restapi.auth", Text, "", "The same in one text, user:password."),
+    key("restapi.auth", Text, "", "Short form of restapi.authentication: user:password."),
     key("restapi.certfile", Text, "", "File with the certificate chain; switches TLS on. A renewed file is used without a reload.").env("PATRONI_RESTAPI_CERTFILE"),
     key("restapi.keyfile", Text, "in certfile", "File with the private key.").env("PATRONI_RESTAPI_KEYFILE"),
     key("restapi.keyfile_password", Text, "", "Password of the private key.").env("PATRONI_RESTAPI_KEYFILE_PASSWORD"),
@@ -96,21 +96,21 @@ pub const KEYS: &[Key] = &[
     key("restapi.verify_client", Word(&["none", "optional", "required"]), "none", "Which requests need a client certificate: none, those that change something, or all. Needs certfile and cafile.").env("PATRONI_RESTAPI_VERIFY_CLIENT"),
     key("restapi.allowlist", Texts, "", "Addresses, networks and host names that may send requests that change something.").env("PATRONI_RESTAPI_ALLOWLIST"),
     key("restapi.allowlist_include_members", Flag, "false", "Also allow all members of the cluster.").env("PATRONI_RESTAPI_ALLOWLIST_INCLUDE_MEMBERS"),
-    key("restapi.http_extra_headers", Mapping, "", "Headers that are added to every answer.").env("PATRONI_RESTAPI_HTTP_EXTRA_HEADERS"),
+    key("restapi.http_extra_headers", Mapping, "", "Headers that are added to every response.").env("PATRONI_RESTAPI_HTTP_EXTRA_HEADERS"),
     key("restapi.https_extra_headers", Mapping, "", "Headers that are added with TLS.").env("PATRONI_RESTAPI_HTTPS_EXTRA_HEADERS"),
-    key("restapi.request_queue_size", Number(0), "5", "Connections that can wait to be accepted; at least 4096 here.").env("PATRONI_RESTAPI_REQUEST_QUEUE_SIZE"),
-    key("restapi.server_tokens", Text, "original", "What the Server header tells: original, minimal or productonly.").env("PATRONI_RESTAPI_SERVER_TOKENS"),
+    key("restapi.request_queue_size", Number(0), "5", "Listen backlog. The agent uses at least 4096.").env("PATRONI_RESTAPI_REQUEST_QUEUE_SIZE"),
+    key("restapi.server_tokens", Text, "original", "Detail in the Server header: original, minimal or productonly.").env("PATRONI_RESTAPI_SERVER_TOKENS"),
     key("restapi.thread_pool_size", Number(5), "5", "Accepted, without effect."),
 
     key("ctl", Section, "", "How members and gardenctl call the REST API."),
     key("ctl.authentication", Section, "restapi.authentication", "User and password to send."),
     key("ctl.authentication.username", Text, "", "User name.").env("PATRONI_CTL_USERNAME"),
     key("ctl.authentication.password", Text, "", "Password.").env("PATRONI_CTL_PASSWORD"),
-    key("ctl.auth", Text, "", "The same in one text, user:password."),
+    key("ctl.auth", Text, "", "Short form of ctl.authentication: user:password."),
     key("ctl.insecure", Flag, "false", "Accept any certificate.").env("PATRONI_CTL_INSECURE"),
     key("ctl.cacert", Text, "restapi.cafile", "File with the CAs that sign certificates of members.").env("PATRONI_CTL_CACERT"),
     key("ctl.certfile", Text, "", "File with the client certificate.").env("PATRONI_CTL_CERTFILE"),
-    key("ctl.keyfile", Text, "in certfile", "File with its private key.").env("PATRONI_CTL_KEYFILE"),
+    key("ctl.keyfile", Text, "in certfile", "File with the private key of the client certificate.").env("PATRONI_CTL_KEYFILE"),
     key("ctl.keyfile_password", Text, "", "Password of the private key.").env("PATRONI_CTL_KEYFILE_PASSWORD"),
 
     key("etcd3", Section, "", "How to reach etcd."),
@@ -118,7 +118,7 @@ pub const KEYS: &[Key] = &[
     key("etcd3.hosts", TextOrTexts, "", "All endpoints, host:port.").env("PATRONI_ETCD3_HOSTS"),
     key("etcd3.port", Number(1), "2379", "Port of endpoints that have none.").env("PATRONI_ETCD3_PORT"),
     key("etcd3.url", Text, "", "One endpoint as a URL.").env("PATRONI_ETCD3_URL"),
-    key("etcd3.proxy", Text, "", "URL of a proxy; other members of etcd are not looked for.").env("PATRONI_ETCD3_PROXY"),
+    key("etcd3.proxy", Text, "", "URL of an etcd proxy. Disables the discovery of etcd members.").env("PATRONI_ETCD3_PROXY"),
     key("etcd3.use_proxies", Flag, "false", "Use the endpoints as they are, and do not ask etcd for its members.").env("PATRONI_ETCD3_USE_PROXIES"),
     key("etcd3.srv", Text, "", "DNS domain whose SRV records name the endpoints.").env("PATRONI_ETCD3_SRV"),
     key("etcd3.discovery_srv", Text, "", "Another name of srv."),
@@ -129,23 +129,23 @@ pub const KEYS: &[Key] = &[
     key("etcd3.password", Text, "", "Password for etcd.").env("PATRONI_ETCD3_PASSWORD"),
     key("etcd3.cacert", Text, "", "File with the CAs that sign certificates of etcd.").env("PATRONI_ETCD3_CACERT"),
     key("etcd3.cert", Text, "", "File with the client certificate.").env("PATRONI_ETCD3_CERT"),
-    key("etcd3.key", Text, "in cert", "File with its private key.").env("PATRONI_ETCD3_KEY"),
+    key("etcd3.key", Text, "in cert", "File with the private key of the client certificate.").env("PATRONI_ETCD3_KEY"),
 
-    key("etcd", Mapping, "", "The same keys as etcd3. Patroni speaks etcd's v2 API with them, this agent v3 with the same endpoints."),
+    key("etcd", Mapping, "", "The same keys as etcd3. Patroni uses etcd's v2 API with this section; the agent uses the v3 API at the same endpoints."),
 
-    key("bootstrap", SectionWithMethods, "", "How to create a new cluster. Without it this member only joins one."),
+    key("bootstrap", SectionWithMethods, "", "How to create a new cluster. Without this section, the member can only join an existing cluster."),
     key("bootstrap.dcs", Section, "", "The first dynamic configuration, which all members share. Later, change it with gardenctl edit-config."),
-    key("bootstrap.dcs.ttl", Whole, "30", "Seconds after which the lease of a leader ends that does not renew it; at least 20."),
+    key("bootstrap.dcs.ttl", Whole, "30", "Time to live of the leader lock and the member keys, in seconds; at least 20. It is the leader's lease only with a Patroni member, with garden.record_lease off or with garden.profile ttl. By default garden.patience determines the lease."),
     key("bootstrap.dcs.loop_wait", Whole, "10", "Seconds between two checks while nothing happens."),
     key("bootstrap.dcs.retry_timeout", Whole, "10", "Seconds for which failed requests to etcd and PostgreSQL are tried again."),
-    key("bootstrap.dcs.maximum_lag_on_failover", Whole, "1048576", "Bytes of WAL that a standby may lack to take over."),
-    key("bootstrap.dcs.maximum_lag_on_syncnode", Whole, "-1", "Bytes of WAL that a synchronous standby may lack before another one replaces it; -1: any number."),
+    key("bootstrap.dcs.maximum_lag_on_failover", Whole, "1048576", "Maximum lag, in bytes, of a standby that may be promoted."),
+    key("bootstrap.dcs.maximum_lag_on_syncnode", Whole, "-1", "Lag, in bytes, above which a synchronous standby is replaced; -1: no limit."),
     key("bootstrap.dcs.max_timelines_history", Whole, "0", "Entries of the timeline history to keep; 0: all."),
-    key("bootstrap.dcs.primary_start_timeout", Amount, "300", "Seconds that a crashed primary has to come back before a failover."),
-    key("bootstrap.dcs.primary_stop_timeout", Amount, "0", "Seconds that PostgreSQL has to stop when commits are synchronous; 0: no limit."),
+    key("bootstrap.dcs.primary_start_timeout", Amount, "300", "Seconds that a crashed primary has to recover before a failover."),
+    key("bootstrap.dcs.primary_stop_timeout", Amount, "0", "Seconds that PostgreSQL has to stop in a switchover, manual failover or agent shutdown, with or without synchronous replication; 0: no limit."),
     key("bootstrap.dcs.master_start_timeout", Amount, "", "Old name of primary_start_timeout."),
     key("bootstrap.dcs.master_stop_timeout", Amount, "", "Old name of primary_stop_timeout."),
-    key("bootstrap.dcs.primary_race_backoff", Whole, "", "Seconds that a standby waits after it has failed to take over."),
+    key("bootstrap.dcs.primary_race_backoff", Whole, "", "Seconds that a standby waits before it joins the leader race, in case the old primary is still running. A value above 0 disables garden.quorum_failover."),
     key("bootstrap.dcs.synchronous_mode", FlagOrWord(&["quorum"]), "false", "Commits wait for a standby, or with quorum for any of several standbys."),
     key("bootstrap.dcs.synchronous_mode_strict", Flag, "false", "Commits wait even while there is no standby."),
     key("bootstrap.dcs.synchronous_node_count", Whole, "1", "Number of standbys that commits wait for."),
@@ -159,20 +159,20 @@ pub const KEYS: &[Key] = &[
     key("bootstrap.dcs.ignore_slots", Mappings, "", "Replication slots that the agent must not drop."),
     key("bootstrap.dcs.standby_cluster", Section, "", "Makes this a standby cluster, which replicates another cluster."),
     key("bootstrap.dcs.standby_cluster.host", Text, "", "Host of the other cluster's primary."),
-    key("bootstrap.dcs.standby_cluster.port", Whole, "5432", "Its port."),
-    key("bootstrap.dcs.standby_cluster.primary_slot_name", Text, "", "Replication slot to use there."),
-    key("bootstrap.dcs.standby_cluster.create_replica_methods", Texts, "", "Methods that copy the other cluster, in this order."),
+    key("bootstrap.dcs.standby_cluster.port", Whole, "5432", "Port of the other cluster's primary."),
+    key("bootstrap.dcs.standby_cluster.primary_slot_name", Text, "", "Replication slot to use on the other cluster's primary."),
+    key("bootstrap.dcs.standby_cluster.create_replica_methods", Texts, "", "Methods that clone the other cluster, tried in this order."),
     key("bootstrap.dcs.standby_cluster.restore_command", Text, "", "Command that fetches a WAL file from the other cluster's archive."),
     key("bootstrap.dcs.standby_cluster.archive_cleanup_command", Text, "", "Command that removes WAL files that are no longer needed."),
     key("bootstrap.dcs.standby_cluster.recovery_min_apply_delay", Amount, "", "How long to wait before changes are applied."),
-    key("bootstrap.dcs.postgresql", SectionWithMethods, "", "The section postgresql for all members. A member's own file wins."),
+    key("bootstrap.dcs.postgresql", SectionWithMethods, "", "The postgresql section for all members. A member's own file takes precedence."),
     key("bootstrap.dcs.postgresql.parameters", Mapping, "", "PostgreSQL parameters of all members; the only place for those that must be equal everywhere, such as max_connections."),
     key("bootstrap.dcs.postgresql.use_slots", Flag, "true", "Use replication slots for members."),
-    key("bootstrap.dcs.postgresql.use_pg_rewind", Flag, "false", "Bring a diverged member back with pg_rewind."),
+    key("bootstrap.dcs.postgresql.use_pg_rewind", Flag, "false", "Use pg_rewind to rejoin a member whose timeline has diverged."),
     key("bootstrap.dcs.postgresql.pg_hba", Form::Rules, "", "All lines of pg_hba.conf."),
     key("bootstrap.dcs.postgresql.pg_ident", Form::Rules, "", "All lines of pg_ident.conf."),
-    key("bootstrap.dcs.garden", Section, "", "How leadership is held when all members are garden-agents."),
-    key("bootstrap.dcs.garden.profile", Word(PROFILES), "fast", "A set of the times below that fit together."),
+    key("bootstrap.dcs.garden", Section, "", "Lease and failover settings of a cluster in which every member runs garden-agent."),
+    key("bootstrap.dcs.garden.profile", Word(PROFILES), "", "A predefined set of lease times, used instead of the times derived from patience."),
     key("bootstrap.dcs.garden.poolers", Mappings, "", "PgBouncers that hold clients during a planned change of the primary, each with console, databases and probe."),
     key("bootstrap.method", Text, "initdb", "Name of a section here whose command creates the cluster."),
     key("bootstrap.initdb", Options, "", "Options of initdb."),
@@ -184,9 +184,9 @@ pub const KEYS: &[Key] = &[
     key("postgresql", SectionWithMethods, "", "PostgreSQL of this member."),
     key("postgresql.listen", Text, "required", "Addresses to listen on, host,host:port.").env("PATRONI_POSTGRESQL_LISTEN"),
     key("postgresql.connect_address", Text, "listen", "Address that others use, host:port.").env("PATRONI_POSTGRESQL_CONNECT_ADDRESS"),
-    key("postgresql.proxy_address", Text, "", "Address of a connection pooler in front of it, host:port.").env("PATRONI_POSTGRESQL_PROXY_ADDRESS"),
+    key("postgresql.proxy_address", Text, "", "Address of a connection pooler in front of this server, host:port.").env("PATRONI_POSTGRESQL_PROXY_ADDRESS"),
     key("postgresql.data_dir", Text, "required", "Data directory.").env("PATRONI_POSTGRESQL_DATA_DIR"),
-    key("postgresql.config_dir", Text, "data_dir", "Directory of its configuration files.").env("PATRONI_POSTGRESQL_CONFIG_DIR"),
+    key("postgresql.config_dir", Text, "data_dir", "Directory of PostgreSQL's configuration files.").env("PATRONI_POSTGRESQL_CONFIG_DIR"),
     key("postgresql.bin_dir", Text, "PATH", "Directory of PostgreSQL's programs.").env("PATRONI_POSTGRESQL_BIN_DIR"),
     key("postgresql.bin_name", Section, "", "Other names of the programs."),
     key("postgresql.bin_name.pg_ctl", Text, "pg_ctl", "").env("PATRONI_POSTGRESQL_BIN_PG_CTL"),
@@ -199,51 +199,51 @@ pub const KEYS: &[Key] = &[
     key("postgresql.pgpass", Text, "~/pgpass", "Password file that the agent writes for replication.").env("PATRONI_POSTGRESQL_PGPASS"),
     key("postgresql.authentication", Section, "", "Users that the agent connects as."),
     key("postgresql.parameters", Mapping, "", "PostgreSQL parameters of this member."),
-    key("postgresql.parameters_primary", Mapping, "", "Parameters on the primary, over those."),
-    key("postgresql.parameters_replica", Mapping, "", "Parameters on replicas, over those."),
-    key("postgresql.parameters_standby_leader", Mapping, "", "Parameters on the leader of a standby cluster, over those."),
+    key("postgresql.parameters_primary", Mapping, "", "Overrides parameters on the primary."),
+    key("postgresql.parameters_replica", Mapping, "", "Overrides parameters on replicas."),
+    key("postgresql.parameters_standby_leader", Mapping, "", "Overrides parameters on the leader of a standby cluster."),
     key("postgresql.pg_hba", Form::Rules, "", "All lines of pg_hba.conf."),
-    key("postgresql.pg_hba_primary", Form::Rules, "", "The same on the primary."),
-    key("postgresql.pg_hba_replica", Form::Rules, "", "The same on replicas."),
-    key("postgresql.pg_hba_standby_leader", Form::Rules, "", "The same on the leader of a standby cluster."),
+    key("postgresql.pg_hba_primary", Form::Rules, "", "Replaces pg_hba on the primary."),
+    key("postgresql.pg_hba_replica", Form::Rules, "", "Replaces pg_hba on replicas."),
+    key("postgresql.pg_hba_standby_leader", Form::Rules, "", "Replaces pg_hba on the leader of a standby cluster."),
     key("postgresql.pg_ident", Form::Rules, "", "All lines of pg_ident.conf."),
-    key("postgresql.pg_ident_primary", Form::Rules, "", "The same on the primary."),
-    key("postgresql.pg_ident_replica", Form::Rules, "", "The same on replicas."),
-    key("postgresql.pg_ident_standby_leader", Form::Rules, "", "The same on the leader of a standby cluster."),
+    key("postgresql.pg_ident_primary", Form::Rules, "", "Replaces pg_ident on the primary."),
+    key("postgresql.pg_ident_replica", Form::Rules, "", "Replaces pg_ident on replicas."),
+    key("postgresql.pg_ident_standby_leader", Form::Rules, "", "Replaces pg_ident on the leader of a standby cluster."),
     key("postgresql.recovery_conf", Mapping, "", "Recovery settings of standbys, such as restore_command."),
     key("postgresql.custom_conf", Text, "", "Configuration file to include instead of postgresql.base.conf."),
-    key("postgresql.use_pg_rewind", Flag, "false", "Bring this member back with pg_rewind after it has diverged."),
+    key("postgresql.use_pg_rewind", Flag, "false", "Use pg_rewind to rejoin this member after its timeline has diverged."),
     key("postgresql.rewind", Options, "", "Options of pg_rewind."),
-    key("postgresql.remove_data_directory_on_rewind_failure", Flag, "false", "When `pg_rewind` fails or was interrupted, delete the data directory and copy it again. Otherwise it stays as it is, and PostgreSQL stays down if files were changed."),
-    key("postgresql.remove_data_directory_on_diverged_timelines", Flag, "false", "Do the same when timelines have diverged and `pg_rewind` cannot be used or has failed. Not in a standby cluster."),
-    key("postgresql.create_replica_methods", Texts, "basebackup", "Methods that copy a member, tried in this order."),
+    key("postgresql.remove_data_directory_on_rewind_failure", Flag, "false", "If `pg_rewind` fails or was interrupted, delete the data directory and reinitialize the member. Otherwise the directory is kept, and PostgreSQL stays down if files were changed."),
+    key("postgresql.remove_data_directory_on_diverged_timelines", Flag, "false", "Delete the data directory and reinitialize the member if timelines have diverged and `pg_rewind` cannot be used or has failed. Does not apply in a standby cluster."),
+    key("postgresql.create_replica_methods", Texts, "basebackup", "Methods that clone a member, tried in this order."),
     key("postgresql.create_replica_method", Texts, "", "Old name of create_replica_methods."),
     key("postgresql.basebackup", Options, "", "Options of pg_basebackup."),
     key("postgresql.callbacks", Section, "", "Commands that run on events."),
     key("postgresql.callbacks.on_start", Text, "", "PostgreSQL has started."),
     key("postgresql.callbacks.on_stop", Text, "", "PostgreSQL has stopped."),
     key("postgresql.callbacks.on_restart", Text, "", "PostgreSQL has restarted in the same role."),
-    key("postgresql.callbacks.on_reload", Text, "", "PostgreSQL has loaded changed settings, or a standby its new source."),
+    key("postgresql.callbacks.on_reload", Text, "", "PostgreSQL has reloaded changed settings, including a standby's new upstream server."),
     key("postgresql.callbacks.on_role_change", Text, "", "PostgreSQL was promoted or demoted."),
     key("postgresql.pre_promote", Text, "", "Command that runs before a promotion; if it fails, there is no promotion."),
     key("postgresql.before_stop", Text, "", "Command that runs before PostgreSQL is stopped."),
     key("postgresql.pg_ctl_timeout", Amount, "60", "Seconds that a start or stop of PostgreSQL may take."),
     key("postgresql.use_slots", Flag, "true", "Ignored here: it belongs to the dynamic configuration."),
     key("postgresql.use_unix_socket", Flag, "false", "Connect to the local PostgreSQL by Unix socket."),
-    key("postgresql.use_unix_socket_repl", Flag, "false", "Do the same for replication connections."),
+    key("postgresql.use_unix_socket_repl", Flag, "false", "Use a Unix socket for local replication connections."),
     key("postgresql.database", Text, "postgres", "Database of the agent's own connections.").env("PATRONI_POSTGRESQL_DATABASE"),
-    key("postgresql.config_base_name", Text, "postgresql", "Name of postgresql.conf without its ending."),
+    key("postgresql.config_base_name", Text, "postgresql", "Name of postgresql.conf without its extension."),
     key("postgresql.krbsrvname", Text, "", "Kerberos service name."),
-    key("postgresql.name", Text, "", "Old place of name."),
-    key("postgresql.superuser", Mapping, "", "Old place of authentication.superuser."),
-    key("postgresql.replication", Mapping, "", "Old place of authentication.replication."),
-    key("postgresql.pg_rewind", Mapping, "", "Old place of authentication.rewind."),
+    key("postgresql.name", Text, "", "Legacy location of name."),
+    key("postgresql.superuser", Mapping, "", "Legacy location of authentication.superuser."),
+    key("postgresql.replication", Mapping, "", "Legacy location of authentication.replication."),
+    key("postgresql.pg_rewind", Mapping, "", "Legacy location of authentication.rewind."),
 
-    key("watchdog", Section, "", "A device that resets the machine when the agent no longer answers."),
-    key("watchdog.mode", FlagOrWord(&["off", "automatic", "required"]), "automatic", "Never use it, use it if it works, or refuse to run without it."),
-    key("watchdog.device", Text, "/dev/watchdog", "Its file."),
+    key("watchdog", Section, "", "A device that resets the machine if the agent stops responding."),
+    key("watchdog.mode", FlagOrWord(&["off", "automatic", "required"]), "automatic", "off: never use the watchdog; automatic: use it if it works; required: refuse to run without it."),
+    key("watchdog.device", Text, "/dev/watchdog", "Path of the watchdog device."),
     key("watchdog.driver", Text, "default", "default, or testing, which writes to a FIFO."),
-    key("watchdog.safety_margin", Number(-1), "5", "The device resets the machine ttl less this many seconds after the last ping; -1: after half of ttl. That is before a failover only with garden.profile ttl."),
+    key("watchdog.safety_margin", Number(-1), "5", "The device resets the machine ttl minus this many seconds after the last ping; -1: after half of ttl. The reset precedes a failover only with garden.profile ttl."),
 
     key("garden", Section, "", "Settings of garden-agent that Patroni does not have."),
     key("garden.pooler_authentication", Section, "", "The login to the admin consoles of garden.poolers."),
@@ -283,31 +283,31 @@ impl From<&Setting> for Key {
     }
 }
 
-/// Tags with a meaning; others are the operator's own.
+/// The tags that the agent interprets. Operators may add other tags.
 #[rustfmt::skip]
 const TAGS: &[Key] = &[
     key("nofailover", Flag, "false", "This member never becomes the leader."),
-    key("failover_priority", Number(0), "1", "Among standbys that are equally far, the highest number takes over; 0: never."),
+    key("failover_priority", Number(0), "1", "Among standbys with the same WAL position, the standby with the highest number is promoted; 0: never promoted."),
     key("nosync", Flag, "false", "This member is never a synchronous standby."),
     key("sync_priority", Number(0), "1", "The highest number is the first choice as a synchronous standby; 0: never."),
-    key("noloadbalance", Flag, "false", "Health checks for replicas answer 503."),
-    key("clonefrom", Flag, "false", "New members copy from this one rather than from the leader."),
+    key("noloadbalance", Flag, "false", "Replica health checks return 503."),
+    key("clonefrom", Flag, "false", "New members are cloned from this member rather than from the leader."),
     key("replicatefrom", Text, "", "Name of the member to replicate from instead of the leader."),
     key("nostream", Flag, "false", "Read WAL from the archive only, without a connection to the leader."),
 ];
 
-/// A key with its whole path, for those that repeat.
+/// A key with its full path. The same [`Key`] can occur in several sections.
 #[derive(Clone, Debug)]
 pub struct Described {
-    /// Where it stands.
+    /// The dotted path of the key.
     pub path: String,
-    /// The rest.
+    /// The type, default and description.
     pub key: Key,
     /// The environment variable that sets the key.
     pub variable: Option<String>,
 }
 
-/// All keys with their paths, those that repeat and `OWN` included; sections before their contents.
+/// All keys with their full paths, each section before its contents.
 pub fn all() -> Vec<Described> {
     let plain = KEYS.iter().map(|key| Described {
         path: key.path.to_owned(),
@@ -369,7 +369,7 @@ fn below(section: &str, keys: impl Iterator<Item = Key>) -> impl Iterator<Item =
     })
 }
 
-/// Names of the keys of one section; of the top with an empty name.
+/// The names of the keys directly below a section. An empty `section` means the top level.
 pub(crate) fn of(section: &str) -> Vec<&'static str> {
     let name = |key: &'static Key| match section {
         "" => Some(key.path),
@@ -399,7 +399,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
-    fn every_key_is_told_once_and_stands_in_a_section() {
+    fn every_key_is_declared_once_and_after_its_section() {
         let mut seen = BTreeSet::new();
         for described in all() {
             if let Some((section, _)) = described.path.rsplit_once('.') {

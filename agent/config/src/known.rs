@@ -1,12 +1,11 @@
-//! The keys that mean something, to tell people about those that do not. Patroni ignores unknown keys
-//! silently; a typo then looks like a setting that does not work.
+//! Warnings about unknown keys. Patroni ignores them silently, so a typo looks like a setting that does not work.
 
 use super::keys;
 use super::origins::Origins;
 use serde_json::{Map, Value};
 
-/// Sections that mean something here beside [`keys::KEYS`]: other stores, which are refused elsewhere,
-/// and what the control tool once had.
+/// Known top-level keys that are not in [`keys::KEYS`]: tags, unsupported features that are rejected elsewhere, and a
+/// legacy key of patronictl.
 const OTHERS: &[&str] = &[
     "tags",
     "citus",
@@ -18,7 +17,7 @@ const OTHERS: &[&str] = &[
     "dcs_api",
 ];
 
-/// A sentence for each key that means nothing.
+/// Returns a warning for each unknown or misplaced key.
 pub(super) fn unknown_keys(doc: &Map<String, Value>, origins: &Origins) -> Vec<String> {
     let mut notes = Vec::new();
     let top = [keys::of("").as_slice(), OTHERS].concat();
@@ -28,7 +27,7 @@ pub(super) fn unknown_keys(doc: &Map<String, Value>, origins: &Origins) -> Vec<S
         if dynamic_only.contains(&key.as_str()) {
             notes.push(format!(
                 "{}: {key} is ignored here: it belongs to the dynamic configuration (gardenctl \
-                 edit-config), which bootstrap.dcs starts",
+                 edit-config), whose initial values are in bootstrap.dcs",
                 origins.of(key)
             ));
         } else if !top.contains(&key.as_str()) {
@@ -76,13 +75,13 @@ fn unknown(path: &str, key: &str, known: &[&str], origins: &Origins) -> String {
     format!("{}: unknown key {path} is ignored{hint}", origins.of(path))
 }
 
-/// The known key that one could have meant: at most two letters away, and at most a third of them.
+/// The most similar known key. The edit distance must be at most 2, and at most a third of the length of `key`.
 pub(super) fn nearest<'k>(key: &str, known: &[&'k str]) -> Option<&'k str> {
     let length = key.chars().count();
     let limit = (length / 3).min(2);
     known
         .iter()
-        // So far from it at least; it spares comparing a long text with everything, letter by letter.
+        // The difference in length is a lower bound of the edit distance, and is much cheaper to compute.
         .filter(|candidate| candidate.chars().count().abs_diff(length) <= limit)
         .map(|candidate| (strsim::levenshtein(key, candidate), *candidate))
         .filter(|(distance, _)| *distance <= limit)
@@ -95,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_typo_has_a_suggestion_and_a_stranger_has_none() {
+    fn a_typo_gets_a_suggestion_and_an_unrelated_key_does_not() {
         let (top, watchdog) = (keys::of(""), keys::of("watchdog"));
         assert_eq!(nearest("postgresq", &top), Some("postgresql"));
         assert_eq!(nearest("safety_magrin", &watchdog), Some("safety_margin"));

@@ -1,8 +1,14 @@
-//! What the agent was configured to be: an unmodified Patroni YAML (file or directory), the
-//! `PATRONI_*` environment over it, and the dynamic document below it.
+//! Reads, merges, validates and generates the configuration of garden-agent and gardenctl.
 //!
-//! [`AgentConfig`] is the meaning: parsed, checked, defaults filled in. The other modules read it and
-//! never the YAML.
+//! [`Loader`] reads an unmodified Patroni YAML file or directory, and the `PATRONI_*` and `GARDEN_*` variables, into a
+//! [`LocalConfig`]. [`LocalConfig::effective`] combines that with the dynamic configuration into an [`AgentConfig`],
+//! which is typed and has all defaults filled in. [`keys`] describes every key.
+//!
+//! Patroni's keys are merged by Patroni's rules ([`merge`]), in which the order of keys is kept and null removes a key.
+//! The local `garden` section has no such constraints and is layered with figment.
+//!
+//! This crate does not read from etcd, write PostgreSQL's configuration files or make failover decisions. The dynamic
+//! settings that those decisions use are in [`proto::config`]. Only [`validate`] opens connections or runs programs.
 
 pub mod cache;
 pub mod characters;

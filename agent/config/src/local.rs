@@ -1,4 +1,4 @@
-//! The local configuration: the files with the environment over them, as written.
+//! The local configuration before interpretation: the merged files, overridden by the environment.
 
 use super::dynamic::{self, clamp};
 use super::effective;
@@ -10,21 +10,21 @@ use super::types::{AgentConfig, ControlConfig};
 use super::value::truthy;
 use serde_json::{Map, Value};
 
-/// The merged document and where its keys came from. [`LocalConfig::effective`] gives it a meaning.
+/// The merged document and the origin of each key. [`LocalConfig::effective`] interprets it.
 #[derive(Clone, Debug)]
 pub struct LocalConfig {
     doc: Document,
     variables: GardenVariables,
     origins: Origins,
     notes: Vec<String>,
-    /// Sentences about passwords that YAML has changed. A member goes on with them, as Patroni does; a new cluster
-    /// would have passwords that nobody knows.
+    /// Messages about unquoted passwords that YAML has altered, such as `0123`. A member of an existing cluster runs
+    /// with them, as in Patroni. They prevent a bootstrap, which would set passwords that the operator does not know.
     pub(super) changed_passwords: Vec<String>,
     /// Those notes that are about invisible and look-alike characters, which may be the cause of any error.
     pub(super) odd_characters: Vec<String>,
 }
 
-/// The document holds passwords, so it does not show itself.
+/// A wrapper whose `Debug` prints only the top-level keys, because the document contains passwords.
 #[derive(Clone)]
 struct Document(Map<String, Value>);
 
@@ -57,19 +57,19 @@ impl LocalConfig {
         &self.doc.0
     }
 
-    /// Sentences about the text itself: unknown keys, variables that could not be used.
+    /// Warnings about the text itself: unknown keys, variables that could not be used.
     pub fn notes(&self) -> &[String] {
         &self.notes
     }
 
-    /// Whether a reload brought nothing new, by Patroni's idea of equal.
+    /// Whether two configurations are equal by Patroni's comparison, so that a reload changes nothing.
     pub fn same(&self, other: &Self) -> bool {
         super::merge::same_map(self.doc(), other.doc())
     }
 
-    /// The meaning of this configuration over a dynamic document, and sentences for the log: those of
-    /// [`LocalConfig::notes`] and those about values that were adjusted or left out. The caller logs
-    /// each sentence once, not again on every change of the dynamic document.
+    /// Combines this configuration with the dynamic configuration. Also returns warnings: [`LocalConfig::notes`], and
+    /// one for each adjusted or ignored value. The caller logs each warning only once. Fails if a required key is
+    /// missing or a local value is invalid.
     ///
     /// Parts of the dynamic document that cannot be used count as missing; see [`super::dynamic`].
     pub fn effective(
@@ -97,15 +97,14 @@ impl LocalConfig {
         Ok((config, notes.collect()))
     }
 
-    /// What the control tool needs; unlike [`LocalConfig::effective`] it asks for neither a name nor a
-    /// PostgreSQL section.
+    /// The settings that gardenctl needs. Unlike [`LocalConfig::effective`], this requires neither `name` nor a
+    /// `postgresql` section.
     pub fn control(&self) -> Result<(ControlConfig, Vec<String>), ConfigError> {
         effective::control(self.doc(), &self.origins)
     }
 
-    /// `-d`: a store on the control tool's command line, in place of every configured one. The form is
-    /// `[scheme://][host][:port][/namespace]`; `etcd` and no scheme mean etcd's v3 API, since there
-    /// is no other here.
+    /// Replaces the configured DCS with the URL of `gardenctl -d`: `[scheme://][host][:port][/namespace]`. The schemes
+    /// `etcd` and `etcd3`, and a missing scheme, all mean etcd's v3 API. Any other scheme is an error.
     pub fn use_store(&mut self, url: &str) -> Result<(), ConfigError> {
         let (scheme, rest) = url.split_once("://").unwrap_or(("etcd3", url));
         match scheme {

@@ -11,14 +11,14 @@ pub enum Source {
     File(PathBuf),
     /// All `*.yml` and `*.yaml` of a directory, in the order of their names.
     Directory(PathBuf),
-    /// The text of `PATRONI_CONFIGURATION`; every other variable is disregarded.
+    /// The text of `PATRONI_CONFIGURATION`; the other `PATRONI_*` variables are ignored.
     Text,
     /// The `PATRONI_*` variables alone.
     Environment,
 }
 
 impl Source {
-    /// How messages name it.
+    /// The name of the source in messages.
     pub fn name(&self) -> String {
         match self {
             Self::File(path) | Self::Directory(path) => path.display().to_string(),

@@ -22,7 +22,7 @@ pub fn schema() -> Value {
     root
 }
 
-/// A mapping with the keys that stand right below `path`.
+/// The schema of the mapping that contains the keys directly below `path`.
 fn section(all: &[Described], path: &str, methods: bool) -> Value {
     let mut properties = Map::new();
     for described in all {
@@ -34,7 +34,7 @@ fn section(all: &[Described], path: &str, methods: bool) -> Value {
             properties.insert(name.to_owned(), property(all, described));
         }
     }
-    // Names of methods are free, and everything about one is in a mapping.
+    // A method can have any name, and its settings are a mapping.
     let others = if methods {
         json!({"type": ["object", "null"]})
     } else {
@@ -77,7 +77,7 @@ fn property(all: &[Described], described: &Described) -> Value {
         Form::Mapping if described.path == "tags" => tags(all),
         Form::Mapping => json!({"type": ["object", "null"]}),
         Form::Mappings => json!({"type": ["array", "null"], "items": {"type": "object"}}),
-        // The tree of a dynamic PostgreSQL section is the local one's.
+        // The dynamic postgresql section accepts the same keys as the local section.
         Form::SectionWithMethods if described.path == "bootstrap.dcs.postgresql" => shared(all),
         Form::Section => section(all, &described.path, false),
         Form::SectionWithMethods => section(all, &described.path, true),
@@ -93,7 +93,7 @@ fn property(all: &[Described], described: &Described) -> Value {
     found
 }
 
-/// Tags of one's own are free.
+/// The schema of `tags`, which also allows user-defined tags.
 fn tags(all: &[Described]) -> Value {
     let mut tags = section(all, "tags", false);
     if let Value::Object(tags) = &mut tags {
@@ -102,7 +102,7 @@ fn tags(all: &[Described]) -> Value {
     tags
 }
 
-/// The dynamic section's own keys over the local ones.
+/// The schema of `bootstrap.dcs.postgresql`: the local keys, overridden by the keys declared for that section.
 fn shared(all: &[Described]) -> Value {
     let mut local = section(all, "postgresql", true);
     let own = section(all, "bootstrap.dcs.postgresql", true);
@@ -117,7 +117,7 @@ fn shared(all: &[Described]) -> Value {
     local
 }
 
-/// Numbers and booleans as such.
+/// Converts a default to a JSON number or Boolean if possible, and otherwise to a string.
 fn default(text: &str) -> Value {
     match serde_json::from_str(text) {
         Ok(value @ (Value::Number(_) | Value::Bool(_))) => value,

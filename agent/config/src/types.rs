@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// The effective configuration of this member: the local layer over the dynamic one.
+/// The effective configuration of this member. Local settings take precedence over dynamic settings.
 #[derive(Clone, Debug)]
 pub struct AgentConfig {
     /// Member name.
@@ -16,7 +16,7 @@ pub struct AgentConfig {
     pub scope: String,
     /// DCS prefix, `service` by default.
     pub namespace: String,
-    /// Where this member stands.
+    /// The member's location, such as a data centre.
     pub site: Option<String>,
     /// Logging.
     pub log: LogConfig,
@@ -34,7 +34,7 @@ pub struct AgentConfig {
     pub garden: GardenConfig,
     /// `garden.pooler_authentication`: the login to the consoles of the poolers. It is never read from etcd.
     pub pooler_authentication: Credentials,
-    /// How to initialise a cluster; without it this member never does.
+    /// The bootstrap settings. With `None`, this member never initializes a cluster.
     pub bootstrap: Option<BootstrapConfig>,
     /// PostgreSQL.
     pub postgresql: PostgresConfig,
@@ -44,7 +44,7 @@ pub struct AgentConfig {
     pub unread_rules: Vec<String>,
 }
 
-/// What gardenctl needs of the same file: everything optional that a control host may lack.
+/// The part of the configuration that gardenctl needs. Settings that only a member has are optional.
 #[derive(Clone, Debug)]
 pub struct ControlConfig {
     /// Cluster name.
@@ -74,7 +74,7 @@ pub struct LogConfig {
     pub dateformat: Option<String>,
     /// Added to each JSON line.
     pub static_fields: Map<String, Value>,
-    /// Records that may wait for the writer.
+    /// The maximum number of log records queued for the writer.
     pub max_queue_size: usize,
     /// Directory of `patroni.log`.
     pub dir: Option<PathBuf>,
@@ -97,7 +97,7 @@ pub struct RestApiConfig {
     pub listen_host: String,
     /// Port to bind.
     pub listen_port: u16,
-    /// `host:port` that others use.
+    /// The `host:port` at which other members and clients reach this API.
     pub connect_address: String,
     /// Basic authentication for unsafe requests.
     pub authentication: Option<(String, Secret)>,
@@ -105,11 +105,11 @@ pub struct RestApiConfig {
     pub tls: Option<ServerTls>,
     /// Hosts, addresses and networks that may send unsafe requests.
     pub allowlist: Vec<String>,
-    /// Members may, too.
+    /// Also allow unsafe requests from the cluster's members.
     pub allowlist_include_members: bool,
-    /// Headers of every answer.
+    /// Headers added to every response.
     pub http_extra_headers: BTreeMap<String, String>,
-    /// More headers under TLS.
+    /// Further headers added to every HTTPS response.
     pub https_extra_headers: BTreeMap<String, String>,
     /// Listen backlog.
     pub request_queue_size: u32,
@@ -122,9 +122,9 @@ pub struct RestApiConfig {
 pub struct ServerTls {
     /// Certificate chain, may contain the key.
     pub certfile: PathBuf,
-    /// Key.
+    /// The private key file.
     pub keyfile: Option<PathBuf>,
-    /// Its password.
+    /// The password of the private key.
     pub keyfile_password: Option<Secret>,
     /// CA for client certificates.
     pub cafile: Option<PathBuf>,
@@ -137,12 +137,12 @@ pub struct ServerTls {
 /// `restapi.verify_client`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum VerifyClient {
-    /// Not asked for.
+    /// No client certificate is requested.
     #[default]
     None,
-    /// Asked for; needed for unsafe requests.
+    /// A client certificate is required only for unsafe requests.
     Optional,
-    /// Needed in the handshake.
+    /// A client certificate is required in the TLS handshake.
     Required,
 }
 
@@ -151,7 +151,7 @@ pub enum VerifyClient {
 pub struct CtlConfig {
     /// Basic authentication sent to members.
     pub authentication: Option<(String, Secret)>,
-    /// Verify nothing.
+    /// Do not verify server certificates.
     pub insecure: bool,
     /// CA file or directory.
     pub cacert: Option<PathBuf>,
@@ -159,7 +159,7 @@ pub struct CtlConfig {
     pub certfile: Option<PathBuf>,
     /// Client key.
     pub keyfile: Option<PathBuf>,
-    /// Its password.
+    /// The password of the private key.
     pub keyfile_password: Option<Secret>,
 }
 
@@ -176,17 +176,17 @@ pub struct EtcdConfig {
     pub srv_suffix: Option<String>,
     /// Never ask etcd for its member list.
     pub use_proxies: bool,
-    /// Authentication.
+    /// Part of the credentials for etcd.
     pub username: Option<String>,
-    /// Authentication.
+    /// Part of the credentials for etcd.
     pub password: Option<Secret>,
-    /// CA.
+    /// The CA file for verifying etcd's certificate.
     pub cacert: Option<PathBuf>,
     /// Client certificate.
     pub cert: Option<PathBuf>,
     /// Client key.
     pub key: Option<PathBuf>,
-    /// Remove old history where nobody else does (`garden.compact_etcd`); never for the control tool.
+    /// Compact etcd's history if nothing else compacts it (`garden.compact_etcd`). Always false for gardenctl.
     pub compact: bool,
 }
 
@@ -196,14 +196,14 @@ pub enum EtcdSection {
     /// `etcd3`.
     #[default]
     V3,
-    /// `etcd`: with it Patroni keeps a cluster in the v2 API, where this one cannot see it.
+    /// `etcd`. With this section Patroni stores the cluster through the v2 API, whose keys are invisible to the v3 API.
     V2,
 }
 
 /// `watchdog`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct WatchdogConfig {
-    /// When to use it.
+    /// Whether the watchdog is used or required.
     pub mode: WatchdogMode,
     /// Device, or the FIFO of the test driver.
     pub device: PathBuf,
@@ -216,11 +216,11 @@ pub struct WatchdogConfig {
 /// `watchdog.mode`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WatchdogMode {
-    /// Never.
+    /// The watchdog is not used.
     Off,
-    /// If it works.
+    /// The watchdog is used if it is available.
     Automatic,
-    /// No leadership without it.
+    /// The member does not become the leader without a working watchdog.
     Required,
 }
 
@@ -229,7 +229,7 @@ pub enum WatchdogMode {
 pub struct BootstrapConfig {
     /// The first dynamic document, timeouts clamped.
     pub dcs: Map<String, Value>,
-    /// `None`: `initdb`.
+    /// The custom bootstrap method; `None` means `initdb`.
     pub method: Option<CustomMethod>,
     /// Options of `initdb`, ready for its command line.
     pub initdb: Vec<String>,
@@ -237,25 +237,24 @@ pub struct BootstrapConfig {
     pub pg_hba: Vec<String>,
     /// Command after the superuser exists, split into words.
     pub post_bootstrap: Option<Vec<String>>,
-    /// What is wrong with this section: initialising a cluster must fail with these sentences, while
-    /// a member of an existing cluster has no need of it.
+    /// Errors in this section. They make a bootstrap fail, but do not affect a member of an existing cluster.
     pub problems: Vec<String>,
 }
 
 /// A custom bootstrap or replica method.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct CustomMethod {
-    /// Its name.
+    /// The name of the method.
     pub name: String,
-    /// Its command, split into words.
+    /// The command, split into words.
     pub command: Vec<String>,
     /// Pass none of the standard parameters.
     pub no_params: bool,
-    /// Works without a source.
+    /// The method works without a running member to clone from.
     pub no_leader: bool,
     /// Do not wipe the data directory.
     pub keep_data: bool,
-    /// Leave recovery settings that the tool wrote.
+    /// Keep the recovery settings that the command wrote.
     pub keep_existing_recovery_conf: bool,
     /// Recovery settings to write (bootstrap only).
     pub recovery_conf: Option<Map<String, Value>>,
@@ -272,7 +271,7 @@ pub enum ReplicaMethod {
     Custom(CustomMethod),
 }
 
-/// Who connects, and how.
+/// The user, password and libpq options of a connection.
 #[derive(Clone, Default, PartialEq)]
 pub struct Credentials {
     /// `None`: the operating system user.
@@ -284,7 +283,7 @@ pub struct Credentials {
     pub options: BTreeMap<String, String>,
 }
 
-/// One of the options is a password, too: only their names show.
+/// Prints only the names of the options, because `sslpassword` is a secret.
 impl std::fmt::Debug for Credentials {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Credentials")
@@ -361,19 +360,19 @@ pub struct PostgresConfig {
     pub wipe_on_rewind_failure: bool,
     /// `remove_data_directory_on_diverged_timelines`.
     pub wipe_on_divergence: bool,
-    /// In the order in which they are tried.
+    /// The replica creation methods, in the order in which they are tried.
     pub create_replica_methods: Vec<ReplicaMethod>,
     /// All methods that have a section, by name: a standby cluster may name them.
     pub methods: BTreeMap<String, CustomMethod>,
     /// Extra options of `pg_basebackup`, checked.
     pub basebackup_options: Vec<String>,
-    /// Commands by event, unsplit.
+    /// The callback commands by event name, not yet split into words.
     pub callbacks: BTreeMap<String, String>,
     /// Command before promotion.
     pub pre_promote: Option<String>,
     /// Command before each stop.
     pub before_stop: Option<String>,
-    /// Limit of start and stop.
+    /// The timeout for starting or stopping PostgreSQL.
     pub pg_ctl_timeout: Duration,
     /// Superuser connections by socket.
     pub use_unix_socket: bool,
@@ -386,8 +385,8 @@ pub struct PostgresConfig {
 /// Keys with dots, as `gardenctl edit-config --set` spells them. Names of parameters are in lower case.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Overrides {
-    /// The file sets these, so a change of the dynamic configuration has no effect on this member.
+    /// The keys that the member's file sets. Changing them in the dynamic configuration has no effect on this member.
     pub local: Vec<String>,
-    /// Those of them that have another value in the dynamic configuration.
+    /// The keys in `local` that have a different value in the dynamic configuration.
     pub differing: Vec<String>,
 }

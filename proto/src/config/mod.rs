@@ -1,9 +1,8 @@
 //! The settings that the rules read: the dynamic configuration kept in etcd, the member's tags, and
 //! the few local facts that a decision depends on.
 //!
-//! Nothing here can be half valid. A wrong value of a dynamic key means its default, and timeouts that
-//! contradict each other are adjusted on parse, so that a [`Timing`] that
-//! exists fits together.
+//! Parsing always gives a valid configuration. An invalid value is replaced by its default, and inconsistent timeouts
+//! are adjusted (see [`Timing`]).
 
 pub mod garden;
 mod poolers;
@@ -40,7 +39,7 @@ pub enum SyncMode {
 /// The dynamic configuration, as far as rules read it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ClusterConfig {
-    /// Lease and loop.
+    /// `ttl`, `loop_wait` and `retry_timeout`.
     pub timing: Timing,
     /// Bytes; candidates further behind are excluded.
     pub maximum_lag_on_failover: u64,
@@ -50,42 +49,42 @@ pub struct ClusterConfig {
     pub max_timelines_history: usize,
     /// How long a crashed primary may take to come back. Zero: fail over at once if possible.
     pub primary_start_timeout: Duration,
-    /// Somebody has chosen that time. Nobody has: in a native cluster with synchronous commits a crash
-    /// is answered by the standby that has everything, which is faster than any recovery.
+    /// Whether `primary_start_timeout` is set explicitly. If it is not, a cluster of only garden-agent members with
+    /// synchronous replication fails over as soon as the primary crashes, which is faster than crash recovery.
     pub primary_start_timeout_chosen: bool,
-    /// How long a stop may take in synchronous mode. Zero: no limit.
+    /// The timeout for stopping PostgreSQL in a switchover, manual failover or agent shutdown. Zero: no limit.
     pub primary_stop_timeout: Duration,
-    /// Delay of the race while WAL from the old primary still arrives.
+    /// How long a standby waits before it joins the leader race, in case the old primary is still running.
     pub primary_race_backoff: Duration,
-    /// Off in a standby cluster, whatever is written.
+    /// The replication mode. Always off in a standby cluster.
     pub synchronous_mode: SyncMode,
-    /// Rather block than acknowledge alone.
+    /// Block commits while no synchronous standby is available.
     pub synchronous_mode_strict: bool,
     /// Wanted number of synchronous standbys.
     pub synchronous_node_count: u32,
-    /// Go on while etcd is away and every member answers. `None`: nobody has chosen; see
+    /// Whether the primary continues during an etcd outage if every member responds. `None` if not set; see
     /// [`failsafe::is_on`](crate::core::judge::failsafe::is_on).
     pub failsafe_mode: Option<bool>,
     /// Candidates must be on the newest known timeline.
     pub check_timeline: bool,
-    /// Maintenance.
+    /// Maintenance mode: automatic failover is disabled.
     pub pause: bool,
     /// How long the slot of a vanished member is kept. Zero: dropped with its key.
     pub member_slots_ttl: Duration,
     /// Permanent slots by name.
     pub slots: Vec<(String, PermanentSlot)>,
-    /// Slots to leave alone.
+    /// Replication slots that the agent must not drop.
     pub ignore_slots: Vec<SlotMatcher>,
     /// `postgresql.use_slots`.
     pub use_slots: bool,
     /// The section, when it makes this a standby cluster.
     pub standby_cluster: Option<StandbyCluster>,
-    /// Our own section: how leadership is held when all members are ours.
+    /// The `garden` section: the lease and failover settings of a cluster in which every member runs garden-agent.
     pub native: NativeConfig,
     /// `garden.poolers`: where clients are held during a planned change of the primary.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub poolers: Vec<Pooler>,
-    /// Sentences about values that were adjusted or refused, for the log.
+    /// Warnings about values that were adjusted or refused, for the log.
     pub notes: Vec<String>,
 }
 
@@ -112,7 +111,7 @@ impl Reader<'_> {
         self.choice(key).unwrap_or(false)
     }
 
-    /// A time under its name or its older name.
+    /// Reads a duration from a key or from its legacy name.
     fn time(&self, names: [&str; 2], default: u64) -> Duration {
         let value = names.iter().find_map(|name| self.0.get(*name));
         Duration::from_secs(value.and_then(seconds).unwrap_or(default))
@@ -145,7 +144,7 @@ const START_TIMEOUT: [&str; 2] = ["primary_start_timeout", "master_start_timeout
 const STOP_TIMEOUT: [&str; 2] = ["primary_stop_timeout", "master_stop_timeout"];
 
 impl ClusterConfig {
-    /// Reads a dynamic document. Never fails: see the module.
+    /// Reads the dynamic configuration. Never fails, because invalid values are replaced by their defaults.
     pub fn parse(doc: &Map<String, Value>) -> Self {
         let read = Reader(doc);
         let (timing, mut notes) = read.timing();
@@ -199,10 +198,10 @@ impl ClusterConfig {
     }
 }
 
-/// Everything a decision reads that is neither observed nor remembered.
+/// The local and dynamic settings that a decision depends on.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Settings {
-    /// Who we are.
+    /// This member's name.
     pub me: MemberName,
     /// The cluster's name.
     pub scope: String,
@@ -216,16 +215,16 @@ pub struct Settings {
     pub proxy_url: Option<String>,
     /// Our tags.
     pub tags: Tags,
-    /// Where this member stands, when the file says so.
+    /// The member's location, such as a data centre, if it is configured.
     #[serde(default)]
     pub site: Option<String>,
     /// The dynamic configuration in force.
     pub cluster: ClusterConfig,
-    /// The document behind it, written to `/config` when the key is missing.
+    /// The raw dynamic configuration, which is written to `/config` if that key is missing.
     pub dynamic: Map<String, Value>,
     /// A `bootstrap` section exists, so we may initialise a cluster.
     pub can_bootstrap: bool,
-    /// Some replica method works without a source.
+    /// At least one replica method works without a running member to clone from.
     pub can_clone_without_leader: bool,
     /// `postgresql.use_pg_rewind`, and the program works.
     pub use_pg_rewind: bool,
@@ -237,11 +236,11 @@ pub struct Settings {
     pub has_pre_promote: bool,
     /// `watchdog.mode: required`.
     pub watchdog_required: bool,
-    /// Grows whenever something that the PostgreSQL configuration is made of has changed.
+    /// Incremented whenever an input of PostgreSQL's configuration files changes.
     pub conf_generation: u64,
 }
 
-/// Reads a boolean as Patroni does; `None` for what is none.
+/// Reads a Boolean as Patroni does; `None` for any other value.
 pub fn parse_bool(value: &Value) -> Option<bool> {
     let shown = match value {
         Value::Bool(b) => return Some(*b),

@@ -8,7 +8,7 @@ use serde_json::{Map, Value};
 pub struct Pooler {
     /// `HOST:PORT` of its admin console. Every member must reach the same PgBouncer at this address.
     pub console: String,
-    /// Names from its section `[databases]`.
+    /// Database names from PgBouncer's `[databases]` section.
     pub databases: Vec<String>,
     /// `HOST:PORT` of the HAProxy or virtual address through which it connects to the primary.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -24,7 +24,7 @@ pub fn host_and_port(address: &str) -> Option<(&str, u16)> {
     (!host.is_empty()).then_some((host, port))
 }
 
-/// Reads the list. An entry that cannot be used adds a note and is left out.
+/// Reads the list. An entry that cannot be used adds a warning and is left out.
 pub(super) fn parse(doc: &Map<String, Value>, notes: &mut Vec<String>) -> Vec<Pooler> {
     let entries = match doc.get("garden").and_then(|garden| garden.get("poolers")) {
         None | Some(Value::Null) => return Vec::new(),
@@ -58,7 +58,7 @@ fn read(entry: &Value) -> Result<Pooler, String> {
     let known = |key: &str| matches!(key, "console" | "databases" | "probe");
     if let Some(key) = map.keys().find(|key| !known(key)) {
         return Err(format!(
-            "unknown key {key}; the login belongs into garden.pooler_authentication of each member's file"
+            "unknown key {key}; credentials belong in garden.pooler_authentication of each member's file"
         ));
     }
     let address = |key: &str| {
@@ -86,7 +86,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_wrong_entry_is_named_and_the_others_stay() {
+    fn an_invalid_pooler_is_reported_and_valid_poolers_are_kept() {
         let good = json!({"console": "[::1]:6432", "databases": ["app"], "probe": "lb:5000"});
         for (wrong, problem) in [
             (json!("pool:6432"), "expected a mapping"),

@@ -6,14 +6,14 @@ use serde_json::{Map, Value};
 /// A permanent slot of `slots`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PermanentSlot {
-    /// Reserves WAL.
+    /// A physical slot.
     Physical {
         /// `primary` or `standby`, when the slot belongs to one kind of cluster.
         cluster_type: Option<String>,
     },
-    /// Decodes a database.
+    /// A logical slot.
     Logical {
-        /// Which database.
+        /// The database whose changes are decoded.
         database: String,
         /// Output plugin.
         plugin: String,
@@ -76,7 +76,7 @@ impl PermanentSlot {
                     || *value == Value::Bool(false);
                 return empty.then_some(Self::Physical { cluster_type: None });
             }
-            // As every empty value: a physical slot.
+            // Zero, like every other empty value, means a physical slot.
             Value::Number(number) if number.as_f64() == Some(0.0) => {
                 return Some(Self::Physical { cluster_type: None });
             }

@@ -8,15 +8,15 @@ use serde_json::Value;
 pub struct StandbyCluster {
     /// Remote primary; may list several hosts.
     pub host: Option<String>,
-    /// Its port.
+    /// The port of the remote primary.
     pub port: Option<String>,
     /// Slot on the remote side.
     pub primary_slot_name: Option<String>,
-    /// Overrides the member's own.
+    /// Overrides the same setting in the member's `recovery_conf`.
     pub restore_command: Option<String>,
-    /// Overrides the member's own.
+    /// Overrides the same setting in the member's `recovery_conf`.
     pub archive_cleanup_command: Option<String>,
-    /// Standby leader only.
+    /// The replay delay, which applies to the standby leader only.
     pub recovery_min_apply_delay: Option<String>,
     /// Methods by which the standby leader is created.
     pub create_replica_methods: Option<Vec<String>>,

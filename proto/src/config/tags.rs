@@ -1,4 +1,4 @@
-//! Tags of a member, ours or another's.
+//! Member tags.
 
 use super::parse_bool;
 use super::timing::integer;
@@ -6,7 +6,7 @@ use crate::ids::MemberName;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-/// A member's tags, ours or another's, and what they mean.
+/// The tags of any member, with accessors for those that the agent interprets.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Tags(pub Map<String, Value>);
 
@@ -69,12 +69,12 @@ impl Tags {
         self.truthy("clonefrom")
     }
 
-    /// Archive recovery only.
+    /// Whether the member reads WAL only from the archive and does not stream.
     pub fn nostream(&self) -> bool {
         self.0.get("nostream").and_then(parse_bool).unwrap_or(false)
     }
 
-    /// Cascading source.
+    /// The member to stream from in cascading replication.
     pub fn replicatefrom(&self) -> Option<MemberName> {
         self.0
             .get("replicatefrom")?
@@ -83,7 +83,7 @@ impl Tags {
             .map(MemberName::from)
     }
 
-    /// The tags as they are published: the boolean ones only when they say something.
+    /// The tags to publish in the member key. A false Boolean tag is omitted, unless its priority tag is also set.
     pub fn published(&self) -> Map<String, Value> {
         let keep = |name: &str| match name {
             "nofailover" => self.truthy(name) || self.0.contains_key("failover_priority"),

@@ -1,11 +1,11 @@
-//! The three timeouts that must fit together, and reading times and numbers as people write them.
+//! `ttl`, `loop_wait` and `retry_timeout`, and the parsing of durations and integers in the dynamic configuration.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::time::Duration;
 
-/// Longest time that is taken from anybody: etcd's own limit for a lease. Above it a moment that far ahead
-/// of now, or ten times the time, may be beyond what a clock can say.
+/// The maximum of any duration from configuration or requests, in seconds. It equals etcd's limit for a lease. A larger
+/// value could overflow when it is added to the current time or multiplied by ten.
 pub const SECONDS_MAX: u64 = 9_000_000_000;
 
 /// `ttl`, `loop_wait` and `retry_timeout` after they were made to fit together:
@@ -28,7 +28,8 @@ impl Default for Timing {
 }
 
 impl Timing {
-    /// Seconds as somebody wrote them; also returns a sentence for each adjustment.
+    /// Adjusts the configured values, in seconds, so that they are consistent. Also returns a warning for each
+    /// adjustment.
     pub fn new(ttl: i64, loop_wait: i64, retry_timeout: i64) -> (Self, Vec<String>) {
         let mut notes = Vec::new();
         let mut at_least = |name: &str, value: i64, min: i64| {
@@ -42,7 +43,7 @@ impl Timing {
         let mut loop_wait = at_least("loop_wait", loop_wait, 1);
         let mut retry_timeout = at_least("retry_timeout", retry_timeout, 3);
         let ttl = at_least("ttl", ttl, 20);
-        // These two sentences are Patroni's.
+        // These two messages are the same as in Patroni.
         let rule = "Violated the rule \"loop_wait + 2*retry_timeout <= ttl\"";
         if 1 + 2 * retry_timeout > ttl {
             let shorter = (ttl - 1) / 2;
@@ -69,7 +70,7 @@ impl Timing {
         )
     }
 
-    /// Length of the leader lease.
+    /// The time to live of the leader lock and the member keys.
     pub fn ttl(&self) -> Duration {
         Duration::from_secs(self.ttl)
     }

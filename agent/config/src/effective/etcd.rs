@@ -1,4 +1,4 @@
-//! Which store, and where.
+//! Selects the DCS section and reads the etcd endpoints from it.
 
 use super::read::Section;
 use crate::error::ConfigError;
@@ -9,7 +9,7 @@ use serde_json::Value;
 
 const PORT: u16 = 2379;
 
-const HOSTS: &str = "a list of host:port, or a text of them with commas between";
+const HOSTS: &str = "a list of host:port, or a comma-separated string";
 
 /// Reads the section that Patroni would use; sections of other stores are refused when Patroni would use them.
 pub(super) fn build(top: &Section<'_>) -> Result<EtcdConfig, ConfigError> {
@@ -23,7 +23,7 @@ pub(super) fn build(top: &Section<'_>) -> Result<EtcdConfig, ConfigError> {
     if endpoints.list.is_empty() && srv.is_none() {
         return Err(section.missing("hosts", "one of srv, hosts, host, url or proxy"));
     }
-    // A URL's user counts, even when it has none.
+    // The credentials of a URL replace those of the section, even if the URL contains none.
     let (username, password) = match endpoints.credentials {
         Some(credentials) => credentials,
         None => (section.text("username")?, section.secret("password")?),
@@ -43,11 +43,11 @@ pub(super) fn build(top: &Section<'_>) -> Result<EtcdConfig, ConfigError> {
     })
 }
 
-/// Other stores than etcd, in Patroni's order: it takes the first kind that is there.
+/// The stores other than etcd, in Patroni's order. Patroni uses the first store that is configured.
 const OTHERS: [&str; 5] = ["consul", "exhibitor", "kubernetes", "raft", "zookeeper"];
 
-/// Patroni takes the alphabetically first kind. One before etcd means that the cluster may live there, so going on
-/// would be a second cluster; a later one is left alone by Patroni too.
+/// Patroni uses the alphabetically first configured store. If that store sorts before etcd, the cluster may already
+/// exist there, and using etcd would create a second cluster. A store that sorts after etcd is ignored, as in Patroni.
 fn choose(top: &Section<'_>) -> Result<EtcdSection, ConfigError> {
     let has = |key: &str| top.map.contains_key(key);
     let has_etcd = has("etcd") || has("etcd3");
@@ -81,7 +81,7 @@ fn choose(top: &Section<'_>) -> Result<EtcdSection, ConfigError> {
     })
 }
 
-/// What the agent logs about a section `etcd`. The control tool would repeat it with each command.
+/// The agent's warning about an `etcd` (v2) section. gardenctl omits it, because it would appear on every command.
 pub(super) fn remark(top: &Section<'_>) -> Option<String> {
     top.map.get("etcd")?;
     let instead = match top.map.contains_key("etcd3") {
@@ -107,12 +107,12 @@ fn first_text(section: &Section<'_>, keys: &[&str]) -> Result<Option<String>, Co
 struct Endpoints {
     list: Vec<String>,
     is_proxy: bool,
-    /// Those of a URL, which replace the section's.
+    /// The user name and password from a URL, which replace those of the section.
     credentials: Option<(Option<String>, Option<Secret>)>,
 }
 
 impl Endpoints {
-    /// `proxy`, else `url`, else `hosts`, else `host`.
+    /// Reads the first key that is set, in the order `proxy`, `url`, `hosts`, `host`.
     fn read(section: &Section<'_>) -> Result<Self, ConfigError> {
         for (key, is_proxy) in [("proxy", true), ("url", false)] {
             if let Some(url) = section.text(key)? {
@@ -165,7 +165,7 @@ fn scheme(section: &Section<'_>) -> Result<String, ConfigError> {
     }
 }
 
-/// A list, or a text with commas.
+/// Reads `hosts`, which is a list or a comma-separated string.
 fn hosts(section: &Section<'_>) -> Result<Option<Vec<String>>, ConfigError> {
     let list: Vec<String> = match section.get("hosts") {
         Some(value) if !truthy(value) => return Ok(None),

@@ -9,7 +9,7 @@ use crate::value::{python_text, shell_words, truthy};
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 
-/// Options that the agent decides itself.
+/// Options that the configuration must not set, because the agent controls them.
 pub(super) const INITDB: [&str; 5] = ["pgdata", "nosync", "pwfile", "sync-only", "version"];
 pub(super) const BASEBACKUP: [&str; 11] = [
     "pgdata",
@@ -37,14 +37,14 @@ pub(super) const REWIND: [&str; 10] = [
     "help",
 ];
 
-/// Arguments from an option list, and what is wrong with those that were left out.
+/// Converts an option list to command-line arguments. Also returns a message for each rejected option.
 pub(super) fn options(
     tool: &str,
     value: Option<&Value>,
     forbidden: &[&str],
 ) -> (Vec<String>, Vec<String>) {
     let none = Value::Null;
-    // Each with its value; null is for an option that has none.
+    // Option names with their values; null marks an option without a value.
     let given: Vec<(&str, &Value)> = match value {
         None | Some(Value::Null) => Vec::new(),
         Some(Value::Array(items)) => items.iter().flat_map(|item| pairs(item, &none)).collect(),
@@ -80,7 +80,8 @@ fn pairs<'a>(item: &'a Value, none: &'a Value) -> Vec<(&'a str, &'a Value)> {
     }
 }
 
-/// The argument for one option, written as its name or as on the command line; none for one that is switched off.
+/// The command-line argument for one option, which may be written with or without dashes. `None` if the option is set
+/// to false.
 fn argument(
     tool: &str,
     written: &str,
@@ -172,7 +173,7 @@ pub(super) fn bootstrap_method(
     }))
 }
 
-/// The sections of `postgresql` that are replica methods: every mapping whose name means nothing else.
+/// Collects the replica methods: every mapping below `postgresql` whose name is not a known key.
 pub(super) fn replica_methods(postgresql: &Section<'_>) -> BTreeMap<String, CustomMethod> {
     let mut methods = BTreeMap::new();
     let settings = keys::of("postgresql");
@@ -198,7 +199,7 @@ fn replica_method(name: &str, map: &Map<String, Value>) -> Option<CustomMethod> 
     let no_params = flag("no_params");
     let command = map.get("command").filter(|c| truthy(c)).map(python_text);
     let command = shell_words(&command.unwrap_or_else(|| name.to_owned()))?;
-    // The two flags reach the script as well, unless it asked for nothing but its own keys.
+    // `no_leader` and `keep_data` are also passed to the script, unless `no_params` is set.
     let extra = extra(map, |key| {
         matches!(key, "command" | "no_params")
             || (no_params && matches!(key, "no_leader" | "keep_data"))

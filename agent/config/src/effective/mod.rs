@@ -1,8 +1,8 @@
-//! From what was written to what it means: the local document over the dynamic one.
+//! Builds the effective configuration. The local configuration takes precedence over the dynamic configuration.
 //!
 //! ```text
 //! dynamic ─▶ timeouts checked ───────────────┐
-//! local   ─▶ sections parsed, defaults ──────┼─▶ AgentConfig, sentences for the log
+//! local   ─▶ sections parsed, defaults ──────┼─▶ AgentConfig, warnings for the log
 //! both    ─▶ postgresql: local over dynamic ─┘
 //! ```
 
@@ -92,7 +92,7 @@ pub(super) fn build(
     Ok((config, notes))
 }
 
-/// Builds what the control tool needs.
+/// Builds the part of the configuration that gardenctl needs.
 pub(super) fn control(
     local: &Map<String, Value>,
     origins: &Origins,
@@ -133,8 +133,8 @@ fn namespace(top: &Section<'_>) -> Result<String, ConfigError> {
     Ok(namespace.map_or_else(|| NAMESPACE.to_owned(), |n| n.trim_matches('/').to_owned()))
 }
 
-/// A Citus section with a group and a database moves the whole cluster to other paths in etcd, so it
-/// must not be ignored; Patroni drops any other one.
+/// A `citus` section with a group and a database changes the cluster's key paths in etcd, so it must not be ignored.
+/// Patroni ignores an incomplete section.
 fn refuse_citus(top: &Section<'_>) -> Result<(), ConfigError> {
     let Some(citus) = top.get("citus").and_then(Value::as_object) else {
         return Ok(());

@@ -22,7 +22,8 @@ pub(super) fn find(local: &Map<String, Value>, dynamic: &Map<String, Value>) -> 
     }
 }
 
-/// The settings that both layers can have, and for which the file wins.
+/// The settings that can appear in both the file and the dynamic configuration, and for which the file takes
+/// precedence.
 fn settings(document: &Map<String, Value>) -> BTreeMap<String, Value> {
     let section = document.get("postgresql").and_then(Value::as_object);
     let mut found = BTreeMap::new();

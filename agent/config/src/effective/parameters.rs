@@ -16,10 +16,10 @@ pub(super) const ROLES: [(ConfRole, &str); 3] = [
     (ConfRole::StandbyLeader, "standby_leader"),
 ];
 
-/// What a controlled setting may be.
+/// The valid values of a parameter that the agent controls.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Rule {
-    /// Comes from somewhere else; never settable.
+    /// Derived from other settings; cannot be set directly.
     Fixed,
     /// `hot_standby`, `replica` or `logical`.
     WalLevel,
@@ -27,14 +27,14 @@ pub enum Rule {
     On,
     /// A boolean.
     Boolean,
-    /// A plain whole number, at least this.
+    /// An integer without a unit, with this minimum.
     AtLeast(i64),
-    /// Megabytes with unit, at least this many.
+    /// A size with an optional unit, with this minimum in megabytes.
     Megabytes(i64),
 }
 
-/// Name, default, rule. The defaults are Patroni's, since a cluster may be half
-/// Patroni's; `hot_standby` as `wal_level` is `replica` since PostgreSQL 9.6.
+/// The parameters that the agent controls, as name, default and rule. The defaults are Patroni's, because a cluster may
+/// include Patroni members. Since PostgreSQL 9.6, the `wal_level` `hot_standby` means `replica`.
 pub const CONTROLLED: &[(&str, &str, Rule)] = &[
     ("listen_addresses", "", Rule::Fixed),
     ("port", "", Rule::Fixed),
@@ -95,7 +95,8 @@ pub(super) fn effective(
     let controlled = controlled(&merged, postgresql);
     let mut local_only = BTreeMap::new();
     merge::parameters(&mut local_only, local);
-    // Dropped silently, as Patroni does: many files carry them for the sake of bootstrap.
+    // Controlled parameters in the file are ignored silently, as in Patroni, because many files list them for the
+    // bootstrap.
     local_only.retain(|name, _| !is_controlled(name));
     merged.retain(|name, _| !is_controlled(name));
     merged.extend(local_only);
@@ -121,7 +122,7 @@ fn controlled(
             if checked.is_none() {
                 let value = python_text(value);
                 postgresql.notes.push(if *rule == Rule::Fixed {
-                    format!("postgresql parameter {name}={value} is ignored: it follows from other settings")
+                    format!("postgresql parameter {name}={value} is ignored: the agent derives it from other settings")
                 } else {
                     format!(
                         "postgresql parameter {name}={value} failed validation, defaulting to {default}"
@@ -133,9 +134,9 @@ fn controlled(
         let value = match (checked, *rule) {
             (Some(value), _) => Some(value),
             (None, Rule::Fixed) => None,
-            // These two have no default among the parameters; see below.
+            // The default of `wal_keep_size` is computed below, from `wal_keep_segments`.
             (None, _) if name.starts_with("wal_keep_") => None,
-            // Its default depends on the version of PostgreSQL.
+            // The default of this parameter depends on the PostgreSQL version.
             (None, _) if *name == "max_locks_per_transaction" => None,
             (None, Rule::AtLeast(_)) => default.parse::<i64>().ok().map(Value::from),
             (None, _) => Some(Value::from(*default)),
@@ -156,7 +157,7 @@ fn controlled(
     settings
 }
 
-/// The controlled parameters of a dynamic document whose values are not valid, each with a sentence for the operator.
+/// The controlled parameters of a dynamic document whose values are not valid, each with a message for the operator.
 pub fn invalid_controlled(document: &Map<String, Value>) -> BTreeMap<&'static str, String> {
     let mut given = BTreeMap::new();
     let postgresql = document.get("postgresql");
@@ -226,8 +227,8 @@ pub(super) fn by_role(postgresql: &Section<'_>) -> BTreeMap<ConfRole, BTreeMap<S
     roles
 }
 
-/// `recovery_conf` without what the agent decides itself; recovery settings among the parameters
-/// replace all of it.
+/// Returns `recovery_conf` without the settings that the agent controls. If `parameters` contains any recovery setting,
+/// those settings replace `recovery_conf` entirely.
 pub(super) fn recovery_conf(
     postgresql: &Section<'_>,
     among_parameters: Map<String, Value>,
@@ -248,7 +249,8 @@ pub(super) fn recovery_conf(
     settings
 }
 
-/// The `recovery_conf` of a section, without the names with which PostgreSQL would not start. Each of those gets a note.
+/// Returns a section's `recovery_conf` without unknown settings, which would prevent PostgreSQL from starting. Adds a
+/// warning for each of them.
 pub(super) fn known_recovery(section: &Section<'_>) -> Option<Map<String, Value>> {
     let mut settings = section.get("recovery_conf")?.as_object()?.clone();
     settings.retain(|name, _| {

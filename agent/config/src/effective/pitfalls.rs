@@ -1,4 +1,4 @@
-//! Settings that are valid one by one, and fail later or have no effect together.
+//! Detects settings that are valid individually, but fail later or have no effect in combination.
 
 use crate::forms::EXPECTED_RULES;
 use crate::rules;
@@ -7,7 +7,7 @@ use crate::value::{parse_int, python_text, truthy};
 use serde_json::{Map, Value};
 use std::path::{Component, Path, PathBuf};
 
-/// Sentences for the log and for `--validate-config`.
+/// Warnings for the log and for `--validate-config`.
 pub(super) fn warnings(pg: &PostgresConfig) -> Vec<String> {
     let mut notes = Vec::new();
     if let Some(dir) = socket_dir_in_data_dir(pg).filter(|_| pg.use_pg_rewind) {
@@ -64,7 +64,7 @@ fn decimal_commas(pg: &PostgresConfig) -> impl Iterator<Item = String> {
     })
 }
 
-/// The agent writes these files only in their usual place.
+/// Warns of rules without effect: the agent writes `pg_hba.conf` and `pg_ident.conf` only at their default paths.
 fn unwritten_rules(pg: &PostgresConfig) -> impl Iterator<Item = String> {
     let has_hba = pg.pg_hba.is_some() || !pg.pg_hba_by_role.is_empty();
     let has_ident = pg.pg_ident.is_some() || !pg.pg_ident_by_role.is_empty();
@@ -84,7 +84,7 @@ fn unwritten_rules(pg: &PostgresConfig) -> impl Iterator<Item = String> {
     })
 }
 
-/// libpq skips the check for revoked certificates in this case, and so does the agent.
+/// Warns of an unreadable `sslcrl` file. Both libpq and the agent then skip the check for revoked certificates.
 fn missing_revocation_lists(pg: &PostgresConfig) -> impl Iterator<Item = String> {
     let users = [
         ("superuser", Some(&pg.superuser)),
@@ -104,7 +104,7 @@ fn missing_revocation_lists(pg: &PostgresConfig) -> impl Iterator<Item = String>
     })
 }
 
-/// Why no cluster must be created with this configuration. `local` is the document as written.
+/// Lists the problems that prevent bootstrapping a cluster with this configuration. `local` is the document as written.
 pub(super) fn of_new_cluster(config: &AgentConfig, local: &Map<String, Value>) -> Vec<String> {
     let Some(bootstrap) = &config.bootstrap else {
         return Vec::new();
@@ -135,7 +135,7 @@ pub(super) fn of_new_cluster(config: &AgentConfig, local: &Map<String, Value>) -
     problems
 }
 
-/// PostgreSQL does not start with less than two segments in one of these.
+/// PostgreSQL does not start if `min_wal_size` or `max_wal_size` is less than two WAL segments.
 fn small_wal_sizes(bootstrap: &BootstrapConfig, pg: &PostgresConfig) -> Vec<String> {
     let mut options = bootstrap.initdb.iter().rev();
     let segment = options.find_map(|option| option.strip_prefix("--wal-segsize=")?.parse().ok());

@@ -1,4 +1,4 @@
-//! The `postgresql` section: the local one over the dynamic one.
+//! The `postgresql` section. Local keys take precedence over dynamic keys.
 
 use super::methods;
 use super::parameters::{self, ROLES};
@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// PostgreSQL's own port.
+/// PostgreSQL's default port.
 const PORT: u16 = 5432;
 
 /// Default of `pg_ctl_timeout`, in seconds.
@@ -67,7 +67,7 @@ pub(super) fn build(
         pg_ident: rules("pg_ident"),
         pg_ident_by_role: lines_by_role(section, "pg_ident"),
         recovery_conf: parameters::recovery_conf(section, recovery),
-        // PostgreSQL resolves it, against the directory of the including file.
+        // PostgreSQL resolves this path relative to the including file.
         custom_conf: section.text("custom_conf")?.map(PathBuf::from),
         use_pg_rewind: authentication
             .legacy_rewind
@@ -188,7 +188,7 @@ fn address(section: &Section<'_>, key: &str, port: u16) -> Result<Option<String>
         .ok_or_else(|| section.wrong(key, "host:port"))
 }
 
-/// `~/pgpass`, without a dot, so that it is not the user's own file.
+/// The default is `~/pgpass`, without a dot, so that the user's own `~/.pgpass` is not overwritten.
 fn pgpass(section: &Section<'_>) -> Result<PathBuf, ConfigError> {
     let path = match section.path("pgpass")? {
         Some(path) => path,
@@ -209,7 +209,7 @@ fn pgpass(section: &Section<'_>) -> Result<PathBuf, ConfigError> {
 fn lines_by_role(section: &Section<'_>, key: &str) -> BTreeMap<ConfRole, Vec<String>> {
     let mut by_role = BTreeMap::new();
     for (role, suffix) in ROLES {
-        // An empty list means "do not write": it stays in the map to say so.
+        // An empty list is kept, because it means that the file is not written for this role.
         if let Some(lines) = section.readable_lines(&format!("{key}_{suffix}")) {
             by_role.insert(role, lines);
         }
@@ -225,14 +225,14 @@ fn options(section: &Section<'_>, key: &str, tool: &str, forbidden: &[&str]) -> 
     arguments
 }
 
-/// Unparsable: 60; null or zero: no wait; longer than any time: the longest.
+/// An invalid value means 60 s; null or zero means no wait. The result is capped at `SECONDS_MAX`.
 fn pg_ctl_timeout(section: &Section<'_>) -> Duration {
     let seconds = match section.map.get("pg_ctl_timeout") {
         None => PG_CTL_TIMEOUT,
         Some(Value::Null) => 0.0,
         Some(value) => parse_real(value, Some("s")).unwrap_or(PG_CTL_TIMEOUT),
     };
-    // Neither a clock nor `Duration` goes as far as a number.
+    // The cap prevents an overflow in `Duration` and in deadline arithmetic.
     Duration::try_from_secs_f64(seconds.min(SECONDS_MAX as f64)).unwrap_or(Duration::ZERO)
 }
 
@@ -240,7 +240,7 @@ struct Authentication {
     superuser: Credentials,
     replication: Credentials,
     rewind: Option<Credentials>,
-    /// The old form decides `use_pg_rewind` by whether it has a rewind user.
+    /// In the legacy layout, the presence of a `pg_rewind` section determines `use_pg_rewind`.
     legacy_rewind: Option<bool>,
 }
 
@@ -282,12 +282,12 @@ impl Authentication {
     }
 }
 
-/// The superuser for the control tool, which may have none.
+/// The superuser credentials for gardenctl; empty if none are configured.
 pub(super) fn superuser_of(section: &Section<'_>) -> Result<Credentials, ConfigError> {
     credentials(&section.sub("authentication")?.sub("superuser")?)
 }
 
-/// One role, reduced to the 12 keys.
+/// Reads the credentials of one user. Unknown keys are ignored.
 pub(super) fn credentials(section: &Section<'_>) -> Result<Credentials, ConfigError> {
     let mut options = BTreeMap::new();
     for key in ACCOUNT.iter().skip(2).map(|key| key.path) {

@@ -10,10 +10,10 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-/// What a build collects on the way.
+/// The warnings collected while the effective configuration is built.
 #[derive(Debug, Default)]
 pub(super) struct Notes {
-    /// Sentences for the log.
+    /// Warnings for the log.
     sentences: RefCell<Vec<String>>,
     /// See [`crate::AgentConfig::unread_rules`].
     unread_rules: RefCell<Vec<String>>,
@@ -96,7 +96,7 @@ impl<'a> Section<'a> {
         }
     }
 
-    /// Where a key came from.
+    /// The name of the file, variable or other source that set a key.
     pub(super) fn origin(&self, key: &str) -> String {
         match self.local {
             Some(local) if !local.contains_key(key) && self.map.contains_key(key) => {
@@ -122,7 +122,7 @@ impl<'a> Section<'a> {
         }
     }
 
-    /// Notes that a value is not used.
+    /// Adds a warning that a value is invalid and is not used.
     pub(super) fn unusable(&self, key: &str, expected: &str, instead: &str) {
         let (origin, key) = (self.origin(key), self.key(key));
         self.notes
@@ -140,7 +140,7 @@ impl<'a> Section<'a> {
         self.map.get(key).filter(|value| !value.is_null())
     }
 
-    /// A text; numbers and booleans count by their printed form, an empty one as absent.
+    /// Reads a string. Numbers and Booleans are converted to text, and an empty string counts as absent.
     pub(super) fn text(&self, key: &str) -> Result<Option<String>, ConfigError> {
         match self.get(key) {
             None => Ok(None),
@@ -159,7 +159,7 @@ impl<'a> Section<'a> {
         if matches!(self.get(key), Some(Value::Number(_) | Value::Bool(_))) {
             let (origin, key) = (self.origin(key), self.key(key));
             self.notes
-                .push(format!("{origin}: {key} is not a text: put it in quotes"));
+                .push(format!("{origin}: {key} is not a string: put it in quotes"));
         }
         Ok(self.text(key)?.map(Secret::new))
     }
@@ -175,12 +175,12 @@ impl<'a> Section<'a> {
         }
     }
 
-    /// Plain truthiness, as Patroni reads its local flags.
+    /// Reads a Boolean by Python's truth rules, as Patroni does for local flags.
     pub(super) fn flag(&self, key: &str) -> bool {
         self.get(key).is_some_and(truthy)
     }
 
-    /// Texts by name. Not a mapping: a note, and none.
+    /// Reads a mapping of strings. Any other value adds a warning and gives an empty mapping.
     pub(super) fn texts(&self, key: &str) -> BTreeMap<String, String> {
         match self.get(key) {
             None => BTreeMap::new(),
@@ -213,8 +213,8 @@ impl<'a> Section<'a> {
         })
     }
 
-    /// User and password that a request must carry: `authentication`, or `auth` with both in one text. Templates leave
-    /// them empty; then nobody but those who send an empty name and password may change something, as with Patroni.
+    /// Reads the REST API credentials from `authentication`, or from `auth` as `user:password`. Templates often leave
+    /// both values empty. As in Patroni, unsafe requests must then send an empty user name and password.
     pub(super) fn authentication(&self) -> Result<Option<(String, Secret)>, ConfigError> {
         let section = self.sub("authentication")?;
         if section.map.is_empty() {

@@ -1,4 +1,4 @@
-//! `restapi` and `ctl`: the REST API, and how it is called.
+//! The `restapi` and `ctl` sections: the server and client settings of the REST API.
 
 use super::read::Section;
 use crate::error::ConfigError;
@@ -6,7 +6,7 @@ use crate::types::{CtlConfig, RestApiConfig, ServerTls, VerifyClient};
 use crate::value::{python_text, split_host_port, truthy};
 use serde_json::Value;
 
-/// `restapi`.
+/// Reads the `restapi` section.
 pub(super) fn restapi(section: &Section<'_>) -> Result<RestApiConfig, ConfigError> {
     let expected = "host:port, for example 0.0.0.0:8008";
     let listen = section
@@ -30,8 +30,8 @@ pub(super) fn restapi(section: &Section<'_>) -> Result<RestApiConfig, ConfigErro
         connect_address,
         authentication: section.authentication()?,
         tls: server_tls(section)?,
-        // An unreadable list must not open the API. The members stay admitted: a primary that they refuse during an
-        // outage of etcd stops.
+        // An invalid allowlist must not open the API to all hosts. Members remain allowed, because a primary stops
+        // during an etcd outage if they reject its failsafe requests.
         allowlist_include_members: allowlist.is_none() || section.flag("allowlist_include_members"),
         allowlist: allowlist.unwrap_or_default(),
         http_extra_headers: section.texts("http_extra_headers"),
@@ -51,15 +51,12 @@ fn server_tls(section: &Section<'_>) -> Result<Option<ServerTls>, ConfigError> {
             section.missing(key, &expected)
         };
         if certfile.is_none() {
-            return Err(needs(
-                "certfile",
-                "without TLS no client shows a certificate",
-            ));
+            return Err(needs("certfile", "client certificates require TLS"));
         }
         if cafile.is_none() {
             return Err(needs(
                 "cafile",
-                "it says who signs the certificates of clients",
+                "the CA is needed to verify client certificates",
             ));
         }
     }
@@ -76,7 +73,7 @@ fn server_tls(section: &Section<'_>) -> Result<Option<ServerTls>, ConfigError> {
     }))
 }
 
-/// A word that means nothing must not open the API to everybody.
+/// An unknown value is an error, so that a typo does not disable client verification.
 fn verify_client(section: &Section<'_>) -> Result<VerifyClient, ConfigError> {
     let value = section.get("verify_client");
     let value = value.map(|value| python_text(value).to_lowercase());
@@ -89,8 +86,8 @@ fn verify_client(section: &Section<'_>) -> Result<VerifyClient, ConfigError> {
     }
 }
 
-/// A text instead of a list opens Patroni's API to everybody; here it is read as what it means. `None` if the value
-/// cannot be read.
+/// Reads the allowlist; `None` if it is invalid. A string is read as a comma-separated list, whereas Patroni would
+/// allow all hosts.
 fn allowlist(section: &Section<'_>) -> Option<Vec<String>> {
     Some(match section.get("allowlist") {
         None => Vec::new(),
@@ -99,7 +96,7 @@ fn allowlist(section: &Section<'_>) -> Option<Vec<String>> {
             section.unusable(
                 "allowlist",
                 "a list",
-                "reading the text as a list with commas",
+                "reading the string as a comma-separated list",
             );
             text.split(',')
                 .map(|t| t.trim().to_owned())
@@ -132,7 +129,7 @@ fn server_tokens(section: &Section<'_>) -> Result<String, ConfigError> {
     }
 }
 
-/// `ctl`, with `restapi` for what it lacks.
+/// Reads the `ctl` section. The credentials and the CA default to those of `restapi`.
 pub(super) fn ctl(section: &Section<'_>, restapi: &Section<'_>) -> Result<CtlConfig, ConfigError> {
     let authentication = match section.authentication()? {
         Some(own) => Some(own),

@@ -76,7 +76,7 @@ pub(super) fn log(section: &Section<'_>) -> Result<LogConfig, ConfigError> {
             Some(Value::String(text)) if !text.is_empty() => Some(text.clone()),
             Some(Value::String(_)) | None => None,
             Some(_) => {
-                section.unusable("dateformat", "a strftime text", "using the default");
+                section.unusable("dateformat", "a strftime format", "using the default");
                 None
             }
         },
@@ -84,7 +84,7 @@ pub(super) fn log(section: &Section<'_>) -> Result<LogConfig, ConfigError> {
             Some(Value::Object(map)) => map.clone(),
             _ => Map::new(),
         },
-        // Zero means no limit in Python; a queue without a limit is none that never blocks.
+        // Zero means unlimited in Patroni. Here the queue is always bounded, and holds at least one record.
         max_queue_size: size("max_queue_size", default.max_queue_size)?.max(1),
         dir,
         mode: mode.transpose()?,
@@ -99,7 +99,8 @@ fn is_level(text: &str) -> bool {
     LEVELS.contains(&text) || (!text.is_empty() && text.bytes().all(|b| b.is_ascii_digit()))
 }
 
-/// `watchdog`: automatic when the section is missing. A word that means nothing must not switch it off.
+/// Reads the `watchdog` section; the default mode is automatic. An unknown mode is an error, so that a typo does not
+/// disable the watchdog.
 pub(super) fn watchdog(section: &Section<'_>) -> Result<WatchdogConfig, ConfigError> {
     let mode = section
         .get("mode")
@@ -116,7 +117,7 @@ pub(super) fn watchdog(section: &Section<'_>) -> Result<WatchdogConfig, ConfigEr
         Some(value) => parse_int(value, None)
             .filter(|n| *n >= -1)
             .unwrap_or_else(|| {
-                section.unusable("safety_margin", "a whole number from -1", "using 5");
+                section.unusable("safety_margin", "a whole number of at least -1", "using 5");
                 5
             }),
     };
@@ -138,7 +139,7 @@ pub(super) fn tags(section: &Section<'_>) -> Tags {
         section.notes.push(note);
     }
     for flag in ["nofailover", "nosync", "noloadbalance", "clonefrom"] {
-        // Any text but an empty one is true to Patroni, so the other members read it that way.
+        // Patroni treats every non-empty string as true, so the other members read this tag as true.
         if let Some(Value::String(text)) = section.get(flag)
             && parse_bool(&Value::from(text.as_str())) == Some(false)
         {
@@ -151,7 +152,7 @@ pub(super) fn tags(section: &Section<'_>) -> Tags {
     Tags(section.map.clone())
 }
 
-/// Sentences about boolean tags that contradict their priority tag; the boolean wins.
+/// Warnings about boolean tags that contradict their priority tag; the boolean wins.
 pub(crate) fn tag_conflicts(tags: &Map<String, Value>) -> Vec<String> {
     let pairs = [
         ("nofailover", "failover_priority"),
@@ -174,8 +175,8 @@ pub(crate) fn tag_conflicts(tags: &Map<String, Value>) -> Vec<String> {
     pairs.iter().filter_map(conflict).collect()
 }
 
-/// `bootstrap`. What is wrong with it matters only when a cluster is
-/// initialised, so it is kept for then.
+/// Reads the `bootstrap` section. Its problems are stored and not returned as errors, because they matter only when a
+/// cluster is initialized.
 pub(super) fn bootstrap(
     local: &Map<String, Value>,
     section: &Section<'_>,
@@ -222,7 +223,7 @@ pub(super) fn bootstrap(
     }))
 }
 
-/// `bootstrap.dcs`, with a sentence for each value that is changed or left out.
+/// `bootstrap.dcs`, with a message for each value that is changed or left out.
 fn bootstrap_dcs(section: &Section<'_>) -> Result<Map<String, Value>, ConfigError> {
     let dcs = section.sub("dcs")?;
     let (usable, problems) = dynamic::usable(&dcs.map, &Map::new());

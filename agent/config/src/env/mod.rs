@@ -1,4 +1,4 @@
-//! The `PATRONI_*` environment: captured once, never changed.
+//! The `PATRONI_*` and `GARDEN_*` environment variables, which are captured once at startup.
 //!
 //! Patroni deletes the variables that it has read, so that callbacks and PostgreSQL do not see
 //! passwords. Changing the environment of a running process is unsound with threads, so here every
@@ -12,10 +12,10 @@ use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 
-/// The captured variables: all of `PATRONI_*`.
+/// All `PATRONI_*` variables, and the `GARDEN_*` variables that set a key.
 pub type Captured = BTreeMap<String, String>;
 
-/// Reads the variables. Values that are no UTF-8 are left out: no setting can hold one.
+/// Reads the variables. Values that are not valid UTF-8 are skipped.
 pub fn capture() -> Captured {
     std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
@@ -34,9 +34,8 @@ pub(crate) fn garden_variables(captured: &Captured) -> GardenVariables {
         .collect()
 }
 
-/// The environment for scripts and tools: ours without the variables that the configuration consumed
-/// and without the notification socket, which is ours alone. An empty `PATH` is left out, too: a shell finds the
-/// usual programs without one, and none with an empty one.
+/// The environment for scripts and tools: the agent's environment without the configuration variables and without
+/// systemd's `NOTIFY_SOCKET`. An empty `PATH` is also removed, so that a shell uses its default search path.
 pub fn child_env() -> Vec<(OsString, OsString)> {
     std::env::vars_os()
         .filter(|(name, value)| match name.to_str() {
@@ -75,7 +74,7 @@ enum Kind {
     Format,
 }
 
-/// A variable that we know: where its value goes.
+/// The key that a variable sets, and the type of its value.
 #[derive(Debug, PartialEq)]
 struct Target {
     path: Vec<String>,
@@ -91,7 +90,7 @@ impl Target {
     }
 }
 
-/// The layer that the variables form, and sentences about those that could not be used.
+/// Converts the `PATRONI_*` variables to a document. Also returns a warning for each variable that is ignored.
 pub(super) fn layer(captured: &Captured) -> (Map<String, Value>, Vec<String>) {
     let mut doc = Map::new();
     let mut notes = Vec::new();
@@ -109,7 +108,7 @@ pub(super) fn layer(captured: &Captured) -> (Map<String, Value>, Vec<String>) {
         if is_credential_alone(name, captured) {
             notes.push(format!(
                 "{name} is not used: no other {} variable is set, and etcd credentials from the \
-                 environment count only together with one",
+                 environment are used only together with such a variable",
                 name.rsplit_once('_')
                     .map_or(name, |(prefix, _)| prefix)
                     .to_owned()
@@ -206,7 +205,7 @@ fn is_setting(name: &str) -> bool {
     name == "PATRONI_CONFIGURATION" || keys::by_variable(name).is_some() || target(name).is_some()
 }
 
-/// etcd credentials count only beside another variable of their section.
+/// etcd credentials are used only if another variable of the same section is set.
 fn is_credential_alone(name: &str, captured: &Captured) -> bool {
     let section = ["PATRONI_ETCD3_", "PATRONI_ETCD_"]
         .into_iter()

@@ -62,7 +62,7 @@ fn new_names_win_over_old_ones() {
 }
 
 #[test]
-fn a_value_that_does_not_parse_is_left_out_and_told_without_the_text() {
+fn an_invalid_variable_is_ignored_and_reported_without_its_value() {
     let (doc, notes) = layer_of(&[
         ("PATRONI_ETCD3_PORT", "hush"),
         ("PATRONI_CTL_INSECURE", "hush"),

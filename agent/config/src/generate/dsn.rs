@@ -1,4 +1,4 @@
-//! Connection strings as libpq reads them: `key=value` words or a URL, over the `PG*` environment.
+//! Parses libpq connection strings, as `key=value` pairs or as a URL. The `PG*` variables supply the defaults.
 
 use crate::error::GenerateError;
 use crate::secret::Secret;
@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 pub struct Target {
     /// Names, addresses or directories of sockets.
     pub hosts: Vec<String>,
-    /// Port of all of them.
+    /// The port, which applies to all hosts.
     pub port: u16,
     /// Database.
     pub database: Option<String>,
@@ -39,7 +39,7 @@ const VARIABLES: [(&str, &str); 15] = [
 ];
 
 impl Target {
-    /// The connection string over the variables that `lookup` finds.
+    /// Parses a connection string. `lookup` returns the `PG*` variables that supply the defaults.
     ///
     /// # Errors
     /// When the connection string or a port cannot be understood.
@@ -66,7 +66,7 @@ impl Target {
 
     fn from_words(mut words: BTreeMap<String, String>) -> Result<Self, GenerateError> {
         let port = match words.remove("port") {
-            // Several ports: the first is the one of the first host.
+            // If several ports are listed, use the first.
             Some(text) => text.split(',').next().and_then(|p| p.trim().parse().ok()),
             None => Some(5432),
         };

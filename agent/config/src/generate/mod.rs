@@ -14,7 +14,7 @@ use std::io::{self, Write as _};
 use std::net::{IpAddr, ToSocketAddrs as _};
 use std::path::Path;
 
-/// What nobody but the operator knows.
+/// The placeholder for a value that the operator must fill in.
 pub const FIXME: &str = "#FIXME";
 
 /// `--generate-sample-config`.
@@ -51,7 +51,7 @@ pub fn write(output: Option<&Path>, doc: Map<String, Value>) -> Result<(), Gener
     write_private(path, &text).map_err(failed(path))
 }
 
-/// The file holds passwords.
+/// Creates the file with mode 0600, because it contains passwords.
 fn write_private(path: &Path, text: &str) -> io::Result<()> {
     use std::os::unix::fs::OpenOptionsExt as _;
     let mut options = fs::OpenOptions::new();
@@ -64,7 +64,7 @@ fn write_private(path: &Path, text: &str) -> io::Result<()> {
     file.write_all(text.as_bytes())
 }
 
-/// The template with the environment over it.
+/// The sample configuration, with the `PATRONI_*` variables applied.
 pub fn template(environment: &Captured) -> Map<String, Value> {
     let address = first_address();
     let doc = json!({
@@ -109,7 +109,7 @@ pub fn template(environment: &Captured) -> Map<String, Value> {
     };
     let (layer, _) = env::layer(environment);
     merge::patch(&mut doc, &layer);
-    // Without a store nothing starts; Patroni leaves it to the reader to notice.
+    // The agent cannot start without a DCS section, so add a placeholder. Patroni's sample has none.
     if !super::validate::STORES
         .iter()
         .any(|kind| doc.contains_key(*kind))
@@ -155,7 +155,7 @@ fn bin_dir() -> Option<String> {
     Some(dir.display().to_string())
 }
 
-/// The address that our host name has.
+/// The first IPv4 address of this host's name, or 127.0.0.1.
 fn first_address() -> String {
     let found = (host_name().as_str(), 0).to_socket_addrs().ok();
     let found = found.and_then(|mut all| all.find(|a| a.is_ipv4()).map(|a| a.ip()));
@@ -165,7 +165,7 @@ fn first_address() -> String {
     }
 }
 
-/// The order in which people read it.
+/// The order of the sections in the generated file.
 const ORDER: [&str; 18] = [
     "scope",
     "namespace",
@@ -192,7 +192,7 @@ const BOOTSTRAP_COMMENT: &str = "\
 # members share; once the cluster exists, change it with \"gardenctl edit-config\", not here.
 ";
 
-/// The document as text: a group per section, with a word of explanation where one is needed.
+/// Formats the document as YAML, with a blank line before each section and a comment above `bootstrap`.
 fn render(mut doc: Map<String, Value>) -> String {
     let mut text = String::new();
     let mut rest: Vec<String> = doc

@@ -1,5 +1,4 @@
-//! The merge rule of Patroni, pure: for files over each other, for the environment over files, for
-//! `PATCH /config` and for `edit-config --set`.
+//! Patroni's merge rules. They apply to multiple files, environment variables, `PATCH /config` and `edit-config --set`.
 
 use super::value::python_text;
 use serde_json::{Map, Value};
@@ -33,7 +32,7 @@ pub fn patch(target: &mut Map<String, Value>, patch: &Map<String, Value>) -> boo
     changed
 }
 
-/// Whether Patroni would see no difference: mappings by their keys, everything else by its text.
+/// Compares as Patroni does: mappings key by key, and other values by their string form.
 pub fn same(left: &Value, right: &Value) -> bool {
     match (left, right) {
         (Value::Object(left), Value::Object(right)) => same_map(left, right),
@@ -95,7 +94,7 @@ pub fn split_path(dotted: &str) -> Vec<&str> {
     }
 }
 
-/// PostgreSQL parameters, key by key; names are equal whatever their case.
+/// Merges PostgreSQL parameters into `target`. Names are case-insensitive.
 pub fn parameters(target: &mut BTreeMap<String, Value>, over: &Map<String, Value>) {
     for (name, value) in over {
         target.insert(name.to_lowercase(), value.clone());

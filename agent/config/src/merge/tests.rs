@@ -52,7 +52,7 @@ fn removing_a_key_keeps_the_order_of_the_others() {
 }
 
 #[test]
-fn sameness_is_that_of_printed_values() {
+fn values_are_compared_by_their_string_form() {
     for (left, right, expected) in [
         (json!(1), json!("1"), true),
         (json!({}), json!(null), false),

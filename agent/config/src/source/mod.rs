@@ -1,4 +1,4 @@
-//! Where the configuration comes from, and reading it.
+//! Selects the configuration source and reads it.
 
 use super::env::{self, Captured};
 use super::error::ConfigError;
@@ -14,24 +14,24 @@ use std::path::{Path, PathBuf};
 struct Layer {
     name: String,
     doc: Map<String, Value>,
-    /// Sentences about passwords that YAML has changed.
+    /// Warnings about passwords that YAML has changed.
     changed_passwords: Vec<String>,
-    /// Sentences about invisible and look-alike characters.
+    /// Warnings about invisible and look-alike characters.
     odd_characters: Vec<String>,
 }
 
-/// Reads the configuration from the source chosen at start, as often as wanted.
+/// Reads the configuration at startup and on each reload, always from the source chosen at startup.
 #[derive(Clone)]
 pub struct Loader {
     source: Source,
     environment: Captured,
-    /// The path that was given, when there is nothing.
+    /// The path given on the command line, if it does not exist.
     absent: Option<PathBuf>,
     /// The working directory at the start, against which relative paths are resolved.
     base: PathBuf,
 }
 
-/// The variables hold passwords, so only the source shows.
+/// Prints only the source, because the variables contain passwords.
 impl std::fmt::Debug for Loader {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Loader")
@@ -62,8 +62,8 @@ impl Loader {
         })
     }
 
-    /// The control tool's source: the file that was named, which must exist, else
-    /// `patronictl.yaml` of the user's configuration directory, which may not.
+    /// Chooses the source for gardenctl: the given file, which must exist, or else the optional `patronictl.yaml` in
+    /// the user's configuration directory.
     pub fn for_control(named: Option<&Path>, environment: Captured) -> Result<Self, ConfigError> {
         match named {
             Some(path) if fs::metadata(path).is_err() => {
@@ -79,8 +79,7 @@ impl Loader {
         &self.source
     }
 
-    /// Reads the source again. Also fails when the result is empty, unless it is for the control tool
-    /// ([`Loader::load_any`]).
+    /// Reads the source. Fails if it is unreadable or not valid YAML, or if there is no configuration at all.
     pub fn load(&self) -> Result<LocalConfig, ConfigError> {
         let local = self.load_any()?;
         match &self.absent {
@@ -92,7 +91,7 @@ impl Loader {
                 }
                 _ => ConfigError::NoFile(path.clone()),
             }),
-            // What is missing in a file is told key by key.
+            // For an empty file, later checks report each missing key.
             None if matches!(self.source, Source::File(_) | Source::Directory(_)) => Ok(local),
             None => Err(ConfigError::Empty),
         }
@@ -191,7 +190,7 @@ fn read_file(path: &Path) -> Result<Layer, ConfigError> {
     let length = fs::metadata(path).map_err(failed)?.len();
     if length > FILE_LIMIT {
         return Err(failed(std::io::Error::other(format!(
-            "{length} bytes are too many for a configuration"
+            "the file is too large for a configuration ({length} bytes)"
         ))));
     }
     let bytes = fs::read(path).map_err(failed)?;
@@ -206,12 +205,14 @@ fn parse_layer(name: String, file: Option<PathBuf>, text: &str) -> Result<Layer,
     })?;
     let doc = match document.value {
         Value::Object(doc) => doc,
-        // An empty text counts as absent; an empty file does not.
+        // An empty PATRONI_CONFIGURATION counts as unset, but an empty file is an error.
         Value::Null if file.is_none() => Map::new(),
         _ => return Err(ConfigError::NotAMapping(name)),
     };
     let told = |line: &u64| {
-        format!("{name}: line {line}: YAML reads this password as another text: put it in quotes")
+        format!(
+            "{name}: line {line}: YAML reads this password as a number or Boolean and alters it: put it in quotes"
+        )
     };
     let odd = characters::in_text(text).take(characters::REPORTED_MAX);
     Ok(Layer {

@@ -22,7 +22,7 @@ fn doc(path: Option<&Path>, variables: &[(&str, &str)]) -> Result<String, Config
 }
 
 #[test]
-fn files_of_a_directory_are_laid_over_each_other_by_name() {
+fn files_of_a_directory_are_merged_in_name_order() {
     let dir = directory(
         "layers",
         &[
@@ -53,10 +53,10 @@ fn the_environment_wins_over_the_file() {
 }
 
 #[test]
-fn a_whole_text_in_the_environment_stands_alone() {
+fn patroni_configuration_disables_the_other_patroni_variables() {
     let variables = [("PATRONI_CONFIGURATION", "scope: s"), ("PATRONI_NAME", "n")];
     assert_eq!(doc(None, &variables).expect("loads"), r#"{"scope":"s"}"#);
-    // Also when the file does not exist, and not when it does.
+    // PATRONI_CONFIGURATION is also used if the given file does not exist, but an existing file takes precedence.
     let missing = Path::new("/nonexistent/patroni.yml");
     assert_eq!(
         doc(Some(missing), &variables).expect("loads"),
@@ -70,7 +70,7 @@ fn a_whole_text_in_the_environment_stands_alone() {
 }
 
 #[test]
-fn nothing_at_all_is_an_error_for_the_agent_only() {
+fn an_empty_configuration_is_an_error_for_the_agent_but_not_for_gardenctl() {
     assert!(matches!(doc(None, &[]), Err(ConfigError::Empty)));
     let error = doc(Some(Path::new("/nowhere/a.yml")), &[]).expect_err("no file");
     assert!(error.to_string().ends_with("/nowhere/a.yml does not exist"));
@@ -79,7 +79,7 @@ fn nothing_at_all_is_an_error_for_the_agent_only() {
 }
 
 #[test]
-fn what_is_no_configuration_is_refused_with_its_name() {
+fn an_invalid_file_is_rejected_with_its_name() {
     for (text, expected) in [
         ("- a\n", "does not contain a mapping"),
         ("", "does not contain a mapping"),
@@ -100,7 +100,7 @@ fn what_is_no_configuration_is_refused_with_its_name() {
 }
 
 #[test]
-fn keys_know_where_they_came_from() {
+fn the_source_of_each_key_is_recorded() {
     let dir = directory(
         "origins",
         &[

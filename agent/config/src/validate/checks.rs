@@ -6,7 +6,7 @@ use serde_json::Value;
 
 const ETCD_PORT: u16 = 2379;
 const POSTGRES_PORT: u16 = 5432;
-/// What a `restapi` address without a port is looked at with; the port is asked for elsewhere.
+/// The port assumed for checking a `restapi` address without a port. The missing port is reported elsewhere.
 const REST_PORT: u16 = 8008;
 
 fn text(value: &Value) -> &str {
@@ -22,7 +22,7 @@ fn hosts(address: &HostPort) -> impl Iterator<Item = &str> {
     address.host.split(',').map(str::trim)
 }
 
-/// `restapi.listen`: one host, so a list is a name that does not exist.
+/// Checks `restapi.listen`. Only one host is allowed, so a list fails as an unknown host name.
 pub(super) fn listen(value: &Value, world: &World<'_>) -> Result<(), String> {
     let Some(address) = split_host_port(text(value), Some(REST_PORT)) else {
         return wrong();
@@ -51,7 +51,7 @@ fn listens(hosts: &[&str], port: u16, world: &World<'_>) -> Result<(), String> {
     Ok(())
 }
 
-/// What is said about an address that other machines cannot use.
+/// The message for an address that other machines cannot use.
 pub(super) const LOOPBACK: &str =
     "must not contain \"127.0.0.1\", \"0.0.0.0\", \"*\", \"::1\", \"localhost\"";
 
@@ -67,9 +67,9 @@ pub(super) fn connect_address(value: &Value, _world: &World<'_>) -> Result<(), S
     Ok(())
 }
 
-/// An etcd endpoint, which is really connected to.
+/// Checks an etcd endpoint by opening a TCP connection.
 pub(super) fn reachable(value: &Value, world: &World<'_>) -> Result<(), String> {
-    // A list in one text: the first that cannot be reached is named.
+    // In a comma-separated list, report the first unreachable host.
     for host in text(value).split(',').map(str::trim) {
         let Some(address) = split_host_port(host, Some(ETCD_PORT)) else {
             return wrong();
@@ -154,7 +154,7 @@ pub(super) fn data_dir(value: &Value, world: &World<'_>) -> Result<(), String> {
     }
 }
 
-/// A replacement name of a program.
+/// Checks that a program named in `bin_name` exists.
 pub(super) fn program(value: &Value, world: &World<'_>) -> Result<(), String> {
     match text(value) {
         "" => Err(String::from("is an empty string")),

@@ -1,7 +1,7 @@
-//! `--validate-config`: Patroni's checks with its messages, and after them our own reading of the same
+//! `--validate-config`: runs Patroni's checks with Patroni's messages, and then checks that the agent can load the
 //! file.
 //!
-//! Etcd hosts and listen addresses are really connected to, and programs are looked for.
+//! The checks connect to the etcd hosts and listen addresses, and search for PostgreSQL's programs.
 
 mod checks;
 mod schema;
@@ -20,8 +20,8 @@ use serde_json::{Map, Value};
 use std::io::Write as _;
 use world::World;
 
-/// Runs the checks, prints problems to stderr and, when asked, the configuration to stdout. Returns whether the
-/// configuration is fine. `outside` is what the caller has found wrong outside of the text.
+/// Runs the checks and returns whether the configuration is valid. Prints problems to stderr and, if requested, the
+/// configuration to stdout. `outside` lists further problems that the caller found on the machine.
 pub fn run(local: &LocalConfig, options: ValidateOptions, outside: Vec<String>) -> bool {
     let Findings {
         mut problems,
@@ -33,7 +33,7 @@ pub fn run(local: &LocalConfig, options: ValidateOptions, outside: Vec<String>) 
     let notes = remarks.iter().chain(&trouble);
     let notes: Vec<String> = notes.map(|note| format!("warning: {note}")).collect();
     if !problems.is_empty() {
-        // A character that cannot be seen may be the cause.
+        // An invisible character may have caused the problems, so report those characters too.
         let odd = local.odd_characters.iter();
         let odd = odd.filter(|note| !problems.iter().any(|line| line.contains(*note)));
         let odd: Vec<String> = odd.map(|note| format!("warning: {note}")).collect();
@@ -79,7 +79,7 @@ fn hide_secrets(value: &mut Value) {
         }
         Value::Array(list) => list.iter_mut().for_each(hide_secrets),
         Value::String(text) => {
-            // A password may hold an `@`, so the last one counts, as where such a URL is read.
+            // A password may contain `@`, so split at the last `@`, as the URL parser does.
             if let Some((scheme, rest)) = text.split_once("://")
                 && let Some((account, place)) = rest.rsplit_once('@')
                 && let Some((name, _)) = account.split_once(':')
@@ -96,7 +96,7 @@ fn hide_secrets(value: &mut Value) {
 pub struct Findings {
     /// Why the configuration is refused.
     pub problems: Vec<String>,
-    /// What its owner should know all the same.
+    /// Warnings that do not make the configuration invalid.
     pub remarks: Vec<String>,
 }
 
@@ -119,18 +119,18 @@ pub fn findings(local: &LocalConfig, options: ValidateOptions) -> Findings {
             let is_new = !config.postgresql.data_dir.join("PG_VERSION").exists();
             let problems = config.bootstrap.map(|section| section.problems);
             let problems = problems.unwrap_or_default();
-            // A member of an existing cluster does not use the section.
+            // A member of an existing cluster does not use the bootstrap section.
             if is_new && found.problems.is_empty() && !options.startable {
                 found.problems = problems;
             } else {
                 found.remarks.extend(problems);
             }
         }
-        // What Patroni's checks let through may still not start.
+        // The agent may be unable to start with a file that passes Patroni's checks.
         Err(error) => {
             found.remarks.extend(local.notes().iter().cloned());
             let key = error.key().unwrap_or_default().to_owned();
-            // Also by a line about the whole section that the key is in.
+            // Do not repeat the error if a message about the key, or about its section, already exists.
             let told = |line: &String| {
                 let path = line.split(' ').next().unwrap_or_default();
                 key.is_empty() || path.starts_with(&key) || key.starts_with(&format!("{path}."))
@@ -158,7 +158,7 @@ fn join(path: &str, key: &str) -> String {
 
 impl Checker<'_> {
     fn complain(&mut self, path: &str, value: &Value, message: &str) {
-        // A password of the wrong type is still a password.
+        // Hide a password even if it has the wrong type.
         let value = if path.ends_with("password") && !value.is_null() {
             HIDDEN.to_owned()
         } else {
@@ -362,7 +362,7 @@ impl Checker<'_> {
         }
     }
 
-    /// The programs that a member cannot do without.
+    /// Checks that the required PostgreSQL programs exist.
     fn programs(&mut self) {
         if let Some(dir) = self.world.bin_dir() {
             let path = std::path::Path::new(dir);

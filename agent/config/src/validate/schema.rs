@@ -117,13 +117,12 @@ const fn setting(min: i64, max: i64) -> Shape {
     }
 }
 
-/// Keys before the sections that depend on each other.
+/// The top-level keys that are checked before the DCS and `postgresql` sections.
 pub(super) const BEFORE: &[Field] = &[
     must("name", Shape::Text),
     must("scope", Shape::Text),
     declared("thread_pool_size"),
-    // Patroni tests divisibility by 65535 here and so refuses every sane value; ours is the check
-    // that was meant.
+    // Patroni requires a multiple of 65535 here, which rejects every sensible value. Only the minimum is checked.
     may("thread_stack_size", at_least(65_536)),
     may("log", Shape::Section(LOG)),
     may("ctl", Shape::Section(CTL)),
@@ -230,7 +229,7 @@ const PARAMETERS: &[Field] = &[
     may("max_worker_processes", setting(0, 262_143)),
 ];
 
-/// Beside the rule that one of the first three must be there, which is checked on its own.
+/// `standby_cluster`. A separate check requires one of `host`, `port` and `restore_command`.
 const STANDBY: &[Field] = &[
     declared("host"),
     may(
@@ -263,7 +262,7 @@ pub(super) const ETCD: &[Field] = &[
     declared("key"),
 ];
 
-/// `postgresql`, without the look for the programs.
+/// The keys of `postgresql` that are checked before the search for PostgreSQL's programs.
 pub(super) const POSTGRESQL: &[Field] = &[
     must("listen", Shape::TextChecked(checks::postgres_listen)),
     must(
@@ -294,7 +293,7 @@ const BIN_NAME: &[Field] = &[
     may("pg_rewind", Shape::TextChecked(checks::program)),
 ];
 
-/// `postgresql`, after the look for the programs.
+/// The keys of `postgresql` that are checked after the search for PostgreSQL's programs.
 pub(super) const POSTGRESQL_AFTER: &[Field] = &[
     may("parameters", Shape::Section(LOCAL_PARAMETERS)),
     declared("pg_hba"),
@@ -333,7 +332,7 @@ pub(crate) const STORES: [&str; 7] = [
     "zookeeper",
 ];
 
-/// The keys of a mapping of which at least one must be there.
+/// Whether the mapping contains none of these keys.
 pub(super) fn none_of(map: &Map<String, Value>, keys: &[&str]) -> bool {
     !keys.iter().any(|key| map.contains_key(*key))
 }

@@ -114,9 +114,9 @@ fn messages_are_patronis() {
     }
 }
 
-/// The demo, and everybody's first try.
+/// The demo and most first trials run all members on one machine.
 #[test]
-fn loopback_addresses_are_fine_where_the_whole_cluster_is() {
+fn loopback_addresses_pass_if_the_cluster_is_on_one_machine() {
     let address = "restapi: {connect_address: '127.0.0.1:8008'}";
     for (etcd, refused) in [
         ("{url: 'http://localhost:2379/'}", 0),
@@ -129,7 +129,7 @@ fn loopback_addresses_are_fine_where_the_whole_cluster_is() {
 }
 
 #[test]
-fn what_would_not_start_does_not_pass() {
+fn validation_rejects_a_file_that_the_agent_cannot_start_with() {
     for (more, word) in [
         ("restapi: {listen: '127.0.0.1'}", "restapi.listen"),
         ("name: ''", "name"),
@@ -151,7 +151,7 @@ fn a_password_of_the_wrong_type_is_not_shown() {
     );
 }
 
-/// `pg_createconfig_patroni` writes these.
+/// Debian's `pg_createconfig_patroni` writes keys without values.
 #[test]
 fn optional_keys_without_a_value_pass() {
     let more = "bootstrap: {dcs: {postgresql: {parameters: }}}

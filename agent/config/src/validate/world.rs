@@ -1,5 +1,4 @@
-//! What the checks look at outside the configuration: ports, programs, addresses. Every look is
-//! bounded.
+//! Checks of the machine: ports, programs and addresses. Connections and programs have timeouts.
 
 use crate::value::{python_text, split_host_port};
 use serde_json::{Map, Value};
@@ -27,7 +26,7 @@ pub struct ValidateOptions {
     pub startable: bool,
 }
 
-/// See the module.
+/// Gives the checks access to the network and to PostgreSQL's programs.
 pub(crate) struct World<'a> {
     pub(super) options: ValidateOptions,
     bin_dir: Option<&'a str>,
@@ -36,7 +35,7 @@ pub(crate) struct World<'a> {
 }
 
 impl<'a> World<'a> {
-    /// The world as the `postgresql` section says where to look.
+    /// Takes the location of PostgreSQL's programs and the etcd addresses from the configuration.
     pub(crate) fn new(options: ValidateOptions, doc: &'a Map<String, Value>) -> Self {
         let section = doc.get("postgresql").and_then(Value::as_object);
         let bin_dir = section
@@ -60,7 +59,7 @@ impl<'a> World<'a> {
         self.one_machine
     }
 
-    /// Whether something accepts connections at an address; an error when its name has none.
+    /// Whether a server accepts connections at an address. Fails if the host name cannot be resolved.
     pub(super) fn connects(&self, host: &str, port: u16) -> Result<bool, String> {
         let host = if matches!(host, "" | "*" | "0.0.0.0") {
             "localhost"
@@ -90,7 +89,7 @@ impl<'a> World<'a> {
             .unwrap_or(program)
     }
 
-    /// The message about a program that is not there.
+    /// An error message if the program cannot be found.
     pub(super) fn missing_program(&self, name: &str) -> Option<String> {
         let place = self.bin_dir.unwrap_or("$PATH");
         self.find(name)
@@ -132,7 +131,7 @@ impl<'a> World<'a> {
             .spawn()
             .ok()?;
         let started = Instant::now();
-        // One line fits into the pipe, so the program cannot wait for us.
+        // The single line of output fits in the pipe buffer, so the program cannot block on writing it.
         while child.try_wait().ok()?.is_none() {
             if started.elapsed() > VERSION_LIMIT {
                 let _ = child.kill();
@@ -152,7 +151,7 @@ impl<'a> World<'a> {
     }
 }
 
-/// Python's words for what the resolver says: a name that does not exist, or a name server that does not answer.
+/// Python's message for a resolver error: an unknown name, or a name server that does not respond.
 fn resolver_message(error: &str) -> &'static str {
     if error.contains("Temporary failure") {
         "[Errno -3] Temporary failure in name resolution"
@@ -185,7 +184,7 @@ fn is_executable(path: &Path) -> bool {
         .is_ok_and(|found| found.is_file() && found.permissions().mode() & 0o111 != 0)
 }
 
-/// Lines on stderr; a closed stderr has nobody to tell.
+/// Prints lines to stderr. Write errors are ignored, because they cannot be reported anywhere.
 pub(super) fn complain(lines: &[String]) {
     let mut stderr = std::io::stderr().lock();
     for line in lines {
@@ -198,7 +197,7 @@ mod tests {
     use super::resolver_message;
 
     #[test]
-    fn a_silent_name_server_is_told_apart_from_a_wrong_name() {
+    fn a_dns_timeout_is_distinguished_from_an_unknown_name() {
         let told = |why| resolver_message(&format!("failed to lookup address information: {why}"));
         assert!(told("Temporary failure in name resolution").starts_with("[Errno -3]"));
         assert!(told("Name or service not known").starts_with("[Errno -2]"));

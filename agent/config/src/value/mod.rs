@@ -1,5 +1,5 @@
-//! How single values are read. Values come from people, so they are
-//! read the way Python would read or print them: scripts, comparisons and log lines depend on it.
+//! Parses and prints single values as Python does, because scripts, comparisons and log lines depend on Patroni's
+//! behaviour.
 
 pub use proto::config::parse_bool;
 
@@ -165,8 +165,8 @@ pub fn parse_real(value: &Value, base_unit: Option<&str>) -> Option<f64> {
     }
 }
 
-/// A path without what means nothing: slashes at its end or doubled, and single dots. Names are made by adding to
-/// it, so `data/` would become `data/.failed`, inside the directory instead of beside it.
+/// Normalizes a path by removing trailing or repeated slashes and `.` components. The agent appends suffixes to paths,
+/// and `data/` would otherwise become `data/.failed` instead of `data.failed`.
 pub fn path(text: &str) -> PathBuf {
     Path::new(text).components().collect()
 }
@@ -187,8 +187,8 @@ pub struct HostPort {
     pub port: u16,
 }
 
-/// Splits at the last colon; the default port fills a missing one. `None` when the port is missing
-/// without a default, or is no port, or when the host cannot be one, such as two names with a blank between them.
+/// Splits an address at the last colon. `None` if the port is invalid, or missing without a default, or if the host is
+/// invalid, such as two names separated by a space.
 pub fn split_host_port(text: &str, default_port: Option<u16>) -> Option<HostPort> {
     let text = text.trim();
     let bracketed = text.ends_with(']');

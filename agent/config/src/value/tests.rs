@@ -37,7 +37,7 @@ fn integers_with_units() {
 }
 
 #[test]
-fn pythons_int_cuts_off_and_takes_plain_text_only() {
+fn python_int_truncates_floats_and_accepts_only_decimal_strings() {
     for (input, expected) in [
         (json!(10.9), Some(10)),
         (json!("20"), Some(20)),

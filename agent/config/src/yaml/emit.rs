@@ -8,8 +8,8 @@ use std::fmt::Write as _;
 /// PyYAML's default: a long text is folded at the first blank after this column.
 const WIDTH: usize = 80;
 
-/// A longer key needs a `?` before it: no reader looks further than 1024 letters for the `:` of a key, and
-/// PyYAML writes it from here on.
+/// A longer key is written with the explicit `?` indicator, as in PyYAML. Parsers limit implicit keys to 1024
+/// characters.
 const PLAIN_KEY_MAX: usize = 127;
 
 /// Block style with sorted keys, ending in a newline.
@@ -77,7 +77,7 @@ impl Writer {
 
     fn block_map(&mut self, map: &Map<String, Value>, level: usize) {
         for (position, (key, value)) in sorted(map).into_iter().enumerate() {
-            // The first pair of a mapping inside a list stands on the line of its dash.
+            // The first pair of a mapping inside a list is written on the same line as the dash.
             if position > 0 || !self.text.ends_with("- ") {
                 self.indent(level);
             }
@@ -136,8 +136,8 @@ impl Writer {
         self.text.push('\n');
     }
 
-    /// Breaks at single blanks once the column is past the width, as PyYAML does. Reading turns such
-    /// a break into the blank again; at the ends inside quotes it would be lost.
+    /// Folds the line at a single space once it exceeds the width, as PyYAML does. A parser reads the line break as a
+    /// space again. A space next to the opening or closing quote is never folded, because it would be lost.
     fn fold(&mut self, shown: &str, level: usize) {
         let start = self.text.rfind('\n').map_or(0, |at| at + 1);
         let mut column = self
@@ -253,7 +253,7 @@ fn single_quoted_lines(s: &str, level: usize) -> String {
     for c in s.replace('\'', "''").chars() {
         inner.push(c);
         if c == '\n' && !inner.ends_with("\n\n\n") {
-            // One break of the text is two in the file, each further one is one more.
+            // A run of n line breaks in the value is written as n + 1 line breaks.
             let run = inner.chars().rev().take_while(|c| *c == '\n').count();
             if run == 1 {
                 inner.push('\n');

@@ -27,7 +27,7 @@ pub(super) struct Properties {
     pub(super) tag: Option<String>,
 }
 
-/// What the parser met.
+/// A parser event.
 #[derive(Debug)]
 pub(super) enum Event {
     DocumentStart,
@@ -60,9 +60,9 @@ impl From<libyaml_safer::Error> for ParseError {
             None => error.problem().to_owned(),
         };
         let advice = if problem.contains("cannot start any token") {
-            ": a text that begins with @, ` or % needs quotes, and only spaces indent a line, not tabs"
+            ": a value that begins with @, ` or % needs quotes, and only spaces indent a line, not tabs"
         } else if problem.ends_with("while scanning a tag") {
-            ": a text that begins with ! needs quotes"
+            ": a value that begins with ! needs quotes"
         } else {
             ""
         };

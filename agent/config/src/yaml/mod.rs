@@ -1,5 +1,4 @@
-//! YAML as people's Patroni files have it: the 1.1 dialect of PyYAML's safe loader in, its block
-//! style out.
+//! Reads YAML 1.1 as PyYAML's safe loader does, and writes PyYAML's block style, for compatibility with Patroni.
 //!
 //! ```text
 //! text ─▶ events (libyaml) ─▶ compose: anchors, merge keys, duplicate keys ─▶ serde_json::Value
@@ -28,7 +27,8 @@ const DEPTH_LIMIT: usize = 100;
 /// could otherwise fill the memory.
 const NODE_LIMIT: usize = 200_000;
 
-/// Text of an alias that counts as one node more: so many aliases of one long text are no way around it.
+/// This many bytes of aliased text count as one more node, so that aliases of a long string cannot bypass the node
+/// limit.
 const NODE_TEXT: usize = 16;
 
 /// Why a text cannot be read. Never quotes the text: it may hold a password.
@@ -67,22 +67,23 @@ pub fn from_str(text: &str) -> Result<Value, YamlError> {
     read(text).map(|document| document.value)
 }
 
-/// A document, and what its author should know about it.
+/// A parsed document with its warnings.
 #[derive(Debug)]
 pub struct Document {
-    /// What it says.
+    /// The content of the document.
     pub value: Value,
     /// Lines with a password that YAML takes for a number or a boolean, so that another text comes out: `0123`
     /// becomes `83`, and `yes` becomes `True`.
     pub changed_passwords: Vec<u64>,
 }
 
-/// [`from_str`], with what its author should know.
+/// Like [`from_str`], but also reports unquoted passwords that YAML alters.
 pub fn read(text: &str) -> Result<Document, YamlError> {
     compose(text).map_err(|error| blame_character(text, error))
 }
 
-/// The parser fails where it notices the damage, which is often a line after the character that has caused it.
+/// Attributes an error to an invisible or look-alike character if replacing such characters fixes it. The parser itself
+/// often reports a later line.
 fn blame_character(text: &str, error: YamlError) -> YamlError {
     let before = characters::in_text(text).take_while(|found| found.line <= error.line);
     let Some(found) = before.last() else {
@@ -150,9 +151,9 @@ impl Composer {
         self.count(1, mark)?;
         match event {
             Event::Alias(name) => {
-                // Not its name: a password that begins with `*` and lacks its quotes looks like this.
+                // The message omits the alias name, which may be an unquoted password that begins with `*`.
                 let undefined = || {
-                    let problem = "found undefined alias: a text that begins with * needs quotes";
+                    let problem = "found undefined alias: a value that begins with * needs quotes";
                     error(mark, problem)
                 };
                 let nodes = size(self.anchors.get(&name).ok_or_else(undefined)?);
@@ -210,7 +211,7 @@ impl Composer {
                 own.insert(key_text(key, mark)?, value);
             }
         }
-        // Merged keys come first and give way to the mapping's own.
+        // Keys from `<<` come first, and the mapping's own keys override their values.
         for (key, value) in own {
             merged.insert(key, value);
         }
@@ -233,7 +234,7 @@ impl Composer {
     }
 }
 
-/// Whether a scalar without quotes comes out as another text than the one that is written.
+/// Whether type resolution changes the text of an unquoted scalar, as from `0123` to `83`.
 fn changes(event: &Event) -> bool {
     let Event::Scalar {
         text, plain: true, ..
@@ -283,7 +284,7 @@ fn merge_key(merged: &mut Map<String, Value>, value: Value, mark: Mark) -> Resul
     Ok(())
 }
 
-/// Keys become text; what a key that is not a string looks like in JSON is Python's choice there.
+/// Converts a key to a string, as Python does when it writes JSON.
 fn key_text(key: Value, mark: Mark) -> Result<String, YamlError> {
     match key {
         Value::String(text) => Ok(text),
@@ -310,10 +311,10 @@ fn standard_tag(properties: &Properties, names: &[&str], mark: Mark) -> Result<(
     }
 }
 
-/// Without the tag, which may be a password that begins with `!` and lacks its quotes.
+/// The message omits the tag, which may be an unquoted password that begins with `!`.
 fn unknown_tag(mark: Mark) -> YamlError {
     let problem =
-        "could not determine a constructor for the tag: a text that begins with ! needs quotes";
+        "could not determine a constructor for the tag: a value that begins with ! needs quotes";
     error(mark, problem)
 }
 

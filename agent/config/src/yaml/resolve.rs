@@ -83,7 +83,7 @@ fn integer(text: &str) -> Option<Value> {
     match (i64::try_from(value), u64::try_from(value)) {
         (Ok(n), _) => Some(Value::from(n)),
         (_, Ok(n)) => Some(Value::from(n)),
-        // Larger than any setting may be, but a name or a password can have so many digits.
+        // Too large for a numeric setting, but possibly a name or password, so keep it as a string.
         _ => Some(Value::String(value.to_string())),
     }
 }
@@ -116,7 +116,7 @@ fn below_sixty(part: &str) -> Option<u8> {
 fn float(text: &str) -> Option<Value> {
     let (body, negative) = sign(text);
     match body {
-        // JSON has neither; the text is the nearest thing that survives.
+        // JSON cannot represent infinity or NaN, so they remain strings.
         ".inf" | ".Inf" | ".INF" => return Some(Value::String(text.to_owned())),
         ".nan" | ".NaN" | ".NAN" if !negative && body.len() == text.len() => {
             return Some(Value::String(text.to_owned()));

@@ -57,7 +57,7 @@ fn plain_scalars_are_yaml_1_1() {
 
 /// People paste passwords without quotes.
 #[test]
-fn passwords_without_quotes_are_told() {
+fn unquoted_passwords_that_yaml_misreads_are_reported() {
     for (password, advice) in [
         ("!qwe123", "begins with ! needs quotes"),
         ("@secret", "begins with @, ` or % needs quotes"),

@@ -1,4 +1,4 @@
-//! What the values of settings mean: numbers, units, and comparison with the running server.
+//! Parses parameter values and compares them with those of the running server.
 
 use proto::units;
 
@@ -59,7 +59,7 @@ pub fn same_value(configured: &str, row: &Setting) -> bool {
     }
 }
 
-/// A value for people: in the largest unit that leaves a whole number, as `SHOW` prints it.
+/// Formats a value as `SHOW` does, in the largest unit that gives a whole number.
 pub fn human(value: &str, row: &Setting) -> String {
     let unit = row.unit.as_deref();
     match row.vartype.as_str() {
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn people_see_units() {
+    fn values_are_formatted_with_the_largest_whole_unit() {
         assert_eq!(human("16384", &row("integer", "", Some("8kB"))), "128MB");
         assert_eq!(human("300", &row("integer", "", Some("s"))), "5min");
         assert_eq!(human("2min", &row("integer", "", Some("ms"))), "2min");

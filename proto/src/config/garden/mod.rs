@@ -1,22 +1,21 @@
-//! The sections `garden`, which are ours alone; Patroni keeps them and ignores them. Each setting is declared
-//! once, here: the structure, its default, how it is read, the schema for editors, the list of known keys and the
-//! table of the reference page follow from the declaration.
+//! The local and dynamic `garden` sections, which Patroni preserves and ignores. Each setting is declared once, here.
+//! The struct, default, JSON schema, list of known keys and reference table are derived from the declaration.
 
 use super::parse_bool;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use std::time::Duration;
 
-/// One setting, as the schema and the reference page tell it.
+/// The description of a setting for the JSON schema and the reference page.
 #[derive(Clone, Copy, Debug)]
 pub struct Setting {
-    /// Its key.
+    /// The name of the key.
     pub name: &'static str,
-    /// What its value looks like.
+    /// The type of the value.
     pub kind: Kind,
-    /// Without it.
+    /// The default, as the reference page shows it.
     pub default: &'static str,
-    /// What it does.
+    /// The description of the setting.
     pub meaning: &'static str,
 }
 
@@ -49,7 +48,7 @@ pub enum Kind {
 pub struct Millis(pub u64);
 
 impl Millis {
-    /// The same time.
+    /// Converts to a `Duration`.
     pub fn duration(self) -> Duration {
         Duration::from_millis(self.0)
     }
@@ -66,7 +65,7 @@ impl std::fmt::Display for Millis {
     }
 }
 
-/// A type that settings have.
+/// A type that a setting can have.
 trait Readable: Copy + std::fmt::Display {
     const KIND: Kind;
     const EXPECTED: &str;
@@ -109,7 +108,7 @@ impl Readable for Millis {
     }
 }
 
-/// One value of a section. An invalid value adds a note, and `otherwise` is used.
+/// One value of a section. An invalid value adds a warning, and `otherwise` is used.
 fn read<T: Readable>(
     section: &Map<String, Value>,
     name: &str,
@@ -128,8 +127,8 @@ fn read<T: Readable>(
     })
 }
 
-/// Each setting has one line of documentation, which is its meaning on the reference page. Journals hold the settings of
-/// the version that wrote them: one that is missing there has its default.
+/// Declares a section. Each setting has exactly one line of documentation, which appears on the reference page. A
+/// setting that is missing from an older version's journal gets its default.
 macro_rules! settings {
     ($(#[$about:meta])* $name:ident {
         $(#[doc = $meaning:literal] $field:ident: $kind:ty = $default:expr $(=> $shown:literal)?,)+
@@ -163,55 +162,55 @@ macro_rules! settings {
 }
 
 settings! {
-    /// `garden` of the dynamic configuration, which all members share: how leadership is held when all members
-    /// are ours. The lengths must keep `wait_ms > (lease_ms + fence_ms) * 1.001 / 0.999`.
+    /// The dynamic `garden` section: the lease and failover settings of a cluster in which every member runs
+    /// garden-agent. The times must satisfy `wait_ms > (lease_ms + fence_ms) * 1.001 / 0.999`.
     NativeConfig {
-        /// A stall of the leader or of its network that is shorter than this has no effect. From 1s to 5min. It sets the times below that end in `_ms`, unless `profile` is set.
+        /// A shorter stall of the leader or of its network has no effect. From 1s to 5min. Determines the settings that end in `_ms`, unless `profile` is set.
         patience: Millis = Millis(4000) => "4s",
         /// A healthy standby takes over from a primary that has been unable to write or to accept sessions for this long. 0 switches that off.
         primary_stall_timeout: Millis = Millis(30_000) => "ttl",
-        /// Lead by the key `/record` when every member is a garden-agent; `false`: by `/leader` and `ttl`, as Patroni.
+        /// Keep the leader's lease in the `/record` key if every member runs garden-agent. With `false`, use `/leader` and `ttl`, as Patroni does.
         record_lease: bool = true,
-        /// L: milliseconds for which a leader may act after it has sent its last renewal.
+        /// The lease: milliseconds for which a leader may act after it has sent its last renewal.
         lease_ms: u64 = 5000 => "6000",
-        /// F: milliseconds after that until the last process of PostgreSQL has ended.
+        /// The fencing time: milliseconds from the end of the lease until the last PostgreSQL process has been killed.
         fence_ms: u64 = 500,
-        /// W: milliseconds for which a candidate must see no renewal, after it has challenged the leader, before it takes over.
+        /// The takeover wait: milliseconds for which a candidate that has challenged the leader must see no renewal before it takes over.
         wait_ms: u64 = 5600 => "6600",
-        /// Milliseconds between two renewals of a record that is not quiet.
+        /// Milliseconds between lease renewals while the leader writes each renewal to etcd (see `quiet_lease`).
         renew_ms: u64 = 500,
-        /// Write the leader's record into etcd only when a member doubts the leader.
+        /// Write lease renewals to etcd only when a member suspects that the leader has failed.
         quiet_lease: bool = true,
-        /// With synchronous replication, let the standbys cut a silent leader off and take over at once.
+        /// With synchronous replication, let the standbys disconnect from an unresponsive leader and fail over without waiting for its lease to expire.
         quorum_failover: bool = true,
-        /// Milliseconds after the last sign of life of the leader's machine at which the standbys cut it off. A leader with a quiet record sends at least two heartbeats in that time.
+        /// Milliseconds without contact with the leader's machine after which the standbys disconnect from it. With `quiet_lease`, the leader sends at least two heartbeats in that time.
         suspect_ms: u64 = 1500 => "4625",
         /// PostgreSQL 17 and later: keep the standbys that may be promoted in `synchronized_standby_slots`, so that no consumer of a failover slot gets ahead of them.
         manage_synchronized_standby_slots: bool = false,
-        /// A member with commits that the leader lacks waits for `gardenctl lost --approve` before it is rewound or copied again.
+        /// A member with commits that the leader lacks waits for `gardenctl lost --approve` before it is rewound or reinitialized.
         rewind_needs_approval: bool = false,
-        /// Megabytes of diverged WAL that a member saves before it is rewound or copied again. With 0 the commits are only counted.
+        /// Megabytes of diverged WAL that a member saves before it is rewound or reinitialized. With 0 the commits are only counted.
         lost_wal_max_mb: u64 = 1024,
         /// How long a member may take to save and read its diverged WAL.
         lost_wal_timeout: Millis = Millis(30_000) => "30s",
         /// Days after which saved WAL and its record are removed; at least 1.
         lost_wal_keep_days: u64 = 7,
     }
-    /// The owner has chosen neither a profile nor a time, so the times follow from `patience`, and the lease adapts.
+    /// Neither a profile nor a time is configured, so the times are derived from `patience` and the lease can grow.
     adaptive: bool
 }
 
 settings! {
-    /// `garden` of the file, which is about this member alone.
+    /// The local `garden` section, which applies to this member only.
     GardenConfig {
-        /// Remove old history from an etcd that nobody else compacts.
+        /// Compact etcd's history if nothing else compacts it.
         compact_etcd: bool = true,
-        /// Run PostgreSQL in a PID namespace of its own, which the kernel ends as a whole. Backends then have other pids inside than outside.
+        /// Run PostgreSQL in its own PID namespace, so that the kernel kills all its processes together. Backends then have different process IDs inside and outside the namespace.
         pid_namespace: bool = false,
     }
 }
 
-/// Values of `garden.profile`, each a set of lengths that fit together.
+/// The values of `garden.profile`. Each names a consistent set of lease times.
 pub const PROFILES: &[&str] = &["safe", "fast", "tuned", "ttl"];
 
 /// See [`NativeConfig::doubt`].
@@ -233,8 +232,8 @@ fn patience(section: &Map<String, Value>, notes: &mut Vec<String>) -> Millis {
 }
 
 impl NativeConfig {
-    /// Reads the section; values that break the arithmetic fall back to the profile `safe` with a
-    /// note, since a wrong `wait_ms` would be two primaries. `failsafe`: whether a primary may go on without etcd.
+    /// Reads the section. Inconsistent times fall back to the `safe` profile with a warning, because a `wait_ms` that
+    /// is too short could allow two primaries. `failsafe` is whether a primary may continue without etcd.
     pub(super) fn parse(
         section: Option<&Value>,
         (ttl, failsafe): (Duration, bool),
@@ -283,8 +282,9 @@ impl NativeConfig {
         }
     }
 
-    /// The times where nobody has chosen a profile. A primary that may not continue without etcd gets a longer lease, or an
-    /// election in etcd would stop it. If a time is set and `patience` is not, the others default to those of `safe`.
+    /// The times that apply if no profile is set. A primary that may not continue without etcd gets a longer lease, so
+    /// that an etcd election does not stop it. If a time is set and `patience` is not, the other times default to those
+    /// of `safe`.
     fn unchosen(map: &Map<String, Value>, patience: Millis, failsafe: bool) -> Self {
         let times = ["lease_ms", "fence_ms", "wait_ms", "renew_ms", "suspect_ms"];
         let adaptive = !times.iter().any(|name| map.contains_key(*name));
@@ -304,13 +304,13 @@ impl NativeConfig {
         }
     }
 
-    /// W for a lease of this length, both in milliseconds.
+    /// The takeover wait for a lease of this length, both in milliseconds.
     pub fn wait_for(&self, lease_ms: u64) -> u64 {
         ((lease_ms + self.fence_ms) * 1003 / 1000 + 80).next_multiple_of(100)
     }
 
-    /// The members have noticed a silent leader within this time, and have challenged it. That is harmless and starts W, so
-    /// it does not wait for `patience`.
+    /// The time within which members notice an unresponsive leader and challenge it. A challenge is harmless and starts
+    /// the takeover wait, so it is not delayed by `patience`.
     pub fn doubt(&self) -> Duration {
         Duration::from_millis(match self.adaptive {
             true => DOUBT_MS,
@@ -318,7 +318,7 @@ impl NativeConfig {
         })
     }
 
-    /// So long before the end of a lease of this `length`, PostgreSQL is stopped in order.
+    /// How long before the end of a lease of this `length` the agent begins a clean shutdown of PostgreSQL.
     pub fn reserve(&self, length: Duration) -> Duration {
         match self.adaptive {
             true => RESERVE_MIN,
@@ -326,8 +326,8 @@ impl NativeConfig {
         }
     }
 
-    /// The time between two extensions of a quiet record. What the lease has beyond `patience` and the reserve is divided
-    /// between this time and the recovery from a stall.
+    /// The interval between lease extensions when the leader does not write its record to etcd (`quiet_lease`). The
+    /// lease minus `patience` and the shutdown reserve is divided between this interval and the recovery from a stall.
     pub fn extend_every(&self) -> Duration {
         let length = Duration::from_millis(self.lease_ms);
         let every = match self.adaptive {
@@ -345,7 +345,7 @@ impl NativeConfig {
         }
     }
 
-    /// The lengths of a profile.
+    /// The times of a profile; `None` for an unknown name.
     fn profile(name: &str, ttl: Duration) -> Option<Self> {
         let safe = Self::safe();
         Some(match name {
@@ -358,8 +358,8 @@ impl NativeConfig {
                 renew_ms: 400,
                 ..safe
             },
-            // As patient as Patroni: an etcd outage of nearly `ttl` changes nothing, and without
-            // synchronous commits the loss of a node costs `ttl`.
+            // Behaves like Patroni: an etcd outage of nearly `ttl` has no effect, and a failover without synchronous
+            // replication takes `ttl`.
             "ttl" => {
                 let wait_ms = u64::try_from(ttl.as_millis()).unwrap_or(safe.wait_ms);
                 let lease_ms = wait_ms * 998 / 1000 - safe.fence_ms - 10;
@@ -373,8 +373,8 @@ impl NativeConfig {
         })
     }
 
-    /// Why these lengths do not fit together. The whole lease falls back to the profile `safe` then, so a condition on a
-    /// new setting must hold for every cluster that has not set it.
+    /// Describes the condition that these times violate, if any. All times then fall back to the `safe` profile, so a
+    /// condition on a new setting must hold for every cluster that has not set it.
     fn problem(&self) -> Option<String> {
         let bound = self
             .lease_ms

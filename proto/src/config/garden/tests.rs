@@ -24,7 +24,7 @@ fn every_profile_keeps_the_safety_condition() {
 }
 
 #[test]
-fn a_lease_is_short_only_for_primaries_that_may_go_on_without_etcd() {
+fn the_short_lease_applies_only_if_the_primary_may_continue_without_etcd() {
     let lease = |document: Value| parse(document).native.lease_ms;
     assert_eq!(lease(json!({})), 6_000);
     assert_eq!(lease(json!({"failsafe_mode": true})), 6_000);
@@ -38,7 +38,7 @@ fn a_lease_is_short_only_for_primaries_that_may_go_on_without_etcd() {
 }
 
 #[test]
-fn lengths_that_would_be_two_primaries_are_not_used() {
+fn lease_times_that_could_allow_two_primaries_are_rejected() {
     let read = parse(json!({"garden": {"wait_ms": 8_500}}));
     assert_eq!(read.native, NativeConfig::safe());
     assert!(
@@ -49,13 +49,13 @@ fn lengths_that_would_be_two_primaries_are_not_used() {
 }
 
 #[test]
-fn wrong_lengths_change_no_other_setting() {
+fn invalid_lease_times_change_no_other_setting() {
     let read = parse(json!({"garden": {"wait_ms": 1, "quiet_lease": false}})).native;
     assert_eq!((read.wait_ms, read.quiet_lease), (8_600, false));
 }
 
 #[test]
-fn a_value_that_cannot_be_used_is_told_and_changes_nothing_else() {
+fn an_invalid_value_is_reported_and_changes_no_other_setting() {
     let read = parse(json!({"garden": {
         "record_lease": "perhaps", "suspect_ms": "2000", "renew_ms": [], "quorum_failover": "off",
     }}));
@@ -75,7 +75,7 @@ fn a_value_that_cannot_be_used_is_told_and_changes_nothing_else() {
 }
 
 #[test]
-fn every_patience_gives_times_that_outlast_it() {
+fn derived_lease_times_tolerate_a_stall_as_long_as_patience() {
     for (written, ms) in [
         (json!(1), 1_000),
         (json!("1500ms"), 1_500),
@@ -103,7 +103,7 @@ fn every_patience_gives_times_that_outlast_it() {
 }
 
 #[test]
-fn a_profile_or_a_time_keeps_its_meaning() {
+fn an_explicit_profile_or_time_takes_precedence_over_patience() {
     let fast = parse(json!({"garden": {"profile": "fast", "patience": "9s"}}));
     assert!(fast.notes.concat().contains("remove the profile"));
     let fast = fast.native;

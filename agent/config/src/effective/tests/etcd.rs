@@ -1,4 +1,4 @@
-//! Which store, and where.
+//! Selection of the DCS section and its endpoints.
 
 use super::{local, warnings};
 use crate::{EtcdConfig, EtcdSection};

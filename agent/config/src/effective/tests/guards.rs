@@ -1,17 +1,17 @@
-//! What protects a cluster is there as it was asked for, or the start ends with one sentence.
+//! A security setting either takes effect as configured, or startup fails with a one-line error.
 
 use super::{local, map, warnings};
 use crate::{VerifyClient, WatchdogMode};
 use serde_json::{Map, json};
 
-/// The sentence that ends the start.
+/// The error message with which startup fails.
 fn refused(more: &str) -> String {
     let error = local(more, &[]).effective(&Map::new());
     error.expect_err(more).to_string()
 }
 
 #[test]
-fn half_of_a_login_is_an_error_without_the_secret() {
+fn incomplete_credentials_are_an_error_that_omits_the_password() {
     let error = local("restapi: {authentication: {password: hush}}", &[])
         .effective(&Map::new())
         .expect_err("half a login");
@@ -22,7 +22,7 @@ fn half_of_a_login_is_an_error_without_the_secret() {
 }
 
 #[test]
-fn client_certificates_are_verified_or_the_start_ends() {
+fn startup_fails_if_verify_client_cannot_take_effect() {
     for (restapi, expected) in [
         (
             "verify_client: on",
@@ -55,7 +55,7 @@ fn client_certificates_are_verified_or_the_start_ends() {
 }
 
 #[test]
-fn a_word_that_means_nothing_does_not_switch_the_watchdog_off() {
+fn an_unknown_watchdog_mode_is_an_error() {
     let error = refused("watchdog: {mode: requird}");
     assert!(
         error.contains("watchdog.mode: expected off, automatic or required"),
@@ -74,9 +74,9 @@ fn a_word_that_means_nothing_does_not_switch_the_watchdog_off() {
     }
 }
 
-/// The short form protects the API as well, and the members and gardenctl send what it says.
+/// `auth: user:password` also protects the API, and members and gardenctl send these credentials.
 #[test]
-fn user_and_password_in_one_text_are_the_same_as_in_two() {
+fn auth_as_user_colon_password_is_equivalent_to_authentication() {
     for (more, name, password) in [
         ("restapi: {auth: 'admin:a:b'}", "admin", "a:b"),
         (
@@ -110,7 +110,7 @@ fn user_and_password_in_one_text_are_the_same_as_in_two() {
 
 /// Templates put quotes around everything.
 #[test]
-fn a_tag_that_means_the_opposite_is_told() {
+fn a_quoted_false_tag_gets_a_warning_that_it_counts_as_true() {
     let notes = warnings(
         &local(
             "tags: {nofailover: 'false', clonefrom: 'true', nosync: no}",
@@ -151,10 +151,10 @@ postgresql:
     assert_eq!(
         problems,
         [
-            "PATRONI_CONFIGURATION: line 11: YAML reads this password as another text: put it in quotes"
+            "PATRONI_CONFIGURATION: line 11: YAML reads this password as a number or Boolean and alters it: put it in quotes"
         ]
     );
-    // What the file says is adjusted, and the owner is told.
+    // The configured value is adjusted with a warning.
     let adjusted = "Adjusting loop_wait from 10 to 1 and retry_timeout from 30 to 14";
     assert!(
         notes.iter().any(|note| note.contains(adjusted)),

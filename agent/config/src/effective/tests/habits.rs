@@ -10,7 +10,7 @@ fn from_text(text: &str) -> Result<LocalConfig, ConfigError> {
     Loader::new(None, env.into_iter().collect())?.load()
 }
 
-/// Why no cluster would be created.
+/// The problems that would prevent a bootstrap.
 fn bootstrap_problems(more: &str) -> String {
     let local = local(more, &[]);
     let dcs = local.bootstrap_dcs().expect("a section");
@@ -184,7 +184,7 @@ fn a_null_among_the_shared_parameters_means_the_default() {
 }
 
 #[test]
-fn copied_characters_are_named_with_their_line() {
+fn invisible_and_typographic_characters_are_reported_with_their_line() {
     let error = from_text("scope:\u{a0}a\nname: b\n").expect_err("not YAML");
     let expected =
         "line 1, column 7: found a no-break space (U+00A0): replace it with an ordinary space";

@@ -97,7 +97,7 @@ fn a_plain_file_has_all_defaults() {
     .assert_eq(&shown.join("\n"));
 }
 
-/// What a member's own file says about them is left out, as Patroni does.
+/// Controlled parameters in a member's file are ignored, as in Patroni.
 #[test]
 fn controlled_parameters_come_from_the_dynamic_document_alone() {
     let parameter = |more: &str, dynamic: Value, name: &str| {
@@ -134,7 +134,7 @@ fn controlled_parameters_come_from_the_dynamic_document_alone() {
 }
 
 #[test]
-fn a_wrong_part_of_the_dynamic_document_is_told_and_left_out() {
+fn an_invalid_dynamic_value_is_reported_and_ignored() {
     let local = local("ttl: 55", &[]);
     let dynamic = json!({"ttl": "30s", "postgresql": {"parameters": "x", "use_unix_socket": true}});
     let (config, notes) = local.effective(&map(dynamic)).expect("effective");
@@ -148,7 +148,6 @@ fn a_wrong_part_of_the_dynamic_document_is_told_and_left_out() {
     }
 }
 
-/// Vectors 11, 12.
 #[test]
 fn lists_and_octal_modes_from_the_environment() {
     let env = [
@@ -164,9 +163,9 @@ fn lists_and_octal_modes_from_the_environment() {
     assert_eq!(config.log.mode, Some(420));
 }
 
-/// Vector 14, and the other sentences that operators look for.
+/// Operators search their logs for these Patroni messages.
 #[test]
-fn contradictory_tags_are_told_in_python_spelling() {
+fn conflicting_tags_are_reported_with_patronis_message() {
     for (tags, expected) in [
         (
             "{nofailover: true, failover_priority: 1}",
@@ -298,7 +297,7 @@ bootstrap:
     let method = bootstrap.method.expect("a custom method");
     assert_eq!(method.command, ["/bin/clone", "--flag"]);
     assert_eq!(pairs(&method.extra), "up=1");
-    // Vector 2: clamped before it is written.
+    // The timeouts are adjusted before they are written to etcd.
     assert_eq!(
         Value::Object(bootstrap.dcs),
         json!({"ttl": 20, "loop_wait": 1, "retry_timeout": 9})
@@ -306,7 +305,7 @@ bootstrap:
 }
 
 #[test]
-fn options_of_programs_are_taken_as_people_write_them() {
+fn program_options_are_accepted_in_all_common_spellings() {
     for (written, arguments) in [
         (
             json!({"verbose": null, "progress": true, "no-sync": false}),
@@ -352,7 +351,7 @@ fn recovery_settings_among_the_parameters_become_recovery_conf() {
 
 /// `--validate-config`, the start and a change of the dynamic configuration all print these notes.
 #[test]
-fn a_misspelt_recovery_setting_is_told_with_the_right_name() {
+fn a_misspelt_recovery_setting_is_reported_with_a_suggestion() {
     let typo = "recovery_conf: {restore_comand: x, Recovery_End_Command: y}";
     let dynamic = json!({"postgresql": {"recovery_conf": {"restore_comand": "x"}}});
     for (section, more, dynamic) in [
@@ -373,7 +372,7 @@ fn a_misspelt_recovery_setting_is_told_with_the_right_name() {
 }
 
 #[test]
-fn settings_by_role_cannot_touch_controlled_ones() {
+fn role_specific_parameters_cannot_override_controlled_parameters() {
     let more =
         "postgresql: {parameters_replica: {max_connections: 5, Work_Mem: 1MB}, pg_hba_primary: []}";
     let (config, notes) = local(more, &[]).effective(&Map::new()).expect("effective");
@@ -393,7 +392,7 @@ fn settings_by_role_cannot_touch_controlled_ones() {
 }
 
 #[test]
-fn old_forms_still_work() {
+fn legacy_keys_still_work() {
     let more = "
 name: null
 postgresql:

@@ -1,4 +1,4 @@
-//! Values that nobody has thought of.
+//! Arbitrary values must not cause a panic.
 
 use super::FILE;
 use crate::Loader;
@@ -44,7 +44,7 @@ fn any_value() -> impl proptest::strategy::Strategy<Value = Value> {
 
 proptest::proptest! {
     #[test]
-    fn no_value_of_any_key_is_fatal(
+    fn no_value_of_any_key_causes_a_panic(
         path in proptest::sample::select(known_paths()),
         value in any_value(),
         dynamic in proptest::prelude::any::<bool>(),
@@ -64,7 +64,7 @@ proptest::proptest! {
         }
         let env = BTreeMap::from([(String::from("PATRONI_CONFIGURATION"), Value::Object(file).to_string())]);
         if let Ok(local) = Loader::new(None, env).and_then(|l| l.load()) {
-            // Either answer will do; what matters is that there is one.
+            // Success and an error are both acceptable; a panic is not.
             let _ = local.effective(&dynamic);
             let _ = local.bootstrap_dcs();
             let _ = local.control();
