@@ -1,4 +1,4 @@
-//! The driver task: takes orders, runs jobs and short tasks, reports.
+//! The driver task: it receives requests from the member loop, runs jobs and short tasks, and reports their results.
 
 use super::context::backoff::Backoff;
 use super::context::chain;
@@ -20,8 +20,8 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 
-/// Whether a job waits for PostgreSQL to change its state, which the loop then wants to see soon. A
-/// copy may take hours, and says nothing in the samples.
+/// Whether a job changes the state of the running server, so that frequent samples are useful. A clone may take hours,
+/// during which samples show nothing new.
 fn shows_in_samples(job: &Job) -> bool {
     match job {
         Job::StartPrimary { .. }
@@ -110,7 +110,7 @@ impl Driver {
     }
 
     async fn report(&self, event: PgEvent) {
-        // The receiver is gone only when the agent ends.
+        // Sending fails only while the agent is exiting.
         let _ = self.shared.events.send(event).await;
     }
 
@@ -128,7 +128,7 @@ impl Driver {
             return;
         }
         if let Some(advancing) = self.advancing.take() {
-            // A consumer that comes to a new primary must not find its slot in use.
+            // A consumer that connects after a promotion must not find its slot in use.
             advancing.stop.cancel();
         }
         let cancel = CancellationToken::new();
@@ -154,7 +154,7 @@ impl Driver {
             let work = job.clone();
             let span = tracing::info_span!("job", job = job.label());
             let work = async move { carry_out_job(&cx, &work).await };
-            // A task of its own, so that a panic is a failed job and not a lost one.
+            // A separate task, so that a panic is reported as a failed job.
             let ran = tokio::spawn(work.instrument(span)).await;
             let (cause, end) = match ran {
                 Ok(Ok(end)) => (None, end),
@@ -177,7 +177,7 @@ impl Driver {
 
     fn carry_out(&mut self, order: Order) {
         match order {
-            // Taken by the caller, which has the channel for its end.
+            // Handled in `run`, which has the channel for the job's result.
             Order::Run { .. } => {}
             Order::Cancel(id) => {
                 if let Some(running) = self.running.as_ref().filter(|running| running.id == id) {
@@ -217,7 +217,7 @@ impl Driver {
             Order::EndReceiver(limit) => self.aside("end a WAL receiver", move |shared| {
                 tasks::end_receiver(shared, limit)
             }),
-            // Ordered once for each change, so never left out.
+            // Requested only once per change, so no backoff may skip it.
             Order::SaveDynamic(dynamic) => {
                 tokio::spawn(tasks::save_dynamic(self.shared.clone(), dynamic));
             }
@@ -236,8 +236,8 @@ impl Driver {
         }
     }
 
-    /// Advancing decodes, which may take long after an outage: what is under way is left to end, and the
-    /// next plan says what is left to do. No job waits for it.
+    /// Advances the copies of logical slots in the background. Decoding can take long after an outage, so a running
+    /// advance is not restarted; a later plan covers the rest. No job waits for it.
     fn advance_copies(&mut self, plan: &SlotPlan) {
         let busy = self
             .advancing
@@ -253,7 +253,7 @@ impl Driver {
         self.advancing = Some(Advancing { stop, ended });
     }
 
-    /// Runs a short task, has the sampler look at what it did, and reports its end.
+    /// Runs a short task, waits for a new sample, and reports the task's result.
     fn task<F>(&self, task: Task, work: impl FnOnce(Arc<Shared>) -> F + Send + 'static)
     where
         F: Future<Output = TaskResult> + Send + 'static,
@@ -266,7 +266,7 @@ impl Driver {
                 Err(panic) => TaskResult::Failed(chain(&panic)),
             };
             if let TaskResult::Failed(error) | TaskResult::Refused(error) = &result {
-                // The loop tells people, with pauses.
+                // The member loop logs the failure, with a rate limit.
                 tracing::debug!(?task, error, "task failed");
             }
             pace.fresh().await;
@@ -274,8 +274,7 @@ impl Driver {
         });
     }
 
-    /// The same for work that the loop does not wait for: its effect shows in the samples, and until it does the order
-    /// comes again.
+    /// Runs work whose result is not reported. The member loop repeats the request until the samples show its effect.
     fn aside<F>(&self, what: &'static str, work: impl FnOnce(Arc<Shared>) -> F + Send + 'static)
     where
         F: Future<Output = Result<(), String>> + Send + 'static,

@@ -1,4 +1,4 @@
-//! The member loop's side of the driver: what can be ordered, and what is reported.
+//! The interface through which the member loop sends requests to the driver.
 
 use super::context::PgContext;
 use super::driver::Driver;
@@ -24,10 +24,10 @@ use std::time::Duration;
 use tokio::sync::{Mutex, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-/// Orders that may wait. The driver only starts work for each, so more mean that it has died.
+/// The capacity of the request queue. The driver only spawns work, so a full queue means that the driver has died.
 const ORDERS_MAX: usize = 1024;
 
-/// Events that may wait for the member loop; senders wait beyond it.
+/// The capacity of the event queue. Senders wait while it is full.
 const EVENTS_MAX: usize = 256;
 
 pub(super) enum Order {
@@ -49,8 +49,8 @@ pub(super) enum Order {
     SaveDynamic(Map<String, Value>),
 }
 
-/// The member loop's handle to the driver; all methods return at once. When the last clone is dropped,
-/// the driver cancels its job and ends; PostgreSQL goes on.
+/// The member loop's handle to the driver. Its synchronous methods return at once. When the last clone is dropped, the
+/// driver cancels its job and exits, and PostgreSQL keeps running.
 #[derive(Clone)]
 pub struct Postgres {
     orders: mpsc::Sender<Order>,
@@ -104,19 +104,19 @@ impl Postgres {
         )
     }
 
-    /// Runs a job; its end is [`PgEvent::JobEnded`]. While another one runs it fails at once. `bounded`: the guardian
-    /// had a deadline when the job was decided, and without one the job starts no primary.
+    /// Starts a job, whose result is reported as [`PgEvent::JobEnded`]. The job fails at once if another is running.
+    /// With `bounded`, the job starts a primary only if the guardian still has a deadline.
     pub fn run(&self, id: JobId, job: Job, bounded: bool) {
         self.order(Order::Run { id, job, bounded });
     }
 
-    /// Cancels the job with this id, if it still runs. It ends by itself soon after; a job that cannot be
-    /// stopped where it is says how it ended.
+    /// Cancels the job with this id, if it is still running. A job that cannot be interrupted finishes and reports its
+    /// normal result.
     pub fn cancel(&self, id: JobId) {
         self.order(Order::Cancel(id));
     }
 
-    /// Says which generation of the settings the context has. What is started from now on needs no reload for them.
+    /// Records the generation of the settings in the context. A server that is started later needs no reload for them.
     pub fn has_settings(&self, generation: u64) {
         self.shared.generation.store(generation, Ordering::Release);
     }
@@ -131,52 +131,53 @@ impl Postgres {
         self.order(Order::Checkpoint);
     }
 
-    /// Creates, advances and drops slots; [`Task::Slots`]. Copies of logical slots go on being advanced
-    /// after its end, until the next job begins.
+    /// Creates, advances and drops slots; [`Task::Slots`]. Advancing copies of logical slots continues in the
+    /// background, at most until the next job begins.
     pub fn slots(&self, plan: SlotPlan) {
         self.order(Order::Slots(plan));
     }
 
-    /// Asks a leader for its lineage; [`PgEvent::Lineage`] and [`Task::Lineage`].
+    /// Reads a leader's timeline history. Reports [`PgEvent::Lineage`] and [`Task::Lineage`].
     pub fn lineage(&self, leader: MemberName, upstream: Upstream) {
         self.order(Order::Lineage(leader, upstream));
     }
 
-    /// Stores a promise, cuts the stream and reads the frozen position; [`Task::Promise`] with
-    /// [`TaskResult::Promised`].
+    /// Performs a cut-off: records it on disk, stops replication and reads the final WAL position. Reports
+    /// [`Task::Promise`] with [`TaskResult::Promised`].
     pub fn promise(&self, epoch: Epoch) {
         self.order(Order::Promise(epoch));
     }
 
-    /// Forgets the promise on disk, after its key is deleted; [`Task::Promise`].
+    /// Removes the cut-off from disk, after its etcd key was deleted. Reports [`Task::Promise`].
     pub fn withdraw(&self, epoch: Epoch) {
         self.order(Order::Withdraw(epoch));
     }
 
-    /// Keeps the epoch of the received WAL on disk. It shows in the samples.
+    /// Stores the epoch of the received WAL on disk. Later samples contain it.
     pub fn note_wal_epoch(&self, epoch: Epoch) {
         self.order(Order::NoteWalEpoch(epoch));
     }
 
-    /// Keeps on disk in which tenure this server leads. It shows in the samples.
+    /// Stores on disk the epoch in which this server is the leader. Later samples contain it.
     pub fn note_led(&self, led: Led) {
         self.order(Order::NoteLed(led));
     }
 
-    /// Keeps on disk that time is promised to a primary without etcd from this moment on; only then may it be told so.
+    /// Stores on disk that a failsafe grant was given at `at`. The primary may receive the grant only after this has
+    /// succeeded.
     ///
     /// # Errors
-    /// Why it is not on disk.
+    /// The state file could not be written.
     pub async fn promise_time(&self, at: MonoTime) -> Result<(), String> {
         cut_off::promise_time(&self.shared, at).await
     }
 
-    /// Keeps on disk that none is promised, unless it was after this moment. It shows in the samples.
+    /// Removes the failsafe grant from disk, unless it was given after `before`. Later samples show the result.
     pub fn forget_time_promised(&self, before: MonoTime) {
         self.order(Order::ForgetTimePromised(before));
     }
 
-    /// Takes the mark away that a bootstrap leaves; [`Task::ClearMark`].
+    /// Removes the marker file of an unfinished bootstrap. Reports [`Task::ClearMark`].
     pub fn clear_mark(&self) {
         self.order(Order::ClearMark);
     }
@@ -186,13 +187,12 @@ impl Postgres {
         self.order(Order::ResumeReplay);
     }
 
-    /// Ends a WAL receiver that has been connecting for as long as this.
+    /// Terminates a WAL receiver that has been connecting for at least `limit`.
     pub fn end_receiver(&self, limit: Duration) {
         self.order(Order::EndReceiver(limit));
     }
 
-    /// Runs a callback script. None is run during a bootstrap. `on_reload` need not be ordered: the
-    /// driver calls it after each reload of its own.
+    /// Runs a callback script, except during a bootstrap. The driver runs `on_reload` by itself.
     pub fn callback(&self, event: impl Into<String>, role: impl Into<String>) {
         self.order(Order::Callback(event.into(), role.into()));
     }
@@ -202,7 +202,7 @@ impl Postgres {
         self.order(Order::SaveDynamic(dynamic));
     }
 
-    /// Notes the WAL senders of the last sample, for a stop that they may hold up.
+    /// Records the WAL senders of the last sample, so that a shutdown can terminate those that block it.
     pub fn note_senders(&self, senders: &[WalSender], is_member: impl Fn(&str) -> bool) {
         let noted = senders
             .iter()
@@ -215,7 +215,7 @@ impl Postgres {
         self.pace.ask();
     }
 
-    /// Tells the newest timeline that a leader had. No standby is started for a newer one.
+    /// Records the newest timeline that a leader has had, so that a standby does not recover to a newer one.
     pub fn leaders_timeline(&self, timeline: Option<Timeline>) {
         self.shared.led.send_replace(timeline);
     }

@@ -1,19 +1,25 @@
-//! The local PostgreSQL: facts about it, its files, and the work done on it.
+//! The PostgreSQL driver: it observes the local server, writes its configuration, and runs jobs on it.
 //!
 //! ```text
 //!  member loop ──Order──▶ driver task ──▶ one job at a time, cancellable ──┐
 //!       ▲                     │──▶ short tasks beside it ──────────────────┤
-//!       │                     └──▶ sampler: looks again and again ─────────┤
+//!       │                     └──▶ sampler: periodic samples ──────────────┤
 //!       └────────────────────────── PgEvent ◀──────────────────────────────┘
 //! ```
 //!
-//! [`Postgres`] is the loop's handle; nothing it offers waits. The driver judges nothing: it does what
-//! it is told and reports. What the guardian reports about processes reaches it through
-//! [`Postgres::guardian_event`], to which the loop forwards each event that it receives: there is one
-//! stream of them, and the loop is its owner.
+//! [`Postgres`] is the member loop's handle. The driver carries out requests and reports results; the decisions are
+//! made in `proto`. The loop owns the guardian's event stream, and forwards each event to [`Postgres::guardian_event`].
 //!
-//! Reading order: [`probe`] and [`pgdata`] (facts), [`conf`] (files), `shared` (what jobs may use), then
-//! one file per job. [`tool`] runs every external program.
+//! Each layer uses only the layers listed before it:
+//!
+//! 1. [`context`]: the current configuration, PostgreSQL's programs, and caches.
+//! 2. [`pgdata`]: the data directory, the control file, and the agent's state files.
+//! 3. [`connect`]: connections and connection strings.
+//! 4. [`conf`]: the configuration files.
+//! 5. `shared`: the state that jobs and tasks share, events, and running external programs.
+//! 6. [`slots`] and [`observe`]: replication slots; samples and health checks.
+//! 7. [`jobs`]: bootstrap, clone, start, stop, promotion and rewind.
+//! 8. `tasks`, `driver` and `handle`: the dispatch of the member loop's requests.
 
 pub mod conf;
 pub mod connect;

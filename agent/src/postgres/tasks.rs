@@ -1,4 +1,4 @@
-//! Short work that the member loop orders beside a job, and whose end it is told.
+//! Short tasks that the member loop requests. They can run concurrently with a job.
 
 use super::connect::{self, lineage};
 use super::context::chain;
@@ -21,16 +21,16 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// A checkpoint ordered for a rewind from here; it writes all that is dirty, throttled by nothing.
+/// The timeout for the checkpoint after a promotion, which other members need for a rewind. It writes all dirty
+/// buffers.
 const CHECKPOINT_LIMIT: Duration = Duration::from_secs(600);
 
 fn done(result: Result<(), String>) -> TaskResult {
     result.map_or_else(TaskResult::Failed, |()| TaskResult::Done)
 }
 
-/// Brings the files to the wanted state and PostgreSQL to load them. Whether this is a standby is
-/// decided by the signal file, not by the order: names may be set for a primary-to-be while it still
-/// follows, and its stream must not break.
+/// Writes the configuration and reloads. The signal file, not the request, determines whether this is a standby:
+/// `synchronous_standby_names` may be set before a promotion, and replication must continue meanwhile.
 pub(super) async fn configure(shared: Arc<Shared>, wanted: WantedConf) -> TaskResult {
     shared.wanted.send_replace(Some(wanted.clone()));
     let standby = pgdata::has_signal_file(&shared.ctx.data_dir());
@@ -40,7 +40,7 @@ pub(super) async fn configure(shared: Arc<Shared>, wanted: WantedConf) -> TaskRe
         Ok(changed) => changed,
         Err(err) => return TaskResult::Failed(chain(&err)),
     };
-    // The agent also changes the files for its own purposes, such as the synchronous standbys.
+    // `on_reload` runs only for changed settings, not for the agent's own changes such as the synchronous standbys.
     let loaded = *shared.loaded_generation.borrow();
     if changed && loaded.is_some_and(|generation| generation != state.generation) {
         shared.reload_untold.store(true, Ordering::Relaxed);
@@ -53,7 +53,8 @@ pub(super) async fn configure(shared: Arc<Shared>, wanted: WantedConf) -> TaskRe
         // Also when no file has changed: an earlier write may not have been loaded.
         if let Err(err) = reload::reload(&shared, &state).await {
             let text = chain(&err);
-            // A server that starts, stops or is busy may take the next attempt, and commits may be waiting for it.
+            // No backoff for a server that is starting, stopping or busy: the next attempt may succeed, and commits may
+            // be waiting.
             if matches!(err, ConnectError::Denied(..) | ConnectError::Other(_)) {
                 let cause = err.cause().unwrap_or(Cause::NotReloaded);
                 reloads.failed(wanted, Diagnosis::new(cause, &text), clock::now());
@@ -71,8 +72,8 @@ pub(super) async fn configure(shared: Arc<Shared>, wanted: WantedConf) -> TaskRe
     TaskResult::Done
 }
 
-/// PostgreSQL releases commits by new names only at a standby's next reply, and a standby that has everything replies every
-/// ten seconds. So if commits wait, an empty transaction gives it something to confirm.
+/// After `synchronous_standby_names` has changed, PostgreSQL releases waiting commits only at a standby's next reply,
+/// which an idle standby sends every 10 s. An empty transaction triggers that reply at once.
 async fn wake_waiting_commits(shared: Arc<Shared>) {
     let sql = "SET LOCAL synchronous_commit = local; \
                SELECT pg_catalog.txid_current() FROM pg_catalog.pg_stat_activity WHERE wait_event = 'SyncRep' LIMIT 1";
@@ -100,7 +101,7 @@ pub(super) async fn slots(shared: Arc<Shared>, plan: SlotPlan) -> TaskResult {
     }
 }
 
-/// Asks a leader for its lineage.
+/// Reads a leader's timeline history.
 pub(super) async fn lineage(shared: Arc<Shared>, leader: MemberName, from: Upstream) -> TaskResult {
     match lineage::ask(&shared.ctx, leader, &from).await {
         Ok(lineage) => {
@@ -113,19 +114,19 @@ pub(super) async fn lineage(shared: Arc<Shared>, leader: MemberName, from: Upstr
     }
 }
 
-/// Promises not to follow the leader of an epoch any more.
+/// Performs a cut-off from the leader of `epoch`.
 pub(super) async fn promise(shared: Arc<Shared>, epoch: Epoch) -> TaskResult {
     cut_off::give(&shared, epoch)
         .await
         .map_or_else(TaskResult::Failed, TaskResult::Promised)
 }
 
-/// Forgets that promise.
+/// Withdraws the cut-off.
 pub(super) async fn withdraw(shared: Arc<Shared>, epoch: Epoch) -> TaskResult {
     done(cut_off::withdraw(&shared, epoch).await)
 }
 
-/// Takes the mark of a bootstrap away.
+/// Removes the marker file of a bootstrap.
 pub(super) async fn clear_mark(shared: Arc<Shared>) -> TaskResult {
     done(bootstrap::clear_mark(&shared.ctx).await)
 }
@@ -139,7 +140,7 @@ pub(super) async fn resume_replay(shared: Arc<Shared>) -> Result<(), String> {
     resumed.await.map(drop).map_err(|err| chain(&err))
 }
 
-/// Ends a WAL receiver that has been connecting for this long.
+/// Terminates a WAL receiver that has been connecting for at least `limit`.
 pub(super) async fn end_receiver(shared: Arc<Shared>, limit: Duration) -> Result<(), String> {
     receiver::end_if_hanging(&shared.ctx, limit).await
 }
@@ -148,7 +149,7 @@ pub(super) async fn end_receiver(shared: Arc<Shared>, limit: Duration) -> Result
 pub(super) async fn save_dynamic(shared: Arc<Shared>, dynamic: Map<String, Value>) {
     let dir = shared.ctx.data_dir();
     let saved = disk::on_disk(move || pgdata::save_dynamic(&dir, &dynamic)).await;
-    // A copy brings the file of its source.
+    // A missing data directory is not an error: the clone will contain the source's file.
     let missing = |error: &std::io::Error| error.kind() == std::io::ErrorKind::NotFound;
     if let Some(Err(error)) = saved.filter(|saved| !saved.as_ref().is_err_and(missing)) {
         tracing::warn!(error = chain(&error), "failed to save configuration");

@@ -116,7 +116,7 @@ fn guardian_options(root: &Path) -> AttachOptions {
     }
 }
 
-/// A job that copies the source and streams from it.
+/// A job that clones the source and streams from it.
 pub fn clone_of(source: &Node) -> Job {
     Job::Clone {
         source: Some(source.upstream()),
@@ -161,7 +161,7 @@ impl Node {
         Self::with_cluster(name, port, extra, |_| {})
     }
 
-    /// The same with another dynamic configuration.
+    /// Like [`Self::new`], with a modified dynamic configuration.
     pub fn with_cluster(
         name: &'static str,
         port: u16,
@@ -274,7 +274,7 @@ impl Node {
         .await
     }
 
-    /// Waits until it streams from `other`.
+    /// Waits until this member streams from `other`.
     pub async fn streams_from(&mut self, other: &Node) {
         let port = other.port;
         self.sample(move |pg| {
@@ -376,7 +376,7 @@ impl Drop for Node {
     }
 }
 
-/// The answer of a sample, if it has one.
+/// The result of a sample's monitoring query, if the query succeeded.
 pub fn sql_of(pg: &LocalPostgres) -> Option<&SqlSample> {
     match &pg.sql {
         Sql::Sample(sql) => Some(sql),

@@ -1,24 +1,24 @@
-//! Where a member's history leaves the leader's, and which WAL lies beyond that point.
+//! Finds where a member's timeline history diverges from the leader's, and the WAL after that point.
 
 use crate::wal::{Lsn, Timeline, TimelineHistory};
 
 /// The WAL of one timeline between two positions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stretch {
-    /// Whose segments contain it.
+    /// The timeline whose segments contain the range.
     pub timeline: Timeline,
-    /// Its first byte.
+    /// The first byte of the range.
     pub from: Lsn,
-    /// The first byte after it; `None` if it continues to the end of the WAL.
+    /// The first byte after the range; `None` if it continues to the end of the WAL.
     pub to: Option<Lsn>,
 }
 
-/// The point at which two histories part.
+/// The point at which two timeline histories diverge.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fork {
     /// The last timeline that both have.
     pub timeline: Timeline,
-    /// The first byte that they do not share.
+    /// The first position that the histories do not share.
     pub at: Lsn,
     /// Where the member may have WAL that the leader lacks, oldest first. Never empty.
     pub beyond: Vec<Stretch>,

@@ -10,7 +10,7 @@ use crate::time::WallTime;
 use crate::wal::{Lsn, Timeline};
 use serde::{Deserialize, Serialize};
 
-/// The WAL of one member after the point where the history of the leader leaves its own. `timeline`, `fork` and
+/// The record of a member's WAL after the point where it diverges from the leader's. `timeline`, `fork` and
 /// `end_timeline` identify it. The same JSON is stored on disk and sent by the REST API.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -55,7 +55,7 @@ pub struct Tail {
     pub recorded: WallTime,
     /// When the record and the segments are removed, unless the member still awaits approval.
     pub expires: WallTime,
-    /// The WAL is still in the data directory, and the member waits for its owner before it discards it.
+    /// The WAL is still in the data directory, and the member waits for approval to discard it.
     pub awaits_approval: bool,
     /// The owner has allowed the member to discard this WAL.
     pub approved: bool,

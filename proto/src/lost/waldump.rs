@@ -11,10 +11,10 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Lower file numbers belong to system catalogs (`FirstNormalObjectId`).
 const FIRST_USER_FILE: u32 = 16384;
 
-/// Entries of each collection. Beyond it, commits are still counted, but their tables are unknown.
+/// The maximum size of each collection. Beyond it, commits are still counted, but their tables are unknown.
 const ENTRIES_MAX: usize = 100_000;
 
-/// Tables in a [`Tail`].
+/// The maximum number of tables in a [`Tail`].
 const TABLES_MAX: usize = 1000;
 
 /// The file of a relation.
@@ -100,7 +100,7 @@ pub struct Counter {
     newest_before: Option<u32>,
     /// Changes of transactions and subtransactions that have not ended.
     open: BTreeMap<u32, BTreeMap<RelationFile, Rows>>,
-    /// Commits and rows.
+    /// The number of commits and changed rows for each table.
     tables: BTreeMap<RelationFile, (u64, Rows)>,
     /// Filenodes that were given out after the fork.
     created: BTreeSet<u32>,
@@ -119,7 +119,7 @@ impl Counter {
         }
     }
 
-    /// Reads one line; `false` if it is no record.
+    /// Processes one line. Returns `false` if the line is not a WAL record.
     pub fn read(&mut self, line: &str) -> bool {
         let Some(record) = Record::parse(line) else {
             return false;

@@ -1,12 +1,11 @@
-//! Whether the value of a setting is good.
+//! Validates the names and values of PostgreSQL parameters.
 //!
-//! There is no table of settings here. The server's own program is the judge: `postgres -C` with a configuration
-//! file checks names, types, ranges, enumerations and even the syntax of `synchronous_standby_names`, in about ten
-//! milliseconds, without touching a data directory, and for exactly the version that will read the real file. Its
-//! complaints name the settings and the limits, so values are removed or clamped and the rest
-//! is checked again.
+//! The agent has no table of parameters. `postgres -C` with a configuration file checks names, types, ranges,
+//! enumerations and the syntax of `synchronous_standby_names`. That takes about 10 ms, touches no data directory, and
+//! uses the version that will read the real file. Its errors name the parameter and the limits, so the value is removed
+//! or clamped, and the check is repeated.
 //!
-//! The file has no name: values may be secrets, which neither a directory nor the list of processes should show.
+//! The file is anonymous, because values may be secrets that must not appear on disk or in the process list.
 
 pub use super::units::{Setting, human, parse_bool, parse_int, parse_real, same_value};
 
@@ -18,11 +17,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{self, Write as _};
 
-/// Never written: where these are is decided on the command line.
+/// These parameters are set on the command line and never written to the file.
 const NEVER_WRITTEN: [&str; 2] = ["config_file", "data_directory"];
 
-/// Settings that change what the program prints, and a value with which it speaks as [`Complaint`] reads it. They come
-/// first, on the command line, each followed at once by that value: so it is checked and has no effect.
+/// Parameters that change the format of error messages, with the value that [`Complaint`] can parse. On the command
+/// line, the configured value is followed by this one, so the configured value is validated but has no effect.
 const SPEECH: [(&str, &str); 5] = [
     ("lc_messages", "C"),
     ("log_destination", "stderr"),
@@ -31,20 +30,19 @@ const SPEECH: [(&str, &str); 5] = [
     ("log_min_messages", "warning"),
 ];
 
-/// Whether a setting is one of recovery, which are written only for standbys.
+/// Whether a parameter is a recovery parameter. Those are written only for standbys.
 pub fn is_recovery_setting(name: &str) -> bool {
     RECOVERY.contains(&name)
 }
 
-/// Settings that passed the check, and a sentence for each that did not.
+/// The valid settings, and a warning for each invalid one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Checked {
     settings: BTreeMap<String, String>,
     warnings: Vec<String>,
 }
 
-/// Has the server's program judge the settings, and logs what it changed. The verdict on the same
-/// settings is remembered.
+/// Validates the settings with `postgres -C`, and logs those that are removed or clamped. The last result is cached.
 pub async fn check(
     ctx: &PgContext,
     settings: BTreeMap<String, String>,
@@ -60,14 +58,14 @@ pub async fn check(
     Ok(checked.settings)
 }
 
-/// Settings of the configuration that PostgreSQL does not take, by the last verdict.
+/// The configured parameters that PostgreSQL rejected in the last validation.
 pub fn left_out(ctx: &PgContext) -> Vec<String> {
     let mut names = ctx.left_out();
     names.retain(|name| !NEVER_WRITTEN.contains(&name.as_str()));
     names
 }
 
-/// Never more runs than settings, plus one.
+/// Runs `postgres -C` until it accepts the settings, at most once per setting plus once.
 async fn judge(
     ctx: &PgContext,
     settings: BTreeMap<String, String>,
@@ -88,19 +86,19 @@ async fn judge(
             understood |= checked.apply(complaint, &mut clamped);
         }
         if !understood {
-            // All is well, or it is not about a setting of ours: let the real start say what is wrong.
+            // There is no error, or the error concerns none of these settings and the real start will report it.
             break;
         }
     }
     Ok(checked)
 }
 
-/// The complaints about these settings. Unknown names hide those about values, so there may be more after them.
+/// Runs `postgres -C` once and returns its errors. Unknown names hide errors in values, so the next run may find more.
 async fn ask(
     ctx: &PgContext,
     settings: &BTreeMap<String, String>,
 ) -> Result<Vec<Complaint>, ProgramError> {
-    // `-C` must come first: then the program also answers root. The root directory has no `postgresql.auto.conf`.
+    // `postgres` runs as root only if `-C` comes first. `-D /` is used because `/` has no `postgresql.auto.conf`.
     let mut args: Vec<String> = ["-C", "data_directory", "-D", "/", "-c"]
         .map(str::to_owned)
         .into();
@@ -134,23 +132,23 @@ async fn ask(
         .collect())
 }
 
-/// A file in memory. Who has it as standard input can open it any number of times, as PostgreSQL does.
+/// An anonymous file in memory. Unlike a pipe, it can be opened repeatedly through `/proc/self/fd`, as PostgreSQL does.
 fn nameless_file(text: &str) -> io::Result<File> {
     let mut file = File::from(memfd_create("settings", MFdFlags::MFD_CLOEXEC)?);
     file.write_all(text.as_bytes())?;
     Ok(file)
 }
 
-/// What the server's program did not like.
+/// An error that `postgres -C` reports about a setting.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Complaint {
     /// There is no such setting in this version.
     Unknown(String),
-    /// The value is not of its type.
+    /// The parameter requires a Boolean value.
     NotBoolean(String),
     /// The value is refused for another reason.
     Invalid(String),
-    /// The value as understood, and the limits, all in the base unit.
+    /// The value is out of range. Value and limits are in the parameter's base unit.
     OutOfRange {
         name: String,
         value: f64,
@@ -160,7 +158,7 @@ pub(crate) enum Complaint {
 }
 
 impl Complaint {
-    /// Messages of `guc.c`, PostgreSQL 14 to 18, untranslated: LOG for those about the file.
+    /// Parses the untranslated messages of `guc.c` in PostgreSQL 14 to 18. Errors in the file have the level LOG.
     pub(crate) fn parse(line: &str) -> Option<Self> {
         let (_, text) = line.split_once("LOG:").or(line.split_once("FATAL:"))?;
         let text = text.trim();
@@ -210,7 +208,7 @@ fn is_writable(name: &str) -> bool {
 }
 
 impl Checked {
-    /// What would make the whole file unreadable, or be cut there.
+    /// Removes settings that would cause a syntax error in the file, or be truncated at a NUL character.
     fn remove_unwritable(&mut self) {
         let Self { settings, warnings } = self;
         settings.retain(|name, value| {
@@ -228,7 +226,7 @@ impl Checked {
         });
     }
 
-    /// Acts on a complaint; `false` when it is about nothing that we set.
+    /// Removes or clamps the setting that the error names. Returns `false` if there is no such setting.
     fn apply(&mut self, complaint: &Complaint, clamped: &mut BTreeSet<String>) -> bool {
         let (Complaint::Unknown(name)
         | Complaint::NotBoolean(name)

@@ -6,10 +6,10 @@ use std::path::Path;
 const HEADER: &str = "# Written by garden-agent: changes made here are lost.\n\
                       # Change the agent's configuration instead.\n";
 
-/// The first line of the rules that hold while a custom bootstrap runs.
+/// The first line of the temporary `pg_hba.conf` during a custom bootstrap.
 pub const BOOTSTRAP_HEADER: &str = "# Written by garden-agent for the time of the bootstrap only.";
 
-/// The content of `pg_hba.conf`; `None`: not ours.
+/// The content of `pg_hba.conf`; `None` if the agent does not manage the file.
 pub fn hba(pg: &PostgresConfig, role: ConfRole) -> Option<String> {
     let by_role = pg.pg_hba_by_role.get(&role);
     is_managed(pg, "hba_file", "pg_hba.conf")
@@ -17,7 +17,7 @@ pub fn hba(pg: &PostgresConfig, role: ConfRole) -> Option<String> {
         .flatten()
 }
 
-/// The content of `pg_ident.conf`; `None`: not ours.
+/// The content of `pg_ident.conf`; `None` if the agent does not manage the file.
 pub fn ident(pg: &PostgresConfig, role: ConfRole) -> Option<String> {
     let by_role = pg.pg_ident_by_role.get(&role);
     is_managed(pg, "ident_file", "pg_ident.conf")
@@ -25,12 +25,12 @@ pub fn ident(pg: &PostgresConfig, role: ConfRole) -> Option<String> {
         .flatten()
 }
 
-/// Whether `pg_hba.conf` is ours to write.
+/// Whether the agent may write `pg_hba.conf`.
 pub fn is_ours(pg: &PostgresConfig) -> bool {
     is_managed(pg, "hba_file", "pg_hba.conf")
 }
 
-/// Whether the file is where we would write it: an operator who put it elsewhere keeps it.
+/// Whether the file is at its default location. The agent does not write a file that is configured to be elsewhere.
 fn is_managed(pg: &PostgresConfig, setting: &str, default: &str) -> bool {
     match pg
         .parameters
@@ -54,8 +54,7 @@ fn content(by_role: Option<&Vec<String>>, base: Option<&Vec<String>>) -> Option<
     Some(text)
 }
 
-/// Rules while a custom bootstrap runs: whoever is on this machine may be the superuser or the
-/// replication user, and nobody else gets in.
+/// The rules during a custom bootstrap: only local connections as the superuser or the replication user, with `trust`.
 pub fn bootstrap_hba(superuser: &str, replication: &Credentials) -> String {
     let mut text = format!("{BOOTSTRAP_HEADER}\n");
     let mut rule = |database: &str, user: &str| {
@@ -79,7 +78,7 @@ pub fn bootstrap_hba(superuser: &str, replication: &Credentials) -> String {
     text
 }
 
-/// A name in quotes, so that `all` or `+admins` is a name and nothing else.
+/// Quotes a role name, so that `all` or `+admins` has no special meaning.
 fn quote(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }

@@ -1,4 +1,7 @@
-//! `postgresql.conf` and the files beside it.
+//! Writes `postgresql.conf`, `pg_hba.conf`, `pg_ident.conf` and the signal files.
+//!
+//! [`settings`] computes the parameters for a role, [`guc`] validates them, `text` formats them, and [`hba`] produces
+//! the access rules. Nothing here reloads PostgreSQL.
 
 pub mod guc;
 pub mod hba;
@@ -29,12 +32,12 @@ use tracing::{info, warn};
 /// How long writing the files may take before the disk counts as hung; each of them is synced.
 const WRITE_LIMIT: Duration = Duration::from_secs(30);
 
-/// What the configuration is to be written for.
+/// The role and replication state for which the configuration is written.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ConfState {
     /// Where a standby streams from.
     pub upstream: Upstream,
-    /// For a primary.
+    /// Use the settings of a primary.
     pub as_primary: bool,
     /// `synchronous_standby_names`: empty means none, `None` the operator's own value.
     pub sync_names: Option<String>,
@@ -42,7 +45,7 @@ pub struct ConfState {
     pub generation: u64,
     /// Write recovery settings and `standby.signal`; otherwise the signal files are removed.
     pub standby: bool,
-    /// A promise not to follow holds (S19): neither stream nor restore from an archive.
+    /// A cut-off is in force (S19): the standby neither streams nor restores WAL from an archive.
     pub cut_off: bool,
     /// `recovery_target_timeline` as a number; `None`: `latest`. A primary keeps what it was started with as a standby.
     pub timeline: Option<Timeline>,
@@ -56,13 +59,14 @@ pub struct ConfState {
     pub keep_existing_recovery: bool,
 }
 
-/// Holds the names of a standby. Base backups, `pg_rewind` and backup programs leave out what begins with `pgsql_tmp`
-/// (PostgreSQL documentation, "Streaming Replication Protocol", `BASE_BACKUP`).
+/// The file with a standby's `synchronous_standby_names`. Base backups, `pg_rewind` and backup programs skip files that
+/// begin with `pgsql_tmp` (PostgreSQL documentation, "Streaming Replication Protocol", `BASE_BACKUP`).
 pub const STANDBY_FILE: &str = "pgsql_tmp.standby.conf";
 
 impl ConfState {
-    /// The names of a standby take effect with its promotion ([`proto::core::judge::sync::standby_names`]). In a base backup
-    /// they would make every commit wait for ever, so they stand in a file that base backups leave out.
+    /// A standby's `synchronous_standby_names` takes effect at promotion ([`proto::core::judge::sync::standby_names`]).
+    /// On a server restored from a base backup it would block every commit, so it is written to a file that base
+    /// backups skip.
     fn names_of_standby(&self) -> Option<&str> {
         let standby = self.standby && !self.as_primary;
         self.sync_names
@@ -71,36 +75,36 @@ impl ConfState {
     }
 }
 
-/// What a write did.
+/// The result of writing the configuration files.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Written {
-    /// Some file has another content than before: a reload is due.
+    /// A file has changed, so PostgreSQL needs a reload.
     pub changed: bool,
 }
 
 /// Why the files could not be written.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfError {
-    /// A file.
+    /// A file operation failed.
     #[error("{operation} {path}")]
     File {
-        /// What was tried.
+        /// The operation, such as `write`.
         operation: &'static str,
-        /// On what.
+        /// The file or directory.
         path: PathBuf,
-        /// Why it failed.
+        /// The underlying error.
         source: io::Error,
     },
     /// The disk did not answer.
     #[error("write configuration files: no answer from the disk within {}", proto::time::human(*.0))]
     Hung(Duration),
-    /// A program.
+    /// A PostgreSQL program failed.
     #[error(transparent)]
     Program(#[from] super::context::ProgramError),
-    /// The connection string.
+    /// `primary_conninfo` could not be built.
     #[error(transparent)]
     Connect(#[from] garden_client::postgres::ConnectError),
-    /// The control file.
+    /// The control file could not be read.
     #[error(transparent)]
     Control(#[from] super::pgdata::controldata::ControlError),
 }
@@ -136,7 +140,7 @@ pub async fn write(ctx: &PgContext, state: &ConfState) -> Result<Written, ConfEr
     }
 }
 
-/// The settings for a role after the server's program has judged them; warnings go to the log.
+/// The settings for a role, validated by `postgres -C`. Warnings are logged.
 async fn checked_settings(
     ctx: &PgContext,
     config: &AgentConfig,
@@ -144,7 +148,8 @@ async fn checked_settings(
 ) -> Result<Settings, ConfError> {
     let version = ctx.major_version().await?;
     let mut wanted = settings::server_settings(config, &ctx.cluster(), state, version);
-    // The names that the agent has chosen need no verdict, and each promotion would wait for a new one.
+    // The agent's own `synchronous_standby_names` is not validated: it changes at every promotion, which would then
+    // wait for `postgres -C`.
     let chosen = state
         .sync_names
         .as_ref()
@@ -155,8 +160,8 @@ async fn checked_settings(
     Ok(checked)
 }
 
-/// The command that starts the postmaster, the program first. A standby gets
-/// what its control file demands where that is more than what is configured.
+/// The program and arguments that start the postmaster. On a standby, settings such as `max_connections` are raised to
+/// the values in the control file.
 pub async fn command_line(ctx: &PgContext, state: &ConfState) -> Result<Vec<OsString>, ConfError> {
     let config = ctx.config();
     let mut server = checked_settings(ctx, &config, state).await?;
@@ -221,7 +226,7 @@ fn write_files(
             let mut server = server.clone();
             server.insert("synchronous_standby_names".into(), String::new());
             let path = escape(&path.to_string_lossy());
-            // Last, so that it counts.
+            // Included last, so that it overrides the empty value above.
             render(pg, &server, recovery) + &format!("\ninclude_if_exists '{path}'\n")
         }
         None => render(pg, server, recovery),
@@ -260,12 +265,12 @@ fn create_directories(pg: &PostgresConfig, server: &Settings) {
     }
 }
 
-/// Whether this is the base file, which is gone: [`write`] makes an empty one.
+/// Whether `file` is `postgresql.base.conf` and is missing. [`write()`] then creates an empty one.
 pub(super) fn is_missing_base(pg: &PostgresConfig, file: &Path) -> bool {
     pg.custom_conf.is_none() && file == pg.config_dir.join(base_name(pg)) && !file.exists()
 }
 
-/// The file that was there before us is kept as the base that ours includes.
+/// Renames the original `postgresql.conf` to `postgresql.base.conf`, which the agent's file includes.
 fn keep_base(pg: &PostgresConfig) -> Result<(), ConfError> {
     let base = pg.config_dir.join(base_name(pg));
     if pg.custom_conf.is_some() || base.exists() {
@@ -275,7 +280,7 @@ fn keep_base(pg: &PostgresConfig) -> Result<(), ConfError> {
     let include = include_line(&base_name(pg));
     let existing = read_small(&main).map_err(at("read", &main))?;
     match existing {
-        // It is our file already, and must not include itself.
+        // A file that the agent wrote is not renamed, because it would include itself.
         Some(text) if !String::from_utf8_lossy(&text).contains(&include) => {
             std::fs::rename(&main, &base).map_err(at("rename", &main))
         }
@@ -285,8 +290,8 @@ fn keep_base(pg: &PostgresConfig) -> Result<(), ConfError> {
     }
 }
 
-/// Writes [`STANDBY_FILE`]. Whether that changed it, and how `postgresql.conf` finds it; `None` for all but standbys with
-/// names.
+/// Writes [`STANDBY_FILE`]. Returns whether the file changed, and the path for its include line. The path is `None`
+/// unless this is a standby with `synchronous_standby_names`.
 fn write_names_of_standby(
     pg: &PostgresConfig,
     state: &ConfState,
@@ -297,7 +302,7 @@ fn write_names_of_standby(
     let path = pg.data_dir.join(STANDBY_FILE);
     let text = format!("synchronous_standby_names = '{}'\n", escape(names));
     let changed = replace(pg, &path, &text)?;
-    // As seen from the file that includes it, so that a copy does not find that of the original.
+    // A relative path where possible, so that a copy of the data directory does not include the original's file.
     let found = match pg.config_dir == pg.data_dir {
         true => PathBuf::from(STANDBY_FILE),
         false => path,
@@ -315,8 +320,8 @@ fn replace(pg: &PostgresConfig, path: &Path, text: &str) -> Result<bool, ConfErr
     Ok(true)
 }
 
-/// The operator may keep a file elsewhere, with a link in its place. One that is mounted by itself, as into a container,
-/// cannot be replaced as a whole.
+/// Writes a file, following a symbolic link. A bind-mounted file, as in a container, cannot be replaced by a rename and
+/// is overwritten in place.
 fn write_where_it_is(path: &Path, text: &[u8], mode: u32) -> io::Result<()> {
     let place = match path.is_symlink() {
         true => std::fs::canonicalize(path)?,
@@ -328,12 +333,12 @@ fn write_where_it_is(path: &Path, text: &[u8], mode: u32) -> io::Result<()> {
     }
 }
 
-/// Inside PGDATA as PGDATA itself; outside 0666 minus the umask.
+/// The mode of a new file: derived from the mode of PGDATA for files inside it, otherwise 0666 minus the umask.
 fn mode_for(pg: &PostgresConfig, path: &Path) -> u32 {
     if path.starts_with(&pg.data_dir) {
         return file_mode(&pg.data_dir);
     }
-    // The umask cannot be read without being set, except here.
+    // Only `/proc` shows the umask without changing it.
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let umask = status.lines().find_map(|line| line.strip_prefix("Umask:"));
     let umask = umask
@@ -362,8 +367,8 @@ fn write_hba(pg: &PostgresConfig, state: &ConfState) -> Result<bool, ConfError> 
     Ok(false)
 }
 
-/// `ALTER SYSTEM` and `pg_basebackup --write-recovery-conf` leave recovery settings in a file that
-/// beats ours.
+/// Removes recovery settings from `postgresql.auto.conf`, where they would override the agent's. `ALTER SYSTEM` and
+/// `pg_basebackup --write-recovery-conf` put them there.
 fn clean_auto_conf(pg: &PostgresConfig) -> Result<bool, ConfError> {
     let path = pg.data_dir.join("postgresql.auto.conf");
     let Some(old) = read_small(&path).map_err(at("read", &path))? else {
@@ -375,7 +380,7 @@ fn clean_auto_conf(pg: &PostgresConfig) -> Result<bool, ConfError> {
         return Ok(false);
     }
     let removed = old.lines().filter_map(recovery_setting);
-    // The agent says itself whom to follow.
+    // No warning for these two, because the agent always chooses the upstream itself.
     let ours = |name: &String| name != "primary_conninfo" && name != "primary_slot_name";
     let removed: Vec<String> = removed.filter(ours).collect();
     if !removed.is_empty() {
@@ -388,7 +393,7 @@ fn clean_auto_conf(pg: &PostgresConfig) -> Result<bool, ConfError> {
     replace(pg, &path, &cleaned)
 }
 
-/// The setting of recovery that a line sets.
+/// The recovery parameter that a line sets, if any.
 fn recovery_setting(line: &str) -> Option<String> {
     let line = line.trim_start();
     let end = line.find(|c: char| !c.is_ascii_alphanumeric() && c != '_');
@@ -409,7 +414,7 @@ fn write_signal_files(pg: &PostgresConfig, state: &ConfState) -> Result<bool, Co
         None => state.standby.then_some("standby.signal"),
     };
     let mut changed = false;
-    // First the one that is wanted: between the two steps there is never a moment without any.
+    // The required signal file is created before the other is removed, so that a standby always has one.
     if let Some(name) = wanted {
         let path = pg.data_dir.join(name);
         if !path.exists() {

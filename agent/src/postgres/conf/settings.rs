@@ -1,4 +1,4 @@
-//! Which settings PostgreSQL should have: pure, from the configuration and the role.
+//! Computes PostgreSQL's settings from the configuration and the role, without I/O.
 
 use super::ConfState;
 use super::guc::{is_recovery_setting, parse_int};
@@ -13,8 +13,8 @@ use std::path::{Path, PathBuf};
 /// Settings by name, as text.
 pub type Settings = BTreeMap<String, String>;
 
-/// What only the dynamic configuration may set, with defaults; also given on the postmaster's command
-/// line, so that `ALTER SYSTEM` cannot change it.
+/// The parameters that only the dynamic configuration may set, with their defaults. They are also passed on the
+/// postmaster's command line, so that `ALTER SYSTEM` cannot change them.
 const CONTROLLED: [(&str, &str); 10] = [
     ("wal_level", "replica"),
     ("hot_standby", "on"),
@@ -71,21 +71,20 @@ fn is_protected(name: &str) -> bool {
         )
 }
 
-/// What only the dynamic configuration may set, where that says nothing.
+/// The defaults of the [`CONTROLLED`] parameters for a major version.
 fn defaults(version: u32) -> Settings {
     let mut settings: Settings = CONTROLLED
         .iter()
         .map(|(name, default)| ((*name).to_owned(), (*default).to_owned()))
         .collect();
     if version >= 19 {
-        // The lock table has no room beyond this number any more, so PostgreSQL's own default has doubled.
+        // From version 19 on, the lock table cannot grow beyond its configured size, so PostgreSQL doubled its default.
         settings.insert("max_locks_per_transaction".into(), "128".into());
     }
     settings
 }
 
-/// The settings for `postgresql.conf`, without those of recovery. Not judged yet: see
-/// [`super::guc::check`].
+/// The settings for `postgresql.conf`, without recovery settings. [`super::guc::check`] validates them later.
 pub fn server_settings(
     config: &AgentConfig,
     cluster: &ClusterConfig,
@@ -133,7 +132,8 @@ pub fn server_settings(
     }
     if decodes_on_standbys(config, cluster) {
         let feedback = settings.entry("hot_standby_feedback".into());
-        // A member that may not lead needs it only for others that follow it, and its reports may take hours.
+        // A `nofailover` member may turn feedback off: only its cascading standbys need it, and long queries would hold
+        // back vacuum on the primary.
         let wanted = feedback.or_insert_with(|| "on".into());
         if !config.tags.nofailover() {
             *wanted = "on".into();
@@ -171,7 +171,7 @@ fn wal_keep(settings: &mut Settings) {
     let segments = settings
         .remove("wal_keep_segments")
         .and_then(|text| parse_int(&text, None));
-    // The default beside an explicit count of segments is nobody's wish.
+    // An explicit `wal_keep_segments` overrides a `wal_keep_size` that has its default value.
     let explicit = settings
         .get("wal_keep_size")
         .is_some_and(|size| size != WAL_KEEP_DEFAULT);
@@ -196,8 +196,8 @@ fn decodes_on_standbys(config: &AgentConfig, cluster: &ClusterConfig) -> bool {
         && cluster.slots.iter().any(|(_, slot)| logical(slot))
 }
 
-/// A custom bootstrap that promotes by itself must not stop at larger settings in the WAL, as hot
-/// standby would.
+/// Whether a custom bootstrap ends its recovery by itself. It then runs without hot standby, which would stop replay
+/// when the WAL raises a setting such as `max_connections`.
 fn recovers_by_itself(state: &ConfState) -> bool {
     let promotes = |recovery: &serde_json::Map<String, Value>| {
         recovery
@@ -228,7 +228,7 @@ fn configured_file(pg: &PostgresConfig, name: &str) -> Option<PathBuf> {
     Some(pg.config_dir.join(value))
 }
 
-/// The settings that the operator wants for recovery: those among `parameters` replace the section.
+/// The configured recovery settings. If `parameters` contains any, the section `recovery_conf` is ignored.
 fn operators_recovery(pg: &PostgresConfig) -> Settings {
     let found: Settings = pg
         .parameters
@@ -242,7 +242,7 @@ fn operators_recovery(pg: &PostgresConfig) -> Settings {
     known_recovery(&pg.recovery_conf)
 }
 
-/// The settings of a `recovery_conf` that are ones of recovery: with any other PostgreSQL would not start.
+/// The recovery parameters in a `recovery_conf` section. Other keys are dropped, because they could prevent a start.
 fn known_recovery(section: &serde_json::Map<String, Value>) -> Settings {
     let lower = section
         .iter()
@@ -298,7 +298,7 @@ pub fn recovery_settings(
         }
     }
     if !state.standby {
-        // Only for `pg_rewind`, which reads it from here; a primary ignores it.
+        // A primary ignores `restore_command`, but `pg_rewind` reads it from this file.
         recovery.retain(|name, _| name == "restore_command");
     }
     // On a primary too: lines that vanish with a promotion would count as changes that need a restart.
@@ -310,7 +310,7 @@ pub fn recovery_settings(
     if !state.standby {
         return recovery;
     }
-    // Explicitly empty, since a promise not to stream must hold whatever an included file says (S19).
+    // Written even when empty, so that an included file cannot restart streaming during a cut-off (S19).
     let slot = primary_slot_name(config, cluster, &state.upstream).filter(|_| !state.cut_off);
     let conninfo = primary_conninfo.filter(|_| !state.cut_off);
     recovery.insert("primary_conninfo".into(), conninfo.unwrap_or_default());
@@ -335,7 +335,7 @@ fn primary_slot_name(
     }
 }
 
-/// A targeted recovery, as a custom bootstrap asks for it.
+/// The recovery settings of a custom bootstrap, including its recovery target.
 fn custom_recovery(custom: &serde_json::Map<String, Value>, version: u32) -> Settings {
     let mut recovery = known_recovery(custom);
     rename_trigger_file(&mut recovery, version);
@@ -382,8 +382,8 @@ pub fn enforced(settings: &Settings) -> Vec<(&str, &str)> {
         .collect()
 }
 
-/// Raises what a standby must not have lower than its primary had when the WAL was written. Returns what
-/// was raised: configured and raised value.
+/// Raises settings such as `max_connections` to the primary's values from the control file, as hot standby requires.
+/// Returns the configured and the new value of each raised setting.
 pub fn raise(
     settings: &mut Settings,
     control: &BTreeMap<&'static str, i64>,

@@ -7,10 +7,11 @@ use garden_client::disk::read_small;
 use garden_config::PostgresConfig;
 use std::io;
 
-/// Stands in for the operator's file while PostgreSQL loads the rest.
+/// Temporarily replaces the operator's included file when an error in that file prevents a reload.
 const KEPT_FILE: &str = "garden.kept.conf";
 
-/// Puts settings in the place of the operator's file; `false` when ours includes none.
+/// Makes `postgresql.conf` include `settings` instead of the operator's file. Returns `false` if it has no such include
+/// line.
 pub(in crate::postgres) fn replace_include(
     pg: &PostgresConfig,
     settings: &[(String, String)],
@@ -22,7 +23,7 @@ pub(in crate::postgres) fn replace_include(
     if !before.contains(&include) {
         return Ok(false);
     }
-    // In a file of its own, by which these settings are found the next time.
+    // In a separate file, so that `pg_settings.sourcefile` still identifies these settings as included ones.
     let lines: String = settings
         .iter()
         .map(|(name, value)| format!("{name} = '{}'\n", escape(value)))
@@ -34,7 +35,7 @@ pub(in crate::postgres) fn replace_include(
     Ok(true)
 }
 
-/// Takes back what [`replace_include`] has done. Whatever else was written since stays.
+/// Undoes [`replace_include`], and keeps any other change made to the file since.
 pub(in crate::postgres) fn restore_include(pg: &PostgresConfig) -> io::Result<()> {
     let main = main_file(pg);
     let text = read_small(&main)?.unwrap_or_default();
@@ -47,7 +48,7 @@ pub(in crate::postgres) fn restore_include(pg: &PostgresConfig) -> io::Result<()
     remove_durably(&pg.config_dir.join(KEPT_FILE))
 }
 
-/// What our file includes.
+/// The file that the agent's `postgresql.conf` includes.
 pub(super) fn included_file(pg: &PostgresConfig) -> String {
     match &pg.custom_conf {
         Some(path) => path.to_string_lossy().into_owned(),
@@ -80,8 +81,8 @@ pub(super) fn render(pg: &PostgresConfig, server: &Settings, recovery: &Settings
     for (name, value) in last.iter().filter_map(|name| server.get_key_value(*name)) {
         line(name, value);
     }
-    // The included file may have come from another member, whose data are elsewhere. A file among the data says nothing of
-    // this: a copy of both would lead back to the original.
+    // The included file may come from a member with another `data_directory`, so that is overridden. Not if the
+    // configuration is inside the data directory: a copy would then point to the original.
     if pg.config_dir != pg.data_dir {
         line("data_directory", &pg.data_dir.to_string_lossy());
     }

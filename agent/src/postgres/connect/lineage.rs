@@ -12,35 +12,35 @@ use proto::wal::{BadHistory, Timeline, TimelineHistory};
 use std::time::Duration;
 use tokio_postgres::Client;
 
-/// For all questions together. A leader that takes longer is asked again in the next cycle.
+/// The timeout for all queries together. After it, the next cycle tries again.
 const LIMIT: Duration = Duration::from_secs(5);
 
-/// Why the lineage is not known.
+/// Why the timeline history of another server could not be read.
 #[derive(Debug, thiserror::Error)]
 pub enum LineageError {
-    /// No connection.
+    /// The connection failed.
     #[error(transparent)]
     Connect(#[from] ConnectError),
-    /// A query.
+    /// A query failed.
     #[error("ask the server")]
     Query(#[from] tokio_postgres::Error),
-    /// The walsender.
+    /// A replication command failed.
     #[error(transparent)]
     Walsender(#[from] WalsenderError),
-    /// The history file.
+    /// The history file is malformed.
     #[error("read the history file")]
     History(#[from] BadHistory),
-    /// An answer that makes no sense.
+    /// The response lacks a valid value for this field.
     #[error("the server gave no usable {0}")]
     Answer(&'static str),
-    /// It took too long.
+    /// The server did not respond in time.
     #[error("the server did not answer within {}", proto::time::human(LIMIT))]
     Slow,
 }
 
-/// Asks `upstream` whether it is out of recovery, and by which timelines it got where it is.
+/// Reads the system identifier and the timeline history of `upstream`, and whether it is a primary.
 ///
-/// By a walsender first: who may follow a server may ask it so, and often nobody else may log in over the network.
+/// A replication connection is tried first, because often only the replication user may log in over the network.
 pub async fn ask(
     ctx: &PgContext,
     leader: MemberName,
@@ -58,7 +58,7 @@ pub async fn ask(
                 if let Err(err) = &answer {
                     tracing::debug!(error = crate::postgres::context::chain(err), "nor by SQL");
                 }
-                // Without the first login nothing streams, so that is the one to tell of.
+                // If both fail, report the replication login, because streaming depends on it.
                 answer.ok().flatten().ok_or(err)?
             }
             other => other?,
@@ -77,7 +77,7 @@ pub async fn ask(
 }
 
 impl LineageError {
-    /// The server answered, and does not let this user in.
+    /// Whether the server responded and rejected the login.
     pub(crate) fn is_refusal(&self) -> bool {
         matches!(
             self,
@@ -98,7 +98,7 @@ pub(crate) async fn session(ctx: &PgContext, upstream: &Upstream) -> Result<Clie
     }
 }
 
-/// Out of recovery or not, identifier, timelines.
+/// Whether the server is a primary, its system identifier, and its timeline history.
 type Answer = (bool, SystemId, TimelineHistory);
 
 async fn by_walsender(ctx: &PgContext, upstream: &Upstream) -> Result<Answer, LineageError> {
@@ -109,7 +109,7 @@ async fn by_walsender(ctx: &PgContext, upstream: &Upstream) -> Result<Answer, Li
     Ok((is_primary, identity.system_id, history))
 }
 
-/// The same through functions, which only a primary can answer; `None` for a standby.
+/// Like [`by_walsender`], but with SQL functions that work only on a primary. Returns `None` for a standby.
 async fn by_sql(ctx: &PgContext, upstream: &Upstream) -> Result<Option<Answer>, LineageError> {
     let client = session(ctx, upstream).await?;
     if in_recovery(&client).await? {

@@ -1,5 +1,5 @@
-//! Whether this member can log in wherever a failover needs it. Asked before there is one: a changed password or a
-//! missing line in `pg_hba.conf` shows itself only when somebody connects anew.
+//! Checks in advance the logins that this member needs after a failover. A changed password or a missing line in
+//! `pg_hba.conf` otherwise goes unnoticed until a new connection is made.
 
 use super::Role;
 use super::target::credentials;
@@ -14,13 +14,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::task::JoinSet;
 
-/// For each login. All are tried at the same time.
+/// The timeout for each login. All are tried concurrently.
 const LIMIT: Duration = Duration::from_secs(5);
 
 /// A login that does not work.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refusal {
-    /// Who is not let in.
+    /// The user whose login failed.
     pub user: String,
     /// What the login is for.
     pub purpose: &'static str,
@@ -30,8 +30,8 @@ pub struct Refusal {
     pub cause: Option<Cause>,
 }
 
-/// Tries to log in to these members, each given with its `conn_url`, and to the server of this one. A member that is not
-/// in the answer lets everybody in who has to.
+/// Tries to log in to the local server and to `members`, given with their `conn_url`. Returns only the members on which
+/// a login failed.
 pub async fn logins(
     ctx: &PgContext,
     members: &BTreeMap<MemberName, String>,
@@ -50,18 +50,18 @@ pub async fn logins(
     refused
 }
 
-/// The agent's own sessions, which new ones may have to replace.
+/// Checks that the agent could reopen its sessions with the local server.
 async fn local(ctx: &PgContext) -> Vec<Refusal> {
     let (sql, wal) = tokio::join!(
         refusal(connect::superuser_to(ctx, None, "Patroni heartbeat")),
         refusal(connect::replication_local(ctx))
     );
-    // Only the timeline of a standby that follows an archive is asked so.
+    // A local replication connection is needed only to read the timeline of a standby that does not stream.
     let wal = wal.filter(|_| ctx.config().postgresql.use_unix_socket_repl);
     told(ctx, [(Role::Superuser, sql), (Role::Replication, wal)])
 }
 
-/// As its standby, and for `pg_rewind`.
+/// Checks the logins to another member for replication and for `pg_rewind`.
 async fn remote(ctx: &PgContext, name: MemberName, conn_url: String) -> Vec<Refusal> {
     let upstream = Upstream::Member { name, conn_url };
     let (wal, sql) = tokio::join!(
@@ -75,7 +75,7 @@ async fn remote(ctx: &PgContext, name: MemberName, conn_url: String) -> Vec<Refu
 async fn refusal<T>(login: impl Future<Output = Result<T, ConnectError>>) -> Option<Diagnosis> {
     let (cause, text) = match tokio::time::timeout(LIMIT, login).await {
         Ok(Ok(_)) => return None,
-        // PostgreSQL's own words alone.
+        // Only PostgreSQL's message, without the agent's prefix.
         Ok(Err(ConnectError::Denied(cause, why))) => (Some(cause), why),
         Ok(Err(ConnectError::Other(why))) => (None, why),
         Ok(Err(err)) => (err.cause(), err.to_string()),

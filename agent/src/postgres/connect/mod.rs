@@ -1,7 +1,9 @@
-//! Connections to the local PostgreSQL and to others.
+//! Connections to the local PostgreSQL and to other servers, and the queries that the driver sends to other servers.
 //!
-//! libpq is not used: what it does with several hosts is done here, and the rest in `session`. Connection strings for
-//! programs that do use it come from [`conninfo`], and their environment from [`environment`].
+//! The agent does not use libpq. This module chooses the address and the user, and `garden_client::postgres` connects.
+//! For programs that use libpq, [`conninfo`] builds the connection string and [`environment`] the environment.
+//! [`lineage`] reads another server's timeline history, [`source`] diagnoses a standby that does not stream, and
+//! `logins` checks the logins that a failover needs.
 
 pub mod lineage;
 pub(crate) mod logins;
@@ -44,7 +46,7 @@ pub enum ConninfoKind {
     PrimaryConninfo,
     /// `pg_basebackup --dbname`.
     Basebackup,
-    /// A script of the operator that copies a replica: nothing in it that Patroni's has not.
+    /// A custom replica creation method. The string contains only what Patroni would pass.
     Method,
     /// `pg_rewind --source-server`.
     Rewind,
@@ -55,10 +57,10 @@ pub async fn superuser(ctx: &PgContext) -> Result<Arc<Client>, ConnectError> {
     superuser_as(ctx, "Patroni heartbeat").await
 }
 
-/// The same with another `application_name`.
+/// Like [`superuser`], with another `application_name`.
 ///
-/// Somebody may have changed the password in the database alone. PostgreSQL then refuses every new login, and the
-/// session that looks at it all the time is used for everything (`super::context::monitor_connection`).
+/// If PostgreSQL rejects the login, for example because the password was changed only in the database, the open
+/// monitoring session is returned instead (`super::context::monitor_connection`).
 pub async fn superuser_as(
     ctx: &PgContext,
     application_name: &str,
@@ -102,7 +104,7 @@ pub async fn remote(
     remote_to(ctx, upstream, role, &ctx.config().postgresql.database).await
 }
 
-/// The same in any database.
+/// Like [`remote`], in the given database.
 pub async fn remote_to(
     ctx: &PgContext,
     upstream: &Upstream,
@@ -171,8 +173,8 @@ async fn to_upstream(
     first_of(&addresses, &session).await
 }
 
-/// The first address with a primary behind it, else the first that answers: the remote side of a
-/// standby cluster may itself be a standby.
+/// Connects to the first address that is a primary, or else to the first that responds: the source of a standby cluster
+/// may itself be a standby.
 async fn primary_of(addresses: &[Address], session: &Session<'_>) -> Result<Client, ConnectError> {
     let mut standby = None;
     let mut failure = ConnectError::NoAddress(String::from("none configured"));

@@ -1,5 +1,5 @@
-//! Connection strings for programs that use libpq, and the files that keep passwords out of them: whoever is on the
-//! machine can read the arguments of a process.
+//! Connection strings for programs that use libpq. Passwords go into files, because every local user can read the
+//! arguments of a process.
 
 use super::target;
 use super::{ConninfoKind, Role};
@@ -34,7 +34,7 @@ pub async fn conninfo(
     target::conninfo(&config, upstream, kind, version, with_passfile)
 }
 
-/// The same for the superuser and the local server, for scripts of the operator.
+/// A connection string for the superuser and the local server, which is passed to the operator's scripts.
 pub async fn local_conninfo(ctx: &PgContext) -> Result<String, ConnectError> {
     let config = ctx.config();
     let pg = &config.postgresql;
@@ -51,10 +51,10 @@ pub async fn local_conninfo(ctx: &PgContext) -> Result<String, ConnectError> {
 /// What a program needs in its environment to use a connection string of this user.
 pub fn environment(pg: &PostgresConfig, role: Role) -> Vec<(OsString, OsString)> {
     let mut env = Vec::new();
-    // Without a password of ours the program looks for the user's own file.
+    // Without a configured password, libpq uses its default password file.
     if has_password(pg, role) {
         env.push(("PGPASSFILE".into(), pg.pgpass.clone().into()));
-        // One that the agent was started with would count more than the file, unless it is empty.
+        // An inherited `PGPASSWORD` would override the password file, unless it is empty.
         env.push(("PGPASSWORD".into(), OsString::new()));
     }
     if target::key_password(target::credentials(pg, role)).is_some() {
@@ -63,12 +63,12 @@ pub fn environment(pg: &PostgresConfig, role: Role) -> Vec<(OsString, OsString)>
     env
 }
 
-/// Whether the configuration has one for this user.
+/// Whether a password is configured for this user.
 pub fn has_password(pg: &PostgresConfig, role: Role) -> bool {
     target::credentials(pg, role).password.is_some()
 }
 
-/// Beside the passfile.
+/// The path of the connection service file, next to the password file.
 fn service_file(pg: &PostgresConfig) -> PathBuf {
     let mut name = pg.pgpass.clone().into_os_string();
     name.push(".service");
@@ -96,7 +96,7 @@ async fn write(path: PathBuf, text: String) -> Result<(), ConnectError> {
         if same && mode.is_ok_and(|mode| mode == MODE) {
             return Ok(());
         }
-        // It may be below /run, which is empty after a reboot.
+        // The directory may be below /run, which is empty after a reboot.
         if let Some(dir) = path.parent() {
             DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
         }

@@ -1,4 +1,4 @@
-//! Why a standby gets no WAL from its source, as far as that can be asked. PostgreSQL tells it in its own log alone.
+//! Diagnoses why a standby receives no WAL from its source. PostgreSQL reports the reason only in its log.
 
 use super::Role;
 use super::target::credentials;
@@ -11,10 +11,10 @@ use proto::core::seen::Upstream;
 use proto::ids::MemberName;
 use std::time::Duration;
 
-/// All questions together.
+/// The timeout for all queries together.
 const LIMIT: Duration = Duration::from_secs(8);
 
-/// Asks both servers; takes at most 8 s.
+/// Queries the local standby and `source` for the reason why the standby does not stream. Takes at most 8 s.
 pub async fn trouble(ctx: &PgContext, source: &Upstream) -> Diagnosis {
     let asked = async {
         let delay = apply_delay(ctx).await;
@@ -35,7 +35,7 @@ pub async fn trouble(ctx: &PgContext, source: &Upstream) -> Diagnosis {
             let text = "WAL that this member needs has been removed there";
             return Diagnosis::new(Cause::WalRemoved, text);
         }
-        // A delayed standby may be the only copy of rows that were deleted by mistake, so no new copy is advised.
+        // A delayed standby may hold the only copy of rows that were deleted by mistake, so `reinit` is not advised.
         let cause = delay.map_or(Cause::NotStreaming, |_| Cause::DelayedNotStreaming);
         Diagnosis::new(cause, "the log of PostgreSQL on this member says why")
     };
@@ -89,7 +89,7 @@ async fn slot(ctx: &PgContext, source: &Upstream) -> Result<Option<Diagnosis>, C
     })
 }
 
-/// Whether the source has removed the WAL file with which this standby would go on.
+/// Whether the source has removed the WAL file that this standby needs next.
 async fn lacks_wal(ctx: &PgContext, source: &Upstream) -> Result<bool, ConnectError> {
     let failed = |err: tokio_postgres::Error| connect::classify(&err);
     let local = connect::superuser(ctx).await?;

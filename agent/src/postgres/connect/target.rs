@@ -1,5 +1,4 @@
-//! Whom to connect to, and as whom: addresses, users and the libpq text of them. No connection is made
-//! here.
+//! Chooses addresses and users, and builds libpq connection strings from them. No connection is made here.
 
 use super::{ConninfoKind, KEEPALIVE, Role, TCP_USER_TIMEOUT_MS};
 use crate::postgres::context::PgContext;
@@ -14,10 +13,10 @@ use proto::core::seen::Upstream;
 use std::path::{Path, PathBuf};
 use tokio_postgres::config::Host;
 
-/// Where PostgreSQL listens when nobody says otherwise.
+/// PostgreSQL's default port.
 const DEFAULT_PORT: u16 = 5432;
 
-/// The entry of a role.
+/// The configured credentials of a role.
 pub(crate) fn credentials(pg: &PostgresConfig, role: Role) -> &Credentials {
     match role {
         Role::Superuser => &pg.superuser,
@@ -31,8 +30,8 @@ pub(crate) async fn local(ctx: &PgContext, socket: bool) -> Vec<Address> {
     let config = ctx.config();
     let pg = &config.postgresql;
     let dir = pg.data_dir.clone();
-    // A changed port or directory takes effect with a restart only; until then the running server's
-    // own file knows better.
+    // A changed port or socket directory takes effect only after a restart, so `postmaster.pid` is read for the current
+    // values.
     let file = disk::on_disk(move || pgdata::read_postmaster_pid(&dir).ok().flatten()).await;
     let file = file.flatten();
     let port = file.as_ref().and_then(|file| file.port).unwrap_or(pg.port);
@@ -114,7 +113,7 @@ pub(crate) fn parse_url(url: &str) -> Option<Vec<(String, u16)>> {
     (!hosts.is_empty()).then_some(hosts)
 }
 
-/// `h1,h2` with one port for all or one for each.
+/// Parses a host list such as `h1,h2`, with one port for all hosts or one for each.
 pub(crate) fn host_list(hosts: &str, ports: &str) -> Option<Vec<(String, u16)>> {
     let ports: Vec<u16> = ports
         .split(',')
@@ -143,7 +142,8 @@ pub(crate) fn host_list(hosts: &str, ports: &str) -> Option<Vec<(String, u16)>> 
     (!found.is_empty()).then_some(found)
 }
 
-/// The libpq text for a purpose, without any password: see [`passfile`] and [`services`].
+/// The libpq connection string for `kind`. Login passwords go to [`passfile`], and key passwords for programs to
+/// [`services`].
 pub(crate) fn conninfo(
     config: &AgentConfig,
     upstream: &Upstream,
@@ -173,7 +173,7 @@ pub(crate) fn conninfo(
     }
     let known = |key: &str| version >= 17 || key != "sslnegotiation";
     let mut options = match kind {
-        // It stands in a file that only PostgreSQL reads.
+        // `sslpassword` may stay, because this string goes into a file and not on a command line.
         ConninfoKind::PrimaryConninfo => plain_options(credentials),
         ConninfoKind::Basebackup | ConninfoKind::Method | ConninfoKind::Rewind => {
             argument_options(credentials, role)
@@ -212,7 +212,7 @@ pub(crate) fn conninfo(
     Ok(words(&pairs))
 }
 
-/// The same for the superuser and the local server.
+/// The libpq connection string for the superuser and the local server.
 pub(crate) fn local_conninfo(pg: &PostgresConfig, host: &str, port: u16) -> String {
     let mut pairs = vec![
         ("dbname", pg.database.clone()),
@@ -241,7 +241,7 @@ fn plain_options(credentials: &Credentials) -> Vec<(&str, String)> {
         .collect()
 }
 
-/// For a text that becomes an argument: the password of a key comes from a file.
+/// The options for a connection string on a command line. `sslpassword` is replaced by a reference to the service file.
 fn argument_options(credentials: &Credentials, role: Role) -> Vec<(&str, String)> {
     let mut options = plain_options(credentials);
     options.retain(|(key, _)| *key != KEY_PASSWORD);
@@ -254,7 +254,7 @@ fn argument_options(credentials: &Credentials, role: Role) -> Vec<(&str, String)
 /// The option with the password of a client's key.
 const KEY_PASSWORD: &str = "sslpassword";
 
-/// That password, if there is one.
+/// The password of the client's TLS key, if one is configured.
 pub(crate) fn key_password(credentials: &Credentials) -> Option<&str> {
     let password = credentials.options.get(KEY_PASSWORD)?;
     Some(password.as_str()).filter(|password| !password.is_empty())
@@ -282,9 +282,9 @@ pub(crate) fn services(pg: &PostgresConfig) -> Option<String> {
     Some(text).filter(|text| !text.is_empty())
 }
 
-/// A peer that is gone without a word is noticed within seconds, as it is by our own sessions (PostgreSQL
-/// documentation, "Parameter Key Words"). Not in `primary_conninfo`: there it would differ from Patroni's, and each
-/// server that changes hands would have to connect anew.
+/// TCP keepalive options that detect a dead peer within seconds (PostgreSQL documentation, "Parameter Key Words"). They
+/// are not added to `primary_conninfo`: it would differ from Patroni's, so every standby would reconnect during a
+/// migration.
 fn impatience() -> [(&'static str, String); 4] {
     let (idle, interval, count) = KEEPALIVE;
     [
@@ -295,7 +295,7 @@ fn impatience() -> [(&'static str, String); 4] {
     ]
 }
 
-/// The user behind a connection string.
+/// The user that a connection string of this kind logs in as.
 pub(crate) fn role_of(kind: ConninfoKind) -> Role {
     match kind {
         ConninfoKind::PrimaryConninfo | ConninfoKind::Basebackup | ConninfoKind::Method => {
@@ -315,9 +315,8 @@ fn quote(value: &str) -> String {
     format!("'{}'", value.replace('\\', "\\\\").replace('\'', "\\'"))
 }
 
-/// The content of the passfile for these hosts: a line for the replication user and one for whoever
-/// rewinds, so that one file serves `primary_conninfo`, `pg_basebackup` and `pg_rewind`. `None` when no
-/// password is configured.
+/// The content of the password file for these hosts. It lists every configured user, so that one file serves
+/// `primary_conninfo`, `pg_basebackup` and `pg_rewind`. `None` if no password is configured.
 pub(crate) fn passfile(pg: &PostgresConfig, hosts: &[(String, u16)]) -> Option<String> {
     let mut lines: Vec<String> = Vec::new();
     for role in [Role::Replication, Role::Rewind, Role::Superuser] {

@@ -1,36 +1,36 @@
-//! What a walsender tells about its server (PostgreSQL documentation, "Streaming Replication
-//! Protocol"): `IDENTIFY_SYSTEM` and `TIMELINE_HISTORY`.
+//! The replication commands `IDENTIFY_SYSTEM` and `TIMELINE_HISTORY` (PostgreSQL documentation, "Streaming Replication
+//! Protocol").
 
 use proto::ids::SystemId;
 use proto::wal::{BadHistory, Lsn, Timeline, TimelineHistory};
 use tokio_postgres::{Client, SimpleQueryMessage, SimpleQueryRow};
 
-/// Why a walsender gave no usable answer.
+/// Why a replication command failed.
 #[derive(Debug, thiserror::Error)]
 pub enum WalsenderError {
-    /// The connection or the server.
+    /// The connection broke, or the server returned an error.
     #[error("ask the walsender")]
     Query(#[from] tokio_postgres::Error),
-    /// An answer without the field.
+    /// The response lacks a valid value for this field.
     #[error("the walsender's answer has no usable {0}")]
     Field(&'static str),
-    /// A history that breaks the format.
+    /// The history file is malformed.
     #[error("read the walsender's history")]
     History(#[from] BadHistory),
 }
 
-/// `IDENTIFY_SYSTEM`.
+/// The result of `IDENTIFY_SYSTEM`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Identity {
     /// The cluster's identifier.
     pub system_id: SystemId,
-    /// The timeline that it is on.
+    /// The server's current timeline.
     pub timeline: Timeline,
-    /// Primary: flushed. Standby: replayed or received, the larger.
+    /// On a primary, the flushed position. On a standby, the greater of the replayed and the received position.
     pub lsn: Lsn,
 }
 
-/// Asks who the server is. `client` is a session in replication mode.
+/// Runs `IDENTIFY_SYSTEM`. `client` must be a replication connection.
 pub async fn identify(client: &Client) -> Result<Identity, WalsenderError> {
     let row = only_row(client, "IDENTIFY_SYSTEM").await?;
     let text = |name| row.try_get(name).ok().flatten();
@@ -47,7 +47,8 @@ pub async fn identify(client: &Client) -> Result<Identity, WalsenderError> {
     })
 }
 
-/// Whether the server is in recovery. It answers, so it is no standby that takes no sessions.
+/// Whether the server is in recovery. `in_hot_standby` suffices, because any standby that accepts connections is a hot
+/// standby.
 pub async fn in_recovery(client: &Client) -> Result<bool, WalsenderError> {
     let row = only_row(client, "SHOW in_hot_standby").await?;
     let answer = row.try_get(0).ok().flatten();
@@ -56,7 +57,7 @@ pub async fn in_recovery(client: &Client) -> Result<bool, WalsenderError> {
         .ok_or(WalsenderError::Field("in_hot_standby"))
 }
 
-/// Asks for a timeline's ancestors. The first one has none, and no file either.
+/// Reads the history of a timeline. Timeline 1 has no history file.
 pub async fn history(
     client: &Client,
     timeline: Timeline,

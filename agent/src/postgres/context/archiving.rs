@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::sync::Mutex;
 use std::sync::PoisonError;
 
-/// What is wrong with the archiving, for people. A clone shares it; the lock is held for a copy only.
+/// The current problem with WAL archiving, as a message for operators. Clones of this value share the state.
 #[derive(Clone, Debug, Default)]
 pub struct Archiving(Arc<Mutex<Option<String>>>);
 
 impl Archiving {
-    /// A sentence; nothing while WAL is archived, or need not be.
+    /// The message; `None` while archiving works or is turned off.
     pub fn trouble(&self) -> Option<String> {
         self.0
             .lock()

@@ -1,17 +1,17 @@
-//! Pauses after work that has failed, because every decision orders it again. Otherwise the agent would try to write to
+//! Exponential backoff for failed work, which every decision requests again. Without it the agent could try to write to
 //! a read-only directory, and log the error, a thousand times a second.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// After the first failure; doubled with each.
+/// The pause after the first failure. It doubles with each further failure.
 const FIRST: Duration = Duration::from_millis(500);
 
-/// No pause is longer.
+/// The longest pause between two attempts.
 const LONGEST: Duration = Duration::from_secs(60);
 
-/// When each kind of work may be tried again. A clone shares it. The lock is held for a copy only.
+/// When each kind of work may be retried. Clones of this value share the state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Backoff(Arc<Mutex<BTreeMap<String, Pause>>>);
 
@@ -28,7 +28,7 @@ impl Backoff {
         pauses.get(what).is_none_or(|pause| now >= pause.until)
     }
 
-    /// Takes note of how it ended.
+    /// Records an attempt. Success resets the pause, and failure doubles it.
     pub(crate) fn note(&self, what: &str, done: bool, now: Instant) {
         let mut pauses = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let before = pauses.remove(what);

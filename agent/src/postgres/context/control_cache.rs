@@ -9,24 +9,24 @@ use tokio::sync::Mutex;
 /// Everything that we take from the control file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Control {
-    /// What rules read.
+    /// The fields that the decision rules use.
     pub data: ControlData,
-    /// `max_connections` and its like, as of the newest WAL that was replayed.
+    /// `max_connections` and similar settings, as of the last replayed WAL.
     pub settings: BTreeMap<&'static str, i64>,
-    /// Bytes of a page of WAL.
+    /// The WAL page size in bytes.
     pub wal_page: u64,
-    /// Bytes of a segment of WAL.
+    /// The WAL segment size in bytes.
     pub wal_segment: u64,
 }
 
-/// The last reading of the control file. When a primary has stopped, several parts of the driver ask at once, and writes
-/// wait for the answer. The lock is held while `pg_controldata` runs, so that they all share one run.
+/// The cached control file. When a primary has stopped, several parts of the driver need it at once while clients
+/// cannot write. The lock is held while `pg_controldata` runs, so that all callers share one run.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Known(pub(crate) Arc<Mutex<Option<Reading>>>);
 
 #[derive(Debug)]
 pub(crate) struct Reading {
-    /// The file; `None` if we could not read it, or it changed meanwhile.
+    /// The raw content; `None` if the file could not be read, or changed while `pg_controldata` ran.
     pub(crate) bytes: Option<Vec<u8>>,
     pub(crate) control: Control,
     pub(crate) checkpoint_end: Option<Lsn>,

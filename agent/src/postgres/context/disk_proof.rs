@@ -13,15 +13,17 @@ const STALL: Duration = Duration::from_secs(2);
 /// The longest pause between two readings.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 
-/// A startup process: its number, which repeats in a PID namespace, and its start in microseconds since 1970.
+/// Identifies a startup process: its PID, which can repeat in a PID namespace, and its start time in microseconds since
+/// 1970.
 pub(crate) type Life = (i32, Option<i64>);
 
-/// The proof from `pg_wal`. The monitor and a promise share it, so that a promise need not wait for another stall.
+/// The result of checking `pg_wal`. The sampler and the cut-off share it, so that a cut-off need not repeat the wait.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct DiskProof(Arc<Mutex<Option<Stall>>>);
 
 impl DiskProof {
-    /// Whether `pg_wal` was found to end here while replay was here. It starts a reading in the background if one is due.
+    /// Whether `pg_wal` is known to end at the replay position in `place`. Runs `has_more` in the background if a check
+    /// is due.
     pub(crate) fn holds(
         &self,
         place: (Life, Lsn),
@@ -49,7 +51,7 @@ impl DiskProof {
     }
 }
 
-/// Replay at one position.
+/// A period in which the replay position has not moved.
 #[derive(Debug)]
 struct Stall {
     place: (Life, Lsn),
@@ -61,7 +63,7 @@ struct Stall {
 }
 
 impl Stall {
-    /// Takes the result of a reading that has ended.
+    /// Collects the result of the background check, if it has finished.
     fn collect(&mut self) {
         let found = match self.reading.as_mut().map(oneshot::Receiver::try_recv) {
             None | Some(Err(oneshot::error::TryRecvError::Empty)) => return,

@@ -6,7 +6,7 @@ use tokio::sync::Mutex;
 use tokio::sync::OnceCell;
 use tokio::sync::watch;
 
-/// The records of this member. A clone is cheap, and reading never waits for a disk.
+/// This member's records of discarded WAL. Cloning is cheap, and reading never waits for a disk.
 #[derive(Clone, Debug, Default)]
 pub struct Lost(pub(crate) Arc<Records>);
 

@@ -1,4 +1,6 @@
-//! What every part of the driver needs: the configuration in force, and where the programs are.
+//! The lowest layer of the driver: [`PgContext`] holds the current configuration and runs PostgreSQL's programs.
+//!
+//! The submodules hold state that several layers, or the REST API, share: caches, backoffs, progress and last errors.
 
 pub mod archiving;
 pub(crate) mod backoff;
@@ -31,44 +33,44 @@ use std::time::Duration;
 use tokio::process::Command;
 use tokio::sync::watch;
 
-/// Limit of a program that only prints something (`--version`, `pg_controldata`, …).
+/// The timeout for a program that only prints information, such as `postgres --version` or `pg_controldata`.
 pub const SHORT_PROGRAM_LIMIT: Duration = Duration::from_secs(5);
 
-/// Why a short program gave no answer.
+/// Why a short-running program failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ProgramError {
-    /// It could not be run.
+    /// The program could not be started.
     #[error("run {program}")]
     Spawn {
-        /// Which.
+        /// The program's path.
         program: String,
-        /// Why.
+        /// The underlying error.
         source: std::io::Error,
     },
-    /// It did not end in time and was killed.
+    /// The program timed out and was killed.
     #[error("{program} did not end within {}", proto::time::human(*.limit))]
     Timeout {
-        /// Which.
+        /// The program's path.
         program: String,
-        /// The limit.
+        /// The timeout.
         limit: Duration,
     },
-    /// It ended with another status than zero.
+    /// The program exited with a nonzero status.
     #[error("{program} failed ({status}): {stderr}")]
     Status {
-        /// Which.
+        /// The program's path.
         program: String,
-        /// How it ended.
+        /// The exit status.
         status: std::process::ExitStatus,
-        /// The beginning of what it said.
+        /// The beginning of its standard error.
         stderr: String,
     },
-    /// Its answer was not understood.
+    /// The program's output could not be parsed.
     #[error("{program} gave an answer that was not understood: {text}")]
     Answer {
-        /// Which.
+        /// The program's path.
         program: String,
-        /// The beginning of the answer.
+        /// The beginning of the output.
         text: String,
     },
 }
@@ -76,7 +78,7 @@ pub enum ProgramError {
 /// What a short program printed.
 #[derive(Clone, Debug)]
 pub struct Printed {
-    /// How it ended.
+    /// The exit status.
     pub status: std::process::ExitStatus,
     /// Standard output.
     pub stdout: String,
@@ -87,15 +89,15 @@ pub struct Printed {
 /// Shared by all parts of the PostgreSQL driver; a clone is cheap.
 #[derive(Clone, Debug)]
 pub struct PgContext {
-    /// The local configuration over the dynamic one.
+    /// The effective configuration: local settings override dynamic ones.
     pub config: watch::Receiver<Arc<AgentConfig>>,
     /// The dynamic configuration as the rules read it: slots, standby cluster, synchronous mode.
     pub cluster: watch::Receiver<Arc<ClusterConfig>>,
-    /// How far a copy is.
+    /// The bytes that a running clone has copied.
     pub copied: Copied,
     /// The progress of a clone or rewind, with its total and the time left.
     pub progress: Meter,
-    /// What went wrong last.
+    /// Why the last job failed.
     pub failure: LastFailure,
     /// The WAL that this member has discarded.
     pub lost: Lost,
@@ -103,9 +105,9 @@ pub struct PgContext {
     pub reloads: Reloads,
     /// Whether WAL is archived.
     pub archiving: Archiving,
-    /// Pauses between attempts at logical slots in a database that does not let us in, or lacks something.
+    /// The backoff for each database in which work on logical slots has failed.
     pub(super) patience: Backoff,
-    /// The session that looks at the local server.
+    /// The monitoring session with the local server.
     pub(super) kept: MonitorConnection,
     /// The control file as it was read last.
     pub(super) control: Known,
@@ -114,8 +116,8 @@ pub struct PgContext {
     cache: Arc<Mutex<Cache>>,
 }
 
-/// Bytes in the data directory while it is being filled; zero at other times. Written by the job, read
-/// by REST, so that nobody waits for a disk who asks.
+/// The size of the data directory in bytes during a clone, otherwise zero. The job updates it, so that REST requests
+/// never wait for the disk.
 #[derive(Clone, Debug, Default)]
 pub struct Copied(Arc<AtomicU64>);
 
@@ -125,28 +127,28 @@ impl Copied {
         Some(self.0.load(Ordering::Relaxed)).filter(|bytes| *bytes > 0)
     }
 
-    /// Notes a count.
+    /// Stores the current size in bytes.
     pub fn note(&self, bytes: u64) {
         self.0.store(bytes, Ordering::Relaxed);
     }
 }
 
-/// Why the last job failed, for people; nothing once another one has succeeded.
+/// Why the last job failed, for operators. The next successful job clears it.
 #[derive(Clone, Debug, Default)]
 pub struct LastFailure(Arc<Mutex<Option<Diagnosis>>>);
 
 impl LastFailure {
-    /// The sentence that is also in the log.
+    /// The error message, as in the log.
     pub fn text(&self) -> Option<String> {
         self.diagnosis().map(|diagnosis| diagnosis.text)
     }
 
-    /// The same with its cause.
+    /// The error message and its cause.
     pub fn diagnosis(&self) -> Option<Diagnosis> {
         self.0.lock().ok()?.clone()
     }
 
-    /// A job has ended.
+    /// Records the result of a job.
     pub(super) fn note(&self, job: &Job, end: &JobEnd, cause: Option<Cause>) {
         let text = match end {
             JobEnd::Failed(why) => Some(format!("{} failed: {why}", job.label())),
@@ -159,12 +161,12 @@ impl LastFailure {
     }
 }
 
-/// Answers of programs that would be the same again. The lock is held for a copy only.
+/// Cached results of PostgreSQL's programs.
 #[derive(Debug, Default)]
 struct Cache {
     /// Program and its major version.
     version: Option<(PathBuf, u32)>,
-    /// Settings as given to [`super::conf::guc::check`], and as they came back.
+    /// The last input and output of [`super::conf::guc::check`].
     judged: Option<(BTreeMap<String, String>, BTreeMap<String, String>)>,
 }
 
@@ -206,8 +208,8 @@ impl PgContext {
         self.config.borrow().postgresql.data_dir.clone()
     }
 
-    /// A PostgreSQL program, by `bin_name` and `bin_dir`; without `bin_dir` the first one in `PATH`, or its
-    /// bare name when there is none. A path, since the guardian executes what it is told and searches nothing.
+    /// The path of a PostgreSQL program, from `bin_name` and `bin_dir`. Without `bin_dir`, `PATH` is searched here,
+    /// because the guardian does not search it. Returns the bare name if nothing is found.
     pub fn bin(&self, name: &str) -> PathBuf {
         let config = self.config.borrow();
         let program = config
@@ -221,7 +223,7 @@ impl PgContext {
         }
     }
 
-    /// Major version of the binaries, for example 15; asked once of `postgres --version`.
+    /// The major version of the binaries, for example 15. The output of `postgres --version` is cached.
     pub async fn major_version(&self) -> Result<u32, ProgramError> {
         let program = self.bin("postgres");
         let known = self
@@ -245,7 +247,7 @@ impl PgContext {
         Ok(version)
     }
 
-    /// The remembered verdict on these settings.
+    /// The cached result of validating these settings.
     pub(super) fn judged(
         &self,
         given: &BTreeMap<String, String>,
@@ -258,7 +260,7 @@ impl PgContext {
             .map(|(_, good)| good.clone())
     }
 
-    /// What the last verdict has removed.
+    /// The parameters that the last validation removed.
     pub(super) fn left_out(&self) -> Vec<String> {
         let cache = self.cache.lock().ok();
         let judged = cache.as_ref().and_then(|cache| cache.judged.as_ref());
@@ -269,7 +271,7 @@ impl PgContext {
         removed.unwrap_or_default()
     }
 
-    /// Remembers a verdict.
+    /// Caches the result of a validation.
     pub(super) fn remember_judged(
         &self,
         given: BTreeMap<String, String>,
@@ -298,7 +300,7 @@ impl PgContext {
         })
     }
 
-    /// The same when the status says little: `pg_waldump` fails at the end of WAL by design.
+    /// Like [`Self::run`], but accepts any exit status: `pg_waldump` always fails at the end of the WAL.
     pub async fn run_any_status(
         &self,
         name: &str,
@@ -308,7 +310,7 @@ impl PgContext {
         self.run_with_input(name, args, Stdio::null(), limit).await
     }
 
-    /// The same with something to read.
+    /// Like [`Self::run_any_status`], with `input` as standard input.
     pub async fn run_with_input(
         &self,
         name: &str,
@@ -379,8 +381,7 @@ mod tests {
     use super::{in_path, parse_version};
     use std::path::PathBuf;
 
-    /// The guardian executes paths: a bare name is not found, and a container without `bin_dir` never
-    /// started its PostgreSQL.
+    /// The guardian does not search `PATH`, so it cannot start a program by its bare name.
     #[test]
     fn a_program_without_bin_dir_is_a_path() {
         let path = Some("/nonexistent:relative:/usr/bin:/bin".into());

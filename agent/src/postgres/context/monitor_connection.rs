@@ -1,11 +1,11 @@
-//! The open session that looks at the local PostgreSQL. Other parts of the driver use it when PostgreSQL refuses new
+//! The open monitoring session with the local PostgreSQL. Other parts of the driver use it when PostgreSQL rejects new
 //! logins.
 //!
-//! `ALTER USER postgres PASSWORD` without a change of the agent's configuration leaves sessions alone and refuses new
-//! ones. A standby must be promoted all the same, and a promotion needs to know that PostgreSQL has loaded its
-//! `synchronous_standby_names` (S3). What the kept session says of the configuration is as good as what a new one would
-//! say: the postmaster reads its files and signals its children before it accepts the connection that it then refuses,
-//! and a session takes note of that signal before its next statement.
+//! After `ALTER USER postgres PASSWORD` without a change of the agent's configuration, open sessions work and new ones
+//! fail. A standby must still be promotable, and a promotion must know that PostgreSQL has loaded
+//! `synchronous_standby_names` (S3). The monitoring session shows that as reliably as a new one: the postmaster reloads
+//! and signals its children before it accepts the connection that is then rejected, and a session handles that signal
+//! before its next statement.
 
 use crate::clock;
 use crate::log::Pauses;
@@ -13,10 +13,10 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 use tokio_postgres::Client;
 
-/// First pause between two lines about the refusal; it doubles.
+/// The first interval between two warnings about rejected logins. It doubles each time.
 const TELL: Duration = Duration::from_secs(60);
 
-/// A clone shares it. The lock is held for a copy only.
+/// A handle to the monitoring session. Clones of this value share the state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct MonitorConnection(Arc<Mutex<State>>);
 
@@ -29,31 +29,31 @@ struct State {
     confirmed: Option<Loaded>,
 }
 
-/// What a session has of the configuration files.
+/// The configuration that a session has loaded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Loaded {
-    /// When it last applied them, `pg_conf_load_time()`. A new session has the time of the postmaster.
+    /// `pg_conf_load_time()`. A new session inherits the postmaster's value.
     pub at: String,
     /// `synchronous_standby_names`.
     pub names: String,
 }
 
 impl MonitorConnection {
-    /// Keeps a session that was opened.
+    /// Registers a new monitoring session.
     pub fn note(&self, client: &Arc<Client>) {
         let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         state.client = Arc::downgrade(client);
     }
 
-    /// The session, if it still stands, for a short question.
+    /// The session, if it is still open. Use it only for short queries.
     pub fn session(&self) -> Option<Arc<Client>> {
         let state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let client = state.client.upgrade();
         client.filter(|client| !client.is_closed())
     }
 
-    /// Notes that a new session has seen these names, too. So they are the postmaster's, as long as the kept session has
-    /// not read the files again.
+    /// Records that a new session has seen the same `synchronous_standby_names`. The value is then known to be the
+    /// postmaster's, until the monitoring session reloads again.
     pub fn confirm(&self, loaded: Loaded) {
         let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         state.confirmed = Some(loaded);
@@ -65,7 +65,7 @@ impl MonitorConnection {
         state.confirmed.as_ref() == Some(loaded)
     }
 
-    /// The session, if it still stands, for somebody whose login was refused.
+    /// The session, if it is still open, as a substitute after a rejected login. Logs a rate-limited warning.
     pub fn instead(&self, refusal: &str) -> Option<Arc<Client>> {
         let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let client = state

@@ -1,4 +1,4 @@
-//! Measures how far a clone or a rewind is. The result is for people; no decision depends on it.
+//! Measures the progress of a clone or a rewind. It is only displayed; no decision depends on it.
 
 use proto::core::seen::{Job, JobEnd};
 use proto::overview::progress::{Estimate, Kind, Progress, parse_line};
@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Between two lines about the progress in the log.
+/// The interval between two progress messages in the log.
 const LOG_PAUSE: Duration = Duration::from_secs(60);
 
 /// How long a failure is shown. A member whose `reinit` was refused keeps running, and no later job would clear it.
@@ -103,7 +103,7 @@ impl Meter {
         }
     }
 
-    /// The size of the data directory. It counts only while the program reports nothing itself.
+    /// Records the size of the data directory, which is used only while the program reports no progress itself.
     pub(crate) fn counted(&self, bytes: u64) {
         let mut state = self.lock();
         if let Some(measured) = state.as_mut().filter(|m| m.progress.total_bytes.is_none()) {

@@ -1,7 +1,7 @@
 //! Pauses between attempts at a reload that keeps failing.
 //!
-//! The rules order the configuration again until PostgreSQL is known to have loaded it, and each attempt sends SIGHUP.
-//! Only the repetition of the same order with the same files waits, so a promotion or a corrected setting does not.
+//! The rules repeat their request until PostgreSQL is known to have loaded the configuration, and each attempt sends
+//! SIGHUP. Only an identical request with unchanged files is delayed, so a promotion or a corrected setting is not.
 
 use proto::core::decision::WantedConf;
 use proto::core::reason::Diagnosis;
@@ -41,7 +41,7 @@ impl Reloads {
         lasting.map(|failing| failing.why.clone())
     }
 
-    /// The last error, while this order must not be tried again. The pause is half of the time that it has been failing.
+    /// The last error, if it is too early to retry this request. The pause is half the time since its first failure.
     pub(crate) fn paused(&self, order: &WantedConf, now: MonoTime) -> Option<String> {
         let failing = self.lock();
         let failing = failing.as_ref().filter(|failing| failing.order == *order)?;

@@ -14,13 +14,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-/// One file; PostgreSQL itself has no limit, but a rewind must not wait for ever.
+/// The timeout for one file. PostgreSQL has none, but a rewind must not wait forever.
 pub(crate) const ONE_FILE_LIMIT: Duration = Duration::from_secs(60);
 
-/// All of them together.
+/// The timeout for archiving all remaining files.
 const ALL_FILES_LIMIT: Duration = Duration::from_secs(600);
 
-/// What a setting is without a running server; the answer of `postgres -C`.
+/// Reads a setting with `postgres -C`, which needs no running server.
 pub(crate) async fn setting(job: &JobCx, name: &str) -> Option<String> {
     let config = job.ctx().config();
     let dir = config.postgresql.data_dir.to_string_lossy().into_owned();
@@ -41,7 +41,7 @@ pub(crate) async fn setting(job: &JobCx, name: &str) -> Option<String> {
     }
 }
 
-/// Files that wait, oldest first; histories sort behind segments of their timeline's predecessor.
+/// The files that are waiting to be archived, oldest first. A history file sorts before the segments of its timeline.
 fn waiting(dir: &Path) -> Vec<String> {
     let status = dir.join("pg_wal/archive_status");
     let entries = std::fs::read_dir(status).into_iter().flatten().flatten();
@@ -119,7 +119,7 @@ pub(crate) async fn last_segment(job: &JobCx) -> Result<(), JobError> {
     Ok(())
 }
 
-/// Whether this file is archived now.
+/// Runs `archive_command` for one file. Returns whether it succeeded.
 async fn archive(job: &JobCx, command: &str, name: &str) -> Result<bool, JobError> {
     let dir = job.ctx().data_dir();
     let script = script(&dir, command, &format!("pg_wal/{name}"), name);
@@ -148,10 +148,10 @@ async fn archive(job: &JobCx, command: &str, name: &str) -> Result<bool, JobErro
     }
 }
 
-/// Where a file of the archive is put to see whether it is there; below the data directory.
+/// The temporary destination, relative to the data directory, for testing whether the archive has a file.
 const LOOK: &str = "pg_wal/garden.history";
 
-/// Whether the archive has this file, as `restore_command` tells within the limit.
+/// Whether `restore_command` can fetch this file within `limit`.
 pub(crate) async fn has(
     dir: &Path,
     restore: &str,
@@ -179,16 +179,15 @@ pub(crate) fn script(dir: &Path, command: &str, path: &str, name: &str) -> Tool 
     script
 }
 
-/// `%p` is the path below the data directory, `%f` the name, `%r` the file from which a recovery could
-/// begin anew, `%%` a per cent sign (PostgreSQL documentation, `archive_command` and
-/// `restore_command`).
+/// Expands `%p` (path), `%f` (file name), `%r` (file with the last restartpoint) and `%%` (PostgreSQL documentation,
+/// `archive_command` and `restore_command`).
 fn expand(command: &str, path: &str, name: &str) -> String {
     let mut text = String::with_capacity(command.len());
     let mut rest = command.chars();
     while let Some(c) = rest.next() {
         match (c, rest.clone().next()) {
             ('%', Some('p')) => text.push_str(path),
-            // As PostgreSQL has it for a history: nothing may be removed because of it.
+            // PostgreSQL passes this value for history files. It allows no cleanup of the archive.
             ('%', Some('r')) => text.push_str("000000000000000000000000"),
             ('%', Some('f')) => text.push_str(name),
             ('%', Some('%')) => text.push('%'),

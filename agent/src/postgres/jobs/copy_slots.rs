@@ -1,5 +1,5 @@
-//! Copying the leader's logical slots to a standby: read their files over SQL,
-//! stop, lay them down, start. Before the stop everything is looked at that could make a copy useless.
+//! Copies the leader's logical slots to a standby: reads their state files over SQL, stops PostgreSQL, writes the
+//! files, and starts it again. PostgreSQL is stopped only after checking that the copies can be used.
 
 use super::super::connect::{self, Role};
 use super::super::context::PgContext;
@@ -25,24 +25,24 @@ const REPLAY_LIMIT: Duration = Duration::from_secs(5);
 /// `SLOT_MAGIC` (PostgreSQL source, `slot.c`).
 const MAGIC: u32 = 0x0105_1CA1;
 
-/// Where `restart_lsn` lies in a state file: four words of header, the name, four words, in all versions
-/// from 11 to 18 (PostgreSQL source, `ReplicationSlotOnDisk`).
+/// The offset of `restart_lsn` in a state file. It follows a 16-byte header, the name and 16 more bytes in versions 11
+/// to 18 (PostgreSQL source, `ReplicationSlotOnDisk`).
 const RESTART_LSN: usize = 96;
 
-/// A logical slot as it lies on the leader's disk.
+/// A logical slot as stored on the leader's disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SlotFile {
-    /// Its name.
+    /// The slot's name.
     pub name: String,
-    /// `pg_replslot/<name>/state`; may lag behind what the leader knows, which only makes the copy
-    /// start further back.
+    /// The content of `pg_replslot/<name>/state`. It may be older than the slot in the leader's memory; the copy then
+    /// starts at an earlier position.
     pub state: Vec<u8>,
-    /// What the consumer has confirmed on the leader.
+    /// The slot's `confirmed_flush_lsn` on the leader.
     pub confirmed: Lsn,
 }
 
 impl SlotFile {
-    /// The WAL that decoding starts from; `None` for what is no state file of a slot.
+    /// The position where decoding starts; `None` if the state file is invalid.
     fn restart_lsn(&self) -> Option<Lsn> {
         let word = self.state.get(..4)?.try_into().ok()?;
         if u32::from_ne_bytes(word) != MAGIC {
@@ -89,7 +89,7 @@ pub(in crate::postgres) async fn run(
                 tracing::info!(slot = name, "logical slot copied from the leader");
                 copied.push(name);
             }
-            // Whatever became of the copy, the standby comes back.
+            // The standby is started again even if a slot could not be written.
             Err(err) => tracing::error!(slot = name, %err, "logical slot not copied"),
         }
     }
@@ -99,7 +99,7 @@ pub(in crate::postgres) async fn run(
     Ok(end)
 }
 
-/// Those whose WAL is here: decoding reads it from `pg_wal` alone, never from the archive.
+/// The slots whose WAL is in the local `pg_wal`. Decoding never reads the archive.
 async fn usable(job: &JobCx, slots: Vec<SlotFile>) -> Result<Vec<SlotFile>, JobError> {
     let segment = controldata::read_all(job.ctx()).await?.wal_segment;
     let dir = job.ctx().data_dir().join("pg_wal");
@@ -136,8 +136,8 @@ fn has_segment(names: &[String], lsn: Lsn, segment: u64) -> bool {
         .any(|name| name.len() == 24 && name.get(8..).is_some_and(|place| place == suffix))
 }
 
-/// Waits until everything that the consumers have confirmed is replayed here. A slot that is ahead of
-/// its server would skip what is written up to it after a promotion.
+/// Waits until this standby has replayed up to the slots' confirmed positions. After a promotion, a slot that is ahead
+/// of its server would skip new changes before its position.
 async fn replayed(job: &JobCx, slots: &[SlotFile]) -> Result<(), JobError> {
     let Some(goal) = slots.iter().map(|slot| slot.confirmed).max() else {
         return Ok(());
@@ -159,8 +159,8 @@ async fn replayed(job: &JobCx, slots: &[SlotFile]) -> Result<(), JobError> {
     }
 }
 
-/// Reads logical slots from the leader. Slots that are gone or invalidated are left out, and PostgreSQL's own
-/// failover slots (17 and later), which a copy would keep it from synchronising.
+/// Reads logical slots from the leader. Skips missing and invalidated slots, and failover slots (version 17 and later),
+/// because a copy would prevent PostgreSQL from synchronizing them.
 pub async fn fetch(
     ctx: &PgContext,
     leader: &Upstream,
@@ -197,13 +197,12 @@ pub async fn fetch(
     rows.iter().map(file).collect()
 }
 
-/// Puts copied slots into the data directory of a server that is stopped: PostgreSQL reads them when it
-/// starts. A directory without its file would keep PostgreSQL from starting, so both appear at once, by
-/// the name that PostgreSQL itself clears away when it was interrupted (`slot.c`, `CreateSlotOnDisk`).
-/// Blocks.
+/// Writes slots into the data directory of a stopped server. A slot directory without its state file would prevent a
+/// start, so it is built as `NAME.tmp` and then renamed. PostgreSQL removes such leftovers itself (`slot.c`,
+/// `CreateSlotOnDisk`). Does blocking I/O.
 pub fn install(data_dir: &Path, slots: &[SlotFile]) -> io::Result<()> {
     for slot in slots {
-        // The name becomes a path; PostgreSQL allows no others either.
+        // The name becomes a path, so accept only the characters that PostgreSQL allows in slot names.
         let plain = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'_';
         if slot.name.is_empty() || slot.name.len() > 63 || !slot.name.bytes().all(plain) {
             let text = format!("not a slot name: {:?}", slot.name);

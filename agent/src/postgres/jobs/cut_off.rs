@@ -1,8 +1,8 @@
-//! A standby's promise not to follow the old leader any more (S19). It is stored on disk, then the standby disconnects,
-//! and then it reads where its WAL ends.
+//! The cut-off of a standby from the old leader (S19). The standby records the cut-off on disk, disconnects, and then
+//! reads where its WAL ends. The other updates of the state file are here too.
 //!
-//! Nothing here is undone when a later step fails: a promise that was stored holds until it is
-//! withdrawn, and the member streams from nobody meanwhile ([`Shared::conf_state`]).
+//! A failed step undoes nothing: a stored cut-off is in force until it is withdrawn, and the standby does not replicate
+//! meanwhile ([`Shared::conf_state`]).
 
 use super::reload;
 use crate::clock;
@@ -24,21 +24,21 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tokio_postgres::Client;
 
-/// A promise that takes longer has failed; the old primary's lease is about to run out anyway.
+/// The timeout for a cut-off. By then the old primary's lease is expiring anyway.
 const LIMIT: Duration = Duration::from_secs(10);
 
-/// A WAL receiver that is still there this long after the reload is ended. The startup process ends it
-/// by itself only when it needs more WAL, which a standby that replays a backlog does not.
+/// A WAL receiver that still runs this long after the reload is terminated. The startup process stops the receiver only
+/// when it needs more WAL, which is not the case while it replays a backlog.
 const LINGER: Duration = Duration::from_millis(200);
 
-/// How long one attempt waits for the end of the WAL on our own disk. A standby that was restarted may need longer; it
-/// is asked again.
+/// How long one attempt waits for replay to reach the end of the local WAL. If a restarted standby needs longer, the
+/// rules retry.
 const BACKLOG_LIMIT: Duration = Duration::from_secs(5);
 
-/// Looks in a row that must find no WAL receiver: one that is starting shows up between two of them.
+/// The number of consecutive checks that must find no WAL receiver. A single check can miss one that is starting.
 const ABSENT_LOOKS: u32 = 3;
 
-/// Stores the promise and cuts the stream; returns what to write to `/fence/<me>`.
+/// Stores the cut-off and stops replication. Returns the value for `/fence/<me>`.
 pub(crate) async fn give(shared: &Shared, epoch: Epoch) -> Result<FencePromise, String> {
     let work = async {
         let wal_epoch = store(shared, epoch).await?;
@@ -70,7 +70,7 @@ pub(crate) async fn give(shared: &Shared, epoch: Epoch) -> Result<FencePromise, 
         .unwrap_or_else(|_| Err(late()))
 }
 
-/// Forgets the promise on disk, if it is not one of a later epoch.
+/// Removes the cut-off from disk, unless it belongs to a later epoch.
 pub(crate) async fn withdraw(shared: &Shared, epoch: Epoch) -> Result<(), String> {
     change(shared, move |state, torn| {
         if torn || state.promised.is_some_and(|promised| promised <= epoch) {
@@ -81,7 +81,7 @@ pub(crate) async fn withdraw(shared: &Shared, epoch: Epoch) -> Result<(), String
     .map(drop)
 }
 
-/// Keeps the epoch of the received WAL; it never falls.
+/// Stores the epoch of the received WAL. The stored value never decreases.
 pub(crate) async fn note_wal_epoch(shared: Arc<Shared>, epoch: Epoch) -> Result<(), String> {
     change(&shared, move |state, _| {
         state.wal_epoch = state.wal_epoch.max(epoch)
@@ -90,7 +90,7 @@ pub(crate) async fn note_wal_epoch(shared: Arc<Shared>, epoch: Epoch) -> Result<
     .map(drop)
 }
 
-/// Keeps the tenure in which we lead; our WAL is of its epoch.
+/// Stores the epoch in which this member is the leader, which is also the epoch of its WAL.
 pub(crate) async fn note_led(shared: Arc<Shared>, led: Led) -> Result<(), String> {
     change(&shared, move |state, _| {
         state.wal_epoch = state.wal_epoch.max(led.epoch);
@@ -100,7 +100,7 @@ pub(crate) async fn note_led(shared: Arc<Shared>, led: Led) -> Result<(), String
     .map(drop)
 }
 
-/// Keeps that time was promised to a primary without etcd (S20). Whoever asks is told only when this has ended.
+/// Stores a failsafe grant (S20). The primary may receive the grant only after this has succeeded.
 pub(crate) async fn promise_time(shared: &Shared, at: MonoTime) -> Result<(), String> {
     let kept = KeptTime {
         boot: clock::boot(),
@@ -111,7 +111,7 @@ pub(crate) async fn promise_time(shared: &Shared, at: MonoTime) -> Result<(), St
         .map(drop)
 }
 
-/// Keeps that no time is promised, unless it was after `before`: the order may come late.
+/// Removes the stored failsafe grant, unless it was given after `before`: a new grant may have overtaken this request.
 pub(crate) async fn forget_time_promised(
     shared: Arc<Shared>,
     before: MonoTime,
@@ -129,7 +129,7 @@ pub(crate) async fn forget_time_promised(
     .map(drop)
 }
 
-/// Stores the promise; returns the epoch of our WAL.
+/// Stores the cut-off, and returns the epoch of the local WAL.
 async fn store(shared: &Shared, epoch: Epoch) -> Result<Epoch, String> {
     let state = change(shared, move |state, torn| {
         let earlier = state.promised.filter(|_| !torn);
@@ -139,8 +139,7 @@ async fn store(shared: &Shared, epoch: Epoch) -> Result<Epoch, String> {
     Ok(state.wal_epoch)
 }
 
-/// Reads, changes and stores the durable state. The second argument of `edit` says that what was there
-/// could not be read.
+/// Reads, changes and writes the state file. The second argument of `edit` is `true` if the file was unreadable.
 async fn change(
     shared: &Shared,
     edit: impl FnOnce(&mut pgdata::DurableState, bool) + Send + 'static,
@@ -162,7 +161,7 @@ async fn change(
     done.map_err(|err| chain(&err))
 }
 
-/// Writes a configuration without a source and sees the WAL receiver gone.
+/// Loads a configuration without an upstream, and waits until the WAL receiver has exited.
 async fn cut(shared: &Shared, client: &Client) -> Result<(), String> {
     let state = shared.conf_state(true, &Upstream::None);
     shared.write_conf(&state).await.map_err(|err| chain(&err))?;
@@ -187,9 +186,9 @@ async fn cut(shared: &Shared, client: &Client) -> Result<(), String> {
     Ok(())
 }
 
-/// The frozen position: what was received or replayed, the larger, and its timeline. A walsender of
-/// this standby names both together; without one, the timeline is the newest that the control file has
-/// met, which lags behind until the next restartpoint.
+/// The timeline and the final WAL position: the greater of the received and the replayed position. The timeline comes
+/// from a local replication connection. If that fails, it comes from the control file, which lags until the next
+/// restartpoint.
 async fn position(shared: &Shared, client: &Client) -> Result<(Timeline, Lsn), String> {
     let lsn = end_of_wal(shared, client).await?;
     let row = client
@@ -217,8 +216,8 @@ async fn position(shared: &Shared, client: &Client) -> Result<(Timeline, Lsn), S
     }
 }
 
-/// The end of the WAL that this standby holds. After a restart replay may have reached far less, and a promise that
-/// says too little hides acknowledged commits (S3).
+/// The end of this standby's WAL. After a restart, replay may be far behind it, and a cut-off with too low a position
+/// would hide acknowledged commits (S3).
 async fn end_of_wal(shared: &Shared, client: &Client) -> Result<Lsn, String> {
     let query = format!(
         "SELECT pg_catalog.pg_last_wal_receive_lsn()::text, pg_catalog.pg_last_wal_replay_lsn()::text, {STARTUP}"

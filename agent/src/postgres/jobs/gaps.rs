@@ -1,4 +1,4 @@
-//! History files for the numbers of timelines that were skipped, in the archive.
+//! Archives placeholder history files for skipped timeline numbers.
 //!
 //! A restore with `recovery_target_timeline = latest` tries the history files in the archive one after the other, and
 //! stops at the first number that is missing (PostgreSQL source, `findNewestTimeLine`). A promotion may skip a number
@@ -23,17 +23,17 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-/// The first pause; each is twice as long as the one before.
+/// The first pause between attempts. It doubles each time.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// The longest.
+/// The longest pause between attempts.
 const PAUSE_MAX: Duration = Duration::from_secs(600);
 
-/// Without a `restore_command` nobody can say whether a file is in the archive already, which is why most
-/// commands refuse it: after so many refusals it counts as there.
+/// Most archive commands reject a file that is already archived, and without a `restore_command` the agent cannot check
+/// for that. After this many attempts it assumes that the file is in the archive.
 const TRIES_MAX: u32 = 10;
 
-/// What the server says of its archive.
+/// The primary's timeline and archive settings.
 struct Archive {
     timeline: Timeline,
     store: String,
@@ -41,7 +41,7 @@ struct Archive {
     restore: String,
 }
 
-/// Fills them in the background, if this is not under way already.
+/// Starts archiving the missing history files in the background, unless that is already in progress.
 pub(crate) fn fill(shared: &Shared) {
     if shared.filling.swap(true, Ordering::Relaxed) {
         return;
@@ -74,7 +74,7 @@ async fn until_whole(ctx: &PgContext) {
     }
 }
 
-/// `false`: it is too early.
+/// Returns `true` when no history file is missing, and `false` if the caller must try again later.
 async fn attempt(ctx: &PgContext, tries: u32) -> Result<bool, String> {
     let Ok(asked) = ask(ctx).await else {
         return Ok(false);
@@ -122,7 +122,7 @@ async fn ask(ctx: &PgContext) -> Result<Option<Archive>, Box<dyn std::error::Err
     }))
 }
 
-/// The mark by which PostgreSQL knows what is archived, or is to be.
+/// The path of the history file's `.ready` or `.done` file in `archive_status`.
 fn status(dir: &Path, number: Timeline, mark: &str) -> PathBuf {
     let name = history::name(number);
     dir.join(format!("pg_wal/archive_status/{name}.{mark}"))
@@ -139,7 +139,8 @@ async fn is_there(dir: &Path, archive: &Archive, number: Timeline) -> Result<boo
     found.map_err(|err| chain(&err))
 }
 
-/// `false`: the archiver has it now.
+/// Archives one history file. Returns `false` if it is not archived yet, for example because it is queued for
+/// PostgreSQL's archiver.
 async fn store(
     dir: &Path,
     archive: &Archive,
@@ -149,7 +150,8 @@ async fn store(
     let (name, taken) = (history::name(number), dir.to_owned());
     on_disk(move || history::prepare_for_archive(&taken, number)).await?;
     if archive.library {
-        // It stops at a file that is there with another content: it gets only what is known not to be there.
+        // The archiver gets stuck on a file that the archive has with different content, so only files known to be
+        // missing are queued.
         let mark = status(dir, number, "ready");
         let known = !archive.restore.is_empty();
         on_disk(move || {

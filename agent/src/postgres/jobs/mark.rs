@@ -1,7 +1,7 @@
 //! Keeps a data directory marked as "not to be started" while a program fills it (S18).
 //!
-//! When either function returns, the mark is inside the directory, unless that is empty. The caller removes it when the
-//! whole job has succeeded.
+//! When either function returns, the marker file is inside the directory, unless the directory is empty. The caller
+//! removes the marker when the whole job has succeeded.
 
 use super::wipe::unescape;
 use crate::postgres::pgdata::{self, outside};
@@ -10,8 +10,8 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::time::Duration;
 
-/// How soon the mark follows a change of the directory. PostgreSQL's programs write `pg_control`, without which nothing
-/// starts, much later than their first file.
+/// How often the marker file is checked and written. That is soon enough: PostgreSQL cannot start without `pg_control`,
+/// which its programs write long after their first file.
 const POLL: Duration = Duration::from_millis(10);
 
 /// Runs `initdb` or `pg_basebackup`. Both refuse a directory that is not empty, so the mark is written as soon as their

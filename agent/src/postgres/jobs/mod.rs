@@ -1,4 +1,10 @@
-//! The jobs that change the local PostgreSQL or its data directory, and their steps. One job runs at a time.
+//! The jobs that change the local PostgreSQL or its data directory. One job runs at a time, and can be cancelled.
+//!
+//! * Creating and removing data: `bootstrap`, `clone`, `rewind`, [`wipe`]. `lost` first saves diverged WAL.
+//! * Changing the server's state: `start`, `stop`, `promote`, `follow`, [`copy_slots`].
+//! * Steps that also run outside a job: `reload`, `cut_off`, `gaps`.
+//!
+//! The other modules are steps and checks of these jobs.
 
 pub(crate) mod archive;
 pub(crate) mod bootstrap;

@@ -1,5 +1,4 @@
-//! Promotion: the operator's `pre_promote`, the order, and a wait until the
-//! server is out of recovery.
+//! Promotion: runs `pre_promote`, requests the promotion, and waits until the server has left recovery.
 
 use super::gaps;
 use super::start;
@@ -23,23 +22,24 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tokio_postgres::Client;
 
-/// How often the server is asked whether it is out of recovery: 50 ms is what a promotion takes.
+/// The polling interval for the end of recovery. A promotion takes about 50 ms.
 const OUT_POLL: Duration = Duration::from_millis(10);
 
-/// How long the kept session may take for an answer before a new one is opened.
+/// If the monitoring session does not respond within this time, a new session is opened.
 const KEPT_LIMIT: Duration = Duration::from_millis(50);
 
-/// A promotion that takes longer says what it waits for: so long until the first time, then with twice the pause.
+/// After this time, a promotion reports what it is waiting for. The interval then doubles.
 const TELL_FIRST: Duration = Duration::from_secs(3);
 
-/// The same for the operator's script.
+/// After this time, a running `pre_promote` is reported. The interval then doubles.
 const TELL_PRE_PROMOTE: Duration = Duration::from_secs(30);
 
 /// How long a query may hold up the replay that a promotion needs.
 const CONFLICT_GRACE: Duration = Duration::from_millis(500);
 
-/// Ends the sessions for which the startup process waits. For a lock `pg_locks` shows them (`pg_blocking_pids` knows
-/// nothing of that process); for a snapshot or a pinned buffer it may be any session in a transaction.
+/// Terminates the sessions that block the startup process. Lock holders are found in `pg_locks`, because
+/// `pg_blocking_pids` does not cover that process. For a snapshot or buffer pin conflict, all sessions in a transaction
+/// are terminated.
 const END_CONFLICTING: &str = "\
 WITH startup AS (SELECT pid, wait_event_type, wait_event FROM pg_catalog.pg_stat_activity WHERE backend_type = 'startup') \
 SELECT a.pid, COALESCE(a.usename::text, ''), pg_catalog.pg_terminate_backend(a.pid) \
@@ -50,11 +50,11 @@ WHERE a.backend_type = 'client backend' AND a.pid <> pg_catalog.pg_backend_pid()
   ELSE (s.wait_event LIKE 'RecoveryConflict%' OR s.wait_event IN ('BufferPin', 'BufferCleanup')) \
     AND a.xact_start IS NOT NULL END";
 
-/// The longest pause.
+/// The longest interval between two reports about a slow promotion.
 const TELL_MAX: Duration = Duration::from_secs(300);
 
-/// [`proto::core::seen::Job::Promote`]. It has no limit of its own: how long the cluster waits for this
-/// member is decided where others can be asked (`core/rules/lead/promotion/mod.rs`), and ends the job.
+/// [`proto::core::seen::Job::Promote`]. The job has no timeout. The rules, which know the other members, cancel it if
+/// it takes too long (`core/rules/lead/promotion/mod.rs`).
 pub(crate) async fn run(job: &JobCx, above: Timeline) -> Result<JobEnd, JobError> {
     pre_promote(job).await?;
     job.check()?;
@@ -64,7 +64,7 @@ pub(crate) async fn run(job: &JobCx, above: Timeline) -> Result<JobEnd, JobError
     let dir = job.ctx().data_dir();
     job.blocking(move || history::occupy(&dir, above)).await?;
     for slot in job.shared.unproved.borrow().iter() {
-        // Availability comes first: the operator decides what becomes of its consumer.
+        // An unverified slot does not prevent the promotion, because availability comes first.
         tracing::warn!(
             slot,
             "this copy of a logical slot may not be usable: its consumer may have to start again"
@@ -84,7 +84,7 @@ pub(crate) async fn run(job: &JobCx, above: Timeline) -> Result<JobEnd, JobError
     Ok(end)
 }
 
-/// A failure here leaves everything as it was.
+/// Runs `pre_promote`. If the script fails, PostgreSQL has not been changed.
 async fn pre_promote(job: &JobCx) -> Result<(), JobError> {
     let config = job.ctx().config();
     let Some(command) = &config.postgresql.pre_promote else {
@@ -97,7 +97,7 @@ async fn pre_promote(job: &JobCx) -> Result<(), JobError> {
     let Some(script) = Tool::from_words(&words) else {
         return Ok(());
     };
-    // Without a limit: it may be a person who makes sure that the old primary is off.
+    // No timeout: the script may wait for a person to confirm that the old primary is down.
     let said = tokio::select! {
         said = job.tool(script.told()) => said,
         never = tell_of_pre_promote(job) => match never {},
@@ -111,7 +111,7 @@ async fn pre_promote(job: &JobCx) -> Result<(), JobError> {
     }
 }
 
-/// The whole cluster waits for it.
+/// Warns at growing intervals while `pre_promote` runs, because the cluster has no primary meanwhile.
 async fn tell_of_pre_promote(job: &JobCx) -> Infallible {
     let (began, mut pause) = (Instant::now(), TELL_PRE_PROMOTE);
     loop {
@@ -126,7 +126,8 @@ async fn tell_of_pre_promote(job: &JobCx) -> Infallible {
     }
 }
 
-/// The kept session if it answers at once, since a login takes 10 to 25 ms in which nobody can write; else a new one.
+/// The monitoring session if it responds at once, otherwise a new session. A login would prolong the outage by 10 to 25
+/// ms.
 async fn session(job: &JobCx) -> Result<Arc<Client>, ConnectError> {
     if let Some(kept) = job.ctx().kept.session()
         && let Ok(Ok(_)) = tokio::time::timeout(KEPT_LIMIT, in_recovery(&kept)).await
@@ -144,7 +145,7 @@ async fn order(job: &JobCx) -> Result<Option<Arc<Client>>, JobError> {
             if !in_recovery(&client).await? {
                 return Ok(Some(client));
             }
-            // Without waiting: the wait below notices a dead process and a cancelled job.
+            // `pg_promote` does not wait, because `wait_out_of_recovery` also notices a crash and a cancelled job.
             client
                 .query_one("SELECT pg_catalog.pg_promote(false)", &[])
                 .await?;
@@ -163,8 +164,8 @@ async fn order(job: &JobCx) -> Result<Option<Arc<Client>>, JobError> {
     }
 }
 
-/// Asks until the server is out of recovery. A session that breaks is opened again. `tell`: how the phases
-/// begin that say, with growing pauses, what is waited for.
+/// Polls until the server has left recovery, and reconnects if necessary. With `tell`, sessions that block replay are
+/// terminated, and the reason for a delay is reported as a job phase with that prefix.
 pub(crate) async fn wait_out_of_recovery(
     job: &JobCx,
     mut client: Option<Arc<Client>>,
@@ -230,7 +231,7 @@ async fn in_production(job: &JobCx) -> bool {
     control.is_ok_and(|control| control.state == ControlState::InProduction)
 }
 
-/// What holds a promotion up, for people.
+/// Describes what delays the promotion.
 async fn waits_for(client: Option<&Client>) -> String {
     let Some(client) = client else {
         return "PostgreSQL takes no session to say what it waits for".into();

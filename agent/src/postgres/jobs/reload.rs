@@ -1,9 +1,8 @@
-//! Having PostgreSQL load its files, and knowing that it has.
+//! Reloads PostgreSQL's configuration, and verifies that it was applied.
 //!
-//! One unknown name or syntax error in any file, also in one that an operator's file includes, and
-//! PostgreSQL applies nothing of all of them; it says so in its own log and in `pg_file_settings`, and
-//! `pg_conf_load_time()` stands still. What we need of a reload must not hang on that: a member could neither be
-//! promoted nor follow a new leader.
+//! After one unknown parameter or syntax error in any included file, PostgreSQL applies no change at all. It reports
+//! that in its log and in `pg_file_settings`, and `pg_conf_load_time()` does not advance. The agent's settings must
+//! still be applied, or the member could neither be promoted nor follow a new leader.
 
 use super::gaps;
 use super::stop;
@@ -25,19 +24,19 @@ use tokio_postgres::Client;
 /// connections; only a stuck disk makes that slow.
 const LIMIT: Duration = Duration::from_secs(2);
 
-/// A reload that is not seen by then may have been refused. Milliseconds are normal.
+/// A reload normally takes milliseconds. After this time, the files are checked for errors.
 const SUSPICIOUS: Duration = Duration::from_millis(200);
 
-/// How long the kept session may take for an answer, before new ones are used.
+/// If the monitoring session does not respond within this time, new sessions are used.
 const KEPT_LIMIT: Duration = Duration::from_millis(200);
 
-/// How often the kept session is asked whether it has read the files.
+/// How often the monitoring session is polled for the reload.
 const KEPT_POLL: Duration = Duration::from_millis(3);
 
 const RELOAD: &str = "SELECT pg_catalog.pg_reload_conf()";
 
-/// Sends SIGHUP and waits until new sessions see the new files; then every other process has been told,
-/// too, since the postmaster passes the signal on before it accepts the next session.
+/// Sends SIGHUP and waits until new sessions see the new configuration. All other processes have then been signalled
+/// too, because the postmaster forwards the signal before it accepts the next connection.
 pub(crate) async fn reload(shared: &Shared, state: &ConfState) -> Result<(), ConnectError> {
     let done = reload_and_prove(shared, state).await;
     if done.is_err() {
@@ -46,8 +45,8 @@ pub(crate) async fn reload(shared: &Shared, state: &ConfState) -> Result<(), Con
     done
 }
 
-/// [`reload`] of a standby for another source of WAL. A stream that is cut must be known to stay cut. One that begins shows
-/// by itself, so it is enough that the files were applied, and that takes no login.
+/// Reloads a standby whose upstream has changed. Stopping replication is verified with a new session, as in [`reload`].
+/// The start of replication is visible in the samples, so it needs no login.
 pub(crate) async fn for_source(shared: &Shared, state: &ConfState) -> Result<(), ConnectError> {
     let proved = !shared.names_unproved.load(Ordering::Relaxed);
     if state.upstream.streams() && proved && load_with_same_names(shared, state).await.is_some() {
@@ -56,7 +55,8 @@ pub(crate) async fn for_source(shared: &Shared, state: &ConfState) -> Result<(),
     reload(shared, state).await
 }
 
-/// `None` unless the kept session applies the files, and its synchronous standby names stay as they are.
+/// Reloads through the monitoring session. Returns `None` unless the files were applied and `synchronous_standby_names`
+/// is unchanged.
 async fn load_with_same_names(shared: &Shared, state: &ConfState) -> Option<()> {
     let kept = &shared.ctx.kept;
     let session = kept.session()?;
@@ -88,16 +88,17 @@ async fn reload_and_prove(shared: &Shared, state: &ConfState) -> Result<(), Conn
     prove_names(shared).await
 }
 
-/// The usual way: writes may be waiting for this reload, and a login takes longer than all the rest. `None` if it proves
-/// nothing.
+/// The fast path of a reload, with only one login: commits may be waiting, and a login is the slowest step. Returns
+/// `None` if the reload could not be verified.
 ///
-/// `pg_reload_conf()` returns when the signal is sent, so the postmaster reads its files and signals its children before
-/// it starts the next session. The kept session then has read them, too, and says whether they were applied.
+/// `pg_reload_conf()` returns when the signal is sent, so the postmaster reloads and signals its children before it
+/// starts the next session. The monitoring session then shows whether the files were applied.
 async fn load_with_one_login(shared: &Shared, state: &ConfState) -> Option<()> {
     let kept = &shared.ctx.kept;
     let session = kept.session()?;
     let look_over_kept = async || timeout(KEPT_LIMIT, loaded(&session)).await.ok()?.ok();
-    // After somebody else's signal it may have read the new files already, and tells nothing of what was in force.
+    // After a SIGHUP from elsewhere, the session may already have loaded the new files, and would not show the previous
+    // value.
     let before = look_over_kept()
         .await
         .filter(|seen| kept.is_confirmed(seen))?;
@@ -109,7 +110,7 @@ async fn load_with_one_login(shared: &Shared, state: &ConfState) -> Option<()> {
     (after.at != before.at && after.names == new.names).then(|| kept.confirm(after))
 }
 
-/// See [`prove_names`].
+/// Records that a standby's `synchronous_standby_names` becomes non-empty, which [`prove_names`] must verify.
 fn note_first_names(shared: &Shared, state: &ConfState, before: &Loaded) {
     let names = state.sync_names.as_deref().unwrap_or_default();
     if state.standby && before.names.is_empty() && !names.is_empty() {
@@ -117,10 +118,10 @@ fn note_first_names(shared: &Shared, state: &ConfState, before: &Loaded) {
     }
 }
 
-/// Whether commits wait for standbys at all is a flag that the checkpointer sets when it has read the names, which
-/// takes seconds where it is busy. A server that is promoted before that acknowledges commits that it has alone (S3).
-/// The checkpointer reads its configuration before each checkpoint; the first of two may have begun before the signal
-/// came. On a standby the second costs nothing.
+/// Waits until the checkpointer has loaded `synchronous_standby_names`. Commits wait for standbys only after the
+/// checkpointer has set a shared flag, which can take seconds when it is busy. A server promoted earlier would
+/// acknowledge unreplicated commits (S3). The checkpointer reloads before each checkpoint. Two are requested, because
+/// the first may have begun before the signal; on a standby the second costs nothing.
 async fn prove_names(shared: &Shared) -> Result<(), ConnectError> {
     if !shared.names_unproved.load(Ordering::Relaxed) {
         return Ok(());
@@ -134,7 +135,7 @@ async fn prove_names(shared: &Shared) -> Result<(), ConnectError> {
     Ok(())
 }
 
-/// A restartpoint writes all that is dirty.
+/// The timeout for each of those checkpoints. It is long, because a restartpoint writes all dirty buffers.
 const PROOF_LIMIT: Duration = Duration::from_secs(300);
 
 async fn on_disk<T: Send + 'static>(
@@ -177,7 +178,7 @@ async fn applied(shared: &Shared, before: &str, limit: Duration) -> Result<bool,
     Ok(false)
 }
 
-/// What a new session sees: it is forked by the postmaster as it is now.
+/// The configuration of a new session, which is the postmaster's current configuration.
 async fn look(shared: &Shared) -> Result<Loaded, ConnectError> {
     let client = connect::superuser(&shared.ctx).await?;
     let seen = loaded(&client).await;
@@ -194,14 +195,14 @@ async fn loaded(client: &Client) -> Result<Loaded, tokio_postgres::Error> {
     })
 }
 
-/// Asks over a new session.
+/// Runs a query in a new session.
 async fn ask(shared: &Shared, sql: &str) -> Result<Vec<tokio_postgres::Row>, ConnectError> {
     let client = connect::superuser(&shared.ctx).await?;
     let rows = client.query(sql, &[]).await;
     rows.map_err(|err| ConnectError::Other(chain(&err)))
 }
 
-/// The first thing that PostgreSQL does not understand in its files.
+/// The first error in `pg_file_settings`.
 async fn complaint(shared: &Shared) -> Result<Option<String>, ConnectError> {
     let rows = ask(
         shared,
@@ -212,7 +213,8 @@ async fn complaint(shared: &Shared) -> Result<Option<String>, ConnectError> {
     Ok(rows.first().and_then(|row| row.try_get(0).ok()))
 }
 
-/// What is in force of the files that ours includes. Where our own session overrides a setting, the file has to tell.
+/// The current values of the settings that come from included files. If the agent's session overrides a setting, its
+/// value is read from `pg_file_settings`.
 const FROM_INCLUDED: &str = "\
 WITH own AS (SELECT pg_catalog.current_setting('config_file') AS main, \
   pg_catalog.current_setting('data_directory') || '/postgresql.auto.conf' AS auto) \
@@ -224,8 +226,8 @@ SELECT s.name, f.setting FROM own, pg_catalog.pg_file_settings f \
   WHERE f.error IS NULL AND f.sourcefile NOT IN (main, auto) \
   AND s.source IN ('client', 'user', 'database', 'database user', 'session')";
 
-/// Has PostgreSQL load our settings with what is in force of the operator's files, and puts the include
-/// back: once its line is mended, the next reload takes it.
+/// Reloads with the operator's broken include file replaced by its current values. The include line is then restored,
+/// so that a later reload reads the corrected file.
 async fn load_without_includes(
     shared: &Shared,
     before: &str,
@@ -252,7 +254,7 @@ async fn load_without_includes(
     }
     let done = match applied(shared, before, LIMIT).await {
         Ok(true) => {
-            // Each process reads the files by itself, and has to find what the postmaster has found.
+            // Each process reads the files itself, so they must not change until all have done so.
             tokio::time::sleep(SETTLE_TIME).await;
             prove_names(shared).await.map(|()| true)
         }

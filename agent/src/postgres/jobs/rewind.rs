@@ -1,9 +1,8 @@
 //! `pg_rewind`, and the crash recovery before it.
 //!
-//! An interrupted rewind leaves pages of two histories behind an old control file, which PostgreSQL
-//! would happily start (S18). `pg_rewind` removes every regular file that the source does not have, a
-//! mark of ours included; but it looks at regular files, directories and links only. So the mark that
-//! lies in the directory while it works is a FIFO ([`pgdata::REWINDING_FIFO`]).
+//! An interrupted rewind leaves pages of two timelines with the old control file, and PostgreSQL would start on them
+//! (S18). `pg_rewind` would delete a regular marker file, because the source does not have it. It ignores special
+//! files, so the marker is a FIFO ([`pgdata::REWINDING_FIFO`]).
 
 use super::archive;
 use super::lost;
@@ -28,11 +27,11 @@ use std::path::Path;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long the source may take to have its timeline in its control file; its own agent orders a
-/// checkpoint right after the promotion.
+/// How long to wait for the source's first checkpoint on its new timeline. Its agent requests one right after the
+/// promotion.
 const SOURCE_CHECKPOINT_LIMIT: Duration = Duration::from_secs(30);
 
-/// How often it is asked.
+/// How often the source is polled for that checkpoint.
 const SOURCE_POLL: Duration = Duration::from_millis(200);
 
 /// [`proto::core::seen::Job::Rewind`]. PostgreSQL may still run if the job ends before `pg_rewind` is needed.
@@ -41,7 +40,7 @@ pub(crate) async fn run(job: &JobCx, source: &Upstream) -> Result<JobEnd, JobErr
     source_is_ready(job, source).await?;
     let limit = job.ctx().config().postgresql.pg_ctl_timeout;
     let stop = Stop::fast(Some(limit));
-    // Before the checkpoint of a stop or of crash recovery can remove segments.
+    // Save diverged WAL first, because the checkpoint of a shutdown or of crash recovery can remove segments.
     lost::keep(job, source, By::Agent, &stop).await?;
     stop::halt(job, &stop).await?;
     if !tells_its_timeline(&controldata::read(job.ctx()).await?) {
@@ -53,16 +52,16 @@ pub(crate) async fn run(job: &JobCx, source: &Upstream) -> Result<JobEnd, JobErr
     Ok(JobEnd::Done)
 }
 
-/// Whether `pg_rewind` finds in the control file on which timeline the WAL ends. Before PostgreSQL 16 it
-/// looks at the last checkpoint alone, and a standby that went on to another timeline has none there: "no
-/// rewind required", for ever. Single-user recovery goes as far and ends with a checkpoint.
+/// Whether `pg_rewind` can read the last timeline from the control file. Before PostgreSQL 16 it uses only the last
+/// checkpoint, so for a standby that has switched timelines since then it always reports "no rewind required".
+/// Single-user recovery fixes that, because it ends with a checkpoint.
 fn tells_its_timeline(control: &ControlData) -> bool {
     let clean = [ControlState::ShutDown, ControlState::ShutDownInRecovery];
     clean.contains(&control.state) && control.min_recovery_timeline <= control.timeline
 }
 
-/// It must be out of recovery, with a checkpoint on its own timeline: `pg_rewind` reads the timeline
-/// from the control file, and finds no divergence before that.
+/// Checks that the source is a primary, and waits for a checkpoint on its current timeline. `pg_rewind` reads the
+/// timeline from the control file, and would find no divergence before that checkpoint.
 async fn source_is_ready(job: &JobCx, source: &Upstream) -> Result<(), JobError> {
     let client = lineage::session(job.ctx(), source)
         .await
@@ -134,10 +133,10 @@ fn unavailable(why: &str) -> JobError {
     JobError::Failed(Failure::SourceUnavailable(why.to_owned()))
 }
 
-/// How long one file from the archive may take before people are told of it; doubled each time.
+/// A warning is logged when restoring one file takes this long. The threshold then doubles.
 const ARCHIVE_PATIENCE: Duration = Duration::from_secs(60);
 
-/// How often is looked for that.
+/// How often the agent checks whether `pg_rewind` is waiting for `restore_command`.
 const ARCHIVE_POLL: Duration = Duration::from_secs(5);
 
 async fn rewind(job: &JobCx, source: &Upstream) -> Result<(), JobError> {
@@ -147,8 +146,8 @@ async fn rewind(job: &JobCx, source: &Upstream) -> Result<(), JobError> {
         .await
         .map_err(|err| JobError::source(&err))?;
     let version = job.ctx().major_version().await?;
-    // `pg_rewind` reads `restore_command` from the configuration files, where a promise to follow nobody has emptied it
-    // (S19). The next start writes them for what holds then.
+    // `pg_rewind` reads `restore_command` from the configuration files, where a cut-off has cleared it (S19). The next
+    // start rewrites the files.
     let state = job.shared.conf_state(false, &Upstream::None);
     job.shared.write_conf(&state).await?;
     let archive = archive::setting(job, "restore_command").await;
@@ -187,7 +186,7 @@ async fn rewind(job: &JobCx, source: &Upstream) -> Result<(), JobError> {
             );
             job.blocking(move || {
                 super::clone::own_state(&dir, promise)?;
-                // It is consistent only after it has received more WAL: never to start without.
+                // A rewound server is consistent only after replaying the source's WAL, so it must start as a standby.
                 std::fs::write(dir.join("standby.signal"), "")?;
                 pgdata::clear_rewinding(&dir)
             })
@@ -208,12 +207,11 @@ async fn rewind(job: &JobCx, source: &Upstream) -> Result<(), JobError> {
     }
 }
 
-/// `pg_rewind` waits for its `restore_command` without a limit and without a word, so people are told: it
-/// may be that the archive does not answer. Nothing is ended for it, since nobody knows how long a
-/// good one takes.
+/// Warns while `pg_rewind` waits for `restore_command`, which it does silently and without a timeout. The command is
+/// not terminated, because a working archive may also be slow.
 async fn tell_of_a_silent_archive(dir: &Path, has_archive: bool) {
     if !has_archive {
-        // Whoever ends first ends the rewind.
+        // Never returns, because the caller's `select!` would then drop the rewind.
         return std::future::pending().await;
     }
     let (mut patience, mut seen) = (ARCHIVE_PATIENCE, None);
@@ -251,8 +249,8 @@ fn before_any_change(said: String) -> JobError {
     JobError::caused(Failure::Other(lacks_wal(&said).unwrap_or(said)), cause)
 }
 
-/// Says what to do when `pg_rewind` lacks old WAL; it says in several lines what it has tried. The text of
-/// `restore_command` is left out, because it may contain a key and everybody may read why a job has failed.
+/// Summarizes the output of a `pg_rewind` that lacks old WAL, and adds advice. The text of `restore_command` is
+/// omitted, because it may contain a secret and job errors are readable without authentication.
 fn lacks_wal(said: &str) -> Option<String> {
     let file = said.split("could not restore file \"").nth(1);
     let why = match file.and_then(|rest| rest.split('"').next()) {
@@ -307,8 +305,8 @@ fn rewind_args(pg: &PostgresConfig, conninfo: &str, version: u32, archive: bool)
     args
 }
 
-/// [`proto::core::seen::Job::CrashRecovery`], and before a rewind of a server that was not shut down in
-/// order: replays its WAL in a single-user server, so that there is a shutdown checkpoint.
+/// [`proto::core::seen::Job::CrashRecovery`]: replays the WAL in single-user mode, which ends with a shutdown
+/// checkpoint. Also used before a rewind of a server that was not shut down cleanly.
 pub(crate) async fn crash_recovery(job: &JobCx) -> Result<(), JobError> {
     if job.shared.process_set() != ProcessSet::Empty {
         return Err(JobError::other("PostgreSQL runs"));
@@ -322,7 +320,7 @@ pub(crate) async fn crash_recovery(job: &JobCx) -> Result<(), JobError> {
     let program = words
         .next()
         .ok_or_else(|| JobError::other("no command to start PostgreSQL"))?;
-    // Archiving is on, but fails: nothing is recycled as archived that is not.
+    // A failing `archive_command` prevents segments from being recycled before they are archived.
     let args = std::iter::once(OsString::from("--single"))
         .chain(words)
         .chain(
@@ -376,7 +374,7 @@ mod tests {
         }
     }
 
-    /// As `pg_rewind` of PostgreSQL 15 says it.
+    /// The messages are those of `pg_rewind` 15.
     #[test]
     fn wal_that_a_rewind_lacks_is_named_with_its_archive() {
         let lacks = "pg_rewind: error: could not find previous WAL record at 0/70000D8";

@@ -1,4 +1,4 @@
-//! Ends WAL senders that keep PostgreSQL from stopping.
+//! Terminates WAL senders that block a shutdown.
 //!
 //! A stop waits until each client has confirmed all WAL: logical clients before the shutdown checkpoint, physical ones after
 //! it. A client that answers keepalives and confirms nothing holds it up for ever. Its slot keeps what it has not received.
@@ -14,8 +14,9 @@ use std::time::Duration;
 /// A client gets this long to confirm what it has received.
 const GRACE: Duration = Duration::from_secs(5);
 
-/// Runs beside a stop, from its signal on. A sender is ended only in the phase that it can hold up, and not while it sends
-/// physical WAL. A member may be the next leader, so its sender is ended only if it has been silent for the whole grace.
+/// Runs concurrently with a shutdown. A sender is terminated only in the phase that it can block, and not while it is
+/// sending physical WAL. A member may be the next leader, so its sender is terminated only after being idle for all of
+/// [`GRACE`].
 pub(crate) async fn end_those_that_block(job: &JobCx) -> Infallible {
     let mut senders = job.shared.senders.borrow().clone();
     let (mut seen, mut before) = (BTreeMap::<i32, Process>::new(), None);
@@ -57,9 +58,9 @@ pub(crate) async fn end_those_that_block(job: &JobCx) -> Infallible {
 /// A child of the postmaster.
 struct Process {
     pid: i32,
-    /// How often it has gone to sleep.
+    /// The number of voluntary context switches, which stops growing when the process is idle.
     wakeups: u64,
-    /// That of a physical sender ends in `streaming` and the position that it has sent.
+    /// The process title. For a physical sender it ends in `streaming` and the sent position.
     title: String,
 }
 
@@ -88,7 +89,7 @@ impl Process {
         })
     }
 
-    /// The pidfd is opened before a second look, so the signal cannot reach another process that got the number.
+    /// Terminates the process. Its identity is checked again after the pidfd is opened, in case the PID was reused.
     fn end(&self, postmaster: i32, sender: &WalSender) {
         let handle =
             Pid::from_raw(self.pid).and_then(|pid| pidfd_open(pid, PidfdFlags::empty()).ok());

@@ -19,8 +19,7 @@ use std::ffi::OsString;
 use std::time::{Duration, SystemTime};
 use tokio::time::Instant;
 
-/// How long the end of a postmaster may take to be reported after its last process is gone; a start
-/// that comes right after a stop waits for it.
+/// How long a start waits for the guardian to report that all processes of the previous server have exited.
 const EMPTY_LIMIT: Duration = Duration::from_secs(5);
 
 /// [`proto::core::seen::Job::StartPrimary`].
@@ -49,8 +48,8 @@ pub(crate) async fn standby(
     launch(job, &state, timeout).await
 }
 
-/// Writes the files, launches the postmaster and waits. When it lives but does not accept connections
-/// at the limit, or when the job is cancelled from then on, the start goes on without the job.
+/// Writes the configuration, launches the postmaster, and waits until it accepts connections. After a timeout or a
+/// cancellation the job ends, and PostgreSQL continues to start.
 pub(crate) async fn launch(
     job: &JobCx,
     state: &ConfState,
@@ -63,7 +62,7 @@ pub(crate) async fn launch(
     start_postmaster(job, state, timeout).await
 }
 
-/// The same for what a bootstrap has just made, which carries its mark.
+/// Like [`launch`], for a bootstrap, whose data directory is still marked as unfinished.
 pub(crate) async fn launch_made(
     job: &JobCx,
     state: &ConfState,
@@ -83,14 +82,14 @@ async fn start_postmaster(
     let command = conf::command_line(job.ctx(), state).await?;
     job.check()?;
     let env = postmaster_environment(job);
-    // S2: the agent may have stood still since it ordered this, for longer than the deadline of then.
+    // S2: the agent may have been frozen since it requested this job, so the guardian's deadline may have passed.
     let bounded = job.bounded && !state.standby;
     let pid = job
         .shared
         .guardian
         .start_postmaster(command.clone(), env, None, bounded)
         .await?;
-    // The guardian's own report may already have said more, for example that it has ended.
+    // Do not overwrite a newer report of the guardian, for example that the postmaster has exited.
     job.shared.processes.send_if_modified(|set| {
         let fresh = matches!(*set, ProcessSet::Unknown | ProcessSet::Empty);
         if fresh && job.shared.guardian.postmaster() == Some(pid) {
@@ -109,7 +108,7 @@ async fn start_postmaster(
     Ok(end)
 }
 
-/// Whoever clones from here gets the configuration files with the data.
+/// Copies the configuration files into the data directory, so that clones of this member receive them.
 async fn save_config_copies(job: &JobCx) {
     let config = job.ctx().config();
     let work = move || {
@@ -121,7 +120,7 @@ async fn save_config_copies(job: &JobCx) {
     }
 }
 
-/// Nothing may run, and nothing unfinished may be started (S10, S18).
+/// Checks that no PostgreSQL process is running (S10) and that the data directory is complete (S18).
 async fn ready_to_start(job: &JobCx) -> Result<(), JobError> {
     nothing_runs(job).await?;
     match pgdata::inspect(job.ctx()).await {
@@ -136,8 +135,8 @@ async fn ready_to_start(job: &JobCx) -> Result<(), JobError> {
 
 async fn nothing_runs(job: &JobCx) -> Result<(), JobError> {
     match job.shared.process_set() {
-        // A script that has used a server of its own waits for the end of `postmaster.pid`, which is removed some
-        // milliseconds before the process ends.
+        // A script may have just stopped its own server. `pg_ctl` returns when `postmaster.pid` is removed, some
+        // milliseconds before the process exits.
         ProcessSet::Alive(pid) if pgdata::running_postmaster(&job.ctx().data_dir()).is_some() => {
             return Err(JobError::other(format!("postmaster {pid} runs already")));
         }
@@ -153,7 +152,7 @@ async fn nothing_runs(job: &JobCx) -> Result<(), JobError> {
     Ok(())
 }
 
-/// Where somebody's shell sends its own clients, and with which password. Its WAL receiver would go there, too.
+/// libpq variables that the agent may inherit from a shell. They would also affect the WAL receiver's connection.
 const OF_CLIENTS: [&str; 5] = [
     "PGPASSWORD",
     "PGHOSTADDR",
@@ -167,7 +166,7 @@ const OF_CLIENTS: [&str; 5] = [
 /// named by `PG_GRANDPARENT_PID` (PostgreSQL source, `CreateLockFile`).
 fn postmaster_environment(job: &JobCx) -> Vec<(OsString, OsString)> {
     let mut env = env::postmaster_env();
-    // Without a password in the configuration, that of the environment is meant.
+    // Without a configured password, replication may rely on these variables, so they are kept.
     if connect::has_password(&job.ctx().config().postgresql, Role::Replication) {
         env.retain(|(name, _)| !OF_CLIENTS.iter().any(|of_clients| name == of_clients));
     }
@@ -179,13 +178,12 @@ fn postmaster_environment(job: &JobCx) -> Vec<(OsString, OsString)> {
     env
 }
 
-/// Each attempt leaves a line in PostgreSQL's log, and a recovery may take hours.
+/// The pause between connection attempts. It grows, because PostgreSQL logs each attempt and recovery may take hours.
 pub(crate) fn between_attempts(elapsed: Duration) -> Duration {
     (elapsed / 10).clamp(POLL, Duration::from_secs(1))
 }
 
-/// Asks by connecting, which is what clients do, until the server accepts, the process dies, or the
-/// time is over.
+/// Tries to connect until the server accepts connections, the postmaster exits, or the timeout expires.
 async fn wait_accepting(
     job: &JobCx,
     pid: i32,
@@ -210,7 +208,7 @@ async fn wait_accepting(
         };
         match answer {
             Ok(_) => return Ok(JobEnd::Done),
-            // The server takes sessions, which is what this job waits for. The sampler says who is refused.
+            // The server accepts connections, so the start has succeeded. The sampler reports the rejected login.
             Err(ConnectError::Other(text) | ConnectError::Denied(_, text)) => {
                 tracing::warn!(
                     error = text,

@@ -1,10 +1,9 @@
 //! Stops PostgreSQL. The job ends when the guardian reports that no process is left (S10), not when only the postmaster
 //! has ended.
 //!
-//! A primary that is asked to stop in order ends its sessions first, and when none is left it writes its shutdown
-//! checkpoint; then `pg_control` says `shut down`, and no process is there that could write any more. The archiver goes
-//! on until everything is archived, and the walsenders until it is sent. So the job reports the end of the WAL as soon
-//! as this checkpoint is written.
+//! In a clean shutdown, a primary terminates its sessions and then writes the shutdown checkpoint. From then on
+//! `pg_control` says `shut down`, and no process can write WAL. The archiver and the WAL senders may run much longer,
+//! so the job reports the end of the WAL as soon as that checkpoint is written.
 
 use super::archive;
 use super::senders;
@@ -23,11 +22,11 @@ use std::convert::Infallible;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The checkpoint before a stop is a courtesy: what it does not write, the shutdown checkpoint will.
+/// The timeout for the checkpoint before a stop. That checkpoint is optional: it only shortens the shutdown checkpoint.
 const CHECKPOINT_LIMIT: Duration = Duration::from_secs(300);
 
-/// How often the control file is looked at after the signal, and how seldom at last. Only a look that finds it changed
-/// costs a process.
+/// The shortest and the longest polling interval for the control file during a shutdown. `pg_controldata` runs only
+/// when the file has changed.
 const END_POLL: Duration = Duration::from_millis(3);
 const END_POLL_MAX: Duration = Duration::from_millis(250);
 
@@ -35,23 +34,23 @@ const END_POLL_MAX: Duration = Duration::from_millis(250);
 /// `SIGKILL_CHILDREN_AFTER_SECS`).
 const QUIT_LIMIT: Duration = Duration::from_secs(6);
 
-/// How long the guardian may take to end what SIGQUIT did not.
+/// How long the guardian may take to kill the processes that survive SIGQUIT.
 const FENCE_LIMIT: Duration = Duration::from_secs(10);
 
-/// How to stop.
+/// The options of a shutdown.
 pub(crate) struct Stop {
-    /// How the postmaster is asked.
+    /// The shutdown mode.
     pub mode: StopMode,
-    /// `CHECKPOINT` first.
+    /// Run `CHECKPOINT` before the shutdown.
     pub checkpoint_first: bool,
-    /// After it PostgreSQL is asked for an immediate shutdown; `None`: no limit.
+    /// After this time the shutdown becomes an immediate one. `None` means no timeout.
     pub timeout: Option<Duration>,
-    /// Whoever ordered it is told where the WAL ends, and may act on that before the last process has gone.
+    /// Report the end of the WAL to the member loop, which can then act before the last process has exited.
     pub tells_end: bool,
 }
 
 impl Stop {
-    /// Fast, without a checkpoint, with a limit: before a rewind, a reinitialisation, a restart.
+    /// A fast shutdown without a preceding checkpoint.
     pub fn fast(timeout: Option<Duration>) -> Self {
         Self {
             mode: StopMode::Fast,
@@ -61,7 +60,7 @@ impl Stop {
         }
     }
 
-    /// Immediate: what is in the directory will not be needed.
+    /// An immediate shutdown, for data that is about to be discarded.
     pub fn immediate() -> Self {
         Self {
             mode: StopMode::Immediate,
@@ -82,11 +81,11 @@ pub(crate) async fn run(job: &JobCx, stop: &Stop, why: StopReason) -> Result<Job
     Ok(JobEnd::Stopped { shutdown })
 }
 
-/// Stops, whatever runs. Cancelling it after the signal leaves PostgreSQL shutting down.
+/// Stops all PostgreSQL processes. If the job is cancelled after the signal was sent, the shutdown continues.
 pub(crate) async fn halt(job: &JobCx, stop: &Stop) -> Result<(), JobError> {
     match job.shared.process_set() {
         ProcessSet::Empty | ProcessSet::Unknown => return Ok(()),
-        // Only the guardian's way ends processes without a postmaster.
+        // Without a postmaster, only fencing can stop the remaining processes.
         ProcessSet::Orphans => return fence(job).await,
         ProcessSet::Alive(pid) => adopt(job, pid).await?,
     }
@@ -138,9 +137,8 @@ pub(crate) async fn halt(job: &JobCx, stop: &Stop) -> Result<(), JobError> {
     fence(job).await
 }
 
-/// Tells once where the WAL of a primary ends, when its shutdown checkpoint is written. The control file
-/// of a server that was stopped while it was starting may tell of the stop before: that was
-/// `before`.
+/// Reports the end of a primary's WAL once the shutdown checkpoint is written. The checkpoint at `before` is ignored:
+/// if a server is stopped during startup, its control file may still show the previous shutdown.
 async fn tell_end(job: &JobCx, before: Option<Lsn>) -> Infallible {
     let began = Instant::now();
     while let Some(before) = before {
@@ -155,7 +153,7 @@ async fn tell_end(job: &JobCx, before: Option<Lsn>) -> Infallible {
                 id: job.id,
                 end: (control.timeline, end),
             };
-            // The loop is gone only when the whole agent ends.
+            // Sending fails only while the agent is exiting.
             let _ = job.shared.events.send(event).await;
             break;
         }
@@ -163,7 +161,7 @@ async fn tell_end(job: &JobCx, before: Option<Lsn>) -> Infallible {
     std::future::pending().await
 }
 
-/// Has the guardian end every process.
+/// Fences PostgreSQL: the guardian kills all its processes.
 async fn fence(job: &JobCx) -> Result<(), JobError> {
     tracing::warn!("the guardian is asked to kill all processes of PostgreSQL");
     job.phase("fencing").await;
@@ -177,8 +175,8 @@ async fn fence(job: &JobCx) -> Result<(), JobError> {
     )))
 }
 
-/// A postmaster that somebody else started is taken over first, so that its end is seen. A single-user
-/// server is never signalled: it is somebody's open session.
+/// Makes the guardian adopt a postmaster that it did not start, so that its exit is noticed. A single-user server is
+/// never signalled, because an operator may be working in it.
 async fn adopt(job: &JobCx, pid: i32) -> Result<(), JobError> {
     if job.shared.guardian.postmaster().is_some() {
         return Ok(());
@@ -200,7 +198,7 @@ pub(crate) async fn checkpoint(shared: &Shared, limit: Duration) -> Result<(), S
         let client = connect::superuser(&shared.ctx)
             .await
             .map_err(|err| chain(&err))?;
-        // One transaction: the session may be one that is kept.
+        // `SET LOCAL`, because this may be the shared monitoring session.
         let sql = "SET LOCAL statement_timeout = 0; CHECKPOINT";
         client.batch_execute(sql).await.map_err(|err| chain(&err))
     };
@@ -210,7 +208,7 @@ pub(crate) async fn checkpoint(shared: &Shared, limit: Duration) -> Result<(), S
         .unwrap_or_else(|_| Err(late()))
 }
 
-/// Runs the operator's script; it cannot prevent the stop.
+/// Runs `before_stop`. A failure of the script does not prevent the shutdown.
 async fn before_stop(job: &JobCx) -> Result<(), JobError> {
     let config = job.ctx().config();
     let Some(command) = &config.postgresql.before_stop else {
@@ -232,8 +230,8 @@ async fn before_stop(job: &JobCx) -> Result<(), JobError> {
     Ok(())
 }
 
-/// Where the WAL of a primary that was shut down in order ends, and on which timeline. A standby's last
-/// checkpoint record is its primary's, so it says nothing about an end.
+/// The timeline and the end of the WAL of a cleanly stopped primary. `None` for a standby, whose WAL continues after
+/// its last checkpoint record.
 async fn shutdown_position(job: &JobCx) -> Option<(Timeline, Lsn)> {
     let control = match controldata::read(job.ctx()).await {
         Ok(control) => control,

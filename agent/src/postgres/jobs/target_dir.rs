@@ -1,5 +1,5 @@
-//! Where a cluster is to be made or copied to: what the programs of PostgreSQL expect of the directory,
-//! and one sentence for people where it is otherwise.
+//! Prepares the data directory for `initdb`, `pg_basebackup` or a start, and explains what to change if it is
+//! unsuitable.
 
 use crate::postgres::pgdata;
 use crate::postgres::pgdata::refused;
@@ -10,14 +10,14 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::path::Path;
 
-/// What a file system shows in its root and nobody can remove. PostgreSQL runs beside them, but `initdb` and
-/// `pg_basebackup` take only an empty directory.
+/// Entries that belong to the root of a file system and must stay. PostgreSQL tolerates them, but `initdb` and
+/// `pg_basebackup` require an empty directory.
 pub(crate) const OF_FILE_SYSTEMS: [&str; 4] = ["lost+found", ".snapshot", ".snapshots", ".zfs"];
 
-/// A segment of WAL as `initdb` makes it.
+/// The default size of a WAL segment in bytes.
 const SEGMENT: u64 = 16 << 20;
 
-/// Looks at the data directory, or makes it fit; what is wrong with it is for a person to change.
+/// Runs a check or preparation of the data directory. An error is classified as one that only an operator can fix.
 pub(crate) async fn see_to(
     job: &JobCx,
     work: impl FnOnce(&Path) -> io::Result<()> + Send + 'static,
@@ -27,7 +27,8 @@ pub(crate) async fn see_to(
     done.map_err(JobError::of_place)
 }
 
-/// An existing directory without the small files of ours, which the programs would refuse.
+/// Creates the directory and removes the agent's state files, because `initdb` and `pg_basebackup` require it to be
+/// empty.
 pub(crate) fn prepare(dir: &Path) -> io::Result<()> {
     let made = DirBuilder::new().recursive(true).mode(0o700).create(dir);
     made.map_err(|err| io::Error::new(err.kind(), refused(dir, "", &err)))?;
@@ -47,14 +48,14 @@ pub(crate) fn prepare_for_script(dir: &Path) -> io::Result<()> {
     }
 }
 
-/// Removes a data directory that was emptied, for the same scripts. A link or a mount point stays, and so does a
-/// directory that is not empty or that we could not make again: the kernel refuses all of these.
+/// Removes an empty data directory, for scripts that create it themselves. Errors are ignored: `rmdir` fails for a
+/// symbolic link, a mount point, a non-empty directory, and one that the agent could not recreate.
 pub(crate) async fn vacate(job: &JobCx) -> Result<(), JobError> {
     see_to(job, |dir| fs::remove_dir(dir).or(Ok(()))).await
 }
 
-/// Says why a program will not fill the directory, before anything is stopped or removed for it. `emptied`: it is
-/// emptied first.
+/// Checks that `program` will find the directory empty, before anything is stopped or removed. With `emptied`, files
+/// that will be removed first are ignored.
 pub(crate) fn fillable(dir: &Path, emptied: bool, program: &str) -> io::Result<()> {
     let entries = match fs::read_dir(dir) {
         Err(err) if err.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -81,8 +82,9 @@ pub(crate) fn fillable(dir: &Path, emptied: bool, program: &str) -> io::Result<(
     Ok(())
 }
 
-/// PostgreSQL starts in a directory of the mode 0700 or 0750, and gives its new files the same (PostgreSQL source,
-/// `checkDataDir`). `initdb` sees to that; a copy has the mode of its source inside, and outside what was there.
+/// Sets the mode of a cloned data directory to 0700 or 0750, matching its subdirectories. PostgreSQL accepts no other
+/// mode (PostgreSQL source, `checkDataDir`). Unlike `initdb`, a clone leaves the mode of an existing directory
+/// unchanged.
 pub(crate) fn settle_mode(dir: &Path) -> io::Result<()> {
     let group = fs::metadata(dir.join("global"))?.mode() & 0o050 == 0o050;
     let wanted = if group { 0o750 } else { 0o700 };
@@ -92,7 +94,7 @@ pub(crate) fn settle_mode(dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Why PostgreSQL would not start in the directory, whatever is in it.
+/// Checks that PostgreSQL accepts the owner and the mode of the directory.
 pub(crate) fn startable(dir: &Path) -> io::Result<()> {
     let meta = fs::metadata(dir)?;
     let path = dir.display();
@@ -109,7 +111,7 @@ pub(crate) fn startable(dir: &Path) -> io::Result<()> {
     Err(io::Error::other(text))
 }
 
-/// That PostgreSQL has no room for another segment of WAL, without which it does not start.
+/// An error message if the disk has no space for another WAL segment, which PostgreSQL needs to start.
 pub(crate) fn full(dir: &Path) -> Option<String> {
     let places = [dir.join("pg_wal"), dir.to_owned()];
     places.iter().find_map(|place| {

@@ -1,13 +1,12 @@
-//! Which timeline a standby is started for.
+//! Chooses `recovery_target_timeline` for the start of a standby.
 //!
-//! With `recovery_target_timeline = latest`, PostgreSQL goes to the highest timeline that has a history file in the
-//! archive or in `pg_wal`, whoever has made it (PostgreSQL source, `findNewestTimeLine`). Somebody who promotes a standby
-//! by hand leaves such a file behind, and every standby that is started from then on either does not come up ("requested
-//! timeline 2 is not a child of this server's history") or replays WAL that no leader ever had. It is started for the
-//! leader's timeline instead, by its number.
+//! With `latest`, PostgreSQL recovers to the highest timeline that has a history file in the archive or in `pg_wal`
+//! (PostgreSQL source, `findNewestTimeLine`). A manual promotion of a standby leaves such a file. Every standby that
+//! starts later then either fails ("requested timeline 2 is not a child of this server's history") or replays WAL that
+//! no leader had. In that case the agent sets the number of the leader's timeline instead.
 //!
-//! A server that was started for a number does not follow the next promotion, and only a restart changes the setting:
-//! the rules order it when the leader has a newer timeline (`core/rules/follow/mod.rs`).
+//! A standby with a numeric target does not follow the next promotion, and the setting needs a restart. The rules
+//! request that restart when the leader has a newer timeline (`core/rules/follow/mod.rs`).
 
 use super::archive;
 use crate::postgres::observe::waits;
@@ -17,10 +16,10 @@ use crate::postgres::shared::{JobCx, JobError};
 use proto::wal::Timeline;
 use std::time::Duration;
 
-/// An archive that takes longer holds PostgreSQL up, too, which then says so.
+/// The timeout for `restore_command`. A slower archive also delays PostgreSQL's start, which is reported separately.
 const LOOK_LIMIT: Duration = Duration::from_secs(5);
 
-/// The number of the timeline that a standby has to be started for; `None` where `latest` is right.
+/// The `recovery_target_timeline` for this start; `None` means `latest`.
 pub(crate) async fn for_start(job: &JobCx) -> Result<Option<Timeline>, JobError> {
     let Some(led) = *job.shared.led.borrow() else {
         return Ok(None);
@@ -32,7 +31,8 @@ pub(crate) async fn for_start(job: &JobCx) -> Result<Option<Timeline>, JobError>
     let control = controldata::read(job.ctx()).await?;
     let own = control.timeline.max(control.min_recovery_timeline);
     if own > led {
-        // It was on that timeline itself, and shows its position before it is rewound.
+        // This server is already beyond the leader's timeline. It must start there to report its position before a
+        // rewind.
         return Ok(None);
     }
     for target in [led, own] {

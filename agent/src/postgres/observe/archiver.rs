@@ -1,5 +1,4 @@
-//! Whether PostgreSQL archives its WAL. A file that it cannot archive stays until the disk is full, and only PostgreSQL's
-//! own log tells of it.
+//! Monitors WAL archiving. Files that cannot be archived accumulate until the disk is full.
 
 use super::probe::SQL_LIMIT;
 use crate::alarm::Alarm;
@@ -14,26 +13,27 @@ use std::time::{Duration, SystemTime};
 use tokio_postgres::Client;
 use tokio_util::sync::CancellationToken;
 
-/// Between two looks.
+/// The interval between two checks.
 const EVERY: Duration = Duration::from_secs(5);
 
-/// The archiver takes the next file at once, and tries one that has failed again after a second.
+/// A file that has waited this long indicates a problem, because the archiver starts at once and retries after a
+/// second.
 const PATIENCE: Duration = Duration::from_secs(15);
 
-/// First pause between two lines of the log; it doubles.
+/// The first interval between two warnings. It doubles each time.
 const TELL: Duration = Duration::from_secs(300);
 
-/// The WAL files that wait.
+/// The WAL files that are waiting to be archived.
 #[derive(Debug, PartialEq, Eq)]
 struct Backlog {
     count: usize,
-    /// The one that is next.
+    /// The oldest waiting file.
     first: String,
-    /// For how long it has waited.
+    /// How long the oldest file has waited.
     age: Duration,
 }
 
-/// Looks until the driver ends.
+/// Checks archiving periodically until the driver exits.
 pub(crate) async fn watch(shared: Arc<Shared>, stop: CancellationToken) {
     let (mut told, archiving) = (Pauses::default(), &shared.ctx.archiving);
     let looks = async {
@@ -65,7 +65,7 @@ async fn look(shared: &Shared) -> Option<String> {
     if backlog.age < PATIENCE {
         return None;
     }
-    // Without a session PostgreSQL is down, or has other troubles.
+    // Without a monitoring session, PostgreSQL is down or has a problem that is reported elsewhere.
     let client = shared.ctx.kept.session()?;
     let asked = tokio::time::timeout(SQL_LIMIT, why(&client)).await;
     let why = asked.ok()?.ok()??;
@@ -80,7 +80,7 @@ async fn look(shared: &Shared) -> Option<String> {
     ))
 }
 
-/// Blocks.
+/// Reads `archive_status`. Does blocking I/O.
 fn backlog(data_dir: &Path) -> Option<Backlog> {
     let entries = std::fs::read_dir(data_dir.join("pg_wal/archive_status")).ok()?;
     let (mut count, mut first) = (0, None);
@@ -101,7 +101,7 @@ fn backlog(data_dir: &Path) -> Option<Backlog> {
     Some(Backlog { count, first, age })
 }
 
-/// What PostgreSQL says about it; nothing where it does not archive.
+/// Why archiving is stuck, according to the settings and `pg_stat_archiver`. `None` if this server does not archive.
 async fn why(client: &Client) -> Result<Option<String>, tokio_postgres::Error> {
     const QUERY: &str = "SELECT pg_catalog.current_setting('archive_command'), \
         COALESCE(pg_catalog.current_setting('archive_library', true), ''), \

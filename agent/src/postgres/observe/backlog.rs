@@ -6,9 +6,9 @@
 //! 18, `agent/tests/drivers/real_postgres/position.rs`). What is on the disk may have been acknowledged, so a position counts
 //! only when that end is reached (S3).
 //!
-//! Without a WAL receiver there are two proofs. The startup process pauses at the end of the WAL, but only for what
-//! `restore_command` has left of `wal_retrieve_retry_interval`, which may be nothing. So when replay stalls, `pg_wal`
-//! is read, too.
+//! Without a WAL receiver, the end is detected in two ways. First, the startup process pauses there for
+//! `wal_retrieve_retry_interval` minus the time spent in `restore_command`. Second, because that pause may be zero, the
+//! agent reads `pg_wal` when replay stalls.
 
 use crate::postgres::context::PgContext;
 use crate::postgres::context::disk_proof::Life;
@@ -16,14 +16,14 @@ use crate::postgres::pgdata::unreplayed;
 use proto::wal::Lsn;
 use serde::Deserialize;
 
-/// The startup process as JSON. `waits`: it has found no more WAL, neither here nor in an archive, and pauses before
-/// it looks again.
+/// Selects the startup process as JSON. `waits` means that it has found no more WAL locally or in the archive, and is
+/// pausing before a retry.
 pub(crate) const STARTUP: &str = "(SELECT pg_catalog.row_to_json(s)::text FROM (SELECT pid, \
     (EXTRACT(epoch FROM backend_start) * 1000000)::int8 AS started, \
     COALESCE(wait_event IN ('RecoveryRetrieveRetryInterval', 'RecoveryWalStream'), false) AS waits \
     FROM pg_catalog.pg_stat_activity WHERE backend_type = 'startup' LIMIT 1) s)";
 
-/// The answer to [`STARTUP`].
+/// The result of [`STARTUP`].
 #[derive(Clone, Copy, Debug, Deserialize)]
 pub(crate) struct Startup {
     pid: i32,
@@ -37,8 +37,8 @@ impl Startup {
     }
 }
 
-/// What earlier looks have shown. The process stands for this life of the server: a crash of any backend begins
-/// another one under the same postmaster.
+/// The results of earlier samples. They apply to one startup process, because a backend crash restarts recovery under
+/// the same postmaster.
 #[derive(Debug, Default)]
 pub(crate) struct Backlog {
     waited: Option<(Life, Lsn)>,
@@ -69,7 +69,7 @@ impl Backlog {
         !proven
     }
 
-    /// The same by what the server reports alone.
+    /// Like [`Self::remains`], without reading `pg_wal`.
     fn may_remain(&mut self, received: Lsn, replayed: Lsn, startup: Option<Startup>) -> bool {
         if received != Lsn::NONE {
             *self = Self::default();
@@ -83,11 +83,12 @@ impl Backlog {
         }
         let now = (startup.life(), replayed);
         if !startup.waits {
-            // It looks for the next file. Most looks hit that where `restore_command` takes long.
+            // The startup process may be fetching the next file, as it mostly is with a slow `restore_command`. Keep an
+            // earlier pause at the same position.
             self.waited = self.waited.filter(|waited| *waited == now);
             return true;
         }
-        // A single look may have hit the moment between two files.
+        // Two samples must agree, because one may have caught a pause between two files.
         if self.waited == Some(now) {
             self.ended = Some(startup.life());
             return false;

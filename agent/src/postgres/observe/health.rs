@@ -23,26 +23,27 @@ use tokio_util::sync::CancellationToken;
 /// The pause between two checks.
 const EVERY: Duration = Duration::from_secs(2);
 
-/// A check that takes longer is reported while it lasts. The rules decide from when on that matters.
+/// A check that takes longer is reported while it is still running. The rules decide what delay requires action.
 const SLOW: Duration = Duration::from_millis(500);
 
-/// A postmaster that looks well is tried this seldom: each connection costs a process, and a line with `log_connections`.
+/// The interval between test connections to a postmaster that seems healthy. Each costs a process, and a log line with
+/// `log_connections`.
 const CONNECT_EVERY: Duration = Duration::from_secs(30);
 
-/// A segment of WAL as `initdb` makes it.
+/// The default size of a WAL segment in bytes.
 const FULL_BYTES: u64 = 16 << 20;
 
 /// A disk is nearly full below this many bytes, if that is also less than a fiftieth of it.
 const NEARLY_FULL_BYTES: u64 = 10 << 30;
 
-/// Runs until the driver ends.
+/// Runs the health checks until the driver exits.
 pub(crate) async fn watch(shared: Arc<Shared>, stop: CancellationToken) {
     let health = watch::Sender::new(Health::default());
     let mut changes = health.subscribe();
     let report = async {
         while changes.changed().await.is_ok() {
             let now = *changes.borrow_and_update();
-            // The loop is gone only when the agent ends.
+            // Sending fails only while the agent is exiting.
             let _ = shared.events.send(PgEvent::Health(now)).await;
         }
     };
@@ -56,7 +57,7 @@ pub(crate) async fn watch(shared: Arc<Shared>, stop: CancellationToken) {
     stop.run_until_cancelled(all).await;
 }
 
-/// Keeps the earliest time for as long as a finding lasts.
+/// Records since when a problem has existed, or clears it.
 fn note(
     health: &watch::Sender<Health>,
     field: fn(&mut Health) -> &mut Option<MonoTime>,
@@ -114,7 +115,7 @@ async fn disks(shared: &Shared, health: &watch::Sender<Health>) {
     }
 }
 
-/// The worst of the file systems of the data directory and of `pg_wal`.
+/// The problems found on the file system of the data directory or of `pg_wal`.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Disks {
     fails: bool,
@@ -123,7 +124,7 @@ struct Disks {
 }
 
 impl Disks {
-    /// Blocks.
+    /// Checks free space and writes a test file. Does blocking I/O.
     fn check(dir: &Path) -> Self {
         let mut places: Vec<PathBuf> = vec![dir.to_owned(), dir.join("pg_wal")];
         places.dedup_by_key(|place| std::fs::metadata(place).ok().map(|meta| meta.dev()));
@@ -159,8 +160,8 @@ impl Disks {
     }
 }
 
-/// Writes a file without a name, so that backups and `pg_rewind` never see it and a crash leaves nothing behind. Where the
-/// file system has no such files, flushing the directory at least reaches it.
+/// Writes an anonymous file (`O_TMPFILE`), which backups and `pg_rewind` never see and a crash does not leave behind.
+/// If the file system does not support that, the directory is synced instead.
 fn write_to(dir: &Path) -> std::io::Result<()> {
     let mut options = OpenOptions::new();
     let options = options
@@ -190,13 +191,13 @@ async fn postmaster(shared: &Shared, health: &watch::Sender<Health>) {
         };
         tried = clock::now();
         let is_slow = || note(health, |h| &mut h.no_session_since, Some(tried));
-        // A refusal is no finding: the server starts or stops, which the samples show.
+        // A refused connection is ignored: the server is starting or stopping, which the samples show.
         let _ = timed(connect(address), is_slow).await;
         note(health, |h| &mut h.no_session_since, None);
     }
 }
 
-/// It runs or sleeps. One that is stopped, frozen or waits for a disk does neither.
+/// Whether the process is running or sleeping, and not stopped, frozen or waiting for a disk.
 fn looks_well(pid: i32) -> bool {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     let state = stat
@@ -205,7 +206,7 @@ fn looks_well(pid: i32) -> bool {
     matches!(state, Some('R' | 'S') | None)
 }
 
-/// The postmaster starts a process for the connection, which finds it empty and closes it without a complaint.
+/// Connects, sends nothing, and waits until the new backend closes the connection. PostgreSQL logs no error for that.
 async fn connect(address: Address) -> std::io::Result<()> {
     async fn closed(mut stream: impl AsyncRead + AsyncWrite + Unpin) -> std::io::Result<()> {
         stream.shutdown().await?;

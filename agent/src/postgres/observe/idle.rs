@@ -1,8 +1,8 @@
-//! Spares an idle primary the monitoring query.
+//! Skips the monitoring query while a primary is idle.
 //!
-//! What the rules want to know of a primary leaves a trace that can be seen without a query. The postmaster wakes up
-//! when a standby or a client comes or goes, and for each reload. A commit changes the WAL file. A new slot, `ALTER
-//! SYSTEM` and the agent's own files change a directory. As long as none of that happens, the last sample still holds.
+//! Every change that matters to the rules can be detected without a query. The postmaster wakes up for each connection,
+//! disconnection and reload. A commit modifies the WAL file. A new slot, `ALTER SYSTEM` and the agent's files modify a
+//! directory. While none of that happens, the last sample is still valid.
 
 use crate::clock;
 use proto::core::seen::{AppliedConf, DataDir, LocalPostgres, Process, Sql};
@@ -11,29 +11,29 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
-/// An idle primary is asked this often all the same: a server that hangs leaves no trace either.
+/// An idle primary is still queried this often, because a hung server also shows no activity.
 const ASK_EVERY: Duration = Duration::from_secs(5);
 
-/// Knows whether the last sample still holds.
+/// Tracks whether the last sample is still valid.
 #[derive(Default)]
 pub(crate) struct Idle {
     last: Option<Arc<LocalPostgres>>,
     /// The postmaster and its WAL file, if the last two samples showed the same primary with nothing to send.
     resting: Option<(i32, String)>,
-    /// As they were before the last sample.
+    /// The activity indicators from before the last sample.
     traces: Option<Traces>,
 }
 
 #[derive(PartialEq, Eq)]
 struct Traces {
-    /// How often the postmaster has gone to sleep.
+    /// The postmaster's number of voluntary context switches.
     wakeups: u64,
     /// When the WAL file and the directories were last changed, in seconds and nanoseconds.
     changed: [(i64, i64); 3],
 }
 
 impl Traces {
-    /// Blocks. `None` where the system does not tell.
+    /// Reads the activity indicators; `None` if they are unavailable. Does blocking I/O.
     fn read(dir: &Path, postmaster: i32, wal_file: &str) -> Option<Self> {
         let status = std::fs::read_to_string(format!("/proc/{postmaster}/status")).ok()?;
         let mut lines = status.lines();
@@ -78,7 +78,7 @@ impl Idle {
         };
         let due = last.sql_at + ASK_EVERY;
         let (_waits, given_up) = mpsc::channel::<()>();
-        // One thread does all the looks: handing each one over would cost more than the look.
+        // One thread runs the whole loop, because dispatching each check would cost more than the check.
         let looks = tokio::task::spawn_blocking(move || {
             while given_up.recv_timeout(interval) == Err(mpsc::RecvTimeoutError::Timeout) {
                 let traces = Traces::read(&dir, pid, &file);
@@ -88,7 +88,7 @@ impl Idle {
             }
             None
         });
-        // A disk that hangs shows in the sample.
+        // After a timeout a sample is taken, which reports the hung disk.
         let looked = tokio::time::timeout(ASK_EVERY + 2 * interval, looks).await;
         self.traces = looked.ok().and_then(Result::ok).flatten();
     }

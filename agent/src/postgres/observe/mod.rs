@@ -1,4 +1,8 @@
-//! Samples the state of the local PostgreSQL for the member loop.
+//! Observes the local PostgreSQL for the member loop.
+//!
+//! `sampler` schedules the samples, [`probe`] takes one, and `monitor` holds its query. `health` checks the disks and
+//! the postmaster, and `archiver` checks WAL archiving. The other modules each handle one detail of a sample, except
+//! `receiver`, which finds and terminates the WAL receiver.
 
 pub(crate) mod archiver;
 pub(crate) mod backlog;

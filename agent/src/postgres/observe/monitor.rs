@@ -1,4 +1,4 @@
-//! The monitoring query and what its answer means.
+//! The monitoring query, and the parsing of its result.
 
 use super::backlog::{STARTUP, Startup};
 use crate::postgres::conf::guc::{self, Setting};
@@ -15,10 +15,10 @@ use tokio_postgres::{Client, Row, Statement};
 /// Why there is no sample.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum MonitorError {
-    /// No session, or it broke.
+    /// The connection failed or broke.
     #[error(transparent)]
     Connect(#[from] ConnectError),
-    /// An answer that we do not understand.
+    /// This column of the result could not be parsed.
     #[error("the monitoring query's answer has no usable {0}")]
     Answer(&'static str),
 }
@@ -30,14 +30,14 @@ impl From<tokio_postgres::Error> for MonitorError {
 }
 
 impl MonitorError {
-    /// Whether the session may have broken because the server was restarted; then the new server is asked over a new
-    /// session. After a statement timeout it is the same server.
+    /// Whether a server restart may have broken the session, so that a retry in a new session is useful. A statement
+    /// timeout rules that out.
     pub(crate) fn may_be_stale(&self) -> bool {
         !matches!(self, Self::Connect(ConnectError::Cancelled(_)))
     }
 }
 
-/// What the driver needs of the answer, and the rules do not.
+/// The parts of the result that only the driver needs.
 pub(crate) struct Details {
     /// The startup process of a standby that has received nothing yet.
     pub startup: Option<Startup>,
@@ -47,7 +47,7 @@ pub(crate) struct Details {
     pub loaded: String,
 }
 
-/// A kept session with the query prepared.
+/// The monitoring session, with its prepared query.
 #[derive(Debug)]
 pub(crate) struct Session {
     client: Arc<Client>,
@@ -55,11 +55,10 @@ pub(crate) struct Session {
     version: u32,
 }
 
-/// Everything in one statement, hence at one moment. Functions that fail in the wrong role are behind
-/// `CASE`, which evaluates only what it needs (PostgreSQL documentation, "Expression Evaluation
-/// Rules"; none of them is immutable). `SLOTS` is replaced by the columns that the version has, `STARTUP` by the query
-/// of that name. A WAL receiver that is still connecting is not there yet: before PostgreSQL 19 the view hides it, from
-/// then on it has a status of its own.
+/// One statement, so that all values are from the same moment. Functions that fail in the wrong role are guarded by
+/// `CASE`, which is safe because none is immutable (PostgreSQL documentation, "Expression Evaluation Rules"). `SLOTS`
+/// is replaced by version-specific columns, and `STARTUP` by the query of that name. A WAL receiver that is still
+/// connecting is omitted: the view hides it before PostgreSQL 19, and later shows it as `connecting`.
 const SAMPLE: &str = "\
 WITH role AS (SELECT pg_catalog.pg_is_in_recovery() AS recovering), \
 receiver AS (SELECT status, sender_host, sender_port, slot_name, received_tli, written_lsn, \
@@ -145,8 +144,8 @@ impl Session {
         Ok((sample, details))
     }
 
-    /// Settings that wait for a restart. What would be in force is read from the configuration files by the server
-    /// (`pg_file_settings`), which costs a parse.
+    /// The settings that are pending a restart. The new values come from `pg_file_settings`, which parses all
+    /// configuration files.
     pub(crate) async fn pending_restart(&self) -> Result<Pending, MonitorError> {
         let rows = self.client.query(PENDING, &[]).await?;
         let text = |row: &Row, index: usize| row.try_get::<_, Option<String>>(index).ok().flatten();
@@ -164,8 +163,7 @@ impl Session {
             if let Some(value) = text(row, 5).filter(|value| guc::human(value, &setting) != new) {
                 pending.without_effect.insert(name.clone(), value);
             }
-            // A value that a standby needs from its primary may come back to what is configured
-            // without the flag being cleared.
+            // `pending_restart` may still be set although a standby's raised value equals the configured one again.
             if old != new {
                 pending.settings.insert(name, (old, new));
             }
@@ -177,15 +175,15 @@ impl Session {
 /// What differs between a running server and its configuration.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Pending {
-    /// In force, and after a restart, for people.
+    /// The current value and the value after a restart, formatted for display.
     pub settings: BTreeMap<String, (String, String)>,
-    /// Set by `ALTER SYSTEM`, which counts for nothing beside the command line.
+    /// Values set by `ALTER SYSTEM` that the command line overrides.
     pub without_effect: BTreeMap<String, String>,
 }
 
-/// A standby that was started with the larger values of its primary waits for a restart, too: the server marks a value of
-/// the command line only when it reloads. No restart brings what `ALTER SYSTEM` says of such a setting, since the next
-/// command line has it again.
+/// Also selects settings that were raised to the primary's values, because PostgreSQL sets `pending_restart` for a
+/// command-line value only at a reload. `ALTER SYSTEM` values for command-line settings are returned separately,
+/// because no restart applies them.
 const PENDING: &str = "\
 WITH file AS MATERIALIZED (SELECT pg_catalog.lower(name) AS name, setting, seqno, \
   sourcefile = pg_catalog.current_setting('data_directory') || '/postgresql.auto.conf' AS auto \
@@ -281,7 +279,7 @@ fn json<T: serde::de::DeserializeOwned>(
     text.map(parse).transpose()
 }
 
-/// Six digits of fraction, or none when they are zero.
+/// Removes the fractional seconds of a timestamp if they are zero.
 fn trim_fraction(text: &str) -> String {
     text.replacen(".000000", "", 1)
 }
@@ -292,7 +290,7 @@ fn trim_fraction(text: &str) -> String {
 struct Position(Option<String>);
 
 impl Position {
-    /// PostgreSQL prints what it prints; something else counts as none.
+    /// The position; `Lsn::NONE` if it is null or malformed.
     fn lsn(&self) -> Lsn {
         self.0
             .as_ref()

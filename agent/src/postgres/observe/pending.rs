@@ -1,5 +1,5 @@
-//! Keeps the list of settings that wait for a restart. Asking for it makes PostgreSQL parse all its configuration files, so
-//! most samples repeat the last answer.
+//! Caches the list of settings that are pending a restart, because querying it makes PostgreSQL parse all configuration
+//! files.
 
 use super::monitor::{MonitorError, Pending, Session};
 use crate::clock;
@@ -10,31 +10,32 @@ use std::time::Duration;
 /// How old the list may be while PostgreSQL does not reload.
 const AGE_MAX: Duration = Duration::from_secs(30);
 
-/// How long after a reload it may stay as it is while the loop is in a hurry: a failover waits for the sample.
+/// How long the refresh after a reload may be postponed during fast sampling, when a failover may be waiting for the
+/// sample.
 const PUT_OFF: Duration = Duration::from_secs(1);
 
-/// The last answer.
+/// The cached list of settings that are pending a restart.
 #[derive(Debug, Default)]
 pub(crate) struct PendingRestart {
     last: Pending,
-    /// Until when it holds, and for which generation of the agent's settings.
+    /// Until when the list is valid, and for which generation of the agent's settings.
     holds: Option<(MonoTime, u64)>,
 }
 
 impl PendingRestart {
-    /// The next sample asks.
+    /// Invalidates the list, so that the next sample queries it.
     pub fn forget(&mut self) {
         self.holds = None;
     }
 
-    /// PostgreSQL has read its files again. New settings of the agent are never put off.
+    /// Invalidates the list after a reload. With `hurried` that is postponed, unless the agent's settings have changed.
     pub fn reloaded(&mut self, hurried: bool) {
         let soon = clock::now() + PUT_OFF;
         let put_off = self.holds.filter(|_| hurried);
         self.holds = put_off.map(|(until, generation)| (until.min(soon), generation));
     }
 
-    /// The value in force and that after a restart, for each such setting.
+    /// For each pending setting, the current value and the value after a restart.
     pub async fn settings(
         &mut self,
         session: &Session,
@@ -50,7 +51,7 @@ impl PendingRestart {
         Ok(self.last.settings.clone())
     }
 
-    /// Somebody waits for a change that will never come.
+    /// Warns once about each `ALTER SYSTEM` value that the command line overrides.
     fn tell_without_effect(&self, found: &BTreeMap<String, String>) {
         for (name, value) in found {
             if self.last.without_effect.get(name) != Some(value) {

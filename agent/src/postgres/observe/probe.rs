@@ -1,9 +1,8 @@
-//! One look at the local PostgreSQL: directory, process, session, control file.
+//! Takes one sample of the local PostgreSQL: data directory, process, monitoring query and control file.
 //!
-//! Three verdicts, not one: the process lives, it accepts connections, it answers a query. The session
-//! is kept between looks, waits for no lock for longer than its statement timeout, keeps out of
-//! statistics extensions and writes nothing. A sample takes no longer than [`SQL_LIMIT`] plus twice
-//! [`disk::DISK_LIMIT`], whatever PostgreSQL or the disk do.
+//! A sample distinguishes whether the process is running, accepts connections, and responds to a query. The session
+//! stays open between samples, has a statement timeout, is excluded from statistics extensions, and writes nothing. A
+//! sample takes at most [`SQL_LIMIT`] plus twice [`disk::DISK_LIMIT`], even if PostgreSQL or the disk hangs.
 
 use super::backlog::Backlog;
 use super::monitor::{self, MonitorError};
@@ -30,30 +29,30 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 use tokio::task::JoinHandle;
 
-/// How long connecting and asking may take together.
+/// The timeout for connecting and querying together.
 pub const SQL_LIMIT: Duration = Duration::from_secs(2);
 
 /// How old the control file's content may be while PostgreSQL runs: reading it costs a process, and
 /// nothing urgent is in it then.
 const CONTROL_AGE_MAX: Duration = Duration::from_secs(10);
 
-/// The same while the file's time is unchanged, which is too coarse on some file systems to be trusted for ever.
+/// The maximum age while the file's modification time is unchanged. On some file systems that time is too coarse to
+/// rely on indefinitely.
 const UNCHANGED_CONTROL_AGE_MAX: Duration = Duration::from_secs(60);
 
-/// How old the history may be while the timeline stays and no file of the next one comes: looking for it lists all of
-/// `pg_wal`.
+/// The maximum age of the cached timeline history while no new timeline appears. A refresh lists all of `pg_wal`.
 const HISTORY_AGE_MAX: Duration = Duration::from_secs(10);
 
-/// What lives between two samples. The public fields are inputs that the caller keeps current.
+/// The state between two samples. The caller keeps the public fields up to date.
 #[derive(Debug, Default)]
 pub struct ProbeState {
-    /// The postmaster that the guardian knows of; `None`: look into `postmaster.pid`.
+    /// The postmaster's PID according to the guardian. With `None`, `postmaster.pid` is read.
     pub postmaster: Option<i32>,
     /// Processes of a dead postmaster are left.
     pub orphans: bool,
     /// The configuration that is in force; copied into the sample.
     pub conf: AppliedConf,
-    /// Somebody waits for this sample: PostgreSQL is asked, however long it has refused.
+    /// This sample was explicitly requested, so the backoff after rejected logins is ignored.
     pub asked_for: bool,
     /// The loop wants samples often, because it waits for something.
     pub hurried: bool,
@@ -82,7 +81,7 @@ struct Control {
     stopped: bool,
 }
 
-/// The newest history file as last looked for.
+/// The cached content of the newest history file.
 #[derive(Debug)]
 struct History {
     found: Option<(TimelineHistory, String)>,
@@ -90,7 +89,7 @@ struct History {
     timeline: Option<Timeline>,
 }
 
-/// What one trip to the disk tells.
+/// Everything that a sample reads from disk.
 #[derive(Clone, Debug)]
 struct DiskFacts {
     data_dir: DataDir,
@@ -103,8 +102,8 @@ struct DiskFacts {
 }
 
 impl DiskFacts {
-    /// Blocks. `newest`: the history is known up to this timeline, and is not read unless a later one has come. A standby
-    /// fetches the files of all numbers in between, so the next number tells.
+    /// Does blocking I/O. The history is known up to `newest`, and is read again only if the next timeline has a file.
+    /// That test suffices, because a standby fetches the history files of all intermediate numbers.
     fn read(dir: &Path, known: Option<i32>, newest: Option<Timeline>) -> Self {
         let with_history = newest
             .is_none_or(|newest| history::is_there(dir, Timeline(newest.0.saturating_add(1))));
@@ -174,7 +173,7 @@ pub async fn sample(ctx: &PgContext, state: &mut ProbeState) -> LocalPostgres {
     }
 }
 
-/// Before the first answer of the disk: see [`FoundState::or_strictest`].
+/// The state that is assumed until the disk has responded; see [`FoundState::or_strictest`].
 const NOTHING_KNOWN: DurableState = DurableState {
     promised: Some(Epoch(u64::MAX)),
     wal_epoch: Epoch(0),
@@ -183,7 +182,7 @@ const NOTHING_KNOWN: DurableState = DurableState {
 };
 
 impl ProbeState {
-    /// `None` while the disk does not answer. At most one worker waits for it, however often we look.
+    /// Returns `None` while the disk does not respond. A hung read is reused, so at most one thread blocks.
     async fn look_at_disk(&mut self, dir: &Path) -> Option<DiskFacts> {
         let mut job = self
             .disk
@@ -200,7 +199,8 @@ impl ProbeState {
                         timeline,
                     });
                 }
-                // While pg_rewind copies it, the file is torn; what was promised is put back before the server starts.
+                // The file may be incomplete while pg_rewind copies it. That is no error: the cut-off is restored
+                // before the start.
                 if self.last_disk.as_ref().map(|last| &last.state) != Some(&facts.state)
                     && facts.state == FoundState::Unknown
                     && facts.data_dir == DataDir::Initialised
@@ -236,7 +236,7 @@ impl ProbeState {
         tokio::task::spawn_blocking(move || DiskFacts::read(&dir, known, newest))
     }
 
-    /// The timeline as last seen, by whichever source.
+    /// The last known timeline, from SQL or else from the control file.
     fn timeline(&self) -> Option<Timeline> {
         let sql = self.last.as_ref().and_then(|sample| sample.timeline);
         sql.or_else(|| self.control.as_ref().map(|control| control.data.timeline))
@@ -260,8 +260,8 @@ impl ProbeState {
         self.refusals.forget();
     }
 
-    /// Asks over the kept session, and over a new one when that has broken, so that a server that was restarted is not
-    /// reported as silent.
+    /// Runs the monitoring query. A broken session is reopened once, so that a restarted server is not reported as
+    /// unresponsive.
     async fn ask(&mut self, ctx: &PgContext) -> (Sql, MonoTime) {
         let started = clock::now();
         let rests = self.refusals.rests(started);
@@ -334,9 +334,9 @@ impl ProbeState {
         Ok(sample)
     }
 
-    /// Without a receiver the monitoring query knows the timeline of a standby only from the control file, which lags
-    /// until the next restartpoint. Where a history file tells of a newer one, a walsender says which of them replay is
-    /// on. It never goes back while the server runs.
+    /// Corrects the timeline of a standby without a WAL receiver. The query takes it from the control file, which lags
+    /// until the next restartpoint. If a newer history file exists, a replication connection reports the replay
+    /// timeline. The timeline never decreases while the server runs.
     async fn settle_timeline(&self, ctx: &PgContext, sample: &mut SqlSample) {
         let same_server = |last: &&SqlSample| {
             last.in_recovery && last.postmaster_start_time == sample.postmaster_start_time
@@ -362,9 +362,9 @@ impl ProbeState {
         }
     }
 
-    /// A kept session sees a changed `synchronous_standby_names` when its own process has reloaded,
-    /// which says nothing about others. A fresh one is forked by the postmaster, after that has
-    /// reloaded and told all its children, so a change counts only when that sees it.
+    /// Accepts a changed `synchronous_standby_names` only when a new session sees it too. The monitoring session shows
+    /// only that its own process has reloaded. A new session shows that the postmaster has reloaded and signalled all
+    /// its children.
     async fn confirm_sync_names(
         &self,
         ctx: &PgContext,
@@ -388,7 +388,7 @@ impl ProbeState {
         Ok(())
     }
 
-    /// While PostgreSQL is down the file is read again whenever it changed.
+    /// Refreshes the cached control file: periodically while PostgreSQL runs, and after every change while it is down.
     async fn read_control(
         &mut self,
         ctx: &PgContext,
@@ -426,7 +426,7 @@ impl ProbeState {
             }
             failed => {
                 tracing::debug!(result = ?failed, "read the control file");
-                // While PostgreSQL runs, what the rules read of it has not changed.
+                // While PostgreSQL runs, the cached fields that the rules use remain valid.
                 if !running {
                     self.control = None;
                 }
@@ -457,7 +457,8 @@ fn verdict(err: &MonitorError) -> Sql {
 mod tests {
     use super::*;
 
-    /// A standby may go to the next timeline and lose its receiver between two samples. Then only that file tells.
+    /// A standby may switch timelines and lose its WAL receiver between two samples. Only the history file then shows
+    /// the switch.
     #[tokio::test]
     async fn a_new_history_file_is_seen_at_the_next_look() {
         let temp = tempfile::tempdir().expect("a temporary directory");

@@ -1,4 +1,4 @@
-//! The WAL receiver of a standby, seen and ended by its process.
+//! Finds and terminates the WAL receiver process of a standby.
 
 use crate::postgres::connect;
 use crate::postgres::context::PgContext;
@@ -12,24 +12,24 @@ use tokio_postgres::Client;
 const PRESENT: &str = "SELECT pid FROM pg_catalog.pg_stat_activity WHERE backend_type = 'walreceiver' \
     UNION SELECT pid FROM pg_catalog.pg_stat_wal_receiver WHERE pid IS NOT NULL LIMIT 1";
 
-/// One that has been connecting for as long as this.
+/// A WAL receiver that has been connecting for at least `$1` seconds.
 const HANGING: &str = "SELECT pid FROM pg_catalog.pg_stat_activity \
     WHERE backend_type = 'walreceiver' \
     AND pg_catalog.clock_timestamp() - backend_start >= pg_catalog.make_interval(secs => $1) \
     AND NOT EXISTS (SELECT FROM pg_catalog.pg_stat_get_wal_receiver() \
     WHERE pid IS NOT NULL AND status <> 'connecting')";
 
-/// The WAL receiver that is there.
+/// The PID of the WAL receiver, if there is one.
 pub(crate) async fn find(client: &Client) -> Result<Option<i32>, String> {
     Which::Any.find(client).await
 }
 
-/// Ends it.
+/// Terminates the WAL receiver with this PID.
 pub(crate) async fn end(client: &Client, pid: i32) -> Result<(), String> {
     Which::Any.end(client, pid).await
 }
 
-/// Ends one that has been connecting for this long; the startup process starts another one.
+/// Terminates a WAL receiver that has been connecting for at least `limit`. PostgreSQL starts a new one.
 pub(crate) async fn end_if_hanging(ctx: &PgContext, limit: Duration) -> Result<(), String> {
     let client = connect::superuser(ctx).await.map_err(|err| chain(&err))?;
     let which = Which::Hanging(limit);
@@ -56,8 +56,8 @@ impl Which {
             .map_err(|err| chain(&err))
     }
 
-    /// By signal: `pg_terminate_backend` knows client sessions only. The pidfd is opened before the second look, so
-    /// the signal cannot reach another process that got the number meanwhile.
+    /// Sends SIGTERM, because `pg_terminate_backend` works only for client sessions. The PID is checked again after the
+    /// pidfd is opened, in case it was reused.
     async fn end(&self, client: &Client, pid: i32) -> Result<(), String> {
         let Some(raw) = Pid::from_raw(pid) else {
             return Ok(());

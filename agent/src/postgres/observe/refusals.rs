@@ -1,4 +1,4 @@
-//! A PostgreSQL that runs and refuses our sessions: the log says so, with the user and what to do.
+//! Handles a running PostgreSQL that rejects the agent's logins: backs off, and logs the user and advice.
 
 use super::monitor::MonitorError;
 use crate::log::Pauses;
@@ -11,33 +11,33 @@ use proto::core::seen::Sql;
 use proto::time::MonoTime;
 use std::time::Duration;
 
-/// A server that starts or stops refuses for a moment; that is no news.
+/// Rejections that end within this time are not logged, because they are normal during a start or shutdown.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// First pause between two lines of one kind; it doubles.
+/// The first interval between two identical warnings. It doubles each time.
 const FIRST_PAUSE: Duration = Duration::from_secs(30);
 
 /// The longest pause between two attempts: each leaves two lines in PostgreSQL's own log.
 const LONGEST_REST: Duration = Duration::from_secs(2);
 
-/// What was told.
+/// The backoff and the logged warnings for rejected logins.
 #[derive(Debug, Default)]
 pub(crate) struct Refusals {
     since: Option<MonoTime>,
-    /// Not asked again before this.
+    /// No login is attempted before this time.
     until: MonoTime,
-    /// What the last look has found.
+    /// The result of the last attempt.
     verdict: Sql,
     told: Pauses,
 }
 
 impl Refusals {
-    /// The last verdict, while the next attempt has time: the more, the longer nothing changes.
+    /// The last result, if it is too early for another attempt. The pause grows while the result stays the same.
     pub(crate) fn rests(&self, now: MonoTime) -> Option<Sql> {
         (now < self.until).then(|| self.verdict.clone())
     }
 
-    /// A look has failed.
+    /// Records a failed attempt.
     pub(crate) fn note(
         &mut self,
         err: &MonitorError,
@@ -50,7 +50,7 @@ impl Refusals {
             self.verdict = verdict.clone();
         }
         if *verdict == Sql::Rejecting {
-            // It starts, which may take hours, and somebody waits for the moment of its end.
+            // PostgreSQL is starting. That may take hours, but its completion must be noticed quickly.
             self.postpone(now, 10, LONGEST_REST / 4);
         }
         let Some((text, advice)) = refusal(err) else {
@@ -64,20 +64,20 @@ impl Refusals {
         }
     }
 
-    /// Rests for a part of the time that it has lasted, which is returned.
+    /// Delays the next attempt by the duration of the problem divided by `part`. Returns that duration.
     fn postpone(&mut self, now: MonoTime, part: u32, longest: Duration) -> Duration {
         let lasts = now.since(*self.since.get_or_insert(now));
         self.until = now + (lasts / part).min(longest);
         lasts
     }
 
-    /// The server is gone.
+    /// Resets the backoff after the server has stopped.
     pub(crate) fn forget(&mut self) {
         self.since = None;
         self.until = MonoTime::default();
     }
 
-    /// A look has succeeded.
+    /// Records a successful attempt.
     pub(crate) fn over(&mut self) {
         if !self.told.is_empty() {
             tracing::info!("PostgreSQL accepts our login again");
@@ -87,7 +87,7 @@ impl Refusals {
     }
 }
 
-/// What the server said, and what helps; `None` when it refuses nobody in particular.
+/// The server's message and advice; `None` if the error is not a rejected login.
 fn refusal(err: &MonitorError) -> Option<(&str, &'static str)> {
     let MonitorError::Connect(
         err

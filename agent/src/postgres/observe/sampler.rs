@@ -1,4 +1,4 @@
-//! Looks at the local PostgreSQL again and again, and reports what it sees.
+//! Samples the local PostgreSQL periodically, and sends the samples to the member loop.
 
 use super::idle::Idle;
 use super::probe::{self, ProbeState};
@@ -14,25 +14,25 @@ use tokio_util::sync::CancellationToken;
 /// Time between two samples, unless the loop asks for another.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The same while a job runs: its progress shows in the samples, and the loop acts on them.
+/// The interval while a job changes the server's state, so that the member loop can react quickly.
 const SAMPLE_INTERVAL_JOB: Duration = Duration::from_millis(50);
 
-/// A loop that wants samples more often than this is waiting for something, and gets them also from an idle primary.
+/// A shorter requested interval means that the member loop is waiting for a change. An idle primary is then sampled
+/// too.
 const ROUTINE_INTERVAL_MIN: Duration = Duration::from_millis(500);
 
-/// How long the end of a job or a task waits for a look at its effect; a server that does not answer
-/// must not hold it back.
+/// How long the result of a job or task waits for a new sample. An unresponsive server must not delay it further.
 const FRESH_LIMIT: Duration = Duration::from_secs(1);
 
-/// When the sampler looks.
+/// Controls when samples are taken.
 pub(crate) struct Pace {
-    /// Between two looks, as the loop wants it.
+    /// The interval that the member loop has requested.
     wanted: watch::Sender<Duration>,
     /// A job runs whose progress shows in the samples.
     job: watch::Sender<bool>,
-    /// Counts the looks that were asked for.
+    /// The number of explicit requests for a sample.
     asked: watch::Sender<u64>,
-    /// How many of these had been asked for when the last finished look began.
+    /// The value of `asked` when the last completed sample began.
     served: watch::Sender<u64>,
 }
 
@@ -55,7 +55,7 @@ impl Pace {
         }
     }
 
-    /// Sets the time between two looks, as the loop wants it.
+    /// Sets the interval between two samples.
     pub fn set(&self, interval: Duration) {
         self.wanted
             .send_if_modified(|now| std::mem::replace(now, interval) != interval);
@@ -66,14 +66,14 @@ impl Pace {
         self.job.send_replace(shows);
     }
 
-    /// Asks for a look now; returns its number.
+    /// Requests a sample now, and returns the number of the request.
     pub fn ask(&self) -> u64 {
         self.asked.send_modify(|n| *n = n.wrapping_add(1));
         *self.asked.borrow()
     }
 
-    /// Waits until a look that began after this call has been reported. The end of a job or task is reported only then,
-    /// so that no decision combines the end of a job with an older sample.
+    /// Waits until a sample that began after this call has been reported. The result of a job or task is reported only
+    /// then, so that no decision combines it with an older sample.
     pub async fn fresh(&self) {
         let number = self.ask();
         let mut served = self.served.subscribe();
@@ -82,7 +82,7 @@ impl Pace {
     }
 }
 
-/// Looks, reports, waits. Ends with the driver.
+/// Takes and reports samples until the driver exits.
 pub(crate) async fn sampler(shared: Arc<Shared>, pace: Arc<Pace>, stop: CancellationToken) {
     let mut state = ProbeState::default();
     let (mut wanted, mut job) = (pace.wanted.subscribe(), pace.job.subscribe());
@@ -106,7 +106,7 @@ pub(crate) async fn sampler(shared: Arc<Shared>, pace: Arc<Pace>, stop: Cancella
             shared.course.send_replace(seen.target_timeline);
         }
         if let Some(found) = waits.look(&sample).await {
-            // The loop is gone only when the agent ends, which the next report notices.
+            // A closed channel means that the agent is exiting, which the next send detects.
             let _ = shared.events.send(PgEvent::Waiting(found)).await;
         }
         if shared.events.send(PgEvent::Sample(sample)).await.is_err() {

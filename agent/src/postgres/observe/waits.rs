@@ -1,5 +1,5 @@
-//! A command of its own that PostgreSQL waits for. With a dead archive `restore_command` may never end, and the server
-//! says nothing of it in its log; while it starts, it cannot be asked either.
+//! Detects a hanging `restore_command` through `/proc`. PostgreSQL does not log that, and cannot be queried while it is
+//! starting.
 
 pub use crate::postgres::shared::event::Waiting;
 
@@ -12,10 +12,10 @@ use proto::core::seen::{self, LocalPostgres, Sql};
 use proto::time::MonoTime;
 use std::time::Duration;
 
-/// A file from an archive takes a moment; what takes longer is told.
+/// A `restore_command` that runs longer than this is reported.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// Between two looks at all processes.
+/// The interval between two scans of `/proc`.
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// The command that a startup process waits for.
@@ -41,7 +41,7 @@ fn title(pid: i32) -> String {
     String::from_utf8_lossy(&title).replace('\0', " ")
 }
 
-/// The segment or history among the words of a command.
+/// The name of the WAL segment or history file in a command line.
 fn file_in(command: &str) -> Option<String> {
     let is_wal = |word: &&str| {
         let (stem, rest) = word.split_at_checked(8).unwrap_or_default();
@@ -52,7 +52,7 @@ fn file_in(command: &str) -> Option<String> {
     words.find(is_wal).map(str::to_owned)
 }
 
-/// The same for the server of this postmaster, which cannot be asked for its startup process.
+/// Like [`command_of`], but finds the startup process among the postmaster's children, without a query.
 fn command_under(postmaster: i32) -> Option<Waiting> {
     let mut all = Vec::new();
     proc::all(&mut all).ok()?;
@@ -61,7 +61,7 @@ fn command_under(postmaster: i32) -> Option<Waiting> {
     waited_for(&all, startup.next()?.pid)
 }
 
-/// Looks while a server starts.
+/// Watches for a hanging `restore_command` while the server is starting.
 #[derive(Debug, Default)]
 pub(crate) struct Watch {
     looked: Option<MonoTime>,
@@ -69,7 +69,8 @@ pub(crate) struct Watch {
 }
 
 impl Watch {
-    /// News: a command that has run for long, again with each look, and `None` once when there is none any more.
+    /// Returns `Some(Some(_))` at each scan that finds a slow command, `Some(None)` once after it has ended, and
+    /// otherwise `None`.
     pub(crate) async fn look(&mut self, postgres: &LocalPostgres) -> Option<Option<Waiting>> {
         let now = clock::now();
         let starting = match (postgres.process, &postgres.sql) {
@@ -93,13 +94,13 @@ impl Watch {
     }
 }
 
-/// What a standby fetches WAL with.
+/// The `restore_command` that the agent configures on a standby.
 pub fn restore_command(config: &AgentConfig, cluster: &ClusterConfig) -> Option<String> {
     let state = crate::postgres::conf::ConfState {
         standby: true,
         ..Default::default()
     };
-    // The version matters for another setting only.
+    // The version does not affect `restore_command`.
     settings::recovery_settings(config, cluster, &state, None, 0).remove("restore_command")
 }
 

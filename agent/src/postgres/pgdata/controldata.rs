@@ -21,8 +21,8 @@ pub enum ControlError {
     Missing(&'static str),
 }
 
-/// Settings that a standby must not have lower than its primary, as the
-/// control file knows them, by the names of the settings.
+/// The settings that must not be lower on a standby than on its primary: the label in `pg_controldata`, and the
+/// parameter name.
 const SHARED_SETTINGS: [(&str, &str); 5] = [
     ("max_connections setting", "max_connections"),
     ("max_worker_processes setting", "max_worker_processes"),
@@ -47,14 +47,14 @@ pub async fn read(ctx: &PgContext) -> Result<ControlData, ControlError> {
     Ok(data)
 }
 
-/// Reads the control file, without a look at the WAL.
+/// Reads the control file, but not the WAL, so `checkpoint_end` is not set.
 pub async fn read_all(ctx: &PgContext) -> Result<Control, ControlError> {
     let mut known = ctx.control.0.lock().await;
     let reading = current(ctx, known.take()).await?;
     Ok(known.insert(reading).control.clone())
 }
 
-/// `last` if the file is the same, byte for byte; else what the program says.
+/// Returns `last` if the file's content is unchanged, and otherwise runs `pg_controldata`.
 async fn current(ctx: &PgContext, last: Option<Reading>) -> Result<Reading, ControlError> {
     let dir = ctx.data_dir();
     let file = async || {
@@ -102,9 +102,9 @@ async fn record_end(ctx: &PgContext, control: &Control) -> Option<Lsn> {
     end_of_record(start, length, control.wal_page, control.wal_segment)
 }
 
-/// Where the shutdown checkpoint ends if `pg_waldump` is missing or cannot read the WAL, for example because it is
-/// encrypted. The control file says "shut down" only after the record is on disk. Where a build has a longer record, the
-/// result lies inside it, so whoever has received WAL up to there has every commit all the same.
+/// Calculates the end of the shutdown checkpoint if `pg_waldump` is missing or cannot read the WAL, for example because
+/// it is encrypted. The control file says "shut down" only after the record is on disk. If a build has a longer record,
+/// the result is inside that record, and therefore still after every commit.
 fn assumed_end(control: &Control) -> Option<Lsn> {
     /// The length of the record in PostgreSQL 14 to 18.
     const CHECKPOINT_BYTES: u64 = 114;

@@ -1,11 +1,11 @@
-//! Small files that must be whole after a crash, or gone.
+//! Writes and removes small files atomically and durably.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
-/// Mode of new files in PGDATA: as `initdb --allow-group-access` or its absence left the directory.
+/// The mode for new files in PGDATA: 0640 if the directory allows group access, otherwise 0600.
 pub fn file_mode(dir: &Path) -> u32 {
     match fs::metadata(dir) {
         Ok(meta) if meta.mode() & 0o050 == 0o050 => 0o640,
@@ -27,7 +27,7 @@ pub fn write_durably(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
         .truncate(true)
         .mode(mode)
         .open(&temporary)?;
-    // `mode` above is cut by the umask and ignored for a leftover.
+    // `mode` above is reduced by the umask, and ignored if the file already exists.
     file.set_permissions(fs::Permissions::from_mode(mode))?;
     file.write_all(content)?;
     file.sync_all()?;

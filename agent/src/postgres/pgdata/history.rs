@@ -21,7 +21,7 @@ pub fn newest(data_dir: &Path) -> Option<(TimelineHistory, String)> {
     Some((history, iso(stamp)))
 }
 
-/// As Patroni writes it into `/history`: with all six digits of the microseconds, or with none if they are zero.
+/// Formats a time as in Patroni's `/history`: with six fractional digits, or none if they are zero.
 fn iso(stamp: jiff::Timestamp) -> String {
     let text = match stamp.subsec_microsecond() {
         0 => format!("{stamp:.0}"),
@@ -30,21 +30,22 @@ fn iso(stamp: jiff::Timestamp) -> String {
     format!("{}+00:00", text.trim_end_matches('Z'))
 }
 
-/// The content of the history file for a number that was skipped. It names no ancestor, so no recovery goes there.
+/// The placeholder history file for a skipped timeline number. It names no parent, so no recovery can switch to that
+/// timeline.
 const TAKEN: &[u8] = b"# This number is taken by another member.\n";
 
-/// The same for the archive, where Barman and pg_probackup take a file without a switch for damaged. This switch lies
-/// before all WAL, so no recovery can take it. With the switches of the next timeline, a standby could go there and stay.
+/// The placeholder for the archive. Barman and pg_probackup treat a history file without a switch point as corrupt, so
+/// it has one before all WAL, which no recovery can reach. With the real switch points of the next timeline, a standby
+/// could get stuck on the skipped one.
 const SKIPPED: &[u8] = b"1\t0/1\tthe number of this timeline was skipped\n";
 
-/// Makes every timeline up to `above` look taken, so that a promotion starts a higher one (S4).
+/// Writes placeholder history files for all timelines up to `above`, so that a promotion chooses a higher number (S4).
 ///
-/// PostgreSQL starts the first timeline after its own for which it finds no history file (PostgreSQL
-/// source, `findNewestTimeLine`); and a standby fetches the files of all numbers in between from its
-/// primary, so they stay.
+/// PostgreSQL chooses the first later timeline without a history file (PostgreSQL source, `findNewestTimeLine`). The
+/// placeholders are kept afterwards, because standbys fetch the files of all intermediate numbers.
 ///
 /// # Errors
-/// The directory or a file.
+/// `pg_wal` or a history file could not be accessed.
 pub fn occupy(data_dir: &Path, above: Timeline) -> io::Result<()> {
     let mode = file_mode(data_dir);
     for number in 2..=above.0 {
@@ -53,7 +54,7 @@ pub fn occupy(data_dir: &Path, above: Timeline) -> io::Result<()> {
     Ok(())
 }
 
-/// Makes one number look taken, if it has no file.
+/// Writes a placeholder for one timeline, unless it has a history file.
 fn take(data_dir: &Path, number: Timeline, mode: u32) -> io::Result<()> {
     let path = file(data_dir, number);
     if path.exists() {
@@ -62,7 +63,7 @@ fn take(data_dir: &Path, number: Timeline, mode: u32) -> io::Result<()> {
     write_durably(&path, TAKEN, mode)
 }
 
-/// Gives a number that was skipped the file that is archived. The history of a real timeline stays.
+/// Writes the archive's form of the placeholder for a skipped number. A real history file is not changed.
 pub(crate) fn prepare_for_archive(data_dir: &Path, number: Timeline) -> io::Result<()> {
     let path = file(data_dir, number);
     match read_small(&path)?.as_deref() {
@@ -71,12 +72,11 @@ pub(crate) fn prepare_for_archive(data_dir: &Path, number: Timeline) -> io::Resu
     }
 }
 
-/// Takes back what [`occupy`] wrote for a promotion that did not happen: a standby that finds such a
-/// file above its own timeline would not start ("requested timeline is not a child of this server's
-/// history").
+/// Removes the placeholders of [`occupy`] after a promotion that did not happen. A standby with such a file above its
+/// own timeline would not start ("requested timeline is not a child of this server's history").
 ///
 /// # Errors
-/// The directory or a file.
+/// `pg_wal` or a history file could not be accessed.
 pub fn vacate(data_dir: &Path) -> io::Result<()> {
     let mut numbers = timelines(data_dir)?;
     numbers.sort_unstable();
@@ -90,11 +90,12 @@ pub fn vacate(data_dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Numbers below `timeline` that no ancestor of it has. Its own file must be there and archived, or not waiting to be:
-/// recovery goes to the highest number that it finds, and from the file of a taken one there is no way on.
+/// The timeline numbers below `timeline` that are not its ancestors. Returns `None` while the history file of
+/// `timeline` is missing or waits to be archived: recovery targets the highest number in the archive, which must not be
+/// a placeholder.
 ///
 /// # Errors
-/// The directory or a file.
+/// `pg_wal` or a history file could not be accessed.
 pub(crate) fn gaps(data_dir: &Path, timeline: Timeline) -> io::Result<Option<Vec<Timeline>>> {
     if timeline <= Timeline::FIRST {
         return Ok(Some(Vec::new()));
@@ -118,7 +119,7 @@ pub(crate) fn is_there(data_dir: &Path, timeline: Timeline) -> bool {
     file(data_dir, timeline).exists()
 }
 
-/// `0000000A.history`.
+/// The name of a history file, such as `0000000A.history`.
 pub(crate) fn name(timeline: Timeline) -> String {
     format!("{:08X}.history", timeline.0)
 }
@@ -127,7 +128,7 @@ fn file(data_dir: &Path, timeline: Timeline) -> PathBuf {
     data_dir.join("pg_wal").join(name(timeline))
 }
 
-/// All that have a history file.
+/// All timelines that have a history file.
 fn timelines(data_dir: &Path) -> io::Result<Vec<Timeline>> {
     let mut found = Vec::new();
     for entry in fs::read_dir(data_dir.join("pg_wal"))? {

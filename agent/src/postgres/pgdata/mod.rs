@@ -1,7 +1,10 @@
-//! The data directory: what is in it, and the few small files of our own.
+//! Reads the state of the data directory, and maintains the agent's marker and state files in it.
 //!
-//! Everything with `std::fs` in it blocks, and a hung disk blocks it for ever. The driver therefore
-//! calls it through [`on_disk`], which waits in another thread and gives up at a limit.
+//! [`controldata`] reads the control file, [`history`] the timeline history, and `postmaster` the PID file. `wal_end`
+//! and `unreplayed` find where the WAL ends. `state` stores what must survive a restart of the agent.
+//!
+//! The synchronous functions block, forever if the disk hangs. Call them through [`on_disk`], which uses another thread
+//! and a timeout.
 
 pub mod controldata;
 mod files;
@@ -37,17 +40,17 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-/// Says that work on the directory has not ended, and what that was (S18).
+/// The marker file of an unfinished clone, bootstrap or removal. It contains the name of the operation (S18).
 pub const UNFINISHED_FILE: &str = "garden.unfinished";
 
-/// Lies in the directory while `pg_rewind` works on it. A FIFO, since that program removes regular
-/// files that its source does not have and passes over everything else.
+/// The marker of a running or interrupted rewind. It is a FIFO, because `pg_rewind` would delete a regular file that
+/// the source lacks.
 pub const REWINDING_FIFO: &str = "garden.rewinding";
 
 /// The cached dynamic configuration, by the name that Patroni gave it.
 pub const DYNAMIC_FILE: &str = "patroni.dynamic.json";
 
-/// Looks at the data directory, in a worker thread and with a limit: a hung disk gives `Unreadable`.
+/// Runs [`look`] in a worker thread. Returns `Unreadable` if the disk does not respond in time.
 pub async fn inspect(ctx: &PgContext) -> DataDir {
     let dir = ctx.data_dir();
     on_disk(move || look(&dir)).await.unwrap_or_else(|| {
@@ -69,13 +72,14 @@ pub(crate) fn describe(found: &DataDir) -> String {
     }
 }
 
-/// Looks at a directory; blocks.
+/// Determines the state of a data directory. Does blocking I/O.
 pub fn look(dir: &Path) -> DataDir {
     let unreadable = |what: &str, err: io::Error| DataDir::Unreadable(refused(dir, what, &err));
     if fs::symlink_metadata(dir.join(REWINDING_FIFO)).is_ok() {
         return DataDir::Unfinished(REWIND_MARK.into());
     }
-    // Read first: when a script ends, the mark is written inside before it is removed outside.
+    // The outside marker is read first, because at the end of a script the inside marker is written before the outside
+    // one is removed.
     let script = match outside::read(dir) {
         Ok(script) => script,
         Err(err) => return DataDir::Unreadable(format!("{UNFINISHED_FILE} beside it: {err}")),
@@ -95,10 +99,10 @@ pub fn look(dir: &Path) -> DataDir {
     }
 }
 
-/// What the files in a directory say, apart from the marks.
+/// The state of a directory, ignoring marker files.
 fn look_at_files(dir: &Path) -> DataDir {
     let unreadable = |what: &str, err: io::Error| DataDir::Unreadable(refused(dir, what, &err));
-    // Opened, not only looked at: a directory that others may list can still hide its files.
+    // The file is opened, because it may be visible but not readable.
     match File::open(dir.join("global/pg_control")) {
         Ok(_) => return DataDir::Initialised,
         Err(err) if err.kind() == io::ErrorKind::NotFound => {}
@@ -116,8 +120,8 @@ fn look_at_files(dir: &Path) -> DataDir {
             Err(err) => return unreadable("", err),
         };
         match name.as_str() {
-            // `initdb` writes the control file late and a base backup ends with it, so these alone
-            // are what an interruption leaves.
+            // `initdb` and base backups write the control file late, so an interruption leaves these entries without
+            // it.
             "PG_VERSION" | "base" | "global" | "backup_label" | "pg_wal" => {
                 return DataDir::Unfinished(NO_CONTROL_FILE.into());
             }
@@ -134,7 +138,7 @@ fn look_at_files(dir: &Path) -> DataDir {
     }
 }
 
-/// Files that say nothing about whether there is a cluster.
+/// Whether a file is ignored when deciding if the directory is empty.
 pub(super) fn is_ours(name: &str) -> bool {
     name == "lost+found" || name.starts_with("garden.") || name.starts_with(DYNAMIC_FILE)
 }
@@ -149,7 +153,7 @@ pub fn mark_unfinished(dir: &Path, what: &str) -> io::Result<()> {
     write_durably(&dir.join(UNFINISHED_FILE), what.as_bytes(), file_mode(dir))
 }
 
-/// Takes the mark away after the work has ended in order.
+/// Removes the marker file after the operation has succeeded.
 pub fn clear_unfinished(dir: &Path) -> io::Result<()> {
     outside::remove(dir)?;
     remove_durably(&dir.join(UNFINISHED_FILE))
@@ -164,7 +168,7 @@ pub fn mark_rewinding(dir: &Path) -> io::Result<()> {
     }
 }
 
-/// Takes that mark away after the rewind has ended in order.
+/// Removes the rewind marker.
 pub fn clear_rewinding(dir: &Path) -> io::Result<()> {
     remove_durably(&dir.join(REWINDING_FIFO))
 }
@@ -190,7 +194,7 @@ pub fn save_dynamic(dir: &Path, dynamic: &Map<String, Value>) -> io::Result<()> 
     write_durably(&dir.join(DYNAMIC_FILE), text.as_bytes(), file_mode(dir))
 }
 
-/// Bytes of the files below a directory, as far as they can be seen. Links are not followed.
+/// The total size in bytes of the accessible files below a directory. Symbolic links are not followed.
 pub fn bytes_below(dir: &Path) -> u64 {
     let mut total = 0;
     let mut open = vec![dir.to_owned()];
@@ -199,7 +203,7 @@ pub fn bytes_below(dir: &Path) -> u64 {
             match entry.metadata() {
                 Ok(meta) if meta.is_dir() => open.push(entry.path()),
                 Ok(meta) => total += meta.len(),
-                // Gone meanwhile.
+                // The file was removed meanwhile.
                 Err(_) => {}
             }
         }
@@ -207,14 +211,15 @@ pub fn bytes_below(dir: &Path) -> u64 {
     total
 }
 
-/// Why something in the directory, or the directory itself, cannot be used.
+/// The message for an I/O error on the file `what` in `dir`. For a permission error it includes the command that fixes
+/// it.
 pub(crate) fn refused(dir: &Path, what: &str, err: &io::Error) -> String {
     let path = match what {
         "" => dir.to_owned(),
         what => dir.join(what),
     };
     let text = format!("{}: {err}", path.display());
-    // The nearest directory that can be read is the one that refuses access.
+    // Access is denied by the deepest path whose metadata can still be read.
     let nearest = |path: &Path| Some((path.to_owned(), fs::metadata(path).ok()?));
     let Some((at, meta)) = path.ancestors().find_map(nearest) else {
         return text;

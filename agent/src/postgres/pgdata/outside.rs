@@ -1,8 +1,9 @@
-//! The mark of unfinished work while an operator's script fills the data directory (S18).
+//! The marker file for a data directory that an operator's script is filling (S18).
 //!
-//! A script may remove the directory and create it again, or require it to be empty, so the mark is kept in
-//! `DATA_DIR.garden` until the script has ended. Unlike a mark inside, it survives when an operator replaces the data
-//! after a crash. It therefore records which control file the script has made, and vouches for no other.
+//! A script may recreate the directory or require it to be empty, so the marker is kept in `DATA_DIR.garden` until the
+//! script has finished. Unlike a marker inside, it survives if an operator replaces the data after a crash. It
+//! therefore identifies the control file that the script created, and data with another control file is not treated as
+//! the script's.
 
 use super::UNFINISHED_FILE;
 use super::files::{remove_durably, sync_parent, write_durably};
@@ -55,7 +56,7 @@ pub(in crate::postgres) fn remove(dir: &Path) -> io::Result<()> {
 /// The text for [`proto::core::seen::DataDir::Unfinished`], if there is a mark.
 pub(super) fn read(dir: &Path) -> io::Result<Option<String>> {
     let path = path(dir);
-    // Where the agent may not look, it has written nothing.
+    // An inaccessible path counts as no marker, because the agent cannot have written there.
     if !path.exists() {
         return Ok(None);
     }

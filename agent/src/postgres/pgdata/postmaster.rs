@@ -1,4 +1,4 @@
-//! Who runs on a data directory: `postmaster.pid`, and the processes that `/proc` shows.
+//! Finds the postmaster of a data directory, from `postmaster.pid` and `/proc`.
 
 use garden_client::disk::read_small;
 use std::ffi::OsStr;
@@ -7,7 +7,7 @@ use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-/// `postmaster.pid` and `/proc` may disagree by this much about the start.
+/// The seconds by which the start times in `postmaster.pid` and `/proc` may differ.
 const START_TIME_SLACK: u64 = 3;
 
 /// What `postmaster.pid` says (PostgreSQL source, `miscadmin.h`, `LOCK_FILE_LINE_*`).
@@ -65,7 +65,8 @@ pub(crate) fn parse_postmaster_pid(text: &str) -> Option<PostmasterPid> {
     })
 }
 
-/// Whether the postmaster says that it takes no sessions yet. Each attempt would leave a line in its log.
+/// Whether `postmaster.pid` has the status `starting`. Unlike a connection attempt, this check adds no line to
+/// PostgreSQL's log.
 pub fn is_starting(dir: &Path) -> bool {
     let file = read_postmaster_pid(dir).ok().flatten();
     file.is_some_and(|file| file.status.as_deref() == Some("starting"))
@@ -92,7 +93,7 @@ fn is_postmaster(file: &PostmasterPid, dir: &Path) -> bool {
     if start.is_some_and(|start| start.abs_diff(file.start_time) <= START_TIME_SLACK) {
         return true;
     }
-    // The wall clock may have been set since; then the program and its directory decide.
+    // The system time may have been changed since the start, so compare the executable and the working directory.
     let proc_dir = PathBuf::from(format!("/proc/{}", file.pid));
     let program = fs::read_link(proc_dir.join("exe")).ok();
     let program = program
@@ -117,7 +118,7 @@ pub fn is_alive(pid: i32) -> bool {
     ProcessStat::read(pid).is_some_and(|stat| !stat.dead)
 }
 
-/// A child of the program that we have started with this argument.
+/// Finds the agent's child process that has this argument, and returns the PID of a child of that process.
 pub(in crate::postgres) fn child_of_program(argument: &OsStr) -> Option<i32> {
     let me = i32::try_from(std::process::id()).ok()?;
     let entries = fs::read_dir("/proc").ok()?.flatten();

@@ -1,4 +1,4 @@
-//! What must survive a restart of the agent, in a file in the data directory.
+//! The state file in the data directory, which survives a restart of the agent.
 
 use super::files::{file_mode, write_durably};
 use crate::clock;
@@ -10,35 +10,35 @@ use serde::{Deserialize, Serialize};
 use std::io;
 use std::path::Path;
 
-/// Promise and WAL epoch (S19).
+/// The name of the file that holds [`DurableState`] (S19).
 pub const STATE_FILE: &str = "garden.state";
 
-/// What must survive a restart of the agent: promise and WAL epoch (S19).
+/// The state that must survive a restart of the agent (S19).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DurableState {
-    /// Follow no epoch at or below this one.
+    /// The cut-off: this member must not follow a leader of this epoch or an earlier one.
     pub promised: Option<Epoch>,
     /// The epoch of the newest WAL that was received.
     pub wal_epoch: Epoch,
-    /// The tenure in which this server was the primary last.
+    /// The last epoch in which this server was the primary.
     #[serde(default)]
     pub led: Option<Led>,
-    /// Time that was promised to a primary without etcd; `None` where it was never kept.
+    /// The last failsafe grant; `None` if this field was never written.
     #[serde(default)]
     pub time_promised: Option<KeptTime>,
 }
 
-/// [`TimePromised`] on disk.
+/// A failsafe grant ([`TimePromised`]) as stored on disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeptTime {
-    /// The life of the machine in which it was promised, [`clock::boot`].
+    /// The boot of the machine during which the grant was given ([`clock::boot`]).
     pub boot: Option<u64>,
-    /// When, on the clock of that life; `None`: nothing is promised.
+    /// The monotonic time of the grant; `None` if there is no grant.
     pub at: Option<MonoTime>,
 }
 
 impl KeptTime {
-    /// What it means in this life of the machine. The clock of another one cannot be compared with ours.
+    /// Interprets a stored grant. After a reboot its time is unknown, because the monotonic clock has restarted.
     pub fn now(kept: Option<Self>) -> TimePromised {
         match kept {
             None => TimePromised::Unknown,
@@ -51,21 +51,20 @@ impl KeptTime {
     }
 }
 
-/// The durable state as it was found.
+/// The result of reading the state file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FoundState {
-    /// Nothing was ever stored here.
+    /// The file does not exist.
     Never,
-    /// Something is there, but it is torn or cannot be read: not the same as zero.
+    /// The file is corrupt or unreadable, which must not be treated as an empty state.
     Unknown,
-    /// As stored.
+    /// The file was read successfully.
     Known(DurableState),
 }
 
 impl FoundState {
-    /// The state to act on. An unreadable promise counts as a promise against every epoch, since
-    /// forgetting one can lose an acknowledged commit; the unknown epoch counts as
-    /// the lowest, so that this member wins no election by it.
+    /// The state to act on. An unreadable file counts as a cut-off from every epoch, because forgetting a cut-off can
+    /// lose an acknowledged commit. Its WAL epoch counts as the lowest, which gives no advantage in an election.
     pub fn or_strictest(self) -> DurableState {
         match self {
             Self::Known(state) => state,
@@ -80,7 +79,7 @@ impl FoundState {
     }
 }
 
-/// Reads promise and WAL epoch.
+/// Reads the state file.
 pub fn read_state(dir: &Path) -> FoundState {
     match read_small(&dir.join(STATE_FILE)) {
         Ok(None) => FoundState::Never,
@@ -91,7 +90,7 @@ pub fn read_state(dir: &Path) -> FoundState {
     }
 }
 
-/// Stores promise and WAL epoch: temporary file, fsync, rename, fsync of the directory.
+/// Writes the state file atomically and durably.
 pub fn save_state(dir: &Path, state: &DurableState) -> io::Result<()> {
     let text = serde_json::to_string(state)?;
     write_durably(&dir.join(STATE_FILE), text.as_bytes(), file_mode(dir))

@@ -22,12 +22,12 @@ struct Segment {
 /// The segments of `pg_wal`, in the order of their positions.
 struct Written {
     segments: Vec<Segment>,
-    /// Bytes of each.
+    /// The segment size in bytes.
     size: u64,
 }
 
-/// Whether a complete record follows `replayed`. The error says why that is unknown. It runs several programs, and
-/// waits for a disk that hangs, so no sample may wait for it.
+/// Whether a complete record follows `replayed`. An error means that this is unknown. The check runs several programs
+/// and can block on a hung disk, so a sample must not wait for it.
 pub(crate) async fn exists(ctx: &PgContext, replayed: Lsn) -> Result<bool, String> {
     let control = controldata::read_all(ctx).await;
     let size = control.map_err(|err| chain(&err))?.wal_segment;
@@ -57,7 +57,7 @@ pub(crate) async fn exists(ctx: &PgContext, replayed: Lsn) -> Result<bool, Strin
 }
 
 impl Written {
-    /// Blocks. `None` if a file cannot be read.
+    /// Reads the first page header of each segment; `None` if a file is unreadable. Does blocking I/O.
     fn read(wal: &Path, size: u64) -> Option<Self> {
         /// Where `xlp_pageaddr` is in a page header. PostgreSQL reads no segment that has a wrong one in its first page.
         const PAGE_ADDRESS: u64 = 8;

@@ -1,4 +1,4 @@
-//! Whether a standby that takes no sessions has WAL beyond the minimum recovery point of its control file.
+//! Checks, without a connection, whether a standby has WAL beyond the minimum recovery point in its control file.
 
 use super::controldata;
 use crate::postgres::context::PgContext;
@@ -9,7 +9,7 @@ use proto::wal::Timeline;
 use std::path::Path;
 use std::time::Duration;
 
-/// `pg_waldump` waits 5 s for a segment that is missing, and a sample must not.
+/// The timeout for `pg_waldump`, which would otherwise delay a sample by 5 s if a segment is missing.
 const LIMIT: Duration = Duration::from_millis(700);
 
 /// What `pg_waldump` reports when no record follows the position.

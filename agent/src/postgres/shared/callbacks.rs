@@ -1,6 +1,6 @@
-//! The operator's scripts on events: `<words> <event> <role> <scope>`, not
-//! waited for, one at a time. A newer one kills the older one with its process group; `on_reload` has a
-//! lane of its own, so that it does not kill a running `on_role_change`.
+//! Runs callbacks as `<command> <event> <role> <scope>`, in the background and one at a time. A new callback kills the
+//! process group of the running one. `on_reload` has a separate queue, so that it does not kill a running
+//! `on_role_change`.
 
 use super::tool::{self, Tool};
 use crate::postgres::context::PgContext;
@@ -8,13 +8,13 @@ use garden_config::value::shell_words;
 use tokio::process::Child;
 use tokio::sync::mpsc;
 
-/// Calls that may wait for a lane. It only starts processes, so more of them mean that something calls in a loop.
+/// The capacity of a queue. Its task only starts processes, so a full queue indicates calls in a loop.
 const QUEUE: usize = 64;
 
-/// The event that has a lane of its own.
+/// The event with a separate queue.
 const ON_RELOAD: &str = "on_reload";
 
-/// Hands calls to the two lanes.
+/// The sending ends of the two callback queues.
 #[derive(Clone, Debug)]
 pub(crate) struct Callbacks {
     reload: mpsc::Sender<Call>,
@@ -28,7 +28,7 @@ struct Call {
 }
 
 impl Callbacks {
-    /// Starts the lanes; they end with the last handle.
+    /// Starts a task for each queue. The tasks exit when the last handle is dropped.
     pub fn spawn(ctx: &PgContext) -> Self {
         let lane = || {
             let (tx, rx) = mpsc::channel(QUEUE);
@@ -41,7 +41,7 @@ impl Callbacks {
         }
     }
 
-    /// Calls the script for `event`, if one is configured. A promoted member is told as primary.
+    /// Runs the callback for `event`, if one is configured. The role `promoted` is passed as `primary`.
     pub fn call(&self, event: &str, role: &str) {
         let role = if role == "promoted" { "primary" } else { role };
         let lane = if event == ON_RELOAD {
@@ -62,7 +62,7 @@ impl Callbacks {
     }
 }
 
-/// One lane: at most one child.
+/// Runs the callbacks of one queue, at most one at a time.
 async fn lane(ctx: PgContext, mut calls: mpsc::Receiver<Call>) {
     let mut running: Option<(String, Child)> = None;
     loop {
@@ -71,7 +71,7 @@ async fn lane(ctx: PgContext, mut calls: mpsc::Receiver<Call>) {
             call = calls.recv() => call,
             () = ended(&mut running) => continue,
         };
-        // At the end of the agent a script is left to itself: `on_stop` is called right before it.
+        // A running callback is not killed when the agent exits, because `on_stop` starts just before that.
         let Some(call) = call else { return };
         let Some(script) = script(&ctx, &call) else {
             continue;

@@ -15,20 +15,21 @@ use std::sync::Arc;
 /// What the driver reports.
 #[derive(Clone, Debug)]
 pub enum PgEvent {
-    /// A look at the local PostgreSQL. Every look is reported: that nothing has changed is news, too.
+    /// A sample of the local PostgreSQL. Unchanged samples are reported too, because they show that the state is
+    /// current.
     Sample(Arc<LocalPostgres>),
-    /// The checks of the disks and of the postmaster have another result.
+    /// The result of the disk or postmaster health check has changed.
     Health(Health),
-    /// How far a job is, in its own words.
+    /// A job has entered a new phase.
     JobPhase {
-        /// Which job.
+        /// The job's id.
         id: JobId,
-        /// For REST and people.
+        /// The name of the phase, as shown by the REST API.
         phase: String,
     },
-    /// A stop has come so far that nothing is left that could write, and this is where the WAL ends.
+    /// A stopping primary has written its shutdown checkpoint, and can write no more WAL.
     WalEnded {
-        /// Which job.
+        /// The job's id.
         id: JobId,
         /// Timeline, and the end of the shutdown checkpoint.
         end: (Timeline, Lsn),
@@ -37,25 +38,25 @@ pub enum PgEvent {
     JobEnded(Finished),
     /// A short task ended.
     TaskEnded(Task, TaskResult),
-    /// A leader told its lineage; `TaskEnded(Task::Lineage, …)` follows.
+    /// A leader's timeline history was read. `TaskEnded(Task::Lineage, …)` follows.
     Lineage(Lineage),
-    /// A server that starts waits for a command of its own; told again as long as it does, and `None` at the end.
+    /// A starting server is waiting for `restore_command`. Repeated while it waits, and sent with `None` afterwards.
     Waiting(Option<Waiting>),
 }
 
 /// A command that the startup process waits for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Waiting {
-    /// Its process.
+    /// The command's PID.
     pub pid: i32,
-    /// When it began.
+    /// When the command started.
     pub since: MonoTime,
-    /// The WAL file or history that it is to bring, if its words say so.
+    /// The WAL file or history file being fetched, if the command line names it.
     pub file: Option<String>,
 }
 
 impl Waiting {
-    /// For people. The words of the command are left out: they may hold a password.
+    /// A message for operators. It omits the command line, which may contain a password.
     pub fn sentence(&self, now: MonoTime) -> String {
         let (pid, seconds) = (self.pid, now.since(self.since).as_secs());
         let file = self.file.as_deref().unwrap_or("one file");

@@ -1,4 +1,7 @@
-//! What the driver's tasks have in common, and what a job may do with it.
+//! The state that the driver's jobs and tasks share, the context of a job, and job errors.
+//!
+//! `event` defines the reports to the member loop, `tool` runs external programs, and `callbacks` runs the operator's
+//! callbacks.
 
 pub(crate) mod callbacks;
 pub mod event;
@@ -28,21 +31,21 @@ use tokio::sync::{Mutex, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tool::{Tool, ToolError};
 
-/// How often a state of PostgreSQL is asked for while a job waits for it to change. A connection over a
-/// socket costs about 2 ms.
+/// The polling interval while a job waits for PostgreSQL to change its state. A connection over a socket costs about 2
+/// ms.
 pub(super) const POLL: Duration = Duration::from_millis(20);
 
-/// The processes of the cluster, as the guardian reports them.
+/// The state of the local PostgreSQL processes, as the guardian reports it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum ProcessSet {
-    /// No report yet: `postmaster.pid` tells.
+    /// The guardian has not reported yet, so `postmaster.pid` is used.
     #[default]
     Unknown,
-    /// None is left.
+    /// No process is running.
     Empty,
-    /// The postmaster is gone, others are not known to be.
+    /// The postmaster has exited, but its children may still be running.
     Orphans,
-    /// The postmaster lives.
+    /// The postmaster with this PID is running.
     Alive(i32),
 }
 
@@ -50,11 +53,11 @@ pub(crate) enum ProcessSet {
 pub(crate) struct Shared {
     /// Configuration and programs.
     pub ctx: PgContext,
-    /// The operator's scripts.
+    /// Runs the operator's callbacks.
     pub callbacks: Callbacks,
-    /// Parent of the postmaster.
+    /// The connection to the guardian, which is the postmaster's parent.
     pub guardian: GuardianClient,
-    /// The guardian's reports.
+    /// The process state that the guardian reported last.
     pub processes: watch::Sender<ProcessSet>,
     /// The configuration that was written last and loaded.
     pub applied: watch::Sender<AppliedConf>,
@@ -66,25 +69,24 @@ pub(crate) struct Shared {
     pub last_leader: watch::Sender<Upstream>,
     /// Copies of logical slots that are not proved to be usable yet.
     pub unproved: watch::Sender<BTreeSet<String>>,
-    /// Names were put in force where there were none, and the checkpointer may not know of them yet.
+    /// `synchronous_standby_names` has become non-empty, and the checkpointer may not have loaded it yet.
     pub names_unproved: AtomicBool,
     /// The generation of the settings that PostgreSQL has loaded last; `None` until this agent has made it load any.
     pub loaded_generation: watch::Sender<Option<u64>>,
-    /// The owner's settings or the source have changed, and `on_reload` was not called for that yet.
+    /// The operator's settings or the upstream have changed, and `on_reload` has not run yet.
     pub reload_untold: AtomicBool,
-    /// Gaps between the timelines in the archive are being filled.
+    /// History files for skipped timeline numbers are being archived.
     pub filling: Arc<AtomicBool>,
     /// The newest timeline that a leader had, as far as the rules know.
     pub led: watch::Sender<Option<Timeline>>,
-    /// The timeline that the running server was started for by its number.
+    /// The `recovery_target_timeline` of the running server; `None` means `latest`.
     pub course: watch::Sender<Option<Timeline>>,
     /// The WAL senders of the last sample, and whether each serves a member.
     pub senders: watch::Sender<Vec<(proto::core::seen::WalSender, bool)>>,
     /// Reports to the member loop.
     pub events: mpsc::Sender<PgEvent>,
-    /// One writer at a time for the files that this driver owns: a job and a short task may both
-    /// write the configuration, and the durable state is read, changed and written back. It guards
-    /// files, not memory, and is held over the write.
+    /// Serializes writes to the configuration files and the state file, which a job and a short task may attempt at the
+    /// same time. It is held during the whole update.
     pub files: Mutex<()>,
 }
 
@@ -104,7 +106,7 @@ impl Shared {
 
     /// The configuration for a server that starts or changes its upstream now.
     pub fn conf_state(&self, standby: bool, follow: &Upstream) -> ConfState {
-        // Before the settings are read: newer ones then count as not loaded.
+        // The generation is read before the settings, so that a concurrent change counts as not loaded.
         let generation = self.generation.load(Ordering::Acquire);
         let wanted = self.wanted.borrow();
         let wanted =
@@ -112,7 +114,7 @@ impl Shared {
         self.conf_of(wanted, standby, follow)
     }
 
-    /// The configuration for a server that gets this order.
+    /// The configuration that results from a request of the rules.
     pub fn conf_ordered(&self, order: WantedConf, standby: bool, follow: &Upstream) -> ConfState {
         let with =
             WantedConf::at_start(Some(&order), order.generation, &self.ctx.cluster(), standby);
@@ -133,7 +135,7 @@ impl Shared {
         }
     }
 
-    /// Whether a promise is stored, or might be: torn state counts as a promise.
+    /// Whether a cut-off is stored. An unreadable state file counts as a cut-off.
     pub fn promised(&self) -> bool {
         pgdata::read_state(&self.ctx.data_dir())
             .or_strictest()
@@ -172,14 +174,14 @@ impl Shared {
         self.callbacks.call("on_reload", role);
     }
 
-    /// Reports where a leader stands.
+    /// Reports a leader's timeline history to the member loop.
     pub async fn tell_lineage(&self, lineage: Lineage) {
-        // The loop is gone only when the whole agent ends.
+        // Sending fails only while the agent is exiting.
         let _ = self.events.send(PgEvent::Lineage(lineage)).await;
     }
 
-    /// What was written has not been read: whoever reads the files next takes it, so the order is
-    /// given anew until it is.
+    /// Records that the files were written but not loaded. Any later reload would apply them unnoticed, so the rules
+    /// must repeat their request until it succeeds.
     pub fn unread(&self) {
         self.applied.send_modify(|applied| applied.generation = 0);
     }
@@ -188,13 +190,13 @@ impl Shared {
 /// One job's view of the driver.
 #[derive(Clone)]
 pub(crate) struct JobCx {
-    /// The driver.
+    /// The driver's shared state.
     pub shared: Arc<Shared>,
-    /// Which job.
+    /// The job's id.
     pub id: JobId,
-    /// The guardian had a deadline when this job was ordered: a primary that the job starts must end by it.
+    /// The guardian had a deadline when this job was requested, so the job may start a primary only under a deadline.
     pub bounded: bool,
-    /// Fires when the job shall end.
+    /// Signals that the job was cancelled.
     pub cancel: CancellationToken,
 }
 
@@ -204,14 +206,14 @@ impl JobCx {
         &self.shared.ctx
     }
 
-    /// Reports how far the job is.
+    /// Reports the job's current phase.
     pub async fn phase(&self, phase: &str) {
         tracing::debug!(phase, "job phase");
         let event = PgEvent::JobPhase {
             id: self.id,
             phase: phase.to_owned(),
         };
-        // The loop is gone only when the whole agent ends.
+        // Sending fails only while the agent is exiting.
         let _ = self.shared.events.send(event).await;
     }
 
@@ -250,7 +252,7 @@ impl JobCx {
         slept.ok_or(JobError::Cancelled)
     }
 
-    /// Waits until no process of the cluster is left; `false` after the limit.
+    /// Waits until all local PostgreSQL processes have exited. Returns `false` after `limit`.
     pub async fn wait_empty(&self, limit: Option<Duration>) -> Result<bool, JobError> {
         let mut processes = self.shared.processes.subscribe();
         let emptied = processes.wait_for(|set| *set == ProcessSet::Empty);
@@ -283,13 +285,13 @@ impl JobCx {
 /// Why a job ends early.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum JobError {
-    /// It was cancelled.
+    /// The job was cancelled.
     #[error("the job was cancelled")]
     Cancelled,
-    /// It failed.
+    /// The job failed.
     #[error("{0}")]
     Failed(Failure),
-    /// It failed, and the cause is known. The rules get only the failure; the cause is for operators.
+    /// The job failed for a known cause. The rules get only the failure; the cause selects the advice for operators.
     #[error("{0}")]
     Diagnosed(Failure, Cause),
 }
@@ -303,7 +305,7 @@ impl JobError {
         }
     }
 
-    /// Why it failed, if that is known.
+    /// The cause of the failure, if known.
     pub fn cause(&self) -> Option<Cause> {
         match self {
             Self::Diagnosed(_, cause) => Some(*cause),
@@ -311,12 +313,12 @@ impl JobError {
         }
     }
 
-    /// A failure without a kind of its own.
+    /// An unclassified failure.
     pub fn other(text: impl Into<String>) -> Self {
         Self::Failed(Failure::Other(text.into()))
     }
 
-    /// The data directory is to blame: only a person can change that.
+    /// Classifies the failure as a problem with the data directory that only an operator can fix.
     pub fn of_place(self) -> Self {
         match self {
             Self::Failed(Failure::Other(why)) => Self::Failed(Failure::Place(why)),
@@ -324,7 +326,7 @@ impl JobError {
         }
     }
 
-    /// The source is to blame, and nothing was changed.
+    /// A failure of the source server, before any local data was changed.
     pub fn source(err: &(dyn std::error::Error + 'static)) -> Self {
         let cause = err.downcast_ref().and_then(ConnectError::cause);
         Self::caused(Failure::SourceUnavailable(chain(err)), cause)
@@ -382,6 +384,6 @@ other_failures!(
     tokio_postgres::Error
 );
 
-/// Work that the first commits of a new primary do not need waits this long. Meanwhile clients log in, and a synchronous
-/// standby receives the current WAL segment again.
+/// How long non-urgent work is delayed after a promotion, so that it does not slow down the first commits. Meanwhile
+/// clients log in, and a synchronous standby receives the current WAL segment again.
 pub(crate) const FIRST_COMMITS: Duration = Duration::from_millis(200);

@@ -1,4 +1,4 @@
-//! Moving a standby's copies of logical slots along with the leader's.
+//! Advances a standby's copies of logical slots to the positions of the leader's slots.
 
 use super::super::connect;
 use super::super::context::PgContext;
@@ -10,14 +10,15 @@ use tokio_postgres::Client;
 use tokio_postgres::error::SqlState;
 use tokio_util::sync::CancellationToken;
 
-/// Makes room for a new copy. Only on a standby: on a primary the slot is the consumer's.
+/// Drops a slot so that it can be copied again. Only on a standby, because on a primary the consumer depends on the
+/// slot.
 const DROP_COPY: &str = "SELECT pg_catalog.pg_drop_replication_slot(slot_name) \
     FROM pg_catalog.pg_replication_slots \
     WHERE slot_name = $1 AND NOT active AND pg_catalog.pg_is_in_recovery()";
 
-/// Advances the copies (name, database, position). Each decodes all WAL up to its position, which has no
-/// limit in time: one that began further back would never end. `stop` ends it.
-/// A copy that cannot be advanced any more is dropped, so that it is copied anew.
+/// Advances the slots in `targets` (name, database, position) until done or until `stop` is cancelled. There is no
+/// timeout, because a slot that is far behind must decode much WAL and would never catch up. A slot that can no longer
+/// be advanced is dropped, so that it is copied again.
 pub async fn advance_copies(
     ctx: &PgContext,
     targets: &[(String, String, Lsn)],
@@ -49,7 +50,8 @@ async fn advance(
     let client = connect::superuser_to(ctx, Some(database), APPLICATION).await?;
     let unlimited = "SET statement_timeout = 0";
     client.batch_execute(unlimited).await.map_err(failed)?;
-    // PostgreSQL writes four lines for each. Not everybody may set this, and errors are ours to tell.
+    // PostgreSQL logs four lines per advance. The agent reports errors itself. The user may lack the privilege for this
+    // setting.
     let quiet = "SET log_min_messages = fatal";
     if let Err(error) = client.batch_execute(quiet).await {
         tracing::debug!(
@@ -90,7 +92,7 @@ async fn drop_copy(client: &Client, name: &str) -> Result<(), ConnectError> {
     }
 }
 
-/// Ends the session that advances: the server itself would go on without anybody who waits for it.
+/// Terminates the backend that is advancing a slot. It would continue if the client only disconnected.
 async fn end(ctx: &PgContext, pid: i32) -> Result<(), ConnectError> {
     let client = connect::superuser(ctx).await?;
     let sql = "SELECT pg_catalog.pg_terminate_backend($1)";

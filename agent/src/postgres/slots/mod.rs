@@ -1,5 +1,7 @@
-//! Replication slots: creating, advancing and dropping them on the local server, and copying logical
-//! ones from the leader.
+//! Creates, advances and drops replication slots on the local server.
+//!
+//! `advance` advances a standby's copies of logical slots, `proof` verifies that such a copy is usable, and
+//! `sync_worker` restarts PostgreSQL's slot synchronization. Copying a slot needs a restart, and is therefore a job.
 
 mod advance;
 pub(super) mod proof;
@@ -18,13 +20,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio_postgres::Client;
 
-/// Everything else: creating a logical slot waits for transactions that run.
+/// The timeout for slot statements, except advancing a logical slot. Creating a logical slot waits for running
+/// transactions.
 pub(super) const STATEMENT_LIMIT: Duration = Duration::from_secs(10);
 
-/// The name under which these sessions appear.
+/// The `application_name` of these sessions.
 const APPLICATION: &str = "Patroni slots";
 
-/// One step of a plan, in words and in SQL.
+/// One step of a plan: its description and its SQL.
 struct Step {
     what: String,
     sql: &'static str,
@@ -33,9 +36,8 @@ struct Step {
     argument: Option<String>,
 }
 
-/// Names and positions are parameters, never part of the text. A slot that is there already, or
-/// already gone, is what the plan wants. Advancing never goes back: PostgreSQL refuses that, so a slot
-/// that has moved on meanwhile is left alone.
+/// These statements are idempotent: they skip a slot that already exists, is already dropped, or is already past the
+/// position (PostgreSQL rejects moving a slot back). Names and positions are bind parameters.
 const CREATE_PHYSICAL: &str = "SELECT 1 FROM pg_catalog.pg_create_physical_replication_slot($1, true) \
     WHERE NOT EXISTS (SELECT 1 FROM pg_catalog.pg_replication_slots WHERE slot_name = $1)";
 const CREATE_LOGICAL: &str = "SELECT 1 FROM pg_catalog.pg_create_logical_replication_slot($1, $2) \
@@ -47,12 +49,12 @@ const ADVANCE: &str = "SELECT 1 FROM pg_catalog.pg_replication_slots s, \
 const DROP: &str = "SELECT pg_catalog.pg_drop_replication_slot(slot_name) \
     FROM pg_catalog.pg_replication_slots WHERE slot_name = $1 AND NOT active";
 
-/// What went wrong, counted: a configuration with thousands of slots fails thousands of times for one reason.
+/// Groups identical failures, because thousands of slots may fail for the same reason.
 #[derive(Default)]
 struct Failures {
-    /// The statement and the server's answer, with the first step and how many came after it.
+    /// For each statement and error: the first step that failed, and the number of further ones.
     all: BTreeMap<(&'static str, String), (String, usize)>,
-    /// No slot can be created any more.
+    /// The error, once `max_replication_slots` is reached.
     full: Option<String>,
     count: usize,
 }
@@ -88,8 +90,8 @@ impl Failures {
 /// `max_replication_slots` is reached (PostgreSQL documentation, "PostgreSQL Error Codes").
 const SLOTS_USED_UP: &str = "(53400)";
 
-/// Creates, advances and drops. Failures are returned as sentences, one for each kind; the rest goes on.
-/// Not the copies of logical slots: [`advance_copies`].
+/// Creates, advances and drops slots, and continues after errors. Returns one message for each kind of error. Copies of
+/// logical slots are advanced by [`advance_copies`].
 pub async fn carry_out(ctx: &PgContext, plan: &SlotPlan) -> Vec<String> {
     let mut errors = Vec::new();
     let mut failures = Failures::default();
@@ -121,21 +123,22 @@ pub async fn carry_out(ctx: &PgContext, plan: &SlotPlan) -> Vec<String> {
             } else if let Err(err) = step.run(&client).await {
                 failures.add(&step, err.to_string());
             } else if creates || step.sql == DROP {
-                // One that had lost its WAL is made anew under its old name, and nothing else would show it.
+                // Logged because an invalidated slot is recreated under the same name, which would otherwise go
+                // unnoticed.
                 tracing::info!("replication slots: {}", step.what);
             }
         }
         ctx.patience
             .note(place, failures.count == before, Instant::now());
-        // The session may be one that is kept.
+        // This may be the shared monitoring session.
         let _ = client.batch_execute("RESET statement_timeout").await;
     }
     errors.extend(failures.sentences());
     errors
 }
 
-/// The steps by the database in which they must be done; `None`: any. Dropping comes first, since a
-/// slot of another kind may have to make room for one of the same name.
+/// Groups the steps by database; `None` means any database. Drops come first, because a slot may be replaced by one of
+/// another type with the same name.
 fn by_database(plan: &SlotPlan) -> BTreeMap<Option<String>, Vec<Step>> {
     let mut steps: BTreeMap<Option<String>, Vec<Step>> = BTreeMap::new();
     let anywhere = steps.entry(None).or_default();

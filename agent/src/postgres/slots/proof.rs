@@ -1,8 +1,8 @@
-//! Whether a copy of a logical slot can be decoded from. The primary keeps
-//! old catalog rows for its own slot, and for the standby as soon as that has told it what the copy needs
-//! (`hot_standby_feedback`). In between, the primary's slot may have moved on, and vacuum have removed rows
-//! that the copy still needs. It needs them no more once it has moved as far as the primary's slot was at a
-//! moment when the standby's need was known there.
+//! Verifies that a standby's copy of a logical slot can be used for decoding.
+//!
+//! The primary retains old catalog rows for the copy only after `hot_standby_feedback` has reported its `catalog_xmin`.
+//! Before that, the primary's slot may advance, and vacuum may remove rows that the copy needs. The copy is safe once
+//! its `catalog_xmin` has reached that of the primary's slot while the feedback is in effect.
 
 use super::super::connect::{self, Role};
 use super::super::shared::Shared;
@@ -15,13 +15,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio_postgres::Client;
 
-/// Between two looks. The standby tells what it needs every ten seconds (`wal_receiver_status_interval`).
+/// The interval between two checks. A standby sends feedback every 10 s (`wal_receiver_status_interval`).
 const PAUSE: Duration = Duration::from_secs(2);
 
-/// A consumer that does not move for this long leaves the copy as it is.
+/// After this many checks, a copy whose consumer has not advanced remains unverified.
 const LOOKS: u32 = 1800;
 
-/// Looks until every copy among `names` is proved, or gone. `follow` is whom this standby streams from.
+/// Repeats the check until every slot in `names` is verified or dropped. `follow` is this standby's upstream.
 pub(crate) async fn prove(shared: &Shared, leader: &Upstream, follow: &Upstream, names: &[String]) {
     let copies: BTreeSet<String> = names.iter().cloned().collect();
     shared.unproved.send_modify(|all| all.extend(copies));
@@ -30,13 +30,13 @@ pub(crate) async fn prove(shared: &Shared, leader: &Upstream, follow: &Upstream,
         match look(shared, leader, follow, names).await {
             Ok(true) => return,
             Ok(false) => {}
-            // A leader that is gone leaves them unproved; the next one makes new copies, or has them.
+            // While the leader is unreachable, the copies remain unverified.
             Err(error) => tracing::debug!(error = chain(&error), "copies of logical slots"),
         }
     }
 }
 
-/// One look; whether nothing is left to look at.
+/// Checks the slots once. Returns `true` if none remains to be verified.
 async fn look(
     shared: &Shared,
     leader: &Upstream,
@@ -44,7 +44,7 @@ async fn look(
     names: &[String],
 ) -> Result<bool, ConnectError> {
     let failed = |err: tokio_postgres::Error| connect::classify(&err);
-    // Ours first: it only grows, so it is at least this when the primary answers.
+    // The local `catalog_xmin` is read first. It only grows, so it is still a lower bound when the primary responds.
     let local = connect::superuser(&shared.ctx).await?;
     if !lineage::in_recovery(&local).await.map_err(failed)? {
         return Ok(true);
@@ -57,7 +57,7 @@ async fn look(
     let told = needs(&remote, &branch).await.map_err(failed)?;
     let told = told.values().next().copied();
     let open = |name: &String| {
-        // Gone here or there: nothing to decode from.
+        // A slot that was dropped here or on the leader needs no verification.
         let (Some(ours), Some(theirs)) = (ours.get(name), theirs.get(name)) else {
             return false;
         };
@@ -74,7 +74,7 @@ async fn look(
     Ok(shared.unproved.borrow().iter().all(others))
 }
 
-/// The slot at the leader that speaks for this standby: its own, or that of the member in between.
+/// The leader's physical slot that carries this standby's feedback: its own, or in a cascade that of its upstream.
 fn branch_slot(me: &MemberName, leader: &Upstream, follow: &Upstream) -> String {
     match follow {
         Upstream::Member { name, .. } if follow != leader => name.slot_name(),
@@ -82,7 +82,7 @@ fn branch_slot(me: &MemberName, leader: &Upstream, follow: &Upstream) -> String 
     }
 }
 
-/// The oldest transaction whose catalog rows each slot needs.
+/// The `catalog_xmin` of each slot.
 async fn needs(
     client: &Client,
     names: &[String],
@@ -98,7 +98,8 @@ async fn needs(
     Ok(found)
 }
 
-/// Transaction numbers go round (PostgreSQL documentation, "Preventing Transaction ID Wraparound Failures").
+/// Whether `one <= other` for transaction IDs, which wrap around (PostgreSQL documentation, "Preventing Transaction ID
+/// Wraparound Failures").
 fn not_after(one: u32, other: u32) -> bool {
     other.wrapping_sub(one) < 1 << 31
 }

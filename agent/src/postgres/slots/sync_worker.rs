@@ -9,8 +9,8 @@ use crate::postgres::shared::FIRST_COMMITS;
 const END: &str = "SELECT pg_catalog.pg_terminate_backend(pid) FROM pg_catalog.pg_stat_activity \
     WHERE backend_type = 'slotsync worker' AND backend_start < pg_catalog.pg_conf_load_time()";
 
-/// Ends the worker after `primary_conninfo` has changed; PostgreSQL starts a new one. While it waits for a primary that
-/// has lost power it reads no configuration, and the failover slots on this standby stand still until TCP gives up.
+/// Terminates the worker after `primary_conninfo` has changed; PostgreSQL starts a new one. A worker that waits for a
+/// dead primary does not reload, so the failover slots would stall until the TCP timeout.
 pub(in crate::postgres) async fn end_outdated(ctx: PgContext) {
     if !ctx.major_version().await.is_ok_and(|major| major >= 17) {
         return;

@@ -197,7 +197,7 @@ async fn check_walsender(primary: &Node, standby: &Node, upstream: &Upstream) {
     assert_eq!(row.get::<_, String>(0), "2s");
 }
 
-/// After a promise not to follow the leader, a reload stops the WAL receiver. The files contain no recovery settings
+/// In a cut-off, a reload stops the WAL receiver. The files contain no recovery settings
 /// but our own.
 async fn check_promise(standby: &mut Node, upstream: &Upstream, state: &mut ProbeState) {
     let auto = fs::read_to_string(standby.data().join("postgresql.auto.conf")).expect("read");
@@ -267,7 +267,7 @@ async fn a_server_that_hangs_or_refuses_logins_is_recognised_in_time() {
 
     kill(Pid::from_raw(backend), Signal::SIGSTOP).expect("freeze");
     assert_eq!(sql_of_live_server(&node, &mut state).await, Sql::Silent);
-    // The server still accepts other sessions, so the next look works.
+    // The server still accepts other sessions, so the next sample succeeds.
     node.until(&mut state, answer).await;
     kill(Pid::from_raw(backend), Signal::SIGCONT).expect("thaw");
 

@@ -19,7 +19,7 @@ pub async fn create_slot(primary: &Node, name: &str) {
         slots::carry_out(&primary.ctx, &plan).await,
         Vec::<String>::new()
     );
-    // The same order again changes nothing.
+    // Repeating the request changes nothing.
     assert_eq!(
         slots::carry_out(&primary.ctx, &plan).await,
         Vec::<String>::new()

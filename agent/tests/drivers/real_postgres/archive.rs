@@ -1,10 +1,10 @@
-//! What the agent says about an archive that does not work. PostgreSQL says it in its own log alone.
+//! The agent reports archive failures that otherwise appear only in PostgreSQL's log.
 
 use crate::postgres::{TIMEOUT, as_postgres, primary};
 use proto::core::seen::{Job, JobEnd, StopMode, StopReason, Upstream};
 use std::time::{Duration, Instant};
 
-/// The agent waits for a quarter of a minute before it speaks.
+/// The agent reports the problem after 15 s.
 const TOLD_LIMIT: Duration = Duration::from_secs(60);
 
 #[test]
@@ -29,8 +29,8 @@ fn wal_that_cannot_be_archived_is_told() {
     });
 }
 
-/// PostgreSQL takes a command that ends with 1 for a file that the archive does not have, and goes on. One that is not
-/// there ends the recovery.
+/// PostgreSQL treats exit status 1 as a file that is not in the archive, and continues. A command that does not
+/// exist aborts recovery.
 #[test]
 fn a_missing_restore_command_is_named_when_a_start_fails() {
     as_postgres(async {

@@ -143,7 +143,7 @@ fn every_member_of_a_standby_cluster_is_copied_by_the_methods_of_that_section() 
     });
 }
 
-/// Long reports would hold back vacuum on the primary. A member that may lead needs the feedback for logical slots.
+/// Long queries would hold back vacuum on the primary. A member that may lead needs the feedback for logical slots.
 #[test]
 fn a_standby_for_reports_keeps_its_feedback_off_and_is_told_of_a_new_source() {
     as_postgres(async {

@@ -1,4 +1,4 @@
-//! Diverged WAL is saved and counted before a rewind or a new copy discards it.
+//! Diverged WAL is saved and counted before a rewind or a reinitialization discards it.
 
 use crate::postgres::{Node, TIMEOUT, as_postgres, clone_of, primary, sql_of};
 use garden_agent::postgres::{PgContext, Postgres};
@@ -91,8 +91,7 @@ async fn restarted(node: &Node, count: usize) -> Vec<Tail> {
     ctx.lost.tails()
 }
 
-/// A crashed primary first runs as a standby, so its control file does not show where its WAL ends. The rewind then
-/// discarded its commits without a warning.
+/// A crashed primary first runs as a standby, so its control file does not show where its WAL ends.
 #[test]
 fn the_commits_of_a_killed_primary_are_saved_before_the_rewind_and_expire() {
     as_postgres(async {

@@ -131,7 +131,7 @@ fn a_directory_without_a_control_file_is_removed_only_if_an_operator_asks() {
     });
 }
 
-/// After a promise not to follow the old leader, `restore_command` is empty. `pg_rewind` still needs one to fetch WAL
+/// After a cut-off, `restore_command` is empty. `pg_rewind` still needs one to fetch WAL
 /// from the archive.
 #[test]
 fn a_rewind_can_use_the_archive_after_a_promise() {
@@ -222,7 +222,7 @@ fn a_copy_starts_with_the_configuration_of_a_leader_that_keeps_it_elsewhere() {
     });
 }
 
-/// A standby that offers itself for copies spares the leader, which is only asked whether it has the same data.
+/// With `clonefrom`, the data comes from a standby. The leader only has to confirm its system identifier.
 #[test]
 fn a_new_copy_may_come_from_a_standby() {
     as_postgres(async {

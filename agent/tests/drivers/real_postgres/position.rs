@@ -1,4 +1,4 @@
-//! How far a standby's WAL goes after a crash, and how far that of an idle primary, with PostgreSQL 15.
+//! The WAL position of a standby after a crash, and the sampling of an idle primary, with PostgreSQL 15.
 
 use crate::postgres::{Node, TIMEOUT, as_postgres, clone_of, primary, sql_of};
 use garden_agent::clock;
@@ -37,7 +37,7 @@ async fn start_alone(node: &mut Node) {
     }
 }
 
-/// Gets the promise of a standby. While it is replaying WAL, that may need several attempts.
+/// Performs a cut-off. While the standby is replaying WAL, that may need several attempts.
 async fn promise(node: &mut Node, epoch: Epoch) -> FencePromise {
     loop {
         node.driver.promise(epoch);
@@ -50,7 +50,7 @@ async fn promise(node: &mut Node, epoch: Epoch) -> FencePromise {
 }
 
 /// A standby accepts connections long before it has replayed all the WAL that it acknowledged before the crash. The
-/// promise must count all of that WAL.
+/// position of the cut-off must include all of that WAL.
 #[test]
 fn a_promise_after_a_crash_counts_all_acknowledged_wal() {
     as_postgres(async {
@@ -136,7 +136,7 @@ fn the_next_agent_knows_for_how_long_it_must_not_stand_for_election() {
             .await;
         let now = clock::now();
         a.driver.promise_time(now).await.expect("stored");
-        // Each look reads the disk, as a new agent does.
+        // Each sample reads the disk, as a new agent does.
         a.sample(|pg| pg.time_promised == TimePromised::At(now))
             .await;
         a.driver.forget_time_promised(now - Duration::from_secs(1));
@@ -146,7 +146,7 @@ fn the_next_agent_knows_for_how_long_it_must_not_stand_for_election() {
     });
 }
 
-/// An idle primary is asked this often.
+/// An idle primary is queried this often.
 const REST: Duration = Duration::from_secs(5);
 
 /// When the first sample was taken for which `fits` holds, given the time since the one before.
@@ -238,7 +238,7 @@ fn the_end_of_the_wal_of_a_stopped_or_rewound_standby_is_read() {
     });
 }
 
-/// An archive that has nothing, and needs longer to say so than `wal_retrieve_retry_interval`: PostgreSQL never pauses.
+/// An empty archive whose `restore_command` takes longer than `wal_retrieve_retry_interval`: PostgreSQL never pauses.
 /// A request hangs while the data directory has a file `hold-NAME`. Without prefetching, replay gets as far as that segment.
 const SLOW_ARCHIVE: &str = "{postgresql: {\
     recovery_conf: {restore_command: 'while test -e hold-%f; do sleep 0.1; done; sleep 0.3; exit 1'}, \

@@ -147,7 +147,9 @@ fn a_standby_that_refuses_our_logins_can_still_be_promoted() {
         b.driver.configure(wanted("nobody"));
         assert_eq!(b.task(Task::Configure).await, TaskResult::Done);
         assert_eq!(b.query(shown).await.as_deref(), Some("nobody"));
-        let alone = connect::superuser(&b.ctx).await.expect("the kept session");
+        let alone = connect::superuser(&b.ctx)
+            .await
+            .expect("the monitoring session");
         let alone = alone.simple_query("SET synchronous_commit = on; CREATE TABLE u()");
         let waits = tokio::time::timeout(std::time::Duration::from_secs(1), alone).await;
         assert!(

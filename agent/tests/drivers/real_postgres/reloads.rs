@@ -1,4 +1,4 @@
-//! What a reload costs, and what is known when it has ended.
+//! How many logins a reload needs, and what it guarantees.
 
 use crate::postgres::{Node, as_postgres, clone_of, primary, sql_of};
 use nix::sys::signal::{Signal, kill};
@@ -47,14 +47,14 @@ fn a_reload_takes_one_login() {
             assert_eq!(b.task(Task::Configure).await, TaskResult::Done);
         }
         let logins = number(&b, SESSIONS).await - before;
-        // The test's own count, too, and a session is counted a moment late.
+        // The test's own logins are counted too, and the statistics lag slightly.
         assert!((RELOADS / 2..2 * RELOADS).contains(&logins), "{logins}");
         let shown = b.query("SHOW synchronous_standby_names").await;
         assert_eq!(shown.as_deref(), Some("standby9"));
     });
 }
 
-/// A login proves that a stream stays cut. One that begins needs no proof.
+/// Stopping replication is verified with a new session. Starting it needs no verification.
 #[test]
 fn only_the_end_of_a_stream_takes_a_login() {
     as_postgres(async {
@@ -70,7 +70,7 @@ fn only_the_end_of_a_stream_takes_a_login() {
             let source = b.query("SHOW primary_conninfo").await.expect("a row");
             assert_eq!(source.is_empty(), follow == Upstream::None, "{source}");
         }
-        // On a busy machine the kept session may be too slow now and then.
+        // On a busy machine the monitoring session may be too slow now and then.
         assert!(
             logins[0] >= RELOADS - 2 && logins[1] < RELOADS - 2,
             "{logins:?}"
@@ -80,7 +80,7 @@ fn only_the_end_of_a_stream_takes_a_login() {
     });
 }
 
-/// A sample in a hurry may put the question off, but not for long.
+/// Fast sampling may postpone the query for `pending_restart`, but only briefly.
 #[test]
 fn a_setting_that_waits_for_a_restart_shows_in_a_hurry_too() {
     as_postgres(async {

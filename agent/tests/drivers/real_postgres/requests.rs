@@ -1,4 +1,4 @@
-//! Stops, restarts and new copies that an operator asks for, with a real PostgreSQL, also if a standby or an archive
+//! Stops, restarts and reinitializations that an operator requests, with a real PostgreSQL, also if a standby or an archive
 //! hangs.
 
 use crate::postgres::{Node, TIMEOUT, as_postgres, clone_of, primary};

@@ -190,7 +190,7 @@ fn on_reload_gets_the_role_and_runs_only_after_a_change() {
             });
         };
         // The standby is configured for a promotion, but is still a replica. The owner's settings change with the
-        // generation, and the files with the names; only both together are a reload of the owner's.
+        // generation, and the files with the synchronous standbys. `on_reload` runs only if both change.
         for (generation, names) in [(7, "x"), (7, "y"), (8, "y"), (8, "x"), (9, "z")] {
             configure(&b, generation, names);
             assert_eq!(b.task(Task::Configure).await, TaskResult::Done);

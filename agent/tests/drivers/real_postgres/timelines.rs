@@ -30,7 +30,7 @@ fn archive() -> (tempfile::TempDir, String) {
     (dir, extra)
 }
 
-/// A primary on timeline 1, and timeline 2 of nobody in the archive.
+/// A primary on timeline 1, and an archive with a timeline 2 from a manual promotion.
 async fn primary_beside_a_stray_timeline(port: u16, extra: &str) -> Node {
     let a = primary("a", port, extra).await;
     let mut by_hand = Node::new("b", port + 1, extra);
@@ -45,7 +45,7 @@ async fn primary_beside_a_stray_timeline(port: u16, extra: &str) -> Node {
     a
 }
 
-/// The timeline that it was started for by its number, if it was.
+/// The server's `recovery_target_timeline`, if it is a number.
 fn bound(pg: &LocalPostgres) -> Option<Option<Timeline>> {
     sql_of(pg).map(|sql| sql.target_timeline)
 }

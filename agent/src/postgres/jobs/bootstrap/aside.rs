@@ -1,5 +1,5 @@
-//! What a bootstrap has made and nobody uses is kept beside the data directory, for people to look at: the last one only,
-//! since a service manager may start the agent again and again.
+//! Renames the data directory of a failed or superseded bootstrap to `DATA_DIR.failed`, for inspection. Only the last
+//! one is kept, because a service manager may restart the agent repeatedly.
 
 use crate::postgres::jobs::stop::{self, Stop};
 use crate::postgres::jobs::wipe;
@@ -10,10 +10,10 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// Stops what was started and keeps the directory aside for people to look at, with the WAL directory
-/// and tablespaces that hang off it, which the next try needs empty.
+/// Stops PostgreSQL and renames the data directory. Its external WAL directory and tablespaces are renamed too, because
+/// the next attempt needs their paths.
 pub(super) async fn set_aside(job: &JobCx, dir: &Path) -> Result<(), JobError> {
-    // Cancelled or not, nothing may run on a directory that is moved.
+    // Ignores cancellation, because PostgreSQL must be stopped before its directory is moved.
     let job = JobCx {
         cancel: tokio_util::sync::CancellationToken::new(),
         ..job.clone()
@@ -30,7 +30,7 @@ fn move_aside(dir: &Path) -> io::Result<Option<PathBuf>> {
     if pgdata::look(dir) == DataDir::Empty {
         return Ok(None);
     }
-    // Also when it cannot be moved, as at the root of a mount, it is not to be started.
+    // Marked first, so that PostgreSQL is not started here even if the rename fails, as on a mount point.
     pgdata::mark_unfinished(dir, &format!("{BOOTSTRAP_MARK} that failed"))?;
     pgdata::outside::remove(dir)?;
     let aside = failed(dir);
@@ -53,7 +53,7 @@ fn failed(path: &Path) -> PathBuf {
     PathBuf::from(name)
 }
 
-/// Links to directories elsewhere, which the next try needs empty.
+/// The symbolic links to an external WAL directory and to tablespaces.
 fn links(dir: &Path) -> Vec<PathBuf> {
     let mut links = vec![dir.join("pg_wal")];
     if let Ok(entries) = fs::read_dir(dir.join("pg_tblspc")) {
@@ -63,7 +63,7 @@ fn links(dir: &Path) -> Vec<PathBuf> {
     links
 }
 
-/// Removes what was kept before. Only what carries our mark is ours to remove.
+/// Removes an earlier `.failed` directory, but only if it has the marker file of a bootstrap.
 fn remove_earlier(aside: &Path) -> io::Result<()> {
     if fs::symlink_metadata(aside).is_err() {
         return Ok(());
@@ -85,7 +85,7 @@ fn remove_earlier(aside: &Path) -> io::Result<()> {
         .iter()
         .filter(|target| target.to_string_lossy().ends_with(".failed"))
     {
-        // What is not ours in it stays.
+        // A directory that still contains unrelated files is kept.
         let _ = fs::remove_dir(emptied);
     }
     fs::remove_dir(aside)
@@ -120,7 +120,7 @@ mod tests {
             assert_eq!(fs::read_to_string(segment).expect("read"), number);
         }
         assert_eq!(fs::read_dir(&root).expect("listed").count(), 2);
-        // Somebody else's directory of that name stays.
+        // A `.failed` directory without the marker file is not removed.
         pgdata::clear_unfinished(&root.join("data.failed")).expect("cleared");
         fs::create_dir_all(dir.join("global")).expect("create");
         fs::write(dir.join("PG_VERSION"), "15").expect("write");

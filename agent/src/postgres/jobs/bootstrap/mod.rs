@@ -1,4 +1,4 @@
-//! Making a new cluster: the data directory and its first start.
+//! Bootstraps a new cluster: creates the data directory, starts PostgreSQL and creates the roles.
 
 mod aside;
 mod roles;
@@ -65,7 +65,7 @@ pub(crate) async fn run(job: &JobCx) -> Result<JobEnd, JobError> {
     }
 }
 
-/// Removes the mark right before the keys of the cluster are written to etcd. The error is a sentence.
+/// Removes the marker file of the bootstrap, just before the cluster's keys are written to etcd.
 pub(crate) async fn clear_mark(ctx: &PgContext) -> Result<(), String> {
     let dir = ctx.data_dir();
     let work = move || match pgdata::look(&dir) {
@@ -82,9 +82,9 @@ pub(crate) async fn clear_mark(ctx: &PgContext) -> Result<(), String> {
     done.ok_or("the disk does not answer")?
 }
 
-/// [`proto::core::seen::Job::SetAside`]: what a bootstrap has made is kept as `*.failed`, since another member
-/// has made the cluster. Only the very cluster that the decision saw is moved, or one that carries the mark
-/// (S7).
+/// [`proto::core::seen::Job::SetAside`]: renames the data directory to `*.failed`, because another member has
+/// bootstrapped the cluster first. The directory must have the system identifier `system` or the marker file of a
+/// bootstrap (S7).
 pub(crate) async fn abandon(job: &JobCx, system: Option<SystemId>) -> Result<JobEnd, JobError> {
     match (system, pgdata::inspect(job.ctx()).await) {
         (None, marked) if marked.never_presented() => {}
@@ -134,8 +134,8 @@ async fn create(
         Some(method) => during_script(&dir, &what, custom(job, config, method)).await??,
     }
     add_access_rules(job, config, bootstrap).await?;
-    // The mark stays: until the cluster is presented nobody else knows of it, and what an agent that was
-    // killed leaves, maybe without roles, is made anew.
+    // The marker file stays until the cluster is registered in etcd. If the agent is killed before that, roles may be
+    // missing, so the bootstrap is repeated.
     let method = bootstrap.method.as_ref();
     let state = ConfState {
         as_primary: true,
@@ -230,7 +230,7 @@ async fn add_access_rules(
     .await
 }
 
-/// A password for a program that reads it from a file; gone when dropped.
+/// A temporary password file for `initdb`. It is removed when dropped.
 struct PasswordFile(PathBuf);
 
 impl PasswordFile {
@@ -255,8 +255,7 @@ impl Drop for PasswordFile {
     }
 }
 
-/// Runs the operator's own method. Its recovery files stay when asked for; without targets of its own
-/// the restored server simply starts.
+/// Runs the command of a custom bootstrap method.
 async fn custom(job: &JobCx, config: &AgentConfig, method: &CustomMethod) -> Result<(), JobError> {
     job.phase("running custom bootstrap script").await;
     let dir = &config.postgresql.data_dir;
@@ -281,8 +280,8 @@ async fn custom(job: &JobCx, config: &AgentConfig, method: &CustomMethod) -> Res
     target_dir::see_to(job, target_dir::settle_mode).await
 }
 
-/// Starts, and waits until recovery has ended: a recovery to a point in time takes as long as it takes
-/// and is bounded by cancelling the job.
+/// Starts PostgreSQL and waits until recovery has ended. Point-in-time recovery has no timeout, but the job can be
+/// cancelled.
 async fn first_start(job: &JobCx, config: &AgentConfig, state: &ConfState) -> Result<(), JobError> {
     start::launch_made(job, state, config.postgresql.pg_ctl_timeout).await?;
     job.phase("waiting for the end of recovery").await;

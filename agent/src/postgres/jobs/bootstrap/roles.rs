@@ -1,4 +1,4 @@
-//! What a new cluster gets once it runs: roles, and what the operator's script adds.
+//! The last steps of a bootstrap: creating roles and running `post_bootstrap`.
 
 use super::mark;
 use crate::postgres::connect::{self, Role};
@@ -12,7 +12,7 @@ use postgres_protocol::escape::{escape_identifier, escape_literal};
 use std::sync::Arc;
 use tokio_postgres::Client;
 
-/// Roles and the operator's script, in Patroni's order.
+/// Creates the roles and runs `post_bootstrap`, in the same order as Patroni.
 pub(super) async fn after_start(
     job: &JobCx,
     config: &AgentConfig,
@@ -26,8 +26,8 @@ pub(super) async fn after_start(
         role(&client, &pg.superuser, "SUPERUSER LOGIN").await?;
     }
     if let Some(words) = &bootstrap.post_bootstrap {
-        // S7: a backup that the script takes must not carry the mark, else what is restored from it would pass
-        // for ours to throw away.
+        // S7: a backup that the script takes must not contain the marker file, or the agent would treat a restore of it
+        // as an unfinished bootstrap and delete it.
         let (dir, what) = (pg.data_dir.clone(), mark(config));
         let unmarked = dir.clone();
         job.blocking(move || pgdata::clear_unfinished(&unmarked))
@@ -50,7 +50,7 @@ pub(super) async fn after_start(
     Ok(())
 }
 
-/// The superuser must be one of the cluster that was made or restored.
+/// Connects as the configured superuser, who may not exist in a restored cluster.
 async fn session(job: &JobCx, pg: &PostgresConfig) -> Result<Arc<Client>, JobError> {
     connect::superuser(job.ctx()).await.map_err(|err| match err {
         ConnectError::Denied(_, why) | ConnectError::Other(why) => {

@@ -1,12 +1,12 @@
-//! The configuration files that come with a copy. A base backup brings only what is in the data directory, so each
-//! member keeps copies of them there.
+//! Passes configuration files on to clones. A base backup contains only the data directory, so each member keeps copies
+//! of the files there.
 
 use crate::postgres::pgdata;
 use garden_client::disk;
 use std::io;
 use std::path::Path;
 
-/// The configuration files that are kept: the beginning of a name, or the end of that of the main file.
+/// The configuration files that are copied. The first two entries are suffixes of `config_base_name`.
 const CONFIG_FILES: [&str; 4] = ["", ".base", "pg_hba", "pg_ident"];
 
 /// The name of a configuration file from its entry in [`CONFIG_FILES`].
@@ -17,7 +17,7 @@ fn config_file(entry: &str, base_name: &str) -> String {
     }
 }
 
-/// Copies the configuration files into the data directory, so that whoever clones from here has them.
+/// Copies the configuration files into the data directory, so that base backups contain them.
 pub(in crate::postgres) fn save_config_copies(
     dir: &Path,
     conf_dir: &Path,
@@ -36,8 +36,7 @@ pub(in crate::postgres) fn save_config_copies(
     Ok(())
 }
 
-/// Brings missing configuration files back from their copies; an empty one is better than none for the
-/// two that PostgreSQL cannot start without.
+/// Restores missing configuration files from their copies. A `pg_ident.conf` without a copy is created empty.
 pub(super) fn restore_config_copies(
     dir: &Path,
     conf_dir: &Path,
@@ -64,7 +63,8 @@ pub(super) fn restore_config_copies(
     )
 }
 
-/// The file that a package has made for this member gives way to the cluster's, but is not lost.
+/// Renames a `postgresql.conf` that a package installed here to `postgresql.conf.old`, so that the cloned files are
+/// used.
 fn keep_own_file(dir: &Path, conf_dir: &Path, base_name: &str) -> io::Result<()> {
     let base = config_file(".base", base_name);
     let own = conf_dir.join(config_file("", base_name));
@@ -75,9 +75,9 @@ fn keep_own_file(dir: &Path, conf_dir: &Path, base_name: &str) -> io::Result<()>
     std::fs::rename(&own, own.with_extension("conf.old"))
 }
 
-/// Makes the settings of another member's owner fit this member. In the data directory itself, `data_directory` would
-/// name that of the original; elsewhere, the agent's own file names it. PostgreSQL does not start while a directory is
-/// missing that `include_dir` names.
+/// Adapts the base configuration of another member to this one. Creates the directories that `include_dir` names,
+/// without which PostgreSQL does not start. Inside the data directory it also removes `data_directory`, which names the
+/// source's path; elsewhere the agent's file overrides that setting.
 fn fit_in(dir: &Path, conf_dir: &Path, base: &Path) -> io::Result<()> {
     let Some(text) = disk::read_small(base)? else {
         return Ok(());

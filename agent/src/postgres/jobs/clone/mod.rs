@@ -1,8 +1,8 @@
-//! Filling a data directory from another server.
+//! Clones or reinitializes a standby, with `pg_basebackup` or a custom replica creation method.
 //!
-//! Two defaults differ from Patroni's. `pg_basebackup` asks for a fast checkpoint, so that the copy does not wait for
-//! the source's next scheduled one (an operator's own `checkpoint` option wins). And the directory carries a mark from
-//! its first file on, so that a copy that did not end is never started (S18).
+//! Two defaults differ from Patroni's. `pg_basebackup` requests a fast checkpoint unless the operator has set
+//! `checkpoint`. And the directory has a marker file until the clone is complete, so that an incomplete clone is never
+//! started (S18).
 
 mod files;
 
@@ -33,16 +33,16 @@ use std::time::{Duration, Instant};
 /// How often `pg_basebackup` is tried before the next method.
 const BASEBACKUP_TRIES: u32 = 2;
 
-/// Between two counts of the bytes that were copied.
+/// The minimum interval between two measurements of the data directory's size.
 const COUNT_PAUSE: Duration = Duration::from_secs(1);
 
-/// Between two tries.
+/// The pause between two attempts of `pg_basebackup`.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
 /// The program of the default method.
 const BASEBACKUP: &str = "pg_basebackup";
 
-/// The beginning of the mark's text.
+/// The prefix of the text in the marker file.
 const MARK: &str = "clone";
 
 /// [`proto::core::seen::Job::Clone`].
@@ -62,7 +62,7 @@ pub(crate) async fn run(
             )));
         }
     }
-    // A copy from an archive has no source to ask.
+    // A clone from an archive has no source, so the upstream must prove that the data exists elsewhere.
     let witness = source.unwrap_or(follow);
     fill(job, source, follow, witness, basebackup_only, By::Agent).await
 }
@@ -108,8 +108,8 @@ async fn check_source(job: &JobCx, source: &Upstream) -> Result<(), JobError> {
     session.map(drop).map_err(|err| JobError::source(&err))
 }
 
-/// Who can prove that the data here are not the last copy: a member that offers itself for copies may be a standby, and
-/// then the leader is followed.
+/// The server that must prove that the local data is not the last copy. That is `source`, or `follow` if `source` is a
+/// standby (`clonefrom`).
 async fn leader_of_both<'a>(
     job: &JobCx,
     source: &'a Upstream,
@@ -122,7 +122,7 @@ async fn leader_of_both<'a>(
     }
 }
 
-/// Copies by the first method that works, and starts.
+/// Tries the replica creation methods in order, and starts PostgreSQL after the first that succeeds.
 async fn fill(
     job: &JobCx,
     source: Option<&Upstream>,
@@ -174,14 +174,14 @@ async fn fill(
     Err(last)
 }
 
-/// Does the copy, and counts its bytes meanwhile for those who ask.
+/// Runs `copy`, and meanwhile measures the size of the data directory for the REST API.
 async fn counted<T>(job: &JobCx, data_dir: &Path, copy: impl Future<Output = T>) -> T {
     let copied = &job.ctx().copied;
     let count = async {
         loop {
             let (dir, from) = (data_dir.to_owned(), Instant::now());
             tokio::time::sleep(COUNT_PAUSE).await;
-            // The number is for people; nothing depends on it.
+            // The size is only displayed, so errors are ignored.
             if let Ok(bytes) = tokio::task::spawn_blocking(move || pgdata::bytes_below(&dir)).await
             {
                 copied.note(bytes);
@@ -199,8 +199,8 @@ async fn counted<T>(job: &JobCx, data_dir: &Path, copy: impl Future<Output = T>)
     done
 }
 
-/// The promise of this member, which stays in force when its data directory is copied anew (S19). One that cannot be
-/// read ends with the copy. In a directory whose copy did not end, it may be the promise of the source.
+/// This member's cut-off, which stays in force after a reinitialization (S19). An unreadable cut-off is dropped. So is
+/// one in an incomplete clone, because it may be the source's.
 fn own_promise(dir: &Path) -> Option<proto::ids::Epoch> {
     match (pgdata::look(dir), pgdata::read_state(dir)) {
         (DataDir::Initialised, pgdata::FoundState::Known(state)) => state.promised,
@@ -208,12 +208,12 @@ fn own_promise(dir: &Path) -> Option<proto::ids::Epoch> {
     }
 }
 
-/// A delta restore starts from what an earlier copy left.
+/// Whether the method reuses the existing files, as a delta restore does.
 fn keeps_data(method: &ReplicaMethod) -> bool {
     matches!(method, ReplicaMethod::Custom(custom) if custom.keep_data)
 }
 
-/// Any other script may expect that an earlier copy has left nothing, not even its directory.
+/// Whether the method is a script without `keep_data`, which may expect that the data directory does not exist.
 fn makes_directory(method: &ReplicaMethod) -> bool {
     matches!(method, ReplicaMethod::Custom(custom) if !custom.keep_data)
 }
@@ -382,8 +382,8 @@ fn method_words(method: &CustomMethod, scope: &str, data_dir: &str, conninfo: &s
     words
 }
 
-/// Makes the copy ours: our own promise instead of the source's, missing configuration files from
-/// their copies, no mark.
+/// Finishes a clone: replaces the source's cut-off with this member's, restores missing configuration files, and
+/// removes the marker file.
 async fn settle(job: &JobCx, promise: Option<proto::ids::Epoch>) -> Result<(), JobError> {
     let config = job.ctx().config();
     let pg = &config.postgresql;
@@ -406,8 +406,8 @@ async fn settle(job: &JobCx, promise: Option<proto::ids::Epoch>) -> Result<(), J
     .await
 }
 
-/// After a copy or a rewind the state file is the source's. The epoch of its WAL is right for us, since
-/// it is the same WAL; its promise is not ours, and neither is what it has led.
+/// Rewrites the state file, which is the source's after a clone or rewind. The WAL epoch is kept, because the WAL is
+/// the same. The source's cut-off and leadership do not apply to this member.
 pub(crate) fn own_state(dir: &Path, promised: Option<proto::ids::Epoch>) -> io::Result<()> {
     let wal_epoch = pgdata::read_state(dir).or_strictest().wal_epoch;
     pgdata::save_state(
@@ -425,8 +425,7 @@ mod tests {
     use super::*;
     use proto::ids::Epoch;
 
-    /// S19: to fill a directory anew forgets no promise that is known. A torn one ends with the copy, and one
-    /// in an unfinished directory was the source's.
+    /// S19: a reinitialization keeps the cut-off, unless the state file is corrupt or belongs to an incomplete clone.
     #[test]
     fn a_copy_over_a_data_directory_keeps_its_promise() {
         let temp = tempfile::tempdir().expect("a temporary directory");

@@ -19,10 +19,10 @@ const RESERVE: (u64, u64) = (256 << 20, 20 << 30);
 
 const TOO_SLOW: &str = "saving it took longer than garden.lost_wal_timeout";
 
-/// What became of the segments.
+/// The result of saving the segments.
 pub(super) struct Saved {
     pub bytes: u64,
-    /// Why they were not all saved.
+    /// Why not all segments were saved.
     pub not_kept: Option<String>,
 }
 
@@ -113,7 +113,7 @@ impl Copying {
             pgdata::sync_parent(&path)
         };
         copy().inspect_err(|_| {
-            // What is left otherwise expires with the directory.
+            // If this fails, the file is removed when the directory expires.
             let _ = fs::remove_file(&partial);
         })
     }

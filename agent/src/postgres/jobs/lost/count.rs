@@ -16,7 +16,7 @@ use tokio::time::{Instant, timeout_at};
 /// Bytes before the fork that are read to learn which transactions had begun.
 const LOOK_BACK: u64 = 256 << 10;
 
-/// Bytes of a line that are read at once. A commit lists all its subtransactions.
+/// The most bytes read as one line. A commit record can be long, because it lists all subtransactions.
 const LINE_MAX: u64 = 4 << 20;
 
 /// How `pg_waldump` reports the end of the WAL after at least one record.

@@ -1,4 +1,4 @@
-//! Saves and counts diverged WAL before a rewind or a new copy discards it.
+//! Saves and counts diverged WAL before a rewind or a reinitialization discards it.
 //!
 //! `segments` finds the WAL, `copy` saves it, `count` reads it, `names` names its tables, and `store` keeps the records.
 
@@ -25,7 +25,7 @@ use std::path::Path;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
-/// Limit for the question whether the local server still adds WAL.
+/// The timeout for the query in [`adds_wal`].
 const QUERY_LIMIT: Duration = Duration::from_secs(2);
 
 /// Records the WAL that `leader` lacks. A server that still adds WAL is stopped first, as `stop` says; any other keeps
@@ -76,7 +76,7 @@ pub(crate) async fn keep(
     Ok(())
 }
 
-/// At least a day, because the record carries the approval to the job that follows.
+/// When a record made now expires. It lasts at least a day, because the next job reads the approval from it.
 fn expiry(days: u64) -> WallTime {
     let millis = i64::try_from(days.max(1).saturating_mul(86_400_000)).unwrap_or(i64::MAX);
     WallTime(clock::wall().0.saturating_add(millis))
@@ -150,7 +150,7 @@ fn note_saved(job: &JobCx, wal: &Diverged, dir: &Path, saved: copy::Saved, tail:
     }
 }
 
-/// Whether the local server is a primary or receives WAL. One that does not respond may do so.
+/// Whether the local server is a primary or receives WAL. Also `true` if it does not respond.
 async fn adds_wal(job: &JobCx) -> bool {
     let query = "SELECT NOT pg_catalog.pg_is_in_recovery() \
         OR EXISTS (SELECT FROM pg_catalog.pg_stat_wal_receiver)";

@@ -11,12 +11,12 @@ use std::time::Duration;
 use tokio::time::timeout;
 use tokio_postgres::Client;
 
-/// For all queries to one server. Tables without a name keep their file numbers.
+/// The timeout for all queries to one server. Tables whose names are not found are shown by file number.
 const LIMIT: Duration = Duration::from_secs(2);
 
 const DATABASE: &str = "SELECT datname::text FROM pg_catalog.pg_database WHERE oid = $1";
 
-/// It takes no lock on the table.
+/// Finds a table by its file number, without locking the table.
 const TABLE: &str = "SELECT pg_catalog.format('%I.%I.%I', pg_catalog.current_database(), n.nspname, c.relname), \
     n.nspname IN ('pg_toast', 'pg_catalog') \
     FROM pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace \
@@ -49,7 +49,7 @@ pub(super) async fn fill_in(
     });
 }
 
-/// `server`: `None` for the local one.
+/// Adds the table names that `server` knows to `names`. `None` means the local server.
 async fn ask(
     ctx: &PgContext,
     server: Option<&Upstream>,

@@ -13,14 +13,14 @@ use std::path::Path;
 /// Where `xlp_pageaddr` is in the header of a WAL page.
 const PAGE_ADDRESS_OFFSET: u64 = 8;
 
-/// What may have diverged. The segment with the fork need not have a record after it.
+/// The WAL that may have diverged. There may be no record after the fork.
 #[derive(Clone, Debug)]
 pub(super) struct Diverged {
     pub fork: Fork,
     pub end_timeline: Timeline,
-    /// Bytes of a segment.
+    /// The segment size in bytes.
     pub segment_size: u64,
-    /// Oldest first.
+    /// The segments, oldest first.
     pub runs: Vec<Run>,
     /// No segment is missing.
     pub whole: bool,
@@ -30,9 +30,9 @@ pub(super) struct Diverged {
 #[derive(Clone, Debug)]
 pub(super) struct Run {
     pub stretch: Stretch,
-    /// Their names; never empty.
+    /// The file names; never empty.
     pub files: Vec<String>,
-    /// Where the last one begins.
+    /// The position where the last segment begins.
     pub last: Lsn,
 }
 
@@ -126,7 +126,7 @@ fn merged(stretches: &[Stretch], size: u64) -> Vec<Stretch> {
     merged
 }
 
-/// The first consecutive segments of a stretch, and whether they are all of it.
+/// The first consecutive segments of a WAL range, and whether they cover the whole range.
 fn run_of(stretch: Stretch, all: &[(Timeline, u64)], size: u64) -> (Option<Run>, bool) {
     let first = stretch.from.0 / size;
     let last = stretch.to.map(|to| to.0.saturating_sub(1) / size);

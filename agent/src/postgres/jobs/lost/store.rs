@@ -14,10 +14,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-/// The record in the directory of a tail.
+/// The name of the record's file, next to the saved segments.
 const RECORD: &str = "tail.json";
 
-/// While a record exists, the wall clock is read at least this often, because it may be set.
+/// While a record exists, expiry is checked at least this often, because the system time may be changed.
 const EXPIRY_CHECK: Duration = Duration::from_secs(3600);
 
 pub(super) fn root(ctx: &PgContext) -> PathBuf {
@@ -33,7 +33,7 @@ fn name_of(tail: &Tail) -> String {
     name(tail.timeline, tail.fork, tail.end_timeline)
 }
 
-/// Creates the directory of a tail durably, for the owner alone.
+/// Durably creates a directory for saved WAL, with mode 0700.
 pub(super) fn create(dir: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
     dir.ancestors().take(2).try_for_each(pgdata::sync_parent)
@@ -54,12 +54,12 @@ impl Lost {
         self.0.tails.borrow().clone()
     }
 
-    /// The same without table names and paths.
+    /// All records, without table names and paths.
     pub fn public(&self) -> Vec<Tail> {
         self.0.tails.borrow().iter().map(Tail::public).collect()
     }
 
-    /// Whether a record waits for the owner.
+    /// Whether any record is waiting for approval.
     pub fn awaits_approval(&self) -> bool {
         self.0
             .tails
@@ -68,7 +68,7 @@ impl Lost {
             .any(|tail| tail.awaits_approval)
     }
 
-    /// Allows the member to discard the WAL that waits for it. Returns those records.
+    /// Approves all records that are waiting for approval, and returns them.
     pub async fn approve(&self, ctx: &PgContext) -> Vec<Tail> {
         let mut waiting = self.tails();
         waiting.retain(|tail| tail.awaits_approval);
@@ -121,7 +121,7 @@ impl Lost {
         self.0.loaded.get_or_init(read).await;
     }
 
-    /// Adds or replaces a record. Without a disk it lasts until the agent ends.
+    /// Adds or replaces a record. If it cannot be written to disk, it is kept in memory until the agent exits.
     pub(super) async fn put(&self, ctx: &PgContext, tail: Tail) {
         let _writing = self.0.writing.lock().await;
         let (name, stored) = (name_of(&tail), tail.clone());
@@ -149,7 +149,8 @@ impl Lost {
     }
 }
 
-/// A directory without a readable record is left of an interrupted copy, and is removed after `days`.
+/// Reads all records. A directory without a readable record remains from an interrupted save, and is removed after
+/// `days`.
 fn read_all(root: &Path, days: u64) -> Vec<Tail> {
     let mut tails = Vec::new();
     for entry in fs::read_dir(root).into_iter().flatten().flatten() {

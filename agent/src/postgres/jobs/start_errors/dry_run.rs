@@ -12,7 +12,7 @@ use std::io::ErrorKind;
 use std::net::TcpListener;
 use std::time::Duration;
 
-/// A failover may be waiting for the end of the job.
+/// The timeout for `postgres -C`. It is short, because a failover may be waiting for this job.
 const LIMIT: Duration = Duration::from_secs(1);
 
 /// What keeps `command` from starting a server; `None` if nothing is found.

@@ -1,5 +1,5 @@
-//! Why a PostgreSQL has ended while it was starting. It says so in its own log, which may be a file that can be read, or
-//! the standard error of the guardian, which cannot. Errors before the logging collector has started always go there.
+//! Finds out why PostgreSQL exited during startup. The agent can read a log file, but not the guardian's standard
+//! error, which receives all messages before the logging collector starts. `dry_run` reproduces those.
 
 mod dry_run;
 
@@ -15,10 +15,10 @@ use std::io::{Read, Seek, SeekFrom};
 use std::path::Path;
 use std::time::SystemTime;
 
-/// The end of the log that is read.
+/// How many bytes are read from the end of the log.
 const TAIL: u64 = 16 << 10;
 
-/// The reason why the server has ended that was started by `command` at `began`.
+/// Why the server that `command` started at `began` has exited.
 pub(crate) async fn of_start(
     ctx: &PgContext,
     command: &[OsString],
@@ -71,7 +71,7 @@ fn last_fatal(log: &str) -> Option<Diagnosis> {
         let found = marks.iter().find_map(|mark| line.split_once(mark));
         found.map(|(_, text)| text.trim().to_owned())
     };
-    // While it starts and ends it refuses clients, which is fatal only for them.
+    // Skip messages such as "the database system is starting up", which only reject a client.
     let of_server = |text: &String| !text.contains("database system is");
     let text = log.lines().rev().filter_map(message).find(of_server)?;
     Some(match text.contains("from archive") {
@@ -83,8 +83,8 @@ fn last_fatal(log: &str) -> Option<Diagnosis> {
     })
 }
 
-/// A program that is not there ends the recovery. PostgreSQL takes every other failure of `restore_command` for a file
-/// that the archive does not have.
+/// Checks whether the program of `restore_command` is missing, which aborts recovery. PostgreSQL treats an ordinary
+/// failure as a file that is not in the archive.
 fn missing(restore_command: &str) -> Option<Diagnosis> {
     let program = shell_words(restore_command)?.into_iter().next()?;
     let path = Path::new(&program);

@@ -1,10 +1,9 @@
 //! Deleting a data directory: the last resort, after every check of S7.
 //!
-//! A wrong deletion cannot be undone, so each check that fails refuses, and says why: a process lives;
-//! the path is not plainly a data directory of its own; the copy may be the last one, since no other
-//! live primary with the same identifier was seen. Work of our own that did not end (a clone, a
-//! bootstrap) carries a mark and holds nothing that is not elsewhere: it needs no such witness. And what its owner has
-//! not allowed is not removed either ([`proto::core::judge::remedy`]).
+//! A deletion cannot be undone, so it is refused if a PostgreSQL process is running, if the path is not clearly a data
+//! directory, if the configuration does not allow it ([`proto::core::judge::remedy`]), or if no other primary with the
+//! same system identifier is running. An unfinished clone or bootstrap holds no unique data, and is exempt from the
+//! last check.
 
 mod plan;
 
@@ -24,31 +23,31 @@ use std::path::{Path, PathBuf};
 /// Why nothing was deleted.
 #[derive(Debug, thiserror::Error)]
 pub enum Refused {
-    /// Something about the path.
+    /// The path is not safe to empty.
     #[error("{path} must not be emptied: {why}")]
     Place {
-        /// Which.
+        /// The directory.
         path: PathBuf,
-        /// What is wrong with it.
+        /// Why the directory must not be emptied.
         why: &'static str,
     },
-    /// It could not be looked at.
+    /// A directory could not be read.
     #[error("look at {path}")]
     Look {
-        /// Which.
+        /// The directory.
         path: PathBuf,
-        /// Why.
+        /// The underlying error.
         source: io::Error,
     },
-    /// Its owner has not allowed it.
+    /// The configuration does not allow the removal.
     #[error("{path} is not emptied: {forbids}; `gardenctl reinit` empties it")]
     Owner {
-        /// Which.
+        /// The directory.
         path: PathBuf,
-        /// What forbids it.
+        /// The setting or condition that forbids the removal.
         forbids: &'static str,
     },
-    /// PostgreSQL, or a part of it, runs on it.
+    /// A PostgreSQL process is using the directory.
     #[error("a process still uses the data directory")]
     InUse,
     /// No other primary with the same data was seen.
@@ -69,9 +68,9 @@ impl From<Refused> for JobError {
 /// Who wants the data directory to be removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum By {
-    /// An operator asks for it now.
+    /// An operator has requested the removal.
     Operator,
-    /// The agent itself: by what the settings allow.
+    /// The agent has decided on the removal, which the configuration must allow.
     Agent,
 }
 
@@ -96,8 +95,8 @@ pub(crate) async fn data_dir(job: &JobCx, leader: &Upstream, by: By) -> Result<(
         .await
 }
 
-/// Every check but that nothing runs, so that it can be asked before something is stopped for it.
-/// `None`: there is nothing to remove.
+/// Runs all checks except the one for running processes, so that a caller can check before stopping PostgreSQL. Returns
+/// `None` if there is nothing to remove.
 pub(crate) async fn permitted(
     job: &JobCx,
     leader: &Upstream,
@@ -139,7 +138,7 @@ fn allowed(job: &JobCx) -> Allowed {
     }
 }
 
-/// `postmaster.pid` names a living server, single-user ones included.
+/// Whether `postmaster.pid` names a running server, including a single-user one.
 fn uses_it(dir: &Path) -> bool {
     pgdata::running_postmaster(dir).is_some()
         || pgdata::read_postmaster_pid(dir)
@@ -148,10 +147,10 @@ fn uses_it(dir: &Path) -> bool {
             .is_some_and(|file| file.single_user && pgdata::is_alive(file.pid))
 }
 
-/// Another live primary with the same identifier must exist: this is not the last copy.
+/// Checks that another primary with the same system identifier is running now, so that this is not the last copy.
 async fn witness(job: &JobCx, leader: &Upstream, trouble: Trouble) -> Result<(), JobError> {
     let mine = match trouble {
-        // Without a control file nothing says which cluster it was.
+        // Without a control file, the system identifier is unknown.
         Trouble::Damaged => None,
         _ => Some(controldata::read(job.ctx()).await?.system_id),
     };
@@ -184,8 +183,8 @@ async fn ask(job: &JobCx, leader: &Upstream) -> Result<Lineage, JobError> {
         .map_err(|err| Refused::LastCopy(crate::postgres::context::chain(&err)).into())
 }
 
-/// Whether the answer proves another copy: a primary's, or in a standby cluster, whose primary may be out
-/// of reach, that of the leader.
+/// Checks that the response comes from another primary of this cluster. In a standby cluster, whose primary may be
+/// unreachable, the standby leader suffices.
 fn prove(
     lineage: &Lineage,
     mine: Option<SystemId>,
@@ -230,7 +229,7 @@ mod tests {
             ..good
         };
         assert!(prove(&standby, Some(SystemId(7)), "a", false).is_err());
-        // In a standby cluster the leader is one itself.
+        // The leader of a standby cluster is itself a standby.
         assert_eq!(prove(&standby, Some(SystemId(7)), "a", true), Ok(()));
         assert!(prove(&standby, Some(SystemId(7)), "b", true).is_err());
     }

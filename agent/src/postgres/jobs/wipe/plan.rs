@@ -1,4 +1,4 @@
-//! What belongs to a data directory and may be removed with it. Each check that fails refuses, and says why.
+//! Determines which directories belong to a cluster, checks that they are safe to empty, and empties them.
 
 use super::Refused;
 use crate::postgres::jobs::target_dir::OF_FILE_SYSTEMS;
@@ -9,7 +9,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-/// What is to be emptied.
+/// The directories to empty.
 #[derive(Debug)]
 pub struct Plan {
     /// The data directory, symbolic links resolved.
@@ -18,14 +18,14 @@ pub struct Plan {
     pub wal: Option<PathBuf>,
     /// Directories of this cluster in tablespaces.
     pub tablespaces: Vec<PathBuf>,
-    /// What else is in the directories of tablespaces. It stays, and `pg_basebackup` refuses them for it.
+    /// Unrelated entries in the tablespace directories. They are not removed, and make `pg_basebackup` fail.
     pub beside: Vec<PathBuf>,
-    /// What allows it.
+    /// Why the removal is allowed, for the log.
     pub why: &'static str,
 }
 
 impl Plan {
-    /// A file that will stay, and for which `pg_basebackup` with these options refuses a directory; blocks.
+    /// A file that will not be removed, and that would make `pg_basebackup` with these options fail. Does blocking I/O.
     pub fn in_the_way(&self, options: &[String]) -> Option<PathBuf> {
         if let Some(beside) = self.beside.first() {
             return Some(beside.clone());
@@ -43,16 +43,16 @@ impl Plan {
     }
 }
 
-/// Directories right below the root without which no system runs (Filesystem Hierarchy Standard). Others there are
-/// often a volume of their own for data.
+/// Top-level system directories (Filesystem Hierarchy Standard). Other top-level directories are allowed, because they
+/// are often data volumes.
 const SYSTEM: [&str; 16] = [
     "bin", "boot", "dev", "etc", "home", "lib", "lib32", "lib64", "libx32", "proc", "root", "run",
     "sbin", "sys", "tmp", "usr",
 ];
 
-/// Checks the path and everything that hangs off it. `marked`: our own unfinished work, which need not
-/// hold a cluster yet. The root of a mount is emptied like any other directory, since it is never
-/// renamed or removed itself; but nothing else may be mounted below it.
+/// Checks the data directory, its WAL directory and its tablespaces. With `marked`, the directory is unfinished and
+/// needs no control file. It may be a mount point, because only its content is removed, but nothing may be mounted
+/// below it.
 pub fn plan(configured: &Path, marked: bool) -> Result<Plan, Refused> {
     let refuse = |why| Refused::Place {
         path: configured.to_owned(),
@@ -98,8 +98,8 @@ pub fn plan(configured: &Path, marked: bool) -> Result<Plan, Refused> {
     })
 }
 
-/// Whether something is mounted inside, bind mounts included (proc(5), `mountinfo`): it is not ours, and
-/// its mount point cannot be removed. When that cannot be read, the answer is yes.
+/// Whether anything is mounted below `dir`, including bind mounts (proc(5), `mountinfo`). Such files are not the
+/// agent's to remove. Returns `true` if the mount table cannot be read.
 fn has_mount_below(dir: &Path) -> bool {
     let Ok(table) = fs::read("/proc/self/mountinfo") else {
         return true;
@@ -138,7 +138,7 @@ pub(crate) fn unescape(field: &[u8]) -> Vec<u8> {
     plain
 }
 
-/// Where `pg_wal` points to, when it is a link. Only what has the name of WAL is removed there.
+/// The target of `pg_wal`, if it is a symbolic link. Only files with WAL file names are removed there.
 fn external_wal(dir: &Path) -> Result<Option<PathBuf>, Refused> {
     let link = dir.join("pg_wal");
     if !link.is_symlink() {
@@ -172,8 +172,8 @@ fn is_wal_name(name: &str) -> bool {
         || name.starts_with("RECOVERY")
 }
 
-/// The directories of this major version below the links in `pg_tblspc`, and what else is beside them, such as what an
-/// upgrade left of the version before.
+/// Returns this major version's directories in all tablespaces, and the other entries there, such as leftovers of an
+/// upgrade.
 fn tablespaces(dir: &Path) -> Result<(Vec<PathBuf>, Vec<PathBuf>), Refused> {
     let Some(version) = pgdata::pg_version(dir) else {
         return Ok(<_>::default());
@@ -217,13 +217,13 @@ fn tablespaces(dir: &Path) -> Result<(Vec<PathBuf>, Vec<PathBuf>), Refused> {
     Ok((found, beside))
 }
 
-/// Removes what the plan names; the data directory itself stays, with its mode and owner. The mark is
-/// set first and goes last: half a data directory is never taken for a whole one.
+/// Removes the files of the plan. The data directory itself stays, with its mode and owner. A marker file is written
+/// first and removed last, so that a partly removed directory is never started.
 pub fn empty(plan: &Plan) -> io::Result<()> {
     if !plan.dir.join(pgdata::UNFINISHED_FILE).exists() {
         pgdata::mark_unfinished(&plan.dir, "removal of the data directory")?;
     }
-    // It would say that somebody has to look at it first.
+    // With the rewind marker, an interrupted removal would look like a failed rewind, which may need an operator.
     pgdata::clear_rewinding(&plan.dir)?;
     for dir in &plan.tablespaces {
         fs::remove_dir_all(dir)?;
@@ -237,7 +237,7 @@ pub fn empty(plan: &Plan) -> io::Result<()> {
     pgdata::clear_unfinished(&plan.dir)
 }
 
-/// Removes the entries whose names are wanted, following no links.
+/// Removes the entries that `wanted` selects, without following symbolic links.
 fn remove_entries(dir: &Path, wanted: impl Fn(&str) -> bool) -> io::Result<()> {
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
@@ -259,7 +259,7 @@ mod tests {
     use proto::core::seen::DataDir;
     use std::os::unix::fs::symlink;
 
-    /// A directory that looks like a cluster, with an outside beside it.
+    /// A fake data directory `data`, and an unrelated directory `outside`.
     struct Scratch(tempfile::TempDir);
 
     impl Scratch {

@@ -1,9 +1,8 @@
-//! Whether PostgreSQL would start with the configuration files that it has, asked before a server is stopped that is to
-//! come back.
+//! Checks before a restart that PostgreSQL would start again with its current configuration files.
 //!
-//! A running server goes on with its old settings when a file of the operator's has an error, and does not start with
-//! it. The server's own program reads the settings as a start does; the access rules are read by the running server.
-//! `trial` finds values that are valid but prevent a start.
+//! If a file has an error, a running server keeps its old settings, but a stopped server does not start. `postgres -C`
+//! checks the settings, and the running server checks `pg_hba.conf`. `trial` finds values that are valid but prevent a
+//! start.
 
 mod installed;
 pub mod libraries;
@@ -21,7 +20,7 @@ use garden_client::disk;
 use proto::core::seen::Upstream;
 use std::path::{Path, PathBuf};
 
-/// Refuses to go on when PostgreSQL would not come back. Nothing was stopped then.
+/// Fails if PostgreSQL would not start again. Call it before stopping the server.
 pub(crate) async fn check(job: &JobCx, standby: bool, follow: &Upstream) -> Result<(), JobError> {
     let state = job.shared.conf_state(standby, follow);
     let refused = match job.shared.process_set() {
@@ -39,7 +38,7 @@ pub(crate) async fn check(job: &JobCx, standby: bool, follow: &Upstream) -> Resu
 
 /// Why PostgreSQL would not start again with the configuration for `state`. `None` if no reason is found.
 pub async fn start_obstacle(ctx: &PgContext, state: &ConfState) -> Option<String> {
-    // Clients may be held while this runs.
+    // The checks run concurrently, because a pooler may be holding clients meanwhile.
     let (setting, rule, value) = tokio::join!(
         bad_setting(ctx),
         bad_access_rule(ctx, settings::conf_role(state)),
@@ -48,13 +47,13 @@ pub async fn start_obstacle(ctx: &PgContext, state: &ConfState) -> Option<String
     setting.or(rule).or(value)
 }
 
-/// The first error in a file that the agent does not write: its own is written anew before the start.
+/// The first error in a file that the agent does not write. The agent's own file is rewritten before the start.
 async fn bad_setting(ctx: &PgContext) -> Option<String> {
     let config = ctx.config();
     let main = conf::main_file(&config.postgresql);
     let dir = config.postgresql.data_dir.to_string_lossy().into_owned();
     let file = format!("config_file={}", main.display());
-    // The log of the server may go elsewhere, and in another language.
+    // Override the log settings, so that errors go to standard error in English.
     let args = [
         "-C",
         "data_directory",
@@ -75,14 +74,14 @@ async fn bad_setting(ctx: &PgContext) -> Option<String> {
     let printed = printed.await.ok().filter(|p| !p.status.success())?;
     let error = FileError::parse(&printed.stderr)?;
     let work = move || {
-        // A missing base file is made anew, too.
+        // A missing base file is also recreated before the start.
         let written = error.file == main || conf::is_missing_base(&config.postgresql, &error.file);
         (!written).then(|| error.with_line())
     };
     disk::on_disk(work).await?
 }
 
-/// What `postgres -C` says of a file that it cannot use.
+/// An error that `postgres -C` reports about a configuration file.
 #[derive(Debug, PartialEq, Eq)]
 struct FileError {
     file: PathBuf,
@@ -100,7 +99,7 @@ impl FileError {
             .strip_prefix("configuration file \"")?
             .strip_suffix("\" contains errors")?;
         let text = after("LOG:").unwrap_or("it contains errors");
-        // A syntax error in an included file is also told as one of the file that includes it.
+        // For a syntax error in an included file, the FATAL line names the including file.
         let named = |mark| text.split_once(mark)?.1.split('"').next();
         let file = named(" in file \"").or_else(|| named("configuration file \""));
         Some(Self {
@@ -109,7 +108,8 @@ impl FileError {
         })
     }
 
-    /// PostgreSQL names the line of an unknown setting, and not that of a value that it refuses.
+    /// The message with file and line. PostgreSQL reports the line for an unknown parameter, but not for an invalid
+    /// value.
     fn with_line(self) -> String {
         let Self { file, text } = self;
         if text.contains(" in file ") || text.contains("configuration file") {
@@ -121,7 +121,7 @@ impl FileError {
     }
 }
 
-/// The last line that sets this, counted from 1.
+/// The number of the last line that sets `name`, counted from 1.
 fn line_of(file: &Path, name: &str) -> Option<usize> {
     let text = disk::read_small(file).ok()??;
     let text = String::from_utf8_lossy(&text);
@@ -141,7 +141,7 @@ fn line_of(file: &Path, name: &str) -> Option<usize> {
     last.map(|(index, _)| index + 1)
 }
 
-/// The first error in `pg_hba.conf`, unless the agent is about to write it anew.
+/// The first error in `pg_hba.conf`, unless the agent is about to replace that file.
 async fn bad_access_rule(ctx: &PgContext, role: garden_config::ConfRole) -> Option<String> {
     let config = ctx.config();
     if let Some(ours) = hba::hba(&config.postgresql, role) {
@@ -152,7 +152,7 @@ async fn bad_access_rule(ctx: &PgContext, role: garden_config::ConfRole) -> Opti
         }
     }
     let client = connect::superuser(ctx).await.ok()?;
-    // From 16 on a rule may stand in an included file.
+    // From version 16 on, a rule may be in an included file.
     let query = "SELECT pg_catalog.concat(error, ' in file \"', \
         COALESCE(pg_catalog.to_jsonb(r)->>'file_name', pg_catalog.current_setting('hba_file')), \
         '\" line ', line_number) FROM pg_catalog.pg_hba_file_rules r WHERE error IS NOT NULL LIMIT 1";
@@ -163,7 +163,7 @@ async fn bad_access_rule(ctx: &PgContext, role: garden_config::ConfRole) -> Opti
 mod tests {
     use super::*;
 
-    /// As `postgres -C` of PostgreSQL 15 says it.
+    /// The messages are those of PostgreSQL 15.
     #[test]
     fn an_error_is_told_with_its_file_and_line() {
         let temp = tempfile::tempdir().expect("a temporary directory");

@@ -30,7 +30,8 @@ const CERTAIN: [&str; 8] = [
     "database files are incompatible",
 ];
 
-/// The log must be readable here. Certificates are often named relative to the real data directory.
+/// Errors must go to standard error in a known format. TLS is off, because certificate paths are often relative to the
+/// real data directory.
 const OVERRIDES: [&str; 7] = [
     "config_file=/proc/self/fd/0",
     "log_destination=stderr",
@@ -122,7 +123,8 @@ impl Trial<'_> {
     }
 }
 
-/// The files of a start in their order: the operator's, the agent's, and that of `ALTER SYSTEM`.
+/// Combines the configuration in the order of a real start: the operator's file, the agent's settings,
+/// `postgresql.auto.conf`.
 fn configuration(pg: &PostgresConfig, settings: &Settings) -> String {
     let include = |file: PathBuf| {
         let file = escape(&file.to_string_lossy());

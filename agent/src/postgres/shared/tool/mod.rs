@@ -1,8 +1,7 @@
-//! One way to run an external program: `initdb`, `pg_basebackup`, `pg_rewind`, scripts of the operator.
+//! Runs external programs: `initdb`, `pg_basebackup`, `pg_rewind`, and the operator's scripts.
 //!
-//! Each child leads a process group of its own, so that it can be ended with everything that it
-//! started; its output is captured up to a limit; and its environment holds nothing that was meant for
-//! the agent alone ([`env::child_env`]).
+//! Each program has its own process group, so that it can be killed with its children. Its output is captured up to a
+//! limit, and the agent's own variables are removed from its environment ([`env::child_env`]).
 
 mod output;
 
@@ -24,11 +23,11 @@ use tokio_util::sync::CancellationToken;
 /// it failed; `pg_controldata` and `postgres --describe-config` fit whole.
 pub const OUTPUT_LIMIT: usize = 1 << 20;
 
-/// How long the pipes may stay open after the child has ended: a script may leave a background process
-/// behind that still holds them, and that is not ours to wait for.
+/// How long output is still read after the program has exited. A background process of a script may keep the pipes open
+/// indefinitely.
 const DRAIN: Duration = Duration::from_millis(200);
 
-/// Characters of a program's last words that go into an error.
+/// How many characters from the end of the output go into an error message.
 const LAST_WORDS: usize = 1000;
 
 /// A program to run.
@@ -36,14 +35,14 @@ const LAST_WORDS: usize = 1000;
 pub struct Tool {
     /// Path, or a name to be looked up in `PATH`.
     pub program: OsString,
-    /// Its arguments.
+    /// The program's arguments.
     pub args: Vec<OsString>,
     /// Added to [`env::child_env`].
     pub env: Vec<(OsString, OsString)>,
-    /// Killed after it. `None` for work whose length depends on the amount of data; that is bounded by
-    /// cancelling it.
+    /// The timeout after which the program is killed. `None` if the duration depends on the amount of data; such a
+    /// program can still be cancelled.
     pub limit: Option<Duration>,
-    /// Where it runs; the agent's own directory if not given.
+    /// The working directory; by default the agent's.
     pub cwd: Option<PathBuf>,
     /// See [`Tool::dies_with_us`].
     pub dies_with_us: bool,
@@ -51,7 +50,7 @@ pub struct Tool {
     pub told: bool,
     /// See [`Tool::measured`].
     pub meter: Option<Meter>,
-    /// Passwords that the program may print.
+    /// Passwords to mask in the program's output.
     pub hidden: Vec<Secret>,
 }
 
@@ -68,7 +67,7 @@ impl Tool {
         }
     }
 
-    /// From a split command; `None` without any word.
+    /// Builds a tool from a program name followed by its arguments; `None` if `words` is empty.
     pub fn from_words(words: &[String]) -> Option<Self> {
         let (program, args) = words.split_first()?;
         Some(Self::new(program, args))
@@ -88,14 +87,14 @@ impl Tool {
         self
     }
 
-    /// Adds several.
+    /// Adds several environment variables.
     #[must_use]
     pub fn envs(mut self, env: impl IntoIterator<Item = (OsString, OsString)>) -> Self {
         self.env.extend(env);
         self
     }
 
-    /// Writes what it prints to the log, line by line: an operator follows a restore of hours there.
+    /// Logs the program's output line by line, so that an operator can follow a long restore.
     #[must_use]
     pub fn told(mut self) -> Self {
         self.told = true;
@@ -109,30 +108,30 @@ impl Tool {
         self
     }
 
-    /// Keeps the keys and passwords in `command`, which the program runs in turn, out of its output. Those in its own
-    /// arguments always are.
+    /// Masks in the output the secrets of `command`, which the program runs as a child. Secrets in the program's own
+    /// arguments are always masked.
     #[must_use]
     pub fn hiding(mut self, command: &str) -> Self {
         self.hidden.extend(secrets_in(command));
         self
     }
 
-    /// Sets the limit.
+    /// Sets the timeout.
     #[must_use]
     pub fn limit(mut self, limit: Duration) -> Self {
         self.limit = Some(limit);
         self
     }
 
-    /// Has the kernel kill it when the agent dies, for programs that change the data directory: a new
-    /// agent must not find one of them still at work.
+    /// Makes the kernel kill the program when the agent dies, so that it cannot still be changing the data directory
+    /// when a new agent starts.
     #[must_use]
     pub fn dies_with_us(mut self) -> Self {
         self.dies_with_us = true;
         self
     }
 
-    /// Its name for people: the last part of the path.
+    /// The program's file name, for messages.
     pub fn name(&self) -> String {
         let path = std::path::Path::new(&self.program);
         path.file_name()
@@ -165,16 +164,16 @@ impl Tool {
     }
 }
 
-/// What a program left behind.
+/// The exit status and the output of a program.
 #[derive(Clone, Debug)]
 pub struct Output {
-    /// How it ended.
+    /// The exit status.
     pub status: ExitStatus,
     /// The end of its standard output, at most [`OUTPUT_LIMIT`] bytes.
     pub stdout: Vec<u8>,
     /// The end of its standard error, at most [`OUTPUT_LIMIT`] bytes.
     pub stderr: Vec<u8>,
-    /// How long it ran.
+    /// How long the program ran.
     pub took: Duration,
     hidden: Vec<Secret>,
 }
@@ -185,7 +184,7 @@ impl Output {
         String::from_utf8_lossy(&self.stdout).into_owned()
     }
 
-    /// The last words on standard error, or on standard output if there were none; one line.
+    /// The end of standard error, or of standard output if standard error is empty, as one line with secrets masked.
     pub fn last_words(&self) -> String {
         let said = if self.stderr.trim_ascii().is_empty() {
             &self.stdout
@@ -204,53 +203,52 @@ impl Output {
     }
 }
 
-/// Why a program did not do its work.
+/// Why a program failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ToolError {
-    /// It could not be started.
+    /// The program could not be started.
     #[error("start {program}")]
     Start {
-        /// Its name.
+        /// The program's name.
         program: String,
-        /// Why.
+        /// The underlying error.
         source: io::Error,
     },
-    /// Waiting for it failed.
+    /// Waiting for the program failed.
     #[error("wait for {program}")]
     Wait {
-        /// Its name.
+        /// The program's name.
         program: String,
-        /// Why.
+        /// The underlying error.
         source: io::Error,
     },
-    /// It took too long, and was killed with its group.
+    /// The program timed out, and its process group was killed.
     #[error("{program} did not end within {} and was killed", proto::time::human(*.limit))]
     TimedOut {
-        /// Its name.
+        /// The program's name.
         program: String,
-        /// The limit.
+        /// The timeout.
         limit: Duration,
     },
-    /// The work that it was part of was cancelled; it was killed with its group.
+    /// The job was cancelled, and the program's process group was killed.
     #[error("{program} was cancelled")]
     Cancelled {
-        /// Its name.
+        /// The program's name.
         program: String,
     },
-    /// It ended with a failure.
+    /// The program exited unsuccessfully.
     #[error("{program} failed ({status}): {said}")]
     Failed {
-        /// Its name.
+        /// The program's name.
         program: String,
-        /// How it ended.
+        /// The exit status.
         status: ExitStatus,
-        /// Its last words.
+        /// The end of the program's output.
         said: String,
     },
 }
 
-/// Runs a program to its end. Its exit status is for the caller to judge. Dropping the future kills
-/// the whole process group.
+/// Runs a program until it exits. A nonzero exit status is not an error. Dropping the future kills the process group.
 pub async fn run(tool: Tool) -> Result<Output, ToolError> {
     let args = tool.args.join(std::ffi::OsStr::new(" "));
     let tool = tool.hiding(&args.to_string_lossy());
@@ -361,8 +359,7 @@ impl Drop for Group {
     }
 }
 
-/// Kills the process group that `child` leads. The leader has not been awaited yet, so its id cannot
-/// have been given to anybody else.
+/// Kills the process group of `child`. The child has not been reaped yet, so its PID cannot have been reused.
 pub(crate) fn kill_group(child: &Child) {
     let Some(pid) = child.id().and_then(|id| i32::try_from(id).ok()) else {
         return;

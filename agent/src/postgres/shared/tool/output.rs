@@ -1,4 +1,4 @@
-//! What a program prints, for the log: line by line, and without passwords.
+//! Logs a program's output line by line, with passwords masked.
 
 use garden_config::secret::Secret;
 
@@ -9,7 +9,7 @@ pub(super) struct Teller {
 }
 
 impl Teller {
-    /// Tells the whole lines of what was read, and leaves the beginning of the next one.
+    /// Logs and removes the complete lines in `open`. An incomplete last line stays.
     pub fn tell(&self, open: &mut Vec<u8>) {
         while let Some(end) = open.iter().position(|b| *b == b'\n') {
             let line: Vec<u8> = open.drain(..=end).collect();
@@ -24,10 +24,10 @@ impl Teller {
     }
 }
 
-/// A longer line is not told.
+/// An incomplete line with more bytes than this is discarded.
 const LINE_MAX: usize = 64 << 10;
 
-/// Text without these passwords, also where it shows them as a literal of SQL. Part of a longer word is none.
+/// Masks these passwords, also in their SQL-escaped form. A match inside a longer word is not masked.
 pub(super) fn masked(text: &str, hidden: &[Secret]) -> String {
     let mut text = text.to_owned();
     for secret in hidden {
