@@ -116,7 +116,7 @@ impl Driver {
 
     async fn start(&mut self, id: JobId, job: Job, bounded: bool, ended: &mpsc::Sender<Finished>) {
         if let Some(running) = &self.running {
-            let why = format!("job {} still runs", running.id);
+            let why = format!("job {} is still running", running.id);
             let end = JobEnd::Failed(Failure::Other(why));
             self.report(PgEvent::JobEnded(Finished {
                 id,
@@ -203,18 +203,20 @@ impl Driver {
                 self.task(Task::Promise, move |shared| tasks::withdraw(shared, epoch));
             }
             Order::ClearMark => self.task(Task::ClearMark, tasks::clear_mark),
-            Order::NoteWalEpoch(epoch) => self.aside("note the WAL epoch", move |shared| {
-                cut_off::note_wal_epoch(shared, epoch)
-            }),
-            Order::NoteLed(led) => self.aside("note what it leads", move |shared| {
-                cut_off::note_led(shared, led)
-            }),
-            Order::ForgetTimePromised(before) => self
-                .aside("forget promised time", move |shared| {
-                    cut_off::forget_time_promised(shared, before)
+            Order::NoteWalEpoch(epoch) => self
+                .aside("store the WAL epoch in garden.state", move |shared| {
+                    cut_off::note_wal_epoch(shared, epoch)
                 }),
+            Order::NoteLed(led) => self
+                .aside("store the leader epoch in garden.state", move |shared| {
+                    cut_off::note_led(shared, led)
+                }),
+            Order::ForgetTimePromised(before) => self.aside(
+                "remove the failsafe grant from garden.state",
+                move |shared| cut_off::forget_time_promised(shared, before),
+            ),
             Order::ResumeReplay => self.aside("resume replay", tasks::resume_replay),
-            Order::EndReceiver(limit) => self.aside("end a WAL receiver", move |shared| {
+            Order::EndReceiver(limit) => self.aside("terminate the WAL receiver", move |shared| {
                 tasks::end_receiver(shared, limit)
             }),
             // Requested only once per change, so no backoff may skip it.

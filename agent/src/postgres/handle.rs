@@ -255,7 +255,9 @@ impl Postgres {
 
     fn order(&self, order: Order) {
         if self.orders.try_send(order).is_err() {
-            tracing::error!("the PostgreSQL driver takes no orders");
+            tracing::error!(
+                "a request to the agent's PostgreSQL driver was dropped, because the driver is stuck or has exited"
+            );
         }
     }
 }

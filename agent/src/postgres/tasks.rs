@@ -82,7 +82,10 @@ async fn wake_waiting_commits(shared: Arc<Shared>) {
         Err(err) => Err(chain(&err)),
     };
     if let Err(error) = done {
-        tracing::debug!(error, "waiting commits were not woken");
+        tracing::debug!(
+            error,
+            "could not wake the commits that wait for a synchronous standby"
+        );
     }
 }
 

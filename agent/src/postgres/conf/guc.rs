@@ -352,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn other_failures_are_not_taken_for_a_setting() {
+    fn unrelated_errors_are_not_attributed_to_a_setting() {
         assert_eq!(
             Complaint::parse("postgres: could not access directory \"/x\""),
             None
@@ -365,7 +365,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn complaints_never_panic(text in "\\PC*") {
+        fn parsing_error_messages_never_panics(text in "\\PC*") {
             let _ = Complaint::parse(&format!("FATAL: {text}"));
         }
     }

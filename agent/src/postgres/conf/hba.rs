@@ -98,7 +98,7 @@ mod tests {
     use expect_test::expect;
 
     #[test]
-    fn a_role_replaces_the_list_and_an_empty_one_writes_nothing() {
+    fn role_specific_rules_override_the_default_and_an_empty_list_writes_nothing() {
         let base = vec![String::from("local all all trust")];
         let role = vec![String::from("host all all 10.0.0.0/8 md5\n")];
         let written = content(Some(&role), Some(&base)).expect("written");

@@ -86,7 +86,7 @@ pub struct Written {
 #[derive(Debug, thiserror::Error)]
 pub enum ConfError {
     /// A file operation failed.
-    #[error("{operation} {path}")]
+    #[error("could not {operation} {path}")]
     File {
         /// The operation, such as `write`.
         operation: &'static str,
@@ -96,7 +96,7 @@ pub enum ConfError {
         source: io::Error,
     },
     /// The disk did not answer.
-    #[error("write configuration files: no answer from the disk within {}", proto::time::human(*.0))]
+    #[error("could not write the configuration files: the disk did not respond within {}", proto::time::human(*.0))]
     Hung(Duration),
     /// A PostgreSQL program failed.
     #[error(transparent)]
@@ -171,8 +171,8 @@ pub async fn command_line(ctx: &PgContext, state: &ConfState) -> Result<Vec<OsSt
         for (name, (configured, needed)) in settings::raise(&mut server, &control.settings) {
             info!(
                 "{name} value in pg_controldata: {needed}, in the global configuration: \
-                 {configured}. Setting it to {needed} and setting 'Pending restart' flag. The primary has to take a \
-                 lower value first, by `gardenctl restart`, and its standbys after it"
+                 {configured}. Setting it to {needed} and setting 'Pending restart' flag. To lower the value, \
+                 run `gardenctl restart` on the primary first and then on the standbys"
             );
         }
     }
@@ -260,7 +260,7 @@ fn create_directories(pg: &PostgresConfig, server: &Settings) {
         }
         let path = pg.data_dir.join(dir);
         if let Err(err) = std::fs::create_dir_all(&path) {
-            warn!(path = %path.display(), error = %err, "create directory");
+            warn!(path = %path.display(), error = %err, "could not create a directory that PostgreSQL needs");
         }
     }
 }
@@ -385,7 +385,7 @@ fn clean_auto_conf(pg: &PostgresConfig) -> Result<bool, ConfError> {
     let removed: Vec<String> = removed.filter(ours).collect();
     if !removed.is_empty() {
         warn!(
-            "removed from {}: {}. Settings of recovery belong to postgresql.recovery_conf in the agent's configuration",
+            "removed from {}: {}. Recovery settings belong in postgresql.recovery_conf in the agent's configuration",
             path.display(),
             removed.join(", ")
         );
@@ -442,7 +442,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_recovery_settings_leave_the_auto_file() {
+    fn only_recovery_settings_are_removed_from_auto_conf() {
         let text = "# primary_conninfo\nPrimary_ConnInfo='x'\n  restore_command = 'y'\n\
                     primary_conninfo_old = 'z'\nwork_mem='1MB'";
         assert_eq!(
@@ -452,7 +452,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_behind_a_link_is_written_where_it_is() {
+    fn writing_through_a_symlink_keeps_the_symlink() {
         let temp = tempfile::tempdir().expect("a temporary directory");
         let dir = temp.path().to_path_buf();
         let (real, link) = (dir.join("managed"), dir.join("pg_hba.conf"));

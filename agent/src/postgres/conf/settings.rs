@@ -415,14 +415,14 @@ mod tests {
     }
 
     #[test]
-    fn the_room_for_locks_is_that_of_the_version() {
+    fn the_default_of_max_locks_per_transaction_depends_on_the_version() {
         for (version, locks) in [(18, "64"), (19, "128")] {
             assert_eq!(defaults(version)["max_locks_per_transaction"], locks);
         }
     }
 
     #[test]
-    fn segments_become_a_size_unless_a_size_is_wished_for() {
+    fn wal_keep_segments_is_converted_unless_wal_keep_size_is_set() {
         for (given, size) in [
             (settings(&[]), "128MB"),
             (settings(&[("wal_keep_segments", "100")]), "1600MB"),
@@ -442,7 +442,7 @@ mod tests {
     }
 
     #[test]
-    fn a_standby_gets_the_larger_value() {
+    fn standby_settings_are_raised_to_the_control_file_values() {
         let mut server = settings(&[("max_connections", "50"), ("max_wal_senders", "10")]);
         let control = BTreeMap::from([("max_connections", 100), ("max_wal_senders", 5)]);
         let raised = raise(&mut server, &control);

@@ -22,19 +22,19 @@ pub enum LineageError {
     #[error(transparent)]
     Connect(#[from] ConnectError),
     /// A query failed.
-    #[error("ask the server")]
+    #[error("could not query the server")]
     Query(#[from] tokio_postgres::Error),
     /// A replication command failed.
     #[error(transparent)]
     Walsender(#[from] WalsenderError),
     /// The history file is malformed.
-    #[error("read the history file")]
+    #[error("could not parse the timeline history file")]
     History(#[from] BadHistory),
     /// The response lacks a valid value for this field.
-    #[error("the server gave no usable {0}")]
+    #[error("the server returned no valid {0}")]
     Answer(&'static str),
     /// The server did not respond in time.
-    #[error("the server did not answer within {}", proto::time::human(LIMIT))]
+    #[error("the server did not respond within {}", proto::time::human(LIMIT))]
     Slow,
 }
 
@@ -52,11 +52,14 @@ pub async fn ask(
             Err(err) if err.is_refusal() => {
                 tracing::debug!(
                     error = crate::postgres::context::chain(&err),
-                    "asking by SQL instead"
+                    "replication login rejected; reading the timeline history by SQL instead"
                 );
                 let answer = by_sql(ctx, upstream).await;
                 if let Err(err) = &answer {
-                    tracing::debug!(error = crate::postgres::context::chain(err), "nor by SQL");
+                    tracing::debug!(
+                        error = crate::postgres::context::chain(err),
+                        "could not read the timeline history by SQL either"
+                    );
                 }
                 // If both fail, report the replication login, because streaming depends on it.
                 answer.ok().flatten().ok_or(err)?

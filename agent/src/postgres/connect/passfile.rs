@@ -89,7 +89,7 @@ async fn write_secrets(pg: &PostgresConfig, hosts: &[(String, u16)]) -> Result<(
 async fn write(path: PathBuf, text: String) -> Result<(), ConnectError> {
     const MODE: u32 = 0o600;
     let name = path.display().to_string();
-    let failed = move |why: String| ConnectError::Other(format!("write {name}: {why}"));
+    let failed = move |why: String| ConnectError::Other(format!("could not write {name}: {why}"));
     let work = move || {
         let mode = std::fs::metadata(&path).map(|meta| meta.mode() & 0o777);
         let same = disk::read_small(&path).is_ok_and(|old| old.as_deref() == Some(text.as_bytes()));
@@ -104,7 +104,7 @@ async fn write(path: PathBuf, text: String) -> Result<(), ConnectError> {
     };
     match disk::on_disk(work).await {
         Some(result) => result.map_err(|err: io::Error| failed(err.to_string())),
-        None => Err(failed(String::from("no answer from the disk"))),
+        None => Err(failed(String::from("the disk does not respond"))),
     }
 }
 

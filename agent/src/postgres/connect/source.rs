@@ -19,30 +19,39 @@ pub async fn trouble(ctx: &PgContext, source: &Upstream) -> Diagnosis {
     let asked = async {
         let delay = apply_delay(ctx).await;
         if let Some((delay, true)) = &delay {
-            let text = format!("it waits for its recovery_min_apply_delay of {delay}");
+            let text = format!("replay is waiting for recovery_min_apply_delay of {delay}");
             return Diagnosis::new(Cause::ApplyDelay, text);
         }
         if let Err(err) = connect::replication(ctx, source, Role::Replication).await {
             let config = ctx.config();
             let user = user_of(credentials(&config.postgresql, Role::Replication));
             let cause = err.cause().unwrap_or(Cause::SourceUnreachable);
-            return Diagnosis::new(cause, format!("no replication session as {user}: {err}"));
+            return Diagnosis::new(
+                cause,
+                format!("could not open a replication connection as {user}: {err}"),
+            );
         }
         if let Ok(Some(why)) = slot(ctx, source).await {
             return why;
         }
         if let Ok(true) = lacks_wal(ctx, source).await {
-            let text = "WAL that this member needs has been removed there";
+            let text = "WAL that this member needs has been removed on the source";
             return Diagnosis::new(Cause::WalRemoved, text);
         }
         // A delayed standby may hold the only copy of rows that were deleted by mistake, so `reinit` is not advised.
         let cause = delay.map_or(Cause::NotStreaming, |_| Cause::DelayedNotStreaming);
-        Diagnosis::new(cause, "the log of PostgreSQL on this member says why")
+        Diagnosis::new(
+            cause,
+            "see the PostgreSQL log on this member for the reason",
+        )
     };
     tokio::time::timeout(LIMIT, asked)
         .await
         .unwrap_or_else(|_| {
-            let text = format!("it does not answer within {}", proto::time::human(LIMIT));
+            let text = format!(
+                "the source did not respond within {}",
+                proto::time::human(LIMIT)
+            );
             Diagnosis::new(Cause::SourceUnreachable, text)
         })
 }
@@ -73,7 +82,7 @@ async fn slot(ctx: &PgContext, source: &Upstream) -> Result<Option<Diagnosis>, C
         FROM pg_catalog.pg_replication_slots WHERE slot_name::text = $1";
     let failed = |err: tokio_postgres::Error| connect::classify(&err);
     let Some(row) = client.query_opt(query, &[&slot]).await.map_err(failed)? else {
-        let text = format!("replication slot {slot} is not there");
+        let text = format!("replication slot {slot} does not exist on the source");
         return Ok(Some(Diagnosis::new(Cause::SlotUnusable, text)));
     };
     let (active, lost): (bool, bool) = (
@@ -81,7 +90,7 @@ async fn slot(ctx: &PgContext, source: &Upstream) -> Result<Option<Diagnosis>, C
         row.try_get(1).map_err(failed)?,
     );
     Ok(if lost {
-        let text = format!("WAL that replication slot {slot} needs has been removed there");
+        let text = format!("WAL that replication slot {slot} needs has been removed on the source");
         Some(Diagnosis::new(Cause::WalRemoved, text))
     } else {
         let text = format!("replication slot {slot} is in use by another standby");

@@ -79,7 +79,9 @@ fn local_host(listen: &[String]) -> String {
 /// Where another server is reached.
 pub(crate) fn remote(upstream: &Upstream) -> Result<Vec<(String, u16)>, ConnectError> {
     match upstream {
-        Upstream::None => Err(ConnectError::NoAddress(String::from("nobody to follow"))),
+        Upstream::None => Err(ConnectError::NoAddress(String::from(
+            "no upstream server is set",
+        ))),
         Upstream::Member { name, conn_url } => parse_url(conn_url)
             .ok_or_else(|| ConnectError::NoAddress(format!("conn_url of {name}: {conn_url:?}"))),
         Upstream::Remote { host, port, .. } => {
@@ -354,7 +356,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn one_local_address_of_all_means_localhost() {
+    fn localhost_is_used_if_any_listen_address_covers_it() {
         let host =
             |list: &[&str]| local_host(&list.iter().map(|h| (*h).to_owned()).collect::<Vec<_>>());
         assert_eq!(host(&["*"]), "localhost");
@@ -400,7 +402,7 @@ mod tests {
     }
 
     #[test]
-    fn the_password_of_a_key_is_no_argument() {
+    fn sslpassword_is_not_passed_on_the_command_line() {
         let options = [("sslmode", "require"), ("sslpassword", "key secret")];
         let credentials = Credentials {
             options: options

@@ -9,13 +9,13 @@ use tokio_postgres::{Client, SimpleQueryMessage, SimpleQueryRow};
 #[derive(Debug, thiserror::Error)]
 pub enum WalsenderError {
     /// The connection broke, or the server returned an error.
-    #[error("ask the walsender")]
+    #[error("a replication command failed")]
     Query(#[from] tokio_postgres::Error),
     /// The response lacks a valid value for this field.
-    #[error("the walsender's answer has no usable {0}")]
+    #[error("the response to a replication command has no valid {0}")]
     Field(&'static str),
     /// The history file is malformed.
-    #[error("read the walsender's history")]
+    #[error("could not parse the result of TIMELINE_HISTORY")]
     History(#[from] BadHistory),
 }
 

@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_fails_again_and_again_is_tried_ever_more_rarely() {
+    fn repeated_failures_increase_the_backoff() {
         let patience = Backoff::default();
         let began = Instant::now();
         let at = |ms| began + Duration::from_millis(ms);

@@ -40,7 +40,7 @@ pub const SHORT_PROGRAM_LIMIT: Duration = Duration::from_secs(5);
 #[derive(Debug, thiserror::Error)]
 pub enum ProgramError {
     /// The program could not be started.
-    #[error("run {program}")]
+    #[error("could not run {program}")]
     Spawn {
         /// The program's path.
         program: String,
@@ -48,7 +48,7 @@ pub enum ProgramError {
         source: std::io::Error,
     },
     /// The program timed out and was killed.
-    #[error("{program} did not end within {}", proto::time::human(*.limit))]
+    #[error("{program} did not finish within {}", proto::time::human(*.limit))]
     Timeout {
         /// The program's path.
         program: String,
@@ -66,7 +66,7 @@ pub enum ProgramError {
         stderr: String,
     },
     /// The program's output could not be parsed.
-    #[error("{program} gave an answer that was not understood: {text}")]
+    #[error("could not parse the output of {program}: {text}")]
     Answer {
         /// The program's path.
         program: String,
@@ -383,7 +383,7 @@ mod tests {
 
     /// The guardian does not search `PATH`, so it cannot start a program by its bare name.
     #[test]
-    fn a_program_without_bin_dir_is_a_path() {
+    fn without_bin_dir_a_program_is_resolved_through_path() {
         let path = Some("/nonexistent:relative:/usr/bin:/bin".into());
         let found = in_path("sh", path.clone());
         assert!(found.is_absolute() && found.is_file(), "{found:?}");

@@ -72,7 +72,7 @@ mod tests {
     use proto::core::reason::Cause;
 
     #[test]
-    fn only_the_same_order_waits_and_its_pauses_grow() {
+    fn only_an_identical_reload_request_backs_off() {
         let order = |generation| WantedConf {
             generation,
             sync_names: None,

@@ -83,7 +83,7 @@ pub(crate) async fn flush(job: &JobCx) -> Result<(), JobError> {
     for name in names {
         if tokio::time::Instant::now() >= until {
             tracing::warn!(
-                "archiving takes too long: the rewind goes on, and the rest of the old WAL is not archived"
+                "archiving takes too long: continuing without archiving the remaining WAL"
             );
             break;
         }
@@ -137,7 +137,7 @@ async fn archive(job: &JobCx, command: &str, name: &str) -> Result<bool, JobErro
                 pgdata::sync_parent(&done)
             })
             .await?;
-            tracing::info!(file = name, "archived");
+            tracing::info!(file = name, "archived a WAL file");
             Ok(true)
         }
         Err(tool::ToolError::Cancelled { .. }) => Err(JobError::Cancelled),
@@ -207,7 +207,7 @@ mod tests {
     use proto::wal::{Lsn, Timeline};
 
     #[test]
-    fn a_file_of_wal_is_named_by_its_timeline_and_place() {
+    fn a_segment_name_is_built_from_timeline_and_position() {
         let mb = 1 << 20;
         for (position, size, name) in [
             (0x0800_0028, 16 * mb, "000000010000000000000008"),
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn places_in_the_command_are_filled_as_postgresql_does_it() {
+    fn placeholders_are_expanded_as_in_postgresql() {
         let name = "00000001000000000000000A";
         assert_eq!(
             expand(

@@ -67,7 +67,7 @@ pub(in crate::postgres) async fn run(
         .map_err(|err| JobError::source(&err))?;
     let found = usable(job, found).await?;
     if found.is_empty() {
-        let why = String::from("the leader has none of them that could be used here");
+        let why = String::from("none of the leader's logical slots can be copied to this standby");
         return Err(JobError::Failed(Failure::SourceUnavailable(why)));
     }
     replayed(job, &found).await?;
@@ -114,7 +114,7 @@ async fn usable(job: &JobCx, slots: Vec<SlotFile>) -> Result<Vec<SlotFile>, JobE
         let here = start.is_some_and(|start| has_segment(&names, start, segment));
         if !here {
             let from = start.unwrap_or_default();
-            tracing::warn!(slot = slot.name, %from, "not copied yet, because this standby lacks the WAL that the slot needs");
+            tracing::warn!(slot = slot.name, %from, "logical slot not copied yet, because this standby lacks the WAL that the slot needs");
         }
         here
     };
@@ -152,7 +152,9 @@ async fn replayed(job: &JobCx, slots: &[SlotFile]) -> Result<(), JobError> {
             return Ok(());
         }
         if Instant::now() >= until {
-            let why = format!("{goal} is confirmed on the leader and not replayed here yet");
+            let why = format!(
+                "this standby has not yet replayed up to the slot's confirmed position {goal}"
+            );
             return Err(JobError::Failed(Failure::SourceUnavailable(why)));
         }
         job.pause(Duration::from_millis(100)).await?;
@@ -243,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slot_appears_whole_and_never_over_another() {
+    fn a_slot_is_installed_atomically_and_never_overwritten() {
         let temp = tempfile::tempdir().expect("a temporary directory");
         let dir = temp.path().to_path_buf();
         let slots = dir.join("pg_replslot");
@@ -261,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn wal_is_found_by_the_place_of_its_segment_on_any_timeline() {
+    fn a_segment_is_found_by_position_on_any_timeline() {
         let names: Vec<String> = [
             "000000030000000200000001",
             "00000003.history",
@@ -279,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_state_file_has_a_position() {
+    fn restart_lsn_is_read_only_from_a_valid_state_file() {
         assert_eq!(slot("cdc").restart_lsn(), None);
         let mut state = MAGIC.to_ne_bytes().to_vec();
         state.resize(RESTART_LSN, 0);

@@ -49,12 +49,16 @@ pub(crate) async fn give(shared: &Shared, epoch: Epoch) -> Result<FencePromise, 
             .await
             .map_err(|err| chain(&err))?
         {
-            return Err(String::from("a primary makes no promise"));
+            return Err(String::from(
+                "cannot disconnect from the old leader: this server is a primary",
+            ));
         }
         cut(shared, &client).await?;
         let (timeline, lsn) = position(shared, &client).await?;
         if receiver::find(&client).await?.is_some() {
-            return Err(String::from("a WAL receiver came back"));
+            return Err(String::from(
+                "a WAL receiver started again after the disconnection from the old leader",
+            ));
         }
         Ok(FencePromise {
             v: RECORD_VERSION,
@@ -64,7 +68,12 @@ pub(crate) async fn give(shared: &Shared, epoch: Epoch) -> Result<FencePromise, 
             lsn,
         })
     };
-    let late = || format!("the promise took longer than {}", proto::time::human(LIMIT));
+    let late = || {
+        format!(
+            "disconnecting from the old leader took longer than {}",
+            proto::time::human(LIMIT)
+        )
+    };
     tokio::time::timeout(LIMIT, work)
         .await
         .unwrap_or_else(|_| Err(late()))
@@ -209,9 +218,15 @@ async fn position(shared: &Shared, client: &Client) -> Result<(Timeline, Lsn), S
     match asked {
         Ok(identity) => Ok((identity.timeline, lsn.max(identity.lsn))),
         Err(error) => {
-            tracing::warn!(error, "the timeline comes from the control file");
+            tracing::warn!(
+                error,
+                "could not read the timeline over a local replication connection; using the control file"
+            );
             let timeline = control.and_then(|n| u32::try_from(n).ok()).map(Timeline);
-            Ok((timeline.ok_or("no timeline is known")?, lsn))
+            Ok((
+                timeline.ok_or("could not determine this standby's timeline")?,
+                lsn,
+            ))
         }
     }
 }
@@ -243,11 +258,11 @@ async fn end_of_wal(shared: &Shared, client: &Client) -> Result<Lsn, String> {
             return received
                 .max(replayed)
                 .some()
-                .ok_or_else(|| String::from("no position is known"));
+                .ok_or_else(|| String::from("could not determine this standby's WAL position"));
         }
         tokio::time::sleep(POLL).await;
     }
     Err(String::from(
-        "the WAL on our own disk is not replayed to its end yet, so its end is not known",
+        "the local WAL is not replayed to its end yet, so the final position is unknown",
     ))
 }

@@ -17,7 +17,7 @@ use std::time::Duration;
 pub(crate) async fn run(job: &JobCx, follow: &Upstream) -> Result<JobEnd, JobError> {
     let dir = job.ctx().data_dir();
     if !matches!(job.shared.process_set(), ProcessSet::Alive(_)) {
-        return Err(JobError::other("PostgreSQL does not run"));
+        return Err(JobError::other("PostgreSQL is not running"));
     }
     if !dir.join("standby.signal").exists() {
         let timeout = job.ctx().config().postgresql.pg_ctl_timeout;
@@ -38,7 +38,7 @@ pub(crate) async fn run(job: &JobCx, follow: &Upstream) -> Result<JobEnd, JobErr
     match &state.upstream {
         Upstream::Member { name, .. } => tracing::info!("this standby follows {name}"),
         Upstream::Remote { .. } => tracing::info!("this standby follows the remote primary"),
-        Upstream::None => tracing::info!("this standby follows nobody for now"),
+        Upstream::None => tracing::info!("this standby has no upstream server for now"),
     }
     Ok(JobEnd::Done)
 }

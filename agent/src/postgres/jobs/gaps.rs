@@ -64,7 +64,7 @@ async fn until_whole(ctx: &PgContext) {
             Err(why) => {
                 tracing::warn!(
                     "the archive lacks a timeline history file, without which a restore ends before the last failovers. It will be archived as soon \
-                     as it can: {why}"
+                     as possible: {why}"
                 );
                 told = why;
             }
@@ -166,7 +166,7 @@ async fn store(
             true => Ok(false),
             false if tries >= TRIES_MAX => Ok(true),
             false => Err(format!(
-                "without a restore_command nobody knows whether {name} is there: put it there from pg_wal"
+                "cannot check without a restore_command whether {name} is archived: copy it from pg_wal to the archive"
             )),
         };
     }
@@ -176,7 +176,7 @@ async fn store(
     let script = archive::script(dir, &archive.store, &format!("pg_wal/{name}"), &name);
     match tool::succeed(script, &CancellationToken::new()).await {
         Ok(_) => {
-            tracing::info!("archived {name}, which fills a gap between the timelines");
+            tracing::info!("archived {name}, a placeholder for a skipped timeline number");
         }
         Err(_) if archive.restore.is_empty() && tries >= TRIES_MAX => {}
         Err(err) => {

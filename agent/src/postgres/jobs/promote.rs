@@ -59,7 +59,7 @@ pub(crate) async fn run(job: &JobCx, above: Timeline) -> Result<JobEnd, JobError
     pre_promote(job).await?;
     job.check()?;
     if !matches!(job.shared.process_set(), ProcessSet::Alive(_)) {
-        return Err(JobError::other("PostgreSQL does not run"));
+        return Err(JobError::other("PostgreSQL is not running"));
     }
     let dir = job.ctx().data_dir();
     job.blocking(move || history::occupy(&dir, above)).await?;
@@ -92,7 +92,7 @@ async fn pre_promote(job: &JobCx) -> Result<(), JobError> {
     };
     job.phase("pre_promote").await;
     let refused = |why: String| JobError::Failed(Failure::PrePromote(why));
-    let open_quote = || refused(format!("a quotation does not end: {command}"));
+    let open_quote = || refused(format!("unterminated quote in the command: {command}"));
     let words = shell_words(command).ok_or_else(open_quote)?;
     let Some(script) = Tool::from_words(&words) else {
         return Ok(());
@@ -188,7 +188,7 @@ pub(crate) async fn wait_out_of_recovery(
         }
         if !matches!(job.shared.process_set(), ProcessSet::Alive(_)) {
             return Err(JobError::other(
-                "the postmaster ended before it was out of recovery",
+                "the postmaster exited before recovery ended",
             ));
         }
         if let Some(phase) = tell.filter(|_| Instant::now() >= tell_at) {
@@ -221,7 +221,7 @@ async fn end_conflicting_sessions(client: &Client) {
         let pid: i32 = row.try_get(0).unwrap_or_default();
         let user: String = row.try_get(1).unwrap_or_default();
         tracing::warn!(
-            "ended session {pid} of user {user}: its query blocked the replay that the promotion needs"
+            "terminated session {pid} of user {user}: its query blocked the replay that the promotion needs"
         );
     }
 }
@@ -234,14 +234,15 @@ async fn in_production(job: &JobCx) -> bool {
 /// Describes what delays the promotion.
 async fn waits_for(client: Option<&Client>) -> String {
     let Some(client) = client else {
-        return "PostgreSQL takes no session to say what it waits for".into();
+        return "the cause of the delay is unknown, because PostgreSQL accepts no connection"
+            .into();
     };
     let sql = "SELECT pid, COALESCE(wait_event, ''), pg_catalog.pg_last_wal_replay_lsn()::text, \
                pg_catalog.pg_last_wal_receive_lsn()::text \
                FROM pg_catalog.pg_stat_activity WHERE backend_type = 'startup'";
     let row = match client.query_opt(sql, &[]).await {
         Ok(Some(row)) => row,
-        Ok(None) | Err(_) => return "PostgreSQL does not say what it waits for".into(),
+        Ok(None) | Err(_) => return "pg_stat_activity does not show the cause of the delay".into(),
     };
     let startup: i32 = row.try_get(0).unwrap_or_default();
     let text = |i: usize| row.try_get::<_, Option<String>>(i).ok().flatten();

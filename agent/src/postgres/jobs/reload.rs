@@ -156,7 +156,7 @@ async fn load(shared: &Shared, before: &str) -> Result<(), ConnectError> {
     match applied(shared, before, LIMIT).await? {
         true => Ok(()),
         false => Err(ConnectError::Silent(format!(
-            "the reload was not seen within {}",
+            "the reload did not take effect within {}",
             proto::time::human(LIMIT)
         ))),
     }

@@ -95,7 +95,10 @@ async fn source_is_ready(job: &JobCx, source: &Upstream) -> Result<(), JobError>
                 .batch_execute("SET statement_timeout = 0; CHECKPOINT")
                 .await;
             if let Err(err) = order {
-                tracing::debug!(error = chain(&err), "the source makes its own checkpoint");
+                tracing::debug!(
+                    error = chain(&err),
+                    "could not run CHECKPOINT on the source; waiting for its agent to do so"
+                );
             }
             continue;
         }
@@ -233,7 +236,7 @@ async fn tell_of_a_silent_archive(dir: &Path, has_archive: bool) {
             patience *= 2;
             tracing::warn!(
                 pid,
-                "pg_rewind has been waiting for one file from the archive for {} s: look at restore_command",
+                "pg_rewind has been waiting for one file from the archive for {} s: check restore_command",
                 since.elapsed().as_secs()
             );
         }
@@ -254,14 +257,14 @@ fn before_any_change(said: String) -> JobError {
 fn lacks_wal(said: &str) -> Option<String> {
     let file = said.split("could not restore file \"").nth(1);
     let why = match file.and_then(|rest| rest.split('"').next()) {
-        Some(file) => format!("the WAL file {file}, and restore_command does not bring it"),
+        Some(file) => format!("the WAL file {file}, and restore_command cannot fetch it"),
         None if said.contains("could not find previous WAL record") => {
-            "WAL that is not here any more, and there is no archive that has it".to_owned()
+            "WAL that has been removed from pg_wal, and no archive has it".to_owned()
         }
         None => return None,
     };
     Some(format!(
-        "pg_rewind needs {why}: `gardenctl reinit` copies this member again"
+        "pg_rewind needs {why}: `gardenctl reinit` reinitializes this member"
     ))
 }
 
@@ -309,7 +312,9 @@ fn rewind_args(pg: &PostgresConfig, conninfo: &str, version: u32, archive: bool)
 /// checkpoint. Also used before a rewind of a server that was not shut down cleanly.
 pub(crate) async fn crash_recovery(job: &JobCx) -> Result<(), JobError> {
     if job.shared.process_set() != ProcessSet::Empty {
-        return Err(JobError::other("PostgreSQL runs"));
+        return Err(JobError::other(
+            "cannot run crash recovery while PostgreSQL is running",
+        ));
     }
     job.phase("crash recovery").await;
     let dir = job.ctx().data_dir();
@@ -376,7 +381,7 @@ mod tests {
 
     /// The messages are those of `pg_rewind` 15.
     #[test]
-    fn wal_that_a_rewind_lacks_is_named_with_its_archive() {
+    fn a_rewind_error_names_the_missing_wal_file() {
         let lacks = "pg_rewind: error: could not find previous WAL record at 0/70000D8";
         let file = "000000020000000000000007";
         let tried =

@@ -138,7 +138,9 @@ async fn nothing_runs(job: &JobCx) -> Result<(), JobError> {
         // A script may have just stopped its own server. `pg_ctl` returns when `postmaster.pid` is removed, some
         // milliseconds before the process exits.
         ProcessSet::Alive(pid) if pgdata::running_postmaster(&job.ctx().data_dir()).is_some() => {
-            return Err(JobError::other(format!("postmaster {pid} runs already")));
+            return Err(JobError::other(format!(
+                "postmaster {pid} is already running"
+            )));
         }
         ProcessSet::Alive(_) | ProcessSet::Orphans => {
             if !job.wait_empty(Some(EMPTY_LIMIT)).await? {
@@ -197,7 +199,7 @@ async fn wait_accepting(
         if !matches!(*processes.borrow_and_update(), ProcessSet::Alive(alive) if alive == pid) {
             let why = start_errors::of_start(job.ctx(), command, started).await;
             return Err(why
-                .after(format!("postmaster {pid} ended while it was starting"))
+                .after(format!("postmaster {pid} exited during startup"))
                 .into());
         }
         let dir = job.ctx().data_dir();

@@ -148,7 +148,7 @@ async fn tell_end(job: &JobCx, before: Option<Lsn>) -> Infallible {
         };
         let new = control.state == ControlState::ShutDown && control.checkpoint != before;
         if let Some(end) = control.checkpoint_end.filter(|_| new) {
-            tracing::info!(%end, "PostgreSQL has written its last WAL, and archives and sends what is left");
+            tracing::info!(%end, "PostgreSQL has written its shutdown checkpoint, and is archiving and sending the remaining WAL");
             let event = PgEvent::WalEnded {
                 id: job.id,
                 end: (control.timeline, end),
@@ -202,7 +202,7 @@ pub(crate) async fn checkpoint(shared: &Shared, limit: Duration) -> Result<(), S
         let sql = "SET LOCAL statement_timeout = 0; CHECKPOINT";
         client.batch_execute(sql).await.map_err(|err| chain(&err))
     };
-    let late = || format!("it took longer than {}", proto::time::human(limit));
+    let late = || format!("CHECKPOINT took longer than {}", proto::time::human(limit));
     tokio::time::timeout(limit, work)
         .await
         .unwrap_or_else(|_| Err(late()))

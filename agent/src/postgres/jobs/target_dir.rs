@@ -74,7 +74,7 @@ pub(crate) fn fillable(dir: &Path, emptied: bool, program: &str) -> io::Result<(
             };
             let dir = dir.display();
             let text = format!(
-                "{program} fills only an empty directory, and {dir} holds {name}: {advice}"
+                "{program} requires an empty directory, but {dir} contains {name}: {advice}"
             );
             return Err(io::Error::other(text));
         }
@@ -104,7 +104,7 @@ pub(crate) fn startable(dir: &Path) -> io::Result<()> {
         format!("{path} belongs to {owner}, and PostgreSQL runs as {me}: chown -R {me} {path}")
     } else if meta.mode() & 0o027 != 0 {
         let mode = meta.mode() & 0o777;
-        format!("PostgreSQL refuses {path} for its mode {mode:04o}: chmod 0700 {path}")
+        format!("PostgreSQL refuses {path} because of its mode {mode:04o}: chmod 0700 {path}")
     } else {
         return Ok(());
     };
@@ -134,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_file_system_shows_in_its_root_is_told_before_a_program_refuses_it() {
+    fn lost_and_found_is_reported_before_initdb_runs() {
         let temp = tempfile::tempdir().expect("a temporary directory");
         let dir = temp.path().join("data");
         let tried = |emptied| fillable(&dir, emptied, "initdb").map_err(|err| err.to_string());
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn who_may_not_use_a_directory_is_told_whose_it_is() {
+    fn a_permission_error_names_the_owner_or_mode_of_the_directory() {
         let denied = io::Error::from(io::ErrorKind::PermissionDenied);
         let said = refused(Path::new("/proc/1/nothing"), "global/pg_control", &denied);
         let me = pgdata::user(geteuid());
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_gets_the_mode_of_its_source() {
+    fn a_clone_gets_the_directory_mode_of_its_source() {
         let temp = tempfile::tempdir().expect("a temporary directory");
         let dir = temp.path().join("data");
         fs::create_dir_all(dir.join("global")).expect("make");

@@ -38,9 +38,9 @@ pub(crate) async fn for_start(job: &JobCx) -> Result<Option<Timeline>, JobError>
     for target in [led, own] {
         if target == Timeline::FIRST || is_known(job, target).await? {
             tracing::warn!(
-                "the archive has a timeline {stray} that no leader had: somebody has promoted a server by hand. This \
+                "the archive has a timeline {stray} that no leader had: a server was promoted manually. This \
                  standby is started with recovery_target_timeline = {target}. Until the next promotion, a restore to \
-                 the latest timeline ends on {stray}: `gardenctl switchover` mends that"
+                 the latest timeline ends on {stray}: `gardenctl switchover` fixes that"
             );
             return Ok(Some(target));
         }

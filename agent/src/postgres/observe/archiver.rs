@@ -124,7 +124,7 @@ async fn why(client: &Client) -> Result<Option<String>, tokio_postgres::Error> {
             String::from("archive_mode is on and archive_command is empty")
         }
         true => format!("{name} fails"),
-        false => format!("{name} does not end"),
+        false => format!("{name} hangs"),
     }))
 }
 
@@ -133,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_file_that_waits_longest_is_next() {
+    fn the_archive_backlog_names_its_oldest_file() {
         let temp = tempfile::tempdir().expect("a temporary directory");
         let dir = temp.path().to_path_buf();
         let status = dir.join("pg_wal/archive_status");

@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn a_later_startup_process_with_the_same_number_has_proven_nothing() {
+    fn a_new_startup_process_with_a_reused_pid_must_reach_the_end_of_wal_again() {
         let mut backlog = Backlog::default();
         assert!(backlog.may_remain(Lsn::NONE, Lsn(7), startup(1, true)));
         assert!(!backlog.may_remain(Lsn::NONE, Lsn(7), startup(1, true)));
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_archive_hides_the_end_only_for_a_while() {
+    fn the_end_of_wal_is_detected_between_runs_of_a_slow_restore_command() {
         let mut backlog = Backlog::default();
         assert!(backlog.may_remain(Lsn::NONE, Lsn(7), startup(1, true)));
         assert!(backlog.may_remain(Lsn::NONE, Lsn(7), startup(1, false)));
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_that_has_received_was_at_the_end() {
+    fn a_standby_that_has_streamed_has_replayed_its_local_wal() {
         let mut backlog = Backlog::default();
         assert!(!backlog.may_remain(Lsn(1), Lsn(5), None));
         assert!(backlog.may_remain(Lsn::NONE, Lsn(5), None));

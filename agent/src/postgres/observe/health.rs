@@ -225,7 +225,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn room_is_judged_by_the_size_of_the_disk() {
+    fn the_free_space_threshold_depends_on_the_disk_size() {
         for (free, total, full, nearly_full) in [
             (1 << 20, 1 << 30, true, true),
             (1 << 30, 100 << 30, false, true),

@@ -19,7 +19,7 @@ pub(crate) enum MonitorError {
     #[error(transparent)]
     Connect(#[from] ConnectError),
     /// This column of the result could not be parsed.
-    #[error("the monitoring query's answer has no usable {0}")]
+    #[error("the result of the monitoring query has no valid {0}")]
     Answer(&'static str),
 }
 

@@ -207,8 +207,8 @@ impl ProbeState {
                 {
                     tracing::error!(
                         file = %dir.join(pgdata::STATE_FILE).display(),
-                        "the stored promise cannot be read, so this member follows no leader until the \
-                         promise is withdrawn or the file is removed"
+                        "the state file cannot be read and may record a cut-off from an old leader, so this member does not replicate until the \
+                         cut-off is withdrawn or the file is removed"
                     );
                 }
                 self.last_disk = Some(facts.clone());
@@ -356,9 +356,9 @@ impl ProbeState {
         match connect::replication_local(ctx).await {
             Ok(client) => match walsender::identify(&client).await {
                 Ok(identity) => sample.timeline = sample.timeline.max(Some(identity.timeline)),
-                Err(err) => tracing::debug!(error = %err, "ask for the timeline of replay"),
+                Err(err) => tracing::debug!(error = %err, "could not read the replay timeline"),
             },
-            Err(err) => tracing::debug!(error = %err, "ask for the timeline of replay"),
+            Err(err) => tracing::debug!(error = %err, "could not read the replay timeline"),
         }
     }
 
@@ -425,7 +425,7 @@ impl ProbeState {
                 })
             }
             failed => {
-                tracing::debug!(result = ?failed, "read the control file");
+                tracing::debug!(result = ?failed, "could not read the control file");
                 // While PostgreSQL runs, the cached fields that the rules use remain valid.
                 if !running {
                     self.control = None;
@@ -460,7 +460,7 @@ mod tests {
     /// A standby may switch timelines and lose its WAL receiver between two samples. Only the history file then shows
     /// the switch.
     #[tokio::test]
-    async fn a_new_history_file_is_seen_at_the_next_look() {
+    async fn a_new_history_file_is_seen_in_the_next_sample() {
         let temp = tempfile::tempdir().expect("a temporary directory");
         let dir = temp.path().to_path_buf();
         std::fs::create_dir_all(dir.join("pg_wal")).expect("create");

@@ -67,11 +67,11 @@ impl Which {
         };
         if self.find(client).await? == Some(pid) {
             match self {
-                Self::Any => tracing::info!(pid, "ending the WAL receiver"),
+                Self::Any => tracing::info!(pid, "terminating the WAL receiver"),
                 Self::Hanging(limit) => tracing::warn!(
                     pid,
                     limit = proto::time::human(*limit),
-                    "ending the WAL receiver, because the other server has not answered; PostgreSQL starts a new one"
+                    "terminating the WAL receiver, because the upstream server has not responded; PostgreSQL starts a new one"
                 ),
             }
             let _ = pidfd_send_signal(&handle, Signal::TERM);

@@ -104,7 +104,7 @@ fn refusal(err: &MonitorError) -> Option<(&str, &'static str)> {
             "pg_hba.conf (postgresql.pg_hba) needs a line for this user, and the user has to exist"
         }
         Some(Cause::TooManyConnections) => {
-            "end sessions, or raise max_connections or superuser_reserved_connections"
+            "close sessions, or raise max_connections or superuser_reserved_connections"
         }
         Some(Cause::NoDatabase) => "postgresql.database has to name a database that exists",
         _ => "see postgresql.authentication.superuser and the log of PostgreSQL",
@@ -117,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_is_refused_for_long_asks_less_often() {
+    fn rejected_logins_are_retried_at_growing_intervals() {
         let pg = |seconds: u64| MonoTime(seconds * 1_000_000_000);
         let mut refusals = Refusals {
             since: Some(pg(100)),
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_refused_is_told_what_helps() {
+    fn a_rejected_login_is_reported_with_advice() {
         let advice = |err| refusal(&MonitorError::Connect(err)).map(|(_, advice)| advice);
         let denied = |cause| advice(ConnectError::Denied(cause, String::new()));
         assert!(denied(Cause::WrongPassword).is_some_and(|a| a.contains("password")));

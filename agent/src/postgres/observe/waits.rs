@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_is_told_without_its_words() {
+    fn a_slow_restore_command_is_reported_without_its_command_line() {
         let waiting = Waiting {
             pid: 7,
             since: MonoTime(1_000_000_000),

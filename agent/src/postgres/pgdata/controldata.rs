@@ -325,7 +325,7 @@ Data page checksum version:           1
     }
 
     #[test]
-    fn records_end_behind_the_page_headers_that_they_span() {
+    fn the_end_of_a_record_accounts_for_page_headers() {
         let end = |start, length| end_of_record(Lsn(start), length, 8192, 16 << 20);
         // Measured: CHECKPOINT_SHUTDOWN of 114 bytes at 0/1511B00, next record expected at 0/1511B78.
         assert_eq!(end(0x0151_1B00, 114), Some(Lsn(0x0151_1B78)));

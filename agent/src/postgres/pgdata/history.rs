@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_above_the_newest_real_timeline_are_given_back() {
+    fn placeholders_above_the_newest_real_timeline_are_removed() {
         let temp = tempfile::tempdir().expect("a temporary directory");
         let dir = temp.path().to_path_buf();
         fs::create_dir_all(dir.join("pg_wal")).expect("create");

@@ -82,7 +82,9 @@ pub fn look(dir: &Path) -> DataDir {
     // one is removed.
     let script = match outside::read(dir) {
         Ok(script) => script,
-        Err(err) => return DataDir::Unreadable(format!("{UNFINISHED_FILE} beside it: {err}")),
+        Err(err) => {
+            return DataDir::Unreadable(format!("{UNFINISHED_FILE} in DATA_DIR.garden: {err}"));
+        }
     };
     match read_small(&dir.join(UNFINISHED_FILE)) {
         Ok(Some(what)) => {
@@ -267,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn an_interrupted_copy_is_unfinished_and_the_mark_beats_everything() {
+    fn a_directory_with_a_marker_or_without_a_control_file_is_unfinished() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         touch(&dir, "PG_VERSION");
         assert!(matches!(look(dir.path()), DataDir::Unfinished(_)));

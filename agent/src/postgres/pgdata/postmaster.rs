@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_program_of_ours_waits_for_is_found_by_its_argument() {
+    fn a_grandchild_process_is_found_by_an_argument_of_its_parent() {
         let argument = format!("--target-pgdata=/x/{}", std::process::id());
         assert_eq!(child_of_program(OsStr::new(&argument)), None);
         let mut waits = std::process::Command::new("/bin/sh")

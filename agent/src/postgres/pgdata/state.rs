@@ -102,7 +102,7 @@ mod tests {
     use std::fs;
 
     #[test]
-    fn durable_state_is_unknown_when_torn_and_never_zero() {
+    fn a_truncated_state_file_is_unknown_rather_than_empty() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         assert_eq!(read_state(dir.path()), FoundState::Never);
         let state = DurableState {
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn time_that_was_promised_before_a_reboot_is_unknown() {
+    fn the_time_of_a_failsafe_grant_is_unknown_after_a_reboot() {
         let kept = |boot, at| KeptTime::now(Some(KeptTime { boot, at }));
         let at = Some(MonoTime(7));
         assert_eq!(KeptTime::now(None), TimePromised::Unknown);

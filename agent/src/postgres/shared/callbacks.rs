@@ -85,7 +85,7 @@ async fn lane(ctx: PgContext, mut calls: mpsc::Receiver<Call>) {
             tool::kill_group(&child);
             let _ = child.wait().await;
         }
-        tracing::info!(event = call.event, role = call.role, "calling back");
+        tracing::info!(event = call.event, role = call.role, "running callback");
         match script.command().spawn() {
             Ok(child) => running = Some((call.event, child)),
             Err(error) => tracing::error!(event = call.event, %error, "callback did not start"),
@@ -101,7 +101,9 @@ async fn ended(running: &mut Option<(String, Child)>) {
     match child.wait().await {
         Ok(status) if status.success() => tracing::debug!(event, "callback done"),
         Ok(status) => tracing::warn!(event, %status, "callback failed"),
-        Err(error) => tracing::warn!(event, %error, "cannot tell how the callback ended"),
+        Err(error) => {
+            tracing::warn!(event, %error, "could not read the exit status of the callback")
+        }
     }
     *running = None;
 }

@@ -277,7 +277,7 @@ impl JobCx {
         let span = tracing::Span::current();
         match tokio::task::spawn_blocking(move || span.in_scope(work)).await {
             Ok(done) => Ok(done?),
-            Err(_) => Err(JobError::other("a thread that works on files has ended")),
+            Err(_) => Err(JobError::other("a file operation was aborted unexpectedly")),
         }
     }
 }

@@ -56,7 +56,7 @@ async fn advance(
     if let Err(error) = client.batch_execute(quiet).await {
         tracing::debug!(
             error = chain(&error),
-            "PostgreSQL logs each time a slot is advanced"
+            "could not set log_min_messages, so PostgreSQL will log each advance of a slot"
         );
     }
     let pid = "SELECT pg_catalog.pg_backend_pid()";

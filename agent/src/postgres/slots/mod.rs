@@ -111,7 +111,7 @@ pub async fn carry_out(ctx: &PgContext, plan: &SlotPlan) -> Vec<String> {
             Ok(client) => client,
             Err(err) => {
                 ctx.patience.note(place, false, Instant::now());
-                errors.push(format!("connect to {place}: {err}"));
+                errors.push(format!("could not connect to {place}: {err}"));
                 continue;
             }
         };

@@ -31,7 +31,10 @@ pub(crate) async fn prove(shared: &Shared, leader: &Upstream, follow: &Upstream,
             Ok(true) => return,
             Ok(false) => {}
             // While the leader is unreachable, the copies remain unverified.
-            Err(error) => tracing::debug!(error = chain(&error), "copies of logical slots"),
+            Err(error) => tracing::debug!(
+                error = chain(&error),
+                "could not verify the copies of logical slots"
+            ),
         }
     }
 }
@@ -109,13 +112,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn transactions_are_compared_on_a_circle() {
+    fn transaction_ids_are_compared_with_wraparound() {
         assert!(not_after(5, 5) && not_after(5, 6) && !not_after(6, 5));
         assert!(not_after(u32::MAX - 2, 4) && !not_after(4, u32::MAX - 2));
     }
 
     #[test]
-    fn a_cascade_is_spoken_for_by_the_member_in_between() {
+    fn feedback_of_a_cascading_standby_is_read_from_the_slot_of_its_upstream() {
         let member = |name: &str| Upstream::Member {
             name: name.into(),
             conn_url: format!("postgres://{name}:5432/postgres"),

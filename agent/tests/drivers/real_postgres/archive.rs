@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 const TOLD_LIMIT: Duration = Duration::from_secs(60);
 
 #[test]
-fn wal_that_cannot_be_archived_is_told() {
+fn wal_that_cannot_be_archived_is_reported() {
     as_postgres(async {
         let parameters = "postgresql: {parameters: {archive_mode: 'on', archive_command: 'false'}}";
         let node = primary("a", 23770, parameters).await;

@@ -88,7 +88,7 @@ fn a_server_that_does_not_start_is_reported_with_its_reason() {
 }
 
 #[test]
-fn a_copy_names_the_tablespace_that_is_not_empty() {
+fn a_failed_clone_names_the_tablespace_that_is_not_empty() {
     as_postgres(async {
         let a = primary("a", 24302, "").await;
         let space = a.root.join("space");

@@ -145,7 +145,7 @@ fn every_member_of_a_standby_cluster_is_copied_by_the_methods_of_that_section() 
 
 /// Long queries would hold back vacuum on the primary. A member that may lead needs the feedback for logical slots.
 #[test]
-fn a_standby_for_reports_keeps_its_feedback_off_and_is_told_of_a_new_source() {
+fn a_nofailover_standby_keeps_feedback_off_and_runs_on_reload_for_a_new_upstream() {
     as_postgres(async {
         let node = |name, port, nofailover: bool| {
             let extra = json!({"tags": {"nofailover": nofailover}, "postgresql": {

@@ -326,7 +326,7 @@ fn a_diverged_standby_acknowledges_what_it_does_not_have() {
 }
 
 #[test]
-fn a_cancelled_copy_is_made_again_from_the_beginning() {
+fn a_cancelled_clone_restarts_from_scratch() {
     as_postgres(async {
         let a = primary("a", 23030, "").await;
         let slow = "postgresql: {basebackup: [{max-rate: 8M}]}";
@@ -402,7 +402,7 @@ fn the_last_copy_of_the_data_is_never_removed() {
 }
 
 #[test]
-fn after_a_promise_a_standby_receives_no_wal_until_it_is_withdrawn() {
+fn a_standby_receives_no_wal_until_its_cut_off_is_withdrawn() {
     as_postgres(async {
         let a = primary("a", 23050, "").await;
         let mut b = standby("b", 23051, &a).await;

@@ -169,7 +169,7 @@ fn a_member_that_cannot_save_its_wal_counts_it_and_rejoins() {
 }
 
 #[test]
-fn only_a_standby_beyond_the_fork_has_a_record_after_a_new_copy() {
+fn reinit_records_discarded_wal_only_on_a_diverged_standby() {
     as_postgres(async {
         let extra = "postgresql: {parameters: {autovacuum: 'off'}}";
         let a = primary("a", 23410, extra).await;

@@ -134,7 +134,7 @@ fn a_directory_without_a_control_file_is_removed_only_if_an_operator_asks() {
 /// After a cut-off, `restore_command` is empty. `pg_rewind` still needs one to fetch WAL
 /// from the archive.
 #[test]
-fn a_rewind_can_use_the_archive_after_a_promise() {
+fn a_rewind_can_use_the_archive_after_a_cut_off() {
     as_postgres(async {
         let archive = "postgresql: {recovery_conf: {restore_command: 'false'}}";
         let mut a = primary("a", 23750, archive).await;
@@ -224,7 +224,7 @@ fn a_copy_starts_with_the_configuration_of_a_leader_that_keeps_it_elsewhere() {
 
 /// With `clonefrom`, the data comes from a standby. The leader only has to confirm its system identifier.
 #[test]
-fn a_new_copy_may_come_from_a_standby() {
+fn reinit_can_clone_from_a_standby() {
     as_postgres(async {
         let a = primary("a", 23780, "").await;
         let mut b = Node::new("b", 23781, "");

@@ -52,7 +52,7 @@ async fn promise(node: &mut Node, epoch: Epoch) -> FencePromise {
 /// A standby accepts connections long before it has replayed all the WAL that it acknowledged before the crash. The
 /// position of the cut-off must include all of that WAL.
 #[test]
-fn a_promise_after_a_crash_counts_all_acknowledged_wal() {
+fn a_cut_off_after_a_crash_reports_all_acknowledged_wal() {
     as_postgres(async {
         let a = primary("a", 21600, LONG_REPLAY).await;
         let mut b = Node::new("b", 21601, LONG_REPLAY);
@@ -129,7 +129,7 @@ fn a_standby_that_crashed_after_a_failover_is_on_the_new_timeline() {
 }
 
 #[test]
-fn the_next_agent_knows_for_how_long_it_must_not_stand_for_election() {
+fn a_failsafe_grant_is_stored_on_disk_until_it_is_cleared() {
     as_postgres(async {
         let mut a = primary("a", 21620, "").await;
         a.sample(|pg| pg.time_promised == TimePromised::Unknown)
@@ -162,7 +162,7 @@ async fn sampled(node: &mut Node, mut last: MonoTime, fits: fn(Duration) -> bool
 }
 
 #[test]
-fn an_idle_primary_is_left_alone_until_something_happens() {
+fn an_idle_primary_is_rarely_queried_until_it_becomes_active() {
     as_postgres(async {
         let mut a = primary(
             "a",

@@ -56,7 +56,7 @@ fn a_reload_takes_one_login() {
 
 /// Stopping replication is verified with a new session. Starting it needs no verification.
 #[test]
-fn only_the_end_of_a_stream_takes_a_login() {
+fn stopping_replication_needs_a_login_but_starting_it_does_not() {
     as_postgres(async {
         let (a, mut b) = with_standby(23920).await;
         let mut logins = Vec::new();
@@ -82,7 +82,7 @@ fn only_the_end_of_a_stream_takes_a_login() {
 
 /// Fast sampling may postpone the query for `pending_restart`, but only briefly.
 #[test]
-fn a_setting_that_waits_for_a_restart_shows_in_a_hurry_too() {
+fn pending_restart_is_reported_during_fast_sampling() {
     as_postgres(async {
         let mut a = primary("a", 23930, "").await;
         a.driver.probe_every(Duration::from_millis(50));
@@ -100,7 +100,7 @@ fn a_setting_that_waits_for_a_restart_shows_in_a_hurry_too() {
 /// Commits wait for standbys only when the checkpointer knows that there are names (S3). An idle session reads the files
 /// with its next statement, so after somebody else's signal it has the new names before anybody else.
 #[test]
-fn the_first_names_of_a_standby_count_when_its_checkpointer_has_them() {
+fn setting_synchronous_standby_names_on_a_standby_waits_for_the_checkpointer() {
     as_postgres(async {
         let (_primary, mut b) = with_standby(23910).await;
         let sql = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'checkpointer'";

@@ -159,7 +159,7 @@ fn a_standby_needs_only_the_replication_user() {
 
 /// Somebody has started the agent by hand, in a shell in which `psql` was used before.
 #[test]
-fn the_password_of_a_shell_is_not_that_of_a_standby() {
+fn an_inherited_pgpassword_is_not_used_for_replication() {
     if std::env::var_os("PGPASSWORD").is_none() {
         let mut again = std::process::Command::new(std::env::current_exe().expect("this program"));
         again.args([&crate::again::this_test(), "--exact", "--nocapture"]);

@@ -70,7 +70,7 @@ fn remove_earlier(aside: &Path) -> io::Result<()> {
     }
     if !pgdata::look(aside).never_presented() {
         let text = format!(
-            "{} is there, and no bootstrap has left it: move it away",
+            "{} already exists and is not from a failed bootstrap: move it away",
             aside.display()
         );
         return Err(io::Error::other(text));
@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn of_bootstraps_that_failed_the_last_is_kept() {
+    fn only_the_last_failed_bootstrap_directory_is_kept() {
         let temp = tempfile::tempdir().expect("a temporary directory");
         let root = temp.path().to_path_buf();
         let (dir, wal) = (root.join("data"), root.join("wal"));

@@ -105,7 +105,7 @@ pub(crate) async fn abandon(job: &JobCx, system: Option<SystemId>) -> Result<Job
     }
     if job.shared.process_set() == ProcessSet::Unknown {
         return Err(JobError::other(
-            "it is not known yet which PostgreSQL runs here",
+            "it is not known yet whether PostgreSQL is running",
         ));
     }
     set_aside(job, &job.ctx().data_dir()).await?;

@@ -56,7 +56,7 @@ async fn session(job: &JobCx, pg: &PostgresConfig) -> Result<Arc<Client>, JobErr
         ConnectError::Denied(_, why) | ConnectError::Other(why) => {
             let user = connect::user_of(&pg.superuser);
             JobError::other(format!(
-                "the new cluster does not let {user} in, who is postgresql.authentication.superuser: {why}"
+                "the new cluster rejects the login of {user} (postgresql.authentication.superuser): {why}"
             ))
         }
         other => other.into(),

@@ -87,7 +87,7 @@ pub(crate) async fn again(
         let in_the_way = move || Ok(plan.and_then(|plan| plan.in_the_way(&options)));
         if let Some(beside) = job.blocking(in_the_way).await? {
             return Err(JobError::other(format!(
-                "{BASEBACKUP} fills only empty directories of tablespaces and WAL: move {} away",
+                "{BASEBACKUP} requires empty tablespace and WAL directories: move {} away",
                 beside.display()
             ))
             .of_place());
@@ -427,7 +427,7 @@ mod tests {
 
     /// S19: a reinitialization keeps the cut-off, unless the state file is corrupt or belongs to an incomplete clone.
     #[test]
-    fn a_copy_over_a_data_directory_keeps_its_promise() {
+    fn reinitializing_keeps_the_stored_cut_off() {
         let temp = tempfile::tempdir().expect("a temporary directory");
         let dir = temp.path().to_path_buf();
         std::fs::create_dir_all(dir.join("global")).expect("create");

@@ -57,7 +57,8 @@ fn too_large(needed: u64, meminfo: &str) -> Option<Diagnosis> {
         value.split_whitespace().next()?.parse::<u64>().ok()
     };
     let there = kilobytes("MemTotal:")?.saturating_add(kilobytes("SwapTotal:")?) / 1024;
-    let text = format!("it needs {needed} MB of shared memory, and this machine has {there} MB");
+    let text =
+        format!("PostgreSQL needs {needed} MB of shared memory, and this machine has {there} MB");
     (needed > there).then(|| Diagnosis::new(Cause::OutOfMemory, text))
 }
 

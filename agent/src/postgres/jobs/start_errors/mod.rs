@@ -40,7 +40,7 @@ pub(crate) async fn of_start(
     found.unwrap_or_else(|| Diagnosis {
         cause: None,
         text: String::from(
-            "the last FATAL line in PostgreSQL's log says why, which is above this line unless logging_collector is on",
+            "see the last FATAL line in PostgreSQL's log, which is above this line unless logging_collector is on",
         ),
     })
 }
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_missing_program_is_told() {
+    fn restore_command_is_blamed_only_if_its_program_is_missing() {
         let told = missing("/nowhere/fetch %f '%p'").expect("a reason").text;
         assert!(
             told.ends_with("there is no program /nowhere/fetch"),

@@ -32,7 +32,7 @@ pub enum Refused {
         why: &'static str,
     },
     /// A directory could not be read.
-    #[error("look at {path}")]
+    #[error("could not read {path}")]
     Look {
         /// The directory.
         path: PathBuf,
@@ -51,7 +51,7 @@ pub enum Refused {
     #[error("a process still uses the data directory")]
     InUse,
     /// No other primary with the same data was seen.
-    #[error("this may be the last copy: {0}")]
+    #[error("the data directory is not removed, because it may be the last copy: {0}")]
     LastCopy(String),
 }
 
@@ -114,7 +114,7 @@ pub(crate) async fn permitted(
     }
     let trouble = Trouble::of(&found);
     let why = match by {
-        By::Operator => "an operator asks for it",
+        By::Operator => "requested by an operator",
         By::Agent => allowed(job).removal(trouble).map_err(|forbids| {
             let path = dir.clone();
             Refused::Owner { path, forbids }
@@ -176,7 +176,7 @@ async fn ask(job: &JobCx, leader: &Upstream) -> Result<Lineage, JobError> {
     let name = match &leader {
         Upstream::Member { name, .. } => name.clone(),
         Upstream::Remote { .. } => MemberName::from("remote"),
-        Upstream::None => return Err(Refused::LastCopy("no leader to ask".into()).into()),
+        Upstream::None => return Err(Refused::LastCopy("no leader is known".into()).into()),
     };
     lineage::ask(job.ctx(), name, &leader)
         .await
@@ -199,7 +199,7 @@ fn prove(
     }
     if let Some(mine) = mine.filter(|mine| lineage.system_id != *mine) {
         return Err(format!(
-            "{} has the identifier {}, not {mine}",
+            "{} has the system identifier {}, not {mine}",
             lineage.leader, lineage.system_id
         ));
     }
@@ -213,7 +213,7 @@ mod tests {
     use proto::wal::TimelineHistory;
 
     #[test]
-    fn only_another_live_primary_with_the_same_identifier_is_a_witness() {
+    fn removal_requires_another_primary_with_the_same_system_identifier() {
         let good = Lineage {
             leader: "b".into(),
             at: MonoTime(0),

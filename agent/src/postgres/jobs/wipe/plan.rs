@@ -76,7 +76,7 @@ pub fn plan(configured: &Path, marked: bool) -> Result<Plan, Refused> {
     let top = dir.components().nth(1).map(|c| c.as_os_str());
     let systems = top.is_none_or(|top| SYSTEM.iter().any(|name| top == *name));
     if systems && dir.components().count() < 3 {
-        return Err(refuse("it is a directory of the system"));
+        return Err(refuse("it is a system directory"));
     }
     if meta.uid() != nix::unistd::geteuid().as_raw() {
         return Err(refuse("it belongs to another user"));

@@ -165,7 +165,7 @@ mod tests {
 
     /// The messages are those of PostgreSQL 15.
     #[test]
-    fn an_error_is_told_with_its_file_and_line() {
+    fn an_error_is_reported_with_its_file_and_line() {
         let temp = tempfile::tempdir().expect("a temporary directory");
         let file = temp.path().join("postgresql.conf");
         std::fs::write(&file, "# x\nwork_mem = 4MB\nShared_Buffers='much'\n").expect("write");

@@ -201,7 +201,7 @@ impl Memory {
         };
         (needed_kb > limit).then(|| {
             format!(
-                "it needs {} MB of shared memory, mostly for shared_buffers, but this machine has {} MB of {what}",
+                "PostgreSQL needs {} MB of shared memory, mostly for shared_buffers, but this machine has {} MB of {what}",
                 needed_kb / 1024,
                 limit / 1024
             )

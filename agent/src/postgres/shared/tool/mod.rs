@@ -207,7 +207,7 @@ impl Output {
 #[derive(Debug, thiserror::Error)]
 pub enum ToolError {
     /// The program could not be started.
-    #[error("start {program}")]
+    #[error("could not start {program}")]
     Start {
         /// The program's name.
         program: String,
@@ -215,7 +215,7 @@ pub enum ToolError {
         source: io::Error,
     },
     /// Waiting for the program failed.
-    #[error("wait for {program}")]
+    #[error("could not wait for {program}")]
     Wait {
         /// The program's name.
         program: String,
@@ -223,7 +223,7 @@ pub enum ToolError {
         source: io::Error,
     },
     /// The program timed out, and its process group was killed.
-    #[error("{program} did not end within {} and was killed", proto::time::human(*.limit))]
+    #[error("{program} did not finish within {} and was killed", proto::time::human(*.limit))]
     TimedOut {
         /// The program's name.
         program: String,

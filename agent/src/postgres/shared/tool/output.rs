@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_in_a_command_line_are_not_repeated() {
+    fn secrets_in_a_command_line_are_masked() {
         let command = "AWS_SECRET_ACCESS_KEY='k1=' get --token k2 --no-password --from=s3://me:k3@host/%f --stanza=main";
         assert_eq!(
             masked(command, &secrets_in(command)),
@@ -95,7 +95,7 @@ mod tests {
 
     /// `initdb` prints the statement that sets the password when that fails.
     #[test]
-    fn passwords_are_not_repeated() {
+    fn passwords_in_the_output_are_masked() {
         let hidden = [Secret::new("it's"), Secret::new("rep")];
         assert_eq!(
             masked(
