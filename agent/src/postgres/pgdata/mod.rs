@@ -55,7 +55,7 @@ pub async fn inspect(ctx: &PgContext) -> DataDir {
     let dir = ctx.data_dir();
     on_disk(move || look(&dir)).await.unwrap_or_else(|| {
         DataDir::Unreadable(format!(
-            "no answer within {}",
+            "the disk did not respond within {}",
             proto::time::human(DISK_LIMIT)
         ))
     })

@@ -96,7 +96,10 @@ fn a_bootstrapped_cluster_has_its_roles_and_survives_stop_and_start() {
         );
 
         done(&mut a, Job::StartPrimary { timeout: TIMEOUT }).await;
-        assert!(why(&a.job(Job::StartPrimary { timeout: TIMEOUT }).await).contains("runs already"));
+        assert!(
+            why(&a.job(Job::StartPrimary { timeout: TIMEOUT }).await)
+                .contains("is already running")
+        );
         let sample = a.sample(|pg| sql_of(pg).is_some()).await;
         assert!(!sql_of(&sample).expect("just checked").in_recovery);
         let restart = Job::Restart {
@@ -411,7 +414,7 @@ fn a_standby_receives_no_wal_until_its_cut_off_is_withdrawn() {
         let started = Instant::now();
         b.driver.promise(Epoch(4));
         let TaskResult::Promised(promise) = b.task(Task::Promise).await else {
-            panic!("no promise")
+            panic!("this server is a primary")
         };
         println!("promise: {:?}", started.elapsed());
         assert_eq!((promise.epoch, promise.wal_epoch), (Epoch(4), Epoch(4)));

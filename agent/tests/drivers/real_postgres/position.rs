@@ -31,7 +31,7 @@ async fn start_alone(node: &mut Node) {
     loop {
         match node.job(alone.clone()).await {
             JobEnd::Done => return,
-            JobEnd::Failed(Failure::Other(why)) if why.contains("runs already") => {}
+            JobEnd::Failed(Failure::Other(why)) if why.contains("is already running") => {}
             other => panic!("{other:?}"),
         }
     }

@@ -64,7 +64,7 @@ fn pre_promote_can_refuse_and_a_slow_one_can_be_cancelled() {
         });
         c.phase_of(id, "pre_promote").await;
         let second = c.job(Job::CrashRecovery).await;
-        assert!(why(&second).contains("still runs"), "{second:?}");
+        assert!(why(&second).contains("is still running"), "{second:?}");
         c.driver.cancel(id);
         assert_eq!(c.end_of(id).await, JobEnd::Cancelled);
         assert_eq!(
