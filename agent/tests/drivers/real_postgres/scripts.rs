@@ -143,7 +143,10 @@ fn a_bootstrap_that_does_not_let_the_superuser_in_fails_and_names_the_role() {
         let data = root.join("data").display().to_string();
         let mut a = Node::new("a", 23142, &extra.replace("DATA", &data));
         let end = a.job(Job::Bootstrap).await;
-        assert!(why(&end).contains("does not let postgres in"), "{end:?}");
+        assert!(
+            why(&end).contains("rejects the login of postgres"),
+            "{end:?}"
+        );
         assert!(a.root.join("data.failed").exists());
     });
 }
