@@ -42,5 +42,6 @@ pub mod metrics;
 pub mod overview;
 pub mod rest;
 pub mod time;
+pub mod units;
 pub mod version;
 pub mod wal;

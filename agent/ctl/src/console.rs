@@ -165,6 +165,7 @@ pub fn scheduled(text: &str) -> CtlResult<Option<Stamp>> {
     }
 }
 
+/// Parses a timestamp; one without a time zone is in `zone`. `None` if the text is not a timestamp.
 pub fn parse_moment(text: &str, zone: &TimeZone) -> Option<Stamp> {
     let today = Zoned::now().with_time_zone(zone.clone()).date();
     let stamp = Stamp::parse_loosely(text, today)?;

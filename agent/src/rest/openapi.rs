@@ -77,7 +77,7 @@ fn garden() -> Value {
             "enum": ["cannot_write", "no_sessions", "disk_full", "disk_nearly_full"],
             "description": "The worst finding of the checks of disks and postmaster.",
         },
-        "commits_without_standby": {
+        "standby_flush_lsn": {"type": "object", "description": "The WAL position that each connected standby has flushed."}, "commits_without_standby": {
             "const": true,
             "description": "Synchronous mode is on, and this primary acknowledges commits without a standby.",
         },

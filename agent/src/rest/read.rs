@@ -224,7 +224,7 @@ pub(super) async fn garden_document(shared: &Shared, published: &Published) -> V
         "overridden": Some(&config.overrides.differing).filter(|keys| !keys.is_empty()),
         "unread_rules": Some(&config.unread_rules).filter(|keys| !keys.is_empty()),
         "newer_postgres": newer_postgres,
-        "slots": slots(published),
+        "slots": slots(published), "standby_flush_lsn": proto::rest::live::standby_flush_lsn(published),
         "target_timeline": sample(published).and_then(|sample| sample.target_timeline),
         "copied_bytes": shared.state.postgres.copied.bytes(),
         // Also when empty: its absence marks an older agent, which keeps no records.

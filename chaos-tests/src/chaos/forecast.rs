@@ -79,7 +79,11 @@ fn explained(output: &str) -> Option<Said> {
     let phrases = [
         ("no member can take over", Said::None),
         ("it is not known whether", Said::Unknown),
-        (" takes over in about ", Said::Ready),
+        ("impossible, because", Said::None),
+        ("switched off", Said::None),
+        ("no other member", Said::None),
+        ("etcd has forgotten", Said::None),
+        (" within about ", Said::Ready),
     ];
     let line = line.to_lowercase();
     let mut phrases = phrases.into_iter();

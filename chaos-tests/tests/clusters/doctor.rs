@@ -24,7 +24,7 @@ async fn reports(cluster: &Cluster, code: i32, lines: &[(&str, &str)]) -> Result
     .await
 }
 
-const IN_ORDER: (&str, &str) = ("OK", "are in order on node1, node2");
+const IN_ORDER: (&str, &str) = ("OK", "are correct on node1, node2");
 
 #[test]
 fn the_rewind_user_is_checked_and_the_printed_sql_repairs_it() {

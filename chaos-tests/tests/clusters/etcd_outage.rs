@@ -219,7 +219,7 @@ fn a_full_etcd_does_not_stop_the_primary() {
         ensure!(postmasters(&cluster)? == pids, "nothing was restarted");
         for (command, sentence) in [
             ("doctor", "nobody can take over"),
-            ("explain", "No member can take over, because etcd is full"),
+            ("explain", "impossible, because etcd is full"),
             ("list", "etcd is full, so there is no failover"),
         ] {
             let (_, told) = cluster.ctl(&[command]).await?;

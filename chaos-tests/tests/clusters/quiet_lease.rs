@@ -114,7 +114,7 @@ fn a_member_that_rejects_the_leaders_requests_is_reported_before_etcd_fails() {
             (standby, json!({"restapi": login("second")}), false),
         ] {
             let line = match refuses {
-                true => "refuses the leader's requests: it answers 401",
+                true => "refuses the leader's requests: the server answers 401",
                 false => "accepts the leader's requests again",
             };
             let (from, line) = (leader.log_bytes(), format!("{} {line}", standby.name));

@@ -16,7 +16,7 @@ use crate::postgres::shared::tool::Tool;
 use crate::postgres::shared::{JobCx, JobError, ProcessSet, Shared};
 use garden_config::value::shell_words;
 use nix::sys::signal::Signal;
-use proto::core::seen::{ControlState, JobEnd, STOPPING, StopMode, StopReason};
+use proto::core::seen::{ControlState, FENCING, JobEnd, STOPPING, StopMode, StopReason};
 use proto::wal::{Lsn, Timeline};
 use std::convert::Infallible;
 use std::time::Duration;
@@ -164,7 +164,7 @@ async fn tell_end(job: &JobCx, before: Option<Lsn>) -> Infallible {
 /// Fences PostgreSQL: the guardian kills all its processes.
 async fn fence(job: &JobCx) -> Result<(), JobError> {
     tracing::warn!("the guardian is asked to kill all processes of PostgreSQL");
-    job.phase("fencing").await;
+    job.phase(FENCING).await;
     job.shared.guardian.fence()?;
     if job.wait_empty(Some(FENCE_LIMIT)).await? {
         return Ok(());

@@ -139,7 +139,8 @@ fn switch_over_despite(conflict: &str, wait_event: &str) {
         ensure!(rows == "{2,3}", "the rows are {rows}");
         let ended = tokio::time::timeout(NOTICED, query).await??;
         ensure!(ended.is_err(), "the query was not ended");
-        let line = format!("ended session {pid} of user {SUPERUSER}: its query blocked the replay");
+        let line =
+            format!("terminated session {pid} of user {SUPERUSER}: its query blocked the replay");
         candidate.logs(&line).await?;
         cluster.led_by(scene.synchronous()?).await.map(drop)
     });

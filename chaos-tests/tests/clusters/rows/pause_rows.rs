@@ -206,7 +206,7 @@ async fn standbys_follow_the_leader_and_not_the_archive(
     let timeline = member.sql(target).await?;
     ensure!(timeline == settled.timeline.to_string(), "{timeline}");
     let warned = cluster.ctl(&["doctor"]).await?.1;
-    ensure!(warned.contains("that no leader had"), "{warned}");
+    ensure!(warned.contains("that no leader created"), "{warned}");
     // The next timeline is the latest one again.
     let next = settled.replicas.iter().find(|index| **index != standby);
     let next = *next.context("another standby")?;

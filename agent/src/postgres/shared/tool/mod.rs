@@ -180,6 +180,7 @@ pub struct Output {
 
 impl Output {
     /// Standard output as text.
+    #[cfg(test)]
     pub fn text(&self) -> String {
         String::from_utf8_lossy(&self.stdout).into_owned()
     }
