@@ -167,13 +167,16 @@ impl Journal {
                 match thread.spawn(work) {
                     Ok(_) => Some(sender),
                     Err(err) => {
-                        tracing::warn!("cannot write the journal: {err}");
+                        tracing::warn!("cannot write the decision journal: {err}");
                         None
                     }
                 }
             }
             Err(err) => {
-                tracing::warn!("cannot write the journal {}: {err}", path.display());
+                tracing::warn!(
+                    "cannot write the decision journal {}: {err}",
+                    path.display()
+                );
                 None
             }
         };
@@ -271,7 +274,7 @@ impl FileWriter {
             match message {
                 ToWriter::Entry(entry) => {
                     if let Err(err) = self.write(&entry) {
-                        tracing::warn!("cannot write the journal: {err}");
+                        tracing::warn!("cannot write the decision journal: {err}");
                     }
                 }
                 ToWriter::Flush(done) => {

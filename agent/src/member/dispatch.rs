@@ -173,7 +173,7 @@ impl Member {
                 ),
                 TxnOutcome::LeaseGone => tracing::warn!("{label}: our etcd lease is gone"),
                 TxnOutcome::Unknown(why) => {
-                    tracing::warn!("{label}: etcd may or may not have written this: {why}");
+                    tracing::warn!("{label}: the outcome of the write to etcd is unknown: {why}");
                 }
             }
             if !matches!(outcome, TxnOutcome::Committed(_))

@@ -77,7 +77,7 @@ impl Member {
                 self.hold_as_ordered(orders);
             }
             LeaseEvent::RecordLost { epoch, why } => {
-                tracing::error!("the lease record of epoch {epoch} is lost: {why}");
+                tracing::error!("this member has lost the leader lock of epoch {epoch}: {why}");
                 holder::lost(&mut self.observation, epoch);
             }
             LeaseEvent::Heartbeat(leader, Some(seen)) => {
@@ -133,7 +133,7 @@ impl Member {
                 tracing::info!("the guardian found no process of PostgreSQL left to kill");
             }
             GuardianEvent::Fenced { took, .. } => {
-                tracing::error!("the guardian ended PostgreSQL, which took {}", human(took));
+                tracing::error!("the guardian killed PostgreSQL, which took {}", human(took));
             }
             GuardianEvent::Refused(why) => tracing::warn!("the guardian refused a request: {why}"),
             GuardianEvent::Silent => {
@@ -144,7 +144,7 @@ impl Member {
                 tracing::error!("the guardian process has died, which also kills PostgreSQL");
             }
             GuardianEvent::Attached(hello) => {
-                tracing::info!("connected to guardian {}", hello.pid);
+                tracing::info!("connected to the guardian (process {})", hello.pid);
             }
             GuardianEvent::Replaced => {
                 self.exit = Some((1, "another agent manages this data directory now".into()));

@@ -37,7 +37,9 @@ pub(super) async fn wait(ctx: &PgContext, pooler: &Pooler, limit: Duration) {
     };
     if timeout(limit, routed).await.is_err() {
         let console = &pooler.console;
-        tracing::warn!("resuming {console} although {address} does not lead to the primary yet");
+        tracing::warn!(
+            "resuming the pooler {console} although {address} does not route to the primary yet"
+        );
     }
 }
 

@@ -52,7 +52,7 @@ impl Guardian {
             Request::Arm(armed) => self.arm(armed),
             Request::Disarm { epoch, basis } => self.disarm(epoch, basis),
             Request::Fence => {
-                note!("INFO", "fencing, as ordered");
+                note!("INFO", "killing PostgreSQL at the agent's request");
                 self.clock.fence();
                 self.begin_fencing(None, moment());
                 // The agent relies on the answer, so the kernel must finish the work if this process stops now.

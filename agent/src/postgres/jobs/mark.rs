@@ -39,7 +39,7 @@ pub(crate) async fn during_script<T>(
         // The parent directory is not writable, so the script cannot remove the data directory either.
         tracing::warn!(
             %err,
-            "cannot write beside the data directory; {} is kept inside it while the script runs",
+            "cannot write to the parent of the data directory; the marker file {} is kept in the data directory while the script runs",
             pgdata::UNFINISHED_FILE
         );
         return during_program(dir, what, work).await;

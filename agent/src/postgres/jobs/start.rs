@@ -116,7 +116,10 @@ async fn save_config_copies(job: &JobCx) {
         super::clone::save_config_copies(&pg.data_dir, &pg.config_dir, &pg.config_base_name)
     };
     if let Some(Err(err)) = disk::on_disk(work).await {
-        tracing::warn!(error = chain(&err), "cannot copy the configuration files");
+        tracing::warn!(
+            error = chain(&err),
+            "cannot back up the configuration files into the data directory"
+        );
     }
 }
 

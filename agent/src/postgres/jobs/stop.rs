@@ -126,7 +126,7 @@ pub(crate) async fn halt(job: &JobCx, stop: &Stop) -> Result<(), JobError> {
     if stop.mode != StopMode::Immediate {
         tracing::warn!(
             limit = stop.timeout.map(proto::time::human),
-            "PostgreSQL has not stopped in time and is asked for an immediate shutdown"
+            "PostgreSQL has not stopped in time: requesting an immediate shutdown"
         );
         job.phase("stopping immediately").await;
         job.shared.guardian.signal(Signal::SIGQUIT)?;
@@ -163,7 +163,7 @@ async fn tell_end(job: &JobCx, before: Option<Lsn>) -> Infallible {
 
 /// Fences PostgreSQL: the guardian kills all its processes.
 async fn fence(job: &JobCx) -> Result<(), JobError> {
-    tracing::warn!("the guardian is asked to kill all processes of PostgreSQL");
+    tracing::warn!("asking the guardian to kill all processes of PostgreSQL");
     job.phase(FENCING).await;
     job.shared.guardian.fence()?;
     if job.wait_empty(Some(FENCE_LIMIT)).await? {
@@ -236,7 +236,10 @@ async fn shutdown_position(job: &JobCx) -> Option<(Timeline, Lsn)> {
     let control = match controldata::read(job.ctx()).await {
         Ok(control) => control,
         Err(err) => {
-            tracing::warn!(error = chain(&err), "the end of the WAL cannot be read");
+            tracing::warn!(
+                error = chain(&err),
+                "cannot read the final WAL position from the control file"
+            );
             return None;
         }
     };

@@ -207,7 +207,7 @@ impl ProbeState {
                 {
                     tracing::error!(
                         file = %dir.join(pgdata::STATE_FILE).display(),
-                        "the state file cannot be read and may record a cut-off from an old leader, so this member does not replicate until the \
+                        "the state file cannot be read and may record a cut-off (a disconnection from an old leader), so this member does not replicate until the \
                          cut-off is withdrawn or the file is removed"
                     );
                 }

@@ -23,7 +23,7 @@ pub(in crate::postgres) async fn end_outdated(ctx: PgContext) {
     match ended {
         Ok(0) => {}
         Ok(_) => tracing::info!(
-            "terminated the slot synchronization worker, which still used the former source"
+            "terminated the slot synchronization worker, which was still connected to the previous upstream server"
         ),
         Err(error) => tracing::warn!(error, "cannot check the slot synchronization worker"),
     }

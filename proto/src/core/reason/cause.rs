@@ -38,7 +38,7 @@ causes! {
     WrongPassword = "wrong-password", "PostgreSQL refuses the password (SQLSTATE 28P01).",
         "Write the password that the database has into postgresql.authentication of each member, then run `gardenctl \
          reload {scope}`";
-    LoginRejected = "login-rejected", "No rule admits the user, or the user does not exist (SQLSTATE 28000).",
+    LoginRejected = "login-rejected", "No `pg_hba.conf` rule admits the user, or the user does not exist (SQLSTATE 28000).",
         "Add a line for this user to postgresql.pg_hba of the member that refuses the connection, then run `gardenctl reload \
          {scope}`. The user has to exist, too";
     NoDatabase = "no-database", "The database does not exist (SQLSTATE 3D000).",
@@ -89,15 +89,15 @@ causes! {
         "Start another member. Or remove the tag from the configuration file of this member, and run `gardenctl reload {scope} {member}`";
     WatchdogUnusable = "watchdog-unusable", "There is no leader, and the required watchdog does not work.",
         "Repair watchdog.device, or set watchdog.mode to automatic, then run `gardenctl reload {scope} {member}`";
-    GuardianUnfit = "guardian-unfit", "There is no leader, and the guardian could not fence PostgreSQL.",
+    GuardianUnfit = "guardian-unfit", "There is no leader, and the guardian would be unable to kill PostgreSQL in time.",
         "See the lines with `guardian:` in the log of this agent, then restart the agent";
     NotLastPrimary = "not-last-primary", "The keys in etcd were lost, and this member was not the last primary.",
         "Start the last primary. If it is lost, run `gardenctl failover {scope}` and name the member with the most WAL";
     NotSynchronous = "not-synchronous", "There is no leader, and this member was not synchronous.",
         "Start a member that was synchronous. If all of these are lost, `gardenctl failover {scope} --candidate {member}` \
          promotes this member, and the last commits may be lost";
-    NotInFailsafe = "not-in-failsafe", "There is no leader, and the last leader did not know this member.",
-        "The last leader may still take writes without etcd. Let it reach etcd again, or start a member that it knows. \
+    NotInFailsafe = "not-in-failsafe", "There is no leader, and this member is not listed in the `/failsafe` key.",
+        "The last leader may still take writes without etcd. Let it reach etcd again, or start a member that is listed in /failsafe. \
          Only if its PostgreSQL is down and stays down, run `gardenctl failover {scope} --candidate {member} \
          --old-primary-is-down`";
     Lagging = "lagging", "There is no leader, and this member lags too far.",

@@ -396,7 +396,10 @@ async fn settle(job: &JobCx, promise: Option<proto::ids::Epoch>) -> Result<(), J
         target_dir::settle_mode(&dir)?;
         own_state(&dir, promise)?;
         if let Err(err) = files::restore_config_copies(&dir, &conf_dir, &base) {
-            tracing::warn!(error = chain(&err), "cannot restore configuration files");
+            tracing::warn!(
+                error = chain(&err),
+                "cannot restore the configuration files from their backups after the clone"
+            );
         }
         for leftover in ["recovery.signal", "postmaster.pid", "promote"] {
             pgdata::remove_durably(&dir.join(leftover))?;

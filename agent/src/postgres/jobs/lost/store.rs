@@ -77,7 +77,7 @@ impl Lost {
             tail.expires = super::expiry(ctx.cluster().native.lost_wal_keep_days);
             tracing::info!(
                 commits = tail.commits,
-                "the owner has approved discarding commits"
+                "an operator has approved discarding the commits that only this member has"
             );
             self.put(ctx, tail.clone()).await;
         }
