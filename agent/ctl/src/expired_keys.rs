@@ -16,7 +16,7 @@ use proto::ids::{LeaseId, MemberName, Revision};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// How long the keys are waited for. They are usually back within a second.
+/// How long to wait for expired keys to reappear in etcd. They are usually back within a second.
 const RETURN_LIMIT: Duration = Duration::from_secs(5);
 const READ_EVERY: Duration = Duration::from_millis(200);
 

@@ -114,7 +114,7 @@ pub struct Args {
     #[arg(long, default_value_t = 500)]
     pub fence_ms: u64,
     /// Run PostgreSQL in a PID namespace of its own: the kernel alone then kills PostgreSQL when the guardian dies,
-    /// also when everything on the machine is stopped.
+    /// even if all other processes are suspended.
     #[arg(long)]
     pub namespace: bool,
 }

@@ -6,7 +6,7 @@
 //! ```
 //!
 //! Fencing then needs no user-space process to run: the guardian's kernel timer kills PostgreSQL even while every
-//! process of the machine is stopped. An unprivileged user creates the namespace through a user namespace that maps
+//! process of the machine is suspended. An unprivileged user creates the namespace through a user namespace that maps
 //! only that user, so files of other owners appear to belong to `nobody`.
 //!
 //! Pids inside differ from those outside, except the postmaster's: it is made to have the same on both

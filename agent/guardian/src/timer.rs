@@ -55,7 +55,7 @@ impl Alarm {
     }
 }
 
-/// A kernel timer that sends SIGKILL to this process. It works even if the process is stopped, and the parent-death
+/// A kernel timer that sends SIGKILL to this process. It works even if the process is suspended, and the parent-death
 /// signal then kills the postmaster.
 #[derive(Debug)]
 pub struct Backstop(Timer);

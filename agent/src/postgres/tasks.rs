@@ -117,14 +117,14 @@ pub(super) async fn lineage(shared: Arc<Shared>, leader: MemberName, from: Upstr
     }
 }
 
-/// Performs a cut-off from the leader of `epoch`.
+/// Disconnects this standby from the leader of `epoch`, and records that (a cut-off).
 pub(super) async fn promise(shared: Arc<Shared>, epoch: Epoch) -> TaskResult {
     cut_off::give(&shared, epoch)
         .await
         .map_or_else(TaskResult::Failed, TaskResult::Promised)
 }
 
-/// Withdraws the cut-off.
+/// Withdraws the cut-off, so that this standby may replicate again.
 pub(super) async fn withdraw(shared: Arc<Shared>, epoch: Epoch) -> TaskResult {
     done(cut_off::withdraw(&shared, epoch).await)
 }

@@ -18,7 +18,7 @@ const FENCE_BOUND: Duration = Duration::from_millis(500);
 /// How many anomalies are printed in full.
 const SHOWN: usize = 10;
 
-/// The chapter to check.
+/// The chapter (a period of continuous load) to check.
 pub(super) struct Closing<'a> {
     pub(super) cluster: &'a Cluster,
     pub(super) after: &'a Settled,

@@ -1,4 +1,4 @@
-//! All clients that run during a chapter.
+//! All clients that run during a chapter (a period of continuous load).
 
 use super::faults::Hold;
 use crate::checker;
@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 /// Number of writers through HAProxy, and their pause after each row. An outage of 20 ms is visible with them.
 const WRITERS: i32 = 2;
 const PACE: Duration = Duration::from_millis(10);
-/// How many writer numbers a chapter reserves.
+/// How many writer numbers are reserved for each period of continuous load.
 pub(super) const NUMBERS: i32 = 20;
 /// How long the load runs before the first fault.
 const WARM_UP: Duration = Duration::from_secs(2);

@@ -117,7 +117,7 @@ impl Chaos {
         Ports::block(options.ports)
     }
 
-    /// Runs one fault several times, as one chapter.
+    /// Runs one fault several times under one continuous load.
     ///
     /// # Errors
     /// When the cluster has become unusable, and its replacement fails too.
@@ -224,7 +224,7 @@ impl Chaos {
         self.close(closed, runs, held).await
     }
 
-    /// Adds a chapter to the results. If it went wrong, a new cluster is started.
+    /// Records a chapter (a period of continuous load). If `closed` is an error, the cluster is replaced.
     async fn close(
         &mut self,
         closed: Result<Chapter>,

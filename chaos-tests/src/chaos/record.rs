@@ -95,7 +95,7 @@ pub struct Session {
     pub seconds: f64,
     /// All runs in their order.
     pub runs: Vec<Run>,
-    /// All chapters in their order.
+    /// The results of each period of continuous load, oldest first.
     pub chapters: Vec<Chapter>,
     /// The checks after everything was stopped.
     pub post_mortem: Vec<String>,

@@ -31,7 +31,7 @@ pub struct Evidence {
     /// The member's PostgreSQL streams from another server.
     #[serde(skip_serializing_if = "Not::not")]
     pub streaming: bool,
-    /// Since when its PostgreSQL could not write, or accepted no session.
+    /// Since when the member's PostgreSQL has been unable to write or to accept connections.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stalled_since: Option<WallTime>,
     /// The end of the member's WAL, after a clean shutdown as a primary.

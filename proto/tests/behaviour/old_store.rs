@@ -51,7 +51,7 @@ fn a_migrated_standby_does_not_lead_while_the_leader_is_in_the_v2_store() {
         rule(&moved.clone().with(led_by(Some("node1")))),
         "lives-in-v2"
     );
-    // The old leader key runs out after the leader has moved, and is gone after an orderly end.
+    // After the leader's own migration, the v2 leader key names it until it expires, or was deleted at shutdown.
     for leader in [Some("node2"), None] {
         let last = moved.clone().with(led_by(leader));
         assert!(

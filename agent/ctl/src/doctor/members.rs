@@ -112,7 +112,8 @@ pub fn lease(patient: &Patient<'_>, notes: &mut Notes) {
             format!("{owner} holds the lease record, but the leader key names {leader}. If this lasts, see their logs"),
         );
     }
-    // A cut-off stays in etcd after its failover, so cut-offs of earlier epochs are ignored.
+    // A cut-off (a standby's recorded disconnection from a leader) stays in etcd after its failover, so cut-offs of
+    // earlier epochs are ignored.
     let epoch = record.map_or(Epoch(0), |entry| entry.record.epoch);
     let fences = cluster.view.fences.iter();
     for (name, _) in fences.filter(|(_, fence)| fence.promise.epoch >= epoch) {

@@ -135,7 +135,7 @@ impl Shared {
         }
     }
 
-    /// Whether a cut-off is stored. An unreadable state file counts as a cut-off.
+    /// Whether a cut-off (a disconnection from an old leader) is stored. An unreadable state file counts as a cut-off.
     pub fn promised(&self) -> bool {
         pgdata::read_state(&self.ctx.data_dir())
             .or_strictest()

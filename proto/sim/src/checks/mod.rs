@@ -18,7 +18,8 @@ use std::time::Duration;
 pub struct Checks {
     /// The node that most recently became writable.
     latest: Option<usize>,
-    /// Epochs that were won by cut-offs. The previous primary may still run, but without standbys.
+    /// Epochs that began because enough standbys disconnected from the leader. The previous primary may still run, but
+    /// without standbys.
     fenced: BTreeSet<u64>,
     highest_epoch: u64,
     /// An operator has removed the lock of a running primary: the record and `/leader`, or an unreadable record.

@@ -303,12 +303,12 @@ reasons! {
     // Failover without waiting for the lease.
     /// The leader has not renewed its lease, and is dead or has been silent for `garden.patience`. With synchronous commits the standbys can replace it together.
     Suspect { leader: MemberName, silent: Duration, #[serde(default)] how: String } = "suspect", "leader {leader} has been silent for {silent} and {how}: disconnecting from it, so that a standby can be promoted";
-    /// More standbys must record their cut-off from the old leader. Otherwise the failover waits until the lease has expired.
+    /// More standbys must disconnect from the old leader and record that in etcd. Otherwise the failover waits until the lease has expired.
     WaitPromises { have: u32, need: u32 } = "wait-promises", "{have} of {need} required standbys have disconnected from the old leader";
     /// Enough standbys have cut off the old leader, which can no longer acknowledge commits. This member has the most WAL of them and takes over.
     FencedClaim { epoch: Epoch } = "fenced-claim", "enough standbys have disconnected from the old leader, and this member has the most WAL of them: taking over in epoch {epoch}";
     /// Another standby has more WAL, or a higher priority, and takes over.
     LeaveToPromised { best: MemberName } = "leave-to-promised", "waiting for {best} to take over: it has disconnected from the old leader too, and has more WAL or is preferred";
-    /// The old leader responds again, or there is a new leader, so this standby withdraws its cut-off and can stream again.
+    /// The old leader responds again, or there is a new leader, so this standby, which had disconnected for a failover, may stream again.
     Withdraw { why: String } = "withdraw", "allowing replication again after disconnecting from the leader: {why}";
 }

@@ -59,8 +59,9 @@ pub fn watch_the_stream(cx: &mut Context, leader: &MemberName, sample: &SqlSampl
     }
 }
 
-/// L2: a rewound standby takes sessions only after it has streamed the rest of its source's WAL. If that source is gone,
-/// or none was known at the start, the standby is stopped, so that it is compared with the leader and started again.
+/// L2: a rewound standby accepts connections only after it has streamed the rest of its source's WAL. If that source is
+/// gone, or none was known at the start, the standby is stopped, so that it is compared with the leader and started
+/// again.
 ///
 /// The worst case: it was still replaying its own WAL, and repeats a part of that, once for each new leader.
 pub fn start_needs_another_source(cx: &mut Context, since: MonoTime) -> Option<Reason> {

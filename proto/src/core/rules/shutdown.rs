@@ -101,7 +101,7 @@ fn release_and_exit(cx: &mut Context) -> Reason {
     let (since, position) = (down.since, down.shutdown.or_else(|| last_shutdown(cx)));
     cx.keep_leading = false;
     let ours = matches!(cx.lock, Lock::Mine(_) | Lock::Inherited);
-    // The key runs out by itself: waiting longer than a few seconds for a silent etcd helps nobody.
+    // The leader key expires anyway, so wait only a few seconds for an etcd that does not respond.
     if ours && cx.seen.now.since(since) < Duration::from_secs(5) {
         release::order(cx, position);
         cx.wake_in(Duration::from_millis(50));

@@ -176,7 +176,7 @@ pub enum StopReason {
     ManualFailover,
     /// The lock is lost, or cannot be kept.
     LostLock,
-    /// etcd is out of reach and the lease runs out.
+    /// etcd is unreachable, and the leader's lease is about to expire.
     Offline,
     /// A start or a recovery took too long.
     TooSlow,

@@ -300,13 +300,13 @@ pub struct LocalPostgres {
 /// Checks of a running PostgreSQL that its monitoring query cannot make. All `None`: nothing is wrong.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Health {
-    /// Since when a small write to its disks has been hanging or failing.
+    /// Since when a test write to PostgreSQL's disks has been hanging or failing.
     pub cannot_write_since: Option<MonoTime>,
     /// Since when a connection has been waiting for the postmaster.
     pub no_session_since: Option<MonoTime>,
-    /// Since when one of its disks has had no room for a WAL segment.
+    /// Since when one of PostgreSQL's disks has had no room for a WAL segment.
     pub full_since: Option<MonoTime>,
-    /// Since when one of its disks has been nearly full.
+    /// Since when one of PostgreSQL's disks has been nearly full.
     pub nearly_full_since: Option<MonoTime>,
 }
 

@@ -25,7 +25,7 @@ pub struct HistoryLine {
 /// `/history` shows whether the promotion succeeded.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TimelineClaim {
-    /// The number; all below it are taken, too.
+    /// The reserved timeline number. All lower numbers count as used.
     pub timeline: Timeline,
     /// The member that reserved the number.
     pub member: MemberName,

@@ -382,8 +382,8 @@ fn method_words(method: &CustomMethod, scope: &str, data_dir: &str, conninfo: &s
     words
 }
 
-/// Finishes a clone: replaces the source's cut-off with this member's, restores missing configuration files, and
-/// removes the marker file.
+/// Finishes a clone: replaces the cut-off (the recorded disconnection from an old leader) that was copied from the
+/// source with this member's own, restores missing configuration files, and removes the marker file.
 async fn settle(job: &JobCx, promise: Option<proto::ids::Epoch>) -> Result<(), JobError> {
     let config = job.ctx().config();
     let pg = &config.postgresql;

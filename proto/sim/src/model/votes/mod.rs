@@ -113,7 +113,7 @@ pub const MUTATIONS: &[(Mutation, &str)] = &[
 pub struct Votes {
     /// `synchronous_mode: on` with one standby of two, else `quorum` with both.
     pub on: bool,
-    /// Whether members use cut-offs.
+    /// Whether standbys may take over early by disconnecting from the leader (cut-offs).
     pub votes: bool,
     /// Commits, beside the records that end recovery.
     pub writes: u8,

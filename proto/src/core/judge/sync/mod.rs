@@ -98,12 +98,12 @@ pub enum SyncStep {
     Settled,
 }
 
-/// What is waited for.
+/// Why the next change of the synchronous standbys must wait.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SyncWait {
-    /// A write of the key or of the names is under way.
+    /// A write of `/sync` or of `synchronous_standby_names` is in progress.
     Busy,
-    /// PostgreSQL does not show the names yet that were written last.
+    /// PostgreSQL does not report the new `synchronous_standby_names` yet.
     NamesNotShown,
     /// These standbys have not proved yet that commits wait for them.
     Proof(Vec<String>),

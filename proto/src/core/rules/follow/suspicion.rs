@@ -23,7 +23,7 @@ use std::time::Duration;
 /// The minimum interval between two requests to the leader, because a request may fail immediately.
 const ASK_PAUSE: Duration = Duration::from_millis(100);
 
-/// Orders a cut-off from a leader that is dead, or has been silent for long enough.
+/// Disconnects this standby (a cut-off) from a leader that is dead, or has been silent for long enough.
 pub fn suspect(
     cx: &mut Context,
     entry: &RecordEntry,

@@ -25,7 +25,7 @@ use std::time::Duration;
 /// because it checks once per cycle.
 const CANDIDATE_GRACE: Duration = Duration::from_secs(5);
 
-/// How long a peer that replays its own WAL is waited for where no acknowledged commit depends on it. A
+/// How long to wait for a peer that is replaying its local WAL, if no acknowledged commit depends on it. A
 /// promotion has to wait for the end of replay just as long.
 const REPLAY_GRACE: Duration = Duration::from_secs(10);
 

@@ -30,7 +30,7 @@ pub struct Leading {
 pub struct Recovered {
     /// The WAL position that a quorum must reach; [`Lsn::NONE`] while it is not known.
     pub hold_until: Option<Lsn>,
-    /// Since when standbys are waited for.
+    /// When the primary began to wait for its standbys to reach `hold_until`.
     pub hold_since: Option<MonoTime>,
 }
 

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 /// How far a promotion is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Promotion {
-    /// Since when we have held the lock over a server in recovery.
+    /// Since when we have held the leader lock while PostgreSQL is still in recovery.
     pub since: MonoTime,
     /// The replayed WAL position.
     pub replayed: Lsn,

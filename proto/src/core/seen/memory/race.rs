@@ -19,7 +19,7 @@ pub struct Race {
     /// Our position at the last sample, for `primary_race_backoff`.
     #[serde(rename = "race_position")]
     pub position: Option<Lsn>,
-    /// Since when `primary_race_backoff` runs.
+    /// When the `primary_race_backoff` delay began.
     #[serde(rename = "race_backoff_since")]
     pub backoff_since: Option<MonoTime>,
 }

@@ -14,7 +14,7 @@ pub struct Rejoin {
     pub failed_rewinds: u32,
     /// When a failed rewind is retried, if the data directory may not be removed instead.
     pub rewind_again: Option<MonoTime>,
-    /// Since when a standby that should stream does not.
+    /// Since when this standby has not been streaming although it should.
     pub not_streaming_since: Option<MonoTime>,
 }
 

@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 pub struct Suspicion {
     /// Since when the leader has been suspected without a break.
     pub since: Option<MonoTime>,
-    /// When the cut-off of this epoch was ordered.
+    /// When this standby decided to disconnect from the leader of this epoch.
     pub promised_at: Option<MonoTime>,
-    /// Since when there have been enough cut-offs.
+    /// Since when enough standbys have been disconnected from the old leader for a takeover.
     pub quorum_since: Option<MonoTime>,
 }
