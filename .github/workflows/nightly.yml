@@ -20,6 +20,7 @@ jobs:
           - clusters --postgres 16
           - clusters --postgres 17
           - clusters --postgres 18
+          - clusters --postgres 19
           - clusters --etcd 3.5
     env:
       GARDEN_ADVISORIES: "1"
