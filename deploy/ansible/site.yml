@@ -1,6 +1,6 @@
-# From bare hosts, or from a Patroni cluster, to a running garden-agent: README.md. Run again, it changes what differs.
+# Installs garden-agent on new hosts or migrates a Patroni cluster; see README.md. The playbook is idempotent.
 
-- name: Look whether everything is there, before anything changes
+- name: Check the prerequisites before changing anything
   hosts: garden_agent
   any_errors_fatal: true
   tasks:
@@ -15,14 +15,14 @@
     - name: Servers
       ansible.builtin.import_role: {name: garden_agent, tasks_from: servers}
 
-- name: Install, configure or exchange the agents, one host after the other, leaders last
+- name: Install, configure or replace the agents, one host at a time, leaders last
   hosts: garden_agent_first:garden_agent_last
   serial: 1
   gather_facts: false
   any_errors_fatal: true
   roles: [garden_agent]
 
-- name: Change what all members share, and restart PostgreSQL where a setting needs it
+- name: Apply the dynamic configuration, and restart PostgreSQL where a setting requires it
   hosts: garden_agent
   gather_facts: false
   any_errors_fatal: true

@@ -22,8 +22,8 @@ as_root() {
     fi
 }
 
-# Debian starts the servers it installs. While the guard is there, it does not; a policy that was
-# there before is left alone.
+# Debian starts the servers that it installs. A temporary policy-rc.d prevents that; a policy that
+# already exists is left alone.
 policy=/usr/sbin/policy-rc.d
 guarded=no
 
@@ -40,7 +40,7 @@ unguard_services() {
     guarded=no
 }
 
-# No cluster of Debian's own beside ours; a configuration that exists is left alone.
+# Prevents Debian from creating a default cluster. An existing configuration is left alone.
 no_debian_cluster() {
     local config=/etc/postgresql-common/createcluster.conf
     [ -e "$config" ] && return
@@ -102,7 +102,7 @@ backup_package=(pgbackrest=/usr/bin/pgbackrest)
 # shellcheck disable=SC2034 # for the scripts that source this file
 postgres_package=(postgresql-15=/usr/lib/postgresql/15/bin/postgres)
 
-# cargo, also where rustup put it and no login shell ran.
+# Finds cargo, also in rustup's directory when no login shell has added that to PATH.
 find_cargo() {
     command -v cargo >/dev/null || PATH="$HOME/.cargo/bin:$PATH"
     command -v cargo >/dev/null || die "no cargo: install Rust 1.88 or later, https://rustup.rs"

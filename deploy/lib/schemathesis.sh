@@ -33,7 +33,7 @@ finish() {
     rm -rf "$TMPDIR"
 }
 trap finish EXIT
-# What it leaves beside itself goes there too.
+# Files that schemathesis writes to its working directory also go into the temporary directory.
 cd "$TMPDIR"
 
 "$demo" --keep --ports "$first_port" >"$TMPDIR/demo.log" 2>&1 || die "no cluster: $(tail -5 "$TMPDIR/demo.log")"

@@ -19,7 +19,7 @@ Package = dict[str, Any]
 
 
 def linked(target: str) -> list[Package]:
-    """The crates of others that end up in the program: not those that only run while it is built."""
+    """The third-party crates that are linked into the program, without build-time dependencies."""
     command = ["cargo", "metadata", "--format-version=1", "--locked", "--filter-platform", target]
     output = subprocess.run(command, cwd=PROJECT, check=True, stdout=subprocess.PIPE).stdout
     document = json.loads(output)
@@ -40,7 +40,7 @@ def linked(target: str) -> list[Package]:
 
 
 def texts(package: Package) -> list[str]:
-    """The licences and notices that lie in the crate."""
+    """The licences and notices that the crate contains."""
     # Also deeper: sources in C have licences of their own.
     files = sorted(Path(package["manifest_path"]).parent.rglob("*"))
     files = [file for file in files if file.is_file() and TEXTS.match(file.name)]
@@ -50,7 +50,7 @@ def texts(package: Package) -> list[str]:
 def main() -> None:
     """Prints the list, then each text once with the names of those that it belongs to."""
     packages = linked(sys.argv[1])
-    print("garden-agent is under the Apache License 2.0. These parts of others are in the program:\n")
+    print("garden-agent is under the Apache License 2.0. It contains these third-party components:\n")
     print("\n".join(ALWAYS))
     owners: dict[str, tuple[str, list[str]]] = {}
     for package in packages:

@@ -1,6 +1,6 @@
 # yaml-language-server: $schema=/usr/share/garden-agent/patroni.schema.json
 # An example for three servers, 10.0.0.1 to 10.0.0.3, each with PostgreSQL and a member of etcd. Copy it, and edit the
-# marked lines. The three passwords must be the same on all servers. A patroni.yml of Patroni does as well.
+# marked lines. The three passwords must be the same on all servers. An existing patroni.yml also works.
 #
 # /usr/lib/garden-agent/install activates the lines that begin with "#tls" if the server has certificates.
 
@@ -27,7 +27,7 @@ restapi:
 
 bootstrap:                          # read once, when the cluster is created; later: gardenctl edit-config
   dcs:
-    synchronous_mode: quorum        # no acknowledged commit is lost; false: commits wait for nobody
+    synchronous_mode: quorum        # no acknowledged commit is lost; false: asynchronous replication
     postgresql:
       use_pg_rewind: true
       parameters:

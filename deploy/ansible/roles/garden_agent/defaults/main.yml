@@ -1,15 +1,15 @@
-# What can be set; ../../README.md explains it. Each setting of patroni.yml can be given as a variable, too: patroni_ and its
+# The role's variables; see ../../README.md. Each setting of patroni.yml can be given as a variable, too: patroni_ and its
 # path, such as patroni_postgresql_parameters.
 
 # The .deb: a file on the machine that runs Ansible, or a URL.
 garden_agent_package: ""
-# The hosts of this cluster are this group of the inventory.
+# The inventory group that contains the hosts of this cluster.
 garden_agent_group: garden_agent
-# Where the other members reach this host.
+# The address at which the other members reach this host.
 garden_agent_address: "{{ ansible_host | default(inventory_hostname) }}"
-# Settings that all members share. They are in etcd, and hold also when the cluster exists already.
+# The dynamic configuration, which is stored in etcd. It is also applied to an existing cluster.
 garden_agent_shared: {}
-# Seconds until a new member must have copied the data.
+# How long a new member may take to clone the data, in seconds.
 garden_agent_copy_limit: 14400
 
 patroni_scope: garden
@@ -46,5 +46,5 @@ patroni_install_haproxy: true
 patroni_haproxy_leader_listen_port: 5000
 patroni_haproxy_replica_listen_port: 5001
 patroni_haproxy_stats_listen_port: 7000
-# Words at the end of each server line, such as check-ssl verify required ca-file FILE for a REST API with TLS.
+# Options appended to each server line, such as check-ssl verify required ca-file FILE for a REST API with TLS.
 patroni_haproxy_server_options: ""

@@ -1,26 +1,26 @@
-# Changes nothing. Each refusal is one sentence that says what to do.
+# Checks the prerequisites and changes nothing.
 
-- name: A Debian with systemd
+- name: Check for Debian with systemd
   ansible.builtin.assert:
     that: [ansible_facts.os_family == 'Debian', ansible_facts.service_mgr == 'systemd']
     fail_msg: This role is for Debian and its relatives with systemd.
     quiet: true
 
-- name: What has no default is set
+- name: Check that the required variables are set
   vars:
     needed:
       garden_agent_package: "{{ garden_agent_package }}"
       patroni_superuser_password: "{{ patroni_superuser_password | default('') }}"
       patroni_replication_password: "{{ patroni_replication_password | default('') }}"
-      # May be empty, but somebody must have said so.
+      # May be empty, but must be set explicitly.
       patroni_restapi_password: "{{ 'set' if patroni_restapi_password is defined else '' }}"
     missing: "{{ needed | dict2items | rejectattr('value') | map(attribute='key') | list }}"
   ansible.builtin.assert:
     that: missing | length == 0
-    fail_msg: "Not set: {{ missing | join(', ') }}. Passwords belong into a file that ansible-vault encrypts."
+    fail_msg: "Not set: {{ missing | join(', ') }}. Keep passwords in a file encrypted with ansible-vault."
     quiet: true
 
-- name: Each variable means something
+- name: Check for unknown variables
   vars:
     unknown: "{{ garden_agent_given | patroni_unknown(garden_agent_schema) }}"
   ansible.builtin.assert:
@@ -28,10 +28,10 @@
     fail_msg: "No setting of patroni.yml: {{ unknown | join(', ') }}."
     quiet: true
 
-- name: See what runs
+- name: Gather the state of the services
   ansible.builtin.service_facts:
 
-- name: No server is in the way
+- name: Check that no conflicting service is running
   vars:
     running: "{{ ansible_facts.services.values() | selectattr('state', 'equalto', 'running') | map(attribute='name') }}"
     etcd: "{{ ['etcd.service'] if garden_agent_installs_etcd else [] }}"
@@ -44,15 +44,15 @@
       and HAProxy with patroni_install_haproxy=false.
     quiet: true
 
-- name: Look at Patroni
+- name: Inspect Patroni
   when: ansible_facts.services['patroni.service'].state | default('') == 'running'
   block:
-    - name: Ask systemd for it
+    - name: Read the properties of Patroni's unit
       ansible.builtin.systemd_service:
         name: patroni.service
       register: garden_agent_patroni
 
-    - name: Patroni leaves PostgreSQL running when it stops
+    - name: Check that stopping Patroni leaves PostgreSQL running
       ansible.builtin.assert:
         that: garden_agent_patroni.status.KillMode == 'process'
         fail_msg: >-
@@ -60,7 +60,7 @@
           KillMode=process with systemctl edit patroni.
         quiet: true
 
-    - name: Ask it for its file
+    - name: Find Patroni's configuration file
       ansible.builtin.slurp:
         src: "/proc/{{ garden_agent_patroni.status.MainPID }}/cmdline"
       register: garden_agent_patroni_arguments
@@ -70,14 +70,14 @@
     path: "{{ garden_agent_present_file }}"
   register: garden_agent_file
 
-- name: Read it
+- name: Read the existing configuration
   when: garden_agent_file.stat.exists
   ansible.builtin.slurp:
     src: "{{ garden_agent_present_file }}"
   register: garden_agent_present
   no_log: true
 
-- name: The data stay whose they are
+- name: Check that the settings that identify the member and its data are unchanged
   vars:
     moved: "{{ garden_agent_changes | select('in', garden_agent_fixed) }}"
   ansible.builtin.assert:
@@ -86,7 +86,7 @@
       {{ garden_agent_present_file }} has another {{ moved | join(', ') }} than the variables, and this role moves no data.
     quiet: true
 
-- name: Ask who leads
+- name: Find the leader
   ansible.builtin.uri:
     url: "{{ 'https' if patroni_restapi_certfile is defined else 'http' }}://{{ patroni_restapi_connect_address }}/leader"
     validate_certs: false
@@ -95,7 +95,7 @@
   register: garden_agent_leader
   failed_when: false
 
-- name: Leaders come last
+- name: Order the hosts so that leaders come last
   ansible.builtin.group_by:
     key: "garden_agent_{{ 'last' if garden_agent_leader.status | default(0) == 200 else 'first' }}"
   changed_when: false

@@ -1,15 +1,15 @@
 # Once for each cluster, and for one cluster after the other.
 
-- name: One host speaks for its cluster
+- name: Configure each cluster from one of its hosts
   when: inventory_hostname == garden_agent_members.keys() | select('in', ansible_play_hosts) | first
   block:
-    - name: Read what all members share
+    - name: Read the dynamic configuration
       ansible.builtin.command: gardenctl show-config
       check_mode: false
       register: garden_agent_shared_now
       changed_when: false
 
-    - name: Change it
+    - name: Change the dynamic configuration
       vars:
         present: "{{ garden_agent_shared_now.stdout | from_yaml }}"
       when: present | combine(garden_agent_shared, recursive=true) | patroni_changes(present) | length > 0
@@ -18,7 +18,7 @@
         stdin: "{{ garden_agent_shared | to_json }}"
       changed_when: true
 
-    # In the order that the change needs, and each only when the one before is back.
+    # Members restart one at a time, in the order that the change requires.
     - name: Restart PostgreSQL where a setting needs it
       ansible.builtin.command: "gardenctl restart {{ patroni_scope }} --pending --force"
       throttle: 1

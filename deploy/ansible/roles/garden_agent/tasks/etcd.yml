@@ -1,4 +1,4 @@
-# A member of etcd on each host, which starts as soon as most of them are there.
+# Runs an etcd member on each host. etcd becomes available when a majority of its members is running.
 
 - name: Configure etcd
   vars:
@@ -16,13 +16,13 @@
     # Later changes go through etcd itself: etcdctl member add.
     force: false
 
-- name: Install its unit
+- name: Install the etcd unit
   ansible.builtin.copy:
     src: garden-etcd.service
     dest: /etc/systemd/system/garden-etcd.service
     mode: "0644"
 
-- name: Start it
+- name: Start etcd
   ansible.builtin.systemd_service:
     name: garden-etcd.service
     enabled: true
@@ -31,7 +31,7 @@
     # systemd would wait for the other members.
     no_block: true
 
-- name: Wait for most of them
+- name: Wait until etcd has a quorum
   ansible.builtin.systemd_service:
     name: garden-etcd.service
   register: garden_agent_etcd

@@ -1,4 +1,4 @@
-# On each host: the way to the leader and to the standbys.
+# Runs HAProxy on each host, to route clients to the leader and the standbys.
 
 - name: Configure HAProxy
   ansible.builtin.template:
@@ -10,13 +10,13 @@
     validate: /usr/sbin/haproxy -c -q -f %s
   notify: Reload HAProxy
 
-- name: Install its unit
+- name: Install the HAProxy unit
   ansible.builtin.copy:
     src: garden-haproxy.service
     dest: /etc/systemd/system/garden-haproxy.service
     mode: "0644"
 
-- name: Start it
+- name: Start HAProxy
   ansible.builtin.systemd_service:
     name: garden-haproxy.service
     enabled: true

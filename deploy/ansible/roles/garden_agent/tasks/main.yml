@@ -3,26 +3,26 @@
 - name: Copy the package
   when: "'://' not in garden_agent_package"
   block:
-    - name: Make a directory for it
+    - name: Create a directory for the package
       ansible.builtin.file:
         path: /var/cache/garden-agent
         state: directory
         mode: "0755"
 
-    - name: Copy it
+    - name: Copy the package file
       ansible.builtin.copy:
         src: "{{ garden_agent_package }}"
         dest: /var/cache/garden-agent/garden-agent.deb
         mode: "0644"
 
-# After an upgrade it replaces the agent, and PostgreSQL runs on.
+# On an upgrade, the package replaces the running agent while PostgreSQL keeps running.
 - name: Install the package
   ansible.builtin.apt:
     deb: "{{ garden_agent_package if '://' in garden_agent_package else '/var/cache/garden-agent/garden-agent.deb' }}"
     allow_downgrade: true
 
-# Says so when the old agent runs on, and why.
-- name: The installed agent is the running one
+# Fails with the reason if the old agent could not be replaced.
+- name: Ensure that the installed version is running
   ansible.builtin.command: /usr/lib/garden-agent/replace-agent
   register: garden_agent_replaced
   changed_when: "'taken over' in garden_agent_replaced.stdout"
@@ -40,7 +40,7 @@
         group: postgres
         mode: "0640"
 
-    - name: Exchange the agents while PostgreSQL runs on
+    - name: Replace Patroni while PostgreSQL keeps running
       ansible.builtin.script:
         cmd: migrate-node --config {{ garden_agent_config }}
       changed_when: true
@@ -48,7 +48,7 @@
 - name: Configure the agent
   when: not garden_agent_exchange | bool and garden_agent_changes | length > 0
   block:
-    - name: These settings change
+    - name: Show the settings that change
       ansible.builtin.debug:
         var: garden_agent_changes
 
@@ -60,17 +60,17 @@
         group: postgres
         mode: "0640"
         validate: garden-agent --validate-config --ignore-listen-port %s
-      # It has passwords.
+      # The file contains passwords.
       diff: false
       no_log: true
 
-    - name: Let the running agent read it
+    - name: Reload the agent's configuration
       when: ansible_facts.services['garden-agent.service'].state | default('') == 'running'
       ansible.builtin.systemd_service:
         name: garden-agent.service
         state: reloaded
 
-    - name: Replace the running agent, where it must start again
+    - name: Replace the running agent if a changed setting is read only at startup
       when:
         - ansible_facts.services['garden-agent.service'].state | default('') == 'running'
         - garden_agent_changes | select('match', garden_agent_start_only) | length > 0
@@ -88,7 +88,7 @@
   retries: 5
   delay: 2
 
-- name: Wait until it leads, or follows
+- name: Wait until the member is the leader or a standby
   ansible.builtin.command: gardenctl list --format json
   check_mode: false
   register: garden_agent_list

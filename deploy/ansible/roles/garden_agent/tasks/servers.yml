@@ -1,4 +1,4 @@
-# Everything but the agent. Where it is there already, nothing is restarted.
+# Installs PostgreSQL, etcd and HAProxy. Servers that are already installed are not restarted.
 
 - name: Make the directory of postgresql-common
   ansible.builtin.file:
@@ -6,7 +6,7 @@
     state: directory
     mode: "0755"
 
-- name: Debian makes no PostgreSQL cluster of its own
+- name: Prevent Debian from creating a default PostgreSQL cluster
   ansible.builtin.copy:
     content: "create_main_cluster = false\n"
     dest: /etc/postgresql-common/createcluster.conf
@@ -24,7 +24,7 @@
     update_cache: true
     cache_valid_time: 86400
 
-- name: Their own units do not start with the system
+- name: Disable the units of Debian's packages
   ansible.builtin.systemd_service:
     name: "{{ item }}"
     enabled: false

@@ -1,4 +1,4 @@
-# Made from what is set.
+# Values derived from the role's variables.
 
 garden_agent_config: /etc/garden-agent/patroni.yml
 # Each host of the cluster, and where it is reached.
@@ -10,7 +10,7 @@ garden_agent_members: >-
   {%- endfor -%}
   {{ found }}
 
-# An etcd that somebody names is there already.
+# If the variables name etcd endpoints, that etcd is assumed to exist.
 garden_agent_installs_etcd: "{{ query('ansible.builtin.varnames', '^patroni_etcd') | length == 0 }}"
 garden_agent_own_etcd:
   patroni_etcd_hosts: "{{ garden_agent_members.values() | map('regex_replace', '$', ':2379') | list }}"
@@ -24,17 +24,17 @@ garden_agent_settings: >-
   {{ garden_agent_given | patroni_settings(garden_agent_schema)
      | combine({'bootstrap': {'dcs': garden_agent_shared}} if garden_agent_shared else {}, recursive=true) }}
 
-# The file that counts now: Patroni's, where Patroni runs.
+# The configuration file in use, which is Patroni's file on a host that runs Patroni.
 garden_agent_exchange: "{{ garden_agent_patroni is defined and garden_agent_patroni is not skipped }}"
 garden_agent_present_file: >-
   {{ garden_agent_patroni_arguments.content | b64decode | regex_search('[^\x00]+\.ya?ml') | default('', true)
      if garden_agent_exchange | bool else garden_agent_config }}
-# Which settings the variables would change in it.
+# The settings of that file that the variables would change.
 garden_agent_changes: >-
   {{ garden_agent_settings | patroni_changes(garden_agent_present.content | default('') | b64decode | from_yaml) }}
 
-# What a running agent takes over only when it starts.
+# Settings that the agent reads only at startup.
 garden_agent_start_only: >-
   ^(etcd3?\.(?!username$|password$)|restapi\.request_queue_size|postgresql\.(bin_dir|pgpass|database|config_base_name)$)
-# What says whose data it is.
+# Settings that identify the member and its data.
 garden_agent_fixed: [scope, name, namespace, postgresql.data_dir, postgresql.config_dir]
