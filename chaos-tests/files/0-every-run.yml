@@ -1,5 +1,5 @@
-# The file of every test run. Nothing in it depends on the moment at which the clusters are compared: it has no callbacks,
-# no synchronous standby, and no slots on standbys.
+# The configuration with which every test run compares Patroni and garden-agent. Nothing in it depends on the moment at
+# which the clusters are compared: it has no callbacks, no synchronous standby, and no slots on standbys.
 scope: shop
 name: db1
 restapi: {listen: '0.0.0.0:8008', connect_address: 'db1.example.org:8008'}

@@ -1,4 +1,5 @@
-# Scripts wherever a file may name one, a role of the owner, slots, and a parameter that the members share.
+# A configuration with a script in every setting that takes one, a user-defined role, slots, and a cluster-wide
+# parameter.
 scope: accounts
 name: db1
 restapi: {listen: '0.0.0.0:8008', connect_address: 'db1.example.org:8008'}

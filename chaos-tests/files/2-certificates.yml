@@ -1,4 +1,4 @@
-# Everything encrypted, clients of REST and etcd with certificates, and a copy made by a script.
+# A configuration with TLS everywhere, client certificates for REST and etcd, and a script that creates the replicas.
 scope: 'ledger'
 namespace: /finance/
 name: "ledger-1"

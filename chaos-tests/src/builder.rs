@@ -124,7 +124,7 @@ impl Builder {
         self
     }
 
-    /// The beginning of the directory's name.
+    /// Sets the prefix of the name of the cluster's directory.
     pub fn prefix(mut self, prefix: &str) -> Self {
         prefix.clone_into(&mut self.prefix);
         self

@@ -280,7 +280,7 @@ impl Cluster {
         let config = self.member(0)?.config.clone().into_os_string();
         let mut all = vec!["-c".into(), config];
         all.extend(args.iter().map(Into::into));
-        // It runs as the current user, so a tool in a home directory need not be copied.
+        // The tool runs as the current user, so a tool in a home directory need not be copied.
         let program = program.to_owned();
         let task = tokio::task::spawn_blocking(move || {
             let env = BTreeMap::from([("HOME".to_owned(), home.display().to_string())]);

@@ -22,7 +22,7 @@ const SESSIONS: u16 = 2;
 pub const EVERY: Duration = Duration::from_millis(20);
 /// Time limit for opening a session.
 const CONNECT_LIMIT: Duration = Duration::from_millis(400);
-/// Time limit for a statement. It is long, because late acknowledgements are what we look for.
+/// Time limit for a statement. It is long, because the test must see late acknowledgements of an old primary.
 const STATEMENT_LIMIT: Duration = Duration::from_secs(40);
 
 /// The current time of a clock that continues while the machine is suspended and is never set.

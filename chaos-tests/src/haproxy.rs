@@ -20,9 +20,9 @@ const SHIPPED_MEMBERS: u16 = 3;
 /// The servers that HAProxy uses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct View {
-    /// For new connections to the port for writes.
+    /// The servers that get new connections on the port for writes.
     pub writes: BTreeSet<String>,
-    /// For connections to the port for reads.
+    /// The servers that get connections on the port for reads.
     pub reads: BTreeSet<String>,
 }
 

@@ -33,12 +33,12 @@ done
 rm -rf -- "$GARDEN_JANITOR_DIR"
 "#;
 
-/// The janitor of one cluster.
+/// A shell that kills the cluster's processes and removes its directory if the test program dies.
 #[derive(Debug)]
 pub struct Janitor(Option<Child>);
 
 impl Janitor {
-    /// Starts the janitor for this directory.
+    /// Starts the cleanup shell for this directory.
     ///
     /// # Errors
     /// When there is no shell.
@@ -63,7 +63,7 @@ impl Janitor {
         Ok(Self(Some(command.spawn().context("start the janitor")?)))
     }
 
-    /// Stops the janitor, because the cluster was cleaned up or is to stay.
+    /// Stops the cleanup shell, because the cluster was cleaned up or is to stay.
     pub fn dismiss(&mut self) {
         if let Some(mut child) = self.0.take() {
             if let Some(mut pipe) = child.stdin.take() {

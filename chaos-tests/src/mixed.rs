@@ -130,7 +130,7 @@ impl Released {
     }
 }
 
-/// Waits until this key is the lock.
+/// Waits until the leader lock is of the kind `way`: `/leader` or `/record`.
 ///
 /// # Errors
 /// When that does not happen within `limit`.

@@ -43,17 +43,17 @@ pub enum Cut {
     Members,
     /// All packets to and from etcd and the other members. Clients still reach it.
     Cluster,
-    /// All packets that it sends to etcd and to the other members.
+    /// All packets that the member sends to etcd and to the other members.
     ClusterOutbound,
-    /// All packets that it receives from etcd and from the other members.
+    /// All packets that the member receives from etcd and from the other members.
     ClusterInbound,
-    /// All packets that it sends.
+    /// All packets that the member sends.
     Outbound,
-    /// All packets that it receives.
+    /// All packets that the member receives.
     Inbound,
-    /// All packets that it sends to etcd.
+    /// All packets that the member sends to etcd.
     EtcdOutbound,
-    /// Its connections to etcd are reset.
+    /// The member's connections to etcd are reset.
     EtcdRefused,
     /// All packets of clients and of HAProxy. It still reaches etcd and the other members.
     Clients,
@@ -223,7 +223,7 @@ impl Network {
         filter(self.namespace(member)?, &[rule])
     }
 
-    /// All packets of all members arrive again.
+    /// Removes all network faults.
     ///
     /// # Errors
     /// When `ip` or `iptables` fails.

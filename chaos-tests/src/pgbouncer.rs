@@ -85,7 +85,7 @@ impl PgBouncer {
     }
 }
 
-/// Gives every member the login to the consoles.
+/// Configures every member with the login for PgBouncer's admin console.
 pub fn configure(builder: Builder) -> Builder {
     let login = json!({"username": ADMIN, "password": ADMIN_PASSWORD});
     let local = json!({"garden": {"pooler_authentication": login}});

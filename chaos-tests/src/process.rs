@@ -135,7 +135,7 @@ impl Process {
         self.status
     }
 
-    /// Sends a signal, unless the process has exited. After `SIGSTOP` it has stopped when this returns.
+    /// Sends a signal, unless the process has exited. After `SIGSTOP` the process is suspended when this returns.
     ///
     /// # Errors
     /// When the kernel refuses, or the process does not stop.
@@ -277,8 +277,8 @@ pub fn alive(pid: i32) -> bool {
     stat(pid).is_some_and(|(state, _)| state != 'Z')
 }
 
-/// Waits until a process has stopped or ended. One thread gets `SIGSTOP`, and the others continue working until that one has
-/// had a processor.
+/// Waits until a process is suspended or has exited. One thread gets `SIGSTOP`, and the others continue working until
+/// that one has had a processor.
 ///
 /// # Errors
 /// When it still runs after some seconds.

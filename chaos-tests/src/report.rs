@@ -6,7 +6,7 @@ use std::time::Duration;
 /// An event, which is one line of the table.
 #[derive(Clone, Debug)]
 pub struct Line {
-    /// A description.
+    /// A description of the event.
     pub what: String,
     /// The longest time in which the writer got no acknowledgement.
     pub gap: Duration,
@@ -21,7 +21,7 @@ pub struct Line {
 /// All lines.
 #[derive(Clone, Debug, Default)]
 pub struct Report {
-    /// In order.
+    /// The events, oldest first.
     pub lines: Vec<Line>,
 }
 

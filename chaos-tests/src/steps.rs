@@ -19,7 +19,7 @@ pub const SETTLE_LIMIT: Duration = Duration::from_secs(180);
 /// no standby is synchronous yet, so nobody could take over if the primary was lost.
 pub const REST: Duration = Duration::from_secs(2);
 
-/// The takeover wait with the default of `garden.patience`.
+/// How long a standby waits before it takes the lock from a silent leader, with the default of `garden.patience`.
 const USUAL_WAIT_MS: u64 = 6_600;
 
 /// The consequences of an event for the writer.
@@ -106,8 +106,8 @@ pub async fn lose_leader(cluster: &Cluster, writer: &Writer, before: &Settled) -
     .await
 }
 
-/// Stops the leader's walsenders and writes some more WAL, which no standby gets. If the leader is lost then, its data
-/// has certainly diverged. The rows go into a table of their own ([`DOOMED`]), because they are meant to be lost.
+/// Suspends the leader's walsenders and writes some more WAL, which no standby gets. If the leader is lost then, its
+/// data has certainly diverged. The rows go into a table of their own ([`DOOMED`]), because they are meant to be lost.
 ///
 /// # Errors
 /// When the leader does not respond.

@@ -31,7 +31,7 @@ const MODES: [(&str, &str, &str); 3] = [
     ),
 ];
 
-/// The times of one mode.
+/// The commit latencies of one replication mode.
 #[derive(Clone, Debug)]
 pub struct Times {
     /// The description of the mode.
@@ -41,7 +41,7 @@ pub struct Times {
 }
 
 impl Times {
-    /// The time that this fraction of the commits does not exceed.
+    /// A quantile: the latency in ms that the fraction `part` of the commits does not exceed.
     pub fn part(&self, part: f64) -> Option<f64> {
         let mut values = self.values.clone();
         values.sort_by(f64::total_cmp);
@@ -87,7 +87,7 @@ pub async fn run(builder: Builder, rounds: usize) -> Result<Vec<Times>> {
     Ok(all)
 }
 
-/// Changes the mode and waits until commits follow it.
+/// Sets `synchronous_mode`, and waits until `pg_stat_replication` satisfies the condition `holds`.
 async fn choose(cluster: &Cluster, leader: usize, setting: &str, holds: &str) -> Result<()> {
     let mode = serde_json::from_str(setting).unwrap_or_else(|_| Value::from(setting));
     cluster.patch(json!({ "synchronous_mode": mode })).await?;

@@ -19,7 +19,7 @@ const CALM_DOWN: Duration = Duration::from_secs(15);
 
 pub(super) async fn measure(cluster: &Cluster, figures: &mut Figures) -> Result<()> {
     let leader = cluster.member(cluster.settle(SETTLE_LIMIT).await?.leader)?;
-    // What health checks cost depends on how often the load balancer sends them.
+    // Measure with HAProxy suspended, because the cost of health checks depends on how often it sends them.
     cluster.haproxy().signal(Signal::SIGSTOP)?;
     let measured = idle(leader, figures).await;
     cluster.haproxy().signal(Signal::SIGCONT)?;
@@ -84,7 +84,7 @@ async fn written(cluster: &Cluster) -> Result<f64> {
     store::metric(cluster, "etcd_debugging_mvcc_total_put_size_in_bytes").await
 }
 
-/// The agent and its guardian.
+/// The pids of the member's agent and of its guardian, the process that fences PostgreSQL.
 fn processes(member: &Member) -> impl Iterator<Item = i32> {
     [member.agent(), member.guardian()].into_iter().flatten()
 }

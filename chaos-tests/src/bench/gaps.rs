@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 /// The length of the etcd outage.
 const OUTAGE: Duration = Duration::from_secs(15);
 
-/// Outages of etcd take long and hardly differ.
+/// The maximum number of etcd outages to measure. Each takes long, and the results hardly differ.
 const OUTAGES_MAX: usize = 3;
 
 pub(super) async fn with_quorum(

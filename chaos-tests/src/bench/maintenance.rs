@@ -10,10 +10,11 @@ use anyhow::{Context, Result};
 use serde_json::json;
 use std::time::Duration;
 
-/// There is one roll for this many switchovers.
+/// One rolling restart is measured for this many switchovers.
 const SWITCHOVERS_PER_ROLL: usize = 10;
 
-/// The names of the rows for one kind of event: each pause, the longest one, and the sum of the errors.
+/// The names of three results for one kind of event: each interruption of commits, the longest one, and the error
+/// count.
 type Rows = [&'static str; 3];
 
 const SWITCHOVER: Rows = [
@@ -31,7 +32,7 @@ const ROLL: Rows = [
 pub(super) async fn measure(cluster: &Cluster, rounds: usize, figures: &mut Figures) -> Result<()> {
     cluster.routed(&cluster.settle(SETTLE_LIMIT).await?).await?;
     let bouncer = PgBouncer::start(cluster, 0).await?;
-    // Patroni neither holds clients nor has the command `roll`.
+    // Patroni cannot pause PgBouncer, and has no `roll` command.
     let ours = !cluster.binaries().is_patroni();
     if ours {
         pgbouncer::register(cluster, &[&bouncer]).await?;

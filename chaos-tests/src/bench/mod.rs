@@ -42,7 +42,7 @@ impl Figures {
         }
     }
 
-    /// The values of this row; none if it was not measured.
+    /// The values of the measurement with this name; empty if it was not measured.
     pub fn values(&self, name: &str) -> &[f64] {
         let row = self.rows.iter().find(|(known, _)| *known == name);
         row.map_or(&[], |(_, values)| values)

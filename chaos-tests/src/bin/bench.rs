@@ -1,5 +1,5 @@
-//! Measures for how long writes stop in a failover, and what a quiet cluster costs. The figures are
-//! medians over several rounds. `--patroni` measures the released Patroni, too, and shows the ratio.
+//! Measures for how long writes stop in a failover, and what an idle cluster costs. The figures are medians over
+//! several rounds. `--patroni` measures the released Patroni, too, and shows the ratio.
 
 use anyhow::{Context, Result};
 use chaos_tests::bench::commits::{self, Times};
@@ -75,7 +75,7 @@ fn run(args: &Args) -> Result<()> {
         |binaries, rounds| runtime.block_on(bench::run(builder(binaries), &args.parts, rounds));
     let mut theirs = None;
     if let Some(patroni) = &args.patroni {
-        // A member is started in its own directory.
+        // The path must be absolute, because each member starts in its own working directory.
         let patroni = std::path::absolute(patroni).context("--patroni")?;
         let mut binaries = ours.clone();
         binaries.ctl = patroni.with_file_name("patronictl");

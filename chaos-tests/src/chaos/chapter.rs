@@ -23,7 +23,7 @@ pub(super) struct Closing<'a> {
     pub(super) cluster: &'a Cluster,
     pub(super) after: &'a Settled,
     pub(super) seen: Seen,
-    /// When the load began, on both clocks.
+    /// When the load began, as an `Instant` and as `CLOCK_BOOTTIME`.
     pub(super) begun: (Instant, Duration),
     pub(super) session: Instant,
     /// Replication is asynchronous. A failover may lose commits, and the consequences of that are no anomalies.
@@ -36,7 +36,7 @@ pub(super) struct Closing<'a> {
 }
 
 impl Closing<'_> {
-    /// Checks everything. Results that belong to one run are stored in that run.
+    /// Checks all that the clients saw. Results that belong to one fault injection are stored in its entry of `runs`.
     ///
     /// # Errors
     /// When the leader cannot be read.
@@ -51,7 +51,7 @@ impl Closing<'_> {
         let mut ledgers: Vec<Ledger> = seen.routed.iter().chain(&seen.direct).cloned().collect();
         ledgers.push(seen.cancelled.clone());
         let mut verdict = checker::check(self.cluster, self.after.leader, &ledgers).await?;
-        // A delayed packet of the previous chapter may still write its row after a network failure has ended.
+        // Ignore the rows of earlier writers: a packet that a network fault has delayed may still insert one.
         let own: BTreeSet<i32> = ledgers.iter().map(|ledger| ledger.writer).collect();
         verdict.invented.retain(|(writer, _)| own.contains(writer));
         chapter.acked = verdict.acked;
@@ -90,7 +90,8 @@ impl Closing<'_> {
         rates
     }
 
-    /// Checks the rows. Each run gets those that were acknowledged from its fault to the next one.
+    /// Counts acknowledged, lost and duplicate rows. Each run is assigned the rows acknowledged between its fault and
+    /// the next.
     fn rows(&self, verdict: &Verdict, ledgers: &[Ledger], runs: &mut [Run], chapter: &mut Chapter) {
         let times = BTreeMap::from_iter(ledgers.iter().flat_map(|ledger| {
             let of = |ack: &Ack| ((ledger.writer, ack.seq), ack.at);
@@ -108,7 +109,7 @@ impl Closing<'_> {
             }
         }
         for row in &verdict.lost {
-            // A row that was acknowledged just before a fault was lost because of it.
+            // Attribute a lost row to a fault even if the row was acknowledged up to a second before that fault.
             let at = times.get(row).copied().unwrap_or(self.begun.0);
             let at = at + Duration::from_secs(1);
             let index = run_of(at, runs);

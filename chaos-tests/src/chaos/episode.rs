@@ -16,12 +16,12 @@ use std::time::{Duration, Instant};
 
 /// The cluster must have been unchanged for this long before the next fault.
 const REST: Duration = Duration::from_secs(2);
-/// The time in which the cluster adapts to [`Row::before`].
+/// The time that the cluster gets to adapt to a preparatory fault ([`Row::before`]).
 const ADAPTING: Duration = Duration::from_secs(12);
 /// A restarted agent must respond within this time.
 const BACK_LIMIT: Duration = Duration::from_secs(20);
 
-/// The faults of one episode.
+/// One fault, or several overlapping faults, after which the cluster must recover.
 #[derive(Clone, Debug)]
 pub(super) struct Episode {
     /// The faults, each with the pause before it.
@@ -51,7 +51,7 @@ impl Episode {
         names.join(" + ")
     }
 
-    /// Runs the episode, while the load continues.
+    /// Injects the faults and waits for the recovery, while the load continues.
     ///
     /// # Errors
     /// When the cluster is not healthy before the faults, or does not recover after them.
@@ -138,8 +138,8 @@ impl Episode {
         found
     }
 
-    /// Injects [`Row::before`], and reads the forecast if the only fault removes the leader. Among several faults the
-    /// cluster changes between a forecast and the loss of the leader, so that neither outcome would prove it wrong.
+    /// For a single fault, injects its preparatory fault ([`Row::before`]). If the fault removes the leader, also reads
+    /// the agents' forecast of whether a failover will succeed. With several faults that forecast would be outdated.
     async fn prepare(
         &self,
         stage: &Stage<'_>,
@@ -203,8 +203,8 @@ impl Episode {
         !self.random && matches!(self.rows.as_slice(), [(_, row)] if row.fenced)
     }
 
-    /// Whether the fault stops backends with a signal. They cannot write then, and end as soon as they are continued.
-    /// Only with a PID namespace can the guardian end them earlier.
+    /// Whether the fault suspends backends with SIGSTOP. They cannot write then, and exit as soon as they are resumed.
+    /// The guardian can kill them earlier only with a PID namespace.
     fn stops_backends(&self) -> bool {
         self.only() == Some(Trouble::Process(ProcessFault::NodeFrozen(Who::Primary)))
     }
@@ -233,7 +233,7 @@ impl Episode {
     }
 }
 
-/// Compares the forecast with the outcome. The fault began at `from`, and must still last.
+/// Checks whether a failover happened as the agents had forecast. The fault began at `from`, and must still be active.
 async fn check_forecast(stage: &Stage<'_>, old: usize, from: Instant, run: &mut Run) {
     let Some(forecast) = &mut run.forecast else {
         return;
@@ -278,7 +278,7 @@ async fn answers(cluster: &Cluster, member: usize) -> Result<Duration> {
     Ok(from.elapsed())
 }
 
-/// How many milliseconds after the deadline the last process has ended.
+/// How many milliseconds after its lease expired the old primary's last process exited.
 async fn fencing_delay(death: &DeathWatch, deadline: Option<Duration>) -> Option<f64> {
     let deadline = deadline?;
     let grace = Duration::from_secs(3);

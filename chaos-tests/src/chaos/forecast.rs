@@ -1,4 +1,5 @@
-//! Records what the programs forecast just before the leader is lost, and compares it with what happens.
+//! Records whether `gardenctl explain` and the leader's metric predict a successful failover, and compares that with
+//! what happens when the leader is lost.
 
 use super::record::Session;
 use crate::cluster::Cluster;

@@ -29,7 +29,7 @@ pub(super) struct Load {
     appenders: Appenders,
     registers: Registers,
     canceller: Canceller,
-    /// When the load was started, on both clocks.
+    /// When the load was started, as an `Instant` and as `CLOCK_BOOTTIME`.
     pub(super) begun: (Instant, Duration),
 }
 

@@ -48,13 +48,13 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use watch::LeaseWatch;
 
-/// The beginning of the directories' names.
+/// The prefix of the names of the clusters' directories.
 const PREFIX: &str = "garden-row-";
 /// The length of a chapter (a period of continuous load) in a random session. It is long enough for several faults, and
 /// short enough to read all its rows at the end.
 const CHAPTER: Duration = Duration::from_secs(300);
 
-/// A running session.
+/// One execution of the `chaos` program: its cluster, and the results so far.
 pub struct Chaos {
     options: Options,
     cluster: Cluster,
@@ -69,8 +69,8 @@ pub struct Chaos {
 }
 
 impl Chaos {
-    /// Starts the cluster, in the network if there is one. After every chapter, the results so far are written to the
-    /// file `save`.
+    /// Starts the cluster, in the network if there is one. After every period of continuous load, the results so far
+    /// are written to the file `save`.
     ///
     /// # Errors
     /// When the cluster does not start.
@@ -176,7 +176,8 @@ impl Chaos {
         Ok(self.session)
     }
 
-    /// Starts the load and runs episodes, until there are no more or the cluster does not recover.
+    /// Starts the load and injects the faults that `next` returns, until there are no more or the cluster does not
+    /// recover.
     async fn chapter(&mut self, next: &mut dyn FnMut() -> Option<Episode>) -> Result<()> {
         self.clear().await?;
         let load = Load::start(&self.cluster, self.number);

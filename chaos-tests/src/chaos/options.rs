@@ -1,4 +1,4 @@
-//! The options of a session, and the faults that are possible with them.
+//! The options of the `chaos` program, and the faults that are possible with them.
 
 use super::faults::{Mode, Row, all};
 use crate::Binaries;
@@ -7,14 +7,14 @@ use std::time::Duration;
 
 /// The number of etcd servers, whatever the number of members is.
 pub const ETCDS: u16 = 3;
-/// The lease of garden-agent with its default patience. Patroni's lease is `ttl`.
+/// The lease of garden-agent with the default of `garden.patience`. Patroni's lease is `ttl`.
 const LEASE: Duration = Duration::from_secs(6);
 /// The default of `ttl`.
 const TTL: Duration = Duration::from_secs(30);
 /// The shortest `ttl` that the agents accept, so that a session has as many long faults as possible.
 const TTL_MIN: Duration = Duration::from_secs(20);
 
-/// The options of a session.
+/// The options of the `chaos` program.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// The programs.
@@ -25,7 +25,8 @@ pub struct Options {
     pub nodes: u16,
     /// Whether faults outlast `ttl`, so that keys and failsafe grants expire during a fault.
     pub long_faults: bool,
-    /// Whether each fault waits until the leader has its usual lease.
+    /// Whether to wait before each fault until the leader's lease, which grows after a failover or a stall, has its
+    /// usual length.
     pub rested: bool,
     /// First port.
     pub ports: u16,

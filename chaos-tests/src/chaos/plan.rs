@@ -6,7 +6,7 @@ use std::time::Duration;
 
 /// The longest random fault.
 const HOLD_MAX_MS: u64 = 20_000;
-/// The longest pause between two faults of one episode.
+/// The longest pause between two faults that are combined.
 const PAUSE_MAX_MS: u64 = 6_000;
 
 /// The random numbers, and the faults to choose from.
@@ -15,7 +15,7 @@ pub(super) struct Plan {
     rows: Vec<Row>,
     /// The `ttl` that the faults must outlast, if they must.
     outlast: Option<Duration>,
-    /// The partitions of the leader that this round has not had yet.
+    /// The faults that isolate the leader and have not been used in this round yet.
     partitions: Vec<Row>,
     episodes: usize,
 }
@@ -33,7 +33,7 @@ impl Plan {
         }
     }
 
-    /// The next episode: one fault, often two, sometimes three.
+    /// Chooses the next faults to inject together: one, often two, sometimes three.
     pub(super) fn next(&mut self) -> Option<Episode> {
         let count = match self.dice.u8(..10) {
             0..=4 => 1,
@@ -62,8 +62,8 @@ impl Plan {
         })
     }
 
-    /// An episode that lasts 1.5 to 3 times `ttl` after its last fault. The pauses are up to 1.5 times `ttl`, so that a
-    /// fault may hit a cluster whose keys have expired because of the previous one.
+    /// Chooses faults that last 1.5 to 3 times `ttl` after the last one is injected. The delays between them are up to
+    /// 1.5 times `ttl`, so that a fault may hit a cluster whose keys have expired because of the previous one.
     fn long(&mut self, count: usize, ttl: Duration) -> Option<Episode> {
         let lasting = self.rows.iter().filter(|row| row.trouble.lasts());
         let lasting: Vec<Row> = lasting.copied().collect();
@@ -86,7 +86,8 @@ impl Plan {
         })
     }
 
-    /// The partitions of the leader take turns. An hour has only about 50 long episodes, so chance would miss some.
+    /// The next fault that isolates the leader. These are used in rotation, because an hour has room for only about 50
+    /// long faults, and a random choice would miss some.
     fn partition(&mut self) -> Option<Row> {
         if self.partitions.is_empty() {
             let all = self

@@ -3,7 +3,7 @@
 use super::record::{Chapter, Run, Session};
 use std::fmt::Write as _;
 
-/// The size of one chapter's picture in pixels.
+/// The size in pixels of the plot for one period of continuous load.
 const WIDTH: f64 = 1200.0;
 const HEIGHT: f64 = 220.0;
 /// Room for the names of the faults above the curve.
@@ -11,7 +11,7 @@ const TOP: f64 = 90.0;
 /// The unit of [`Chapter::rates`] in seconds.
 const STEP: f64 = 0.5;
 
-/// The page for these sessions.
+/// Renders the HTML page for these results of the `chaos` program.
 pub fn html(sessions: &[Session]) -> String {
     let mut text = String::from(
         "<!doctype html>\n<html lang=\"en\"><meta charset=\"utf-8\"><title>Chaos</title>\n<style>\

@@ -1,4 +1,5 @@
-//! The results of a session, which are stored as JSON so that several sessions can be put into one table.
+//! The results of the `chaos` program. They are stored as JSON, so that several executions can be combined in one
+//! table.
 
 use super::forecast::Forecast;
 use serde::{Deserialize, Serialize};
@@ -8,7 +9,7 @@ use serde::{Deserialize, Serialize};
 pub struct Run {
     /// Name of the fault; several names are joined by ` + `.
     pub row: String,
-    /// A description.
+    /// A description of the fault.
     pub what: String,
     /// Number of faults.
     pub faults: usize,
@@ -32,7 +33,7 @@ pub struct Run {
     pub doubled: usize,
     /// For how long two primaries acknowledged rows at the same time, in ms.
     pub overlap_ms: f64,
-    /// How many milliseconds after the deadline the old primary's last process ended.
+    /// How many milliseconds after its lease expired the old primary's last process ended.
     pub fencing_ms: Option<f64>,
     /// How long a restarted agent took to its first response, in ms.
     pub back_ms: Option<f64>,
@@ -40,7 +41,7 @@ pub struct Run {
     pub promotions: u64,
     /// The median of the write gap should not be longer than this, in ms.
     pub limit_ms: Option<u32>,
-    /// The forecast of a failover, if the only fault has removed the leader.
+    /// Whether the agents predicted a successful failover. Set only for a single fault that removes the leader.
     pub forecast: Option<Forecast>,
     /// Violated guarantees; empty if there are none.
     pub wrong: Vec<String>,
@@ -48,7 +49,7 @@ pub struct Run {
     pub inconclusive: Option<String>,
 }
 
-/// The runs under one continuous load, and what all clients saw.
+/// The results of one period of continuous load, during which several faults were injected.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Chapter {
     /// When the load began, in seconds since the beginning of the session.
@@ -63,9 +64,9 @@ pub struct Chapter {
     pub unknown: usize,
     /// Number of committed list transactions that were checked.
     pub transactions: usize,
-    /// Number of answered calls on registers that were checked.
+    /// Number of completed operations on registers (single-value rows) that were checked for linearizability.
     pub calls: usize,
-    /// Number of registers that could not be checked, because there were too many possibilities.
+    /// Number of registers (single-value rows) whose linearizability check reached its search limit.
     pub given_up: usize,
     /// Number of stale reads that an old primary served before its deadline, after the new one had begun.
     pub stale: usize,
@@ -73,7 +74,7 @@ pub struct Chapter {
     pub wrong: Vec<String>,
 }
 
-/// One session.
+/// The results of one execution of the `chaos` program.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Session {
     /// `garden-agent` or `patroni`.
@@ -97,14 +98,14 @@ pub struct Session {
     pub runs: Vec<Run>,
     /// The results of each period of continuous load, oldest first.
     pub chapters: Vec<Chapter>,
-    /// The checks after everything was stopped.
+    /// Descriptions of the final checks of the cluster and its files.
     pub post_mortem: Vec<String>,
-    /// The problems that these checks found.
+    /// The problems that the final checks found.
     pub post_mortem_wrong: Vec<String>,
 }
 
 impl Session {
-    /// The mode, and what else is unusual. Results are comparable only if this is the same.
+    /// Describes the replication mode and any unusual options. Only results with the same description are comparable.
     pub fn setup(&self) -> String {
         let nodes = if self.nodes == Some(2) {
             ", two nodes"

@@ -1,5 +1,5 @@
-//! Makes one table of any number of sessions. It has a line for each fault, with the results of garden-agent and of the
-//! released Patroni.
+//! Makes one table of the results of any number of `chaos` executions. It has a line for each fault, with the results
+//! of garden-agent and of the released Patroni.
 
 use super::record::{Run, Session};
 use anyhow::{Context, Result};
@@ -50,7 +50,7 @@ impl Line<'_> {
             .fold(0.0, f64::max)
     }
 
-    /// Runs, gap, acknowledged, lost, doubled, overlap.
+    /// The table cells: number of runs, write gap, acknowledged, lost and duplicate rows, and time with two primaries.
     fn cells(&self) -> String {
         if self.runs.is_empty() {
             return "– | – | – | – | –".to_owned();

@@ -1,4 +1,4 @@
-//! Observes the lease record and the end of a server while a fault lasts.
+//! Observes, during a fault, when the leader's lease expires and when its PostgreSQL exits.
 
 use crate::exclusivity::boot_time;
 use crate::http;
@@ -12,19 +12,19 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::task::JoinHandle;
 
-/// How often the record is read. The measured delay after a deadline may be too long by this time.
+/// How often the lease record is read. The measured delay after a deadline may be too long by this time.
 const READ_EVERY: Duration = Duration::from_millis(50);
 /// Time limit for a read.
 const READ_LIMIT: Duration = Duration::from_millis(400);
 /// How often we look for the processes of a server.
 const LOOK_EVERY: Duration = Duration::from_millis(5);
 
-/// The last renewal in one epoch.
+/// The last lease renewal in one epoch (a term of leadership).
 #[derive(Clone, Copy, Debug)]
 pub struct Renewal {
     /// The renewal was not committed before this time (`CLOCK_BOOTTIME`).
     pub not_before: Duration,
-    /// How long the lease lasts from then on. `None` if the leader extends it without writing the record.
+    /// How long the lease lasts from then on. `None` if the leader extends it without writing the lease record.
     pub length: Option<Duration>,
 }
 
@@ -48,7 +48,7 @@ impl LeaseWatch {
         self.lock().keys().next_back().copied()
     }
 
-    /// When the lease of an epoch expires, unless it is renewed again. `None` if the record does not show it.
+    /// When the lease of an epoch expires, unless it is renewed again. `None` if the lease record does not show it.
     pub fn deadline(&self, epoch: u64) -> Option<Duration> {
         let renewal = self.lock().get(&epoch).copied()?;
         Some(renewal.not_before + renewal.length?)
@@ -144,7 +144,7 @@ impl DeathWatch {
         watch
     }
 
-    /// The time, if all processes have ended.
+    /// When the server's last process exited; `None` while one is still running.
     pub fn died(&self) -> Option<Duration> {
         *self.died.lock().unwrap_or_else(PoisonError::into_inner)
     }

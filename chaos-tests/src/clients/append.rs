@@ -34,8 +34,8 @@ pub struct Appenders {
 }
 
 impl Appenders {
-    /// Starts the sessions on HAProxy's port for writes. Their lists have numbers from `first` on, so that each chapter
-    /// has its own.
+    /// Starts the sessions on HAProxy's port for writes. Their lists have numbers from `first` on, so that each period
+    /// of load has its own lists.
     pub fn start(port: u16, first: i64) -> Self {
         let levels = [
             (Isolation::RepeatableRead, 0),

@@ -1,5 +1,5 @@
-//! Registers that are read, written and swapped, for [`crate::history::register`]. Some sessions connect through
-//! HAProxy, and others directly to every member that acts as the primary.
+//! Clients that read, write and compare-and-swap registers (single-value rows), for [`crate::history::register`]. Some
+//! sessions connect through HAProxy, and others directly to every member that acts as the primary.
 
 use super::{CONNECT_LIMIT, Crowd, Notes, RETRY, STATEMENT_LIMIT, not_done};
 use crate::exclusivity::boot_time;
@@ -73,7 +73,7 @@ pub struct Judgement {
     pub answered: usize,
     /// Registers whose responses contradict each other.
     pub impossible: Vec<i64>,
-    /// Number of registers that could not be checked, because there were too many possibilities.
+    /// Number of registers (single-value rows) whose linearizability check reached its search limit.
     pub given_up: usize,
     /// Number of stale reads from an old primary after the new one had begun.
     pub stale: usize,
@@ -217,7 +217,7 @@ impl Session {
 
     async fn connected(&self) -> Result<()> {
         let (client, warned) = session::connect(self.port, CONNECT_LIMIT).await?;
-        // This fails on a standby, which does not write on any timeline.
+        // The query for the timeline fails on a standby. Keep those errors out of its log.
         let quiet = client.batch_execute("SET log_min_messages = 'fatal'");
         let quiet = tokio::time::timeout(STATEMENT_LIMIT, quiet).await;
         quiet.context("SET: no answer")?.context("SET")?;
@@ -281,7 +281,7 @@ impl Open {
         })
     }
 
-    /// The call with its response.
+    /// Executes one operation on a register. Returns it with its result, and whether it took effect.
     async fn ask(&self, key: i64, call: Call) -> (Call, Known) {
         let client = &self.client;
         let answer = async {

@@ -19,13 +19,13 @@ pub enum Edge {
 /// The kinds of cycles, the worst one first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum CycleKind {
-    /// Only writes. No isolation level allows this.
+    /// A cycle of write-write dependencies only. No isolation level allows this.
     G0,
-    /// Writes, and reads of their results. READ COMMITTED does not allow this.
+    /// A cycle of write-write and write-read dependencies. READ COMMITTED does not allow this.
     G1c,
-    /// With one read of a value that was already overwritten. REPEATABLE READ does not allow this.
+    /// A cycle with one read of a value that was already overwritten. REPEATABLE READ does not allow this.
     GSingle,
-    /// With several such reads. SERIALIZABLE does not allow this.
+    /// A cycle with several reads of overwritten values. SERIALIZABLE does not allow this.
     G2Item,
 }
 

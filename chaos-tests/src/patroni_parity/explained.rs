@@ -17,8 +17,8 @@ pub struct Difference {
     pub ours: String,
 }
 
-/// The differences that one sentence explains. An empty text matches everything. `*` at the beginning or end of a text
-/// stands for any text.
+/// A pattern for intended differences from Patroni, with their explanation. An empty text matches everything. `*` at
+/// the beginning or end of a text stands for any text.
 struct Rule {
     state: &'static str,
     member: &'static str,

@@ -247,7 +247,7 @@ fn prepare(binaries: Binaries, ports: Ports) -> Result<Cluster> {
                 "server_tokens": "productonly",
             },
             "postgresql": {
-                // This is longer than any state lasts here.
+                // Longer than the test keeps a server in any one state.
                 "pg_ctl_timeout": 300,
                 "recovery_conf": {"restore_command": HANG},
             },

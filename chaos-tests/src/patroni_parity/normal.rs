@@ -157,7 +157,7 @@ fn line(index: usize, entry: &[Value], found: &mut BTreeMap<String, String>) {
 fn scalar(path: &str, value: &Value) -> String {
     let key = path.rsplit('.').next().unwrap_or_default();
     match (key, value) {
-        // This is missing before the first transaction, and the two agents run different transactions.
+        // The timestamp is null before the first transaction, and the two agents run different transactions.
         ("replayed_timestamp", Value::Null) => "<moment>".to_owned(),
         ("postmaster_start_time" | "replayed_timestamp", Value::String(text))
             if moment(text, ' ') =>

@@ -153,7 +153,7 @@ const CHECKS: &[&str] = &[
     "/unknown",
 ];
 
-/// More health checks, each of which follows a rule of its own.
+/// Health checks with unusual paths or query parameters.
 const CHECKED_ONCE: &[&str] = &[
     "/sync/",
     "/replica/x",

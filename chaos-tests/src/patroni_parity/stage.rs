@@ -54,7 +54,7 @@ pub struct Stage {
 /// The member that accepts writes after an event.
 #[derive(Clone, Copy, Debug)]
 pub struct Taken {
-    /// The index of the member.
+    /// The index of the member that took over.
     pub member: usize,
     /// The time from the event until the member accepted writes.
     pub after: Duration,

@@ -10,7 +10,7 @@ const ROWS_EXPLAINED: usize = 10;
 /// The longest value in the table.
 const VALUE_CHARS: usize = 60;
 
-/// The differences of one state.
+/// The differences between Patroni's responses and ours in one cluster state.
 #[derive(Debug, Default)]
 pub struct Seen {
     answers: usize,
@@ -94,7 +94,7 @@ impl Seen {
     }
 }
 
-/// All states.
+/// The comparison results of all cluster states.
 #[derive(Debug, Default)]
 pub struct Table {
     states: usize,

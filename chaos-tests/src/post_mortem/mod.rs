@@ -218,8 +218,7 @@ fn only_takes_the_number(text: &str) -> bool {
 }
 
 /// The history of each ancestor must be the beginning of the last timeline's history. Other timelines come from
-/// promotions that were interrupted before any standby followed them. Whether they acknowledged something is checked
-/// with the rows.
+/// promotions that were interrupted before any standby followed them. The check for lost rows covers commits on those.
 fn one_line<'a>(files: impl Iterator<Item = (&'a str, &'a String)>) -> Result<String> {
     let lines = |text: &'a str| {
         let lines = text.lines().filter(|line| !line.trim().is_empty());

@@ -135,7 +135,7 @@ async fn power_cut() -> Result<String> {
     Ok(told)
 }
 
-/// Stops the WAL receiver of a standby, without closing its connection.
+/// Suspends the WAL receiver of a standby, without closing its connection.
 async fn stop_receiving(cluster: &Cluster, standby: usize) -> Result<()> {
     let client = session::client(cluster.member(standby)?.postgres_port).await?;
     let query = "SELECT pid FROM pg_stat_wal_receiver";

@@ -9,7 +9,7 @@ use chaos_tests::{
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
-/// Without failsafe grants, this outage would be too long for a lease of 6 s.
+/// Without failsafe mode, this outage would be too long for a lease of 6 s.
 const SHORT_OUTAGE: Duration = Duration::from_secs(6);
 
 fn postmasters(cluster: &Cluster) -> Result<Vec<i32>> {
@@ -142,7 +142,7 @@ fn stop_etcd(cluster: &Cluster) -> Result<()> {
 /// Far longer than the lease, and than the session of an agent in etcd (`ttl`, 20 s).
 const FAILSAFE_OUTAGE: Duration = Duration::from_secs(45);
 
-/// Longer than the lease, so that the primary depends on failsafe grants.
+/// Longer than the lease, so that the primary stays writable only through failsafe mode.
 const IN_FAILSAFE: Duration = Duration::from_secs(12);
 
 #[test]
@@ -158,7 +158,7 @@ fn in_failsafe_mode_the_primary_continues_while_every_member_responds() {
         stop_etcd(&cluster)?;
         tokio::time::sleep(IN_FAILSAFE).await;
         let place = idle_slot(&cluster, &before).await?;
-        // The restarted agent has never read etcd, but still gives the leader a failsafe grant.
+        // The restarted agent has never read etcd, but still accepts the leader's `POST /failsafe`.
         let standby = *before.replicas.last().context("a standby")?;
         Fault::KillAgent(standby).inject(&cluster)?;
         cluster.member(standby)?.start()?;

@@ -112,8 +112,8 @@ fn standby_lost_is_not_a_failover() {
     });
 }
 
-/// The leader's agent is stopped (`SIGSTOP`) until another member leads. One writer uses HAProxy, and a second one always uses
-/// the old primary. If both got acknowledgements at the same time, there would be two primaries.
+/// The leader's agent is suspended (`SIGSTOP`) until another member leads. One writer uses HAProxy, and a second one
+/// always uses the old primary. If both got acknowledgements at the same time, there would be two primaries.
 #[test]
 fn agent_stopped_beyond_the_lease_leaves_no_two_writable_primaries() {
     cluster_test("agent_stopped", async {

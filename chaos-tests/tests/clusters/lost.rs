@@ -1,4 +1,4 @@
-//! The receipt of a failover, compared with the rows that are missing afterwards.
+//! Compares a failover's receipt (its report of lost transactions) with the rows that are really missing.
 //!
 //! Each write is one transaction that inserts one row and has its own number. The test learns which writes were committed
 //! from the old primary itself, so writes without an acknowledgement are accounted for exactly.
@@ -17,7 +17,7 @@ use tokio::task::JoinSet;
 
 const WRITERS: usize = 4;
 
-/// Rows that the writers commit before the WAL senders are stopped and, without synchronous commits, after that.
+/// Rows that the writers commit before the WAL senders are suspended and, without synchronous commits, after that.
 const ROWS: usize = 40;
 
 type Rows = BTreeSet<i64>;
@@ -59,7 +59,7 @@ async fn write(port: u16, acknowledged: Arc<Mutex<Rows>>) -> Result<()> {
     }
 }
 
-/// Kills the leader under load, shortly after its WAL senders were stopped. Returns the acknowledged writes.
+/// Kills the leader under load, shortly after its WAL senders were suspended. Returns the acknowledged writes.
 async fn lose_under_load(cluster: &Cluster, old: usize, synchronous: bool) -> Result<Rows> {
     let member = cluster.member(old)?;
     let acknowledged = Arc::new(Mutex::new(Rows::new()));
@@ -162,7 +162,7 @@ fn committed(cluster: &Cluster, old: &Member) -> Result<Rows> {
     text.lines().map(|line| Ok(line.parse()?)).collect()
 }
 
-/// Waits until the receipt for the timeline after `old` passes a check.
+/// Waits until the report of lost transactions for the timeline after `old` passes a check.
 async fn receipt(cluster: &Cluster, old: u64, is_ready: fn(&Value) -> bool) -> Result<Value> {
     wait::until("the receipt", SETTLE_LIMIT, || async {
         let output = cluster.ctl_ok(&["lost", "--format", "json"]).await;
@@ -294,7 +294,7 @@ async fn time_timeline_with_a_frozen_host(cluster: &Cluster) -> Result<()> {
             let _ = kill(Pid::from_raw(pid), signal);
         }
     };
-    // Unlike `kill`, this waits until the agent has stopped.
+    // Unlike `kill`, this waits until the agent is suspended.
     standby.signal_agent(Signal::SIGSTOP)?;
     signal_all(Signal::SIGSTOP);
     let started = Instant::now();
@@ -351,7 +351,7 @@ fn a_member_keeps_its_commits_until_the_rewind_is_approved() {
             ensure!(shown.contains(part), "no {part:?} in {shown}");
         }
 
-        // A standby that had more WAL than the new leader waits, too.
+        // A standby that had more WAL than the new leader also waits for the operator's approval before it is rewound.
         let waiting = receipt(&cluster, before.timeline, has_old_leaders_wal).await?;
         let tails = waiting["discarded"].as_array().into_iter().flatten();
         for tail in tails.filter(|tail| tail["awaits_approval"] == true) {

@@ -1,4 +1,4 @@
-//! Clients of a real PgBouncer are held during planned changes of the primary.
+//! Tests with a real PgBouncer, which the agents pause during planned changes of the primary so that clients wait.
 
 use anyhow::{Context, Result, ensure};
 use chaos_tests::pgbench::Pgbench;
@@ -31,7 +31,7 @@ async fn switchover(cluster: &Cluster, more: &[&str]) -> Result<(String, usize)>
     Ok((cluster.ctl_ok(&args).await?, next))
 }
 
-/// Schedules a switchover, and waits until it has happened and the clients were held for it.
+/// Schedules a switchover, and waits until it has happened and PgBouncer was paused for it.
 async fn scheduled_switchover(cluster: &Cluster) -> Result<()> {
     let leader = cluster.member(cluster.settle(SETTLE_LIMIT).await?.leader)?;
     let before = leader.document("/garden").await?;
@@ -116,7 +116,8 @@ fn an_open_transaction_is_reported_and_blocks_a_change_without_the_now_option() 
         let requests = async {
             let stuck = session::client(bouncer.port).await?;
             stuck.batch_execute("BEGIN; SELECT 1").await?;
-            // The first request may find the transaction only after its PAUSE, and the second one finds it before.
+            // The open transaction blocks both requests. The first may detect it only after pausing PgBouncer, the
+            // second before.
             let refusals = [
                 switchover(&cluster, &[]).await?.0,
                 restart_leader(&cluster, &[]).await?,

@@ -1,4 +1,5 @@
-//! The quiet lease: the leader writes almost nothing to etcd, and renews its record when a member challenges it.
+//! The quiet lease: the leader writes almost nothing to etcd, and rewrites its lock (`/record`) when a member
+//! challenges it to prove that it is alive.
 
 use anyhow::{Context, Result, ensure};
 use chaos_tests::steps::{BOOTSTRAP_LIMIT, SETTLE_LIMIT};
@@ -10,11 +11,12 @@ use std::time::{Duration, Instant};
 /// How long the cluster stays idle.
 const IDLE: Duration = Duration::from_secs(20);
 
-/// Far more revisions than an idle cluster writes during `IDLE`. It writes the record only when a renewal is due, or
-/// when a busy member has not responded in time. Continuous renewal would write 40.
+/// Far more revisions than an idle cluster writes during `IDLE`. It writes the lease record only when a renewal is due,
+/// or when a busy member has not responded in time. Continuous renewal would write 40.
 const REVISIONS_MAX: i64 = 24;
 
-/// A leader that no member vouches for checks its record 32 times during `IDLE`. This leaves room for a busy machine.
+/// The limit for the leader's checks of its lock in etcd during `IDLE`, with room for a busy machine. Without the other
+/// members' confirmations of its heartbeats, the leader would need 32.
 const CHECKS_MAX: f64 = 10.0;
 
 /// How many transactions etcd has committed that wrote nothing.
@@ -51,7 +53,8 @@ fn an_idle_cluster_writes_little_to_etcd_and_a_challenged_leader_continues() {
         ensure!(checked <= CHECKS_MAX, "{checked} checks in {IDLE:?}");
         ensure!(written <= REVISIONS_MAX, "{written} revisions in {IDLE:?}");
 
-        // The leader's agent is frozen for less than the lease: the others challenge it.
+        // The leader's agent is frozen for less than the lease. The others ask it, through etcd, to prove that it is
+        // alive.
         let stands = record(&cluster).await?;
         let writer = Writer::through_haproxy(&cluster).await?;
         Fault::StopAgent(before.leader).inject(&cluster)?;
@@ -70,7 +73,7 @@ fn an_idle_cluster_writes_little_to_etcd_and_a_challenged_leader_continues() {
         ensure!(answered["epoch"] == stands["epoch"], "{answered}");
         ensure!(answered.get("challenger").is_none(), "{answered}");
 
-        // A dead leader does not respond to the challenge.
+        // A dead leader cannot prove that it is alive, so another member takes over.
         Fault::LoseNode(after.leader).inject(&cluster)?;
         let lost = Instant::now();
         writer.wait_ack_after(lost, SETTLE_LIMIT).await?;
@@ -96,8 +99,8 @@ async fn wait_for_challenger(cluster: &Cluster) -> Result<()> {
     anyhow::bail!("nobody has challenged a leader that says nothing")
 }
 
-/// Such a cluster looks healthy until etcd fails. The passwords change by reloads, while the heartbeats' connections
-/// are open.
+/// A cluster whose members have different REST passwords looks healthy until etcd fails. The passwords change by
+/// reloads, while the heartbeats' connections are open.
 #[test]
 fn a_member_that_rejects_the_leaders_requests_is_reported_before_etcd_fails() {
     cluster_test("refused_leader", async {

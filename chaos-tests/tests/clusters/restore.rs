@@ -108,7 +108,8 @@ async fn archived(cluster: &Cluster, now: &Settled) -> Result<()> {
     leader.sql_until(waiting, "0").await
 }
 
-/// A restore must have every row that was acknowledged `before` its target, and `all` only if it has no target.
+/// Restores the backup to `target`. The result must have every row of `before`. It must have every row of `all` only if
+/// there is no target.
 async fn restore(
     cluster: &Cluster,
     shared: &Path,

@@ -36,7 +36,7 @@ fn thousands_of_slow_clients_stop_neither_health_checks_nor_renewals() {
         let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE)?;
         setrlimit(Resource::RLIMIT_NOFILE, FILES.max(soft).min(hard), hard)?;
         let builder = Builder::from_environment()?.quick().members(1).etcds(1);
-        // A renewal changes the revision in etcd, so the test can observe it. A check of a quiet lease does not.
+        // Without `quiet_lease` every lease renewal changes a revision in etcd, so the test can observe it.
         let seen = json!({ "garden": { "quiet_lease": false } });
         let builder = builder.configure(|settings| settings.dynamic = seen);
         let cluster = builder.start().await?;
@@ -119,7 +119,7 @@ fn percentile(values: &[f64], part: f64) -> f64 {
     sorted.get(index).copied().unwrap_or(0.0)
 }
 
-/// The revision of the record, which changes with each renewal.
+/// The revision of the lease record, which changes with each renewal.
 async fn revision(cluster: &Cluster) -> Result<Option<String>> {
     let port = cluster.etcds().first().context("an etcd")?.client_port;
     let limit = Duration::from_secs(5);

@@ -114,7 +114,7 @@ fn planned_work_leaves_no_warning_in_the_log() {
             &["reinit", "garden", first, "--force", "--wait"],
             &["edit-config", "--pg", "work_mem=8MB", "--force"],
             &["reload", "garden", "--force"],
-            // One at a time: two standbys that restart in the same moment leave the primary alone.
+            // One at a time: two standbys that restart in the same moment leave the primary without a standby.
             &["restart", "garden", "node1", "--force"],
             &["restart", "garden", "node2", "--force"],
             &["restart", "garden", "node3", "--force"],

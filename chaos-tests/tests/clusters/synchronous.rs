@@ -63,7 +63,7 @@ fn the_doctor_measures_what_synchronous_commits_would_cost() {
         let cluster = builder.start().await?;
         let settled = cluster.settle(BOOTSTRAP_LIMIT).await?;
         let leader = cluster.member(settled.leader)?;
-        // In a new cluster a failover takes `ttl` until the record has been renewed once, and the doctor says so.
+        // In a new cluster a failover takes `ttl` until the lease record has been renewed once, and the doctor says so.
         wait::until("a quiet record", SETTLE_LIMIT, || async {
             match store::document(&cluster, "record").await {
                 Ok(record) if record["challenge_ms"].is_u64() => Ok(()),

@@ -36,7 +36,7 @@ fn files(extensions: &[&str]) -> Vec<PathBuf> {
     found
 }
 
-/// Whether this file belongs to the rules. It contains the words that they forbid.
+/// Whether this file is one of these repository checks, which must contain the words that they forbid.
 fn is_a_rule(path: &Path) -> bool {
     path.starts_with(root().join("chaos-tests/tests/tidy"))
 }

@@ -19,7 +19,7 @@ const OUT_OF_THE_WORLD: &[(&str, &str)] = &[
 /// Rules that need a rare coincidence: a promotion is abandoned after `ttl`, and the faults that block one end sooner.
 const SELDOM: &[&str] = &["promotion-stuck"];
 
-/// Marked situations in which a safety mechanism takes effect.
+/// Situations that the simulator counts, in which a safety mechanism takes effect.
 const MARKS: &[(&str, &str)] = &[
     ("fenced-claim-won", "a takeover by promises was committed"),
     (
@@ -124,7 +124,7 @@ pub fn gaps(reached: &BTreeMap<&'static str, u64>) -> Vec<String> {
     missed.chain(surprises).collect()
 }
 
-/// The table: faults, marks, then rules, each with how often it was reached.
+/// The coverage table: how often each fault, counted situation and rule was reached.
 pub fn table(reached: &BTreeMap<&'static str, u64>) -> String {
     let line = |id: &str| format!("{:>12}  {id}\n", reached.get(id).unwrap_or(&0));
     let faults: String = Kind::ALL.iter().map(|kind| line(kind.text())).collect();

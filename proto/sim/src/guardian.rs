@@ -25,7 +25,7 @@ pub struct Guard {
 }
 
 impl Guard {
-    /// The deadline as the loop sees it.
+    /// The fencing deadline as the agent's main loop sees it.
     pub fn shown(&self) -> Option<Armed> {
         let armed = self.clock.armed().map(|armed| Armed {
             epoch: armed.epoch,
@@ -150,7 +150,7 @@ impl World {
         self.probe_now(n);
     }
 
-    /// Kills the guardian. Its witness process kills PostgreSQL, and the agent starts a new guardian.
+    /// Kills the guardian. Its witness (a helper process) kills PostgreSQL, and the agent starts a new guardian.
     pub fn guard_killed(&mut self, n: usize) {
         // If the guardian is already dead, its replacement is already scheduled.
         let Some(guard) = self.nodes[n].guard.as_mut().filter(|g| g.alive) else {

@@ -1,5 +1,5 @@
-//! The keeper of the leases: performs the steps of the real [`Sessions`] and [`Renewer`], as
-//! `agent/src/etcd/{session,renewals}.rs` do.
+//! The keeper, the agent's thread that renews leases. It performs the steps of the real [`Sessions`] and [`Renewer`],
+//! as `agent/src/etcd/{session,renewals}.rs` do.
 
 use super::clock::{SEC, T, nanos};
 use super::mutation::Mutation;
@@ -23,7 +23,7 @@ use std::time::Duration;
 
 const IDLE: T = 60 * SEC;
 
-/// The keeper's state.
+/// The state of the agent's lease renewal thread (the keeper).
 #[derive(Clone, Debug)]
 pub struct Keeper {
     pub goal: LeaseGoal,
@@ -35,7 +35,7 @@ pub struct Keeper {
     session_busy: bool,
     /// The last keepalive went to a server that responds to keepalives and commits nothing.
     stale: bool,
-    /// Whether the keeper has switched away from that stale etcd server.
+    /// Whether lease renewal has switched away from an etcd server that commits nothing.
     pub left: bool,
     pub renewer: Renewer,
     pub record_tok: u64,
@@ -90,7 +90,7 @@ impl World {
         }
         let epoch = |goal| Terms::of(goal).map(|terms| terms.epoch);
         if epoch(&keeper.goal) != epoch(&goal) && keeper.renewing {
-            // An attempt for another goal is abandoned; its outcome stays unknown.
+            // Abandon the pending renewal, which was for the previous goal. Its outcome stays unknown.
             (keeper.renewing, keeper.question) = (false, None);
             agent.pending.retain(|(_, sent)| !sent.extends_the_lease());
         }
@@ -98,7 +98,7 @@ impl World {
         self.nudge_keeper(n);
     }
 
-    /// Lets one of the keeper's state machines choose its step.
+    /// Calls `step`, which advances one of the lease renewal state machines, with the current facts.
     fn with_facts<S>(&mut self, n: usize, step: impl FnOnce(&mut Keeper, &Facts) -> S) -> S {
         let now = self.local(n);
         let unseen = self.has(Mutation::LongerDeadlineKept);
@@ -124,7 +124,7 @@ impl World {
         nanos(pause.length(self.agent(n).keeper.patience.pause(now, dice)))
     }
 
-    /// Handles the new deadline after a renewal. The guardian receives it first.
+    /// After a lease renewal, extends the deadline at which the guardian kills PostgreSQL.
     fn earned(&mut self, n: usize, epoch: Epoch, deadline: MonoTime) {
         let (armed, paused) = (self.armed(n), self.agent(n).s.cluster.pause);
         let earned = Armed { epoch, deadline };

@@ -41,7 +41,7 @@ pub fn one_vote_less(o: &Observation) -> Observation {
     seen
 }
 
-/// Rewrites a claimed record so that it keeps the previous epoch.
+/// Rewrites a claimed lease record so that it keeps the previous epoch.
 fn same_epoch(value: &str) -> Option<String> {
     let mut record: LeaseRecord = serde_json::from_str(value).ok()?;
     record.epoch = Epoch(record.epoch.0.saturating_sub(1));
@@ -122,7 +122,7 @@ impl World {
         job
     }
 
-    /// Applies the mutation to a transaction of the lease keeper.
+    /// Applies the mutation to a transaction that renews the lease.
     pub fn mistaken_renewal(&self, mut txn: Txn) -> Txn {
         if self.has(Mutation::RenewWithoutCompare) {
             txn.when.clear();

@@ -44,7 +44,7 @@ mutations! {
     TimelineWithoutCompare = "the number of a timeline is taken whatever /history says",
     InitializeWithoutCompare = "a cluster is bootstrapped although another one exists",
     EpochReused = "a takeover keeps the epoch",
-    // Cut-offs and WAL positions.
+    // Standbys' disconnections from the leader (cut-offs), and WAL positions.
     PromiseForgotten = "a restarted agent has forgotten its cut-off",
     PromiseKept = "a cut-off is not withdrawn once there are enough of them",
     StreamNotCut = "a cut-off does not disconnect the stream",

@@ -59,8 +59,8 @@ impl World {
         ));
     }
 
-    /// The leader has written the request itself, or a long fault has ended: it may see the request only now, and cannot tell
-    /// its age.
+    /// Resets the age of the switchover or failover request. Called when the leader has written the request itself, or
+    /// may first see it after a long fault.
     pub fn request_is_seen_late(&mut self) {
         self.people.handover = self.people.handover.max(self.now);
     }
@@ -297,7 +297,7 @@ impl World {
                 .is_some_and(|n| self.suffers(n, Kind::DiskHangs))
     }
 
-    /// `gardenctl forget` for a listed member without a key, although it may return.
+    /// Runs `gardenctl forget` for a member that is in `/failsafe` and has no member key, although it may return.
     pub fn forget_an_absent_member(&mut self) {
         let view = ClusterView::read(&self.store.snap);
         let Some(name) = failsafe::absent(&view).next() else {

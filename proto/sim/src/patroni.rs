@@ -31,7 +31,8 @@ pub fn decide(o: &Observation, m: &Memory, s: &Settings) -> (Decision, Memory) {
     (decision, memory)
 }
 
-/// Version 0.1.0 leads by the record, but knows no challenges and no heartbeats, and has failsafe mode only on request.
+/// Decides as version 0.1.0: it uses the lease record, but without renewals on demand or heartbeats. Failsafe mode is
+/// off unless configured.
 pub fn decide_as_first_version(o: &Observation, m: &Memory, s: &Settings) -> (Decision, Memory) {
     let (mut o, mut s) = (o.clone(), s.clone());
     let ours = proto::core::judge::protocol::capabilities();

@@ -8,7 +8,8 @@ use proto::config::Pooler;
 use proto::core::seen::{DRAIN_LIMIT, Job, PoolerOrder, PoolerReport, Task, TaskResult};
 use serde_json::{Value, json};
 
-/// No pooler stays paused for longer while one agent reaches it: the core's limit, and a request that is under way.
+/// The longest time that a pooler may stay paused while an agent can reach it: the core's limit plus one pending
+/// request.
 const PAUSE_MAX: T = 10 * SEC;
 
 /// How long the driver waits for a console that does not respond.
@@ -106,7 +107,7 @@ impl World {
         self.poolers[i].reached_since = [None; MAX];
     }
 
-    /// Notes whether clients are held when their primary stops.
+    /// Notes whether the poolers are paused when the primary stops.
     pub fn note_held_clients(&mut self, n: usize, job: &Job) {
         let stops = matches!(job, Job::Stop { .. } | Job::Restart { .. });
         if stops && !self.poolers.is_empty() && self.nodes[n].pg.writable() {
@@ -117,7 +118,7 @@ impl World {
         }
     }
 
-    /// Whether this agent works, reaches the poolers, and has read of a hold or could do so.
+    /// Whether this agent works, reaches the poolers, and knows or could read that they were paused.
     fn could_resume(&self, n: usize) -> bool {
         let node = &self.nodes[n];
         let runs = node.frozen + node.agent_frozen + node.stalled == 0;

@@ -13,7 +13,7 @@ pub struct Reader {
 }
 
 impl Reader {
-    /// The view of a store that contains only this entry.
+    /// Parses this entry into a `ClusterView` that contains nothing else.
     pub fn read(&self, suffix: &str, entry: &Entry) -> Rc<ClusterView> {
         let mut last = self.last.borrow_mut();
         if let Some((known, view)) = last.get(suffix)

@@ -21,8 +21,8 @@ const TUNED: Shape = Shape {
     quiet: false,
 };
 
-/// Kind, time and length in nanoseconds and milliseconds, node and other, dice, and whether the primary is meant
-/// and not that node.
+/// A fault: kind, start (ns), duration (ms), node, second node, random variant, and whether it hits the primary instead
+/// of that node.
 type Listed = (Kind, u64, u64, usize, usize, u32, bool);
 
 /// A description, the seed, the cluster, and the faults that exposed the bug.

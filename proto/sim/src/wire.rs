@@ -22,7 +22,8 @@ use std::time::Duration;
 pub enum Req {
     Txn(Txn, LeaseId),
     Read,
-    /// A check or a renewal, which also reads the record and the revision that a watch should have reached.
+    /// A transaction that extends the leader's lease. It also reads the lease record, and the revision that a watch
+    /// should have reached.
     Extend(Txn, LeaseId),
     Header,
     Grant(u64),
@@ -37,7 +38,7 @@ pub enum Rep {
     Extended(TxnOutcome, Option<Entry>, Header),
     Header(Header),
     Granted(LeaseId, T),
-    /// Whether the lease is known.
+    /// The response to a keepalive: whether etcd knows the lease.
     Beat(bool),
     /// A deposed etcd leader confirms the keepalive, but has not extended the lease.
     StaleBeat,
@@ -218,7 +219,7 @@ impl World {
         }
     }
 
-    /// Whether keepalives go to a deposed etcd leader. The keeper switches servers after a keepalive was not confirmed.
+    /// Whether keepalives go to a deposed etcd leader. The agent switches servers after a keepalive was not confirmed.
     fn asks_a_stale_lessor(&self, n: usize) -> bool {
         let left = self.nodes[n].agent.as_ref().is_some_and(|a| a.keeper.left);
         self.nodes[n].stale_lessor > 0 && !left
@@ -288,7 +289,7 @@ impl World {
             }
             let watch = agent.watch;
             if !self.net.ok(Plane::Etcd, ETCD, n) || !self.nodes[n].powered {
-                // The stream holds its messages back until the connection is given up.
+                // A broken watch delivers nothing until the agent closes the connection.
                 self.agent(n).watch_broken = true;
                 continue;
             }
@@ -306,8 +307,8 @@ impl World {
         }
     }
 
-    /// For how much longer a request without a response stays open. It is sent again: an extension to the next server, and
-    /// a read as TCP would repeat it.
+    /// For how much longer a request without a response stays open. A lease extension is resent to the next server. A
+    /// read is resent as TCP would retransmit it.
     fn waits_longer(&mut self, n: usize, id: u64, sent: &Sent) -> Option<Duration> {
         let now = self.local(n);
         let (req, more) = match &sent.what {

@@ -1,4 +1,5 @@
-//! Losses of the leader in a cluster that is already impaired, so that "none" is the true forecast in most of them.
+//! Faults that remove the leader of an already impaired cluster. In most of them the agents must forecast that no
+//! member can take over.
 
 use super::super::forecast::DECIDED_AFTER;
 use super::{Hold, MOVED, Row, process};

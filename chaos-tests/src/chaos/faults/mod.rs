@@ -44,7 +44,7 @@ impl Mode {
 /// How long a fault lasts.
 #[derive(Clone, Copy, Debug)]
 pub enum Hold {
-    /// For this time.
+    /// The fault lasts for this fixed time.
     For(Duration),
     /// Until another server acknowledges writes, and at least for this time.
     UntilMoved(Duration),
@@ -79,7 +79,7 @@ pub struct Row {
     pub hold: Hold,
     /// Whether the leader must change.
     pub expect: Expect,
-    /// The old primary must be fenced at its deadline. The report shows the delay.
+    /// The old primary must be fenced (killed) when its lease expires. The report shows the delay.
     pub fenced: bool,
     /// The fault simulates an operator who voids the cluster's guarantees, for example by promoting a second primary.
     /// The report shows the consequences but does not count them as errors.
@@ -170,7 +170,7 @@ impl Row {
     /// a long one.
     pub(super) fn prolonged(self) -> Self {
         match self.trouble {
-            // A longer stall is a failure.
+            // A stall that outlasts `ttl` may cause a failover.
             _ if self.is_hiccup() => self.expect(Expect::Either),
             Trouble::Etcd(_) if self.trouble.lasts() && !self.without_etcd => {
                 self.expect(Expect::Either)
@@ -209,10 +209,11 @@ const fn seconds(seconds: u64) -> Hold {
     Hold::For(Duration::from_secs(seconds))
 }
 
-/// Just below the default of `garden.patience`.
+/// The length of a brief stall, just below the default of `garden.patience` (the stall that a leader survives).
 const HICCUP: Hold = Hold::For(Duration::from_millis(3_500));
 
-/// The limits of a failover from a silent leader. Faults follow each other within a minute, so its lease has grown.
+/// The allowed write gaps in ms (synchronous, asynchronous) when the leader stops responding. They allow for the longer
+/// lease that a leader uses when faults follow each other within a minute.
 const SILENT: [u32; 2] = [11_000, 13_000];
 
 const MOVED: Hold = Hold::UntilMoved(Duration::ZERO);

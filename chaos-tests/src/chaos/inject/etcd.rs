@@ -31,11 +31,11 @@ pub enum EtcdFault {
     LeaseRevoked,
     /// The leader key is deleted.
     LeaderDeleted,
-    /// The record is deleted.
+    /// The lease record (`/record`, the leader lock) is deleted.
     RecordDeleted,
-    /// The record is overwritten with garbage.
+    /// The lease record (`/record`, the leader lock) is overwritten with garbage.
     RecordGarbage,
-    /// Configuration, status, history and a request are overwritten with garbage.
+    /// Configuration, status, history and the failover request are overwritten with garbage.
     KeysGarbage,
     /// The key of the synchronous standbys is overwritten with garbage.
     SyncGarbage,
@@ -98,8 +98,8 @@ impl EtcdFault {
     }
 }
 
-/// Does what `docs/how-to/troubleshoot.md` tells the operator: deletes a record that cannot be read, as soon as no
-/// PostgreSQL is a primary any more.
+/// Does what `docs/how-to/troubleshoot.md` tells the operator: deletes a lease record that cannot be read, as soon as
+/// no PostgreSQL is a primary any more.
 pub(super) async fn heal(cluster: &Cluster, held: &mut Held) -> Result<()> {
     if !std::mem::take(&mut held.record_garbled) {
         return Ok(());
@@ -109,7 +109,8 @@ pub(super) async fn heal(cluster: &Cluster, held: &mut Held) -> Result<()> {
         "a record that can be read, or no primary",
         SETTLE_LIMIT,
         || async {
-            // The record may have been overwritten, by another fault or by a member that had not seen the garbage yet.
+            // The lease record may have been overwritten, by another fault or by a member that had not seen the garbage
+            // yet.
             if !etcd_api::get(&ports, &key)
                 .await
                 .is_ok_and(|entry| entry.value == GARBAGE)

@@ -39,7 +39,7 @@ pub enum Trouble {
     Process(ProcessFault),
     /// Packets that do not arrive.
     Packets(PacketFault),
-    /// etcd, or what is in it.
+    /// A fault of etcd's servers or keys.
     Etcd(EtcdFault),
     /// The disk of a data directory.
     Disk(DiskFault),
@@ -233,7 +233,7 @@ pub(super) fn send(pids: &[i32], signal: Signal) -> Result<()> {
     Ok(())
 }
 
-/// Stops processes, and checks that they are stopped.
+/// Suspends processes with SIGSTOP, and checks that the signal has taken effect.
 pub(super) fn stop(pids: &[i32]) -> Result<()> {
     ensure!(!pids.is_empty(), "there is nothing to stop");
     send(pids, Signal::SIGSTOP)?;

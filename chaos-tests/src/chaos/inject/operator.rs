@@ -41,21 +41,21 @@ pub enum OperatorFault {
     SwitchoverTwice,
     /// A switchover to a dead member, which must be refused.
     SwitchoverToDead,
-    /// A switchover to a standby whose PostgreSQL is stopped.
+    /// A switchover to a standby whose PostgreSQL is suspended.
     SwitchoverToStopped,
     /// A switchover while callbacks never end.
     SwitchoverHungCallback,
     /// A failover to a named standby, forced.
     ForcedFailover,
-    /// A forced failover while the primary's postmaster is stopped.
+    /// A forced failover while the primary's postmaster is suspended.
     FailoverFromStopped,
-    /// Pause, until the cluster is repaired.
+    /// The cluster is paused (maintenance mode) until the fault ends.
     Pause,
     /// All standbys get the tag `nofailover`, until the cluster is repaired.
     NoFailover,
-    /// Pause, the primary's postmaster is killed, resume.
+    /// The cluster is paused, the primary's postmaster is killed, and the cluster is resumed.
     PauseKillResume,
-    /// Pause, the primary's node is lost, resume.
+    /// The cluster is paused, the primary's node is lost, and the cluster is resumed.
     PauseLoseResume,
     /// `pg_promote()` on a standby.
     HandPromote,
@@ -282,7 +282,7 @@ pub(super) async fn name_the_best(cluster: &Cluster, held: &mut Held) -> Result<
     wait::until("the failover candidate to become the leader", limit, known).await
 }
 
-/// Compares timelines first and then positions, as the page says.
+/// The name of the member with the most WAL, by timeline first and then by position.
 async fn most_wal(cluster: &Cluster) -> Option<String> {
     let mut best = None;
     for member in cluster.members() {

@@ -63,7 +63,7 @@ pub enum ProcessFault {
     CheckpointerKilled,
     /// SIGSTOP of the walsenders of a synchronous standby.
     WalsenderStopped,
-    /// SIGKILL of these walsenders.
+    /// SIGKILL of the walsenders of a synchronous standby.
     WalsenderKilled,
     /// SIGSTOP of a synchronous standby's walreceiver.
     WalreceiverStopped,
@@ -193,7 +193,7 @@ fn agent_and_guardian(member: &Member) -> Result<[i32; 2]> {
     Ok([agent, member.guardian().context("no guardian runs")?])
 }
 
-/// Stops all processes of a node, the agent and the guardian first.
+/// Suspends all processes of a node, the agent and the guardian first.
 fn freeze(member: &Member) -> Result<()> {
     let first = [member.agent(), member.guardian()];
     let first: Vec<i32> = first.into_iter().flatten().collect();

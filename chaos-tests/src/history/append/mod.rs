@@ -17,7 +17,7 @@ pub enum Op {
         /// The value.
         value: i64,
     },
-    /// The whole list.
+    /// Reads the whole list.
     Read {
         /// The key of the list.
         key: i64,
@@ -131,7 +131,7 @@ pub struct Stale {
 /// The result of a check.
 #[derive(Clone, Debug, Default)]
 pub struct Findings {
-    /// Errors.
+    /// The anomalies found. Each is an error.
     pub anomalies: Vec<Anomaly>,
     /// Stale reads, which are allowed under conditions that the caller must check.
     pub stale: Vec<Stale>,

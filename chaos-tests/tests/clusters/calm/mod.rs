@@ -39,7 +39,8 @@ fn scene(mode: Value, dynamic: Value, body: impl AsyncFnOnce(&Fixture) -> Result
         });
         let cluster = builder.start().await?;
         cluster.settle(BOOTSTRAP_LIMIT).await?;
-        // Until then a new cluster has the long lease of `ttl`, which would outlast any short fault.
+        // Wait for a quiet lease record, which the leader rewrites only on demand. Until then a new cluster has a lease
+        // of `ttl`, which would outlast any short fault.
         let quiet = |record: &Value| record["challenge_ms"].is_u64();
         cluster.key_until("record", "a quiet record", quiet).await?;
         let before = cluster.steady(REST, BOOTSTRAP_LIMIT).await?;
@@ -65,12 +66,12 @@ impl Fixture {
         first.copied().context("a synchronous standby")
     }
 
-    /// What that leader has logged since the test began.
+    /// What the original leader has logged since the test began.
     fn log(&self) -> Result<String> {
         Ok(self.leader()?.log_since(self.logged))
     }
 
-    /// Waits until that leader logs a warning with this text.
+    /// Waits until the original leader logs a warning with this text.
     async fn warns(&self, text: &str) -> Result<()> {
         let leader = self.leader()?;
         wait::until(&format!("the warning {text:?}"), NOTICED, || async {

@@ -1,4 +1,5 @@
-//! The leader's postmaster is stopped. Open sessions, the agent's among them, continue working, but nobody can connect.
+//! The leader's postmaster is suspended. Open sessions, the agent's among them, continue working, but nobody can
+//! connect.
 
 use super::{Fixture, metric_until, scene, stop};
 use anyhow::{Context, Result, ensure};
@@ -60,7 +61,8 @@ fn a_stopped_postmaster_refuses_a_switchover_and_allows_a_failover() {
     });
 }
 
-/// Returns the pid of the postmaster. `outlook` is what the tools must say about a takeover.
+/// Suspends the leader's postmaster, checks that this is reported, and returns its pid. `outlook` is what the tools
+/// must say about a takeover.
 async fn stop_and_see_reports(scene: &Fixture, outlook: &str) -> Result<i32> {
     let (cluster, leader) = (&scene.cluster, scene.leader()?);
     metric_until(leader, METRIC, 0.0).await?;
@@ -85,7 +87,7 @@ async fn stop_and_see_reports(scene: &Fixture, outlook: &str) -> Result<i32> {
     Ok(postmaster)
 }
 
-/// The test never continues the postmaster, so the agent must kill it.
+/// The test never resumes the suspended postmaster, so the agent must kill it.
 async fn rejoins(scene: &Fixture, writer: Writer, postmaster: i32) -> Result<()> {
     let (old, new) = (scene.before.leader, scene.synchronous()?);
     let after = steps::measure(&scene.cluster, &writer, Instant::now(), |now| {

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 /// Just below the default of `garden.patience`.
 const STALL: Duration = Duration::from_millis(3500);
 
-/// Longer than a challenger waits for the leader, so a failover that the stall has started would be seen.
+/// Longer than a standby waits for a silent leader, so a failover that the stall has started would be seen.
 const AFTERMATH: Duration = Duration::from_secs(7);
 
 #[test]
@@ -54,7 +54,7 @@ async fn outlasts_a_stall(scene: &Fixture) -> Result<()> {
     scene.nothing_lost(writer, &after).await
 }
 
-/// Stops the agent, the guardian and all processes of PostgreSQL for the time [`STALL`].
+/// Suspends the agent, the guardian and all processes of PostgreSQL for the time [`STALL`].
 async fn stall(member: &Member) -> Result<()> {
     let mut stopped = BTreeSet::new();
     let mut running = process::below(&member.dir);

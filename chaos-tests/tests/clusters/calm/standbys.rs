@@ -55,7 +55,7 @@ async fn stall_and_then_stop_the_standbys(scene: &Fixture) -> Result<()> {
     scene.nothing_lost(writer, &after).await
 }
 
-/// Stops the WAL receivers for the time [`STALL`].
+/// Suspends the WAL receivers for the time [`STALL`].
 async fn commits_wait_for(scene: &Fixture, standbys: &[&Member], writer: &Writer) -> Result<()> {
     let names = StandbyNames::watch(scene).await?;
     let client = session::client(scene.leader()?.postgres_port).await?;
@@ -115,7 +115,7 @@ fn a_waiting_commit_returns_through_the_standby_that_replaces_a_stalled_one() {
     });
 }
 
-/// Stops the process with this `backend_type`, and returns its pid.
+/// Suspends the process with this `backend_type`, and returns its pid.
 async fn stop_process(member: &Member, kind: &str) -> Result<i32> {
     let query = format!("SELECT pid FROM pg_stat_activity WHERE backend_type = '{kind}'");
     let pid = member.sql(&query).await?.parse();

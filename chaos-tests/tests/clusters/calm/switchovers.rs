@@ -1,4 +1,4 @@
-//! Clients that would hold up a switchover for ever: on the old leader its stop, and on the candidate its promotion.
+//! Clients that could block a switchover for ever, by delaying the old leader's shutdown or the candidate's promotion.
 
 use super::{Fixture, in_background, scene, stop};
 use anyhow::{Context, Result, ensure};
@@ -129,7 +129,7 @@ fn switch_over_despite(conflict: &str, wait_event: &str) {
         let order = ["switchover", SCOPE, "--candidate", name, "--force"];
         let said = cluster.ctl_ok(&order).await?;
         ensure!(said.contains("Successfully switched over"), "{said}");
-        // There is one attempt, on a session that is open already, so that a late promotion cannot catch up.
+        // Write only once, on an open session: a retry or a new connection could hide a late promotion.
         let written = idle.batch_execute("INSERT INTO report VALUES (3)");
         let written = tokio::time::timeout(NOTICED, written).await?;
         written.with_context(|| format!("the first write after:\n{said}"))?;

@@ -40,7 +40,7 @@ async fn fails(cluster: &Cluster, args: &[&str], reason: &str) -> Result<String>
     Ok(text)
 }
 
-/// A roll that is killed when this is dropped.
+/// A `gardenctl roll` process that is killed when this value is dropped.
 struct Background(Child);
 
 impl Background {
@@ -59,7 +59,7 @@ impl Drop for Background {
     }
 }
 
-/// A roll whose standard streams the test uses.
+/// Starts `gardenctl` with piped standard streams, so that the test can interact with a rolling restart.
 fn piped(cluster: &Cluster, args: &[&str]) -> Result<tokio::process::Child> {
     let mut command = tokio::process::Command::new(&cluster.binaries().ctl);
     command.arg("-c").arg(&cluster.member(0)?.config);
@@ -153,7 +153,7 @@ fn a_roll_that_is_killed_continues_when_it_is_run_again() {
         let writer = Writer::through_haproxy(&cluster).await?;
         let before = postmasters(&cluster);
         set(&cluster, json!({"max_connections": 60})).await?;
-        // The roll starts right after the change, so it has to wait until the members have seen it.
+        // The rolling restart begins right after the change, so it has to wait until the members have seen it.
         let plan = cluster.ctl_ok(&["roll", "--dry-run"]).await?;
         ensure!(
             plan.matches("max_connections 50->60").count() == 3,
@@ -283,7 +283,7 @@ fn settings_that_cannot_start_never_reach_the_primary() {
         }
         ensure!(postmasters(&cluster) == before, "a member was stopped");
 
-        // Only a real start finds this error.
+        // This error is detected only when PostgreSQL really starts.
         set(&cluster, json!({"max_connections": 60, "ssl": "on"})).await?;
         fails(&cluster, &ROLL, "could not load server certificate").await?;
         let now = postmasters(&cluster);

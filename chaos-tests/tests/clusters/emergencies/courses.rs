@@ -185,7 +185,8 @@ async fn forgotten_pause(cluster: &Cluster) -> Result<()> {
     Fault::LoseNode(0).inject(cluster)
 }
 
-/// With such a setting the agent would not start, so the device is lost later.
+/// Requires a nonexistent watchdog on the standby, then kills the leader. The setting comes by a reload, because the
+/// agent would not start with it.
 async fn missing_watchdog(cluster: &Cluster) -> Result<()> {
     let watchdog = json!({ "mode": "required", "device": "/dev/no-watchdog" });
     let standby = cluster.member(1)?;

@@ -69,7 +69,7 @@ async fn happen(one: &Emergency, section: &Section) -> Result<()> {
     let builder = builder.configure(|settings| settings.synchronous_mode = Value::Bool(false));
     let cluster = (one.prepare)(builder).prepare()?;
     cluster.start_etcd().await?;
-    // The page has the names of the members, so the same one always leads.
+    // The page quotes member names, so node1 starts first and always leads.
     let (first, others) = cluster.members().split_first().context("no members")?;
     first.start()?;
     wait::until("node1 to lead", BOOTSTRAP_LIMIT, || async {

@@ -1,4 +1,4 @@
-//! A leader that is cut off from etcd may continue only while no other member can become the leader.
+//! A leader that is isolated from etcd may continue only while no other member can become the leader.
 
 use super::{BEYOND_TTL, Fixture, scene, scene_with};
 use anyhow::{Result, ensure};
@@ -8,7 +8,7 @@ use chaos_tests::{etcd_api, process};
 use serde_json::json;
 use tokio::time::sleep;
 
-/// node2 is down for longer than `ttl`, as in a reboot. Then node1 is cut off.
+/// node2 is down for longer than `ttl`, as in a reboot. Then node1 is isolated from etcd and the other members.
 async fn leader_alone_and_cut_off(scene: &Fixture) -> Result<()> {
     scene.member(1)?.stop_agent()?;
     sleep(BEYOND_TTL).await;

@@ -1,4 +1,4 @@
-//! The guardian's deadline follows the lease.
+//! The deadline at which the guardian process kills PostgreSQL must follow the leader's lease.
 
 use super::scene;
 use chaos_tests::operate::NOTICED;

@@ -94,7 +94,7 @@ impl Fixture {
         self.cluster.member(index)
     }
 
-    /// Cuts a member off from etcd and the other members. Clients still reach it.
+    /// Isolates a member from etcd and the other members. Clients still reach it.
     fn cut_off(&self, index: usize) -> Result<()> {
         self.network.cut(index, Cut::Etcd)?;
         self.network.cut(index, Cut::Members)

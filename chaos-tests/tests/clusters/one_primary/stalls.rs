@@ -19,7 +19,7 @@ fn a_leader_without_etcd_does_not_stall_when_its_synchronous_standby_restarts() 
 
 #[test]
 fn a_leader_without_etcd_does_not_stall_after_a_gap_to_its_standbys() {
-    // With the default times, the takeover wait after the challenge may end before the standby cuts the leader off.
+    // With the default timeouts, the standby might take over by lease expiry before it disconnects from the leader.
     let dynamic = json!({ "synchronous_mode": true, "garden": { "profile": "fast" } });
     scene(3, dynamic, async |scene| {
         scene.network.cut(0, Cut::Etcd)?;

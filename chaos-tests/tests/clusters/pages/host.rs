@@ -40,7 +40,7 @@ pub struct Host<'c> {
     commands: u32,
 }
 
-/// The script, with these lines as its standard input.
+/// Wraps the script so that it reads `answers` from its standard input.
 fn answered(script: &str, answers: &[String]) -> String {
     match answers.is_empty() {
         true => script.to_owned(),

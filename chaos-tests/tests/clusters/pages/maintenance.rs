@@ -170,7 +170,7 @@ fn passwords_change_without_a_client_error_or_a_broken_stream() {
     });
 }
 
-/// An agent that is started too early names the missing step.
+/// An agent that is started too early in a major upgrade must report which step is missing.
 async fn refused_before_adoption(cluster: &Cluster, new: &Path) -> Result<()> {
     let member = cluster.member(0)?;
     let file = std::fs::read_to_string(&member.config)?;

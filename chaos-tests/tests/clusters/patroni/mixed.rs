@@ -215,8 +215,8 @@ fn one_patroni_member_beside_two_of_ours() {
     });
 }
 
-/// When the last Patroni member leaves, `/record` becomes the lock. When that member rejoins, `/leader` is the lock
-/// again. The leader stays the same.
+/// When the last Patroni member leaves, `/record` becomes the leader lock. When that member rejoins, `/leader` is the
+/// lock again. The leader stays the same.
 async fn native_and_back(cluster: &Cluster, writer: &Writer, patroni: usize) -> Result<()> {
     let before = cluster.settle(SETTLE_LIMIT).await?;
     let member = cluster.member(patroni)?;

@@ -401,7 +401,7 @@ fn down(found: &Value) -> bool {
         .is_some_and(|state| state != "running" && state != "unknown")
 }
 
-/// Changes the dynamic configuration of both.
+/// Changes the dynamic configuration of both clusters.
 async fn patch(pair: &Pair, change: Value) -> Result<()> {
     pair.order(
         LEADER,

@@ -440,7 +440,7 @@ async fn crash_with_time_to_start(cluster: &Cluster, settled: Settled) -> Result
     .await
 }
 
-/// The WAL receiver of the only other member is stopped while the leader writes. Then the leader is lost.
+/// The WAL receiver of the only other member is suspended while the leader writes. Then the leader is lost.
 async fn too_far_behind_to_lead(cluster: &Cluster, settled: &Settled) -> Result<()> {
     use nix::sys::signal::Signal;
     let (a, b) = two_standbys(settled)?;

@@ -207,7 +207,7 @@ async fn standbys_follow_the_leader_and_not_the_archive(
     ensure!(timeline == settled.timeline.to_string(), "{timeline}");
     let warned = cluster.ctl(&["doctor"]).await?.1;
     ensure!(warned.contains("that no leader created"), "{warned}");
-    // The next timeline is the latest one again.
+    // After the next promotion the leader has the latest timeline again, so the standbys return to `latest`.
     let next = settled.replicas.iter().find(|index| **index != standby);
     let next = *next.context("another standby")?;
     let words = [

@@ -191,8 +191,7 @@ async fn quorum_commit(cluster: &Cluster, writer: &Writer, settled: Settled) -> 
     waits_for(cluster, b, &others, (1, &written)).await?;
     let settled = cluster.steady(steps::REST, SETTLE_LIMIT).await?;
     let moved = steps::switchover(cluster, writer, &settled, None).await?;
-    // Wait until the new leader has checked its standbys. If it was lost before, all of them would be needed to replace
-    // it.
+    // Wait until the new leader has checked its standbys. Before that, a failover would need all of them.
     let others = moved.settled.replicas.clone();
     let names: Vec<String> = others.iter().copied().map(name).collect();
     let written = format!("ANY 1 ({})", names.join(","));

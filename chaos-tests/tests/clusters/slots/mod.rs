@@ -43,7 +43,7 @@ async fn is_everywhere(cluster: &Cluster, slot: &str) -> Result<()> {
     wait::until(&what, COPIED, look).await
 }
 
-/// Waits until the primary keeps the WAL that the copies on both standbys need.
+/// Waits until both standbys log that their copy of the logical slot is usable.
 async fn are_proved(cluster: &Cluster) -> Result<()> {
     let said = "the copy of a logical slot is usable";
     wait::until("the copies to be proved", COPIED, || async {

@@ -116,7 +116,8 @@ impl Sites {
             .map(drop)
     }
 
-    /// Waits until `doctor` no longer names the slot. PostgreSQL completes a copy only when the original has moved.
+    /// Waits until `doctor` no longer names the slot. PostgreSQL completes a standby's copy of a slot only after the
+    /// original has advanced.
     async fn protected(&self) -> Result<()> {
         wait::until("the slot on all standbys", COPIED, || async {
             let look = async {
@@ -215,7 +216,8 @@ async fn with_a_failover_slot(sites: &mut Sites, writer: &Writer) -> Result<()> 
     Ok(())
 }
 
-/// The slot is neither declared nor ignored, and the slot of the table's first copy is unused while the copy runs.
+/// The subscription's slot is in neither `slots` nor `ignore_slots`. The slot for the initial table synchronization is
+/// inactive while the table is copied.
 #[test]
 fn an_undeclared_subscription_finishes_its_copy_and_survives_a_disconnect() {
     cluster_test("undeclared_subscription", async {
@@ -247,7 +249,8 @@ fn an_undeclared_subscription_finishes_its_copy_and_survives_a_disconnect() {
     });
 }
 
-/// After a power cut the worker waits for a response that never comes. A stopped backend does the same to it.
+/// If its source loses power, the slot synchronization worker waits for ever. The test simulates that by suspending the
+/// worker's backend on the source.
 #[test]
 fn a_hanging_slot_synchronization_worker_is_ended_when_the_source_changes() {
     cluster_test("slot_sync_worker", async {

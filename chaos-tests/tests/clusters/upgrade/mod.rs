@@ -55,7 +55,8 @@ fn each_node_is_upgraded_and_downgraded_under_load() {
         let first = cluster.settle(BOOTSTRAP_LIMIT).await?;
         let writer = Writer::through_haproxy(&cluster).await?;
         let probes = Probes::start(&cluster, FIRST_PROBE);
-        // The switchover makes the released version create a timeline, a history and a journal.
+        // Switch over first, so that the upgrade finds a new timeline, `/history` and event journals written by the old
+        // version.
         steps::switchover(&cluster, &writer, &first, None).await?;
 
         for to in [PRESENT, RELEASED] {
@@ -144,8 +145,8 @@ async fn replace_agents(cluster: &Cluster, writer: &Writer, to: Software) -> Res
     Ok(())
 }
 
-/// Each PostgreSQL gets a guardian of its agent's version. That restarts it, so the standbys come first, and the leader
-/// hands over before its turn.
+/// Replaces each guardian (PostgreSQL's supervising process) with that of the agent's version. That restarts
+/// PostgreSQL, so the standbys come first, and the leader switches over before its turn.
 async fn replace_guardians(cluster: &Cluster, writer: &Writer, of: Software) -> Result<()> {
     let before = cluster.settle(SETTLE_LIMIT).await?;
     for node in &before.replicas {

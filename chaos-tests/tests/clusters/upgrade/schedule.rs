@@ -34,7 +34,7 @@ fn a_new_agent_keeps_a_scheduled_restart_but_not_one_that_was_cancelled() {
     });
 }
 
-/// The scheduled restart that a new agent of this member shows.
+/// Kills and restarts the member's agent, and returns the `scheduled_restart` that the new agent reports.
 async fn after_replacing(cluster: &Cluster, index: usize) -> Result<Value> {
     let member = cluster.member(index)?;
     member.signal_agent(Signal::SIGKILL)?;

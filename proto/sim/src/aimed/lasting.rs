@@ -86,7 +86,7 @@ fn copied(aim: &mut Aim<'_>) {
     aim.on(Kind::Cloned, aim.p, (500, 16_000));
 }
 
-/// The synchronous standby changes after the snapshot, and the leader is lost with etcd.
+/// The synchronous standby changes after a snapshot of etcd. Then the leader is lost while etcd is restored from it.
 fn older_sync_key(aim: &mut Aim<'_>) {
     aim.on(Kind::EtcdRestored, aim.p, (200, 12_000));
     aim.cut(Kind::CutPg, aim.p, aim.a, (500, 25_000));
@@ -102,14 +102,14 @@ fn standbys_restart(aim: &mut Aim<'_>) {
     aim.on(Kind::PgCrash, aim.b, (crash, 100));
 }
 
-/// The only standby cuts the leader off, and may not take over.
+/// The only standby disconnects from the isolated leader, but has the tag `nofailover`.
 fn barred_standby(aim: &mut Aim<'_>) {
     aim.on(Kind::NoFailover, aim.a, (200, 42_000));
     let gap = aim.ms(2_500, 4_000);
     aim.on(Kind::Isolate, aim.p, (1_000, gap));
 }
 
-/// The leader continues without etcd, and does not learn of the pause.
+/// A failover is requested in pause, while the leader continues without etcd and does not know of the pause.
 fn named_in_pause(aim: &mut Aim<'_>) {
     aim.on(Kind::CutEtcd, aim.p, (500, 20_000));
     aim.on(Kind::Pause, aim.p, (12_000, 9_000));

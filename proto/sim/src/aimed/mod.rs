@@ -80,15 +80,16 @@ fn frozen(aim: &mut Aim<'_>) {
     aim.on(Kind::AgentFreeze, aim.p, (from, 9_000));
 }
 
-/// The leader's loop hangs and sees no challenge, while its lease keeper continues to check the record for a while.
+/// The leader's main loop hangs, and misses a standby's challenge (a demand to prove that it is alive). Its lease
+/// renewal thread continues to check the lock for a while.
 fn unseen_challenge(aim: &mut Aim<'_>) {
     let (cut, hangs) = (aim.ms(200, 1_000), aim.ms(800, 1_400));
     aim.cut(Kind::CutAgents, aim.p, aim.a, (cut, 9_000));
     aim.on(Kind::LoopStall, aim.p, (hangs, 9_000));
 }
 
-/// The leader and one standby are isolated from etcd and from the second standby, so they miss that standby's
-/// challenge.
+/// The leader and one standby are isolated from etcd and from the second standby, so they miss that standby's demand
+/// that the leader renew its lock.
 fn two_against_one(aim: &mut Aim<'_>) {
     let span = (aim.ms(200, 10_000), 18_000);
     for node in [aim.p, aim.a] {
@@ -123,7 +124,7 @@ fn alone_after_recovery(aim: &mut Aim<'_>) {
     aim.on(Kind::GuardianKilled, aim.p, (crash, 1_000));
 }
 
-/// Only etcd is unreachable, and all members give the primary a failsafe grant.
+/// Only etcd is unreachable, and all members accept the primary's failsafe requests.
 fn etcd_alone(aim: &mut Aim<'_>) {
     let span = (aim.ms(300, 1_500), aim.ms(17_000, 25_000));
     aim.on(Kind::EtcdDown, 0, span);
@@ -139,8 +140,8 @@ fn late_claims(aim: &mut Aim<'_>) {
     aim.on_primary(Kind::AgentFreeze, (frozen, 6_000), 0);
 }
 
-/// One standby publishes a cut-off and withdraws it, because it reaches the primary again. The second standby has lost
-/// the primary by then, and publishes its cut-off at the same moment.
+/// One standby publishes a cut-off (it has disconnected from the primary), then reaches the primary again and withdraws
+/// it. At that moment the second standby, which has lost the primary, publishes its own cut-off.
 fn crossing(aim: &mut Aim<'_>) {
     let back = aim.ms(2_400, 2_800);
     let gone = back + aim.ms(150, 550);
@@ -154,8 +155,8 @@ fn crossing(aim: &mut Aim<'_>) {
     aim.slow_etcd(slow, most);
 }
 
-/// The first attempt to publish a cut-off is lost, and the second is delayed by seconds. The third succeeds, and the
-/// cut-off is withdrawn before the second attempt arrives.
+/// A standby's first attempt to publish its cut-off (its disconnection from the leader) is lost, and the second is
+/// delayed by seconds. The third succeeds, and the cut-off is withdrawn before the second attempt arrives.
 fn late_promise(aim: &mut Aim<'_>) {
     let back = aim.ms(2_450, 2_800);
     aim.on(Kind::AgentFreeze, aim.p, (100, back - 100));
@@ -165,7 +166,7 @@ fn late_promise(aim: &mut Aim<'_>) {
     aim.slow_etcd(slow, 2_499);
 }
 
-/// The standbys cut off an unreachable primary, which becomes reachable again a moment later.
+/// The standbys disconnect from an unreachable primary, which becomes reachable again a moment later.
 fn back_at_once(aim: &mut Aim<'_>) {
     aim.on(Kind::AgentFreeze, aim.p, (100, 9_000));
     let flap = aim.ms(1_700, 2_700);
@@ -206,7 +207,7 @@ fn heard_by_one(aim: &mut Aim<'_>) {
     aim.cut(Kind::CutAgents, aim.p, aim.b, (from, 28_000));
 }
 
-/// All members give a failsafe grant to a primary without etcd, and then lose contact with it.
+/// All members accept the failsafe request of a primary without etcd, and then lose contact with it.
 fn promised_and_gone(aim: &mut Aim<'_>) {
     let from = aim.ms(300, 2_000);
     aim.on(Kind::CutEtcd, aim.p, (from, 28_000));
@@ -256,8 +257,8 @@ fn slow_birth(aim: &mut Aim<'_>) {
     aim.slow_etcd((from, 8_000), most);
 }
 
-/// A standby's agent is restarted after its cut-off, and can reach the primary by then. The second standby cuts the
-/// primary off later.
+/// A standby disconnects from the primary for a failover. Its agent is then restarted, and can reach the primary again.
+/// The second standby disconnects later.
 fn restarted_voter(aim: &mut Aim<'_>) {
     aim.on(Kind::AgentFreeze, aim.p, (100, 10_000));
     let healed = aim.ms(2_300, 3_300);
@@ -314,8 +315,8 @@ fn restart_goes_on(aim: &mut Aim<'_>) {
     aim.on_primary(Kind::LoopStall, (hangs, 14_000), 0);
 }
 
-/// The primary's machine freezes while the standbys cut it off and one of them takes over. It resumes before its lease
-/// expires. etcd has been wiped meanwhile.
+/// The primary's machine freezes while the standbys disconnect from it and one of them takes over. It resumes before
+/// its lease expires. etcd has been wiped meanwhile.
 fn emptied_meanwhile(aim: &mut Aim<'_>) {
     let (from, lasts) = (aim.ms(200, 2_000), aim.ms(2_600, 5_000));
     aim.on(Kind::NodeFreeze, aim.p, (from, lasts));

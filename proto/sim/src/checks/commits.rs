@@ -63,11 +63,12 @@ impl World {
             seen >= Some(self.checks.highest_epoch)
         };
         if before.is_none() && !self.nodes.iter().all(knows) {
-            // The record was lost, and the members that know its epoch may be out of reach.
+            // The lease record was lost, so the epoch (leadership term) may go back: the members that know it may be
+            // unreachable.
             self.checks.highest_epoch =
                 self.checks.highest_epoch.min(now.epoch.0.saturating_sub(1));
         }
-        // A challenge or a release repeats the epoch of a restored record.
+        // After a restore of etcd, a write that does not change the leader keeps the restored, older epoch.
         let repeats = self.checks.restored && before.is_some_and(|b| b.epoch == now.epoch);
         if now.epoch.0 < self.checks.highest_epoch && !repeats && !self.checks.forgotten {
             let high = self.checks.highest_epoch;

@@ -22,7 +22,7 @@ pub struct Checks {
     /// without standbys.
     fenced: BTreeSet<u64>,
     highest_epoch: u64,
-    /// An operator has removed the lock of a running primary: the record and `/leader`, or an unreadable record.
+    /// An operator has removed the lock of a running primary: the lease record and `/leader`, or an unreadable record.
     pub lease_broken: bool,
     /// Until this time, lease violations are tolerated because of a current or recent pause.
     pub paused_until: T,
@@ -48,11 +48,11 @@ pub struct Checks {
     pub restored: bool,
     /// The last epoch before the restore.
     restored_after: u64,
-    /// A member could not know of the restore.
+    /// A member could not detect that etcd was restored from a snapshot.
     pub forgotten: bool,
     /// An operator has taken a member out of `/failsafe`.
     pub list_shrank: bool,
-    /// The primary that must outlast a full etcd.
+    /// The primary that must stay writable while etcd is out of space.
     pub spared: Option<usize>,
     /// The last commit, or the last moment at which none could be expected.
     pub writes_due_from: T,
@@ -114,7 +114,7 @@ impl World {
             })
     }
 
-    /// The agent runs again, and from now on has the same grace time as after a manual promotion that it has seen.
+    /// Called when the agent runs again. Its grace period for handling a manual promotion starts now.
     pub fn agent_is_back(&mut self, n: usize) {
         if self.nodes[n].pg.writable() && self.checks.by_hand.contains_key(&n) {
             self.checks.by_hand.insert(n, self.now);
@@ -136,8 +136,8 @@ impl World {
         unaware && (waited || !native)
     }
 
-    /// Called when an agent starts. While the record is unreadable only agents remember the epoch, so a restart loses
-    /// it.
+    /// Called when an agent starts. While the lease record is unreadable only agents remember the epoch, so a restart
+    /// loses it.
     pub fn agent_began(&mut self, n: usize) {
         self.agent_is_back(n);
         let past = self
@@ -160,8 +160,8 @@ impl World {
             .iter()
             .any(|key| self.store.get(key).is_some());
         let writable = self.nodes.iter().any(|node| node.pg.writable());
-        // `/leader` alone does not protect a primary from a clone of its machine, nor a primary that a restored etcd
-        // does not name.
+        // `/leader` alone is too weak a lock in two cases: the primary's machine was cloned, or etcd was restored and
+        // names another leader.
         let weak = self.checks.restored || self.nodes.iter().any(|node| node.is_copy);
         let lock = lock && !(weak && self.store.get("record").is_none());
         self.checks.lease_broken |= !lock && writable;
@@ -180,8 +180,8 @@ impl World {
             return;
         }
         if self.is_cut_off(n) {
-            // PostgreSQL comes up again within the lease of a primary that its standbys have cut off: it
-            // may serve stale reads until its deadline, and acknowledges nothing.
+            // The standbys have disconnected from this old primary, and it restarts within its lease. It may serve
+            // stale reads until the lease expires, but acknowledges no commit.
             self.trace.reach("old-primary-restarts");
             return;
         }
@@ -205,8 +205,8 @@ impl World {
         self.holds_everything(n);
     }
 
-    /// In pause a primary has no deadline, and without a record no member can tell whether `/leader` was released or
-    /// has expired.
+    /// In pause a primary has no deadline, and without a lease record no member can tell whether `/leader` was released
+    /// or has expired.
     fn is_paused_by_patronis_rules(&self, n: usize) -> bool {
         let guard = self.nodes[n].guard.as_ref();
         let native = self
@@ -215,8 +215,8 @@ impl World {
         self.paused() && !native && guard.is_none_or(|g| g.clock.armed().is_none())
     }
 
-    /// Whether the witness process of a dead guardian is killing PostgreSQL on a frozen machine. The killed processes
-    /// never run again.
+    /// Whether the guardian has died and its witness (a helper process) is killing PostgreSQL on a frozen machine. The
+    /// killed processes never run again.
     fn is_being_ended(&self, n: usize) -> bool {
         let node = &self.nodes[n];
         let dead = node.guard.as_ref().is_none_or(|guard| !guard.alive);
@@ -230,8 +230,9 @@ impl World {
         ours.is_some_and(|ours| ours.parse() != Ok(system))
     }
 
-    /// Whether a later epoch than this server's was won by cut-offs. No standby acknowledges this server's commits
-    /// then, even if the winner has released the lock long before this server's deadline.
+    /// Whether a later leader took over because enough standbys had disconnected from this server. No standby
+    /// acknowledges this server's commits then, even if the winner has released the lock long before this server's
+    /// deadline.
     fn is_cut_off(&self, n: usize) -> bool {
         // During fencing, and after the guardian has died, the server's processes still belong to the last epoch.
         let Some(epoch) = self.nodes[n].armed_last else {
@@ -254,7 +255,7 @@ impl World {
         let taken = self.branches[..ours]
             .iter()
             .any(|b| b.tli == number && made(b));
-        // The numbers are kept in etcd, under the name of the member.
+        // Timeline numbers are reserved in etcd by member name, so a lost etcd or a cloned member may reuse one.
         let lost = self.checks.restored || self.checks.wiped;
         let cloned = self.nodes.iter().any(|node| node.is_copy);
         if taken && self.checks.by_hand.is_empty() && !lost && !cloned {
@@ -286,7 +287,7 @@ impl World {
         }
     }
 
-    /// S2: a server commits only until its deadline plus the fencing time.
+    /// S2: a server commits only until its lease expires, plus the time that killing it may take.
     pub fn commit_is_guarded(&mut self, n: usize) {
         // An agent that finds a primary from a pause cannot know before it reaches etcd whether the pause has ended.
         let unaware = self.nodes[n].agent.as_ref().is_some_and(|a| {

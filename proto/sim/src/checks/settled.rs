@@ -49,7 +49,7 @@ impl World {
             }
         }
         let mut fences = self.store.snap.entries.iter();
-        // A restored etcd has cut-offs of past epochs that their members have withdrawn since.
+        // A restore of etcd may bring back withdrawn cut-off keys, in which standbys announced that they left a leader.
         if !self.checks.restored && fences.any(|(key, entry)| self.stands(key, entry)) {
             return Some("a promise stands in etcd".into());
         }

@@ -31,7 +31,8 @@ fn is_clear_cut(kind: Kind) -> bool {
 }
 
 impl World {
-    /// Called once a second while the faults last. `more`: what the plan adds to the time that a failover may take.
+    /// Fails the run if no commit has succeeded for too long. Called once a second while the faults last. `more` is
+    /// added to the time that a failover may take.
     pub fn expect_writes(&mut self, more: T) {
         let spared = self.checks.spared;
         if spared.is_some_and(|n| !self.nodes[n].pg.writable()) {
@@ -42,7 +43,8 @@ impl World {
             self.checks.writes_due_from = self.now;
         }
         let waited = self.now - self.checks.writes_due_from;
-        // A member that the record does not name also waits for as long as the other members may vouch for the leader.
+        // A member that the lease record does not list waits longer, because the listed members may extend the leader's
+        // lease by confirming its heartbeats.
         let unnamed = nanos(self.config.timing.loop_wait()) * 5 / 4;
         if waited > self.patience() + unnamed + more {
             let why = self.leader().err().unwrap_or_default();
@@ -50,7 +52,8 @@ impl World {
         }
     }
 
-    /// L5: the leader of a healthy cluster outlasts a full etcd that still commits checks, also if standbys are lost.
+    /// L5: notes which primary must stay writable while etcd is full, even if standbys are lost. That applies if the
+    /// cluster was healthy and etcd still accepts the leader's checks of its lock.
     pub fn watch_full_etcd(&mut self, fault: &Fault, n: usize, begins: bool) {
         let lost = matches!(fault.kind, Kind::PowerLoss | Kind::Shutdown);
         if fault.kind == Kind::EtcdFull && begins && self.hits.len() == 1 {

@@ -83,8 +83,8 @@ impl World {
         }
     }
 
-    /// The machine is cut off, and a copy of its disk starts under the same name at another address. The copy is removed
-    /// when the fault ends.
+    /// The machine is isolated, and a copy of its disk starts under the same name at another address. The copy is
+    /// removed when the fault ends.
     fn clone_machine(&mut self, n: usize, begins: bool) {
         self.cut(Plane::Etcd, n, ETCD, 0, begins);
         let copy = self.nodes.len() - usize::from(!begins);

@@ -1,4 +1,4 @@
-//! Failures that leave PostgreSQL running: a disk that hangs or is full, and a postmaster that is stopped.
+//! Failures that leave PostgreSQL running: a disk that hangs or is full, and a postmaster that is suspended.
 
 use super::super::postgres::Run;
 use super::super::world::World;

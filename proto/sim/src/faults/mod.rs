@@ -131,7 +131,7 @@ impl Fault {
             1 => rng.u64(1_500..5_000) * MS,
             _ => rng.u64(3_000..12_000) * MS,
         };
-        // These faults last no longer than an election in etcd.
+        // These two kinds of faults last no longer than an election in etcd.
         let lasts = match kind {
             Kind::EtcdLeaderChange | Kind::StaleReads => rng.u64(200..1_700) * MS,
             _ => lasts,

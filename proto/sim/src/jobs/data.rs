@@ -150,7 +150,8 @@ impl World {
         }
     }
 
-    /// Takes a base backup with the source's WAL up to now. The member keeps its own cut-off and failsafe grant.
+    /// Takes a base backup with the source's WAL up to now. The member keeps its own notes of which leader it has
+    /// disconnected from (cut-off) and of its last failsafe grant.
     pub fn copy_from(&mut self, n: usize, source: usize) {
         let theirs = self.nodes[source].disk.clone();
         let mine = &mut self.nodes[n].disk;

@@ -36,7 +36,7 @@ pub struct JobRun {
     pressed: u32,
     /// The time limit of the whole job.
     limit: T,
-    /// Whether the job was ordered while the guardian had a deadline.
+    /// Whether the job was ordered while the guardian had a deadline for killing PostgreSQL.
     bounded: bool,
 }
 

@@ -132,7 +132,7 @@ pub struct Disk {
     pub flush: u64,
     pub replay: u64,
     pub state: ControlState,
-    /// Where a standby is consistent after a crash: the end of the WAL of its last written page.
+    /// The minimum recovery point: the WAL position at which a standby is consistent after a crash.
     pub consistent: u64,
     /// The data directory was rewound while its source wrote, and is consistent only when it has streamed.
     pub lacks_wal: bool,

@@ -113,7 +113,7 @@ impl World {
         replays && !self.has(Mutation::LowerBoundTrusted)
     }
 
-    /// The WAL position that the queries for a cut-off return.
+    /// The WAL position that a standby reports when it disconnects from the leader for a failover.
     pub fn position(&self, n: usize) -> Lsn {
         proto::core::judge::lag::position(&self.sample(n))
     }

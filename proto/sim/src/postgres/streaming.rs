@@ -174,8 +174,8 @@ impl World {
         Some(at)
     }
 
-    /// The first report of a WAL receiver is how far it has replayed, on whatever timeline; its source takes that for
-    /// flushed until it has found that there is nothing to stream (`agent/tests/drivers/real_postgres/jobs.rs`).
+    /// A WAL receiver first reports its replay position, even from another timeline. The source treats that as the
+    /// flush position until it finds that there is nothing to stream (`agent/tests/drivers/real_postgres/jobs.rs`).
     fn says_more_than_is_there(&mut self, n: usize, source: usize) {
         let Some(names) = &self.nodes[source].pg.parsed else {
             return;

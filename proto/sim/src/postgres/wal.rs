@@ -4,8 +4,8 @@ use super::super::world::World;
 use proto::core::seen::DataDir;
 use proto::wal::{Lsn, Switch, Timeline, TimelineHistory};
 
-/// A stretch of WAL with one writer. A promotion begins a new one; so does, under the same number, a primary that
-/// continues writing where another has already written.
+/// A stretch of WAL with one writer. A promotion begins a new branch. A primary that writes where another has already
+/// written also begins one, with the same timeline number.
 #[derive(Clone, Debug)]
 pub struct Branch {
     pub tli: u32,

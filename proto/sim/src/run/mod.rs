@@ -21,7 +21,7 @@ pub struct Outcome {
     pub acks: u64,
     pub strict_acks: u64,
     pub time: T,
-    /// The primary at the end, its timeline, and the epoch of the record.
+    /// The primary at the end, its timeline, and the epoch of the lease record.
     pub leader: Option<usize>,
     pub timeline: u32,
     pub epoch: u64,
@@ -39,7 +39,7 @@ impl Outcome {
     }
 }
 
-/// A cache of healthy clusters, one for each shape.
+/// A cache of healthy clusters, one for each cluster configuration (`Shape`).
 #[derive(Default)]
 pub struct Nursery {
     healthy: BTreeMap<Shape, World>,
@@ -47,7 +47,7 @@ pub struct Nursery {
 }
 
 impl Nursery {
-    /// Creates clusters whose agents hold clients in these poolers.
+    /// Creates clusters whose agents pause these poolers during planned changes.
     pub fn with_poolers(poolers: Vec<Bouncer>) -> Self {
         Self {
             poolers,

@@ -23,7 +23,7 @@ pub struct Shape {
     pub wipe: bool,
     /// `primary_race_backoff` in seconds.
     pub backoff: u32,
-    /// The record is written only when a member challenges the leader, instead of continuously.
+    /// The leader rewrites its lease record only when a member demands proof that it is alive, instead of continuously.
     pub quiet: bool,
 }
 
@@ -65,7 +65,7 @@ impl Shape {
             "synchronous_mode_strict": self.strict,
             "synchronous_node_count": self.count,
             "primary_start_timeout": self.start_timeout,
-            // With a quiet record, `failsafe_mode` is left unset instead of false.
+            // With `quiet_lease`, `failsafe_mode` is left unset instead of false.
             "failsafe_mode": if self.failsafe || !self.quiet { json!(self.failsafe) } else { Value::Null },
             "primary_race_backoff": self.backoff,
             "postgresql": {"use_slots": false},
@@ -244,7 +244,7 @@ fn rules_out(one: Kind, other: Kind) -> bool {
         ),
         // `/sync` knows a member only by its name.
         Renamed => other == SyncMode,
-        // The operator's repair would be undone.
+        // The restore would undo the operator's repair of these faults.
         EtcdRestored => matches!(other, OtherSystem | RecordGarbled),
         EtcdLate => other == Profile,
         Cloned => matches!(other, FailsafeMode | Renamed),

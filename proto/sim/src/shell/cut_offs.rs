@@ -1,4 +1,5 @@
-//! Cut-offs: a standby records that it follows no earlier epoch, publishes that in etcd, and may withdraw it.
+//! Cut-offs: a standby disconnects from the old leader, records that on disk, publishes it in etcd, and may withdraw
+//! it.
 
 use super::super::clock::MS;
 use super::super::mutation::Mutation;
@@ -35,7 +36,8 @@ impl World {
         self.agent_after(n, wait, ToAgent::Cut { epoch: epoch.0 });
     }
 
-    /// The cut-off contains the end of the WAL, which is not known before it is replayed.
+    /// Completes a standby's disconnection from the leader. It reports the end of its WAL, which is known only after
+    /// replay.
     pub fn cut_done(&mut self, n: usize, epoch: u64) {
         if self.says_too_little(n) {
             if self.now >= self.agent(n).cut_since + PROMISE_LIMIT {

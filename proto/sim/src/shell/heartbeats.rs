@@ -11,7 +11,7 @@ use proto::lease::heartbeat::Listener;
 use proto::time::MonoTime;
 use std::time::Duration;
 
-/// A request to all other members of the record.
+/// A request to all other members that the lease record lists.
 #[derive(Clone, Debug)]
 pub struct Question {
     number: u64,

@@ -34,7 +34,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 const COMMIT_LIMIT: Duration = Duration::from_secs(2);
-/// How long the driver waits for a reload to be seen, and for the end of the WAL for a cut-off.
+/// How long the agent waits for a reload to take effect, and for a standby's final WAL position after a disconnection.
 const RELOAD_LIMIT: T = 2 * SEC;
 const PROMISE_LIMIT: T = 10 * SEC;
 /// More decisions in one second than this indicate a busy loop.
@@ -61,7 +61,7 @@ pub struct Agent {
     probe_at: T,
     /// The pending requests to etcd, with their numbers.
     pub pending: Vec<(u64, Sent)>,
-    // The watch.
+    // The state of the etcd watch.
     pub watched: Watch,
     trust: Trust,
     pub patience: Patience,
@@ -85,7 +85,7 @@ pub struct Agent {
     pub wanted: Option<WantedConf>,
     peers: Option<Asking>,
     failsafe: Option<Asking>,
-    /// When the stream was disconnected for a cut-off.
+    /// When the standby disconnected from the leader to prepare a failover.
     cut_since: T,
     config_seen: Option<(u64, Revision)>,
     rule: String,
@@ -306,7 +306,7 @@ impl World {
         }
     }
 
-    /// Passes information from the keeper's thread to the member loop, which processes it when it next runs.
+    /// Passes information from the lease renewal thread to the member loop, which processes it when it next runs.
     pub fn loop_fact(&mut self, n: usize, fact: impl FnOnce(&mut Agent)) {
         fact(self.agent(n));
         self.decide(n);

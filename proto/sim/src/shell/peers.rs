@@ -207,7 +207,7 @@ impl World {
         let inc = self.inc(n);
         let asking = self.asking(n, peers);
         let ask = asking.id;
-        // A former name of a member is listed, too. The response from its address has another name.
+        // The list may contain a member's former name. That request fails, because the response carries the new name.
         if peers.keys().any(|name| !self.names.contains(name)) {
             self.agent_after(n, MS / 10, ToAgent::FailsafeLimit { ask });
         }

@@ -111,7 +111,7 @@ impl World {
         }
     }
 
-    /// Applies the member's own commit to its view before the watch delivers it.
+    /// Applies the member's own commit to its cached copy of etcd's keys before the watch delivers it.
     pub fn fold_own(&mut self, n: usize, txn: &Txn, session: LeaseId, revision: Revision) {
         let now = self.local(n);
         let Self { nodes, reader, .. } = self;
@@ -179,7 +179,7 @@ impl World {
         }
     }
 
-    /// Sets the timer, unless it fires earlier anyway.
+    /// Schedules the next check of the etcd watch, unless an earlier one is scheduled.
     fn check_at(&mut self, n: usize, at: MonoTime) {
         let wait = self.nodes[n].clock.truth(at).saturating_sub(self.now);
         let timer = &mut self.agent(n).check_at;
@@ -268,7 +268,7 @@ impl World {
     }
 }
 
-/// Updates one key of the view from the snapshot, with the same result as a full read.
+/// Updates one key of the agent's parsed cluster state from the snapshot, with the same result as a full read.
 fn patch(agent: &mut Agent, suffix: &str, reader: &Reader) {
     let Some(view) = agent.o.dcs.view.as_mut() else {
         return;

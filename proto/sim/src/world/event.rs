@@ -175,8 +175,7 @@ pub enum ToAgent {
 }
 
 impl ToAgent {
-    /// Whether the event waits while the member loop hangs. The keeper of leases and the PostgreSQL driver run
-    /// independently.
+    /// Whether the event waits while the member loop hangs. Lease renewal and the PostgreSQL driver run independently.
     pub fn is_for_the_loop(&self) -> bool {
         match self {
             Self::Reply { keeper, .. } | Self::Timeout { keeper, .. } => !keeper,

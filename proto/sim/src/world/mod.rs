@@ -32,7 +32,7 @@ pub struct Node {
     pub frozen: u32,
     /// SIGSTOP of the agent.
     pub agent_frozen: u32,
-    /// The member loop hangs, the keeper's thread does not.
+    /// The agent's main loop hangs, while its lease renewal thread keeps running.
     pub stalled: u32,
     /// The incarnation of the agent, which changes with each restart.
     pub inc: u32,
@@ -142,7 +142,7 @@ pub struct World {
     pub snapshot: Option<Store>,
     pub reader: super::reader::Reader,
     pub branches: Vec<Branch>,
-    /// All members have one archive; the timelines whose history is in it.
+    /// Whether all members share a WAL archive, and the timelines whose history files are in it.
     pub archives: bool,
     pub archive: Vec<usize>,
     pub commits: Vec<Commit>,

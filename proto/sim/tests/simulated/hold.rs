@@ -1,4 +1,4 @@
-//! Clients are held in the poolers during planned changes, and no fault leaves a pooler paused.
+//! The poolers are paused during planned changes, and no fault leaves a pooler paused.
 
 use super::scenarios::{on_primary, shape};
 use sim::clock::{MS, SEC};
@@ -74,7 +74,8 @@ fn no_pooler_stays_paused_whenever_the_pausing_member_fails() {
     let mut left_to_others = 0;
     for change in PLANNED {
         for failure in [AgentCrash, AgentFreeze, PowerLoss, CutClient, EtcdDown] {
-            // Small intervals while the hold is prepared, larger ones during the change.
+            // Inject the fault at short intervals while the poolers are being paused, and at longer ones during the
+            // change.
             for at in (0..160).step_by(8).chain((160..900).step_by(120)) {
                 let fault = Fault {
                     node: nursery.primary(&quorum()),

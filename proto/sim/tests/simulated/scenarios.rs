@@ -223,7 +223,7 @@ fn epochs_keep_increasing_after_the_record_or_all_of_etcd_is_lost() {
     }
 }
 
-/// A source that refuses does so within a millisecond, so the attempts need a pause between them.
+/// A rewind from a source that refuses connections fails within a millisecond, so retries need a delay.
 #[test]
 fn a_failed_rewind_is_retried_after_a_delay() {
     let (primary, _) = roles(&shape());
@@ -256,7 +256,7 @@ fn a_primary_that_crashes_while_a_switchover_is_prepared_recovers() {
     });
 }
 
-/// The restarted agent must adopt the record, or it would stop PostgreSQL when the pause ends.
+/// The restarted agent must adopt the lease record, or it would stop PostgreSQL when the pause ends.
 #[test]
 fn an_agent_restarted_in_pause_remains_the_leader_when_the_pause_ends() {
     let pause = on_primary(Kind::Pause, 2 * SEC, 12 * SEC);
@@ -310,7 +310,8 @@ fn the_candidate_of_a_switchover_needs_votes_when_the_leader_is_gone() {
     }
 }
 
-/// The grant is on disk, so it outlives the agent that gave it.
+/// A failsafe grant (the member will not take over for a time) is stored on disk, so it survives a restart of the
+/// agent.
 #[test]
 fn a_restarted_agent_does_not_take_over_while_its_failsafe_grant_may_be_valid() {
     let failsafe = Shape {
@@ -380,7 +381,7 @@ fn clients_are_held_back_from_the_beginning_of_a_crash_recovery() {
     }
 }
 
-/// The member that has handed over must keep its vote while it rejoins, or more votes are needed than there are voters.
+/// The old leader must still count towards the failover quorum while it rejoins, or that quorum could not be reached.
 /// In mode `on`, as in Patroni, no member may lead before the first standby is in `/sync` again.
 #[test]
 fn a_leader_lost_soon_after_a_switchover_is_replaced() {

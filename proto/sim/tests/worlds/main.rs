@@ -16,8 +16,7 @@ use worlds::real_etcd::{self, Cluster};
 use worlds::simulated::Pair;
 use worlds::{Script, Seen, play};
 
-/// The number of seeds within which the simulator must give every expected response, and of seeds in which it must give
-/// no other.
+/// How many seeds are tried: to get every expected response from the simulator, and to check that it gives no other.
 const SEEDS: u64 = 400;
 const FEWEST: u64 = 50;
 

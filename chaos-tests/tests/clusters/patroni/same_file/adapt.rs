@@ -255,7 +255,7 @@ fn without_missing_libraries(line: &str) -> String {
         return line.to_owned();
     };
     let Some(names) = names.strip_prefix(": ") else {
-        // This is an argument of initdb.
+        // The line passes the setting as an argument of initdb. Drop it.
         return String::new();
     };
     let names = names.trim_matches(['\'', '"']).split(',').map(str::trim);

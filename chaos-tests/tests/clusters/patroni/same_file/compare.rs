@@ -59,7 +59,7 @@ fn failsafe_by_default(item: &str, theirs: &str, ours: &Seen) -> Option<&'static
     meant.then_some("failsafe mode is on unless the owner says otherwise")
 }
 
-/// Why both control tools say the same in different words. Their exit codes are compared, too.
+/// The explanation if the control tools' outputs differ only in wording. Their exit codes are compared, too.
 fn in_other_words(place: &str, theirs: &str, ours: &str) -> Option<&'static str> {
     if !place.starts_with("control tool") {
         return None;
@@ -73,7 +73,7 @@ fn in_other_words(place: &str, theirs: &str, ours: &str) -> Option<&'static str>
     refused.then_some("both cannot connect, and tell it as their libraries do")
 }
 
-/// Words in the calls of scripts that mean the same: Patroni's or ours, and why they differ.
+/// Equivalent script arguments that Patroni and garden-agent spell differently, each with the reason.
 const SAME_WORDS: [(&str, &str, &str); 2] = [
     (
         "host=/var/run/postgresql ",

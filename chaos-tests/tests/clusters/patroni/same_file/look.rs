@@ -148,8 +148,7 @@ pub fn calls(machine: &Machine, found: &mut Look) {
     }
 }
 
-/// A word without the number of a WAL file, which depends on timing: what is left is `<wal>`, `<wal>.backup` or
-/// `<wal>.partial`.
+/// Replaces a WAL file name, which depends on timing, with `<wal>`. The suffixes `.backup` and `.partial` stay.
 fn without_position(word: &str) -> String {
     let (_, name) = word.rsplit_once('/').unwrap_or(("", word));
     let number = name.get(..24);

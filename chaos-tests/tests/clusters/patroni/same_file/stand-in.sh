@@ -1,6 +1,6 @@
 #!/bin/bash
-# Stands for every script and tool that a configuration file names: writes down how it was called, and does what such a
-# program is there for. `@ROOT@` is the root directory of the machine.
+# A substitute for every script and tool that a configuration file names. It logs its arguments, and imitates the
+# program. `@ROOT@` is the root directory of the machine.
 root=@ROOT@
 {
     printf '%s' "${0#"$root"}"

@@ -210,7 +210,7 @@ async fn power_cut(stage: &Stage, before: &Settled, seen: &mut Seen) -> Result<(
     Ok(())
 }
 
-/// The WAL receivers are stopped while the leader writes, and then the leader is lost. Only an operator may decide to
+/// The WAL receivers are suspended while the leader writes, and then the leader is lost. Only an operator may decide to
 /// lose these rows.
 async fn failover_of_a_late_one(stage: &Stage, before: &Settled, seen: &mut Seen) -> Result<()> {
     let (a, b) = standbys(before)?;

@@ -66,7 +66,7 @@ fn name(index: usize) -> String {
     format!("node{}", index + 1)
 }
 
-/// The third member.
+/// The standby other than `taken`.
 fn third(before: &Settled, taken: usize) -> Result<usize> {
     let mut others = before.replicas.iter().filter(|one| **one != taken);
     others.next().copied().context("another standby")

@@ -46,7 +46,7 @@ fn at_node(model: &Challenge, state: &mut State, action: Act) {
             restart(model, state, n, released);
         }
         Act::Question(n) => state.node(n).asked = Some((0, 0)),
-        // A member that vouches for the leader stores nothing.
+        // A member that vouches (confirms that it has seen no newer lease record) stores nothing.
         Act::Agree(n, peer) if model.vouched > 0 => {
             let asked = &mut state.node(n).asked;
             *asked = asked.map(|(age, yes)| (age, yes | 1 << peer));
@@ -122,8 +122,8 @@ fn pass(model: &Challenge, state: &mut State, by: impl Fn(u8) -> u8) {
     }
 }
 
-/// A member reads the record. If the record names it, it is the leader: with the deadline that the guardian has saved,
-/// or without a deadline until it renews the record.
+/// A member reads the lease record, and leads if the record names it. It uses the deadline that its guardian has saved.
+/// Without a saved deadline it has none until it renews the record.
 fn observe(state: &mut State, n: u8) {
     let ours = state.owner == n && state.form != Form::Released;
     let node = state.node(n);
@@ -193,7 +193,7 @@ fn requests(node: &mut Node) -> impl Iterator<Item = &mut Sent> {
     under_way.into_iter().chain(node.stray.as_mut())
 }
 
-/// The record has a new revision.
+/// Updates the state after a write of the lease record.
 fn record_written(state: &mut State, owner: u8, form: Form) {
     (state.owner, state.form) = (owner, form);
     for node in &mut state.nodes {
@@ -266,7 +266,7 @@ fn answer(model: &Challenge, state: &mut State, n: u8) {
             node.stood = node.stood.max(Some(if early { age } else { 0 }));
         }
         Way::Refused(Ask::Check | Ask::Renew(_)) if node.hold.is_some() => {
-            // A refused transaction returns the current record.
+            // A refused transaction returns the current lease record.
             node.hold = ours.then_some(Hold {
                 current: true,
                 reach: 0,
@@ -277,7 +277,8 @@ fn answer(model: &Challenge, state: &mut State, n: u8) {
     }
 }
 
-/// Updates for how long checks may extend the lease, after a confirmed renewal or takeover.
+/// After a confirmed renewal or takeover, computes for how long checks of the unchanged lease record may extend the
+/// lease.
 fn renewed(model: &Challenge, form: Form, age: u8, current: bool) -> Hold {
     let quiet = form == Form::Quiet || model.is(Mutation::CheckOfVisible);
     let vouched = model.vouched.saturating_sub(age);
@@ -331,7 +332,7 @@ pub fn settle(model: &Challenge, state: &mut State) {
         let overwrites =
             model.is(Mutation::RenewalOverwrites) || model.is(Mutation::ClaimWithoutRecord);
         if let Some(stray) = node.stray {
-            // An abandoned request matters only if it can still change the record.
+            // An abandoned request matters only if it can still change the lease record.
             if stray.ask == Ask::Check || !(stray.record || overwrites) {
                 node.stray = None;
             }
@@ -365,7 +366,7 @@ pub fn settle(model: &Challenge, state: &mut State) {
             node.ahead |= node.hold.is_some() || (node.stood.is_some() && form != Form::Quiet);
         }
         if form == Form::Quiet && !model.beside() {
-            // No member takes over this record merely because it is unchanged.
+            // The age of this record does not matter: no member takes it over merely because it is unchanged.
             node.stood = None;
         }
         if epoch > 1 && owner != n {

@@ -64,12 +64,12 @@ pub const F: i8 = 1;
 #[derive(Clone, Debug)]
 pub struct Challenge {
     pub nodes: u8,
-    /// The length of the lease after a check or a renewal.
+    /// The length of the lease after the leader has checked or rewritten its lease record in etcd.
     pub lease: u8,
-    /// The takeover wait: how long a challenge must be unanswered before the record may be taken.
+    /// How long a candidate waits before it takes over, after it has challenged the leader to renew its lease record.
     pub wait: u8,
-    /// How long a quiet record must be unchanged before a member may take it without a challenge. Zero disables such
-    /// takeovers, for models without the released version.
+    /// How long a quiet lease record (renewed only on demand) must be unchanged before a member may take it without
+    /// demanding a renewal. Zero disables such takeovers, for models without the released version.
     pub still: u8,
     /// How often a clock may run a tick slow or fast, all clocks together.
     pub slips: u8,
@@ -79,15 +79,16 @@ pub struct Challenge {
     pub restarts: u8,
     /// Whether a leader may request failsafe grants.
     pub promises: bool,
-    /// For how long after a check the other members may vouch for the leader.
+    /// For how long after a check in etcd the leader may extend its lease through the other members' confirmations
+    /// alone.
     pub vouched: u8,
-    /// The second member is not in the record. The third one vouches, and never sees anything.
+    /// The lease record does not list the second member. The third always confirms the leader, and never reads etcd.
     pub newcomer: bool,
     pub mutation: Option<Mutation>,
 }
 
 impl Challenge {
-    /// All members support challenges, and clocks drift.
+    /// All members run the current version, and clocks drift.
     pub fn drifting() -> Self {
         Self {
             nodes: 2,
@@ -156,7 +157,7 @@ impl Challenge {
         }
     }
 
-    /// The other member vouches for the leader.
+    /// The leader extends its lease through the other member's confirmations, without etcd.
     pub fn vouching() -> Self {
         Self {
             vouched: 6,
@@ -164,7 +165,7 @@ impl Challenge {
         }
     }
 
-    /// A member vouches for the leader, and another one, which the leader does not know of, takes over.
+    /// One member's confirmations extend the leader's lease, while a member that the leader does not know takes over.
     pub fn vouching_beside() -> Self {
         Self {
             vouched: 3,
@@ -186,13 +187,13 @@ impl Challenge {
         self.mutation == Some(mutation)
     }
 
-    /// The takeover wait that candidates apply.
+    /// How many ticks a candidate waits for the leader's renewal before it takes over.
     fn waits(&self) -> u8 {
         self.wait - u8::from(self.is(Mutation::WaitEqualsBound))
     }
 
-    /// How long after a renewal of a quiet record a lease may last: `still`, minus the fencing time and the clock
-    /// drift.
+    /// How long after a renewal of a quiet record (one that is seldom rewritten) a lease may last: `still`, minus the
+    /// fencing time and the clock drift.
     fn reach(&self) -> u8 {
         match self.still {
             0 => self.lease,
@@ -200,7 +201,7 @@ impl Challenge {
         }
     }
 
-    /// How long a record of this form must be unchanged before a takeover.
+    /// How long a lease record of this form must be unchanged before a takeover.
     fn stands(&self, form: Form) -> u8 {
         match form {
             Form::Quiet if !self.is(Mutation::QuietStandsShort) => self.still,
@@ -231,35 +232,37 @@ impl Challenge {
 /// The form of `/record`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Form {
-    /// The leader responds to challenges, and seldom writes the record.
+    /// The leader seldom rewrites the lease record, except when a member demands it (a challenge).
     Quiet,
-    /// A quiet record that a member has challenged.
+    /// A member has demanded that the leader prove that it is alive by rewriting the lease record.
     Challenged,
-    /// The leader renews the record continuously. A member that sees it unchanged for the takeover wait may take it.
+    /// The leader renews the lease record continuously. A member that sees it unchanged for the takeover wait may take
+    /// it.
     Visible,
-    /// The leader has released the record.
+    /// The leader has released the lease record.
     Released,
 }
 
 /// Leadership as an agent knows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Hold {
-    /// The record is still at the revision that the agent knows.
+    /// The lease record is still at the revision that the agent knows.
     current: bool,
-    /// The remaining ticks in which checks extend the lease, counted from the last confirmed renewal of a quiet record.
+    /// The remaining ticks in which the leader may extend its lease by checking the lease record instead of rewriting
+    /// it.
     reach: u8,
-    /// The remaining ticks in which the other members may be asked to vouch.
+    /// The remaining ticks in which the other members' confirmations may extend the lease instead of a check in etcd.
     vouched: u8,
 }
 
 /// What a request is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Ask {
-    /// Checks that the record is still at the known revision.
+    /// Checks that the lease record is still at the known revision.
     Check,
     Renew(Form),
     Challenge,
-    /// Takes over a record that has been unchanged for long enough.
+    /// Takes over a lease record that has been unchanged for long enough.
     Claim(Form),
     Release,
 }
@@ -268,7 +271,7 @@ pub enum Ask {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Sent {
     ask: Ask,
-    /// Whether the record is still at the revision that the request compares.
+    /// Whether the lease record is still at the revision that the request compares.
     record: bool,
 }
 
@@ -277,14 +280,14 @@ pub enum Way {
     Idle,
     /// In flight, with its age.
     Sent(Sent, u8),
-    /// Committed, with the request's age and whether the record is unchanged since then.
+    /// Committed, with the request's age and whether the lease record is unchanged since then.
     Committed(Ask, u8, bool),
     Refused(Ask),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Node {
-    /// The member runs the released version, which does not support challenges.
+    /// The member runs the released version, which cannot demand or answer a renewal of the lease (a challenge).
     released: bool,
     /// Its PostgreSQL may commit.
     writable: bool,
@@ -296,7 +299,7 @@ pub struct Node {
     way: Way,
     /// An abandoned request that may still be committed.
     stray: Option<Sent>,
-    /// For how long the member has seen the record unchanged.
+    /// For how long the member has seen the lease record unchanged.
     stood: Option<u8>,
     /// The remaining ticks of the member's failsafe grant, during which it does not take over.
     promised: u8,
@@ -321,12 +324,12 @@ pub struct State {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Seen {
     Nothing,
-    /// A challenge was answered by a renewal.
+    /// The leader renewed its lease record after a member had demanded that.
     Answered,
-    /// The record was taken over after a challenge, or because it was unchanged.
+    /// The lease record was taken over: after an unanswered demand to renew it, or because it was unchanged.
     Challenged,
     StoodStill,
-    /// All other members have given the leader a failsafe grant, or vouched for it.
+    /// All other members have agreed to extend the leader's lease, in failsafe mode or instead of a check in etcd.
     Agreed,
 }
 
@@ -359,7 +362,7 @@ pub enum Act {
     Agreed(u8),
 }
 
-/// `a` leads, and has just renewed.
+/// The initial state: member `a` leads, and has just renewed its lease.
 fn beginning(model: &Challenge) -> State {
     let node = |n: u8| Node {
         released: model.released & (1 << n) != 0,

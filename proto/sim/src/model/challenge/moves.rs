@@ -84,7 +84,7 @@ fn asks(model: &Challenge, state: &State, n: u8) -> Vec<Ask> {
     asks
 }
 
-/// Whether this member may take over the record.
+/// Whether this member may take over the lease record.
 fn may_claim(model: &Challenge, state: &State, n: u8) -> bool {
     let node = &state.nodes[usize::from(n)];
     if node.promised > 0 && !model.is(Mutation::PromiseForgotten) {
@@ -114,7 +114,8 @@ fn promises(model: &Challenge, state: &State, n: u8, actions: &mut Vec<Act>) {
     }
 }
 
-/// The first leader asks the others to vouch, in the place of a check.
+/// The actions by which the first leader extends its lease through the members' confirmations instead of a check in
+/// etcd.
 fn vouching(model: &Challenge, state: &State, actions: &mut Vec<Act>) {
     let [leader, other, _] = &state.nodes;
     let Some(hold) = leader.hold.filter(|_| leader.way == Way::Idle) else {

@@ -27,7 +27,8 @@ pub const NOW: MonoTime = MonoTime(1_000_000_000_000_000);
 
 const NAMES: [&str; 4] = ["a", "b", "c", "d"];
 
-/// Whether the real rule passes a deadline in `left` ticks on to a guardian whose current deadline is `armed`.
+/// Whether the production code would send the guardian a new deadline, `left` ticks from now. `armed` is its current
+/// one.
 pub fn extends(armed: Option<(u8, i8)>, epoch: u8, left: u8) -> bool {
     let real = |(epoch, left): (u8, i8)| proto::core::seen::Armed {
         epoch: Epoch(epoch.into()),
@@ -152,7 +153,7 @@ impl At {
     }
 }
 
-/// `/record`, lengths in ticks.
+/// The lease record (`/record`), with its durations in ticks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Rec {
     pub epoch: u8,
@@ -220,7 +221,7 @@ pub struct SyncKey {
     pub quorum: u8,
 }
 
-/// `/fence/<member>`.
+/// `/fence/<member>`, in which a standby announces that it has disconnected from the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Promise {
     pub epoch: u8,

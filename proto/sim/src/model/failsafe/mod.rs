@@ -69,7 +69,8 @@ pub struct Failsafe {
     pub listed: u8,
     /// Whether the leader lock is the lease record instead of `/leader`.
     pub native: bool,
-    /// `failsafe_mode` is in the configuration; otherwise a quiet record switches it on.
+    /// Whether `failsafe_mode` is set explicitly. If not, it is implied by a quiet lease record (renewed only on
+    /// demand).
     pub chosen: bool,
     /// How often a member loses etcd.
     pub cuts: u8,
@@ -102,7 +103,7 @@ impl Failsafe {
         }
     }
 
-    /// The leader lock is a quiet record, and `failsafe_mode` is not set.
+    /// The leader lock is a lease record that is renewed only on demand, and `failsafe_mode` is not set.
     pub fn quiet() -> Self {
         Self {
             chosen: false,
@@ -155,11 +156,11 @@ pub struct Node {
     guard: u8,
     /// While the member cannot reach etcd: the contents that it last saw.
     cut: Option<Store>,
-    /// For how long the record has been seen unchanged.
+    /// For how long the lease record has been seen unchanged.
     seen: u8,
     /// Age of the last confirmed keepalive.
     session: u8,
-    /// Epoch of the record that it holds, and age of the renewal.
+    /// The epoch of the lease record that the member holds, and the age of its last renewal.
     hold: Option<(u8, u8)>,
     /// Age of the member's last failsafe grant.
     promised: Option<u8>,
@@ -169,7 +170,7 @@ pub struct Node {
     agreed: Option<u8>,
     /// Age of the pending failsafe request, and which members have granted it.
     asked: Option<(u8, u8)>,
-    /// A claim under way, and its age.
+    /// A pending transaction that takes the leader lock, and its age.
     claim: Option<(Sent, u8)>,
 }
 
@@ -203,7 +204,7 @@ pub enum Act {
     Restart(u8),
 }
 
-/// The first member leads, and has just renewed.
+/// The initial state: the first member leads, and has just renewed its lease.
 fn beginning(model: &Failsafe) -> State {
     let mut store = Store::default();
     store.put(At::Leader, Val::Name(0), 1);

@@ -131,7 +131,7 @@ fn pass(state: &mut State) {
         if let Some((_, age)) = &mut node.claim {
             *age = older(*age);
         }
-        // The deadline lies in this tick, and so does the fencing.
+        // A server is fenced in the same tick in which its deadline passes.
         node.guard = node.guard.saturating_sub(1);
         node.writable &= node.guard > 0;
     }

@@ -73,7 +73,8 @@ fn view(model: &Failsafe, n: u8, node: &Node, store: &Store) -> ClusterView {
     let mut view = node.cut.as_ref().unwrap_or(store).view();
     view.initialize = Some(Initialize::System(SYSTEM));
     if let Some(entry) = view.record.as_mut().filter(|_| !model.chosen) {
-        // The leader wrote a quiet record with a long takeover wait, and a member has challenged it since.
+        // The leader wrote a lease record with a long takeover wait, and a member has since demanded a renewal (a
+        // challenge).
         let record = &mut entry.record;
         record.challenge_ms = Some(record.w_ms);
         if record.owner == name(n) {
@@ -195,7 +196,7 @@ pub fn tenure(model: &Failsafe, state: &State, n: u8) -> Option<u8> {
     })
 }
 
-/// The claim that the member would send now, if any.
+/// The transaction with which the member would now take the leader lock, if any.
 pub fn claim(model: &Failsafe, state: &State, n: u8) -> Option<Sent> {
     let node = &state.nodes[usize::from(n)];
     memo(&CLAIMS, (n, node.clone(), state.store), || {
@@ -229,7 +230,8 @@ pub fn claim(model: &Failsafe, state: &State, n: u8) -> Option<Sent> {
     })
 }
 
-/// The age of the request from which the failsafe grants count, after the responses to this request have arrived.
+/// Passes the result of a failsafe request to the production rules. Returns the age of the last request that all
+/// members have granted.
 pub fn agreed(model: &Failsafe, state: &State, n: u8, asked: u8, all: bool) -> Option<u8> {
     let node = &state.nodes[usize::from(n)];
     let question = (n, node.clone(), state.store);
@@ -251,7 +253,7 @@ pub fn agreed(model: &Failsafe, state: &State, n: u8, asked: u8, all: bool) -> O
     })
 }
 
-/// Whether the member gives a failsafe grant.
+/// Whether member `n` accepts the failsafe request of `caller`.
 pub fn promises(model: &Failsafe, state: &State, n: u8, caller: u8) -> bool {
     let node = &state.nodes[usize::from(n)];
     let question = (n, node.clone(), state.store);

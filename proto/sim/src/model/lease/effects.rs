@@ -206,7 +206,7 @@ fn commit(state: &mut State, sent: &Sent) -> bool {
     true
 }
 
-/// The agent sees the record as it is now.
+/// Lets agent `n` read the current lease record (the leader lock) from etcd.
 fn observe(model: &Lease, state: &mut State, n: u8) {
     let record = state.record();
     let node = &mut state.nodes[usize::from(n)];
@@ -306,7 +306,7 @@ fn answer(model: &Lease, state: &mut State, n: u8) {
             earned(model, node);
         }
         (Way::Refused(Ask::Claim(..)), _) => {
-            // The read after a refusal may show an earlier attempt.
+            // The read after a refused claim may show that an earlier attempt was committed.
             observe(model, state, n);
             state.nodes[usize::from(n)].claimed = None;
         }
@@ -332,7 +332,7 @@ fn earned(model: &Lease, node: &mut Node) {
 fn arm(node: &mut Node) {
     let Some(hold) = node.hold else { return };
     let left = rules::left(&hold);
-    // The member loop sets the first deadline of an epoch, and the keeper the later ones.
+    // The agent's main loop sets the first deadline of a leadership term, and its lease renewal thread the later ones.
     let first = node
         .guard
         .armed
@@ -369,7 +369,7 @@ fn restart(model: &Lease, node: &mut Node, n: u8, record: Rec) {
     }
 }
 
-/// Normalizes a state: rebases the record's counter, and drops everything that can no longer have an effect.
+/// Normalizes a state: rebases the lease record's counter, and drops everything that can no longer have an effect.
 pub fn settle(state: &mut State) {
     let mut record = state.record();
     let shift = |seq: u8| seq + SEQ - record.seq;

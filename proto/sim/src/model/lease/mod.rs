@@ -35,7 +35,7 @@ pub struct Lease {
     pub slips: u8,
     /// How many restarts and freezes.
     pub faults: u8,
-    /// The last epoch.
+    /// The highest epoch (term of leadership) that the search reaches.
     pub epochs: u8,
     /// The lease and the takeover wait that any member may have read from a changed configuration, at any time.
     pub change: Option<(u8, u8)>,
@@ -172,7 +172,7 @@ pub struct Hold {
     seq: u8,
     /// The length of the lease from the last confirmed renewal.
     l: u8,
-    /// The lease and the takeover wait of the record as last known.
+    /// The lease length and the takeover wait in the last lease record that the agent knows.
     base: (u8, u8),
     /// Ticks until the latest deadline of any renewal.
     far: u8,
@@ -180,7 +180,7 @@ pub struct Hold {
     sent: u8,
     /// Age of the first attempt of the pending renewal, capped at the lease.
     first: Option<u8>,
-    /// The record is still as this agent knows it.
+    /// The lease record is still as this agent knows it.
     current: bool,
     settled: bool,
 }
@@ -190,7 +190,8 @@ pub struct Hold {
 pub enum Ask {
     /// A renewal; `true` if it uses the changed configuration.
     Renew(bool),
-    /// A claim: its epoch, its age (capped at the lease), and whether it uses the changed configuration.
+    /// An attempt to take the leader lock: its epoch, its age (capped at the lease), and whether it uses the changed
+    /// configuration.
     Claim(u8, u8, bool),
     Release,
 }
@@ -200,7 +201,7 @@ pub enum Way {
     Idle,
     Sent(Ask, Sent),
     Refused(Ask),
-    /// Committed; and whether the record is still what it wrote.
+    /// The request was committed. The flag says whether the lease record is unchanged since then.
     Committed(Ask, bool),
 }
 
@@ -210,7 +211,7 @@ pub struct Guard {
     armed: Option<(u8, i8)>,
     /// The length of the lease that the guardian has saved for a restarted agent.
     keeps: Option<u8>,
-    /// Identifies the guardian process. The record stores this as its session.
+    /// Identifies the guardian process. The lease record stores this as its session.
     life: u8,
     frozen: bool,
 }
@@ -222,9 +223,9 @@ pub struct Node {
     way: Way,
     /// A request without a response that may still be committed.
     stray: Option<Sent>,
-    /// A claim without a response: epoch, and age of the first attempt, capped at the lease.
+    /// An unanswered attempt to take the leader lock: its epoch, and the age of the first attempt, capped at the lease.
     claimed: Option<(u8, u8)>,
-    /// For how long the present revision of the record has been seen, capped at the takeover wait.
+    /// For how long the present revision of the lease record has been seen, capped at the takeover wait.
     seen: Option<u8>,
     /// The member is stepping down, and renews or starts nothing until it no longer leads.
     stepping_down: bool,
@@ -281,7 +282,8 @@ pub enum Act {
     ThawNode(u8),
 }
 
-/// `a` leads in epoch 1 and has just renewed; the others have just seen it.
+/// The initial state: member `a` leads in epoch 1 and has just renewed its lease. The others have just seen the
+/// renewal.
 fn beginning(model: &Lease) -> State {
     let guard = Guard {
         armed: None,
@@ -339,7 +341,7 @@ fn beginning(model: &Lease) -> State {
     }
 }
 
-/// The counter of the record in every state: only differences to it count.
+/// Every state is normalized to this sequence number of the lease record, because only differences matter.
 const SEQ: u8 = 10;
 
 impl Model for Lease {

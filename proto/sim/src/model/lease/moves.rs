@@ -81,7 +81,8 @@ fn agent(model: &Lease, state: &State, n: u8, actions: &mut Vec<Act>) {
     }
 }
 
-/// `lead/mod.rs`: the lock is ours, and the guardian has confirmed a deadline of this tenure.
+/// Whether the member may promote, as in `lead/mod.rs`: it holds the lock, and the guardian has confirmed a deadline
+/// for this term of leadership.
 fn may_promote(model: &Lease, state: &State, n: u8) -> bool {
     let node = &state.nodes[usize::from(n)];
     let Some(hold) = node.hold else { return false };

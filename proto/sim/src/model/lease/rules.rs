@@ -98,8 +98,8 @@ fn ask(model: &Lease, n: u8, node: &Node, store: &Store) -> Judged {
     }
 }
 
-/// Whether the agent may act as the holder. As the worst case, it still has the view from the moment at which it last
-/// knew the record to be its own.
+/// Whether the agent may act as the lock holder. As the worst case, it has not read etcd since it last saw that it
+/// owned the lock.
 pub fn is_mine(model: &Lease, state: &State, n: u8) -> bool {
     let node = &state.nodes[usize::from(n)];
     let Some(hold) = node.hold else { return false };
@@ -119,13 +119,13 @@ pub fn is_mine(model: &Lease, state: &State, n: u8) -> bool {
     judge(model, n, node, &then) == Judged::Mine
 }
 
-/// Whether the record, as it is now, may be taken.
+/// Whether the lease record, as it is now, may be taken.
 pub fn is_free(model: &Lease, state: &State, n: u8) -> bool {
     let node = &state.nodes[usize::from(n)];
     node.seen.is_some() && judge(model, n, node, &state.store) == Judged::Free
 }
 
-/// The transaction that takes the record, and its epoch.
+/// The transaction that takes the lease record, and its epoch.
 pub fn claim(model: &Lease, state: &State, n: u8) -> (u8, Sent) {
     let node = &state.nodes[usize::from(n)];
     let highest = node.guard.armed.map_or(0, |(epoch, _)| epoch);
@@ -153,7 +153,7 @@ fn record_alone(mut sent: Sent) -> Sent {
     sent
 }
 
-/// The transaction that gives the record up, if it is ours.
+/// The transaction that gives the lease record up, if it is ours.
 pub fn release(model: &Lease, state: &State, n: u8) -> Option<Sent> {
     let record = state.record();
     let ours = record.owner == n && record.state == super::HELD;
@@ -179,7 +179,7 @@ fn terms(model: &Lease, changed: bool, hold: &Hold) -> Terms {
     }
 }
 
-/// The real renewal in the state that `hold` describes.
+/// Builds the production `Renewal` from the model's leadership state `hold`.
 fn renewal(n: u8, hold: &Hold) -> Renewal {
     let base = |seq: u8| Rec {
         epoch: hold.epoch,
@@ -263,7 +263,8 @@ pub fn renewed(model: &Lease, n: u8, changed: bool, hold: &mut Hold, current: bo
     });
 }
 
-/// Whether a refused renewal counts after all, given the current record. `None` if the member has lost the record.
+/// Whether a renewal that etcd refused still extends the lease, judged by the current lease record. `None` if the
+/// member has lost the lock.
 pub fn resolve(model: &Lease, n: u8, hold: &mut Hold, record: Rec) -> Option<bool> {
     let question = (n, *hold, record);
     let (counts, found) = memo(&RESOLVED, question, || {

@@ -301,7 +301,7 @@ fn beat(model: &Switch, state: &mut State, n: u8) {
     let node = &mut state.nodes[usize::from(n)];
     node.session = kept;
     if let (true, true, Judged::Mine { epoch, .. }) = (ours, leads, judged)
-        // The real margin is two ticks.
+        // The production code's safety margin before the etcd lease expires equals two ticks.
         && extends(node.armed, epoch, model.ttl - 2)
     {
         node.armed = rules::arm(node.armed, epoch, model.ttl - 2);
@@ -331,13 +331,14 @@ fn new_session(model: &Switch, state: &mut State, n: u8) {
     });
 }
 
-/// Whether no stale view refers to this lease id. Otherwise a new lease with that id would be mistaken for the old one.
+/// Whether no member's outdated copy of etcd's keys refers to this lease id. Otherwise a new lease with that id would
+/// be mistaken for the old one.
 fn seen_by_none(state: &State, id: u8) -> bool {
     let on = |store: &Store| store.lease(At::Leader) == id;
     !state.nodes.iter().any(|node| on(&node.view))
 }
 
-/// Normalizes a state: resets the record's counter, and drops everything that can no longer have an effect.
+/// Normalizes a state: resets the lease record's counter, and drops everything that can no longer have an effect.
 pub fn settle(model: &Switch, state: &mut State) {
     zero_counter(&mut state.store);
     let store = state.store;

@@ -96,14 +96,15 @@ pub struct Switch {
     pub w: u8,
     /// Length of an etcd lease.
     pub ttl: u8,
-    /// The highest epoch, and the highest epoch that may begin with a switch to the record.
+    /// The highest epoch, and the highest epoch that may begin with a switch of the leader lock from `/leader` to
+    /// `/record`.
     pub epochs: u8,
     pub natives: u8,
-    /// Restarts of `a`.
+    /// How often the first leader's agent may be restarted.
     pub restarts: u8,
-    /// Requests without a response.
+    /// How many responses of etcd may be lost.
     pub unheard: u8,
-    /// Leases that etcd revokes early while the record is in force.
+    /// How many leases etcd may revoke early while `/record` is the leader lock.
     pub revoked: u8,
     /// Whether a Patroni member may join.
     pub patroni: bool,
@@ -152,7 +153,7 @@ impl Switch {
         }
     }
 
-    /// etcd revokes a lease early while the record is in force.
+    /// etcd revokes a lease early while `/record` is the leader lock.
     pub fn revoked() -> Self {
         Self {
             restarts: 0,
@@ -191,7 +192,7 @@ impl Switch {
                 ..Self::ours()
             },
             Mutation::ClaimOnceLeaderIsGone => Self::revoked(),
-            // The late record must outlive the lease.
+            // The lease record that is written late must outlive the etcd lease.
             Mutation::GoNativeWithoutLeader => Self {
                 l: 4,
                 w: 6,
@@ -228,7 +229,7 @@ pub enum Ask {
     Renew,
 }
 
-/// The record as its holder knows it.
+/// The lease record as its holder knows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Hold {
     epoch: u8,
@@ -249,14 +250,14 @@ pub struct Session {
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Node {
     writable: bool,
-    /// etcd as last seen, and whether `/leader` and the record are unchanged since then.
+    /// etcd as last seen, and whether `/leader` and the lease record are unchanged since then.
     view: Store,
     current: (bool, bool),
-    /// For how long the record has been seen unchanged.
+    /// For how long the lease record has been seen unchanged.
     seen: u8,
     session: Option<Session>,
     hold: Option<Hold>,
-    /// A claim or switch without a response: epoch, and age of the attempt.
+    /// An unanswered attempt to take the lock or to change its kind: the epoch, and the age of the attempt.
     claimed: Option<(u8, u8)>,
     stepping_down: bool,
     /// The epoch, and the ticks until the deadline (negative during the fencing time).
@@ -283,7 +284,7 @@ pub struct State {
     /// Time until etcd may expire each lease; `None` for one that is gone.
     leases: [Option<u8>; 5],
     nodes: Vec<Node>,
-    /// Patroni: it may join, has joined, leads, and has led.
+    /// The state of the Patroni member.
     patroni: Patroni,
     restarts: u8,
     unheard: u8,
@@ -323,7 +324,7 @@ pub enum Act {
     ItReleases,
 }
 
-/// `a` leads by `/leader`; there has been no record.
+/// The initial state: member `a` holds `/leader`, and `/record` has never existed.
 fn beginning(model: &Switch) -> State {
     let mut store = Store::default();
     store.put(At::Leader, Val::Name(0), 1);

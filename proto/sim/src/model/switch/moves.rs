@@ -58,7 +58,7 @@ fn late(state: &State, n: u8, actions: &mut Vec<Act>) {
     }
 }
 
-/// Whether processing the unchanged view again would change the agent's state.
+/// Whether processing the same etcd contents again would change the agent's state.
 fn pending_news(node: &Node, n: u8) -> bool {
     let ours = |node: &Node| {
         let record = node
@@ -81,7 +81,8 @@ pub fn confirmed(node: &Node, epoch: u8) -> bool {
         .is_some_and(|(armed, left)| armed == epoch && left > 0)
 }
 
-/// Whether the previous compatible lease has a later deadline, as in `decide::lease_goal`.
+/// Whether the deadline from the previous etcd lease of `/leader` is later than the new one, as in
+/// `decide::lease_goal`.
 fn outlasts(node: &Node, epoch: u8, left: u8) -> bool {
     node.armed
         .is_some_and(|(armed, longer)| armed != epoch && longer > i8::try_from(left).unwrap())
@@ -120,7 +121,7 @@ fn asks(model: &Switch, state: &State, n: u8, judged: Judged) -> Vec<Ask> {
             _ => {}
         }
     }
-    // `b` takes over; the rest is done by `a`.
+    // Member `b` only takes over. All other requests come from the first leader, `a`.
     asks.retain(|ask| n == 0 || *ask == Ask::Claim);
     asks.retain(|ask| {
         let leased = matches!(ask, Ask::Claim | Ask::Inherit | Ask::GoCompatible);
@@ -143,8 +144,8 @@ pub fn offer_etcd(_: &Switch, state: &State, actions: &mut Vec<Act>) {
     }
 }
 
-/// Patroni takes the lock when it is free by its rules. While a record is in force it must find `/leader`:
-/// a holder that has lost its lease in the moment in which Patroni joins is left out here.
+/// Patroni takes the lock when it is free by Patroni's rules. While `/record` is the lock, Patroni must find `/leader`.
+/// The model omits the case that the leader loses its etcd lease just as Patroni joins.
 pub fn offer_patroni(model: &Switch, state: &State, actions: &mut Vec<Act>) {
     let free = state.store.leader().is_none() && !rules::held_in(&state.store);
     match state.patroni {

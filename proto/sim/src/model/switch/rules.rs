@@ -19,7 +19,7 @@ use std::cell::RefCell;
 /// The lock as one agent judges it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Judged {
-    /// Epoch, ticks to the deadline, and whether by record.
+    /// The agent holds the lock: the epoch, the ticks to the deadline, and whether the lock is `/record`.
     Mine {
         epoch: u8,
         left: u8,
@@ -237,7 +237,7 @@ pub fn arm(armed: Option<(u8, i8)>, epoch: u8, left: u8) -> Option<(u8, i8)> {
     }
 }
 
-/// Whether this view has a record that a member holds.
+/// Whether a member holds the lease record in these etcd contents.
 pub fn held_in(store: &Store) -> bool {
     store.record().is_some_and(|record| record.state == HELD)
 }

@@ -115,7 +115,7 @@ pub struct Votes {
     pub on: bool,
     /// Whether standbys may take over early by disconnecting from the leader (cut-offs).
     pub votes: bool,
-    /// Commits, beside the records that end recovery.
+    /// The number of commits, not counting end-of-recovery records.
     pub writes: u8,
     pub epochs: u8,
     pub restarts: u8,
@@ -124,15 +124,16 @@ pub struct Votes {
     pub changes: u8,
     /// Writes of `/sync` whose response is lost, and which may be committed late.
     pub losses: u8,
-    /// Takeovers after the lease has expired, in addition to those by votes.
+    /// Takeovers after the lease has expired, in addition to early ones for which standbys have disconnected from the
+    /// leader.
     pub leases: u8,
-    /// Whether the last holder of the record may take it again.
+    /// Whether the last holder of the lease record may take it again.
     pub again: bool,
     pub mutation: Option<Mutation>,
 }
 
 impl Votes {
-    /// Competing cut-offs, over three epochs.
+    /// Standbys disconnect from the leader and compete for the takeover, over three epochs (terms of leadership).
     pub fn promises() -> Self {
         Self {
             on: false,
@@ -263,7 +264,7 @@ pub struct Node {
     primary: Option<u8>,
     /// The member from which the server streams.
     from: Option<u8>,
-    /// The epoch of the cut-off that is stored on disk.
+    /// The epoch of the leader from which this standby has disconnected (its cut-off), as stored on disk.
     promised: Option<u8>,
     wal_epoch: u8,
     /// The newest epoch that its agent is sure to have seen: it follows no older leader.
@@ -273,9 +274,9 @@ pub struct Node {
     former: Option<Names>,
     /// The end of WAL when every WAL sender had loaded the current `synchronous_standby_names`.
     changed_at: u8,
-    /// The pending write of the member's cut-off key: a cut-off, or (`true`) its withdrawal.
+    /// The pending write of `/fence/<member>`. It announces a disconnection from the leader, or (`true`) withdraws it.
     fence: Option<(bool, Sent)>,
-    /// An abandoned write of the cut-off key, which may still be committed.
+    /// An abandoned write of `/fence/<member>`, which may still be committed.
     stray: Option<Sent>,
     claim: Option<(u8, Sent)>,
     /// The epoch that the member has won, until it is promoted.
@@ -318,21 +319,22 @@ impl State {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Act {
     Write(u8),
-    /// One record reaches this standby's disk.
+    /// One WAL record reaches this standby's disk.
     Receive(u8),
     /// The first member begins to stream from the second.
     Stream(u8, u8),
-    /// Its stream breaks.
+    /// This standby's replication connection breaks.
     Break(u8),
     NoteEpoch(u8),
     Promise(u8),
     Publish(u8),
     Withdraw(u8),
     CommitFence(u8),
-    /// The response to a write of the cut-off key is lost. The write may still be committed.
+    /// The response to a write of `/fence/<member>` is lost. The write may still be committed.
     LoseFence(u8),
     CommitStray(u8),
-    /// A takeover by votes that skips this many of the best voters.
+    /// An early takeover, based on standbys that have disconnected from the leader. It ignores this many of the best
+    /// ones.
     Claim(u8, u8),
     /// A takeover after the lease has expired, with responses from these members.
     LeaseClaim(u8, u8),
@@ -487,7 +489,7 @@ fn one_per_epoch(_: &Votes, state: &State) -> bool {
     unique && epochs.iter().all(|epoch| *epoch <= state.record().epoch)
 }
 
-/// A member that has cut off the current epoch does not stream.
+/// Invariant: a member that has recorded its disconnection from the current leader does not stream.
 fn promises_hold(_: &Votes, state: &State) -> bool {
     let epoch = state.record().epoch;
     state.nodes.iter().zip(0..).all(|(node, n)| {

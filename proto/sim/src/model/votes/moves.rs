@@ -49,7 +49,8 @@ fn primary(model: &Votes, state: &State, n: u8, actions: &mut Vec<Act>) {
     }
 }
 
-/// The step of a primary that believes it leads. Writes of a primary of an older epoch fail.
+/// The next change to synchronous replication by a primary that believes it leads. Writes of a primary of an older
+/// epoch fail.
 fn next_step(model: &Votes, state: &State, n: u8) -> Option<Step> {
     let node = state.node(n);
     if node.primary != Some(state.record().epoch) {
@@ -297,7 +298,8 @@ fn stream(state: &mut State, n: u8, p: u8) {
     node.from = Some(p);
 }
 
-/// Performs a cut-off: stores it on disk, disconnects the stream, and only then reads the WAL position.
+/// Disconnects a standby from the leader (a cut-off): records that on disk, stops streaming, and only then reads the
+/// WAL position.
 fn promise(model: &Votes, state: &mut State, n: u8) {
     let epoch = state.record().epoch;
     let early: Option<Promise> = model
@@ -366,7 +368,7 @@ fn change_sync(model: &Votes, state: &mut State, n: u8) -> Option<()> {
     let key = state.store.sync()?;
     let doubt = state.node(n).in_doubt && key.leader == n && !model.is(Mutation::NamesInDoubt);
     let step = match step {
-        // `sync::unless_in_doubt`
+        // As in `sync::unless_in_doubt`: if the last write of `/sync` has an unknown outcome, write the key first.
         Step::Names(_) if doubt => Step::Key(key),
         step => step,
     };

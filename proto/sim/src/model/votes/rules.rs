@@ -69,7 +69,7 @@ fn view(store: &Store) -> ClusterView {
     view
 }
 
-/// S18: whether this standby has a vote.
+/// S18: whether this standby's disconnection from the leader may count towards an early takeover.
 pub fn may_vote(model: &Votes, state: &State, n: u8) -> bool {
     let wal_epoch = match model.mutation {
         Some(Mutation::LsnOnly) => state.record().epoch,
@@ -83,7 +83,7 @@ pub fn may_vote(model: &Votes, state: &State, n: u8) -> bool {
     votes(n) || (model.is(Mutation::VoteOfNonMember) && wal_epoch == state.record().epoch)
 }
 
-/// The members whose cut-offs a takeover counts, its winner first; none when they are too few.
+/// The disconnected standbys on which an early takeover relies, the new leader first; empty if they are too few.
 pub fn takeover_set(model: &Votes, state: &State, skip: u8) -> Vec<u8> {
     let changed = [
         Mutation::OnePromiseShort,
@@ -134,7 +134,8 @@ fn wrong_set(model: &Votes, state: &State, skip: u8) -> Vec<u8> {
     set.into_iter().map(|(n, _)| n).collect()
 }
 
-/// The takeover transaction, based on these cut-offs, or on none if the lease has expired.
+/// The takeover transaction. `counted` are the standbys that have disconnected from the leader; empty if the lease has
+/// expired.
 pub fn claim(model: &Votes, state: &State, n: u8, counted: &[u8]) -> Option<Sent> {
     let question = (n, state.store, counted.to_vec());
     let mut sent = memo(&CLAIMS, question, || {
@@ -224,7 +225,7 @@ fn stand(model: &Votes, store: &Store, n: u8, wal: &Wal, answers: &Answers) -> b
     verdict.is_yes()
 }
 
-/// The transaction that publishes or withdraws a cut-off.
+/// The transaction that publishes or withdraws a standby's disconnection from the leader (its cut-off).
 pub fn fence(model: &Votes, state: &State, n: u8, promise: Option<Promise>) -> Sent {
     let sent = memo(&FENCES, (n, state.store, promise), || {
         let s = member(model, n);
@@ -400,7 +401,7 @@ pub fn overlap(model: &Votes, state: &State) -> bool {
     sound(keeper.names) && keeper.former.is_none_or(sound)
 }
 
-/// The WAL position in a cut-off of this node.
+/// The WAL position that this standby publishes when it has disconnected from the leader.
 pub fn position(node: &Node, epoch: u8) -> Promise {
     Promise {
         epoch,

@@ -189,7 +189,8 @@ pub const SCRIPTS: &[Script] = &[
             Act(Do::FreezeLeader),
             Until(Put, "done"),
             Act(Do::ThawLeader),
-            // This is why the lease never relies on a transaction that writes nothing.
+            // A deposed etcd leader may answer from stale data, so the lease never relies on a transaction that writes
+            // nothing.
             Once(DeposedLook),
             Until(DeposedCommit, "the present"),
         ],

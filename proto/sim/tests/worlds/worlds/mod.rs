@@ -192,7 +192,7 @@ pub struct Standing {
 }
 
 impl Standing {
-    /// `end` is where the primary's WAL ended after the last commit.
+    /// Describes the state in words. `end` is where the primary's WAL ended after the last commit.
     pub fn text(&self, end: u64) -> String {
         if !self.recovers {
             let names = match self.names.as_str() {

@@ -204,7 +204,7 @@ fn answer(mut stream: TcpStream) -> Option<Result<Value, String>> {
     }
 }
 
-/// Whether this server knows of the key that was written last; with a write that changes nothing, or without.
+/// A transaction that tests whether a server has the last written key. Depending on `who`, it includes a no-op write.
 fn knows(who: Ask) -> Value {
     let compare = json!({"key": STATUS, "target": "CREATE", "result": "GREATER"});
     let nothing = json!([{"request_delete_range": {"key": NEVER}}]);
