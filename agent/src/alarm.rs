@@ -15,7 +15,7 @@ use std::time::Duration;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
-/// A timer of the kernel, on the clock of the leases. It is made for the first sleep, on that runtime.
+/// A timerfd on `CLOCK_BOOTTIME`, like the leases. The first sleep creates it and binds it to that tokio runtime.
 #[derive(Default)]
 pub(crate) struct Alarm(Option<Timer>);
 
@@ -27,7 +27,7 @@ impl Alarm {
         }
         match &self.0 {
             Some(timer) => timer.sleep(pause).await,
-            // The process has too many open files.
+            // No timerfd could be created (too many open files), so fall back to tokio's timer.
             None => tokio::time::sleep(pause).await,
         }
     }

@@ -39,7 +39,7 @@ pub fn postmaster_pid(text: &str) -> Option<PostmasterPid> {
     pgdata::parse_postmaster_pid(text)
 }
 
-/// As the guardian reads `/proc/<pid>/stat`.
+/// Parses `/proc/<pid>/stat` with the guardian's parser.
 pub fn process(stat: &[u8]) -> Option<Process> {
     Process::parse(stat)
 }
@@ -58,7 +58,7 @@ pub fn escaped(value: &str) -> String {
     conf::escape(value)
 }
 
-/// The setting that the server's program complains about.
+/// Parses an error message of `postgres -C` about a setting.
 pub fn complaint(line: &str) -> Option<String> {
     guc::Complaint::parse(line).map(|complaint| format!("{complaint:?}"))
 }
@@ -130,7 +130,8 @@ pub fn log_line(config: &LogConfig, message: &str) -> (String, Vec<String>) {
     crate::log::line(config, message)
 }
 
-/// Steps of the last change of leadership in the journals of two members, and how long it took.
+/// Parses `text` as the journals of two members. Returns the number of steps and the duration of the last leader
+/// change.
 pub fn last_change(text: &str) -> Option<(usize, String)> {
     use proto::overview::change::{last_change, parse};
     let change = last_change(parse(text, "asked"))?;

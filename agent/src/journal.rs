@@ -26,7 +26,7 @@ const MODE: u32 = 0o600;
 /// Entries that may wait for the writer.
 const WAITING_MAX: usize = 64;
 
-/// Entries that REST can show.
+/// The number of entries kept in memory for the REST API.
 const SHOWN_MAX: usize = 500;
 
 /// One entry as REST and `gardenctl timeline` see it.
@@ -49,7 +49,7 @@ pub struct Shown {
     /// Entries before this one that were left out, since the writer was behind.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub left_out: u64,
-    /// The facts for the receipt of a change of leader; `None` in entries of older versions.
+    /// The facts for the report on a leader change (the receipt); `None` in entries of older versions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub evidence: Option<Evidence>,
 }
@@ -69,7 +69,7 @@ pub struct Entry {
     pub shown: Shown,
     /// The observed state.
     pub observation: Observation,
-    /// The core's memory before the decision.
+    /// The state that the decision rules had kept from earlier cycles.
     pub memory: Memory,
     /// The settings in force.
     pub settings: Settings,
@@ -87,8 +87,8 @@ impl JournalReader {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Puts the newest entries of these files, the oldest file first, before those of this agent. Lines that cannot be
-    /// read are skipped: a crash may have cut one off.
+    /// Loads the newest entries of `files` (oldest file first) and inserts them before those recorded since startup.
+    /// Unreadable lines are skipped, because a crash may have truncated one.
     fn restore(&self, files: &[PathBuf]) {
         #[derive(Deserialize)]
         struct Head {
@@ -302,19 +302,19 @@ impl FileWriter {
 pub enum Replayed {
     /// The same decision.
     Same {
-        /// The rule and its sentence.
+        /// The rule's id and message.
         reason: String,
     },
     /// The same rule, with other details. That is usual for an entry of another version.
     SameRule {
-        /// The rule, its sentence, and the actions if they have other names now.
+        /// The rule's id and message, followed by the actions if their names have changed.
         reason: String,
     },
-    /// Another rule.
+    /// The replay chose a different rule.
     Differs {
-        /// As recorded.
+        /// The decision in the journal.
         recorded: String,
-        /// As decided now.
+        /// The decision of the replay.
         now: String,
     },
     /// The line is not a valid entry.
@@ -338,7 +338,7 @@ fn same_rule(recorded: &Decision, now: &Decision) -> String {
     }
 }
 
-/// Decides every entry of a journal again.
+/// Runs the decision rules on the inputs of each journal entry, and compares the result with the recorded decision.
 pub fn replay(text: &str) -> Vec<Replayed> {
     let one = |(index, line): (usize, &str)| match serde_json::from_str::<Entry>(line) {
         Err(err) => Replayed::Unreadable {

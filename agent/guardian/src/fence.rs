@@ -1,6 +1,6 @@
 //! Kills every process of the local PostgreSQL instance.
 //!
-//! Killing only the postmaster is not enough: busy backends outlive it and can still commit. Each pass stops the
+//! Killing only the postmaster is not enough: busy backends outlive it and can still commit. Each pass suspends the
 //! postmaster with SIGSTOP so that it cannot fork, lists the processes, and kills them. Passes repeat until no process
 //! is found.
 
@@ -8,13 +8,15 @@ use super::proc::{self, Process};
 use rustix::process::Signal;
 use std::time::Duration;
 
-/// Pause between two passes: long enough for a killed process to exit, and short compared with the fencing time limit.
+/// Pause between two passes of listing and killing processes: long enough for a killed process to exit, and short
+/// compared with the fencing time limit.
 pub const PASS_INTERVAL: Duration = Duration::from_millis(2);
 
-/// Capacity that is reserved at startup, so that a pass does not allocate on a machine with fewer processes.
+/// Entries reserved in the process list at startup, so that fencing allocates no memory unless there are more
+/// processes.
 const ROOM: usize = 8192;
 
-/// Which processes belong to the cluster.
+/// Selects the processes that belong to the local PostgreSQL instance.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Scope<'a> {
     /// Includes server processes with this working directory; `None` disables this criterion.
@@ -28,7 +30,7 @@ pub struct Scope<'a> {
     pub spared: &'a [i32],
 }
 
-/// The result of one pass.
+/// The result of one pass over the process list.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Pass {
     /// The number of PostgreSQL processes that were alive when the pass began.
@@ -37,7 +39,7 @@ pub struct Pass {
     pub blind: bool,
 }
 
-/// The reusable lists of a pass.
+/// Finds and kills PostgreSQL processes. Its lists are reused, so that fencing need not allocate memory.
 #[derive(Debug)]
 pub struct Sweeper {
     list: Vec<Process>,

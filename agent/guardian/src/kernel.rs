@@ -6,7 +6,7 @@ use nix::libc;
 use rustix::process::{PidfdFlags, getpid, pidfd_open};
 use std::os::fd::{AsRawFd, OwnedFd};
 
-/// The kernel, or a filter of system calls, has refused a call without which PostgreSQL cannot be fenced.
+/// The kernel, or a seccomp filter, has refused a call without which PostgreSQL cannot be fenced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the system call {call} failed ({errno}): the guardian needs Linux 5.3 or later, and SystemCallFilter= of \
@@ -22,7 +22,7 @@ pub(crate) fn own_pidfd() -> nix::Result<OwnedFd> {
     pidfd_open(getpid(), PidfdFlags::empty()).map_err(|err| Errno::from_raw(err.raw_os_error()))
 }
 
-/// Tries the calls with which the guardian holds and kills processes.
+/// Checks that the pidfd system calls work, with which the guardian tracks and kills processes.
 ///
 /// # Errors
 /// The first call that fails.
@@ -41,7 +41,7 @@ pub fn check_pidfd() -> Result<(), Refused> {
 mod tests {
     use super::*;
 
-    /// Makes one system call fail with EPERM in the calling thread, as the filter of a unit does.
+    /// Makes one system call fail with EPERM in the calling thread, as the seccomp filter of a systemd unit does.
     fn forbid(call: libc::c_long) {
         let step = |code: u32, jf: u8, k: u32| libc::sock_filter {
             code: u16::try_from(code).unwrap(),

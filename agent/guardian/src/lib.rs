@@ -79,7 +79,7 @@ pub enum GuardianError {
         /// The id of that user.
         uid: u32,
     },
-    /// There is no connection right now.
+    /// The agent is not connected to the guardian right now.
     #[error("not connected to the guardian")]
     Lost,
     /// The socket's buffer is full or the message is too long.
@@ -216,7 +216,7 @@ pub fn socket_address(data_dir: &Path) -> std::io::Result<SocketAddr> {
     SocketAddr::from_abstract_name(format!("garden-guardian-{uid}-{:016x}", hash.0))
 }
 
-/// FNV-1a: the same in every build, as a newer agent must find an older guardian.
+/// The FNV-1a hash for the socket name. It is the same in every build, so that a newer agent finds an older guardian.
 struct Fnv(u64);
 
 impl Default for Fnv {

@@ -142,7 +142,7 @@ fn agree(init: &Init) -> Result<Postmaster, SpawnError> {
             return Ok(postmaster);
         }
         tell(&init.line, 0)?;
-        // The next pid of this machine is most likely the one after the last.
+        // Try the following pid, which the kernel will most likely assign next outside the namespace.
         wanted = pid.saturating_add(1);
     }
     Err(SpawnError::Namespace("no pid"))
@@ -176,7 +176,7 @@ fn answer(line: &OwnedFd) -> Result<i32, SpawnError> {
     ))
 }
 
-/// Like fork, with these flags and, unless [`ANY`], this pid in the namespace of the child.
+/// Forks with these clone flags. Unless `pid` is [`ANY`], the child gets that pid in its namespace.
 fn clone3(flags: i32, pid: i32) -> nix::Result<i32> {
     // SAFETY: the structure is plain numbers, all zero is valid.
     let mut arguments: libc::clone_args = unsafe { std::mem::zeroed() };
@@ -198,7 +198,7 @@ fn clone3(flags: i32, pid: i32) -> nix::Result<i32> {
     Errno::result(result).map(|pid| i32::try_from(pid).unwrap_or(i32::MAX))
 }
 
-/// A user and a group, as seen from outside: inside they are nobody until they are mapped.
+/// The uid and gid outside the user namespace. Inside, they appear as `nobody` until they are mapped.
 #[derive(Clone, Copy)]
 struct Ids(nix::unistd::Uid, nix::unistd::Gid);
 

@@ -23,13 +23,12 @@ use std::sync::atomic::{AtomicI32, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// The socket of the writer; -1 while there is none.
+/// The socket to the log writer process; -1 while there is no writer.
 static WRITER: AtomicI32 = AtomicI32::new(-1);
 
-/// How lines are written.
 static PRINTER: Mutex<Option<Box<dyn Printer>>> = Mutex::new(None);
 
-/// Longest line; what does not fit is cut off.
+/// The maximum size of a log line in bytes. Longer lines are truncated.
 const LINE_MAX: usize = 1024;
 
 /// Size of the header before the text of a line: message type, level, pid and time.
@@ -39,7 +38,7 @@ const HEAD: usize = 1 + 1 + 4 + 8;
 const LINE: u8 = 0;
 const SETTINGS: u8 = 1;
 
-/// How long the first lines wait for the settings: the agent that starts a guardian sends them at once.
+/// How long the log writer delays the first lines until it has the log settings, which the agent sends on connecting.
 const PATIENCE: Duration = Duration::from_secs(1);
 
 /// A log line before formatting.
@@ -47,7 +46,7 @@ const PATIENCE: Duration = Duration::from_secs(1);
 pub struct Line {
     /// Microseconds since 1970.
     pub at: u64,
-    /// Python's number of the level: 20, 30, 40.
+    /// The log level as in Python: 20 (INFO), 30 (WARNING) or 40 (ERROR).
     pub level: u8,
     /// The pid of the process that logs the line.
     pub process: u32,
@@ -96,7 +95,7 @@ fn lock() -> MutexGuard<'static, Option<Box<dyn Printer>>> {
     PRINTER.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Writes one line, or drops it. Allocates nothing where there is a writer.
+/// Logs one line, or drops it if writing would block. Allocates no memory if the log writer process was started.
 pub fn line(level: &str, text: Arguments<'_>) {
     let mut buffer = [0u8; LINE_MAX];
     let (head, mut rest) = buffer.split_at_mut(HEAD);

@@ -25,7 +25,7 @@ pub struct Process {
     pub pid: i32,
     /// The pid of the parent.
     pub parent: i32,
-    /// State letter; `Z` and `X` run no code any more.
+    /// The state letter in `/proc/<pid>/stat`, such as `Z` (zombie) or `X` (dead).
     pub state: u8,
     /// Start time in clock ticks since boot. With the pid it identifies a process uniquely.
     pub start: u64,
@@ -110,7 +110,7 @@ fn open_proc(pid: i32, name: &str) -> Option<OwnedFd> {
     .ok()
 }
 
-/// Reads a link of a process (`cwd`, `exe`) into `buffer`; without the mark of a removed target.
+/// Reads a link of a process (`cwd`, `exe`) into `buffer`, without the suffix ` (deleted)`.
 fn link<'a>(pid: i32, name: &str, buffer: &'a mut [u8; LINK_MAX]) -> Option<&'a [u8]> {
     let (path, _) = proc_path(pid, name);
     // SAFETY: `path` is NUL-terminated (it is zeroed and longer than what is written), and the kernel
@@ -120,10 +120,9 @@ fn link<'a>(pid: i32, name: &str, buffer: &'a mut [u8; LINK_MAX]) -> Option<&'a 
     Some(text.strip_suffix(DELETED).unwrap_or(text))
 }
 
-/// Whether a process works in this directory and is a PostgreSQL server program. Every server process
-/// enters its data directory at start and stays there (`ChangeToDataDir`), so this finds postmasters,
-/// their children, orphans and single-user servers alike, and neither a shell of an operator nor a
-/// server of another cluster.
+/// Whether a process has `data_dir` as its working directory and is a PostgreSQL server program. Every server process
+/// enters its data directory at start and stays there (`ChangeToDataDir`), so this finds postmasters, their children,
+/// orphans and single-user servers alike, and neither a shell of an operator nor a server of another cluster.
 ///
 /// Some distributions give the program another name (`postgresql.bin_name.postgres`). Its children still call
 /// themselves `postgres: …`.
@@ -144,7 +143,7 @@ pub fn works_in(pid: i32, directory: &[u8]) -> bool {
     link(pid, "cwd", &mut buffer) == Some(directory)
 }
 
-/// What a server program was started as.
+/// The kind of a `postgres` process, according to its command line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Server {
     /// A postmaster, or a child of one that has not set its process title yet.
@@ -156,7 +155,7 @@ pub enum Server {
 }
 
 impl Server {
-    /// `None` when the process is gone. Only for a process that passes [`is_server_in`].
+    /// Classifies a process for which [`is_server_in`] is true. Returns `None` if the process has exited.
     pub fn of(pid: i32) -> Option<Self> {
         let mut buffer = [0u8; 512];
         let file = open_proc(pid, "cmdline")?;

@@ -17,7 +17,7 @@ pub struct Verdict {
     pub fit: bool,
 }
 
-/// Attempts, so that a brief load peak does not fail the test.
+/// The maximum number of self-test attempts, so that a brief load peak does not fail the test.
 const TRIES: u32 = 3;
 
 /// Repeats [`once`] a few times, until a measurement passes.
@@ -35,7 +35,8 @@ pub fn measure(spared: &[i32], bound: Duration) -> Verdict {
     best
 }
 
-/// Measures once. Every descendant of this process that is not `spared` is killed.
+/// Starts dummy processes and measures how long killing them takes. Every descendant of this process that is not
+/// `spared` is killed.
 pub fn once(spared: &[i32], bound: Duration) -> Verdict {
     let mut started = 0;
     for _ in 0..DUMMIES {

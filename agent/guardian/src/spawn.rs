@@ -64,8 +64,8 @@ pub enum SpawnError {
     NotOurs(i32),
 }
 
-/// A command line, checked and in the form that the kernel takes: nothing is left to fail or to be
-/// allocated in the child.
+/// The postmaster's command line as validated C strings, so that the forked child need not convert or allocate
+/// anything.
 #[derive(Debug)]
 pub struct Prepared<'a> {
     argv: Vec<CString>,
@@ -91,9 +91,9 @@ impl<'a> Prepared<'a> {
         let pair =
             |(name, value): &(Vec<u8>, Vec<u8>)| text(&[name.as_slice(), b"=", value].concat());
         let mut env: Vec<CString> = start.env.iter().map(pair).collect::<Result<_, _>>()?;
-        // Backends inherit the postmaster's protection unless PostgreSQL is told to reset it. The kernel would then
+        // Backends inherit the postmaster's OOM protection unless PostgreSQL is told to reset it. The kernel would then
         // kill every other program before the query that uses up the memory (PostgreSQL manual, "Linux Memory
-        // Overcommit"). The value for backends is 0, or the owner's PG_OOM_ADJUST_VALUE.
+        // Overcommit"). The value for backends is 0, or the operator's PG_OOM_ADJUST_VALUE.
         if oom_score < 0
             && !start
                 .env
@@ -148,7 +148,7 @@ impl<'a> Prepared<'a> {
         exit_now(NOT_EXECUTED)
     }
 
-    /// Standard streams and working directory.
+    /// Sets the postmaster's standard streams and working directory.
     fn redirect(&self) {
         // SAFETY: plain system calls on descriptors and texts that are valid here.
         unsafe {
@@ -338,7 +338,7 @@ mod tests {
         assert_eq!(own, [c"PG_OOM_ADJUST_FILE=/a".to_owned()]);
     }
 
-    /// `postgresql.bin_name.postgres`: the lock file says that this is the server, whatever it is called.
+    /// `bin_name.postgres` can rename the executable, so the server is recognized by the pid in `postmaster.pid`.
     #[test]
     fn a_server_with_a_renamed_executable_is_adopted() {
         let scratch = tempfile::tempdir().expect("a directory");

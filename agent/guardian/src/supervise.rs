@@ -24,8 +24,8 @@ const CANNOT_START: u8 = 1;
 /// An agent that has run for this long is not in a crash loop.
 const STABLE: Duration = Duration::from_secs(30);
 
-/// Wait before the second and later restarts in a row; the first is immediate, so that a crash of the
-/// agent goes unnoticed by clients.
+/// The delays before consecutive restarts of a crashed agent. The first is zero, so that clients do not notice the
+/// crash.
 const DELAYS: [Duration; 4] = [
     Duration::ZERO,
     Duration::from_millis(300),
@@ -152,7 +152,7 @@ fn judge(status: WaitStatus, asked_to_end: bool) -> End {
     }
 }
 
-/// Whether this process is the first one of its container, and so has to be an `init` first.
+/// Whether this process has pid 1, as in a container, and must therefore act as the init process.
 pub fn is_first_process() -> bool {
     nix::unistd::getpid().as_raw() == 1
 }

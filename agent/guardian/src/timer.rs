@@ -13,7 +13,7 @@ use proto::fence::Moment;
 use std::os::fd::{AsFd, AsRawFd, RawFd};
 use std::time::Duration;
 
-/// Now, on both clocks.
+/// The current time on `CLOCK_BOOTTIME` and `CLOCK_MONOTONIC_RAW`.
 pub fn moment() -> Moment {
     Moment {
         boot: crate::clock::now(),
@@ -35,7 +35,7 @@ impl Alarm {
         TimerFd::new(FdClock::CLOCK_BOOTTIME, flags).map(Self)
     }
 
-    /// Becomes readable after `delay`; `None`: never.
+    /// Sets the timer, whose descriptor becomes readable after `delay`. `None` disarms the timer.
     pub fn set(&self, delay: Option<Duration>) {
         let result = match delay {
             // A timer set to zero would be off.
@@ -73,7 +73,7 @@ impl Backstop {
         Timer::new(ClockId::CLOCK_BOOTTIME, SigEvent::new(kill)).map(Self)
     }
 
-    /// Kills this process after `delay`, unless it is set again before; `None`: not at all.
+    /// Sets the timer to kill this process after `delay`, replacing the previous setting. `None` disarms the timer.
     pub fn set(&mut self, delay: Option<Duration>) {
         let at = match delay {
             Some(delay) => TimeSpec::from(delay.max(Duration::from_nanos(1))),

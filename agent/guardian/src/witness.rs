@@ -28,11 +28,11 @@ const SWEEP_LIMIT: Duration = Duration::from_secs(5);
 pub enum Duty {
     /// Nothing: no server runs, or the server was started externally and holds no lease.
     Nothing = 0,
-    /// Every process of the cluster.
+    /// Every process of the local PostgreSQL instance.
     Everything = 1,
 }
 
-/// The guardian's handle of the witness.
+/// The guardian's handle of the witness, the child process that kills PostgreSQL if the guardian dies.
 #[derive(Debug)]
 pub struct Witness {
     pid: Pid,
@@ -76,7 +76,7 @@ impl Witness {
     }
 }
 
-/// The main function of the witness.
+/// The witness process: waits until the guardian dies, then kills PostgreSQL if `duty` says so.
 fn watch(guardian: &impl AsFd, data_dir: &[u8], duty: &AtomicU32) -> ! {
     let _ = nix::unistd::setsid();
     spawn::close_others(&[guardian.as_fd().as_raw_fd()]);

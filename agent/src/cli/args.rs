@@ -23,14 +23,14 @@ use std::path::{Path, PathBuf};
 pub enum Invocation {
     /// Run the agent.
     Run {
-        /// File or directory.
+        /// The configuration file or directory.
         config: Option<PathBuf>,
     },
     /// Check the configuration and exit.
     Validate {
-        /// File or directory.
+        /// The configuration file or directory.
         config: Option<PathBuf>,
-        /// Ports in `listen` may be in use.
+        /// Do not report `listen` ports that are already in use.
         ignore_listen_port: bool,
         /// Print the merged configuration when it is fine.
         print: bool,

@@ -19,7 +19,7 @@ use tokio_postgres::Client;
 /// Timeout for all queries together.
 const QUERY_LIMIT: Duration = Duration::from_secs(10);
 
-/// Settings that belong to one member.
+/// PostgreSQL parameters that go into the member's local configuration instead of the dynamic one.
 const LOCAL: [&str; 5] = [
     "archive_command",
     "restore_command",
@@ -28,7 +28,7 @@ const LOCAL: [&str; 5] = [
     "ssl_passphrase_command",
 ];
 
-/// Settings that follow from other keys, or that the agent decides.
+/// PostgreSQL parameters that are omitted, because the agent sets them or derives them from other configuration keys.
 const DERIVED: [&str; 9] = [
     "listen_addresses",
     "port",
@@ -47,7 +47,7 @@ pub enum DescribeError {
     /// The connection string is wrong, or the file cannot be written.
     #[error(transparent)]
     Generate(#[from] GenerateError),
-    /// No session with the server.
+    /// The connection to PostgreSQL failed.
     #[error("Failed to establish PostgreSQL connection: {0}")]
     Connect(String),
     /// The user is not a superuser.
@@ -59,7 +59,7 @@ pub enum DescribeError {
     /// The password prompt failed.
     #[error("ask for the password")]
     Prompt(#[source] io::Error),
-    /// No runtime for the connection.
+    /// The tokio runtime could not be started.
     #[error("start the runtime")]
     Runtime(#[source] io::Error),
 }
@@ -234,7 +234,8 @@ fn document(facts: &Facts, target: &Target, environment: &Captured) -> Map<Strin
     doc
 }
 
-/// The address that was connected to, when others can use it; else this host's own.
+/// The host for `connect_address`: the one that was connected to, or this machine's address if the connection was
+/// local.
 fn connect_host(restapi: Option<&Value>, target: &Target) -> String {
     let local = |host: &String| {
         host.starts_with('/') || matches!(host.as_str(), "localhost" | "127.0.0.1" | "::1")
@@ -266,7 +267,7 @@ fn authentication(target: &Target, doc: &Map<String, Value>) -> Value {
     for (key, value) in &credentials.options {
         superuser.insert(key.clone(), Value::from(value.as_str()));
     }
-    // The environment may know the replication user; the template's own is only an example.
+    // Prefer the replication user from the environment, because the user in the template is only an example.
     let from_environment = doc
         .get("postgresql")
         .and_then(|p| p.get("authentication"))

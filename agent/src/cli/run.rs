@@ -17,8 +17,9 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
 
-/// Worker threads for the watch, the REST API and PostgreSQL jobs, which need little CPU. The member loop, the lease
-/// keeper and blocking work have their own threads. A second worker would be woken whenever the first is.
+/// The number of tokio worker threads for the etcd watch, the REST API and PostgreSQL jobs, which need little CPU. The
+/// main loop, lease renewal and blocking work have their own threads. A second worker would be woken whenever the first
+/// is.
 const WORKERS: usize = 1;
 
 /// Does what the command line asks for.
@@ -45,7 +46,7 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
         Invocation::PrintSchema => printed(print_schema()),
         Invocation::Completion(shell) => printed(manual::complete(args::command(), shell)),
         Invocation::Man(directory) => printed(manual::pages(args::command(), &directory)),
-        // A container's first process has to reap and to pass signals on; the agent runs below it.
+        // As pid 1 of a container, this process reaps orphans and forwards signals, and runs the agent as its child.
         Invocation::Run { config } if supervise::is_first_process() => {
             let log = log_section(config.as_deref()).unwrap_or_default();
             garden_guardian::note::print_with(Box::new(GuardianLines::new(&log)));
@@ -92,7 +93,7 @@ fn validated(path: Option<&Path>, options: validate::ValidateOptions) -> ExitCod
     }
 }
 
-/// The section `log` of a configuration that can be used.
+/// The `log` section of the configuration; `None` if the configuration is invalid.
 fn log_section(path: Option<&Path>) -> Option<LogConfig> {
     let local = Loader::new(path, env::capture()).ok()?.load().ok()?;
     let (config, _) = local.effective(&serde_json::Map::new()).ok()?;

@@ -21,15 +21,15 @@ use tokio::sync::mpsc;
 /// Interval of the heartbeats to the guardian.
 const HEARTBEAT: Duration = Duration::from_secs(1);
 
-/// A confirmed deadline counts as a heartbeat for both sides. The next heartbeat is postponed by this much, so that
-/// none is needed between two extensions of the default lease.
+/// How much the next heartbeat is postponed when the guardian confirms a deadline, which already shows that both sides
+/// are alive. With the default lease, a leader then needs no heartbeats to its guardian.
 const PUT_OFF: Duration = Duration::from_millis(500);
 
 /// After this many unanswered heartbeats, the guardian counts as unresponsive.
 const SILENCE: u32 = 3;
 
-/// After this many unanswered heartbeats, the guardian is killed and replaced, because it cannot be armed. With any
-/// usual lease length, an armed deadline has passed long before.
+/// After this many unanswered heartbeats, the guardian is killed and replaced, because it accepts no new fencing
+/// deadline. With any usual lease length, an armed deadline has passed long before.
 const HOPELESS: u32 = 30;
 
 /// How long a started guardian may take to answer: it runs its self-test first.
@@ -38,7 +38,7 @@ const START_LIMIT: Duration = Duration::from_secs(5);
 /// How long to wait while the guardian still holds the connection of a dead agent.
 const BUSY_LIMIT: Duration = Duration::from_secs(4);
 
-/// Between attempts to connect.
+/// The pause between attempts to connect to the guardian.
 const RETRY: Duration = Duration::from_millis(10);
 
 /// How long after its socket closed a dying guardian may still show as alive.
@@ -52,13 +52,13 @@ pub(super) struct Link {
     shared: Weak<Shared>,
     events: mpsc::Sender<GuardianEvent>,
     socket: OwnedFd,
-    /// Readable when the guardian has ended.
+    /// The guardian's pidfd, which becomes readable when the guardian exits.
     guardian: Option<OwnedFd>,
     asked: MonoTime,
     /// Heartbeats sent since the last received message. A count instead of a time, so that a stall of the agent is not
     /// blamed on the guardian.
     unanswered: u32,
-    /// The last refusal that was passed on, and when.
+    /// The guardian's last refusal of a request that was forwarded to the member loop, and when.
     refused: Option<(String, MonoTime)>,
 }
 
@@ -73,7 +73,7 @@ enum End {
 }
 
 impl Link {
-    /// Connects, starting a guardian if needed, and waits for its greeting.
+    /// Connects, starting a guardian if needed, and waits for its `Hello` message.
     pub(super) fn open(
         shared: &Arc<Shared>,
         events: mpsc::Sender<GuardianEvent>,
@@ -445,7 +445,7 @@ fn try_connect(shared: &Shared) -> Result<Option<(OwnedFd, Hello)>, GuardianErro
     }
 }
 
-/// Starts a guardian. It leaves our session by itself, and closes what it does not need.
+/// Starts a guardian process, which calls `setsid` and closes inherited descriptors by itself.
 fn spawn(shared: &Shared) -> Result<(), GuardianError> {
     let program = &shared.options.program;
     let mut command = Command::new(program);

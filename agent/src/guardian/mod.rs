@@ -26,7 +26,7 @@ pub use garden_guardian::GuardianError;
 pub use proto::fence::wire::Greeting as Hello;
 pub use proto::fence::{Armed, Basis};
 
-/// Longest wait for an answer: starting and adopting only need the guardian to be scheduled.
+/// The timeout for the guardian's response. Starting or adopting a postmaster is quick once the guardian gets CPU time.
 const ANSWER_LIMIT: Duration = Duration::from_secs(5);
 
 /// Capacity of the event channel. It fills only if the member loop hangs, and then the link thread blocks.
@@ -62,9 +62,9 @@ impl Default for AttachOptions {
 /// An event from the guardian.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum GuardianEvent {
-    /// This deadline is now in force.
+    /// The guardian has confirmed this deadline, at which it will kill PostgreSQL.
     Armed(Armed),
-    /// No deadline is in force.
+    /// The guardian has no deadline for killing PostgreSQL any more.
     Disarmed,
     /// A postmaster that was started externally is guarded now.
     PostmasterFound(i32),
@@ -77,7 +77,7 @@ pub enum GuardianEvent {
     },
     /// This many processes outlived the postmaster and are being killed.
     Orphans(u32),
-    /// No process of the cluster is left.
+    /// No process of the local PostgreSQL is left.
     Empty,
     /// Fencing is complete, and no process is left.
     Fenced {
@@ -89,7 +89,8 @@ pub enum GuardianEvent {
     /// The guardian refused a request that no caller waits for, such as arming or disarming. A repeated refusal is
     /// reported once a second.
     Refused(String),
-    /// The guardian has not answered for a while: stopped, or starved. It still fences.
+    /// The guardian has not responded for a while: it is suspended or gets no CPU time. Its deadline still kills
+    /// PostgreSQL.
     Silent,
     /// The guardian responds again.
     Back,
@@ -102,11 +103,11 @@ pub enum GuardianEvent {
     Replaced,
 }
 
-/// The handle. All methods return at once, from any thread, except those that are `async`.
+/// The agent's handle to the guardian. All methods return at once, from any thread, except those that are `async`.
 #[derive(Clone, Debug)]
 pub struct GuardianClient(Arc<Shared>);
 
-/// What the handles and the link share.
+/// The state shared by the client handles and the thread that reads the guardian's messages.
 #[derive(Debug)]
 struct Shared {
     /// The canonical path of the data directory.
@@ -127,7 +128,7 @@ struct State {
     responsive: bool,
     /// The last deadline of [`GuardianClient::extend`].
     extended: Option<Armed>,
-    /// The number of the last [`GuardianClient::fence`].
+    /// The request id of the last [`GuardianClient::fence`].
     fence_id: Option<u32>,
     /// When the guardian confirmed the fencing request. Cleared when no process is left.
     killing_since: Option<MonoTime>,
@@ -215,7 +216,7 @@ impl GuardianClient {
         self.0.lock().hello.postmaster
     }
 
-    /// The deadline that the guardian has confirmed.
+    /// The deadline for killing PostgreSQL that the guardian has confirmed.
     pub fn armed(&self) -> Option<Armed> {
         self.0.lock().hello.armed
     }
@@ -280,7 +281,7 @@ impl GuardianClient {
         })
     }
 
-    /// Moves the deadline. [`GuardianEvent::Armed`] confirms it.
+    /// Sets the deadline at which the guardian kills PostgreSQL. [`GuardianEvent::Armed`] confirms it.
     ///
     /// # Errors
     /// The request could not be sent. The previous deadline stays in force.

@@ -13,7 +13,7 @@ use proto::lease::watch::{WAIT_MAX, WAIT_STEP, Waiting};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// What a check found.
+/// The result of checking the etcd endpoint that serves the watch.
 pub(super) enum Checked {
     /// The endpoint has reported the revision that the watch should have reached.
     Reached(Reading),
@@ -48,8 +48,8 @@ impl Watcher {
         Checked::NobodyAnswers(among(silent, others.len() + 1))
     }
 
-    /// Waits for `limit`, and then for as long as the leader reports the same view as ours or cannot reach etcd either.
-    /// Returns the time waited.
+    /// The timeout for a check of the watch. Sleeps for `limit`, and up to `WAIT_MAX` while the leader sees the same
+    /// etcd keys as this member or cannot reach etcd either. Returns the time waited.
     async fn wait_for(&self, url: &str, limit: Duration) -> Duration {
         tokio::time::sleep(limit).await;
         let (mut waited, mut told, most) = (limit, false, spread(WAIT_MAX, fastrand::u64(..)));

@@ -19,10 +19,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-/// How often the leader checks.
+/// How often the leader checks whether etcd needs compaction.
 const CHECK_EVERY: Duration = Duration::from_secs(3600);
 
-/// etcd's automatic compaction runs at least once an hour, however long its retention is.
+/// If the oldest revision is unchanged for this long, automatic compaction is off: it would run at least once an hour.
 const NEGLECTED: Duration = Duration::from_secs(2 * 3600);
 
 /// After this time without a compaction, an unknown size or quota is worth a warning. A daily compaction causes none.
@@ -38,8 +38,8 @@ pub(super) struct Compactor {
     /// The oldest revision of an etcd that may fill up, and since when it has been the oldest. The compaction point is
     /// never derived from this value, so a stale value does no harm after etcd was replaced.
     oldest: Option<(i64, MonoTime)>,
-    /// The size of the database in bytes when `NOSPACE` was first seen. It is forgotten with the alarm, because the owner
-    /// may have raised the quota.
+    /// The size of the database in bytes when `NOSPACE` was first seen. It is forgotten with the alarm, because the
+    /// operator may have raised the quota.
     full_at: Option<u64>,
 }
 
@@ -53,7 +53,7 @@ impl Compactor {
         }
     }
 
-    /// Works until it is cancelled.
+    /// Checks periodically whether etcd needs compaction, until cancelled.
     pub(super) async fn run(mut self, cancel: CancellationToken) {
         let mut warned = false;
         loop {
@@ -81,7 +81,8 @@ impl Compactor {
         }
     }
 
-    /// Compacts etcd if that is necessary. [`Fault::Denied`] if it may be necessary and we cannot tell, or lack a permission.
+    /// Compacts etcd if necessary. Returns [`Fault::Denied`] if compaction may be needed, but the agent cannot
+    /// determine that or lacks a permission.
     async fn check(
         &mut self,
         now: MonoTime,
@@ -142,7 +143,7 @@ impl Compactor {
                 );
                 Ok(())
             }
-            // Our first attempt worked but its response was lost, or another cluster's leader was faster.
+            // Already compacted: by our first attempt, whose response was lost, or by another cluster's leader.
             Err(Fault::Compacted) => Ok(()),
             Err(fault) => Err(fault),
         }
@@ -238,8 +239,8 @@ mod tests {
             size_bytes: 500,
             ..with(None, 500, Some("alarm:NOSPACE"))
         };
-        // The hour, the status, a compaction by etcd's owner before the check, the oldest revision after it, and whether
-        // the agent warns.
+        // Each case: the hour, etcd's status, an external compaction before the check, the expected oldest revision
+        // after the check, and whether the agent warns.
         let course = [
             (0, Ok(&roomy), None, 1, false),
             (500, Ok(&roomy), None, 1, false),

@@ -1,11 +1,12 @@
-//! Renews the leases. This has a thread, a runtime and connections of its own, so that a lease does not expire because
-//! another part of the agent is busy.
+//! The keeper renews the leases. It has a thread, a runtime and connections of its own, so that a lease does not expire
+//! because another part of the agent is busy.
 //!
 //! The member loop says *what* to hold ([`LeaseGoal`]), and the keeper renews it when it is due. It renews the
 //! leadership only while the member loop makes progress, because an agent that hangs must not stay the leader.
 //!
-//! Three independent loops renew the session (the etcd lease of this process), renew the record and send heartbeats, so
-//! that a lost session does not delay the record, and a slow etcd delays no heartbeat.
+//! Three independent loops renew the session (the etcd lease of this process), renew the lease record (the leader's
+//! lease as an etcd key) and send heartbeats, so that a lost session does not delay the record, and a slow etcd delays
+//! no heartbeat.
 
 use super::EtcdEvent;
 use super::LeaseEvent;
@@ -35,34 +36,34 @@ use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
-/// What the keeper needs from the guardian besides [`OnRenewed`]. The methods run on the keeper's thread and must not
-/// block.
+/// What the lease renewal thread needs from the guardian besides [`OnRenewed`]. The methods run on that thread and must
+/// not block.
 pub trait Guardian: Send + Sync {
     /// The deadline that the guardian has confirmed; `None` while it is disarmed.
     fn deadline(&self) -> Option<MonoTime>;
 
-    /// Orders an earlier deadline.
+    /// Asks the guardian to move its fencing deadline to this earlier time.
     fn shorten(&self, deadline: MonoTime);
 }
 
 /// Called after each successful renewal, with the epoch (zero if `/leader` is the lock) and the new deadline.
 pub type OnRenewed = dyn Fn(Epoch, MonoTime) + Send + Sync;
 
-/// The handle of the keeper. Its methods never block, and any thread may call them.
+/// The handle of the keeper, the thread that renews the leases. Its methods never block, and any thread may call them.
 pub struct Keeper {
     shared: Arc<Shared>,
 }
 
-/// What the handle and the thread share.
+/// The state shared by the lease renewal thread and its handles.
 pub(crate) struct Shared {
     orders: Mutex<Orders>,
-    /// Changes whenever the loops should read the orders again.
+    /// Changes whenever the renewal loops should read `orders` again.
     changes: watch::Sender<u64>,
     /// When the member loop last made progress, as a [`MonoTime`].
     progress: AtomicU64,
     /// Notified when the member loop makes progress after a stall of [`PROGRESS_LIMIT_MIN`].
     pub(crate) resumed: Notify,
-    /// The id of the session, or zero.
+    /// The id of this agent's etcd lease, or zero if there is none.
     session: AtomicI64,
     /// The members that refuse our heartbeats, each with its answer.
     refusals: Mutex<BTreeMap<MemberName, String>>,
@@ -77,7 +78,7 @@ struct Orders {
 }
 
 impl Keeper {
-    /// Starts the thread. Its first goal is a session of length `ttl`. It ends with `cancel`.
+    /// Starts the lease renewal thread, which first requests an etcd lease of length `ttl`. `cancel` stops the thread.
     pub(crate) fn start(
         directory: Arc<Directory>,
         keyspace: Keyspace,
@@ -116,7 +117,7 @@ impl Keeper {
         Ok(Self { shared })
     }
 
-    /// Sets what to hold. This takes effect at once: an attempt for another goal is given up, and cannot extend the
+    /// Sets which leases to renew. A renewal in progress for another goal is abandoned at once, and cannot extend the
     /// guardian's deadline any more.
     pub fn set(&self, goal: LeaseGoal) {
         let mut orders = self.shared.orders();
@@ -136,12 +137,13 @@ impl Keeper {
         }
     }
 
-    /// Sets the function that is called after each renewal. It runs on the keeper's thread and must not block.
+    /// Sets the function that is called after each renewal. It runs on the lease renewal thread and must not block.
     pub fn on_renewed(&self, hook: Box<OnRenewed>) {
         self.shared.orders().on_renewed = Some(Arc::from(hook));
     }
 
-    /// Sets the guardian whose deadline must fit into a lease before `/leader` moves to that lease.
+    /// Registers the guardian. `/leader` moves to another etcd lease only if that lease outlasts the guardian's
+    /// deadline.
     pub fn guarded_by(&self, guardian: Arc<dyn Guardian>) {
         self.shared.orders().guardian = Some(guardian);
     }
@@ -153,24 +155,24 @@ impl Keeper {
         self.nudge();
     }
 
-    /// Gives the keeper a record to renew. A transaction of the member loop has written it, or the previous agent on
-    /// this node held it. The keeper renews it while the goal has the same epoch.
+    /// Hands over a lease record (the leader's lease as an etcd key), which is then renewed while the goal has the same
+    /// epoch. The member loop has just written the record, or the agent held it before a restart.
     pub fn adopt_record(&self, record: LeaseRecord, held: HeldRecord) {
         self.shared.orders().adopted = Some((record, held));
         self.nudge();
     }
 
-    /// The id of the session, or zero if there is none.
+    /// The id of this agent's etcd lease, or zero if there is none.
     pub fn session_id(&self) -> LeaseId {
         self.shared.session()
     }
 
-    /// The keeper's orders, for other parts of this driver to read.
+    /// The state of the lease renewal thread, for other parts of this module to read.
     pub(crate) fn shared(&self) -> Arc<Shared> {
         self.shared.clone()
     }
 
-    /// Makes the keeper check the session at once.
+    /// Makes the renewal thread check this agent's etcd lease at once.
     pub(crate) fn nudge(&self) {
         self.shared.nudge();
     }
@@ -208,7 +210,7 @@ impl Shared {
         self.orders().goal.clone()
     }
 
-    /// The goal, and a record that was handed over since the last call.
+    /// Returns which leases to renew, and any lease record that the member loop has handed over since the last call.
     pub(crate) fn take_orders(&self) -> (LeaseGoal, Option<(LeaseRecord, HeldRecord)>) {
         let mut orders = self.orders();
         (orders.goal.clone(), orders.adopted.take())
@@ -238,7 +240,7 @@ impl Shared {
         MonoTime(self.progress.load(Ordering::Acquire))
     }
 
-    /// Passes on a new deadline, if it is not over yet and the current goal satisfies `goal`.
+    /// Calls the `on_renewed` hook, if the deadline is in the future and the predicate `goal` accepts the current goal.
     pub(crate) fn renewed(
         &self,
         epoch: Epoch,
@@ -254,7 +256,7 @@ impl Shared {
     }
 }
 
-/// What both loops work with.
+/// What the two renewal loops, for the etcd lease and for the leader's lease record, both need.
 #[derive(Clone)]
 pub(crate) struct Tools {
     pub(crate) endpoints: Arc<Endpoints>,
@@ -292,7 +294,7 @@ impl heartbeats::Leader for Tools {
 }
 
 impl Tools {
-    /// Lets a state machine choose its step from the facts of this moment.
+    /// Calls `step` with the current inputs of a renewal state machine, such as the guardian's deadline.
     pub(crate) fn with_facts<T>(&self, goal: &LeaseGoal, step: impl FnOnce(&Facts) -> T) -> T {
         let guardian = self.shared.guardian().and_then(|it| it.deadline());
         step(&Facts {
@@ -324,7 +326,7 @@ impl Tools {
     }
 }
 
-/// Waits until there are new orders, or until `pause` is over.
+/// Waits until `changes` reports a new request to the renewal thread, or until `pause` is over.
 pub(crate) async fn rest(changes: &mut watch::Receiver<u64>, alarm: &mut Alarm, pause: Duration) {
     tokio::select! {
         () = alarm.sleep(pause) => {}

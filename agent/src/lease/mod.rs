@@ -56,17 +56,17 @@ use watch::Watcher;
 /// The list of etcd's servers is read again after this many times `ttl`.
 const REFRESH_TTLS: u32 = 10;
 
-/// What the watch and the keeper report.
+/// What the etcd watch and the lease renewal thread report to the member loop.
 #[derive(Clone, Debug)]
 pub enum EtcdEvent {
     /// All keys of the cluster, after a read, a change, or a commit of our own. The first one after a [`Self::Gap`]
-    /// comes from a linearizable read. Later ones may be out of date if this process was stopped for a while;
+    /// comes from a linearizable read. Later ones may be out of date if this process was suspended for a while;
     /// [`Self::Alive`] confirms them.
     Snapshot(Arc<Snapshot>),
     /// The watch was interrupted. The last snapshot may be out of date until the next [`Self::Snapshot`].
     Gap,
     /// The last snapshot was complete at most a second ago. A linearizable read confirms that, our own or the leader's
-    /// ([`Reading`]), or the leader and other members have the same view. Sent every 0.4 to 1.8 s.
+    /// ([`Reading`]), or the leader and other members see the same keys. Sent every 0.4 to 1.8 s.
     Alive,
     /// Like [`Self::Alive`], but the confirming read took this long, which is more than a second.
     Slow(Duration),
@@ -75,25 +75,26 @@ pub enum EtcdEvent {
     /// The endpoints belong to another etcd cluster (S23). If both numbers are equal, it is the same cluster, restored
     /// from a backup, with a lower revision than before. The next snapshot shows the keys there.
     OtherCluster {
-        /// The cluster that was known.
+        /// The id of the previous etcd cluster.
         was: u64,
-        /// The cluster that answers.
+        /// The id of the etcd cluster that responds now.
         is: u64,
     },
-    /// An event from the lease keeper.
+    /// An event from the lease renewal thread.
     Lease(LeaseEvent),
 }
 
-/// What the keeper reports.
+/// What the lease renewal thread reports.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LeaseEvent {
-    /// The session was granted or kept alive.
+    /// This agent's etcd lease was granted or kept alive.
     Session(Session),
-    /// etcd does not know this session any more. The keeper asks for a new one.
+    /// This etcd lease of the agent no longer exists. The renewal thread requests a new one.
     SessionLost(LeaseId),
-    /// The record was renewed.
+    /// The lease record (the leader's lease as an etcd key) was renewed.
     Record(HeldRecord),
-    /// The record belongs to another member or was deleted, so this member is not the leader any more.
+    /// The leader's lease record in etcd belongs to another member or was deleted, so this member is not the leader any
+    /// more.
     RecordLost {
         /// The epoch in which this member was the leader.
         epoch: Epoch,
@@ -102,11 +103,11 @@ pub enum LeaseEvent {
     },
     /// This member should hold `/leader`, but the key is not on our etcd lease. Repeated while that lasts.
     Refused(String),
-    /// This member has sent a heartbeat; `None`: its connection has ended.
+    /// A heartbeat has arrived from the named leader; `None` if its connection has closed.
     Heartbeat(MemberName, Option<HeartbeatSeen>),
 }
 
-/// A connection to etcd. Clones share it. The watch and the keeper end when the last clone is dropped.
+/// A connection to etcd. Clones share it. The watch and the lease renewals stop when the last clone is dropped.
 #[derive(Clone)]
 pub struct Etcd {
     inner: Arc<Inner>,
@@ -120,8 +121,8 @@ struct Inner {
 }
 
 impl Etcd {
-    /// Starts the watch on the caller's runtime, and the keeper on a thread of its own. The keeper first asks for a
-    /// session of length `timing.ttl()`. Returns at once; events tell whether etcd answers.
+    /// Starts the watch on the caller's runtime, and the lease renewal thread, which first requests an etcd lease of
+    /// length `timing.ttl()`. Returns at once; events tell whether etcd answers.
     ///
     /// # Errors
     /// Settings that cannot work, such as a missing endpoint or a file that cannot be read.
@@ -198,29 +199,28 @@ impl Etcd {
         self.inner.view.current()
     }
 
-    /// What this leader has read with the last check of its lease; `None` if that has failed, or if there was none.
+    /// What this leader saw in etcd at its last lease check; `None` if that check failed or none has run.
     pub fn reading(&self) -> Option<Reading> {
         self.inner.view.own_reading()
     }
 
-    /// Passes the etcd reading from the leader's response to the watch. With `None` (no response, or no reading in it),
-    /// the watch queries etcd immediately.
+    /// Tells the watch what the leader last saw in etcd, which can confirm that the watch is up to date. With `None`
+    /// (the leader did not report that), the watch queries etcd immediately.
     pub fn heard(&self, reading: Option<Reading>) {
         self.inner.view.heard(reading);
     }
 
-    /// Takes a leader's heartbeats from this connection and answers them as `me`, until it ends or falls silent.
-    /// Cancel-safe.
+    /// Receives the leader's heartbeats and responds as `me`, until the connection closes or times out. Cancel-safe.
     pub async fn listen(&self, me: &MemberName, stream: Box<dyn Stream>) {
         crate::lease::heartbeats::listen(stream, me, &*self.inner.view).await;
     }
 
-    /// The client, for requests that need neither the watch nor the session.
+    /// The client, for requests that need neither the watch nor this agent's etcd lease.
     pub fn client(&self) -> &EtcdClient {
         &self.inner.client
     }
 
-    /// The keeper of the leases.
+    /// The handle of the lease renewal thread.
     pub fn keeper(&self) -> &Keeper {
         &self.inner.keeper
     }

@@ -1,6 +1,6 @@
 //! Sends events to the member loop without ever making the sender wait.
 //!
-//! The keeper must go on renewing even if the member loop does not read its events. When the channel is full, only the
+//! Lease renewal must continue even if the member loop does not read its events. When the channel is full, only the
 //! newest event of each kind is kept. That is enough, because each event describes the current state.
 
 use super::{EtcdEvent, LeaseEvent};
@@ -20,12 +20,11 @@ pub(crate) struct Outbox {
 
 struct Inner {
     sender: mpsc::Sender<EtcdEvent>,
-    /// At most one event of each kind, the oldest one first.
+    /// Events that did not fit into the channel: at most one of each kind, oldest first.
     overflow: Mutex<VecDeque<EtcdEvent>>,
 }
 
 impl Outbox {
-    /// A new channel.
     pub(crate) fn channel() -> (Self, mpsc::Receiver<EtcdEvent>) {
         let (sender, receiver) = mpsc::channel(CHANNEL_EVENTS_MAX);
         let overflow = Mutex::default();
@@ -46,7 +45,8 @@ impl Outbox {
         drain(sender, &mut overflow);
     }
 
-    /// Sends the events that were kept, as far as there is room. The watch and the keeper call this regularly.
+    /// Sends the events that did not fit into the channel, as far as there is room now. The watch and the lease renewal
+    /// thread call this regularly.
     pub(crate) fn flush(&self) {
         let sender = &self.inner.sender;
         let mut overflow = self

@@ -119,7 +119,7 @@ impl Peers {
             .0
     }
 
-    /// Like [`Self::ask`], and also returns the leader's last reading of etcd if the leader is among `peers`.
+    /// Like [`Self::ask`], and also returns what the leader last saw in etcd, if the leader is among `peers`.
     pub async fn ask_with_reading(
         &self,
         cluster: &Cluster,
@@ -278,7 +278,7 @@ impl Peers {
     }
 }
 
-/// The header of `GET /patroni` that says which is the highest epoch that a member knows of.
+/// The header of `GET /patroni` with the highest epoch (leadership term) that a member knows of.
 pub const EPOCH: &str = "garden-epoch";
 
 /// The header with which `GET /patroni` asks for [`Position::Fresh`].
@@ -343,7 +343,7 @@ async fn ask_failsafe(
         return Err(format!("{}: {}", response.status.as_u16(), response.text()));
     }
     if !response.headers.contains_key(ADDRESSEE) {
-        // Patroni and earlier versions accept without checking which member was meant.
+        // Patroni and older agents accept without checking the addressee, so verify which member responded.
         let status = client.poll_with(api_url, None, FAILSAFE_LIMIT).await;
         from_member(cluster, name, status.map_err(|err| chain(&err))?)?;
     }

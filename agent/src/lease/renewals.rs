@@ -1,4 +1,5 @@
-//! Performs the steps of the [`Renewer`]: requests to the members, and checks and renewals of the record.
+//! Performs the steps of the [`Renewer`]: requests to the members, and checks and renewals of the lease record (the
+//! leader's lease as an etcd key).
 
 use super::heartbeats::Heartbeats;
 use super::keeper::{Shared, Tools, rest};
@@ -22,20 +23,20 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-/// The longest wait. New orders end it earlier.
+/// The longest sleep of the renewal loop. A request from the member loop wakes it earlier.
 const IDLE: Duration = Duration::from_secs(60);
 
 /// The response to a request, or the fault of each server that was tried.
 type Sent = Result<TxnResponse, Vec<(Arc<str>, Fault)>>;
 
-/// The keeper's loop for the record.
+/// The loop that checks and renews the leader's lease record in etcd.
 pub(super) struct RecordLoop<'a> {
     tools: Tools,
     heartbeats: &'a Heartbeats,
     changes: watch::Receiver<u64>,
     alarm: Alarm,
     renewer: Renewer,
-    /// The checks without a response that were not reported yet.
+    /// Lease checks that etcd did not respond to, and that have not been reported yet.
     failures: Failures,
 }
 
@@ -61,7 +62,7 @@ impl<'a> RecordLoop<'a> {
         }
     }
 
-    /// Returns how long to wait before the next step.
+    /// Performs one renewal step, and returns the pause before the next.
     async fn step(&mut self) -> Duration {
         self.changes.mark_unchanged();
         let (goal, adopted) = self.tools.shared.take_orders();
@@ -102,12 +103,13 @@ impl<'a> RecordLoop<'a> {
         }
     }
 
-    /// Returns the pause before the next step.
+    /// Sends a check or renewal of the lease record to etcd. Returns the pause before the next step.
     async fn request(&mut self, request: &Request) -> Duration {
         let mut changes = self.tools.shared.changes();
         let sent = tokio::select! {
             sent = self.send(request) => sent,
-            // The outcome remains unknown, as after a timeout, and the next attempt finds out.
+            // The lease is no longer wanted, so abandon the request. As after a timeout, the next attempt learns its
+            // outcome.
             () = goal_left(&self.tools.shared, &mut changes, request.epoch) => return Duration::ZERO,
         };
         let reply = match sent {
@@ -151,7 +153,8 @@ impl<'a> RecordLoop<'a> {
         sent.map_err(|fault| vec![(url.clone(), fault)])
     }
 
-    /// See [`Limit::Urgent`]. Returns early when no attempt is open any more.
+    /// Sends `txn` to one etcd server after another without cancelling earlier attempts, and returns the first response
+    /// ([`Limit::Urgent`]). Returns early when no attempt is pending any more.
     async fn send_in_turn(&self, txn: &etcd_client::Txn, each: Duration, total: Duration) -> Sent {
         let end = clock::now() + total;
         let (mut open, mut faults) = (JoinSet::new(), Vec::new());
@@ -207,8 +210,8 @@ impl<'a> RecordLoop<'a> {
         }
         if !request.vouched {
             self.tools.view.checked(None);
-            // Each member's watch waits for its own server while the leader has no etcd. So only the leader can tell an
-            // outage of all servers from that of one.
+            // While the leader cannot reach etcd, each member's watch stays on its one server. So only the leader,
+            // which tries them all, can report that all servers are down.
             if self.failures.tried() >= servers.max(2) {
                 let why = std::mem::take(&mut self.failures).fault().text();
                 self.tools.outbox.send(EtcdEvent::Unreachable(why));
@@ -230,7 +233,7 @@ fn is_for(goal: &LeaseGoal, epoch: Epoch) -> bool {
     Terms::of(goal).is_some_and(|terms| terms.epoch == epoch)
 }
 
-/// Returns when the goal is not the record of this epoch any more.
+/// Returns when the member loop no longer wants the leader lease of this epoch to be renewed.
 async fn goal_left(shared: &Shared, changes: &mut watch::Receiver<u64>, epoch: Epoch) {
     while is_for(&shared.goal(), epoch) && changes.changed().await.is_ok() {}
 }

@@ -1,4 +1,4 @@
-//! Performs the steps of [`Sessions`]: grants, keepalives and proofs of the etcd lease of this process.
+//! Performs the steps of [`Sessions`]: obtains this agent's etcd lease, keeps it alive, and verifies the keepalives.
 
 use super::LeaseEvent;
 use super::keeper::{Tools, rest};
@@ -31,7 +31,7 @@ struct Stream {
     lease: LeaseId,
     keeper: LeaseKeeper,
     answers: LeaseKeepAliveStream,
-    /// The number of the login with which it was opened.
+    /// The generation of the etcd authentication token with which the stream was opened.
     token: u64,
     /// A keepalive was sent and not answered in time. Its answer may still come.
     owed: bool,
@@ -40,19 +40,19 @@ struct Stream {
 /// A keepalive that was answered.
 struct Beat {
     url: Arc<str>,
-    /// The lease lasts for its whole length from this moment on.
+    /// When the keepalive was sent. The lease is valid for its full TTL from then.
     sent_at: MonoTime,
     /// etcd's raft term at the answer. A new term means that etcd has elected a new leader.
     term: u64,
 }
 
-/// The keeper's loop for the session.
+/// The loop that keeps this agent's etcd lease alive.
 pub(crate) struct SessionLoop {
     tools: Tools,
     changes: watch::Receiver<u64>,
     sessions: Sessions,
     stream: Option<Stream>,
-    /// The last keepalive, until its proof is sent.
+    /// The last keepalive, kept until the transaction that verifies it is sent.
     beat: Option<Beat>,
 }
 
@@ -69,7 +69,7 @@ impl SessionLoop {
         }
     }
 
-    /// Keeps the session until the future is dropped.
+    /// Keeps this agent's etcd lease alive until the future is dropped.
     pub(crate) async fn run(mut self) {
         let mut alarm = Alarm::default();
         loop {
@@ -82,7 +82,7 @@ impl SessionLoop {
         }
     }
 
-    /// Returns how long to wait before the next step.
+    /// Performs one step, such as a keepalive, and returns the pause before the next.
     async fn step(&mut self) -> Duration {
         let (goal, sessions) = (self.tools.shared.goal(), &mut self.sessions);
         let slow = self.tools.endpoints.patient(Duration::ZERO);
@@ -181,8 +181,8 @@ impl SessionLoop {
         Ok(Reply::Alive(self.beat.insert(beat).sent_at))
     }
 
-    /// Sends a keepalive, to one endpoint after the other until one answers. A server with an open stream is
-    /// waited for until `stay`, if that is later than `limit`.
+    /// Sends a keepalive, to one endpoint after the other until one answers. On a stream that is already open, the
+    /// timeout `limit` is extended until `stay`.
     async fn beat_somewhere(
         &mut self,
         id: LeaseId,
@@ -292,7 +292,7 @@ impl SessionLoop {
         })
     }
 
-    /// See [`Step::Prove`].
+    /// Verifies the last keepalive with a transaction that checks that `/leader` is on this lease ([`Step::Prove`]).
     async fn prove(&mut self, id: LeaseId, limit: Duration) -> Result<Reply, Fault> {
         let Some(beat) = self.beat.take() else {
             return Ok(Reply::Failed);

@@ -22,21 +22,21 @@ pub(crate) enum Change {
     Delete(String, Revision),
 }
 
-/// Shared by the watch, the keeper and everything that commits. Events are sent while it is locked, so that an older
-/// snapshot never follows a newer one.
+/// The local copy of the cluster's etcd keys, shared by the watch, lease renewal and all commits. Events are sent while
+/// it is locked, so that an older snapshot never follows a newer one.
 pub(crate) struct View {
     outbox: Outbox,
     /// The prefix of the cluster's keys.
     cluster: String,
     watch: Mutex<Watch>,
-    /// What our own keeper has read last.
+    /// What this member saw in etcd at its last check of its own leader lease.
     own: Mutex<Option<Reading>>,
     /// Notified when the watch's next check becomes due earlier.
     pub(crate) sooner: Notify,
 }
 
 impl View {
-    /// An empty view of the keys with this prefix.
+    /// Creates an empty copy of the etcd keys with the prefix `cluster`.
     pub(crate) fn new(outbox: Outbox, cluster: &str) -> Self {
         Self {
             outbox,
@@ -47,12 +47,12 @@ impl View {
         }
     }
 
-    /// Locks the state. Hold the lock only briefly: the keeper needs it for every renewal.
+    /// Locks the state. Hold the lock only briefly: every lease renewal needs it.
     pub(crate) fn lock(&self) -> MutexGuard<'_, Watch> {
         self.watch.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Passes on evidence, for which `judge` says whether it confirms the view.
+    /// Runs `judge` on the watch state. If that confirms that the watched keys are up to date, tells the member loop.
     fn evidence(&self, judge: impl FnOnce(&mut Watch, MonoTime) -> bool) {
         let mut watch = self.lock();
         let before = watch.next_check();
@@ -70,17 +70,17 @@ impl View {
         self.heard(reading);
     }
 
-    /// See [`super::Etcd::reading`].
+    /// What this leader saw in etcd at its last lease check ([`super::Etcd::reading`]).
     pub(crate) fn own_reading(&self) -> Option<Reading> {
         *self.own.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// See [`Watch::heard`].
+    /// Compares the watched keys with what the leader last read from etcd ([`Watch::heard`]).
     pub(crate) fn heard(&self, reading: Option<Reading>) {
         self.evidence(|watch, now| watch.heard(reading, now));
     }
 
-    /// See [`Watch::agreed`].
+    /// Records that the leader saw the same etcd keys as this member at `at` ([`Watch::agreed`]).
     pub(crate) fn agreed(&self, sight: Sight, at: MonoTime) {
         self.evidence(|watch, now| watch.agreed(sight, at, now));
     }
@@ -96,7 +96,7 @@ impl View {
         self.outbox.send(EtcdEvent::Snapshot(snapshot));
     }
 
-    /// See [`Watch::listed`].
+    /// Stores the full read of the keys with which a new watch begins ([`Watch::listed`]).
     pub(crate) fn list(&self, snapshot: Snapshot, same_world: bool) {
         let mut watch = self.lock();
         watch.listed(snapshot, same_world, clock::now(), fastrand::u64(..));
@@ -118,7 +118,7 @@ impl View {
         }
     }
 
-    /// See [`proto::dcs::Watched::own`].
+    /// Applies this agent's own commit without waiting for the watch to deliver it ([`proto::dcs::Watched::own`]).
     pub(crate) fn own(&self, txn: &Txn, session: LeaseId, revision: Revision) {
         let mut watch = self.lock();
         if watch.keys.own(txn, session, revision) {

@@ -38,11 +38,11 @@ const LIST_PAUSE: Duration = Duration::from_millis(200);
 /// Pause after the list of etcd's servers could not be read for the first time.
 const DISCOVER_AGAIN: Duration = Duration::from_secs(5);
 
-/// Behind a proxy, a small read at this interval comes before the connection is silent for long enough to be pinged.
+/// The interval of small reads that keep a connection to a proxy busy, so that no HTTP/2 pings are sent.
 /// `etcd grpc-proxy` 3.4 closes a connection after three pings without a response in between.
 const READ_BEHIND_PROXY_EVERY: Duration = Duration::from_secs(14);
 
-/// The task that watches.
+/// The task that watches the cluster's keys in etcd.
 #[derive(Clone)]
 pub(crate) struct Watcher {
     pub(crate) endpoints: Arc<Endpoints>,
@@ -134,10 +134,11 @@ impl Watcher {
         }
     }
 
-    /// See [`READ_BEHIND_PROXY_EVERY`]. The result does not matter: the checks decide whether the watch works.
+    /// Sends a small read every [`READ_BEHIND_PROXY_EVERY`], so that a proxy keeps the watch's connection open. Results
+    /// are ignored, because separate checks decide whether the watch works.
     async fn keep_busy(&self, url: &Arc<str>) -> Infallible {
         let directory = &self.endpoints.directory;
-        // The connection of the watch, even if requests get a new one later.
+        // Keep using the watch's connection, even if other requests reconnect later.
         let client = self.endpoints.client(url).await.ok();
         let Some(mut client) = client.filter(|_| directory.may_be_proxy()) else {
             return std::future::pending().await;
@@ -150,7 +151,8 @@ impl Watcher {
         }
     }
 
-    /// The first read. Reports if no endpoint answers, or if the endpoints belong to another cluster.
+    /// Reads all keys before the watch starts. Reports if no endpoint answers, or if the endpoints belong to another
+    /// cluster.
     async fn list(&self) -> Result<(Snapshot, Arc<str>), String> {
         let keyspace = self.keyspace.clone();
         let ask = |client: Client| store::range(client, keyspace.clone());
@@ -210,7 +212,7 @@ impl Watcher {
         loop {
             let next_check = self.view.lock().next_check();
             let early = next_check.map(|at| clock::now().until(at));
-            // Nothing is lost when another branch wins: a message stays in the stream, and a finished check in its set.
+            // Cancel-safe: an unread message stays in the stream, and a finished check stays in its `JoinSet`.
             tokio::select! {
                 message = stream.message() => match message {
                     Ok(Some(response)) => {
@@ -272,7 +274,7 @@ impl Watcher {
         Ok(())
     }
 
-    /// Passes on the result of a check.
+    /// Handles the result of checking whether the watch is up to date. An error restarts the watch.
     fn judge(&self, checked: Result<Checked, tokio::task::JoinError>) -> Result<(), Lost> {
         let read = match checked.map_err(|err| Lost(format!("the check ended: {err}")))? {
             Checked::Reached(read) => read,

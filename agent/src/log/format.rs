@@ -1,4 +1,4 @@
-//! Percent-style and JSON lines.
+//! Formats log lines as JSON or with a Python format string such as `%(message)s`.
 
 use super::record::Record;
 use garden_config::LogConfig;
@@ -197,7 +197,7 @@ impl Formatter {
     fn asctime(&self, time: Timestamp) -> String {
         let local = time.to_zoned(self.zone.clone());
         match &self.dateformat {
-            // Checked in `new`.
+            // `new` has validated the date format.
             Some(format) => jiff::fmt::strtime::format(format, &local).unwrap_or_default(),
             None => format!(
                 "{},{:03}",
@@ -232,7 +232,7 @@ fn plain(format: &Value, notes: &mut Vec<String>) -> Vec<Piece> {
     }
 }
 
-/// `None` when the text is no percent-style format or names an attribute that does not exist.
+/// Parses a Python log format. `None` if the format is invalid or names an unknown attribute.
 fn pieces(text: &str) -> Option<Vec<Piece>> {
     let mut pieces = Vec::new();
     let mut literal = String::new();
@@ -266,7 +266,7 @@ fn pieces(text: &str) -> Option<Vec<Piece>> {
 /// Widest column that a format may ask for.
 const WIDTH_LIMIT: usize = 1000;
 
-/// Flags, width, precision and type after the name.
+/// Parses the flags, width, precision and type that follow `%(name)`.
 fn conversion<'t>(name: &str, text: &'t str) -> Option<(Piece, &'t str)> {
     let flags_end = text.find(|c| !"-+ #0".contains(c))?;
     let (flags, rest) = text.split_at(flags_end);

@@ -17,7 +17,7 @@ pub(super) const CRITICAL: u32 = 50;
 /// The top-level loggers of this project, as opposed to libraries.
 const OWN: [&str; 3] = ["garden_agent", "garden_proto", "gardenctl"];
 
-/// The number of a level's name, or the number itself.
+/// Converts a level name, or a number given as text, to Python's numeric log level.
 pub(super) fn number(level: &str) -> u32 {
     match level {
         "NOTSET" => 0,
@@ -41,7 +41,7 @@ pub(super) fn of(level: Level) -> u32 {
     }
 }
 
-/// The thresholds in force.
+/// The current minimum log levels.
 #[derive(Clone, Debug)]
 pub(super) struct Levels {
     root: u32,
@@ -81,7 +81,7 @@ impl Levels {
         if metadata.is_span() {
             return metadata.name() == "job";
         }
-        // An error may have the field `critical`, which is not visible here. The writer filters again.
+        // Let errors pass as CRITICAL, because their field `critical` is not visible here. The writer filters again.
         let most = match *metadata.level() {
             Level::ERROR => CRITICAL,
             level => of(level),
@@ -113,7 +113,7 @@ impl<S> Filter<S> for Levels {
         Some(match lowest.unwrap_or(INFO) {
             0..DEBUG => LevelFilter::TRACE,
             DEBUG..INFO => LevelFilter::DEBUG,
-            // The span of a job has the level INFO, and warnings and errors need its fields, too.
+            // Always enable INFO: job spans have that level, and warnings and errors need their fields.
             _ => LevelFilter::INFO,
         })
     }

@@ -149,7 +149,7 @@ fn settings(config: &LogConfig) -> Result<(Settings, Vec<String>), TelemetryErro
 }
 
 impl TelemetryGuard {
-    /// Applies a changed section. On an error everything stays as it was.
+    /// Applies a changed `log` section. On an error everything stays as it was.
     pub fn reload(&self, config: &LogConfig) -> Result<(), TelemetryError> {
         let (settings, notes) = settings(config)?;
         self.levels
@@ -196,7 +196,7 @@ impl Drop for TelemetryGuard {
     }
 }
 
-/// Turns events into records.
+/// Turns `tracing` events into queued log records.
 struct EventLayer {
     queue: Arc<Queue>,
 }

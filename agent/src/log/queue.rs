@@ -77,7 +77,7 @@ impl Queue {
         self.ready.notify_one();
     }
 
-    /// The next items; empty when the queue has ended.
+    /// Waits for the next batch. An empty result means that the queue is stopped and drained.
     pub(super) fn take(&self) -> Vec<Item> {
         let mut state = self.lock();
         while state.items.is_empty() && !state.stopping {

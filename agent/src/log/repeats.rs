@@ -15,7 +15,7 @@ pub(super) struct Repeats {
 }
 
 impl Repeats {
-    /// The record, if it is to be written.
+    /// Returns the log record, or `None` if it is suppressed as a repetition.
     pub(super) fn pass(&mut self, mut record: Record) -> Option<Record> {
         if record.level < levels::WARNING {
             return Some(record);

@@ -3,7 +3,7 @@ use serde_json::{Value, json};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// What a configuration writes for the events of `log`.
+/// Runs `log` with this logging configuration, and returns the text that was written.
 fn written(config: LogConfig, log: impl FnOnce(&TelemetryGuard, &Path)) -> String {
     let scratch = tempfile::tempdir().expect("a directory");
     let dir = scratch.path();

@@ -12,7 +12,7 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 
-/// What a reload replaces.
+/// The log writer's settings, which a reload replaces.
 pub(super) struct Settings {
     pub(super) output: Output,
     pub(super) formatter: Formatter,
@@ -63,13 +63,13 @@ impl Settings {
     }
 }
 
-/// Leaves out `Lock owner: …; I am …` before an uneventful cycle, at level INFO.
+/// Leaves out `Lock owner: …; I am …` before a routine line such as `no action`, at level INFO.
 pub(super) struct Heartbeat {
     active: bool,
     deduplicate: bool,
     /// The pending `Lock owner` line of each logger.
     held: BTreeMap<String, Record>,
-    /// The last uneventful line, by module.
+    /// The last routine line, such as `no action`, of each logger.
     last: BTreeMap<String, String>,
 }
 
@@ -166,7 +166,7 @@ impl RotatingFile {
 
     pub(super) fn write(&mut self, line: &str) -> io::Result<()> {
         let length = line.len() as u64 + 1;
-        // Without files to keep nothing is ever rotated, as in Python.
+        // As in Python, the log is never rotated if `file_num` or `file_size` is zero.
         if self.limit > 0 && self.keep > 0 {
             // Others may have emptied the file meanwhile, as logrotate does with `copytruncate`.
             let size = self.file.metadata()?.len();

@@ -82,7 +82,7 @@ impl Contact {
         Ok(None)
     }
 
-    /// The events for the member loop. The future ends only if this member must not run.
+    /// Returns the etcd events for the member loop, and a future that completes only if this member must exit.
     pub(super) fn events(self, met: bool) -> (mpsc::Receiver<EtcdEvent>, Refusal) {
         if met {
             return (self.events, Box::pin(std::future::pending()));
@@ -139,8 +139,8 @@ impl Contact {
         }
     }
 
-    /// Fails if another agent with our name is running. We know that if anything answers HTTP at the address that our
-    /// member key in etcd has, unless it is where we serve, or another member has taken that address.
+    /// Fails if another agent with our name is running, that is, if the `api_url` in our member key responds. A
+    /// response from this agent itself, or from a member with another name, does not count.
     async fn name_is_free(&self, snapshot: &Snapshot) -> Result<(), StartError> {
         let view = ClusterView::read(snapshot);
         let (member, cluster) = (view.member(&self.me), Cluster::of(&self.scope, None));

@@ -267,7 +267,8 @@ impl Member {
         });
     }
 
-    /// Withdraws a cut-off: first its key in etcd, and only after that commit is confirmed, the record on disk (S19).
+    /// Withdraws a cut-off (this standby's recorded disconnection from the old leader). Deletes its etcd key first, and
+    /// removes it from disk only after etcd has confirmed that (S19).
     fn withdraw(&mut self, epoch: Epoch) {
         let Some(view) = &self.observation.dcs.view else {
             return;
@@ -308,8 +309,8 @@ impl Member {
         }
     }
 
-    /// Responds to the client that requested a reinitialization. Before its first phase, the job checks that it can
-    /// clone and remove the old data. If not, PostgreSQL still runs, and the client gets the reason as an error.
+    /// Responds to the client that requested a reinitialization. The job first checks that it can clone and remove the
+    /// old data. If not, PostgreSQL still runs, and the client gets the reason as an error.
     pub(super) fn answer_for_copy(&mut self, id: JobId, failed: Option<&Failure>) {
         let running = self.observation.job.as_ref().filter(|job| job.id == id);
         if let Some(Job::Reinitialize { wish, .. }) = running.map(|running| &running.job)

@@ -9,7 +9,7 @@
 //! ```
 //!
 //! The loop waits for nothing but its inputs. Whatever takes time runs as a task that reports back, so one round takes
-//! well under a millisecond (L9), and the lease keeper can tell from the rounds that the loop is alive.
+//! well under a millisecond (L9), and the lease renewal thread can tell from the rounds that the loop is alive.
 
 mod contact;
 mod dispatch;
@@ -58,8 +58,8 @@ use tokio::sync::{mpsc, oneshot, watch};
 /// Capacity of the channel for task results. Only one task of each kind runs at a time, so the channel never fills.
 const DONE_MAX: usize = 64;
 
-/// The loop makes a round this often even if nothing happens, so that the lease keeper sees it alive. A little more than
-/// the time between two extensions of the default lease, each of which causes a round anyway.
+/// The loop runs at least this often, because the lease is renewed only while the loop makes progress. Slightly longer
+/// than the renewal interval of the default lease, since each renewal wakes the loop anyway.
 const ROUND_EVERY: Duration = Duration::from_millis(1300);
 
 /// How long the agent waits for open REST requests before it ends.
@@ -105,7 +105,7 @@ struct Inputs {
     alarm: Alarm,
 }
 
-/// One input.
+/// An event that wakes the member loop.
 enum Event {
     Etcd(EtcdEvent),
     Guardian(GuardianEvent),
@@ -118,7 +118,8 @@ enum Event {
 }
 
 impl Event {
-    /// Whether this is a routine confirmation or heartbeat. These arrive in pairs, and one decision is enough for both.
+    /// Whether this event only confirms that etcd, the lease or the leader is alive. Such events arrive in pairs, and
+    /// one decision is enough for both.
     fn is_sign_of_life(&self) -> bool {
         use LeaseEvent::{Heartbeat, Record};
         matches!(
@@ -147,7 +148,7 @@ impl Inputs {
     }
 }
 
-/// The member.
+/// The state of this cluster member, owned by the agent's main loop.
 struct Member {
     observation: Observation,
     memory: Memory,

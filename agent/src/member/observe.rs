@@ -1,4 +1,5 @@
-//! Turns the events of the drivers into facts of the observation: what was seen, and when. Nothing is decided here.
+//! Records events from etcd, the guardian and PostgreSQL in the observation, the input of the decision rules. Nothing
+//! is decided here.
 
 use super::{Done, Member, label, moment};
 use crate::clock;
@@ -29,7 +30,8 @@ impl Member {
             EtcdEvent::Alive => self.confirmed(now, Duration::ZERO),
             EtcdEvent::Slow(took) => self.confirmed(now, took),
             EtcdEvent::Gap => self.trust.interrupted(&mut self.observation.dcs),
-            // The agent's own stall is logged instead. If etcd is really unavailable, the event is repeated.
+            // The agent itself has just stalled, so do not blame etcd. If etcd is really unavailable, the event is
+            // repeated.
             EtcdEvent::Unreachable(_) if self.memory.stalls.has_just_ended(now) => {}
             EtcdEvent::Unreachable(why) => {
                 let text = format!("Error communicating with DCS: {why}");
@@ -53,7 +55,8 @@ impl Member {
 
     fn confirmed(&mut self, now: MonoTime, took: Duration) {
         self.trust.confirm(now, took);
-        // Alerts check how long ago this was, and a quiet cluster may change nothing for hours.
+        // Update `dcs_last_seen` even if no key has changed: alerts check its age, and keys may stay the same for
+        // hours.
         self.last_seen = clock::wall();
         if std::mem::take(&mut self.etcd_logged_away) {
             tracing::info!("etcd answers again");
@@ -100,7 +103,8 @@ impl Member {
                 tracing::error!("{clash}");
             }
         }
-        // Only before the first contact with etcd; later the key may still show a restart that was cancelled.
+        // Restore a scheduled restart only from the first snapshot. Later, the member key may still show a cancelled
+        // one.
         if self.last_seen == proto::time::WallTime::default() {
             self.inherit_scheduled_restart(&view);
         }
@@ -219,7 +223,8 @@ impl Member {
             mut problems,
         } = done;
         for (name, position) in positions {
-            // These are newer than the positions in the member keys, which nobody can update without etcd.
+            // WAL positions from failsafe responses are newer than the positions in the member keys, which nobody can
+            // update without etcd.
             let view = self.observation.dcs.view.as_mut();
             if let Some(member) = view.and_then(|view| view.members.get_mut(&name)) {
                 member.record.xlog_location = Some(position);
@@ -246,8 +251,8 @@ impl Member {
             }
         }
         if let TaskResult::Promised(promise) = &result {
-            // The cut-off is on disk, and this standby has disconnected from the leader. Only now may it be published
-            // in etcd (S19).
+            // This standby has disconnected from the leader and recorded that on disk. Only now may it publish this
+            // cut-off in etcd (S19).
             if let Some(view) = &self.observation.dcs.view {
                 let txn = transactions::promise(view, &self.settings, promise);
                 return self.commit(Task::Promise, txn);

@@ -16,7 +16,7 @@ const LOOK_EVERY: Duration = Duration::from_secs(2);
 /// The pause between the first two log lines about the same failure; it doubles each time.
 const COMPLAIN_AFTER: Duration = Duration::from_secs(10);
 
-/// Keeps the receiver up to date with the contents of the store, until the receiver is dropped.
+/// Polls etcd's v2 store and sends what it finds to the returned receiver, until the receiver is dropped.
 ///
 /// # Errors
 /// The TLS files that the section names cannot be used.

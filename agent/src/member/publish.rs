@@ -93,7 +93,7 @@ impl Member {
     }
 }
 
-/// The sentence of a rule, followed by the failure that explains it, if there is one.
+/// The message of a decision rule, followed by the failure that explains it, if there is one.
 fn explained(
     reason: &Reason,
     waiting: Option<Diagnosis>,

@@ -167,7 +167,7 @@ impl Member {
     }
 }
 
-/// `None` for a restart without a schedule.
+/// Converts a restart request into a scheduled restart; `None` if the request has no schedule.
 fn scheduled(body: RestartBody, postmaster_start_time: Option<String>) -> Option<ScheduledRestart> {
     let (schedule, at) = body.schedule?;
     Some(ScheduledRestart {

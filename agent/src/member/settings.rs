@@ -13,9 +13,9 @@ use std::sync::Arc;
 
 /// The effective result of the local and the dynamic configuration.
 pub(super) struct Meaning {
-    /// For the drivers.
+    /// The configuration for the code that performs I/O.
     pub config: AgentConfig,
-    /// For the rules.
+    /// The settings for the decision rules.
     pub settings: Settings,
     /// Remarks for the log.
     pub notes: Vec<String>,
@@ -193,7 +193,7 @@ impl Member {
                     "the new ctl settings cannot be used, the old ones stay in force: {err}"
                 );
             }
-            // Only a new login shows whether the members accept these settings.
+            // Reopen the heartbeat connections, to learn whether the members accept the new `ctl` credentials.
             self.etcd.keeper().reach_members(self.peers.dial());
         }
         let restores = waits::restore_command(&config, &settings.cluster);

@@ -12,7 +12,8 @@ use std::sync::Arc;
 const PARAMETER: &str = "synchronized_standby_slots";
 
 impl Member {
-    /// Puts a changed list into the configuration, which the next decision then has PostgreSQL load.
+    /// Updates `synchronized_standby_slots` in the configuration if it has changed. The next decision reloads
+    /// PostgreSQL.
     pub(super) fn standby_slots_may_have_changed(&mut self) {
         let Some(list) = self.standby_slots(&self.settings.cluster) else {
             return;
@@ -29,7 +30,8 @@ impl Member {
         self.postgres.has_settings(self.settings.conf_generation);
     }
 
-    /// Adds the list to a configuration that was just read, so that a reload never drops the parameter.
+    /// Adds `synchronized_standby_slots` to a configuration that was just read, so that a reload never drops the
+    /// parameter.
     pub(super) fn add_standby_slots(&self, config: &mut AgentConfig, cluster: &ClusterConfig) {
         let list = self
             .standby_slots(cluster)
@@ -37,7 +39,7 @@ impl Member {
         config.postgresql.parameters.extend(list);
     }
 
-    /// The value that the parameter should have; `None` if the agent does not manage it.
+    /// The value that `synchronized_standby_slots` should have; `None` if the agent does not manage it.
     fn standby_slots(&self, cluster: &ClusterConfig) -> Option<Value> {
         let postgres = &self.observation.postgres;
         let managed = cluster.native.manage_synchronized_standby_slots && cluster.use_slots;
@@ -56,7 +58,8 @@ impl Member {
             .parameters
             .get(PARAMETER)
             .cloned();
-        // A promotion must not wait for a reload, and an etcd that has lost its keys says nothing about the standbys.
+        // Keep the current list while there is no leader: a change would make the promotion wait for a reload, and etcd
+        // may have lost the member keys.
         if present.is_some() && view.leader.is_none() {
             return present;
         }

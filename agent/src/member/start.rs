@@ -1,4 +1,4 @@
-//! From a configuration to a running member, step by step.
+//! Starts the agent: connects to etcd and the guardian, starts the REST API, and runs the member loop.
 
 use super::contact::Contact;
 use super::settings::{Meaning, meaning};
@@ -35,7 +35,7 @@ use tokio::sync::{mpsc, watch};
 /// How many REST requests may wait for the member loop.
 const REQUESTS_MAX: usize = 256;
 
-/// Why the agent could not start. Each is one line for the log. Nothing was changed before it.
+/// Why the agent could not start, as one line for the log. Nothing has been changed when such an error occurs.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// The configuration is not usable.
@@ -44,7 +44,7 @@ pub enum StartError {
     /// The agent needs this name for itself, in `synchronous_standby_names`. Patroni reserves it, too.
     #[error("Node 'name' can't be set to '{STRICT_PLACEHOLDER}', it is reserved")]
     ReservedName,
-    /// etcd refuses for good, for example the credentials.
+    /// A permanent etcd error, such as rejected credentials.
     #[error("etcd: {0}")]
     Etcd(#[from] EtcdError),
     /// Another member with this name is running.
@@ -203,7 +203,7 @@ async fn attach(
     Ok(attached)
 }
 
-/// Puts a PostgreSQL that Patroni or an operator has started under the guardian, too.
+/// Makes the guardian adopt a running PostgreSQL that Patroni or an operator has started.
 async fn adopt_postmaster(
     guardian: &GuardianClient,
     config: &AgentConfig,

@@ -22,8 +22,7 @@ const ADVICE_EVERY: Duration = Duration::from_secs(300);
 /// Receives the reason why a standby gets no WAL.
 pub(super) type Answer = oneshot::Receiver<Diagnosis>;
 
-/// A WAL receiver exists for a moment before the other server refuses it. Only a connection that has lasted this long
-/// counts.
+/// How long a WAL receiver must exist to count as streaming. A receiver that the upstream refuses also exists briefly.
 const SETTLED: Duration = Duration::from_secs(1);
 
 /// What was logged, and what we know of a replication connection that does not work.
@@ -84,7 +83,7 @@ impl StateLog {
         tracing::info!("{}", with_advice(&sentence, advice.as_deref()));
     }
 
-    /// The sentence, and why this standby gets no WAL, if the other server said so.
+    /// Extends the state message with the reason why this standby gets no WAL, if that is known.
     pub(super) fn with_trouble(&self, sentence: Diagnosis) -> Diagnosis {
         match &self.why {
             Some(why) => why

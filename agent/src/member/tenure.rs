@@ -1,4 +1,4 @@
-//! Connects the [`Holder`] and the keeper with the guardian.
+//! Passes the deadlines of the leader lease to the guardian, from the member loop ([`Holder`]) and the renewal thread.
 
 use super::Member;
 use crate::guardian::{Armed, GuardianClient, Hello};
@@ -12,16 +12,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::watch;
 
-/// The keeper's access to the guardian. The keeper uses it from its own thread, so a busy member loop delays nothing.
+/// Lets the lease renewal thread move the guardian's deadline directly, so that a busy member loop delays nothing.
 pub(super) struct Deadlines {
     guardian: GuardianClient,
     cluster: watch::Receiver<Arc<ClusterConfig>>,
-    /// The epoch for which the loop has armed the guardian last.
+    /// The epoch (leadership term) for which the member loop last gave the guardian a deadline.
     epoch: AtomicU64,
 }
 
 impl Deadlines {
-    /// From here on, each renewal moves the guardian's deadline.
+    /// Makes each later lease renewal extend the guardian's fencing deadline.
     pub fn connect(
         etcd: &Etcd,
         guardian: &GuardianClient,
@@ -39,13 +39,13 @@ impl Deadlines {
         this
     }
 
-    /// The loop has armed the guardian for this epoch.
+    /// Records that the member loop has given the guardian a deadline for this epoch (leadership term).
     pub fn armed(&self, epoch: Epoch) {
         self.epoch.store(epoch.0, Ordering::Release);
     }
 
     fn extend(&self, epoch: Epoch, deadline: MonoTime) {
-        // With `/leader` as the lock, the keeper does not know the epoch.
+        // With `/leader` as the lock, renewals report epoch zero, so use the epoch from the member loop.
         let epoch = match epoch {
             Epoch(0) => Epoch(self.epoch.load(Ordering::Acquire)),
             known => known,
@@ -69,20 +69,20 @@ impl Guardian for Deadlines {
         if let Some(armed) = self.guardian.armed()
             && let Err(err) = self.guardian.extend(armed.epoch, deadline)
         {
-            // The keeper repeats this until the guardian confirms it.
+            // The renewal thread repeats the request until the guardian confirms it.
             tracing::debug!("could not give the guardian the shorter deadline: {err}");
         }
     }
 }
 
 impl Member {
-    /// Takes over what the guardian has kept from before the agent was restarted.
+    /// Restores the state that the agent stored in the guardian before it was restarted.
     pub(super) fn inherit(&mut self, hello: Hello) {
         let kept = hello.kept.map(|kept| kept.blob).unwrap_or_default();
         self.holder = Holder::inherit(&mut self.observation, hello.session, hello.armed, &kept);
     }
 
-    /// Carries out the orders of the [`Holder`].
+    /// Carries out the requests of the [`Holder`], which tracks this member's leader lease.
     pub(super) fn hold_as_ordered(&self, orders: Vec<Order>) {
         for order in orders {
             match order {

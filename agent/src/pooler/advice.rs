@@ -1,4 +1,4 @@
-//! Finds pooler settings that would stall clients or prevent holding them during a switchover, for `gardenctl doctor`.
+//! Finds pooler settings that would stall clients or prevent pausing them during a switchover, for `gardenctl doctor`.
 
 use super::console::{Console, State};
 use super::route;
@@ -6,7 +6,7 @@ use crate::postgres::PgContext;
 use proto::config::Pooler;
 use tokio::task::JoinSet;
 
-/// A hold may last nearly this many seconds, and its clients wait in PgBouncer's queue.
+/// The lowest safe `query_wait_timeout` in seconds. A pause may keep clients in PgBouncer's queue nearly this long.
 const QUERY_WAIT_MIN: f64 = 10.0;
 
 /// One sentence for each problem of the configured poolers, as seen from this member. `None` without poolers.

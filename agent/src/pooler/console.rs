@@ -94,7 +94,8 @@ impl Console {
         Ok(paused.filter(|name| names.contains(name)).collect())
     }
 
-    /// Returns whether all transactions have ended within `limit`. If not, this session cannot be used any more.
+    /// Runs `PAUSE`, and returns whether all transactions have ended within `limit`. If not, this session cannot be
+    /// used any more.
     pub async fn pause(&self, database: &str, limit: Duration) -> Result<bool, ConsoleError> {
         let command = format!("PAUSE {}", quoted(database));
         match timeout(limit, self.0.simple_query(&command)).await {

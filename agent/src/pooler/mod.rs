@@ -56,8 +56,8 @@ async fn on_one(ctx: PgContext, pooler: Pooler, order: PoolerOrder) -> PoolerRep
         let mut report = PoolerReport::default();
         let sentence = format!("{}: {err}", pooler.console);
         match (order, err) {
-            // A PgBouncer that is down must not block maintenance. A PgBouncer that refuses the agent is running and
-            // has clients, so it does.
+            // Skip a PgBouncer that is down. A PgBouncer that refuses the agent still has clients, so it blocks the
+            // maintenance.
             (PoolerOrder::Survey(_), ConsoleError::Unreachable(_))
             | (PoolerOrder::Resume { .. }, _) => report.skipped.push(sentence),
             (PoolerOrder::Survey(_), ConsoleError::Refused(_)) => {

@@ -1,4 +1,4 @@
-//! Waits until a pooler's route, such as HAProxy, leads to the new primary.
+//! Waits until the address that PgBouncer connects to (its route, such as HAProxy) leads to the new primary.
 
 use crate::postgres::PgContext;
 use garden_client::postgres;
@@ -8,7 +8,7 @@ use proto::config::{Pooler, host_and_port};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// How long to wait for a route that cannot be probed.
+/// The fixed wait if the agent cannot test which server PgBouncer's connections reach.
 const UNPROBED: Duration = Duration::from_secs(1);
 
 /// A connection to a server that has just gone away may hang.
@@ -16,7 +16,7 @@ const PROBE_LIMIT: Duration = Duration::from_secs(2);
 
 const PROBE_EVERY: Duration = Duration::from_millis(20);
 
-/// Returns when the route leads to a primary and to nothing else, or after `limit`.
+/// Waits until connections to PgBouncer's upstream address reach only a primary, at most for `limit`.
 pub(super) async fn wait(ctx: &PgContext, pooler: &Pooler, limit: Duration) {
     if limit.is_zero() {
         return;
@@ -26,7 +26,7 @@ pub(super) async fn wait(ctx: &PgContext, pooler: &Pooler, limit: Duration) {
     };
     let routed = async {
         loop {
-            // HAProxy may have both servers up for a moment, and then gives them connections in turn.
+            // Probe three times, because HAProxy may briefly alternate between the old and the new primary.
             let one = || probe(ctx, address);
             match tokio::join!(one(), one(), one()) {
                 (Ok(true), Ok(true), Ok(true)) => return,

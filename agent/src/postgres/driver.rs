@@ -61,7 +61,7 @@ struct Running {
     cancel: CancellationToken,
 }
 
-/// Copies of logical slots that are being advanced.
+/// The background task that advances this standby's copies of logical slots.
 struct Advancing {
     stop: CancellationToken,
     ended: tokio::task::JoinHandle<()>,
@@ -219,7 +219,7 @@ impl Driver {
             Order::EndReceiver(limit) => self.aside("terminate the WAL receiver", move |shared| {
                 tasks::end_receiver(shared, limit)
             }),
-            // Requested only once per change, so no backoff may skip it.
+            // No backoff here: the member loop requests each save only once, so a skipped one would be lost.
             Order::SaveDynamic(dynamic) => {
                 tokio::spawn(tasks::save_dynamic(self.shared.clone(), dynamic));
             }

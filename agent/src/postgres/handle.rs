@@ -105,7 +105,7 @@ impl Postgres {
     }
 
     /// Starts a job, whose result is reported as [`PgEvent::JobEnded`]. The job fails at once if another is running.
-    /// With `bounded`, the job starts a primary only if the guardian still has a deadline.
+    /// With `bounded`, the job starts a primary only if the guardian still has a fencing deadline.
     pub fn run(&self, id: JobId, job: Job, bounded: bool) {
         self.order(Order::Run { id, job, bounded });
     }
@@ -116,17 +116,17 @@ impl Postgres {
         self.order(Order::Cancel(id));
     }
 
-    /// Records the generation of the settings in the context. A server that is started later needs no reload for them.
+    /// Records the version number of the current settings. A server that is started later needs no reload for them.
     pub fn has_settings(&self, generation: u64) {
         self.shared.generation.store(generation, Ordering::Release);
     }
 
-    /// Writes the configuration and reloads; [`Task::Configure`].
+    /// Writes the configuration and reloads PostgreSQL. Reports [`Task::Configure`].
     pub fn configure(&self, wanted: WantedConf) {
         self.order(Order::Configure(wanted));
     }
 
-    /// `CHECKPOINT`; [`Task::Checkpoint`].
+    /// Runs `CHECKPOINT`. Reports [`Task::Checkpoint`].
     pub fn checkpoint(&self) {
         self.order(Order::Checkpoint);
     }
@@ -142,29 +142,30 @@ impl Postgres {
         self.order(Order::Lineage(leader, upstream));
     }
 
-    /// Performs a cut-off: records it on disk, stops replication and reads the final WAL position. Reports
-    /// [`Task::Promise`] with [`TaskResult::Promised`].
+    /// Cuts this standby off from the leader of `epoch`: records that on disk, stops replication and reads the final
+    /// WAL position. Reports [`Task::Promise`] with [`TaskResult::Promised`].
     pub fn promise(&self, epoch: Epoch) {
         self.order(Order::Promise(epoch));
     }
 
-    /// Removes the cut-off from disk, after its etcd key was deleted. Reports [`Task::Promise`].
+    /// Removes the cut-off (the recorded disconnection from the old leader) from disk, after its etcd key was deleted.
+    /// Reports [`Task::Promise`].
     pub fn withdraw(&self, epoch: Epoch) {
         self.order(Order::Withdraw(epoch));
     }
 
-    /// Stores the epoch of the received WAL on disk. Later samples contain it.
+    /// Stores the epoch (leadership term) of the received WAL on disk. Later samples contain it.
     pub fn note_wal_epoch(&self, epoch: Epoch) {
         self.order(Order::NoteWalEpoch(epoch));
     }
 
-    /// Stores on disk the epoch in which this server is the leader. Later samples contain it.
+    /// Stores on disk the epoch (leadership term) in which this server is the leader. Later samples contain it.
     pub fn note_led(&self, led: Led) {
         self.order(Order::NoteLed(led));
     }
 
-    /// Stores on disk that a failsafe grant was given at `at`. The primary may receive the grant only after this has
-    /// succeeded.
+    /// Stores on disk that this member accepted a primary's failsafe request at `at`. Respond to the primary only after
+    /// this has succeeded.
     ///
     /// # Errors
     /// The state file could not be written.
@@ -172,7 +173,8 @@ impl Postgres {
         cut_off::promise_time(&self.shared, at).await
     }
 
-    /// Removes the failsafe grant from disk, unless it was given after `before`. Later samples show the result.
+    /// Removes the failsafe grant (an accepted `POST /failsafe`) from disk, unless it was given after `before`. Later
+    /// samples show the result.
     pub fn forget_time_promised(&self, before: MonoTime) {
         self.order(Order::ForgetTimePromised(before));
     }
@@ -210,7 +212,7 @@ impl Postgres {
         self.shared.senders.send_replace(noted.collect());
     }
 
-    /// Takes a sample now.
+    /// Requests an immediate sample of PostgreSQL's state.
     pub fn probe_now(&self) {
         self.pace.ask();
     }

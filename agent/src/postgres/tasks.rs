@@ -50,7 +50,7 @@ pub(super) async fn configure(shared: Arc<Shared>, wanted: WantedConf) -> TaskRe
         if let Some(text) = reloads.paused(&wanted, clock::now()).filter(|_| !changed) {
             return TaskResult::Failed(text);
         }
-        // Also when no file has changed: an earlier write may not have been loaded.
+        // Reload even if no file has changed: an earlier write may not have been loaded.
         if let Err(err) = reload::reload(&shared, &state).await {
             let text = chain(&err);
             // No backoff for a server that is starting, stopping or busy: the next attempt may succeed, and commits may
@@ -124,7 +124,7 @@ pub(super) async fn promise(shared: Arc<Shared>, epoch: Epoch) -> TaskResult {
         .map_or_else(TaskResult::Failed, TaskResult::Promised)
 }
 
-/// Withdraws the cut-off, so that this standby may replicate again.
+/// Withdraws the cut-off (the recorded disconnection from the old leader), so that this standby may replicate again.
 pub(super) async fn withdraw(shared: Arc<Shared>, epoch: Epoch) -> TaskResult {
     done(cut_off::withdraw(&shared, epoch).await)
 }

@@ -7,7 +7,7 @@ use nix::unistd::{AccessFlags, access};
 use proto::rest::preflight::{Problem, Topic};
 use std::path::Path;
 
-/// Blocks while the disk does not answer.
+/// Checks the directories and programs. Does blocking I/O.
 pub(super) fn problems(ctx: &PgContext) -> Vec<Problem> {
     let config = ctx.config();
     let pg = &config.postgresql;

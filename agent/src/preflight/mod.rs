@@ -36,7 +36,7 @@ pub async fn problems(ctx: &PgContext) -> Vec<Problem> {
     found
 }
 
-/// The libraries of all roles count, because a failover changes the role.
+/// Finds `shared_preload_libraries` that are not installed. Checks all roles, because a failover changes the role.
 async fn missing_libraries(ctx: &PgContext) -> Option<Problem> {
     const NAME: &str = "shared_preload_libraries";
     let config = ctx.config();
@@ -54,7 +54,7 @@ async fn missing_libraries(ctx: &PgContext) -> Option<Problem> {
     (!missing.is_empty()).then(|| Problem::new(Topic::Library, text))
 }
 
-/// The package and the manual use `CHANGE-ME`, with or without a number.
+/// Finds passwords left at the example value of the package and the manual: `CHANGE-ME`, with or without a number.
 fn example_passwords(config: &AgentConfig) -> Option<Problem> {
     fn of(login: Option<&(String, Secret)>) -> Option<&Secret> {
         login.map(|(_, password)| password)

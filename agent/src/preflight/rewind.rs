@@ -51,7 +51,8 @@ async fn settings(client: &Client, pg: &PostgresConfig) -> Result<Vec<Problem>, 
     Ok(found)
 }
 
-/// PostgreSQL resolves a relative directory against the data directory. `@` begins an abstract socket, which is no file.
+/// Finds a socket directory inside the data directory, against which PostgreSQL resolves relative paths. Abstract
+/// sockets (`@`) are not files.
 fn socket_inside<'d>(directories: &'d str, data_dir: &Path) -> Option<&'d str> {
     let mut each = directories
         .split(',')

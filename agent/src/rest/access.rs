@@ -17,7 +17,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Bits before the IPv4 address in an IPv6 address that stands for one (`::ffff:0:0/96`).
+/// The prefix length of IPv4-mapped IPv6 addresses (`::ffff:0:0/96`).
 const MAPPED_BITS: u32 = 96;
 
 /// How long the resolution of one host name may take.
@@ -125,7 +125,8 @@ impl Allowlist {
     }
 
     async fn admits(&self, source: IpAddr, access: Access, view: Option<&ClusterView>) -> bool {
-        // An agent that has started during an outage of etcd knows no member yet, and its refusal would stop the primary.
+        // An agent that started during an etcd outage knows no members. It skips the member check for the leader's
+        // requests, because refusing a failsafe request would stop the primary.
         let members = self.include_members && (access != Access::Members || view.is_some());
         if !self.configured && !members {
             return true;
@@ -253,7 +254,7 @@ fn authenticate(headers: &HeaderMap, user: &str, password: &Secret) -> Result<()
     }
 }
 
-/// Takes as long for a wrong first byte as for a wrong last one. Only the length can be learnt from the time.
+/// Compares in constant time, so that the timing reveals only the length.
 fn same_in_constant_time(left: &[u8], right: &[u8]) -> bool {
     if left.len() != right.len() {
         return false;

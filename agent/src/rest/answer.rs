@@ -56,7 +56,7 @@ impl Answer {
         }
     }
 
-    /// The metrics.
+    /// A `text/plain` response, used for the metrics.
     pub(super) fn plain(text: String) -> Self {
         Self {
             code: 200,
@@ -234,7 +234,8 @@ pub(super) async fn finish(
                 HeaderName::try_from(name.as_str()),
                 HeaderValue::from_str(value),
             ) {
-                // Browsers enforce every policy, so the status page keeps its own.
+                // Add the configured Content-Security-Policy without replacing the status page's own. Browsers enforce
+                // both.
                 if name == CONTENT_SECURITY_POLICY && has_policy {
                     headers.append(name, value);
                 } else {

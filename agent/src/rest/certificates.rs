@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 /// How often the files are checked for changes.
 const POLL: Duration = Duration::from_secs(5);
 
-/// The configuration of TLS, and the versions of its files. The versions are taken before the files are read, so that
+/// Loads the TLS configuration, and returns the modification time and size of its files. Those are taken first, so that
 /// a file that changes meanwhile is read again.
 pub(super) async fn load(config: &RestApiConfig) -> (Vec<Version>, Loaded) {
     let files = versions(config).await;
@@ -31,7 +31,7 @@ pub(super) async fn load(config: &RestApiConfig) -> (Vec<Version>, Loaded) {
     (files, loaded.map(Some))
 }
 
-/// `None` without TLS.
+/// The result of loading the TLS configuration; `Ok(None)` if TLS is off.
 pub(super) type Loaded = Result<Option<Arc<ServerConfig>>, TlsError>;
 
 fn warn_about(tls: &ServerTls) {
@@ -45,7 +45,7 @@ fn warn_about(tls: &ServerTls) {
 /// The version of a file: when it was last changed, and its length. `None` when it cannot be read.
 pub(super) type Version = Option<(SystemTime, u64)>;
 
-/// The versions of all files that the configuration names.
+/// The modification time and size of each configured TLS file.
 async fn versions(config: &RestApiConfig) -> Vec<Version> {
     let mut found = Vec::new();
     if let Some(tls) = &config.tls {

@@ -12,7 +12,7 @@ use proto::rest::json::to_text;
 use serde_json::{Map, Value};
 use std::sync::Arc;
 
-/// `PATCH` without a document in etcd.
+/// The error for `PATCH /config` when etcd has no configuration.
 const NOTHING_TO_MERGE_INTO: &str = "there is no configuration in etcd to merge into: use PUT";
 
 fn stored(document: &Map<String, Value>) -> Op {
@@ -50,7 +50,7 @@ pub(super) async fn patch(State(shared): State<Arc<Shared>>, Body(changes): Body
     Answer::json(200, to_text(&document))
 }
 
-/// Replaces the whole document, unless the stored one is the same. Answers with the request.
+/// Replaces the whole document, unless the stored one is the same. Responds with the request's document.
 pub(super) async fn put(State(shared): State<Arc<Shared>>, Body(document): Body) -> Answer {
     let limit = shared.etcd_limit();
     let Some(snapshot) = shared.state.etcd.read(limit).await else {

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio_util::sync::CancellationToken;
 
-/// Connections at the same time, if the limit on open files allows for them.
+/// The maximum number of concurrent connections, if the limit on open files allows that many.
 const CONNECTIONS_MAX: usize = 4096;
 
 /// Open files that the rest of the process needs.
@@ -55,8 +55,7 @@ impl Connections {
         }
     }
 
-    /// A place for a new connection. If there is none, the oldest idle connection is closed; `None` when all of them
-    /// are busy.
+    /// Registers a new connection. At the limit, closes the oldest idle connection, or returns `None` if all are busy.
     pub(super) fn enter(self: &Arc<Self>) -> Option<Place> {
         let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
         if open.slots.len() >= self.limit {
@@ -82,7 +81,7 @@ impl Connections {
     }
 }
 
-/// A place among the connections; given back when dropped.
+/// Counts one connection against the limit until it is dropped.
 #[derive(Debug)]
 pub(super) struct Place {
     id: u64,

@@ -29,8 +29,8 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-/// How long a client may take for the head of a request. On a connection that is kept, this includes the time between
-/// two requests.
+/// How long a client may take to send the request line and headers. With keep-alive, this includes the idle time
+/// before.
 const HEAD_LIMIT: Duration = Duration::from_secs(10);
 
 /// Maximum random addition to [`HEAD_LIMIT`], so that thousands of clients that connected together are not
@@ -40,7 +40,7 @@ const HEAD_LIMIT_SPREAD: Duration = Duration::from_secs(5);
 /// How long a TLS handshake may take.
 const HANDSHAKE_LIMIT: Duration = Duration::from_secs(10);
 
-/// Largest head of a request.
+/// The maximum size of the request line and headers.
 pub(super) const HEAD_BYTES_MAX: usize = 128 << 10;
 
 /// The pause after a connection could not be accepted, mostly because too many files are open.

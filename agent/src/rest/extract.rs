@@ -53,7 +53,8 @@ impl FromRequestParts<Arc<Shared>> for InFailsafeMode {
         let config = &published.settings.cluster;
         let on = match shared.last_seen() {
             Some(seen) => failsafe::is_on(config, Some(&seen)),
-            // At the start no record is known yet. A failsafe grant does no harm.
+            // etcd has not been read yet. Accepting a failsafe request is harmless, so refuse only if the mode is
+            // explicitly off.
             None => config.failsafe_mode != Some(false),
         };
         if on {
@@ -64,7 +65,7 @@ impl FromRequestParts<Arc<Shared>> for InFailsafeMode {
     }
 }
 
-/// A JSON object that must be there and not be empty.
+/// A required request body: a non-empty JSON object.
 pub(super) struct Body(pub(super) Map<String, Value>);
 
 impl FromRequest<Arc<Shared>> for Body {
@@ -84,7 +85,7 @@ impl FromRequest<Arc<Shared>> for Body {
     }
 }
 
-/// A JSON object, or nothing.
+/// An optional request body: a JSON object.
 pub(super) struct MaybeBody(pub(super) Map<String, Value>);
 
 impl FromRequest<Arc<Shared>> for MaybeBody {

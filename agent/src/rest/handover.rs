@@ -1,5 +1,5 @@
 //! `POST /switchover`, `POST /failover` and `DELETE /switchover`: the request is written to etcd, where the leader
-//! finds it, and the records of the cluster are watched until they show the result.
+//! finds it, and the cluster's keys are watched until they show the result.
 
 use super::answer::Answer;
 use super::extract::{Body, Now};
@@ -211,7 +211,7 @@ async fn with_reason(
     }
 }
 
-/// Watches the records of the cluster until they show the result; `None` when the agent ends first.
+/// Watches the cluster's etcd keys until they show the result of the request; `None` when the agent ends first.
 async fn follow(
     shared: &Shared,
     request: &HandoverRequest,

@@ -29,7 +29,7 @@ pub(super) async fn open(State(shared): State<Arc<Shared>>, mut request: Request
         if let Ok(upgraded) = upgraded.await {
             let me = shared.published().settings.me.clone();
             let stream = Box::new(TokioIo::new(upgraded));
-            // After a reload the leader has to log in again, and so learns whether it still can.
+            // Close the connection on a reload, so that the leader learns whether its credentials are still accepted.
             tokio::select! {
                 () = shared.state.etcd.listen(&me, stream) => {}
                 () = shared.reloaded() => {}

@@ -1,5 +1,5 @@
-//! Requests that the member loop carries out: restart, reinitialize, reload, failsafe. What is impossible by the
-//! published status is refused here.
+//! Requests that the member loop carries out: restart, reinitialize, reload, failsafe. A request that the member's
+//! current status rules out is refused here.
 
 use super::answer::Answer;
 use super::extract::{Body, InFailsafeMode, MaybeBody, Now};
@@ -22,8 +22,8 @@ const LOOP_LIMIT: Duration = Duration::from_secs(10);
 /// Callers of `/failsafe` wait for two seconds; a later answer would help nobody.
 const FAILSAFE_REPLY_LIMIT: Duration = Duration::from_millis(1800);
 
-/// The time that a restart may take in addition to the start of PostgreSQL: the stop, which has no limit of its own,
-/// and before it the leader's consent that commits no longer wait for this standby.
+/// Added to the start timeout of a restart request. It covers waiting for the leader to remove this standby from the
+/// synchronous standbys, and the shutdown, which has no timeout.
 const RESTART_EXTRA: Duration = Duration::from_secs(600);
 
 /// The answer when the loop does not take or answer a request in time.

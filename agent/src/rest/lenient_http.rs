@@ -17,7 +17,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 /// Bytes that are read at once.
 const CHUNK: usize = 4096;
 
-/// A stream that corrects the head of its first request.
+/// A stream that corrects a malformed request line and headers in its first HTTP request.
 pub(super) struct Careful<S> {
     stream: S,
     head: Head,

@@ -26,9 +26,9 @@ pub enum RestError {
     /// The address cannot be bound.
     #[error("listen on {host}:{port} for the REST API")]
     Bind {
-        /// `restapi.listen`.
+        /// The host in `restapi.listen`.
         host: String,
-        /// `restapi.listen`.
+        /// The port in `restapi.listen`.
         port: u16,
         /// The underlying error.
         source: io::Error,

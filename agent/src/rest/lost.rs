@@ -1,4 +1,4 @@
-//! The WAL that this member has discarded, and the owner's approval for that.
+//! The WAL that this member has discarded, and the operator's approval for that.
 
 use super::RestRequest;
 use super::answer::Answer;
@@ -8,12 +8,12 @@ use proto::rest::json::to_text;
 use serde_json::json;
 use std::sync::Arc;
 
-/// `GET /garden/lost`: a list of [`proto::lost::Tail`].
+/// `GET /garden/lost`: the reports on this member's discarded WAL ([`proto::lost::Tail`]).
 pub(super) async fn list(State(shared): State<Arc<Shared>>) -> Answer {
     Answer::json(200, to_text(&json!(shared.state.postgres.lost.tails())))
 }
 
-/// `POST /garden/lost`: responds with the records that it has approved.
+/// `POST /garden/lost`: approves discarding diverged WAL, and responds with the reports on that WAL.
 pub(super) async fn approve(State(shared): State<Arc<Shared>>) -> Answer {
     let ctx = &shared.state.postgres;
     let approved = ctx.lost.approve(ctx).await;

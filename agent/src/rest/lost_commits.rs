@@ -1,7 +1,7 @@
 //! The value of `garden_lost_commits`.
 //!
-//! Only the promoted member knows whether a failover was covered by synchronous commits. Its journal is requested once for
-//! each record with commits, during a scrape. Without such a record nothing is requested.
+//! Only the promoted member knows whether a failover was covered by synchronous commits. Its journal is requested once
+//! for each range of discarded WAL that contains commits, during a scrape. Without such WAL nothing is requested.
 
 use super::shared::Shared;
 use crate::clock;
@@ -14,24 +14,24 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::sync::Mutex;
 
-/// The longest delay of a scrape.
+/// The longest time that requests for other members' journals may delay a metrics scrape.
 const REQUEST_LIMIT: Duration = Duration::from_secs(1);
 
 /// The pause after a failed request doubles between these limits.
 const PAUSES: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(600));
 
-/// What is known about the failover at one fork.
+/// Whether synchronous replication protected one failover, or when the request to find that out failed.
 #[derive(Clone, Copy)]
 enum Cover {
     Synchronous(bool),
     Failed { at: MonoTime, pause: Duration },
 }
 
-/// The results so far, by timeline and fork.
+/// Caches whether synchronous replication protected each failover, by timeline and point of divergence.
 #[derive(Default)]
 pub(super) struct Covers(Mutex<BTreeMap<(Timeline, Lsn), Cover>>);
 
-/// Commits in this member's records that may have been acknowledged. In doubt a commit counts.
+/// Counts the commits in this member's discarded WAL that may have been acknowledged, including uncertain ones.
 pub(super) async fn count(shared: &Shared, view: Option<&ClusterView>) -> u64 {
     let mut tails = shared.state.postgres.lost.public();
     tails.retain(|tail| tail.commits > 0);

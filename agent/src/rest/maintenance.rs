@@ -1,4 +1,4 @@
-//! The requests of `gardenctl roll`: whether a restart would succeed, and taking a standby out of the read checks.
+//! The requests of `gardenctl roll`: whether a restart would succeed, and taking a standby out of read load balancing.
 
 use super::RestRequest;
 use super::answer::Answer;
@@ -28,7 +28,8 @@ const VERSION_LIMIT: Duration = Duration::from_millis(300);
 /// Limit for counting the transactions.
 const COUNT_LIMIT: Duration = Duration::from_secs(2);
 
-/// The longest drain. For longer periods, use the tag `noloadbalance`.
+/// The longest time that a request may take a standby out of load balancing. For longer periods, use the tag
+/// `noloadbalance`.
 const DRAIN_SECONDS_MAX: u64 = 60;
 
 const TRANSACTIONS: &str = "SELECT pg_catalog.count(*) FROM pg_catalog.pg_stat_activity \
@@ -39,12 +40,13 @@ const TRANSACTIONS: &str = "SELECT pg_catalog.count(*) FROM pg_catalog.pg_stat_a
 pub(super) struct Maintenance {
     drained_until: watch::Sender<MonoTime>,
     installed: Arc<Mutex<Installed>>,
-    /// One trial of the settings runs at a time.
+    /// Held while testing whether PostgreSQL would start with its settings, so that only one test runs at a time.
     trial: Mutex<()>,
 }
 
 impl Maintenance {
-    /// While a standby is drained, the REST API shows it with the tag `noloadbalance`. The rules never see that.
+    /// Adds the tag `noloadbalance` to the REST status of a standby during `/garden/drain`. The decision rules never
+    /// see it.
     pub(super) fn apply(&self, mut published: Arc<Published>, now: MonoTime) -> Arc<Published> {
         if now < *self.drained_until.borrow() && published.role == PgRole::Replica {
             let settings = Arc::make_mut(&mut Arc::make_mut(&mut published).settings);
@@ -69,7 +71,8 @@ pub(super) async fn newer_postgres(shared: &Shared, published: &Published) -> Op
     (installed > running).then_some(installed)
 }
 
-/// `GET /garden/restart`. With `revision`, `applied` also requires that the agent has read etcd up to that revision.
+/// `GET /garden/restart`: whether a restart would succeed. With `revision`, `applied` also requires that the agent has
+/// read etcd up to that revision.
 pub(super) async fn outlook(
     State(shared): State<Arc<Shared>>,
     Parameters(query): Parameters,
@@ -117,7 +120,7 @@ async fn applied(shared: &Shared, revision: i64) -> Option<()> {
     sampled.await.ok().map(|_| ())
 }
 
-/// `POST /garden/drain`. The state ends by itself after `seconds`, so a caller that dies leaves nothing behind.
+/// `POST /garden/drain`: takes a standby out of load balancing. That expires after `seconds`, in case the caller dies.
 pub(super) async fn drain(State(shared): State<Arc<Shared>>, Body(body): Body) -> Answer {
     let seconds = body.get("seconds").and_then(Value::as_u64);
     let Some(seconds) = seconds.filter(|seconds| *seconds <= DRAIN_SECONDS_MAX) else {

@@ -53,32 +53,32 @@ use tokio::sync::{mpsc, oneshot, watch};
 pub struct RestState {
     /// The member's status, from which responses are built.
     pub published: watch::Receiver<Arc<Published>>,
-    /// To the member loop. Bounded: a request that finds it full is refused.
+    /// The queue of requests to the member loop. A request is refused if the queue is full.
     pub requests: mpsc::Sender<RestRequest>,
-    /// For requests of operators.
+    /// Access to etcd, for operators' requests such as a switchover.
     pub etcd: Arc<dyn Store>,
     /// To ask the other members whether a switchover is possible.
     pub peers: Peers,
-    /// A new value, also an equal one, makes the server read its certificates again.
+    /// The configuration. Each update, even with an equal value, makes the server read its certificates again.
     pub config: watch::Receiver<Arc<AgentConfig>>,
-    /// Why the files of the configuration cannot be used as they are now. For `/garden`.
+    /// Why the last reload of the configuration files failed, for `/garden`.
     pub not_reloaded: watch::Receiver<Option<String>>,
-    /// For `/garden/journal`.
+    /// The recent decisions, for `/garden/journal`.
     pub journal: crate::journal::JournalReader,
-    /// For `/garden` and `/garden/logins`.
+    /// Access to the local PostgreSQL, for `/garden` and `/garden/logins`.
     pub postgres: PgContext,
 }
 
 /// Where the member loop sends the status code and the text of its answer.
 pub type ReplyTo = oneshot::Sender<(u16, String)>;
 
-/// What only the member loop can do. What is impossible by the published status has been refused before; the loop checks
-/// again what may have changed since.
+/// A REST request that the member loop must carry out. The server has checked it against the published status, and the
+/// loop checks again what may have changed since.
 #[derive(Debug)]
 pub enum RestRequest {
     /// Read the configuration again.
     Reload,
-    /// Restart PostgreSQL: now when the body has no schedule, and then the reply comes at the end.
+    /// Restart PostgreSQL. Without a schedule the restart begins now, and the reply is sent when it has finished.
     Restart {
         /// The parameters of the request.
         body: RestartBody,
@@ -87,7 +87,7 @@ pub enum RestRequest {
     },
     /// Cancel the scheduled restart.
     CancelScheduledRestart {
-        /// 200, or 404 when there is none.
+        /// Receives 200, or 404 if no restart is scheduled.
         reply: ReplyTo,
     },
     /// Delete the data directory and clone it again.
@@ -96,14 +96,14 @@ pub enum RestRequest {
         force: bool,
         /// Clone from the leader.
         from_leader: bool,
-        /// 200 as soon as it is under way.
+        /// Receives 200 as soon as the reinitialization has begun.
         reply: ReplyTo,
     },
     /// A primary that cannot reach etcd asks whether it may continue.
     Failsafe {
         /// The requesting primary.
         caller: FailsafeCaller,
-        /// 200 with `Accepted`, or why not.
+        /// Receives 200 with `Accepted`, or the reason for the refusal.
         reply: ReplyTo,
     },
     /// The REST server has written to etcd: run the loop immediately.

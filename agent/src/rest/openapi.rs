@@ -15,7 +15,8 @@ pub(super) async fn document(Extension(operations): Extension<Operations>) -> An
 
 fn describe(operations: &[Operation], version: &str) -> String {
     let mut paths = Map::new();
-    // The health checks are no operations of the router: any path that it does not know is one.
+    // Add the health checks separately. They have no routes, because the router treats every unknown path as a health
+    // check.
     for check in health::CHECKS {
         let about = json!({
             "summary": check.passes_when,

@@ -35,7 +35,8 @@ const JOURNAL_LINES: usize = 200;
 /// load balancers allow.
 const PROMOTION_WAIT: Duration = Duration::from_millis(700);
 
-/// A sample takes a few milliseconds. A candidate waits 300 ms for the answer, the network included.
+/// How long `GET /patroni` waits for a fresh WAL position, which normally takes a few milliseconds. The requesting
+/// candidate allows 300 ms, including the network.
 const SAMPLE_WAIT: Duration = Duration::from_millis(40);
 
 /// Holds back the 503 of a standby that is about to be promoted. HAProxy then hears of the new primary at once instead
@@ -73,7 +74,7 @@ async fn until_sampled(shared: &Shared, came: MonoTime) {
     }
     let mut published = shared.state.published.clone();
     let sampled = published.wait_for(|now| now.postgres.sql_at >= came);
-    // Otherwise the answer has the old position, and says how old it is.
+    // After a timeout, the response has the previous WAL position and its age.
     let _ = tokio::time::timeout(SAMPLE_WAIT, sampled).await;
 }
 
@@ -84,19 +85,21 @@ pub(super) async fn status(State(shared): State<Arc<Shared>>, headers: HeaderMap
         until_sampled(&shared, came).await;
     }
     let (published, now) = (shared.published(), clock::now());
-    // Candidates must know whether the position is from before the lock was free (S3). They count back from when they
-    // sent the request. Rounded up. It is a header, because the document has exactly Patroni's fields.
+    // The age of the WAL position, rounded up. A candidate subtracts it from the time of its request, to detect a
+    // position from before the leader lock was free (S3). It is a header, because the document has exactly Patroni's
+    // fields.
     let age = came
         .since(published.postgres.sql_at)
         .as_nanos()
         .div_ceil(1_000_000);
     let age = u64::try_from(age).unwrap_or(u64::MAX);
-    // A primary that finds etcd empty must know whether others have led since it did (S23).
+    // The epoch (leadership term) tells a primary that finds etcd empty whether another member has led since (S23).
     let epoch = published.epoch.0;
     let answer = Answer::json(200, to_text(&status_document(&published)))
         .with(POSITION_AGE, age)
         .with(EPOCH, epoch);
-    // Other members need not see the lease record renewed while the leader reports a valid lease.
+    // Report the remaining lease time, so that other members know that the lease is valid without seeing a renewal in
+    // etcd.
     let Some(until) = published.lease_until.filter(|until| now < *until) else {
         return answer;
     };
@@ -227,7 +230,7 @@ pub(super) async fn garden_document(shared: &Shared, published: &Published) -> V
         "slots": slots(published), "standby_flush_lsn": proto::rest::live::standby_flush_lsn(published),
         "target_timeline": sample(published).and_then(|sample| sample.target_timeline),
         "copied_bytes": shared.state.postgres.copied.bytes(),
-        // Also when empty: its absence marks an older agent, which keeps no records.
+        // Sent even if empty, because a missing field means an older agent that does not track discarded WAL.
         "lost": shared.state.postgres.lost.public(),
         "progress": shared.state.postgres.progress.progress(),
         "trouble": published.trouble,
@@ -241,14 +244,14 @@ pub(super) async fn garden_document(shared: &Shared, published: &Published) -> V
     without_nulls(doc)
 }
 
-/// `GET /garden/records`: what `gardenctl` shows when etcd does not answer.
+/// `GET /garden/records`: the last known etcd keys, which `gardenctl` shows when etcd does not answer.
 pub(super) async fn records(State(shared): State<Arc<Shared>>) -> Answer {
     let Some(seen) = shared.last_seen() else {
         let why = "this agent has not reached etcd since it was started";
         return Answer::page_because(503, why);
     };
-    // Measured from the last contact with etcd, because a view is still published for a while after etcd has stopped
-    // responding.
+    // Measured from the last contact with etcd, because the cached keys are still published for a while after etcd has
+    // stopped responding.
     let age = clock::wall().0 - shared.published().dcs_last_seen.0;
     let age = age.max(0) / 1000;
     let doc = json!({"age_seconds": age, "records": records_of::texts(&seen)});

@@ -20,7 +20,7 @@ use std::sync::Arc;
 pub(super) enum Access {
     /// Everybody.
     Open,
-    /// Callers that pass all checks.
+    /// Callers that pass the allowlist, client certificate and password checks.
     Checked,
     /// Like `Checked`, for requests of the leader, which also come while etcd is unavailable.
     /// `allowlist_include_members` uses the last known addresses of the members.
@@ -71,7 +71,7 @@ pub(super) type Operations = Arc<[Operation]>;
 use Access::{Checked, Members, Open};
 use BodyRule::{Mandatory, None as NoBody, Optional};
 
-/// The whole interface.
+/// Builds the router with all routes of the REST API.
 #[rustfmt::skip]
 pub(super) fn router(shared: Arc<Shared>) -> Router {
     Table::new(shared)
@@ -110,7 +110,7 @@ pub(super) fn router(shared: Arc<Shared>) -> Router {
         .into_router()
 }
 
-/// The operations, while they are collected.
+/// Collects the operations from which the router is built.
 struct Table {
     shared: Arc<Shared>,
     operations: Vec<Operation>,
@@ -183,7 +183,8 @@ async fn anything_else(
     State(shared): State<Arc<Shared>>,
     Parameters(query): Parameters,
 ) -> Answer {
-    // Only for HAProxy's method: a script that asks one member after the other would find two primaries.
+    // Wait for a promotion only with OPTIONS, which HAProxy uses. A script that queries the members in turn could
+    // otherwise see two primaries.
     if method == Method::OPTIONS {
         read::until_promoted(&shared, uri.path(), &query).await;
     }

@@ -19,15 +19,15 @@ use tokio::sync::{Semaphore, watch};
 pub(super) struct Caller {
     /// The source address. An IPv4-mapped IPv6 address is converted to IPv4.
     pub(super) address: IpAddr,
-    /// Through TLS.
+    /// The connection uses TLS.
     pub(super) secure: bool,
-    /// With a certificate that passed verification.
+    /// The client has presented a certificate that passed verification.
     pub(super) certificate: bool,
 }
 
 /// What all connections share; axum's state of the handlers.
 pub(super) struct Shared {
-    /// From the agent.
+    /// The status and channels that the agent provides.
     pub(super) state: RestState,
     allowlist: watch::Sender<Arc<Allowlist>>,
     /// The last response to `/garden/logins`. The lock is held while the next response is computed.
@@ -36,16 +36,16 @@ pub(super) struct Shared {
     pub(super) heartbeats: Arc<Semaphore>,
     /// For the requests of `gardenctl roll`.
     pub(super) maintenance: Maintenance,
-    /// For the status page.
+    /// The cached data of the status page.
     pub(super) ui: super::ui::Cache,
-    /// For `garden_lost_commits`.
+    /// Which failovers synchronous replication protected, for the metric `garden_lost_commits`.
     pub(super) covers: Covers,
 }
 
 /// The result of the login checks.
 #[derive(Clone)]
 pub(super) struct Tried {
-    /// The answer.
+    /// The JSON body of the response.
     pub(super) document: String,
     /// When the checks were completed.
     pub(super) at: MonoTime,
@@ -64,7 +64,7 @@ impl Shared {
         }
     }
 
-    /// The published status, adjusted for its age and for a drain.
+    /// The published status, adjusted for its age and for a `/garden/drain` in effect.
     pub(super) fn published(&self) -> Arc<Published> {
         let now = clock::now();
         let published = self.state.published.borrow().as_of(now);
@@ -97,7 +97,7 @@ impl Shared {
         self.last_seen()?.failsafe.clone()
     }
 
-    /// The records of the cluster as they were last seen, however long ago.
+    /// The cluster's etcd keys as they were last seen, however long ago.
     pub(super) fn last_seen(&self) -> Option<Arc<ClusterView>> {
         self.state.published.borrow().last_view.clone()
     }

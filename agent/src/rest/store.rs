@@ -12,15 +12,15 @@ use std::time::Duration;
 /// A boxed future, so that [`Store`] can be a trait object.
 pub type StoreFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// Reads and writes the records of the cluster.
+/// Reads and writes the cluster's keys in etcd.
 pub trait Store: Send + Sync {
-    /// Commits, within `limit`.
+    /// Commits an etcd transaction, with the timeout `limit`.
     fn commit<'a>(&'a self, txn: &'a Txn, limit: Duration) -> StoreFuture<'a, TxnOutcome>;
 
     /// Reads everything, linearizably, within `limit`. `None`: etcd did not answer.
     fn read(&self, limit: Duration) -> StoreFuture<'_, Option<Snapshot>>;
 
-    /// What this member has last read as the leader, for the watches of the others.
+    /// What this leader last saw in etcd. Other members use it to confirm that their watches are up to date.
     fn reading(&self) -> Option<String> {
         None
     }
@@ -30,7 +30,7 @@ pub trait Store: Send + Sync {
         BTreeMap::new()
     }
 
-    /// Takes a leader's heartbeats from this connection and answers them as `me`, until it ends.
+    /// Receives the leader's heartbeats and responds as `me`, until the connection closes.
     fn listen<'a>(&'a self, _me: &'a MemberName, _stream: Box<dyn Stream>) -> StoreFuture<'a, ()> {
         Box::pin(async {})
     }

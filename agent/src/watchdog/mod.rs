@@ -1,8 +1,8 @@
 //! `/dev/watchdog`: resets the machine as a last resort, in addition to the guardian.
 //!
 //! A watchdog that is not pinged in time resets the machine. The member loop pings it after each renewal of the lease
-//! and never from another thread, so that an agent that is stopped stops pinging. Options and rules are Patroni's:
-//! `required` means no leadership without it, `automatic` means continue without it and log that.
+//! and never from another thread, so that a suspended agent stops pinging. Options and rules are Patroni's: `required`
+//! means no leadership without it, `automatic` means continue without it and log that.
 //!
 //! The driver `testing` writes to a FIFO what the real one tells the device: `Ctimeout=N` and a newline,
 //! `1` for a ping, `V` before closing.
@@ -26,7 +26,7 @@ use std::time::{Duration, Instant};
 /// "The Linux Watchdog driver API").
 const MAGIC_CLOSE: &[u8] = b"V";
 
-/// Anything but the magic character.
+/// The byte that pings the watchdog. Any byte except the magic close character would do.
 const PING: &[u8] = b"1";
 
 /// The device supports being stopped by the magic close.
@@ -78,7 +78,7 @@ pub enum WatchdogError {
     NoDriver(String),
 }
 
-/// `ttl` and `loop_wait`, in the form that the rules need.
+/// The watchdog timeout, derived from `ttl` and `safety_margin`, and `loop_wait`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Timing {
     timeout: Duration,
@@ -95,7 +95,7 @@ impl Timing {
         Self { timeout, loop_wait }
     }
 
-    /// Whether a ping per loop comes in time.
+    /// Fails if the timeout is too short for one ping per `loop_wait`.
     fn check(self) -> Result<Self, WatchdogError> {
         if self.timeout < self.loop_wait || self.timeout.is_zero() {
             let Self { timeout, loop_wait } = self;
@@ -112,7 +112,7 @@ pub struct Watchdog {
     timing: Option<Timing>,
     device: Option<Device>,
     failure: Option<Failure>,
-    /// The log has said that the reset comes too late.
+    /// The warning that the watchdog would fire only after a failover has already been logged.
     warned_late: bool,
 }
 
@@ -222,9 +222,9 @@ impl Watchdog {
         result
     }
 
-    /// A warning, once, if the active device resets the machine only after another member may have taken over, which is
-    /// `takeover` after the last renewal. Its timeout stays that of Patroni: one that fits a lease of a few seconds
-    /// would reset the machine whenever the agent is replaced or stalls briefly.
+    /// Returns a warning, once, if the watchdog timeout exceeds `takeover`, the time from the last renewal until
+    /// another member may become leader. The timeout stays Patroni's: one of a few seconds would reset the machine
+    /// whenever the agent is replaced or stalls briefly.
     pub fn too_late_for(&mut self, takeover: Duration) -> Option<String> {
         let timeout = self.timing?.timeout;
         if self.warned_late || !self.is_active() || timeout <= takeover {
@@ -293,7 +293,7 @@ struct Device {
     fd: OwnedFd,
     /// True for a kernel device, false for the FIFO of the driver `testing`.
     real: bool,
-    /// `WDIOF_…`.
+    /// The device's capability flags (`WDIOF_…`).
     options: u32,
 }
 

@@ -26,7 +26,7 @@ const SILENT: Duration = Duration::from_secs(3);
 /// The number of polled descriptors: the loop's own, the listener, the current agent, and pending connections.
 const FDS: usize = 3 + 2 + PENDING_MAX;
 
-/// A connection.
+/// The connection to one agent.
 #[derive(Debug)]
 pub(super) struct Agent {
     fd: OwnedFd,
@@ -38,7 +38,7 @@ pub(super) struct Agent {
 /// An event on a connection from an agent.
 #[derive(Debug)]
 pub(super) enum Incoming {
-    /// A new agent asks to be served.
+    /// A newly connected agent asks to become the guardian's current agent.
     Hello(Agent, u32, u16),
     /// A request from the current agent.
     Request(u32, Request),
@@ -46,7 +46,7 @@ pub(super) enum Incoming {
     Gone,
 }
 
-/// All connections.
+/// The listening socket and the connections of all agents.
 #[derive(Debug)]
 pub(super) struct Agents {
     listener: OwnedFd,
@@ -91,7 +91,7 @@ impl Agents {
         })
     }
 
-    /// Whether an agent is served or about to be.
+    /// Whether any agent is connected, including one that has not sent `Hello` yet.
     pub fn is_connected(&self) -> bool {
         self.current.is_some() || !self.pending.is_empty()
     }
@@ -198,7 +198,7 @@ impl Agents {
             // An agent that has exited may have left requests in the socket, in particular `Leave`. Keep the connection
             // until they are read.
             Ok(()) | Err(nix::Error::EPIPE | nix::Error::ECONNRESET) => {}
-            // The agent is stalled. It will reconnect, and get the full state from the greeting.
+            // The agent is stalled. It will reconnect, and get the full state from the response to its `Hello`.
             Err(_) => self.current = None,
         }
     }

@@ -9,11 +9,11 @@ use nix::unistd::getpid;
 use proto::time::{MonoTime, human};
 use std::time::Duration;
 
-/// The first pause between two measurements, and the longest.
+/// The first and the longest pause before a failed self-test is repeated.
 const PAUSE_MIN: Duration = Duration::from_secs(2);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 
-/// When to measure again.
+/// When to repeat a failed self-test.
 #[derive(Debug, Default)]
 pub(super) struct Retry {
     at: MonoTime,
@@ -58,7 +58,7 @@ impl Guardian {
         {
             return false;
         }
-        // PostgreSQL may be running as a standby.
+        // The self-test must not kill existing children, because PostgreSQL may be running as a standby.
         let children = all.iter().filter(|one| one.parent == getpid().as_raw());
         let mut spared: Vec<i32> = children.map(|child| child.pid).collect();
         spared.extend(&self.spared);

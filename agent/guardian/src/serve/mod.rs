@@ -33,7 +33,8 @@ use sweep::{Cause, Sweep};
 /// Without PostgreSQL and without an agent, the guardian exits after this long. A restarted agent reconnects sooner.
 const LINGER: Duration = Duration::from_secs(15);
 
-/// The kernel timer during fencing. If the guardian stalls, the timer kills it, and the witness completes the fencing.
+/// The timeout of the kernel timer that kills the guardian if it stalls during fencing. The guardian's helper process
+/// (the witness) then kills the rest of PostgreSQL.
 const BACKSTOP_FENCING: Duration = Duration::from_millis(100);
 
 /// Makes the OOM killer choose almost any other process first.
@@ -141,7 +142,7 @@ impl Guardian {
         })
     }
 
-    /// Guards until there is nothing to guard. Returns the exit status.
+    /// Runs the guardian's main loop until neither PostgreSQL nor an agent needs it. Returns the exit status.
     pub fn run(&mut self) -> u8 {
         loop {
             let wake = self.tick();
@@ -187,7 +188,7 @@ impl Guardian {
         }
     }
 
-    /// Tells the witness whether to kill PostgreSQL if the guardian dies now.
+    /// Tells the helper process (the witness) whether to kill PostgreSQL if the guardian dies now.
     fn tell_witness(&self) {
         let own_child = self.postmaster.as_ref().is_some_and(|p| p.is_child);
         let busy = self.clock.armed().is_some() || self.sweep.is_some() || own_child;
@@ -198,9 +199,8 @@ impl Guardian {
         });
     }
 
-    /// Whether the guardian may exit because it is idle. After the agent has left, its deadline lapses with the last
-    /// PostgreSQL process: the next server in this data directory has another manager, and must not be killed for an
-    /// abandoned lease.
+    /// Whether the guardian is idle and may exit. Once the agent has left and PostgreSQL has exited, the fencing
+    /// deadline is ignored: it must not kill a server that another manager starts later in this data directory.
     fn is_done(&mut self, now: MonoTime) -> bool {
         let armed = self.clock.armed().is_some() && !self.may_leave;
         let busy = self.postmaster.is_some()
@@ -246,7 +246,7 @@ impl Guardian {
                 .as_ref()
                 .filter(|p| p.child() == Some(ended.as_raw()))
             {
-                // The first process of a namespace passes on how the postmaster ended.
+                // In a PID namespace, the postmaster's exit status comes from the namespace's init process.
                 status = postmaster.init.as_ref().and_then(Init::status).or(status);
                 self.postmaster_exited(status);
             } else if ended.as_raw() == self.witness.pid() {
@@ -269,7 +269,7 @@ impl Guardian {
         }
     }
 
-    /// Restarts the witness after it was killed.
+    /// Restarts the witness, the helper process that kills PostgreSQL if the guardian dies.
     fn replace_witness(&mut self) {
         note!(
             "WARNING",
@@ -344,15 +344,16 @@ impl Guardian {
         self.sweep = Some(sweep);
     }
 
-    /// One pass over the processes, if they are being killed. Returns the pause before the next pass.
+    /// If PostgreSQL is being killed, lists and kills its processes once. Returns the pause before the next pass.
     fn sweep_once(&mut self) -> Option<Duration> {
         let sweep = self.sweep.as_mut()?;
         if let Some(init) = self.postmaster.as_ref().and_then(|p| p.init.as_ref()) {
             // Killing the init process kills the whole namespace. The passes below confirm that.
             init.kill();
         }
-        // Without an agent and a lease, the data directory may have been handed to Patroni, whose next server is not an
-        // orphan. Orphans of the guardian's own postmaster were reparented to the guardian, and are still killed.
+        // With no agent and no deadline, Patroni may have taken over the data directory, and its server must not be
+        // killed. Orphans of the guardian's own postmaster are still killed, because they are now the guardian's
+        // children.
         let handed_over = sweep.cause == Cause::Orphans
             && self.clock.armed().is_none()
             && !self.agents.is_connected();
@@ -386,7 +387,7 @@ impl Guardian {
         self.sweep = None;
         self.clock.emptied();
         if cause == Cause::Fence {
-            // Not `human`, which allocates: memory may be exhausted.
+            // Log plain milliseconds, because `human` allocates and memory may be exhausted.
             let millis = took.as_millis();
             note!(
                 "INFO",
@@ -414,7 +415,7 @@ fn harden() {
     if !spawn::set_oom_score(OOM_SCORE) {
         note!("INFO", "no permission to lower the guardian's OOM score");
     }
-    // Pages are locked as they are touched: the program as a whole is much larger than this part of it.
+    // Lock pages in memory only on first use, because the guardian runs only a small part of the executable.
     let on_fault = MlockAllFlags::from_bits_retain(libc::MCL_ONFAULT);
     if mlockall(MlockAllFlags::MCL_CURRENT | MlockAllFlags::MCL_FUTURE | on_fault).is_err() {
         note!("INFO", "no permission to lock the guardian's memory");

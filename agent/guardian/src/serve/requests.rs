@@ -34,10 +34,9 @@ impl Guardian {
         }
     }
 
-    /// Carries a request out.
     fn serve(&mut self, id: u32, request: Request) {
         let answer = match request {
-            // A second greeting on the same connection changes nothing.
+            // A second `Hello` on the same connection changes nothing.
             Request::Hello { .. } => return,
             Request::Heartbeat => {
                 self.look_around();
@@ -55,7 +54,8 @@ impl Guardian {
                 note!("INFO", "killing PostgreSQL at the agent's request");
                 self.clock.fence();
                 self.begin_fencing(None, moment());
-                // The agent relies on the answer, so the kernel must finish the work if this process stops now.
+                // The agent relies on this response. Set the kernel timer first, so that PostgreSQL is killed even if
+                // the guardian stalls now.
                 self.backstop.set(Some(super::BACKSTOP_FENCING));
                 Message::Done
             }

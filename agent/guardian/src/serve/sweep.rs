@@ -16,7 +16,7 @@ pub(super) enum Cause {
     Orphans,
 }
 
-/// A series of passes that continues until no process is left.
+/// The state of killing PostgreSQL: processes are listed and killed in repeated passes until none is left.
 #[derive(Debug)]
 pub(super) struct Sweep {
     pub cause: Cause,

@@ -11,7 +11,6 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
-/// No message is longer.
 const MESSAGE_BYTES_MAX: usize = 4096;
 
 /// If a message cannot be sent within this time, the receiver is not reading.
@@ -86,7 +85,7 @@ impl Drop for Listening<'_> {
     }
 }
 
-/// Takes heartbeats from this connection and responds as `me`, until it ends or falls silent.
+/// Receives the leader's heartbeats and responds as `me`, until the connection closes or times out.
 pub(crate) async fn listen(stream: Box<dyn Stream>, me: &MemberName, receiver: &dyn Receiver) {
     let mut line = Line::new(stream);
     let mut listening = Listening(Listener::new(clock::now()), receiver);

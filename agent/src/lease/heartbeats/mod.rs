@@ -1,5 +1,5 @@
-//! The connections for [heartbeats](proto::lease::heartbeat): one from the leader to each other member of its record.
-//! This file is the leader's end, and `connection` has the member's.
+//! The connections for [heartbeats](proto::lease::heartbeat): one from the leader to each other member listed in its
+//! lease record in etcd. This file is the leader's end, and `connection` has the member's.
 
 mod connection;
 
@@ -42,7 +42,7 @@ const DIAL_PAUSE_MAX: Duration = Duration::from_secs(10);
 /// A connection is closed after this many consecutive requests without a response.
 const UNANSWERED_MAX: u32 = 3;
 
-/// What the heartbeats need from the leader's keeper.
+/// What the heartbeat sender needs from the leader's lease renewal thread.
 pub(crate) trait Leader: Send + Sync {
     /// How to reach the members. Connections are replaced when this changes.
     fn dial(&self) -> Option<Arc<Dial>>;
@@ -50,17 +50,17 @@ pub(crate) trait Leader: Send + Sync {
     /// Where this member's REST API is.
     fn api_url(&self, member: &MemberName) -> Option<String>;
 
-    /// The heartbeat to send now, if any. It asks the members to confirm a view of etcd (`question`), or else reports
-    /// the leader's current view.
+    /// The heartbeat to send now, if any. With `question`, it asks the members to confirm that they see the same etcd
+    /// keys. Otherwise it only reports which keys the leader sees.
     fn heartbeat(&self, plan: &Plan, question: Option<(u64, Sight)>) -> Option<Heartbeat>;
 
-    /// Notes why the member refuses our requests, or that it does not. Returns the previous note.
+    /// Stores why the member refuses heartbeats (`None`: it does not). Returns the previous reason.
     fn refused(&self, member: &MemberName, why: Option<String>) -> Option<String>;
 }
 
 type Answers = watch::Sender<Heard>;
 
-/// The sender of heartbeats. Runs on the keeper's thread.
+/// The sender of heartbeats. Runs on the lease renewal thread.
 pub(crate) struct Heartbeats {
     leader: Arc<dyn Leader>,
     plan: RefCell<Option<Plan>>,
@@ -90,8 +90,8 @@ impl Heartbeats {
         }
     }
 
-    /// Sets what to send. Without a plan, the connections stay idle until the members close them. If the leader closed
-    /// them, the members would suspect a failure during a switchover.
+    /// Sets which heartbeats to send, and to which members. Without a plan, the connections stay idle until the members
+    /// close them. If the leader closed them, the members would suspect a failure during a switchover.
     pub(crate) fn plan(&self, plan: Option<Plan>) {
         if let Some(plan) = &plan {
             self.connect(&plan.others);
@@ -159,7 +159,8 @@ impl Heartbeats {
         self.latest.send_replace(heartbeat);
     }
 
-    /// Whether every member of the plan confirms this view of etcd. Waits without a timeout for missing responses.
+    /// Whether all heartbeat recipients confirm that they see the etcd keys with the fingerprint `sight`. Has no
+    /// timeout.
     pub(crate) async fn ask(&self, sight: Sight) -> bool {
         let Some(members) = self.plan.borrow().as_ref().map(|plan| plan.others.clone()) else {
             return false;
@@ -210,7 +211,7 @@ impl Caller {
         }
     }
 
-    /// Notes why the member refuses us, or that it does not, and logs each change.
+    /// Stores why the member refuses heartbeats (`None`: it does not), and logs each change.
     fn refused(&self, why: Option<String>) {
         let member = &self.member;
         let before = self.leader.refused(member, why.clone());
@@ -243,7 +244,7 @@ impl Caller {
     /// Exchanges heartbeats until the connection fails.
     async fn talk(&mut self, mut line: Line) -> Option<()> {
         let mut unanswered = 0;
-        // The last heartbeat may be older than the connection.
+        // Do not send the last heartbeat, which may be older than this connection.
         self.latest.mark_unchanged();
         while unanswered <= UNANSWERED_MAX {
             tokio::select! {

@@ -193,7 +193,7 @@ impl Complaint {
     }
 }
 
-/// A name that a configuration file can hold: one word, or two with a dot between them (`guc-file.l`).
+/// Whether a parameter name is valid in a configuration file: one word, or two with a dot between them (`guc-file.l`).
 fn is_writable(name: &str) -> bool {
     let word = |word: &str| {
         word.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_' || !c.is_ascii())

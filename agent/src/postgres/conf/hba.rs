@@ -43,7 +43,8 @@ fn is_managed(pg: &PostgresConfig, setting: &str, default: &str) -> bool {
     }
 }
 
-/// An empty list of a role means "do not write", so the file of the previous role stays.
+/// The file content from the role's own lines, or else the common ones. `None` for an empty list: the file stays as it
+/// is.
 fn content(by_role: Option<&Vec<String>>, base: Option<&Vec<String>>) -> Option<String> {
     let lines = by_role.or(base).filter(|lines| !lines.is_empty())?;
     let mut text = String::from(HEADER);
@@ -60,7 +61,7 @@ pub fn bootstrap_hba(superuser: &str, replication: &Credentials) -> String {
     let mut rule = |database: &str, user: &str| {
         let user = quote(user);
         text.push_str(&format!("local {database} {user} trust\n"));
-        // The server may listen on no loopback address.
+        // `samehost` is needed if the server does not listen on a loopback address.
         for net in ["127.0.0.1/32", "::1/128", "samehost"] {
             text.push_str(&format!("host {database} {user} {net} trust\n"));
         }

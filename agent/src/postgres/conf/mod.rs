@@ -41,13 +41,15 @@ pub struct ConfState {
     pub as_primary: bool,
     /// `synchronous_standby_names`: empty means none, `None` the operator's own value.
     pub sync_names: Option<String>,
-    /// `Settings::conf_generation`.
+    /// The version number of the agent's settings (`Settings::conf_generation`).
     pub generation: u64,
     /// Write recovery settings and `standby.signal`; otherwise the signal files are removed.
     pub standby: bool,
-    /// A cut-off is in force (S19): the standby neither streams nor restores WAL from an archive.
+    /// The standby must stay disconnected from the old leader (S19): it neither streams nor restores WAL from an
+    /// archive.
     pub cut_off: bool,
-    /// `recovery_target_timeline` as a number; `None`: `latest`. A primary keeps what it was started with as a standby.
+    /// `recovery_target_timeline` as a number; `None`: `latest`. A promoted standby keeps the value that it was started
+    /// with.
     pub timeline: Option<Timeline>,
     /// For a custom bootstrap: `pg_hba.conf` trusts this machine's superuser and admits nobody else.
     /// The next write without it puts the real file back.

@@ -31,7 +31,7 @@ const CONTROLLED: [(&str, &str); 10] = [
 /// `wal_keep_size` without any configuration.
 const WAL_KEEP_DEFAULT: &str = "128MB";
 
-/// The role that the role-specific sections are chosen by.
+/// The role that selects the role-specific sections of the configuration.
 pub fn conf_role(state: &ConfState) -> ConfRole {
     match (state.as_primary, &state.upstream) {
         (true, _) => ConfRole::Primary,
@@ -126,14 +126,14 @@ pub fn server_settings(
     settings.insert("port".into(), pg.port.to_string());
     settings.insert("cluster_name".into(), config.scope.clone());
     if let Some(names) = &state.sync_names {
-        // Written even when empty: an included file may say otherwise.
+        // Written even when empty: an included file could otherwise set a value.
         let names = proto::core::judge::names::for_server(names, version);
         settings.insert("synchronous_standby_names".into(), names);
     }
     if decodes_on_standbys(config, cluster) {
         let feedback = settings.entry("hot_standby_feedback".into());
-        // A `nofailover` member may turn feedback off: only its cascading standbys need it, and long queries would hold
-        // back vacuum on the primary.
+        // A `nofailover` member may turn `hot_standby_feedback` off: only its cascading standbys need it, and long
+        // queries would hold back vacuum on the primary.
         let wanted = feedback.or_insert_with(|| "on".into());
         if !config.tags.nofailover() {
             *wanted = "on".into();
@@ -147,9 +147,10 @@ pub fn server_settings(
     settings
 }
 
-/// Such a standby keeps PostgreSQL's `wal_retrieve_retry_interval`. With [`RECONNECT`], a slow `restore_command` would
-/// leave the startup process no pause, and if `pg_waldump` cannot read the WAL, only that pause proves that all local
-/// WAL is replayed. A reload or a promotion interrupts the pause. During a cut-off, `restore_command` is empty.
+/// Whether the standby gets WAL only from the archive. It then keeps PostgreSQL's `wal_retrieve_retry_interval`. With
+/// [`RECONNECT`], a slow `restore_command` would leave the startup process no pause, and if `pg_waldump` cannot read
+/// the WAL, only that pause proves that all local WAL is replayed. A reload or a promotion interrupts the pause. While
+/// the standby is cut off from the old leader, `restore_command` is empty.
 fn uses_only_the_archive(
     config: &AgentConfig,
     cluster: &ClusterConfig,
@@ -188,7 +189,8 @@ fn wal_keep(settings: &mut Settings) {
     }
 }
 
-/// Permanent logical slots need their catalog rows kept on the primary.
+/// Whether this member needs `hot_standby_feedback`, so that the primary keeps catalog rows for permanent logical
+/// slots.
 fn decodes_on_standbys(config: &AgentConfig, cluster: &ClusterConfig) -> bool {
     let logical = |slot: &PermanentSlot| matches!(slot, PermanentSlot::Logical { .. });
     cluster.standby_cluster.is_none()
@@ -301,7 +303,7 @@ pub fn recovery_settings(
         // A primary ignores `restore_command`, but `pg_rewind` reads it from this file.
         recovery.retain(|name, _| name == "restore_command");
     }
-    // On a primary too: lines that vanish with a promotion would count as changes that need a restart.
+    // Also written on a primary: if a promotion removed these lines, PostgreSQL would report a pending restart.
     for name in ["", "_name", "_time", "_xid", "_lsn"] {
         recovery.insert(format!("recovery_target{name}"), String::new());
     }
@@ -310,7 +312,8 @@ pub fn recovery_settings(
     if !state.standby {
         return recovery;
     }
-    // Written even when empty, so that an included file cannot restart streaming during a cut-off (S19).
+    // Written even when empty, so that an included file cannot restart streaming while the standby must stay
+    // disconnected from the old leader (S19).
     let slot = primary_slot_name(config, cluster, &state.upstream).filter(|_| !state.cut_off);
     let conninfo = primary_conninfo.filter(|_| !state.cut_off);
     recovery.insert("primary_conninfo".into(), conninfo.unwrap_or_default());

@@ -2,7 +2,7 @@
 
 use proto::units;
 
-/// `on`, `true`, `yes`, `1` and their opposites in any case.
+/// Parses a Boolean: `on`, `true`, `yes`, `1` or their opposites, ignoring case.
 pub fn parse_bool(text: &str) -> Option<bool> {
     match text.to_ascii_lowercase().as_str() {
         "on" | "true" | "yes" | "1" => Some(true),
@@ -27,13 +27,13 @@ pub fn parse_real(text: &str, unit: Option<&str>) -> Option<f64> {
 /// One row of `pg_settings`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Setting {
-    /// Current value, in the unit.
+    /// The current value, in `unit`.
     pub setting: String,
-    /// Unit.
+    /// The parameter's unit, such as `8kB` or `ms`.
     pub unit: Option<String>,
     /// `bool`, `integer`, `real`, `enum` or `string`.
     pub vartype: String,
-    /// `postmaster`, `sighup`, …
+    /// When the parameter can be changed: `postmaster`, `sighup`, …
     pub context: String,
     /// Value without any configuration.
     pub boot_value: Option<String>,

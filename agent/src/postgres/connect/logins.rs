@@ -26,7 +26,7 @@ pub struct Refusal {
     pub purpose: &'static str,
     /// What PostgreSQL said, with its error code, or why it could not be reached.
     pub reason: String,
-    /// Known if the server has refused the login; `None` if it is down, for example.
+    /// Why the server refused the login; `None` for other failures, such as a server that is down.
     pub cause: Option<Cause>,
 }
 

@@ -129,7 +129,7 @@ pub async fn replication(
     to_upstream(ctx, upstream, role, SessionKind::Replication, database).await
 }
 
-/// Replication mode with the local server, by the configured replication user.
+/// Opens a replication connection to the local server as the replication user.
 pub async fn replication_local(ctx: &PgContext) -> Result<Client, ConnectError> {
     let config = ctx.config();
     let pg = &config.postgresql;

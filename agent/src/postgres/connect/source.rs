@@ -108,7 +108,7 @@ async fn lacks_wal(ctx: &PgContext, source: &Upstream) -> Result<bool, ConnectEr
     let Some(position) = row.try_get::<_, Option<String>>(0).map_err(failed)? else {
         return Ok(false);
     };
-    // The names of the files without their timeline.
+    // Compare the WAL file names without their timeline prefix.
     let query = "SELECT pg_catalog.substr(pg_catalog.pg_walfile_name($1::text::pg_catalog.pg_lsn), 9) \
         < (SELECT min(pg_catalog.substr(name, 9)) FROM pg_catalog.pg_ls_dir('pg_wal', true, false) AS name \
         WHERE name ~ '^[0-9A-F]{24}$')";

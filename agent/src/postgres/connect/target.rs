@@ -184,8 +184,8 @@ pub(crate) fn conninfo(
     options.retain(|(key, _)| known(key));
     if kind == ConninfoKind::PrimaryConninfo {
         pairs.push(("application_name", config.name.clone()));
-        // `sslnegotiation=postgres` is libpq's default, and a server of 17 may run with an older libpq,
-        // which would refuse the whole text.
+        // `sslnegotiation=postgres` is omitted: it is the default, and PostgreSQL 17 may use an older libpq that
+        // rejects it.
         let defaults = [
             ("sslmode", "prefer"),
             ("gssencmode", "prefer"),

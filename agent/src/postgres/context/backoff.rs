@@ -22,7 +22,7 @@ struct Pause {
 }
 
 impl Backoff {
-    /// Whether this kind of work may be begun.
+    /// Whether the backoff for this kind of work has expired.
     pub(crate) fn allows(&self, what: &str, now: Instant) -> bool {
         let pauses = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         pauses.get(what).is_none_or(|pause| now >= pause.until)

@@ -17,7 +17,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(60);
 /// 1970.
 pub(crate) type Life = (i32, Option<i64>);
 
-/// The result of checking `pg_wal`. The sampler and the cut-off share it, so that a cut-off need not repeat the wait.
+/// The cached result of checking `pg_wal` for unreplayed WAL. Monitoring shares it with the cut-off (disconnecting from
+/// the old leader), which then need not wait for its own check.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct DiskProof(Arc<Mutex<Option<Stall>>>);
 

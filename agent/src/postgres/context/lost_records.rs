@@ -1,4 +1,4 @@
-//! The records of discarded WAL, in memory.
+//! The in-memory reports on diverged WAL that a rewind or reinitialization discards.
 
 use proto::lost::Tail;
 use std::sync::Arc;
@@ -6,7 +6,7 @@ use tokio::sync::Mutex;
 use tokio::sync::OnceCell;
 use tokio::sync::watch;
 
-/// This member's records of discarded WAL. Cloning is cheap, and reading never waits for a disk.
+/// This member's reports on diverged WAL that it discards. Cloning is cheap, and reading never waits for a disk.
 #[derive(Clone, Debug, Default)]
 pub struct Lost(pub(crate) Arc<Records>);
 
@@ -14,6 +14,6 @@ pub struct Lost(pub(crate) Arc<Records>);
 pub(crate) struct Records {
     pub(crate) tails: watch::Sender<Vec<Tail>>,
     pub(crate) loaded: OnceCell<()>,
-    /// Held while a record is written.
+    /// Held while a report on discarded WAL is written to disk.
     pub(crate) writing: Mutex<()>,
 }

@@ -122,7 +122,7 @@ pub struct PgContext {
 pub struct Copied(Arc<AtomicU64>);
 
 impl Copied {
-    /// The last count, while something is being copied.
+    /// The bytes copied so far; `None` unless a clone is running.
     pub fn bytes(&self) -> Option<u64> {
         Some(self.0.load(Ordering::Relaxed)).filter(|bytes| *bytes > 0)
     }
@@ -171,7 +171,7 @@ struct Cache {
 }
 
 impl PgContext {
-    /// A context over the two layers of configuration.
+    /// Creates the context from the effective and the dynamic configuration.
     pub fn new(
         config: watch::Receiver<Arc<AgentConfig>>,
         cluster: watch::Receiver<Arc<ClusterConfig>>,

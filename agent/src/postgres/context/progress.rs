@@ -79,7 +79,7 @@ impl Meter {
         }
     }
 
-    /// Starts from zero, for a job or for another attempt within it.
+    /// Resets the progress at the start of a job or of another attempt.
     pub(crate) fn begin(&self, kind: Kind) {
         *self.lock() = Some(Measured::new(kind));
     }
@@ -149,7 +149,7 @@ impl Meter {
     }
 }
 
-/// Bytes; a longer line is not a progress line.
+/// The maximum length of a progress line in bytes.
 const LINE_MAX: usize = 4096;
 
 /// The option that makes `pg_basebackup` report its progress. It refuses that together with `--no-estimate-size`, which

@@ -94,9 +94,8 @@ pub(crate) async fn flush(job: &JobCx) -> Result<(), JobError> {
     Ok(())
 }
 
-/// Archives the segment with the shutdown checkpoint, which PostgreSQL itself begins after the last one that it
-/// archives. A standby that uses only the archive then has the whole timeline, and can be promoted without diverging
-/// from us.
+/// Archives the segment with the shutdown checkpoint, which PostgreSQL leaves unarchived. A standby that uses only the
+/// archive then has the whole timeline, and can be promoted without diverging from us.
 pub(crate) async fn last_segment(job: &JobCx) -> Result<(), JobError> {
     flush(job).await?;
     let control = controldata::read_all(job.ctx()).await?;

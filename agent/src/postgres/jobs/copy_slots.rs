@@ -53,7 +53,7 @@ impl SlotFile {
     }
 }
 
-/// [`proto::core::seen::Job::CopySlots`].
+/// Copies logical slots from the leader, which restarts this standby ([`proto::core::seen::Job::CopySlots`]).
 pub(in crate::postgres) async fn run(
     job: &JobCx,
     slots: &[String],
@@ -78,7 +78,7 @@ pub(in crate::postgres) async fn run(
         ..Stop::fast(None)
     };
     stop::halt(job, &stop).await?;
-    // The checkpoint of the stop may have removed WAL.
+    // Check again, because the shutdown may have removed WAL that the slots need.
     let found = usable(job, found).await?;
     let dir = job.ctx().data_dir();
     let mut copied = Vec::new();

@@ -24,7 +24,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tokio_postgres::Client;
 
-/// The timeout for a cut-off. By then the old primary's lease is expiring anyway.
+/// The timeout for disconnecting from the old leader and reading the final WAL position. By then the old primary's
+/// lease is expiring anyway.
 const LIMIT: Duration = Duration::from_secs(10);
 
 /// A WAL receiver that still runs this long after the reload is terminated. The startup process stops the receiver only
@@ -38,7 +39,8 @@ const BACKLOG_LIMIT: Duration = Duration::from_secs(5);
 /// The number of consecutive checks that must find no WAL receiver. A single check can miss one that is starting.
 const ABSENT_LOOKS: u32 = 3;
 
-/// Stores the cut-off and stops replication. Returns the value for `/fence/<me>`.
+/// Records on disk that this standby must not follow the leader of `epoch`, and stops replication. Returns the value
+/// for `/fence/<me>`.
 pub(crate) async fn give(shared: &Shared, epoch: Epoch) -> Result<FencePromise, String> {
     let work = async {
         let wal_epoch = store(shared, epoch).await?;
@@ -79,7 +81,7 @@ pub(crate) async fn give(shared: &Shared, epoch: Epoch) -> Result<FencePromise, 
         .unwrap_or_else(|_| Err(late()))
 }
 
-/// Removes the cut-off from disk, unless it belongs to a later epoch.
+/// Removes the cut-off (the recorded disconnection from the old leader) from disk, unless it belongs to a later epoch.
 pub(crate) async fn withdraw(shared: &Shared, epoch: Epoch) -> Result<(), String> {
     change(shared, move |state, torn| {
         if torn || state.promised.is_some_and(|promised| promised <= epoch) {
@@ -90,7 +92,7 @@ pub(crate) async fn withdraw(shared: &Shared, epoch: Epoch) -> Result<(), String
     .map(drop)
 }
 
-/// Stores the epoch of the received WAL. The stored value never decreases.
+/// Stores the epoch (leadership term) of the received WAL. The stored value never decreases.
 pub(crate) async fn note_wal_epoch(shared: Arc<Shared>, epoch: Epoch) -> Result<(), String> {
     change(&shared, move |state, _| {
         state.wal_epoch = state.wal_epoch.max(epoch)
@@ -109,7 +111,7 @@ pub(crate) async fn note_led(shared: Arc<Shared>, led: Led) -> Result<(), String
     .map(drop)
 }
 
-/// Stores a failsafe grant (S20). The primary may receive the grant only after this has succeeded.
+/// Stores that this member accepted a primary's failsafe request (S20). Respond only after this has succeeded.
 pub(crate) async fn promise_time(shared: &Shared, at: MonoTime) -> Result<(), String> {
     let kept = KeptTime {
         boot: clock::boot(),
@@ -120,7 +122,8 @@ pub(crate) async fn promise_time(shared: &Shared, at: MonoTime) -> Result<(), St
         .map(drop)
 }
 
-/// Removes the stored failsafe grant, unless it was given after `before`: a new grant may have overtaken this request.
+/// Removes the stored failsafe grant (an accepted `POST /failsafe`), unless it was given after `before`: a new grant
+/// may have overtaken this request.
 pub(crate) async fn forget_time_promised(
     shared: Arc<Shared>,
     before: MonoTime,
@@ -138,7 +141,7 @@ pub(crate) async fn forget_time_promised(
     .map(drop)
 }
 
-/// Stores the cut-off, and returns the epoch of the local WAL.
+/// Records on disk that this standby must not follow the leader of `epoch`. Returns the epoch of the local WAL.
 async fn store(shared: &Shared, epoch: Epoch) -> Result<Epoch, String> {
     let state = change(shared, move |state, torn| {
         let earlier = state.promised.filter(|_| !torn);
@@ -231,8 +234,8 @@ async fn position(shared: &Shared, client: &Client) -> Result<(Timeline, Lsn), S
     }
 }
 
-/// The end of this standby's WAL. After a restart, replay may be far behind it, and a cut-off with too low a position
-/// would hide acknowledged commits (S3).
+/// The end of this standby's WAL. After a restart, replay may be far behind it, and reporting too low a position in a
+/// failover would hide acknowledged commits (S3).
 async fn end_of_wal(shared: &Shared, client: &Client) -> Result<Lsn, String> {
     let query = format!(
         "SELECT pg_catalog.pg_last_wal_receive_lsn()::text, pg_catalog.pg_last_wal_replay_lsn()::text, {STARTUP}"

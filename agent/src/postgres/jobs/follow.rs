@@ -28,7 +28,7 @@ pub(crate) async fn run(job: &JobCx, follow: &Upstream) -> Result<JobEnd, JobErr
     if job.shared.write_conf(&state).await? && *follow != Upstream::None {
         job.shared.reload_untold.store(true, Ordering::Relaxed);
     }
-    // Even when no file changed: an earlier write may not have been loaded.
+    // Reload even if no file changed: an earlier write may not have been loaded.
     reload::for_source(&job.shared, &state).await?;
     job.shared.loaded(&state);
     tokio::spawn(sync_worker::end_outdated(job.ctx().clone()));
@@ -43,7 +43,7 @@ pub(crate) async fn run(job: &JobCx, follow: &Upstream) -> Result<JobEnd, JobErr
     Ok(JobEnd::Done)
 }
 
-/// [`proto::core::seen::Job::Restart`]: stop fast without a limit, start in the same role.
+/// [`proto::core::seen::Job::Restart`]: a fast shutdown without a timeout, then a start in the same role.
 pub(crate) async fn again(
     job: &JobCx,
     follow: &Upstream,

@@ -97,7 +97,7 @@ async fn attempt(ctx: &PgContext, tries: u32) -> Result<bool, String> {
     Ok(true)
 }
 
-/// `None` when there is nothing to do: a standby, or a server without an archive.
+/// Queries the timeline and the archive settings. `None` for a standby, or a server that does not archive.
 async fn ask(ctx: &PgContext) -> Result<Option<Archive>, Box<dyn std::error::Error + Send + Sync>> {
     let client = connect::superuser(ctx).await?;
     let setting = |name| format!("COALESCE(pg_catalog.current_setting('{name}', true), '')");

@@ -14,8 +14,8 @@ use std::time::Duration;
 /// which its programs write long after their first file.
 const POLL: Duration = Duration::from_millis(10);
 
-/// Runs `initdb` or `pg_basebackup`. Both refuse a directory that is not empty, so the mark is written as soon as their
-/// first file is.
+/// Runs `initdb` or `pg_basebackup`. Both refuse a directory that is not empty, so the marker file is written only
+/// after their first file appears.
 pub(crate) async fn during_program<T>(
     dir: &Path,
     what: &str,
@@ -32,7 +32,8 @@ pub(crate) async fn during_script<T>(
     work: impl Future<Output = T>,
 ) -> io::Result<T> {
     if is_mount_point(dir) {
-        // The parent of a container's volume is lost with the container. No script can remove a mount point.
+        // Keep the marker file inside a mount point: no script can remove that directory, and in a container its parent
+        // is not persistent.
         return during_program(dir, what, work).await;
     }
     if let Err(err) = outside::write(dir, what) {
@@ -68,7 +69,7 @@ async fn polling<T>(
     let done = loop {
         tokio::select! {
             done = &mut work => break done,
-            // A lasting failure is reported below.
+            // Errors are ignored here. If the marker file still cannot be written at the end, that is reported below.
             _ = tick.tick() => drop(renew(dir, what)),
         }
     };

@@ -215,7 +215,7 @@ pub(crate) async fn wait_out_of_recovery(
     }
 }
 
-/// With `max_standby_streaming_delay` a query may stop replay for ever, and the whole cluster would be without writes.
+/// Terminates sessions that block replay. `max_standby_streaming_delay` could let them delay the promotion forever.
 async fn end_conflicting_sessions(client: &Client) {
     for row in client.query(END_CONFLICTING, &[]).await.unwrap_or_default() {
         let pid: i32 = row.try_get(0).unwrap_or_default();

@@ -135,7 +135,7 @@ async fn prove_names(shared: &Shared) -> Result<(), ConnectError> {
     Ok(())
 }
 
-/// The timeout for each of those checkpoints. It is long, because a restartpoint writes all dirty buffers.
+/// The timeout for each checkpoint of `prove_names`. It is long, because a restartpoint writes all dirty buffers.
 const PROOF_LIMIT: Duration = Duration::from_secs(300);
 
 async fn on_disk<T: Send + 'static>(
@@ -162,7 +162,7 @@ async fn load(shared: &Shared, before: &str) -> Result<(), ConnectError> {
     }
 }
 
-/// Sends the signal and waits until its effect is seen.
+/// Sends SIGHUP, and returns whether PostgreSQL has reloaded within `limit`.
 async fn applied(shared: &Shared, before: &str, limit: Duration) -> Result<bool, ConnectError> {
     shared
         .guardian

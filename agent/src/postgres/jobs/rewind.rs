@@ -89,8 +89,8 @@ async fn source_is_ready(job: &JobCx, source: &Upstream) -> Result<(), JobError>
             return Ok(());
         }
         if !std::mem::replace(&mut ordered, true) {
-            // Allowed to superusers, and from PostgreSQL 15 on to members of pg_checkpoint; others
-            // wait for the checkpoint that the source's own agent orders.
+            // `CHECKPOINT` needs a superuser or, from PostgreSQL 15 on, pg_checkpoint. If it fails, wait for the
+            // checkpoint that the source's agent requests.
             let order = client
                 .batch_execute("SET statement_timeout = 0; CHECKPOINT")
                 .await;
@@ -149,8 +149,8 @@ async fn rewind(job: &JobCx, source: &Upstream) -> Result<(), JobError> {
         .await
         .map_err(|err| JobError::source(&err))?;
     let version = job.ctx().major_version().await?;
-    // `pg_rewind` reads `restore_command` from the configuration files, where a cut-off has cleared it (S19). The next
-    // start rewrites the files.
+    // `pg_rewind` reads `restore_command` from the configuration files, where it was cleared if this standby was cut
+    // off from the old leader (S19). The next start rewrites the files.
     let state = job.shared.conf_state(false, &Upstream::None);
     job.shared.write_conf(&state).await?;
     let archive = archive::setting(job, "restore_command").await;
@@ -277,8 +277,8 @@ fn half_done(why: String) -> JobError {
     JobError::caused(Failure::HalfDone(why), cause)
 }
 
-/// With `--progress`, `pg_rewind` says how much it is about to copy right before it changes the first
-/// file (PostgreSQL source, `pg_rewind.c`, `main`).
+/// Whether `pg_rewind` has changed no file yet. With `--progress`, it says how much it is about to copy right before it
+/// changes the first file (PostgreSQL source, `pg_rewind.c`, `main`).
 fn untouched(stderr: &[u8]) -> bool {
     !String::from_utf8_lossy(stderr).contains("need to copy")
 }

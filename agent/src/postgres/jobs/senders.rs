@@ -11,12 +11,11 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::time::Duration;
 
-/// A client gets this long to confirm what it has received.
+/// How long a replication client may take to confirm its WAL during a shutdown.
 const GRACE: Duration = Duration::from_secs(5);
 
-/// Runs concurrently with a shutdown. A sender is terminated only in the phase that it can block, and not while it is
-/// sending physical WAL. A member may be the next leader, so its sender is terminated only after being idle for all of
-/// [`GRACE`].
+/// Terminates WAL senders during a shutdown, each only in the phase that it can block, and not while it is sending
+/// physical WAL. A member may be the next leader, so its sender must first be idle for all of [`GRACE`].
 pub(crate) async fn end_those_that_block(job: &JobCx) -> Infallible {
     let mut senders = job.shared.senders.borrow().clone();
     let (mut seen, mut before) = (BTreeMap::<i32, Process>::new(), None);
@@ -65,7 +64,8 @@ struct Process {
 }
 
 impl Process {
-    /// `inner` is the pid that PostgreSQL shows, which differs from ours with `garden.pid_namespace`.
+    /// Finds the postmaster's child with the pid `inner` as PostgreSQL shows it. With `garden.pid_namespace`, the agent
+    /// sees a different pid.
     fn find(postmaster: i32, inner: i32) -> Option<Self> {
         let entries = std::fs::read_dir("/proc").ok()?.flatten();
         let mut pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());

@@ -22,7 +22,7 @@ use tokio::time::Instant;
 /// How long a start waits for the guardian to report that all processes of the previous server have exited.
 const EMPTY_LIMIT: Duration = Duration::from_secs(5);
 
-/// [`proto::core::seen::Job::StartPrimary`].
+/// Starts PostgreSQL as a primary ([`proto::core::seen::Job::StartPrimary`]).
 pub(crate) async fn primary(job: &JobCx, timeout: Duration) -> Result<JobEnd, JobError> {
     let dir = job.ctx().data_dir();
     job.blocking(move || remove_signal_files(&dir)).await?;
@@ -33,7 +33,7 @@ pub(crate) async fn primary(job: &JobCx, timeout: Duration) -> Result<JobEnd, Jo
     launch(job, &state, timeout).await
 }
 
-/// [`proto::core::seen::Job::StartStandby`].
+/// Starts PostgreSQL as a standby of `follow` ([`proto::core::seen::Job::StartStandby`]).
 pub(crate) async fn standby(
     job: &JobCx,
     follow: &Upstream,

@@ -71,7 +71,7 @@ impl Stop {
     }
 }
 
-/// [`proto::core::seen::Job::Stop`].
+/// Stops PostgreSQL ([`proto::core::seen::Job::Stop`]).
 pub(crate) async fn run(job: &JobCx, stop: &Stop, why: StopReason) -> Result<JobEnd, JobError> {
     halt(job, stop).await?;
     let shutdown = shutdown_position(job).await;

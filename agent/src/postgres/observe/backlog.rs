@@ -1,10 +1,10 @@
 //! Whether a standby has replayed all WAL on its own disk.
 //!
-//! After a restart PostgreSQL takes connections as soon as it is consistent, while it may have minutes of local
-//! WAL to replay. Until then `pg_last_wal_replay_lsn()` says far less than the server holds, and
-//! `pg_last_wal_receive_lsn()` is null: no WAL receiver is started before the end of the local WAL (seen on 14 to
-//! 18, `agent/tests/drivers/real_postgres/position.rs`). What is on the disk may have been acknowledged, so a position counts
-//! only when that end is reached (S3).
+//! After a restart PostgreSQL accepts connections as soon as it is consistent, while it may have minutes of local WAL
+//! to replay. Until then `pg_last_wal_replay_lsn()` says far less than the server holds, and
+//! `pg_last_wal_receive_lsn()` is null: no WAL receiver is started before the end of the local WAL (seen on 14 to 18,
+//! `agent/tests/drivers/real_postgres/position.rs`). What is on the disk may have been acknowledged, so a position
+//! counts only when that end is reached (S3).
 //!
 //! Without a WAL receiver, the end is detected in two ways. First, the startup process pauses there for
 //! `wal_retrieve_retry_interval` minus the time spent in `restore_command`. Second, because that pause may be zero, the
@@ -46,7 +46,7 @@ pub(crate) struct Backlog {
 }
 
 impl Backlog {
-    /// Whether `replayed` is only a lower bound of what the standby holds. It never waits.
+    /// Whether the standby may have local WAL beyond `replayed`. Does not block.
     pub(crate) fn remains(
         &mut self,
         ctx: &PgContext,
@@ -83,8 +83,8 @@ impl Backlog {
         }
         let now = (startup.life(), replayed);
         if !startup.waits {
-            // The startup process may be fetching the next file, as it mostly is with a slow `restore_command`. Keep an
-            // earlier pause at the same position.
+            // Between pauses, the startup process may be running a slow `restore_command`. So keep an earlier sample
+            // that saw it pause at this position.
             self.waited = self.waited.filter(|waited| *waited == now);
             return true;
         }

@@ -30,10 +30,10 @@ const SLOW: Duration = Duration::from_millis(500);
 /// `log_connections`.
 const CONNECT_EVERY: Duration = Duration::from_secs(30);
 
-/// The default size of a WAL segment in bytes.
+/// A disk counts as full below this many free bytes, the default size of a WAL segment.
 const FULL_BYTES: u64 = 16 << 20;
 
-/// A disk is nearly full below this many bytes, if that is also less than a fiftieth of it.
+/// A disk is nearly full if its free space is below both this many bytes and 2 % of its size.
 const NEARLY_FULL_BYTES: u64 = 10 << 30;
 
 /// Runs the health checks until the driver exits.
@@ -70,7 +70,8 @@ fn note(
     });
 }
 
-/// Waits for the check without a limit, so that at most one thread or connection hangs.
+/// Awaits `check`, and calls `is_slow` if it takes long. There is no timeout, so at most one thread or connection
+/// hangs.
 async fn timed<T>(check: impl Future<Output = T>, is_slow: impl FnOnce()) -> T {
     let mut check = std::pin::pin!(check);
     match tokio::time::timeout(SLOW, &mut check).await {
@@ -153,7 +154,7 @@ impl Disks {
         found
     }
 
-    /// Some network file systems report no size.
+    /// Sets `full` and `nearly_full`. A total of zero, which some network file systems report, sets neither.
     fn note_room(&mut self, free: u64, total: u64) {
         self.full |= total > 0 && free < FULL_BYTES;
         self.nearly_full |= free < NEARLY_FULL_BYTES.min(total / 50);
@@ -197,7 +198,7 @@ async fn postmaster(shared: &Shared, health: &watch::Sender<Health>) {
     }
 }
 
-/// Whether the process is running or sleeping, and not stopped, frozen or waiting for a disk.
+/// Whether the process is running or sleeping, and not suspended, frozen or waiting for a disk.
 fn looks_well(pid: i32) -> bool {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     let state = stat

@@ -20,7 +20,7 @@ pub(crate) struct Idle {
     last: Option<Arc<LocalPostgres>>,
     /// The postmaster and its WAL file, if the last two samples showed the same primary with nothing to send.
     resting: Option<(i32, String)>,
-    /// The activity indicators from before the last sample.
+    /// The postmaster's wakeup count and the file modification times from before the last sample.
     traces: Option<Traces>,
 }
 

@@ -30,8 +30,8 @@ impl From<tokio_postgres::Error> for MonitorError {
 }
 
 impl MonitorError {
-    /// Whether a server restart may have broken the session, so that a retry in a new session is useful. A statement
-    /// timeout rules that out.
+    /// Whether a server restart may have broken the session, so that a retry in a new session is useful. False after a
+    /// statement timeout.
     pub(crate) fn may_be_stale(&self) -> bool {
         !matches!(self, Self::Connect(ConnectError::Cancelled(_)))
     }
@@ -130,7 +130,7 @@ impl Session {
         })
     }
 
-    /// One sample, without `pending_restart` and `lower_bound`.
+    /// Runs the monitoring query. The caller fills in `pending_restart` and `lower_bound`.
     pub(crate) async fn sample(&self) -> Result<(SqlSample, Details), MonitorError> {
         let row = self.client.query_one(&self.sample, &[]).await?;
         let mut sample = read(&row)?;
@@ -163,7 +163,7 @@ impl Session {
             if let Some(value) = text(row, 5).filter(|value| guc::human(value, &setting) != new) {
                 pending.without_effect.insert(name.clone(), value);
             }
-            // `pending_restart` may still be set although a standby's raised value equals the configured one again.
+            // Skip equal values. `pending_restart` can remain set for a setting that was raised to the primary's value.
             if old != new {
                 pending.settings.insert(name, (old, new));
             }
@@ -181,9 +181,9 @@ pub(crate) struct Pending {
     pub without_effect: BTreeMap<String, String>,
 }
 
-/// Also selects settings that were raised to the primary's values, because PostgreSQL sets `pending_restart` for a
-/// command-line value only at a reload. `ALTER SYSTEM` values for command-line settings are returned separately,
-/// because no restart applies them.
+/// Selects the settings that are pending a restart. Includes those that were raised to the primary's values, because
+/// PostgreSQL sets `pending_restart` for a command-line value only at a reload. `ALTER SYSTEM` values for command-line
+/// settings are returned separately, because no restart applies them.
 const PENDING: &str = "\
 WITH file AS MATERIALIZED (SELECT pg_catalog.lower(name) AS name, setting, seqno, \
   sourcefile = pg_catalog.current_setting('data_directory') || '/postgresql.auto.conf' AS auto \

@@ -28,7 +28,8 @@ impl PendingRestart {
         self.holds = None;
     }
 
-    /// Invalidates the list after a reload. With `hurried` that is postponed, unless the agent's settings have changed.
+    /// Invalidates the pending-restart list after a reload. During fast sampling (`hurried`) that is postponed, unless
+    /// the agent's settings have changed.
     pub fn reloaded(&mut self, hurried: bool) {
         let soon = clock::now() + PUT_OFF;
         let put_off = self.holds.filter(|_| hurried);

@@ -54,7 +54,7 @@ pub struct ProbeState {
     pub conf: AppliedConf,
     /// This sample was explicitly requested, so the backoff after rejected logins is ignored.
     pub asked_for: bool,
-    /// The loop wants samples often, because it waits for something.
+    /// The member loop has requested frequent samples, because it is waiting for a state change.
     pub hurried: bool,
     /// Where a primary writes its WAL, according to the last sample.
     pub(crate) wal_file: Option<String>,
@@ -102,8 +102,9 @@ struct DiskFacts {
 }
 
 impl DiskFacts {
-    /// Does blocking I/O. The history is known up to `newest`, and is read again only if the next timeline has a file.
-    /// That test suffices, because a standby fetches the history files of all intermediate numbers.
+    /// Reads the data directory, with blocking I/O. The timeline history is known up to `newest`, and is read again
+    /// only if the next timeline has a file. That test suffices, because a standby fetches the history files of all
+    /// intermediate numbers.
     fn read(dir: &Path, known: Option<i32>, newest: Option<Timeline>) -> Self {
         let with_history = newest
             .is_none_or(|newest| history::is_there(dir, Timeline(newest.0.saturating_add(1))));
@@ -173,7 +174,8 @@ pub async fn sample(ctx: &PgContext, state: &mut ProbeState) -> LocalPostgres {
     }
 }
 
-/// The state that is assumed until the disk has responded; see [`FoundState::or_strictest`].
+/// The content of the agent's state file that is assumed until the disk has responded; see
+/// [`FoundState::or_strictest`].
 const NOTHING_KNOWN: DurableState = DurableState {
     promised: Some(Epoch(u64::MAX)),
     wal_epoch: Epoch(0),
@@ -182,7 +184,8 @@ const NOTHING_KNOWN: DurableState = DurableState {
 };
 
 impl ProbeState {
-    /// Returns `None` while the disk does not respond. A hung read is reused, so at most one thread blocks.
+    /// Reads the data directory. Returns `None` while the disk does not respond. A hung read is reused, so at most one
+    /// thread blocks.
     async fn look_at_disk(&mut self, dir: &Path) -> Option<DiskFacts> {
         let mut job = self
             .disk
@@ -199,8 +202,8 @@ impl ProbeState {
                         timeline,
                     });
                 }
-                // The file may be incomplete while pg_rewind copies it. That is no error: the cut-off is restored
-                // before the start.
+                // The state file may be incomplete while pg_rewind copies it. That is no error: it is rewritten before
+                // the start.
                 if self.last_disk.as_ref().map(|last| &last.state) != Some(&facts.state)
                     && facts.state == FoundState::Unknown
                     && facts.data_dir == DataDir::Initialised
@@ -440,7 +443,8 @@ fn verdict(err: &MonitorError) -> Sql {
     match err {
         MonitorError::Connect(ConnectError::Refused(_)) => Sql::Refused,
         MonitorError::Connect(ConnectError::Rejecting(_)) => Sql::Rejecting,
-        // With a wrong password or a missing database the server still serves others.
+        // These errors do not show that the server is down: after a wrong password, for example, it still serves other
+        // clients.
         MonitorError::Connect(
             ConnectError::Silent(_)
             | ConnectError::Full(_)

@@ -77,9 +77,9 @@ async fn current(ctx: &PgContext, last: Option<Reading>) -> Result<Reading, Cont
     })
 }
 
-/// The length of the record comes from `pg_waldump`, which also checks its CRC; where it ends follows
-/// from the page headers between (PostgreSQL source, `XLogBytePosToEndRecPtr`). The next record's
-/// error message names the same position, but in words that differ between versions.
+/// The end position of the last checkpoint record. `pg_waldump` reports its length and checks its CRC, and the page
+/// headers that the record spans are added (PostgreSQL source, `XLogBytePosToEndRecPtr`). The next record's error
+/// message names the same position, but in words that differ between versions.
 async fn record_end(ctx: &PgContext, control: &Control) -> Option<Lsn> {
     let start = control.data.checkpoint.some()?;
     let wal = ctx.data_dir().join("pg_wal");
@@ -164,7 +164,7 @@ pub(crate) fn end_of_record(start: Lsn, length: u64, page: u64, segment: u64) ->
 
 /// Parses what `pg_controldata` prints with `LC_ALL=C`.
 pub fn parse(text: &str) -> Result<Control, ControlError> {
-    // Some names have apostrophes, none has a colon, and `newestCommitTsXid:0` has no blank.
+    // Split at the first colon: no label contains one, and a space need not follow (`newestCommitTsXid:0`).
     let lines: BTreeMap<&str, &str> = text
         .lines()
         .filter_map(|line| line.split_once(':'))

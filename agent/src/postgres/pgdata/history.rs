@@ -34,9 +34,9 @@ fn iso(stamp: jiff::Timestamp) -> String {
 /// timeline.
 const TAKEN: &[u8] = b"# This number is taken by another member.\n";
 
-/// The placeholder for the archive. Barman and pg_probackup treat a history file without a switch point as corrupt, so
-/// it has one before all WAL, which no recovery can reach. With the real switch points of the next timeline, a standby
-/// could get stuck on the skipped one.
+/// The history file that is archived for a skipped timeline number. Barman and pg_probackup treat a history file
+/// without a switch point as corrupt, so it has one before all WAL, which no recovery can reach. With the real switch
+/// points of the next timeline, a standby could get stuck on the skipped one.
 const SKIPPED: &[u8] = b"1\t0/1\tthe number of this timeline was skipped\n";
 
 /// Writes placeholder history files for all timelines up to `above`, so that a promotion chooses a higher number (S4).

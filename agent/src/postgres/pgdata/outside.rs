@@ -14,7 +14,7 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-/// Where the mark of the data directory `dir` is kept.
+/// Where the external marker file of the data directory `dir` is kept.
 fn path(dir: &Path) -> PathBuf {
     let without_slash: PathBuf = dir.components().collect();
     crate::journal::path(&without_slash).with_file_name(UNFINISHED_FILE)
@@ -27,7 +27,7 @@ fn control_stamp(dir: &Path) -> String {
         .unwrap_or_default()
 }
 
-/// Writes the mark durably, unless it is up to date. Fails if `DATA_DIR.garden` cannot be written.
+/// Writes the marker file durably, unless it is up to date. Fails if `DATA_DIR.garden` cannot be written.
 pub(in crate::postgres) fn write(dir: &Path, what: &str) -> io::Result<()> {
     let path = path(dir);
     let content = format!("{what}\n{}", control_stamp(dir));
@@ -44,7 +44,7 @@ pub(in crate::postgres) fn write(dir: &Path, what: &str) -> io::Result<()> {
     write_durably(&path, content.as_bytes(), 0o600)
 }
 
-/// Removes the mark, if there is one.
+/// Removes the marker file, if there is one.
 pub(in crate::postgres) fn remove(dir: &Path) -> io::Result<()> {
     let path = path(dir);
     if path.exists() {
@@ -53,7 +53,7 @@ pub(in crate::postgres) fn remove(dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// The text for [`proto::core::seen::DataDir::Unfinished`], if there is a mark.
+/// The text for [`proto::core::seen::DataDir::Unfinished`], if there is a marker file.
 pub(super) fn read(dir: &Path) -> io::Result<Option<String>> {
     let path = path(dir);
     // An inaccessible path counts as no marker, because the agent cannot have written there.
@@ -97,7 +97,7 @@ mod tests {
         assert_eq!(look(&dir), unfinished);
         remove(&dir).expect("removed");
         assert_eq!(look(&dir), DataDir::Initialised);
-        // Released versions keep the mark inside while a script runs.
+        // Released versions keep the marker file inside the data directory while a script runs.
         mark_unfinished(&dir, "clone by script").expect("marked");
         assert_eq!(look(&dir), unfinished);
     }

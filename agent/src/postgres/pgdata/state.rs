@@ -18,27 +18,28 @@ pub const STATE_FILE: &str = "garden.state";
 pub struct DurableState {
     /// The cut-off: this member must not follow a leader of this epoch or an earlier one.
     pub promised: Option<Epoch>,
-    /// The epoch of the newest WAL that was received.
+    /// The epoch (leadership term) of the newest WAL that was received.
     pub wal_epoch: Epoch,
     /// The last epoch in which this server was the primary.
     #[serde(default)]
     pub led: Option<Led>,
-    /// The last failsafe grant; `None` if this field was never written.
+    /// When this member last accepted a primary's failsafe request; `None` if this field was never written.
     #[serde(default)]
     pub time_promised: Option<KeptTime>,
 }
 
-/// A failsafe grant ([`TimePromised`]) as stored on disk.
+/// When this member accepted a primary's failsafe request (a grant, [`TimePromised`]), as stored on disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeptTime {
-    /// The boot of the machine during which the grant was given ([`clock::boot`]).
+    /// The id of the boot during which the failsafe request was accepted ([`clock::boot`]).
     pub boot: Option<u64>,
-    /// The monotonic time of the grant; `None` if there is no grant.
+    /// The monotonic time at which the failsafe request was accepted; `None` if none was.
     pub at: Option<MonoTime>,
 }
 
 impl KeptTime {
-    /// Interprets a stored grant. After a reboot its time is unknown, because the monotonic clock has restarted.
+    /// Interprets the stored time of an accepted failsafe request. After a reboot the time is unknown, because the
+    /// monotonic clock has restarted.
     pub fn now(kept: Option<Self>) -> TimePromised {
         match kept {
             None => TimePromised::Unknown,
@@ -63,8 +64,9 @@ pub enum FoundState {
 }
 
 impl FoundState {
-    /// The state to act on. An unreadable file counts as a cut-off from every epoch, because forgetting a cut-off can
-    /// lose an acknowledged commit. Its WAL epoch counts as the lowest, which gives no advantage in an election.
+    /// The state to act on. With an unreadable file the member follows no leader, because forgetting a cut-off from an
+    /// old leader can lose an acknowledged commit. The WAL epoch counts as the lowest, which gives no advantage in an
+    /// election.
     pub fn or_strictest(self) -> DurableState {
         match self {
             Self::Known(state) => state,

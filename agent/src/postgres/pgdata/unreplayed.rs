@@ -46,7 +46,7 @@ pub(crate) async fn exists(ctx: &PgContext, replayed: Lsn) -> Result<bool, Strin
     if let Some(doubt) = written.doubt(replayed) {
         return Err(doubt.into());
     }
-    // `pg_waldump` also finds no record in WAL that it cannot read, for example because the WAL is encrypted.
+    // Verify that `pg_waldump` can read replayed WAL. It also finds no record in unreadable WAL, such as encrypted WAL.
     let behind = written.segments.iter().filter(|s| s.start < replayed);
     for segment in behind.rev().take(REPLAYED_SEGMENTS_MAX) {
         if written.has_record(ctx, *segment, segment.start).await? {

@@ -15,7 +15,8 @@ const LIMIT: Duration = Duration::from_millis(700);
 /// What `pg_waldump` reports when no record follows the position.
 pub(crate) const NO_RECORD: &str = "could not find a valid record after";
 
-/// [`ControlData::wal_ends_at_minimum`]; `None` if it is unknown.
+/// Whether a standby's WAL ends at its minimum recovery point ([`ControlData::wal_ends_at_minimum`]); `None` if
+/// unknown.
 pub(crate) async fn is_at_minimum(ctx: &PgContext, control: &ControlData) -> Option<bool> {
     let is_standby = matches!(
         control.state,

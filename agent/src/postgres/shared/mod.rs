@@ -61,7 +61,7 @@ pub(crate) struct Shared {
     pub processes: watch::Sender<ProcessSet>,
     /// The configuration that was written last and loaded.
     pub applied: watch::Sender<AppliedConf>,
-    /// [`proto::config::Settings::conf_generation`] of the settings that the context has.
+    /// The version number of the settings in `ctx` ([`proto::config::Settings::conf_generation`]).
     pub generation: AtomicU64,
     /// The configuration that was last asked for.
     pub wanted: watch::Sender<Option<WantedConf>>,
@@ -187,14 +187,15 @@ impl Shared {
     }
 }
 
-/// One job's view of the driver.
+/// The context in which one job runs.
 #[derive(Clone)]
 pub(crate) struct JobCx {
     /// The driver's shared state.
     pub shared: Arc<Shared>,
     /// The job's id.
     pub id: JobId,
-    /// The guardian had a deadline when this job was requested, so the job may start a primary only under a deadline.
+    /// The guardian had a fencing deadline when this job was requested. The job may start a primary only if it still
+    /// has one.
     pub bounded: bool,
     /// Signals that the job was cancelled.
     pub cancel: CancellationToken,

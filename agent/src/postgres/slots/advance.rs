@@ -50,8 +50,8 @@ async fn advance(
     let client = connect::superuser_to(ctx, Some(database), APPLICATION).await?;
     let unlimited = "SET statement_timeout = 0";
     client.batch_execute(unlimited).await.map_err(failed)?;
-    // PostgreSQL logs four lines per advance. The agent reports errors itself. The user may lack the privilege for this
-    // setting.
+    // Silence the server log, which would get four lines per advance; the agent reports errors itself. The user may
+    // lack the privilege for this setting.
     let quiet = "SET log_min_messages = fatal";
     if let Err(error) = client.batch_execute(quiet).await {
         tracing::debug!(

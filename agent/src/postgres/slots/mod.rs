@@ -130,7 +130,7 @@ pub async fn carry_out(ctx: &PgContext, plan: &SlotPlan) -> Vec<String> {
         }
         ctx.patience
             .note(place, failures.count == before, Instant::now());
-        // This may be the shared monitoring session.
+        // Reset the timeout, because this may be the shared monitoring session.
         let _ = client.batch_execute("RESET statement_timeout").await;
     }
     errors.extend(failures.sentences());
@@ -188,7 +188,7 @@ impl Step {
             }
             .map_err(failed)
         };
-        // A little more than the server's own limit, for a server that is stuck altogether.
+        // Slightly longer than `statement_timeout`, in case the server does not respond at all.
         let limit = STATEMENT_LIMIT + postgres::CONNECT_LIMIT;
         match tokio::time::timeout(limit, work).await {
             Ok(result) => result.map(|_| ()),

@@ -18,7 +18,7 @@ use tokio_postgres::Client;
 /// The interval between two checks. A standby sends feedback every 10 s (`wal_receiver_status_interval`).
 const PAUSE: Duration = Duration::from_secs(2);
 
-/// After this many checks, a copy whose consumer has not advanced remains unverified.
+/// The maximum number of checks. A slot copy whose consumer has not advanced by then remains unverified.
 const LOOKS: u32 = 1800;
 
 /// Repeats the check until every slot in `names` is verified or dropped. `follow` is this standby's upstream.

@@ -5,7 +5,7 @@ use super::super::context::PgContext;
 use crate::postgres::context::chain;
 use crate::postgres::shared::FIRST_COMMITS;
 
-/// A worker that was started after the reload has the new source already.
+/// Terminates the slot sync worker, unless it started after the reload and so already uses the new upstream.
 const END: &str = "SELECT pg_catalog.pg_terminate_backend(pid) FROM pg_catalog.pg_stat_activity \
     WHERE backend_type = 'slotsync worker' AND backend_start < pg_catalog.pg_conf_load_time()";
 

@@ -1,11 +1,11 @@
-//! The last change of leader as the page shows it: a bar for each phase, and the receipt.
+//! The last change of leader as the page shows it: a bar for each phase, and the summary report (the receipt).
 
 use proto::overview::Severity;
 use proto::overview::change::{Change, Step};
 use proto::overview::receipt::{LastChange, State};
 use proto::time::WallTime;
 
-/// A phase of a few milliseconds stays visible. In percent of the bar.
+/// The minimum width of a phase in percent of the bar, so that a phase of a few milliseconds stays visible.
 const WIDTH_MIN: f64 = 0.6;
 
 pub(super) struct ShownChange {
@@ -20,10 +20,10 @@ pub(super) struct Steps {
     pub(super) phases: Vec<Phase>,
 }
 
-/// The time that led up to a step.
+/// One phase of a leader change: the time from the previous step to this one.
 pub(super) struct Phase {
     pub(super) label: &'static str,
-    /// In percent of the whole change, as is `width`.
+    /// The start of the phase in percent of the whole leader change. `width` has the same unit.
     pub(super) start: f64,
     pub(super) width: f64,
     pub(super) took: String,
@@ -62,7 +62,7 @@ fn steps(change: &Change) -> Steps {
     let percent = |ms: i64| 100.0 * ms as f64 / last.saturating_sub(start).max(1) as f64;
     let mut before = start;
     let mut phases = Vec::new();
-    // Without evidence of when the old primary last worked, nothing leads up to the first step.
+    // Skip the first step if it has no duration, as when the old primary's last activity is unknown.
     for (step, entry) in change.steps.iter().skip(usize::from(start == first)) {
         let ms = entry.wall_ms.saturating_sub(before);
         phases.push(Phase {

@@ -1,4 +1,5 @@
-//! Collects the facts for the page from this member's last view of etcd and the open routes of the other members.
+//! Collects the facts for the page from this member's last known etcd keys and the unauthenticated routes of the other
+//! members.
 //!
 //! Nothing is sent to etcd: anybody may open the page, and the lease depends on the same connections.
 
@@ -25,7 +26,7 @@ use tokio::task::JoinSet;
 /// Timeout of each request. `gardenctl` uses the same, so both report the same members as unresponsive.
 const ASK_LIMIT: Duration = Duration::from_secs(1);
 
-/// Asks all members at once, for [`ASK_LIMIT`] at most.
+/// Queries all members in parallel for the status page, for [`ASK_LIMIT`] at most.
 pub(super) async fn facts(shared: &Shared, published: &Published) -> Facts {
     let settings = &published.settings;
     let mut view = match published.last_view.as_deref() {
@@ -70,7 +71,7 @@ pub(super) async fn facts(shared: &Shared, published: &Published) -> Facts {
     }
 }
 
-/// The view of an agent that has not reached etcd since it was started.
+/// A cluster state with only this member, used until the agent has reached etcd.
 fn alone(me: &MemberName, api_url: &str) -> ClusterView {
     let record = json!({ "api_url": api_url }).to_string();
     let texts = Map::from_iter([(format!("members/{me}"), Value::from(record))]);
@@ -88,7 +89,7 @@ async fn ask(client: &HttpClient, record: &MemberRecord) -> Result<Value, HttpEr
             _ => return Ok(Value::Null),
         }
     }
-    // Patroni and version 0.1.0 report their status only here. Not `poll`: elections use its connection to this URL.
+    // Patroni and version 0.1.0 report their status only at `api_url`. Avoid `poll`, whose connection elections need.
     if !document.get("status").is_some_and(Value::is_object) {
         let response = client
             .request(Method::GET, api_url, None, ASK_LIMIT)
@@ -107,7 +108,7 @@ fn status(document: &Value) -> Answer {
     }
 }
 
-/// What a response means for the member's record, and its report.
+/// Classifies a member's response, and returns its `/garden` document or the reason why there is none.
 fn understand(
     cluster: &Cluster,
     name: &MemberName,
@@ -146,7 +147,7 @@ pub(super) struct Journals(BTreeMap<MemberName, (Stage, Vec<Entry>)>);
 struct Stage {
     leader: Option<MemberName>,
     timeline: Option<Timeline>,
-    /// The last entries of a change are written after the leader and the timeline have changed.
+    /// Whether the member has finished the change. Its last journal entries follow the change of leader and timeline.
     settled: bool,
 }
 

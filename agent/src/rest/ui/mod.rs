@@ -1,4 +1,4 @@
-//! The status page, `GET /garden/ui`. It judges nothing: `proto::overview` does.
+//! The status page, `GET /garden/ui`. It only displays the assessment that `proto::overview` makes.
 //!
 //! Only a request for the page causes requests to the other members, and all viewers share their responses.
 
@@ -72,7 +72,7 @@ async fn current(shared: Arc<Shared>) -> Option<Collection> {
     collecting.await.ok()
 }
 
-/// Sends a browser that has opened `/` on to the page. `/` is the health check for the primary, and some load balancers
+/// Redirects a browser from `/` to the status page. `/` is the health check for the primary, and some load balancers
 /// also accept `text/html`, so the status code and the body must stay. Only browsers act on `Refresh`.
 pub(super) fn point(check: Answer, method: &Method, uri: &Uri, headers: &HeaderMap) -> Answer {
     let accept = headers.get(header::ACCEPT).and_then(|v| v.to_str().ok());

@@ -28,13 +28,13 @@ pub(super) static POLICY: LazyLock<String> = LazyLock::new(|| {
     )
 });
 
-/// Everything on the page, from one collection.
+/// The content of the status page, from one round of requests to the members.
 pub(super) struct Page {
     scope: String,
     me: MemberName,
     overview: Overview,
     rows: Vec<Row>,
-    /// The other members that have a page, with its address.
+    /// The other members that serve a status page, each with its URL.
     others: Vec<(MemberName, String)>,
     change: Option<ShownChange>,
     collected: String,
@@ -45,7 +45,7 @@ pub(super) struct Page {
 struct Row {
     node: Node,
     url: Option<String>,
-    /// The class of the line in each column before the member.
+    /// The CSS class of the tree's connector line in each column left of the member.
     rails: Vec<&'static str>,
     has_standbys: bool,
 }
@@ -68,7 +68,7 @@ impl Page {
         let depths: Vec<usize> = overview.tree.iter().map(|node| node.depth).collect();
         let row = |(index, node): (usize, &Node)| {
             let below = depths.get(index + 1..).unwrap_or_default();
-            // Patroni has no page and no report.
+            // A member without a `/garden` document, such as a Patroni member, has no status page.
             let has_page = node.name != me && facts.reports.contains_key(&node.name);
             let api_url = node.api_url.as_deref().filter(|_| has_page);
             Row {
@@ -100,7 +100,7 @@ impl Page {
         }
     }
 
-    /// The document, for facts that are `age` old.
+    /// Renders the page as HTML. `age` is the time since its data was collected.
     pub(super) fn html(&self, age: Duration) -> askama::Result<String> {
         let age_ms = age.as_millis();
         Html { page: self, age_ms }.render()
@@ -125,7 +125,7 @@ impl Row {
     }
 }
 
-/// The lines of the tree before a member at `depth`, given the depths of the members below it.
+/// The CSS classes of the tree's connector lines left of a member at `depth`, given the depths of the members below it.
 fn rails(depth: usize, below: &[usize]) -> Vec<&'static str> {
     let rail = |level: usize| {
         let continues = below.iter().find(|next| **next <= level) == Some(&level);

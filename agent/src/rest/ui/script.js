@@ -1,6 +1,6 @@
 "use strict";
 const PAUSE_MS = 1000;
-// Longer than the agent waits for the other members and their journals.
+// The fetch timeout: longer than the agent waits for the other members and their journals.
 const LIMIT_MS = 5000;
 let updated = Date.now() - Number(document.body.dataset.age);
 const shown = new Map([...document.querySelectorAll("[data-part]")].map((part) => [part.id, part.outerHTML]));
@@ -40,7 +40,7 @@ function showAge() {
 async function watch() {
   for (;;) {
     await new Promise((resolve) => setTimeout(resolve, PAUSE_MS));
-    // A hidden tab costs the cluster nothing.
+    // A hidden tab does not refresh, so it causes no requests to the cluster.
     if (!document.hidden) await update();
     showAge();
   }

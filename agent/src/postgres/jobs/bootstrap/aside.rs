@@ -30,7 +30,8 @@ fn move_aside(dir: &Path) -> io::Result<Option<PathBuf>> {
     if pgdata::look(dir) == DataDir::Empty {
         return Ok(None);
     }
-    // Marked first, so that PostgreSQL is not started here even if the rename fails, as on a mount point.
+    // Write the marker file first, so that PostgreSQL is not started here even if the rename fails, as on a mount
+    // point.
     pgdata::mark_unfinished(dir, &format!("{BOOTSTRAP_MARK} that failed"))?;
     pgdata::outside::remove(dir)?;
     let aside = failed(dir);

@@ -153,8 +153,8 @@ async fn create(
     }
 }
 
-/// Puts the real `pg_hba.conf` back after a custom method. A server that recovered by itself was
-/// started with settings that only a restart can take away (`hot_standby` is off).
+/// Puts the real `pg_hba.conf` back after a custom method. A server that ran its recovery with `hot_standby` off also
+/// needs a restart.
 async fn real_rules(
     job: &JobCx,
     config: &AgentConfig,

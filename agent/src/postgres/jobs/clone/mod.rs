@@ -45,7 +45,7 @@ const BASEBACKUP: &str = "pg_basebackup";
 /// The prefix of the text in the marker file.
 const MARK: &str = "clone";
 
-/// [`proto::core::seen::Job::Clone`].
+/// Clones a standby and starts it ([`proto::core::seen::Job::Clone`]).
 pub(crate) async fn run(
     job: &JobCx,
     source: Option<&Upstream>,
@@ -53,7 +53,7 @@ pub(crate) async fn run(
     basebackup_only: bool,
 ) -> Result<JobEnd, JobError> {
     match pgdata::inspect(job.ctx()).await {
-        // The method decides whether the rest of an earlier attempt is removed.
+        // The replica creation method decides whether files left by an earlier attempt are removed.
         DataDir::Empty | DataDir::Unfinished(_) => {}
         other => {
             return Err(JobError::other(format!(
@@ -62,12 +62,12 @@ pub(crate) async fn run(
             )));
         }
     }
-    // A clone from an archive has no source, so the upstream must prove that the data exists elsewhere.
+    // Before local data is deleted, another server must be shown to have it: the source, or without one the upstream.
     let witness = source.unwrap_or(follow);
     fill(job, source, follow, witness, basebackup_only, By::Agent).await
 }
 
-/// [`proto::core::seen::Job::Reinitialize`].
+/// Replaces this standby's data with a new clone ([`proto::core::seen::Job::Reinitialize`]).
 pub(crate) async fn again(
     job: &JobCx,
     source: &Upstream,
@@ -98,7 +98,7 @@ pub(crate) async fn again(
     check_source(job, source).await?;
     wipe::permitted(job, leader, by).await?;
     stop::halt(job, &Stop::immediate()).await?;
-    // Each method empties the directory for itself, or works on what is there.
+    // Nothing is deleted here: each replica creation method empties the directory or reuses its files.
     fill(job, Some(source), follow, leader, basebackup_only, by).await
 }
 
@@ -199,8 +199,8 @@ async fn counted<T>(job: &JobCx, data_dir: &Path, copy: impl Future<Output = T>)
     done
 }
 
-/// This member's cut-off, which stays in force after a reinitialization (S19). An unreadable cut-off is dropped. So is
-/// one in an incomplete clone, because it may be the source's.
+/// Reads this member's cut-off (its recorded disconnection from an old leader), which must survive a reinitialization
+/// (S19). `None` if the state file is unreadable, or is in an incomplete clone and may be the source's.
 fn own_promise(dir: &Path) -> Option<proto::ids::Epoch> {
     match (pgdata::look(dir), pgdata::read_state(dir)) {
         (DataDir::Initialised, pgdata::FoundState::Known(state)) => state.promised,
@@ -332,7 +332,7 @@ async fn by_command(
 ) -> Result<(), JobError> {
     let what = format!("{MARK} by {}", method.name);
     if method.keep_data {
-        // From here on the directory holds neither the old copy nor the new one (S18).
+        // Mark the directory as unfinished, because it is about to hold a mix of old and new files (S18).
         let dir = config.data_dir.clone();
         let mark = what.clone();
         job.blocking(move || match pgdata::look(&dir) {
@@ -410,7 +410,7 @@ async fn settle(job: &JobCx, promise: Option<proto::ids::Epoch>) -> Result<(), J
 }
 
 /// Rewrites the state file, which is the source's after a clone or rewind. The WAL epoch is kept, because the WAL is
-/// the same. The source's cut-off and leadership do not apply to this member.
+/// the same. The source's own leadership and its cut-off from an old leader do not apply to this member.
 pub(crate) fn own_state(dir: &Path, promised: Option<proto::ids::Epoch>) -> io::Result<()> {
     let wal_epoch = pgdata::read_state(dir).or_strictest().wal_epoch;
     pgdata::save_state(
@@ -428,7 +428,8 @@ mod tests {
     use super::*;
     use proto::ids::Epoch;
 
-    /// S19: a reinitialization keeps the cut-off, unless the state file is corrupt or belongs to an incomplete clone.
+    /// S19: a reinitialization keeps the recorded disconnection from an old leader, unless the state file is corrupt or
+    /// belongs to an incomplete clone.
     #[test]
     fn reinitializing_keeps_the_stored_cut_off() {
         let temp = tempfile::tempdir().expect("a temporary directory");

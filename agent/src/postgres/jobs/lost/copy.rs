@@ -13,8 +13,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-/// A twentieth of the file system stays free, but within these bounds in bytes. That is more than the health check
-/// requires, so that a copy never makes a member unfit to lead.
+/// The bounds in bytes of the space that saving WAL leaves free, normally 5 % of the file system. That is more than the
+/// health check requires, so that saved WAL never makes a member unfit to lead.
 const RESERVE: (u64, u64) = (256 << 20, 20 << 30);
 
 const TOO_SLOW: &str = "saving it took longer than garden.lost_wal_timeout";
@@ -73,7 +73,7 @@ pub(super) async fn run(job: &JobCx, wal: &Diverged, to: &Path, until: Instant) 
 }
 
 impl Copying {
-    /// Returns the limit that was reached, if any.
+    /// Copies the segments. Returns the limit that ended the copying early, if any.
     fn all(&self) -> io::Result<Option<&'static str>> {
         store::create(&self.to)?;
         for name in &self.files {
@@ -96,7 +96,7 @@ impl Copying {
         Ok(None)
     }
 
-    /// A file gets the name of a segment only when it is complete and on disk.
+    /// Copies one segment under a temporary name, and renames it when it is complete and synced.
     fn one(&self, name: &str) -> io::Result<()> {
         let (partial, path) = (self.to.join("copying"), self.to.join(name));
         let copy = || {
@@ -105,7 +105,7 @@ impl Copying {
             let mut target = options.open(&partial)?;
             io::copy(&mut File::open(self.from.join(name))?, &mut target)?;
             target.sync_all()?;
-            // The job has continued, so pg_rewind may have changed the source.
+            // The job has stopped waiting for this copy, so pg_rewind may have changed the segment meanwhile.
             if self.stop.is_cancelled() {
                 return Err(io::ErrorKind::TimedOut.into());
             }

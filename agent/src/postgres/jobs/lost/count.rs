@@ -13,7 +13,7 @@ use std::process::Stdio;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::time::{Instant, timeout_at};
 
-/// Bytes before the fork that are read to learn which transactions had begun.
+/// Bytes before the point of divergence that are read to learn which transactions had begun.
 const LOOK_BACK: u64 = 256 << 10;
 
 /// The most bytes read as one line. A commit record can be long, because it lists all subtransactions.
@@ -22,7 +22,7 @@ const LINE_MAX: u64 = 4 << 20;
 /// How `pg_waldump` reports the end of the WAL after at least one record.
 const END_OF_WAL: &str = "error in WAL record at";
 
-/// The counts, and whether all WAL was read by `until`.
+/// Counts the transactions in the diverged WAL. Also returns whether all of it was read before `until`.
 pub(super) async fn run(job: &JobCx, wal: &Diverged, until: Instant) -> (Counter, bool) {
     let mut counter = Counter::new(wal.fork.at);
     let read_all = async {
@@ -41,7 +41,8 @@ pub(super) async fn run(job: &JobCx, wal: &Diverged, until: Instant) -> (Counter
     (counter, complete)
 }
 
-/// The segments are named, because `pg_waldump` otherwise waits for a next one, and takes their size from any file.
+/// The arguments for `pg_waldump`. They name the segments, because it would otherwise wait for a further segment, and
+/// take the segment size from an arbitrary file.
 fn arguments(run: &Run, from: Lsn) -> Vec<String> {
     let mut args = vec![format!("--start={from}")];
     args.extend(run.stretch.to.map(|to| format!("--end={to}")));

@@ -1,6 +1,7 @@
 //! Saves and counts diverged WAL before a rewind or a reinitialization discards it.
 //!
-//! `segments` finds the WAL, `copy` saves it, `count` reads it, `names` names its tables, and `store` keeps the records.
+//! `segments` finds the WAL, `copy` saves it, `count` reads it, `names` names its tables, and `store` keeps a report on
+//! each divergence.
 
 mod copy;
 mod count;
@@ -28,11 +29,11 @@ use tokio::time::{Instant, timeout};
 /// The timeout for the query in [`adds_wal`].
 const QUERY_LIMIT: Duration = Duration::from_secs(2);
 
-/// Records the WAL that `leader` lacks. A server that still adds WAL is stopped first, as `stop` says; any other keeps
-/// running, because it knows the names of the tables.
+/// Saves and counts the local WAL that `leader` lacks. A server that still writes or receives WAL is stopped first, as
+/// `stop` says. Any other server keeps running, so that table names can be looked up.
 ///
 /// # Errors
-/// [`JobError::Cancelled`] also if the owner has to approve first; the samples then report that. An unreadable data
+/// [`JobError::Cancelled`] also if the operator has to approve first; the samples then report that. An unreadable data
 /// directory is always an error. Other failures to find the WAL are errors only if approval is required.
 pub(crate) async fn keep(
     job: &JobCx,
@@ -50,7 +51,8 @@ pub(crate) async fn keep(
             let why = format!("cannot check the local data directory for diverged WAL: {why}");
             return Err(JobError::Failed(Failure::SourceUnavailable(why)));
         }
-        // An interrupted rewind has mixed the WAL of two servers, and made its record before that.
+        // After an interrupted rewind, `pg_wal` mixes the WAL of two servers. The diverged WAL was recorded before that
+        // rewind.
         DataDir::Unfinished(_) | DataDir::Empty | DataDir::Unknown => return job.check(),
     }
     let tail = match examine(job, leader, stop).await {
@@ -76,13 +78,14 @@ pub(crate) async fn keep(
     Ok(())
 }
 
-/// When a record made now expires. It lasts at least a day, because the next job reads the approval from it.
+/// When a new report on discarded WAL expires. It lasts at least a day, because the next job reads the operator's
+/// approval from it.
 fn expiry(days: u64) -> WallTime {
     let millis = i64::try_from(days.max(1).saturating_mul(86_400_000)).unwrap_or(i64::MAX);
     WallTime(clock::wall().0.saturating_add(millis))
 }
 
-/// The record of an earlier attempt, or a new one; `None` if there is nothing to discard.
+/// Returns the report on the diverged WAL, new or from an earlier attempt; `None` if no WAL has diverged.
 async fn examine(job: &JobCx, leader: &Upstream, stop: &Stop) -> Result<Option<Tail>, JobError> {
     let ctx = job.ctx();
     let theirs = lineage::ask(ctx, MemberName::from("leader"), leader).await;
@@ -108,7 +111,8 @@ async fn examine(job: &JobCx, leader: &Upstream, stop: &Stop) -> Result<Option<T
     let until = Instant::now() + ctx.cluster().native.lost_wal_timeout.duration();
     let name = store::name(wal.fork.timeline, wal.fork.at, wal.end_timeline);
     if let Some(known) = ctx.lost.named(&name) {
-        // The crash recovery of that attempt may have removed segments, so only more commits replace its record.
+        // Keep the earlier attempt's report unless more commits are found now: crash recovery may have removed segments
+        // since.
         let has_more = async {
             if !known.complete {
                 return false;
@@ -124,7 +128,7 @@ async fn examine(job: &JobCx, leader: &Upstream, stop: &Stop) -> Result<Option<T
     record(job, leader, &wal, &name, until).await
 }
 
-/// Repeats a save that was incomplete, because the owner may have freed space or raised a limit since.
+/// Saves the diverged segments again if some were left out: the operator may have freed space or raised a limit since.
 async fn save_again(
     job: &JobCx,
     wal: &Diverged,

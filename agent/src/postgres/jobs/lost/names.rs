@@ -25,7 +25,8 @@ const TABLE: &str = "SELECT pg_catalog.format('%I.%I.%I', pg_catalog.current_dat
 /// The name of each file, and whether it is a TOAST table or a catalog.
 type Names = BTreeMap<RelationFile, (String, bool)>;
 
-/// Asks the local server if it runs, and then `leader` about files that existed at the fork. Removes TOAST tables.
+/// Looks up table names on the local server if it runs, and then on `leader` for tables older than the divergence.
+/// Omits TOAST tables.
 pub(super) async fn fill_in(
     job: &JobCx,
     leader: Option<&Upstream>,

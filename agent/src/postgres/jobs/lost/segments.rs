@@ -13,7 +13,7 @@ use std::path::Path;
 /// Where `xlp_pageaddr` is in the header of a WAL page.
 const PAGE_ADDRESS_OFFSET: u64 = 8;
 
-/// The WAL that may have diverged. There may be no record after the fork.
+/// The WAL that may have diverged. It may contain no WAL record after the point of divergence (`fork`).
 #[derive(Clone, Debug)]
 pub(super) struct Diverged {
     pub fork: Fork,
@@ -36,7 +36,7 @@ pub(super) struct Run {
     pub last: Lsn,
 }
 
-/// `None` if the member has no WAL beyond `leader`.
+/// Finds the local WAL segments that diverge from the history `leader`; `None` if there are none.
 ///
 /// # Errors
 /// `pg_wal` cannot be listed, or the history of the member's timeline is unknown.
@@ -79,7 +79,7 @@ pub(super) fn find(
     }))
 }
 
-/// Timeline and number of a segment that has been written to. A recycled one still has the address of its former name.
+/// The timeline and number of a segment. `None` for a recycled segment, whose page address does not match its name.
 fn written(wal: &Path, name: &str, size: u64) -> Option<(Timeline, u64)> {
     let timeline = Timeline(u32::from_str_radix(name.get(..8)?, 16).ok()?);
     let mut address = [0; 8];
@@ -89,7 +89,7 @@ fn written(wal: &Path, name: &str, size: u64) -> Option<(Timeline, u64)> {
     (wal_end::segment(timeline, address, size) == name).then_some((timeline, address.0 / size))
 }
 
-/// A standby may have received a later timeline than its control file shows.
+/// The local timeline history. Prefers the newest timeline in `pg_wal`, because a standby's control file may lag.
 fn own_history(
     wal: &Path,
     all: &[(Timeline, u64)],
@@ -112,7 +112,8 @@ fn own_history(
     })
 }
 
-/// The first segment of a timeline begins with the WAL of its parent, whose own segment may have become `.partial`.
+/// Merges WAL ranges that begin in the same segment into the later timeline. Its first segment also contains the
+/// parent's WAL, whereas the parent's segment may have been renamed to `.partial`.
 fn merged(stretches: &[Stretch], size: u64) -> Vec<Stretch> {
     let mut merged: Vec<Stretch> = Vec::new();
     for stretch in stretches {

@@ -1,4 +1,5 @@
-//! The records of discarded WAL: in memory, and in `DATA_DIR.garden/lost` as far as that can be written.
+//! Keeps one report on each range of discarded WAL: in memory, and in `DATA_DIR.garden/lost` as far as that can be
+//! written.
 
 use crate::postgres::context::lost_records::Lost;
 use crate::postgres::{PgContext, pgdata};
@@ -14,17 +15,17 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-/// The name of the record's file, next to the saved segments.
+/// The file with the report on discarded WAL, next to the saved segments.
 const RECORD: &str = "tail.json";
 
-/// While a record exists, expiry is checked at least this often, because the system time may be changed.
+/// Reports on discarded WAL are checked for expiry at least this often, because the system time may be changed.
 const EXPIRY_CHECK: Duration = Duration::from_secs(3600);
 
 pub(super) fn root(ctx: &PgContext) -> PathBuf {
     journal::path(&ctx.data_dir()).with_file_name("lost")
 }
 
-/// The name of a tail's directory.
+/// The name of the directory for one range of diverged WAL.
 pub(super) fn name(timeline: Timeline, fork: Lsn, end_timeline: Timeline) -> String {
     format!("{:08X}-{:016X}-{:08X}", timeline.0, fork.0, end_timeline.0)
 }
@@ -49,17 +50,17 @@ pub(super) async fn remove(dir: PathBuf) {
 }
 
 impl Lost {
-    /// All records, oldest first.
+    /// All reports on discarded WAL, oldest first.
     pub fn tails(&self) -> Vec<Tail> {
         self.0.tails.borrow().clone()
     }
 
-    /// All records, without table names and paths.
+    /// All reports on discarded WAL, without table names and paths.
     pub fn public(&self) -> Vec<Tail> {
         self.0.tails.borrow().iter().map(Tail::public).collect()
     }
 
-    /// Whether any record is waiting for approval.
+    /// Whether the agent is waiting for an operator's approval to discard diverged WAL.
     pub fn awaits_approval(&self) -> bool {
         self.0
             .tails
@@ -68,7 +69,7 @@ impl Lost {
             .any(|tail| tail.awaits_approval)
     }
 
-    /// Approves all records that are waiting for approval, and returns them.
+    /// Approves discarding all diverged WAL that awaits approval, and returns the reports on it.
     pub async fn approve(&self, ctx: &PgContext) -> Vec<Tail> {
         let mut waiting = self.tails();
         waiting.retain(|tail| tail.awaits_approval);
@@ -84,8 +85,8 @@ impl Lost {
         waiting
     }
 
-    /// Ends the wait if the server has reached a later timeline after all. If that timeline continues the member's own WAL,
-    /// nothing was lost and the record is removed. Otherwise the owner has replaced the data.
+    /// Stops waiting for approval to discard WAL once the server is on a later timeline. If that timeline contains the
+    /// WAL, nothing was lost and the report is removed. Otherwise an operator has replaced the data.
     pub(in crate::postgres) async fn note(&self, ctx: &PgContext, seen: &LocalPostgres) {
         let (true, Sql::Sample(sql), Some((history, _))) =
             (self.awaits_approval(), &seen.sql, &seen.history)
@@ -111,7 +112,7 @@ impl Lost {
         tails.iter().find(|tail| name_of(tail) == name).cloned()
     }
 
-    /// Reads the stored records, once.
+    /// Reads the reports on discarded WAL from disk, on the first call only.
     pub(super) async fn load(&self, ctx: &PgContext) {
         let (root, days) = (root(ctx), ctx.cluster().native.lost_wal_keep_days);
         let read = async || {
@@ -121,7 +122,8 @@ impl Lost {
         self.0.loaded.get_or_init(read).await;
     }
 
-    /// Adds or replaces a record. If it cannot be written to disk, it is kept in memory until the agent exits.
+    /// Adds or replaces a report on discarded WAL. If it cannot be written to disk, it is kept in memory until the
+    /// agent exits.
     pub(super) async fn put(&self, ctx: &PgContext, tail: Tail) {
         let _writing = self.0.writing.lock().await;
         let (name, stored) = (name_of(&tail), tail.clone());
@@ -149,8 +151,8 @@ impl Lost {
     }
 }
 
-/// Reads all records. A directory without a readable record remains from an interrupted save, and is removed after
-/// `days`.
+/// Reads all reports on discarded WAL. A directory without a readable report remains from an interrupted save, and is
+/// removed after `days`.
 fn read_all(root: &Path, days: u64) -> Vec<Tail> {
     let mut tails = Vec::new();
     for entry in fs::read_dir(root).into_iter().flatten().flatten() {
@@ -173,7 +175,7 @@ fn read_all(root: &Path, days: u64) -> Vec<Tail> {
     tails
 }
 
-/// Loads the records, and removes each when it expires. Without a record no timer runs. Ends with the driver.
+/// Loads the reports on discarded WAL and removes each when it expires, until `stop`. Without a report no timer runs.
 pub(in crate::postgres) async fn expire(ctx: PgContext, stop: CancellationToken) {
     let watch = async {
         ctx.lost.load(&ctx).await;

@@ -47,7 +47,7 @@ pub(crate) async fn of_start(
 
 /// The last fatal message, if the server writes its log to a file (`logging_collector`).
 fn fatal(data_dir: &Path, began: SystemTime) -> Option<Diagnosis> {
-    // "stderr log/postgresql.log", see "Error Reporting and Logging" in PostgreSQL's manual.
+    // A line looks like "stderr log/postgresql.log"; see "Error Reporting and Logging" in PostgreSQL's manual.
     let named = disk::read_small(&data_dir.join("current_logfiles")).ok()??;
     let named = String::from_utf8_lossy(&named);
     let path = named

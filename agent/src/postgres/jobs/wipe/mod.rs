@@ -90,7 +90,7 @@ pub(crate) async fn data_dir(job: &JobCx, leader: &Upstream, by: By) -> Result<(
         By::Operator => tracing::info!(%path, why, "emptying the data directory"),
         By::Agent => tracing::warn!(%path, why, "emptying the data directory"),
     }
-    // The plan has resolved symbolic links; the mark of a script is beside the configured path.
+    // Use `dir` and not the plan's resolved path: a clone script's marker file is next to the configured path.
     job.blocking(move || empty(&plan).and_then(|()| pgdata::outside::remove(&dir)))
         .await
 }
@@ -160,7 +160,7 @@ async fn witness(job: &JobCx, leader: &Upstream, trouble: Trouble) -> Result<(),
         prove(&response?, mine, &me, standby_cluster).map_err(|why| Refused::LastCopy(why).into())
     };
     let result = check(ask(job, leader).await);
-    // With cascading replication or `clonefrom`, the job may know only standbys.
+    // Fall back to the last known leader: with cascading replication or `clonefrom`, the job may know only standbys.
     let last_leader = job.shared.last_leader.borrow().clone();
     if result.is_err() && last_leader.streams() && last_leader != *leader {
         return check(ask(job, &last_leader).await).or(result);

@@ -162,7 +162,7 @@ fn external_wal(dir: &Path) -> Result<Option<PathBuf>, Refused> {
     Ok(Some(target))
 }
 
-/// Segments, partial and backup files, histories, and the directories that PostgreSQL keeps there.
+/// Whether a name belongs in `pg_wal`: a segment, a partial, backup or history file, or a subdirectory of PostgreSQL.
 fn is_wal_name(name: &str) -> bool {
     let stem = name.split('.').next().unwrap_or_default();
     let hex = |len| stem.len() == len && stem.bytes().all(|b| b.is_ascii_hexdigit());
@@ -223,7 +223,8 @@ pub fn empty(plan: &Plan) -> io::Result<()> {
     if !plan.dir.join(pgdata::UNFINISHED_FILE).exists() {
         pgdata::mark_unfinished(&plan.dir, "removal of the data directory")?;
     }
-    // With the rewind marker, an interrupted removal would look like a failed rewind, which may need an operator.
+    // Remove the rewind marker first. Otherwise an interrupted removal would look like a failed rewind, which may need
+    // an operator.
     pgdata::clear_rewinding(&plan.dir)?;
     for dir in &plan.tablespaces {
         fs::remove_dir_all(dir)?;

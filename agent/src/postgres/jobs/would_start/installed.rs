@@ -4,7 +4,7 @@ use crate::postgres::context::{PgContext, SHORT_PROGRAM_LIMIT};
 use garden_client::disk;
 use std::os::unix::fs::MetadataExt;
 
-/// Remembers the version until the program is replaced.
+/// Caches the version of the `postgres` executable until the file is replaced.
 #[derive(Debug, Default)]
 pub struct Installed {
     /// Device, inode and time of the last change of the program, and its version.

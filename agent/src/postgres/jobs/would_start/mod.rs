@@ -25,7 +25,7 @@ pub(crate) async fn check(job: &JobCx, standby: bool, follow: &Upstream) -> Resu
     let state = job.shared.conf_state(standby, follow);
     let refused = match job.shared.process_set() {
         ProcessSet::Alive(_) => start_obstacle(job.ctx(), &state).await,
-        // No running server is at stake, so the start itself is the better test of the values.
+        // PostgreSQL is already down, so check only the files. The start itself tests the values.
         _ => bad_setting(job.ctx()).await,
     };
     match refused {

@@ -98,7 +98,7 @@ impl Trial<'_> {
         for option in options.iter().map(String::as_str).chain(OVERRIDES) {
             args.extend(["-c", option]);
         }
-        // Values may be secrets, so the file has no name.
+        // Use an anonymous in-memory file, because values may be secrets.
         let mut file = File::from(memfd_create("settings", MFdFlags::MFD_CLOEXEC).ok()?);
         let text = configuration(&self.ctx.config().postgresql, &self.settings);
         file.write_all(text.as_bytes()).ok()?;
@@ -115,7 +115,8 @@ impl Trial<'_> {
         printed.status.success().then_some(value)
     }
 
-    /// The second run is needed only because `ALTER SYSTEM` may override the configuration.
+    /// Whether `huge_pages` is `on`. `postgres -C` confirms the configured value, because `ALTER SYSTEM` may override
+    /// it.
     async fn needs_huge_pages(&self) -> bool {
         let configured = self.settings.get("huge_pages");
         configured.is_some_and(|value| guc::parse_bool(value) == Some(true))

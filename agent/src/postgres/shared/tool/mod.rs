@@ -44,11 +44,11 @@ pub struct Tool {
     pub limit: Option<Duration>,
     /// The working directory; by default the agent's.
     pub cwd: Option<PathBuf>,
-    /// See [`Tool::dies_with_us`].
+    /// Kill the program when the agent dies ([`Tool::dies_with_us`]).
     pub dies_with_us: bool,
-    /// See [`Tool::told`].
+    /// Log the program's output line by line ([`Tool::told`]).
     pub told: bool,
-    /// See [`Tool::measured`].
+    /// Receives the program's progress lines ([`Tool::measured`]).
     pub meter: Option<Meter>,
     /// Passwords to mask in the program's output.
     pub hidden: Vec<Secret>,
@@ -354,7 +354,7 @@ impl Drop for Group {
     fn drop(&mut self) {
         if let Some(mut child) = self.0.take() {
             kill_group(&child);
-            // The group is dead; tokio reaps the leader in the background.
+            // The process group has been killed. tokio reaps the child in the background.
             let _ = child.start_kill();
         }
     }
