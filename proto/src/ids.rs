@@ -47,9 +47,9 @@ impl MemberName {
         slot
     }
 
-    /// What `synchronous_standby_names` has to say for this member: a server of this major version cuts
-    /// `application_name` at 63 bytes, and puts something else for what is not printable ASCII, `?` before 16 and
-    /// `\xNN` from then on. Seen with 14 to 18.
+    /// This member's name for `synchronous_standby_names`. PostgreSQL truncates `application_name` to 63 bytes, and
+    /// replaces bytes that are not printable ASCII: with `?` before version 16, then with `\xNN`. Observed with 14 to
+    /// 18.
     pub fn standby_name(&self, major: u32) -> String {
         let mut name = String::with_capacity(self.0.len());
         for byte in self.0.bytes().take(NAME_BYTES) {
@@ -62,7 +62,7 @@ impl MemberName {
         name
     }
 
-    /// What `pg_stat_replication` shows for this member: [`MemberName::standby_name`], cut once more.
+    /// What `pg_stat_replication` shows for this member: [`MemberName::standby_name`], truncated again to 63 bytes.
     pub fn shown_name(&self, major: u32) -> String {
         let mut name = self.standby_name(major);
         name.truncate(NAME_BYTES);
@@ -152,7 +152,7 @@ number!(
     Revision(i64)
 );
 number!(
-    /// One tenure of leadership in a native cluster. Strictly increasing (S4).
+    /// The number of one period of leadership, stored in `/record`. Strictly increasing (S4).
     Epoch(u64)
 );
 number!(

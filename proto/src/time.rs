@@ -57,7 +57,7 @@ impl WallTime {
     /// Text without a zone is not a moment, and gives `None`.
     pub fn parse(text: &str) -> Option<Self> {
         let stamp: jiff::Timestamp = text.trim().parse().ok()?;
-        // Cut off as in the text, also before 1970.
+        // Round down to milliseconds, also before 1970, which equals dropping digits from the text.
         let millis = stamp.as_nanosecond().div_euclid(1_000_000);
         i64::try_from(millis).ok().map(Self)
     }

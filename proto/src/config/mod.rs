@@ -81,7 +81,7 @@ pub struct ClusterConfig {
     pub standby_cluster: Option<StandbyCluster>,
     /// The `garden` section: the lease and failover settings of a cluster in which every member runs garden-agent.
     pub native: NativeConfig,
-    /// `garden.poolers`: where clients are held during a planned change of the primary.
+    /// `garden.poolers`: the PgBouncers that are paused during a planned change of the primary.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub poolers: Vec<Pooler>,
     /// Warnings about values that were adjusted or refused, for the log.

@@ -37,7 +37,7 @@ pub(super) fn parse_slots(
     doc: &Map<String, Value>,
     notes: &mut Vec<String>,
 ) -> Vec<(String, PermanentSlot)> {
-    // The older names win when they are not empty.
+    // The legacy names of the `slots` section take precedence if they are not empty.
     let section = ["permanent_replication_slots", "permanent_slots", "slots"]
         .iter()
         .filter_map(|key| doc.get(*key)?.as_object())

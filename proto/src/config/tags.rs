@@ -29,7 +29,7 @@ impl Tags {
             (_, true) => 0,
             (explicit, false) => {
                 let priority = self.0.get(number).and_then(integer).unwrap_or(1);
-                // An explicit `false` outranks a priority of zero.
+                // An explicit `nofailover: false` or `nosync: false` overrides a priority of zero or less.
                 if explicit && priority <= 0 {
                     1
                 } else {

@@ -12,7 +12,8 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// One decision: why, and what to do. The same observation, memory and settings always give the same.
+/// The result of one cycle of the HA loop: what to do, and why. It depends only on the observation, memory and
+/// settings.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Decision {
     /// The rule that fired, and its facts.
@@ -23,7 +24,7 @@ pub struct Decision {
     pub wake_at: MonoTime,
     /// How often to sample PostgreSQL until the next decision.
     pub probe_every: Duration,
-    /// What REST must know beyond the observation: see [`Standing`].
+    /// The state that the REST API reports after this decision: see [`Standing`].
     pub standing: Standing,
 }
 
@@ -46,40 +47,40 @@ pub struct Standing {
     /// When our lease expires. Also set during a handover.
     #[serde(default)]
     pub lease_until: Option<MonoTime>,
-    /// The highest epoch that we know of, for a primary that asks whether others have led since (S23).
+    /// The highest epoch (leadership number) that we know. It shows a primary whether another member has led since
+    /// (S23).
     #[serde(default)]
     pub epoch: Epoch,
     /// The newest timeline that a leader had, as far as is known. PostgreSQL is not started for a newer one.
     #[serde(default)]
     pub leaders_timeline: Option<Timeline>,
-    /// The leases that the lease keeper must hold.
+    /// The leases that the renewal thread must keep alive.
     pub goal: LeaseGoal,
 }
 
 /// An action that the agent must carry out.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Action {
-    /// Commit a transaction. Not repeated while one of its kind is under way; an unknown outcome is
-    /// followed by a read before anything else of that kind.
+    /// Commit an etcd transaction. Only one of each kind runs at a time. After an unknown outcome, etcd is read before
+    /// the next one of that kind.
     Write {
         /// The kind of task, of which only one runs at a time.
         task: Task,
         /// What to commit.
         txn: Txn,
     },
-    /// Set the leases that the lease keeper holds from now on. Every decision repeats the complete goal.
+    /// Set the leases that the renewal thread keeps alive from now on. Every decision repeats this action.
     Hold(LeaseGoal),
-    /// Start a job. Only given when none runs.
+    /// Start a job (a long operation on PostgreSQL). Ordered only while no other job runs.
     Start(Job),
-    /// Cancel the job, if it can be cancelled where it is.
+    /// Cancel the job, if its current phase allows that.
     Cancel(JobId),
-    /// Tell the guardian its deadline for the first time in this tenure, or move it under failsafe
-    /// mode; renewals move it on without passing through here. Must be confirmed before PostgreSQL may
-    /// become writable (S2).
+    /// Set the deadline at which the guardian process kills PostgreSQL: when we become the leader, or in failsafe mode.
+    /// Lease renewals extend it without this action. It must be confirmed before PostgreSQL may become writable (S2).
     Arm {
         /// The epoch of our leadership.
         epoch: Epoch,
-        /// When the guardian fences.
+        /// When the guardian kills PostgreSQL.
         deadline: MonoTime,
     },
     /// Tell the guardian that no deadline is needed: nothing is writable, or the cluster is paused.
@@ -90,7 +91,7 @@ pub enum Action {
     Configure(WantedConf),
     /// `CHECKPOINT`, so that a rewind from here is possible.
     Checkpoint,
-    /// Survey, pause or resume the poolers.
+    /// Query, pause or resume the PgBouncers.
     Poolers(PoolerOrder),
     /// Bring the replication slots to this state.
     Slots(SlotPlan),
@@ -117,17 +118,19 @@ pub enum Action {
         /// For how long the granting member must not take over; `None` means `ttl`.
         hold: Option<Duration>,
     },
-    /// Store the cut-off on disk, stop streaming, read the final WAL position, then write `/fence/<me>` (S19).
+    /// Disconnect from the leader of this epoch (a cut-off): record that on disk, stop streaming, read the final WAL
+    /// position, then write `/fence/<me>` (S19).
     Promise(Epoch),
-    /// Delete `/fence/<me>`, then remove the cut-off from disk; only then may the member stream again.
+    /// Undo the disconnection from the leader (the cut-off): first in `/fence/<me>`, then on disk. Only then may the
+    /// member stream again.
     Withdraw(Epoch),
-    /// Keep on disk which epoch the received WAL belongs to.
+    /// Store on disk the epoch (leadership number) of the leader whose WAL was received.
     NoteWalEpoch(Epoch),
-    /// Keep on disk that this server leads in this tenure; its WAL is of that epoch.
+    /// Store on disk that this server is the leader of this epoch (leadership number), and that its WAL belongs to it.
     NoteLed(Led),
     /// Record on disk that no failsafe grant is in force, unless one was given after `before` (S20).
     ForgetTimePromised {
-        /// On our boot clock.
+        /// A time on this machine's boot clock.
         before: MonoTime,
     },
     /// Remove the bootstrap marker from the data directory. etcd may refer to this cluster from now on, so the
@@ -239,21 +242,21 @@ pub enum RequestOutcome {
     Failed(String),
 }
 
-/// The leases to hold. The lease keeper renews them on a thread of its own, and only while decisions keep coming and
-/// the guardian has confirmed the deadline.
+/// The leases to keep alive. A separate thread renews them, but only while the HA loop makes progress and the guardian
+/// has confirmed the deadline.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LeaseGoal {
-    /// Our session, for the member key.
+    /// Only this agent's etcd lease, to which its member key is attached.
     Session {
         /// The TTL to request for the etcd lease.
         ttl: Duration,
     },
-    /// The session, with `/leader` on it: a compatible lease.
+    /// This agent's etcd lease with `/leader` attached to it, as in Patroni.
     Leader {
         /// The TTL to request for the etcd lease.
         ttl: Duration,
     },
-    /// The record, and `/leader` beside it for others to see.
+    /// The leader's lease in `/record`. `/leader` is also written, for tools that read it.
     Record {
         /// The TTL to request for the etcd lease.
         ttl: Duration,
@@ -261,17 +264,18 @@ pub enum LeaseGoal {
         epoch: Epoch,
         /// Length of the record lease.
         length: Duration,
-        /// The takeover wait.
+        /// How long other members must see `/record` unchanged before they take over.
         wait: Duration,
         /// Time between renewals.
         every: Duration,
         /// The members that may take over.
         members: Vec<MemberName>,
-        /// Whether the record is rarely written and only checked in between. Requires that all members support
-        /// challenges.
+        /// Whether the leader rewrites `/record` only on demand, and otherwise only checks that it is unchanged. All
+        /// members must support this.
         #[serde(default)]
         quiet: bool,
-        /// The revision of a challenge that waits for an answer; zero without one.
+        /// The revision at which another member has asked the leader to renew `/record` (a challenge); zero if none is
+        /// pending.
         #[serde(default)]
         challenged: Revision,
         /// Time between two heartbeats to the other members; zero for none.
@@ -296,11 +300,12 @@ pub struct WantedConf {
 }
 
 impl WantedConf {
-    /// What a server is configured with that starts now or changes its upstream, after the last `order`. `generation` is
-    /// that of the settings in force, which the server gets with it.
+    /// The configuration for a server that starts now or changes its upstream. `order` is the configuration that was
+    /// last ordered, and `generation` is the version of the current settings.
     ///
-    /// Until the rules have chosen synchronous standbys, a primary gets the placeholder, so that it acknowledges no
-    /// commit (S9). A standby gets the placeholder too ([`super::judge::sync::standby_names`]).
+    /// Until the rules have chosen synchronous standbys, a primary gets a placeholder in `synchronous_standby_names`,
+    /// so that it acknowledges no commit (S9). A standby gets the placeholder too
+    /// ([`super::judge::sync::standby_names`]).
     pub fn at_start(
         order: Option<&Self>,
         generation: u64,

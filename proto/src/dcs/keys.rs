@@ -17,7 +17,7 @@ pub enum Key {
     Config,
     /// The leader's position, its slots, and the slots to retain.
     Status,
-    /// The position alone, for members older than 2.1.
+    /// The leader's WAL position alone, for Patroni before 2.1.
     LegacyOptime,
     /// One line for each finished timeline.
     History,
@@ -29,9 +29,9 @@ pub enum Key {
     Sync,
     /// The members that the leader must reach while etcd is unavailable.
     Failsafe,
-    /// Not in Patroni: the lease record, which is the leader lock in native mode.
+    /// Not in Patroni: the lease record, which is the leader lock if every member runs garden-agent.
     Record,
-    /// Not in Patroni: a standby's cut-off from the leader of an epoch.
+    /// Not in Patroni: records that a standby has disconnected from the leader, for a quorum failover.
     Fence(MemberName),
     /// Not in Patroni: the poolers that are paused for a planned change of the primary.
     Hold,

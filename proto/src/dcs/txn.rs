@@ -1,5 +1,5 @@
-//! Transactions as data: every write to etcd is one of these, and whoever carries them out, the
-//! real driver or the simulated store, has no choice left to make.
+//! etcd transactions as plain data. Every write is one of these, so the real client and the simulator execute the same
+//! thing.
 
 use super::keys::Key;
 use crate::ids::{LeaseId, Revision};

@@ -33,8 +33,8 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
-    /// Applies one watch event. Events older than what is known are dropped: own writes are folded in
-    /// at once, and the watch brings them a second time.
+    /// Applies one watch event. Events older than what is known are dropped: our own writes are applied at once, and
+    /// the watch delivers them a second time.
     pub fn apply_put(&mut self, suffix: &str, entry: Entry) {
         self.revision = self.revision.max(entry.modified);
         let newer = self

@@ -14,23 +14,22 @@ const OWN_COMMITS_MAX: usize = 32;
 #[derive(Clone, Debug, Default)]
 pub struct Watched {
     snapshot: Snapshot,
-    /// Complete up to here by the watch alone, own commits not counted.
+    /// The revision that the watch has reached, not counting our own commits.
     upto: Revision,
     live: bool,
     own: VecDeque<(Txn, LeaseId, Revision)>,
 }
 
 impl Watched {
-    /// Starts over from a read. `same_world` is false when etcd was replaced or went back: then our commits of
-    /// before mean nothing (S23).
+    /// Replaces the snapshot with a full read. `same_world` is false if etcd was replaced or restored; our earlier
+    /// commits are then discarded (S23).
     pub fn list(&mut self, snapshot: Snapshot, same_world: bool) {
         self.upto = snapshot.revision;
         self.snapshot = snapshot;
         if !same_world {
             self.own.clear();
         }
-        // A read that was under way while we committed may not have seen it; folding in a commit that it did see
-        // would bring back what others have changed since.
+        // Reapply only our commits that are newer than the read. An older one could undo other members' changes.
         let missed = self.own.iter().filter(|(_, _, at)| *at > self.upto);
         for (txn, session, revision) in missed {
             self.snapshot.apply_own(txn, *session, *revision);

@@ -1,4 +1,4 @@
-//! The guardian's own state machine: until when PostgreSQL may live, and what to do when that passes.
+//! The state machine of the guardian, the process that kills PostgreSQL when the leader's lease expires.
 //!
 //! ```text
 //!            arm                     deadline passed, or `fence`
@@ -25,11 +25,11 @@ pub const CLOSE: Duration = Duration::from_millis(500);
 /// The interval between clock checks near the deadline.
 pub const POLL_CLOSE: Duration = Duration::from_millis(20);
 
-/// Longest sleep while armed. Far from the deadline half of what is left would do; this bounds how
-/// stale the backstop may be.
+/// The longest sleep while a deadline is set. It limits how outdated the kernel timer that kills a stalled guardian can
+/// be.
 pub const POLL_FAR: Duration = Duration::from_secs(5);
 
-/// Added to the backstop, so that a guardian that is awake always acts before its own kernel timer: twice
+/// Added to the kernel timer that kills a stalled guardian, so that a running guardian always acts first: twice
 /// [`POLL_CLOSE`]. It is part of the fencing time.
 pub const BACKSTOP_SLACK: Duration = Duration::from_millis(40);
 
@@ -44,12 +44,12 @@ pub struct Moment {
     pub raw: MonoTime,
 }
 
-/// What the agent knows about PostgreSQL when it asks to be disarmed.
+/// What the agent knows about PostgreSQL when it asks the guardian to drop its deadline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Basis {
     /// Nothing is known, so the guardian must verify that no postmaster is running.
     Unknown,
-    /// PostgreSQL is in recovery, and stays so without a deadline that was confirmed first.
+    /// PostgreSQL is in recovery, and is not promoted before the guardian has confirmed a new deadline.
     InRecovery,
     /// The cluster is paused: leadership is the operator's business (S13).
     Paused,
@@ -58,7 +58,7 @@ pub enum Basis {
 /// Why a request was refused. The deadline is unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    /// An older tenure must not move the deadline of a newer one.
+    /// A request from an older epoch (leadership number) must not move the deadline of a newer one.
     #[error("epoch {asked} is below epoch {known}")]
     LowerEpoch {
         /// The epoch in the request.
@@ -142,9 +142,9 @@ impl FenceClock {
         self.state == State::Fencing
     }
 
-    /// Sets the deadline of a tenure. The newest request counts, also when it is earlier than the one
-    /// before: a lease that was shortened must end sooner. Epoch zero is a compatible lease, which has
-    /// no epochs to compare.
+    /// Sets the deadline at which PostgreSQL is killed. The newest request counts, also when it is earlier than the one
+    /// before: a lease that was shortened must end sooner. Epoch zero means that `/leader` is the lock, and is not
+    /// compared.
     ///
     /// # Errors
     /// [`Refusal`]; a deadline in the past is refused when nothing is armed, and otherwise taken, so that
@@ -210,7 +210,7 @@ impl FenceClock {
         self.state = State::Fencing;
     }
 
-    /// No process is left.
+    /// Notes that no PostgreSQL process is left, which ends the fencing.
     pub fn emptied(&mut self) {
         if self.is_fencing() {
             self.state = State::Disarmed;
@@ -250,9 +250,9 @@ impl FenceClock {
     }
 
     /// After how much time on the boot clock the kernel shall kill a guardian that has stalled. 92 % of what is left
-    /// absorbs the strongest slew of that clock (0.92 × 1.083 < 1), so a stopped guardian is dead by the deadline plus
-    /// [`BACKSTOP_SLACK`]. A running guardian resets the timer at every check, and near the deadline the slack keeps it
-    /// behind the deadline itself.
+    /// absorbs the strongest slew of that clock (0.92 × 1.083 < 1), so a suspended guardian is dead by the deadline
+    /// plus [`BACKSTOP_SLACK`]. A running guardian resets the timer at every check, and near the deadline the slack
+    /// keeps it behind the deadline itself.
     fn backstop(left: Duration) -> Duration {
         left * 23 / 25 + BACKSTOP_SLACK
     }

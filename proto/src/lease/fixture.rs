@@ -31,7 +31,7 @@ pub fn record() -> LeaseRecord {
     }
 }
 
-/// A quiet record that is extended every 2 s.
+/// A leader lease that is extended every 2 s without a write to etcd.
 pub fn goal(length_s: u64, members: &[&str]) -> LeaseGoal {
     let length = Duration::from_secs(length_s);
     LeaseGoal::Record {

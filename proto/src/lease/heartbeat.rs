@@ -12,7 +12,8 @@ use crate::ids::MemberName;
 use crate::time::MonoTime;
 use std::time::Duration;
 
-/// A request to vouch replaces a heartbeat. This delay avoids sending a heartbeat just before that request.
+/// A request that the members confirm the lease replaces a heartbeat. This delay avoids sending a heartbeat just before
+/// that request.
 const QUESTION_FIRST: Duration = Duration::from_millis(3);
 
 /// A member ends the connection when so many heartbeats in a row have not come.
@@ -26,7 +27,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(10);
 pub struct Plan {
     /// The receivers.
     pub others: Vec<MemberName>,
-    /// The time from one heartbeat or question to the next heartbeat.
+    /// The time from one heartbeat or confirmation request to the next heartbeat.
     pub every: Duration,
     leader: MemberName,
     length: Duration,
@@ -36,7 +37,7 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// `None` if the terms want no heartbeats.
+    /// Builds the heartbeat plan; `None` if heartbeats are disabled.
     pub(super) fn of(terms: &Terms, renewal: &Renewal, has_etcd: bool) -> Option<Self> {
         (!terms.heartbeat.is_zero()).then(|| Self {
             others: renewal.others().cloned().collect(),
@@ -48,8 +49,9 @@ impl Plan {
         })
     }
 
-    /// The heartbeat of this moment in the `cluster` with this prefix in etcd. An agent without a lease sends none, and
-    /// neither does one whose member loop has hung since `progress`. A `question` has its number and the sight that it is about.
+    /// The heartbeat to send now; `cluster` is the key prefix in etcd. `None` if the lease has expired or the HA loop
+    /// has hung since `progress`. `question` requests a response: it has a request number and the fingerprint to
+    /// confirm.
     pub fn heartbeat(
         &self,
         cluster: &str,
@@ -79,7 +81,7 @@ impl Plan {
 pub struct Received {
     /// The response to send to the leader.
     pub answer: Option<Answer>,
-    /// The leader sees the same, which confirms our view.
+    /// The leader sees the same etcd keys, so our copy is up to date.
     pub confirms: bool,
     /// The heartbeat as the next decision sees it.
     pub seen: HeartbeatSeen,
@@ -108,7 +110,7 @@ impl Listener {
         self.limit
     }
 
-    /// The sender, once one of its heartbeats has counted.
+    /// The sender, once one of its heartbeats was accepted.
     pub fn leader(&self) -> Option<&MemberName> {
         self.leader.as_ref()
     }
@@ -125,7 +127,7 @@ impl Listener {
         // Earlier versions do not name their cluster.
         let foreign = heartbeat.cluster.as_ref().is_some_and(|c| c != cluster)
             || (own.zip(heartbeat.sight)).is_some_and(|(a, b)| a.cluster_id != b.cluster_id);
-        // A heartbeat that has waited while this process was stopped says nothing about the present.
+        // A heartbeat that has waited while this process was suspended says nothing about the present.
         let late = at.since(self.last) > self.limit;
         if foreign || late || self.leader().is_some_and(|l| *l != heartbeat.leader) {
             return None;

@@ -1,5 +1,5 @@
-//! This member's own tenure: the lease record in its name, and what the guardian keeps of it, so that a crash of the
-//! agent does not cause a failover.
+//! Tracks the leader lease that this member holds in `/record`. The guardian process keeps a copy, so that a crash of
+//! the agent does not cause a failover.
 
 use super::millis;
 use crate::core::Observation;
@@ -29,13 +29,13 @@ struct Kept {
     reason = "an order is carried out at once, and never stored"
 )]
 pub enum Order {
-    /// Give the guardian these bytes for the next agent; no bytes make it forget the tenure.
+    /// Store these bytes in the guardian, for a restarted agent. An empty value clears the stored lease.
     Keep(Vec<u8>),
-    /// Give the keeper this record to renew.
+    /// Pass this lease record to the renewal thread.
     Renew(LeaseRecord, HeldRecord),
 }
 
-/// What the member loop remembers of its tenure, besides the observation.
+/// What the HA loop remembers about its own leader lease, besides the observation.
 #[derive(Clone, Debug, Default)]
 pub struct Holder {
     /// A transaction that writes the record is in flight, or its outcome is unknown.
@@ -66,7 +66,7 @@ impl Holder {
 
     /// Notes a transaction that is sent `now`. If it writes the record, pass the claim to [`Self::written`] later.
     pub fn sending(&mut self, txn: &Txn, now: MonoTime) -> (Option<Claim>, Vec<Order>) {
-        // A challenge repeats the record of its owner, who may be another agent with our name.
+        // Asking the leader to renew (a challenge) is no claim, even if that leader is another agent with our name.
         let challenges = |r: &LeaseRecord| r.state == RecordState::Held && r.challenger.is_some();
         let Some(record) = record_in(txn).filter(|record| !challenges(record)) else {
             return (None, Vec::new());
@@ -77,12 +77,12 @@ impl Holder {
         let earlier = earlier.filter(|(claim, _)| claim.epoch == record.epoch);
         let first = earlier.map_or(now, |(_, at)| at.min(now));
         self.claimed = Some((record.clone(), first));
-        // A release may take effect at any moment from here on, so the next agent must not continue the tenure.
+        // A release may take effect at any moment from here on, so a restarted agent must not resume the lease.
         let forget = (record.state == RecordState::Released).then(|| Order::Keep(Vec::new()));
         (Some((record, now)), forget.into_iter().collect())
     }
 
-    /// The transaction that wrote a record has ended.
+    /// Processes the outcome of a transaction that writes `/record`.
     pub fn written(
         &mut self,
         o: &mut Observation,
@@ -107,15 +107,15 @@ impl Holder {
                 return self.hold(o, written, held);
             }
             TxnOutcome::Committed(_) => o.dcs.held = None,
-            // The next view shows whether etcd has committed it.
+            // The next snapshot of etcd shows whether the transaction was committed.
             TxnOutcome::Unknown(_) => {}
             TxnOutcome::Refused | TxnOutcome::LeaseGone => self.claimed = None,
         }
         Vec::new()
     }
 
-    /// Checks a new view for a record in our name that we do not hold yet. Either a claim succeeded although its outcome
-    /// was unknown, or this member was the leader before the agent was restarted.
+    /// Checks a new snapshot of etcd for a `/record` in our name that we do not hold yet. Either a claim succeeded
+    /// although its outcome was unknown, or this member was the leader before the agent was restarted.
     pub fn adopt(&mut self, o: &mut Observation, me: &MemberName) -> Vec<Order> {
         let Some(entry) = o.dcs.view.as_ref().and_then(|view| view.record.as_ref()) else {
             return Vec::new();
@@ -163,7 +163,7 @@ impl Holder {
     }
 }
 
-/// The keeper has extended the lease.
+/// Notes that the renewal thread has extended the lease.
 pub fn renewed(o: &mut Observation, held: HeldRecord) -> Vec<Order> {
     let before = o.dcs.held;
     if before.is_none_or(|before| before.epoch <= held.epoch) {
@@ -173,16 +173,16 @@ pub fn renewed(o: &mut Observation, held: HeldRecord) -> Vec<Order> {
     resized.then(|| keep(&held)).into_iter().collect()
 }
 
-/// The keeper has found that the record of this epoch is not ours any more.
+/// Notes that the renewal thread has found that we no longer hold `/record` in this epoch.
 pub fn lost(o: &mut Observation, epoch: Epoch) {
     o.dcs.held.take_if(|held| held.epoch == epoch);
 }
 
-/// What to tell the guardian, which has confirmed `armed`, when the keeper has `earned` a deadline.
+/// The new deadline for the guardian, if any. `armed` is its current deadline, and `earned` that of the latest renewal.
 ///
-/// Only the member loop arms the guardian: in pause and on a standby it must remain disarmed. An earlier deadline is not
-/// passed on, because a late response would take back what failsafe mode has earned meanwhile. A lease that becomes
-/// shorter must therefore wait for the guardian: see [`super::session`] and [`super::record::Renewal::guarded_until`].
+/// Only the member loop arms the guardian: in pause and on a standby it must remain disarmed. An earlier deadline is
+/// not passed on, because a late response would undo an extension by failsafe mode. A lease that becomes shorter must
+/// therefore wait for the guardian: see [`super::session`] and [`super::record::Renewal::guarded_until`].
 pub fn extension(armed: Option<Armed>, earned: Armed, paused: bool) -> Option<Armed> {
     let later = |armed: Armed| armed.epoch == earned.epoch && earned.deadline > armed.deadline;
     (!paused && armed.is_some_and(later)).then_some(earned)

@@ -40,12 +40,12 @@ pub const PROGRESS_LIMIT_MIN: Duration = Duration::from_secs(2);
 /// The pause after a failed request while the lease runs.
 pub const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// What the keeper of the leases knows when it chooses its next step.
+/// The input from which the lease renewal thread chooses its next step.
 #[derive(Clone, Copy, Debug)]
 pub struct Facts<'a> {
     /// The current time.
     pub now: MonoTime,
-    /// What the member loop wants to hold.
+    /// The leases that the HA loop wants renewed.
     pub goal: &'a LeaseGoal,
     /// When the member loop last made a decision.
     pub progress: MonoTime,
@@ -68,7 +68,7 @@ impl Pause {
     /// The next step follows at once.
     pub const NONE: Self = Self::For(Duration::ZERO);
 
-    /// The length, where [`timeouts::Patience::pause`] is `backoff`.
+    /// The time to wait. `backoff` is the current value of [`timeouts::Patience::pause`].
     pub fn length(self, backoff: Duration) -> Duration {
         match self {
             Self::For(length) => length,

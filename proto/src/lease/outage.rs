@@ -16,7 +16,7 @@ const TIMES: u32 = 5;
 /// The longest time for which an outage is assumed after the last such heartbeat.
 const LONGEST: Duration = Duration::from_secs(20);
 
-/// The first and the last of the heartbeats in a row in which the leader had no etcd.
+/// The times of the first and last consecutive heartbeats in which the leader reported etcd as unreachable.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Outage(Option<(MonoTime, MonoTime)>);
 

@@ -1,4 +1,4 @@
-//! Requests between members: whose response it is, and what a leader without etcd is granted.
+//! Checks the identity of the member behind a REST address, and tracks the failsafe grant to a leader without etcd.
 //!
 //! Containers and DHCP reuse addresses, and the addresses in `/failsafe` outlive their members. So an address may lead to
 //! another member, to another cluster, or back to the caller.
@@ -92,7 +92,7 @@ impl Cluster {
             && systems.is_none_or(|(ours, theirs)| ours == theirs)
     }
 
-    /// Whether `found` states that it is another than the member `name` of this cluster.
+    /// Whether `found` identifies itself as a different member than `name`, or as part of another cluster.
     pub fn is_stranger(&self, name: &MemberName, found: &Identity) -> bool {
         found.scope.is_some() && !self.is_member(name, found)
     }
@@ -111,11 +111,12 @@ pub struct Grant {
 }
 
 impl Grant {
-    /// Judges a request that has arrived `now`, and notes the grant in the observation. A grant never ends earlier than
-    /// the one before.
+    /// Evaluates a failsafe request that has arrived `now`, and notes the grant in the observation. A grant never ends
+    /// earlier than the one before.
     ///
     /// Returns whether the grant must be on disk before the response is sent, so that it outlives this agent. That is
-    /// needless without data, and when the caller leads by the record: the next agent must watch that record for as long.
+    /// unnecessary for a member without data. It is also unnecessary if `/record` is the lock, because a restarted
+    /// agent waits as long before a takeover.
     ///
     /// # Errors
     /// Why the request is refused, for the caller's log.
@@ -145,14 +146,14 @@ impl Grant {
         self.given = now;
         o.failsafe_caller = Some(FailsafeCaller {
             at: now.boot,
-            // With the length stated, a lower `ttl` does not shorten a grant that was given before.
+            // Store the duration, so that lowering `ttl` cannot shorten a grant that was already given.
             hold: Some(asked.max(left)),
             ..caller
         });
         Ok(store)
     }
 
-    /// Brings the grant in the observation up to the moment of a decision.
+    /// Corrects the time of the failsafe grant for clock adjustments, before a decision.
     pub fn update(&self, o: &mut Observation, now: Moment) {
         if let Some(caller) = &mut o.failsafe_caller {
             caller.at = by_slower_clock(self.given, now);

@@ -1,4 +1,5 @@
-//! One read of etcd confirms the watches of a whole cluster.
+//! The leader shares the result of one etcd read (a *reading*), with which every member verifies that its watch is
+//! current.
 //!
 //! The leader's check of its lease also reads how far a watch should have come. The standbys ask the leader anyway
 //! whether it leads, and get this reading with its answer. A watch that has come so far is complete, so its member need
@@ -9,8 +10,8 @@ use crate::ids::Revision;
 use crate::time::MonoTime;
 use std::time::Duration;
 
-/// Readings this close together count as one: a standby receives each several times, and computes a slightly different
-/// time for it.
+/// Reads of etcd by the leader that are this close together count as one: a standby receives each several times, and
+/// computes a slightly different time for it.
 const SAME_WITHIN: Duration = Duration::from_millis(300);
 
 /// How far a watch should have come, according to a linearizable read: the newest revision of all keys below the

@@ -26,14 +26,14 @@ const FORGOTTEN_AFTER: Duration = Duration::from_secs(30);
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 
-/// Between half of `pause` and all of it, so that members that have failed at one moment do not ask at one moment.
-/// `dice` is a random number.
+/// Adds jitter: returns between half of `pause` and all of it, so that members do not retry together. `dice` is a
+/// random number.
 pub fn spread(pause: Duration, dice: u64) -> Duration {
     let share = u32::from(dice.to_le_bytes()[0]);
     pause - pause / 512 * share
 }
 
-/// What the last requests of one thread have shown.
+/// Adaptive etcd timeouts, based on the recent requests of one thread.
 #[derive(Clone, Debug, Default)]
 pub struct Patience {
     /// Requests in a row without an answer.
@@ -67,7 +67,7 @@ impl Patience {
         spread(self.stretch(Duration::ZERO, now) / 2, dice)
     }
 
-    /// A request has failed after `took`, at one of so many `servers`.
+    /// Notes that a request has failed after `took`. `servers` is the number of etcd servers.
     pub fn failed(&mut self, took: Duration, servers: usize, now: MonoTime) {
         self.failed = self.failed.saturating_add(1);
         self.failing_since.get_or_insert(now);

@@ -1,20 +1,20 @@
-//! Whether the member loop may trust its view of etcd (S11), and since when the record has not changed in it (S21).
+//! Tracks whether the cached etcd keys are up to date (S11), and since when `/record` has been unchanged (S21).
 
 use crate::core::seen::{Dcs, RecordSeen};
 use crate::fence::Moment;
 use crate::time::MonoTime;
 use std::time::Duration;
 
-/// A view counts as confirmed for this long after a quick confirmation.
+/// How long the cached etcd keys count as up to date after a fast check.
 pub const CONFIRM_LIMIT: Duration = Duration::from_secs(3);
 
-/// A slow etcd is asked less often, so its confirmation lasts for so many times as long as the response took.
+/// A slow etcd is checked less often, so a check stays valid for this multiple of its response time.
 const SLOW_TIMES: u32 = 3;
 
 /// The member loop's knowledge about its watch.
 #[derive(Clone, Debug, Default)]
 pub struct Trust {
-    /// The last confirmation, and when it ends.
+    /// When the cached keys were last confirmed as up to date, and when that confirmation expires.
     confirmed: Option<(MonoTime, MonoTime)>,
     /// The watch has delivered a snapshot since it was last interrupted.
     watching: bool,
@@ -26,7 +26,7 @@ impl Trust {
     /// `dcs.view` has been replaced by a new snapshot.
     pub fn snapshot(&mut self, dcs: &mut Dcs, now: Moment) {
         // Only the first snapshot after an interruption comes from a new read. A later one may be out of date when it
-        // arrives, for example if this process was stopped for a while.
+        // arrives, for example if this process was suspended for a while.
         if !std::mem::replace(&mut self.watching, true) {
             self.confirm(now.boot, Duration::ZERO);
         }
@@ -40,7 +40,7 @@ impl Trust {
         }
     }
 
-    /// The view is complete, according to a request that `took` so long.
+    /// Notes that the cached keys are up to date, according to a request whose response time was `took`.
     pub fn confirm(&mut self, now: MonoTime, took: Duration) {
         let until = now + CONFIRM_LIMIT.max(took.saturating_mul(SLOW_TIMES));
         let before = self.confirmed.map_or(until, |(_, until)| until);
@@ -59,7 +59,7 @@ impl Trust {
         (dcs.view, dcs.held) = (None, None);
     }
 
-    /// Brings `dcs` up to the moment of a decision.
+    /// Updates the time-dependent fields of `dcs` before a decision.
     pub fn update(&self, dcs: &mut Dcs, now: Moment) {
         if let Some(seen) = &mut dcs.record_seen {
             seen.since = by_slower_clock(self.record_first_seen, now);
@@ -70,9 +70,8 @@ impl Trust {
     }
 }
 
-/// The moment `then` on the boot clock, for a member that must wait. Of the two clocks, the one counts that has seen less
-/// time pass: the boot clock may run several percent too fast while it is adjusted, and the raw clock stops while the
-/// machine is suspended.
+/// Converts `then` to the boot clock so that a wait never ends early, by using the clock on which less time has passed.
+/// The boot clock may run several percent fast while it is adjusted, and the raw clock stops during suspend.
 pub(super) fn by_slower_clock(then: Moment, now: Moment) -> MonoTime {
     now.boot - now.boot.since(then.boot).min(now.raw.since(then.raw))
 }

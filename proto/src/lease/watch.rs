@@ -15,25 +15,26 @@ use crate::ids::Revision;
 use crate::time::MonoTime;
 use std::time::Duration;
 
-/// The time between two checks.
+/// The interval between two checks that the etcd watch is up to date.
 const CHECK_EVERY: Duration = Duration::from_millis(700);
 
-/// The time between two checks while the leader waits for etcd. The view still counts as confirmed all the time.
+/// The interval between checks while the leader cannot reach etcd. It is short enough for the cached keys to stay
+/// confirmed.
 const CHECK_SELDOM: Duration = Duration::from_millis(1800);
 
 /// The time until the next check when the watch has not come far enough yet.
 const CHECK_AGAIN: Duration = Duration::from_millis(100);
 
-/// The leader's next reading is awaited for this long after the last one. There is one every 1.25 s by default, and one
-/// may be missed: more checks would only slow down a slow etcd.
+/// How long a member waits for the leader to share its next etcd read, before it queries etcd itself. There is one
+/// every 1.25 s by default, and one may be missed: more checks would only slow down a slow etcd.
 const READING_LASTS: Duration = Duration::from_millis(2600);
 
-/// The leader's readings do not show that this member reaches etcd. So it checks when it has had no response of its own
-/// for this long, not even to a keepalive. With the default `ttl` those come every 10 s.
+/// A member queries etcd after this long without any response from it, because reads shared by the leader do not show
+/// that this member can reach etcd. Keepalive responses count; by default they come every 10 s.
 const OWN_ANSWER_EVERY: Duration = Duration::from_secs(12);
 
-/// Keepalives may go to another server than the watch, which is therefore checked at least this often. A missed change
-/// shows at once, since the leader sees something else, and a dead connection by its pings.
+/// The longest interval between direct checks of the watch, whose server may not be the one that gets the keepalives.
+/// It can be long: comparing with the leader reveals a missed change, and pings reveal a dead connection.
 const OWN_CHECK_EVERY: Duration = Duration::from_secs(600);
 
 /// A watch that has been behind for this long is replaced.
@@ -64,10 +65,10 @@ pub enum Listing {
     Restored,
 }
 
-/// What follows from a check.
+/// The result of checking whether the watch is up to date.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// The view is confirmed, by a request that took so long.
+    /// The watch is up to date. The value is the response time of the check.
     Confirmed(Duration),
     /// Nothing is known yet.
     Open,
@@ -78,9 +79,9 @@ pub enum Verdict {
 /// Why a member waits for its silent server of etcd instead of trying another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Waiting {
-    /// The leader has no etcd either.
+    /// The leader cannot reach etcd either.
     Outage,
-    /// The leader's readings confirm the view meanwhile.
+    /// Meanwhile, the etcd reads that the leader shares show that our cached keys are up to date.
     Readings,
 }
 
@@ -90,7 +91,7 @@ struct Checks {
     in_flight: bool,
     /// The last check has failed or found the watch behind, so only another check can confirm the view.
     doubted: bool,
-    /// A reading has arrived during the check.
+    /// The leader has shared an etcd read while our own check was in flight.
     unread: bool,
     ended_at: MonoTime,
     next: MonoTime,
@@ -106,18 +107,18 @@ pub struct Watch {
     /// The keys. The driver applies the watch's events and its own commits here.
     pub keys: Watched,
     checks: Checks,
-    /// What the leader has read last, which may be this member.
+    /// The last etcd read of the leader, which may be this member.
     reading: Option<Reading>,
     kept_alive_at: MonoTime,
     outage: Outage,
-    /// How many first reads in a row were older than what the watch has seen.
+    /// How many consecutive initial reads of a new watch had an older revision than was already seen.
     backward: u32,
     /// If only servers of another etcd cluster respond: which cluster, and since when.
     other: Option<(u64, MonoTime)>,
 }
 
 impl Watch {
-    /// Judges a first read at this `revision`.
+    /// Classifies the initial read of a new watch by its `revision`: current, stale, or from a restored etcd.
     pub fn listing(&mut self, revision: Revision) -> Listing {
         self.other = None;
         if revision >= self.keys.upto() {
@@ -174,14 +175,14 @@ impl Watch {
         self.keys.snapshot().entries.get(&key.to_string())
     }
 
-    /// Whether the record is the lock of this cluster, as last seen.
+    /// Whether `/record` is the leader lock of this cluster, as last seen.
     pub fn has_record_in_force(&self) -> bool {
         self.entry(&Key::Record)
             .and_then(|entry| RecordEntry::parse(&entry.value, entry.modified).ok())
             .is_some_and(|entry| entry.record.state == RecordState::Held)
     }
 
-    /// The fingerprint of our view; `None` while the watch is interrupted.
+    /// The fingerprint of our cached etcd keys; `None` while the watch is interrupted.
     pub fn sight(&self) -> Option<Sight> {
         Sight::of(&self.keys)
     }
@@ -196,8 +197,8 @@ impl Watch {
         self.outage.heard(has_etcd, now);
     }
 
-    /// Takes the leader's reading, or the news that it has none. Returns whether that confirms the view.
-    /// [`Self::next_check`] may be earlier afterwards.
+    /// Processes the etcd read that the leader has shared, if any. Returns whether it shows that our keys are up to
+    /// date. [`Self::next_check`] may be earlier afterwards.
     pub fn heard(&mut self, reading: Option<Reading>, now: MonoTime) -> bool {
         let news = match (&reading, &self.reading) {
             (Some(reading), Some(known)) => reading.is_after(known),
@@ -222,7 +223,8 @@ impl Watch {
         confirms
     }
 
-    /// The leader, which checks its watch, saw the same as we at the moment `at`. Returns whether that confirms the view.
+    /// Notes that the leader, which verifies its own watch, saw the same keys as we did at `at`. Returns whether our
+    /// keys now count as up to date.
     pub fn agreed(&mut self, sight: Sight, at: MonoTime, now: MonoTime) -> bool {
         let Sight { newest, keys, .. } = sight;
         let reading = Reading {
@@ -264,7 +266,8 @@ impl Watch {
         self.has_readings(now).then_some(Waiting::Readings)
     }
 
-    /// The check has `read` this. `backoff` is [`Patience::check_pause`](super::timeouts::Patience::check_pause).
+    /// Compares the watch with the result of a direct `read` of etcd. `backoff` is
+    /// [`Patience::check_pause`](super::timeouts::Patience::check_pause).
     ///
     /// A slow response counts for as long as a member would wait for one. A takeover compares the record in its
     /// transaction, so an older view can delay it, but cannot make it wrong.
@@ -302,8 +305,8 @@ impl Watch {
         (checks.ended_at, checks.next) = (now, now + pause);
     }
 
-    /// Without the leader's readings every member checks, which is ten times the usual load, and the leaders have to get
-    /// through. So the pause is longer while etcd is overloaded.
+    /// The interval between checks, which is longer while etcd is overloaded. If leaders share no reads, every member
+    /// queries etcd itself. That is ten times the usual load, and lease renewals must still succeed.
     fn usual_pause(&self, now: MonoTime) -> Duration {
         let least = match self.outage.lasts(now) {
             true => CHECK_SELDOM,
@@ -312,7 +315,7 @@ impl Watch {
         least.max(self.checks.backoff)
     }
 
-    /// When to check, if a reading has confirmed the view at this moment and no other reading follows.
+    /// When to query etcd ourselves if the leader shares no further read after the one at `confirmed_at`.
     fn after_reading(&self, confirmed_at: MonoTime) -> MonoTime {
         let checked_at = self.checks.ended_at;
         (confirmed_at + READING_LASTS)

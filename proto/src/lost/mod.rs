@@ -40,12 +40,14 @@ pub struct Tail {
     pub last_commit: Option<WallTime>,
     /// Whether the WAL was read to its end. Otherwise all counts are lower bounds, and 0 commits means "unknown".
     pub complete: bool,
-    /// The changes of the committed transactions, most commits first, without system catalogs. Empty on open routes.
+    /// The changes of the committed transactions, most commits first, without system catalogs. Empty in unauthenticated
+    /// responses.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub tables: Vec<Table>,
     /// Why the WAL was not saved, or only in part; `None` if all of it was. Contains no path.
     pub not_kept: Option<String>,
-    /// The directory with the saved segments, on the member's machine. `None` if there are none, and on open routes.
+    /// The directory with the saved segments, on the member's machine. `None` if there are none, and in unauthenticated
+    /// responses.
     pub directory: Option<String>,
     /// A shell command that prints the saved records. `None` whenever `directory` is.
     pub inspect: Option<String>,
@@ -57,7 +59,7 @@ pub struct Tail {
     pub expires: WallTime,
     /// The WAL is still in the data directory, and the member waits for approval to discard it.
     pub awaits_approval: bool,
-    /// The owner has allowed the member to discard this WAL.
+    /// The operator has allowed the member to discard this WAL.
     pub approved: bool,
 }
 

@@ -14,7 +14,7 @@ const FIRST_USER_FILE: u32 = 16384;
 /// The maximum size of each collection. Beyond it, commits are still counted, but their tables are unknown.
 const ENTRIES_MAX: usize = 100_000;
 
-/// The maximum number of tables in a [`Tail`].
+/// The maximum number of tables listed in a report of discarded WAL, a [`Tail`].
 const TABLES_MAX: usize = 1000;
 
 /// The file of a relation.
@@ -213,7 +213,8 @@ impl Counter {
         !self.overflowed && !self.created.contains(&file.number)
     }
 
-    /// A tail with `fork`, `end`, the counts, the times and the tables. `end` is `0/0` if no record follows the fork.
+    /// The report of the discarded WAL, with `fork`, `end`, the counts, the times and the tables. `end` is `0/0` if no
+    /// record follows the fork.
     pub fn tail(&self) -> Tail {
         let table = |(file, (commits, rows)): (&RelationFile, &(u64, Rows))| Table {
             file: format!("{}/{}/{}", file.tablespace, file.database, file.number),
@@ -284,7 +285,7 @@ mod tests {
 
     #[test]
     fn a_transaction_that_spans_the_fork_has_unknown_tables() {
-        // Between the update and the delete of one transaction.
+        // The timelines fork between the update and the delete of one transaction.
         let tail = count(OUTPUTS[0], Lsn(0x016A_1DE8)).tail();
         assert_eq!((tail.commits, tail.commits_with_unknown_tables), (7, 2));
         let first = WallTime::parse("2026-12-27T20:23:35.104Z");

@@ -1,4 +1,4 @@
-//! The facts in a journal entry from which a receipt, and the time that clients waited, are worked out later.
+//! The facts in a journal entry from which the lost commits and the downtime of a change of leader are computed later.
 //!
 //! The journal is on disk, so they survive a restart of the agent. No rule reads them.
 
@@ -130,7 +130,8 @@ fn last_sign(seen: &Observation, memory: &Memory, leader: &MemberName) -> Option
         seen,
         heartbeat.max(memory.doubt.alive).max(memory.doubt.heard)?,
     );
-    // Under load the last commit is more exact. It is no evidence by itself: an idle primary commits nothing for hours.
+    // Under load, the last replayed commit dates the leader's failure more exactly. It is not enough by itself, because
+    // an idle primary commits nothing for hours.
     let commit = sample(seen).and_then(|sample| sample.replayed_timestamp.as_deref());
     let commit = commit.and_then(WallTime::parse);
     Some(commit.map_or(agent, |commit| commit.max(agent).min(seen.wall)))
@@ -157,7 +158,8 @@ fn is_covered(seen: &Observation, memory: &Memory, settings: &Settings) -> bool 
         sample.synchronous_commit.as_str(),
         "off" | "local" | "remote_write"
     );
-    // An empty key means that the primary committed without a standby. A key of our own says nothing about another primary.
+    // An empty `/sync` means that commits were asynchronous. If it names us as leader, it says nothing about the old
+    // primary.
     let kept = !key.standbys.is_empty() && key.leader.as_ref() != Some(me);
     if !(waits && kept && election::sync_active(view, config)) || config.pause {
         return false;

@@ -37,7 +37,7 @@ pub enum EtcdState {
 pub struct Facts {
     /// The name of the cluster.
     pub scope: String,
-    /// The records, after [`refresh`](crate::rest::live::refresh).
+    /// The cluster's keys in etcd, after [`refresh`](crate::rest::live::refresh).
     pub view: ClusterView,
     /// The dynamic configuration.
     pub config: ClusterConfig,
@@ -57,7 +57,7 @@ impl Facts {
         self.view.leader_name()
     }
 
-    /// The record of the leader, if it has one.
+    /// The leader's member key, if it exists.
     pub fn leader_record(&self) -> Option<&MemberRecord> {
         self.view.member(self.leader()?)
     }

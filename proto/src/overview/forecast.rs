@@ -101,7 +101,7 @@ impl Forecast {
                 successors: able.into_iter().cloned().collect(),
             };
         }
-        // A synchronous standby that may not be promoted has no vote in an election, but its cut-off counts.
+        // A synchronous standby that may not be promoted has no vote in an election, but counts in a quorum failover.
         let lacks_votes = |verdict: &Verdict| matches!(verdict, Verdict::NotEnoughVotes { .. });
         let by_cut_off = can_cut_off(facts) && verdicts.values().any(lacks_votes);
         let mut standbys = facts.standbys();
@@ -225,7 +225,8 @@ fn verdicts(facts: &Facts) -> BTreeMap<MemberName, Verdict> {
     forecast::without_leader(&view, &facts.config, &facts.heard.without_watchdog)
 }
 
-/// A verdict as a clause. A member that would only yield to a better one could take over, too.
+/// Why an election verdict disqualifies a member, as a clause. `None` if the member would win or only yield to a better
+/// one.
 fn barred(verdict: &Verdict) -> Option<String> {
     Some(match verdict {
         Verdict::NotSynchronous => {

@@ -7,7 +7,7 @@ use crate::ids::MemberName;
 use crate::rest::cluster::is_promoting;
 use crate::rest::live::SILENT;
 
-/// Whether the leader has a record that shows a failure.
+/// Whether the leader's member key shows a failure.
 fn leader_fails(facts: &Facts) -> bool {
     let fails = |record: &MemberRecord| {
         !record.is_running() || record.trouble.is_some_and(Trouble::is_outage)

@@ -49,10 +49,10 @@ pub struct Published {
     pub settings: Arc<Settings>,
     /// The keys of the cluster in etcd; `None` unless they were confirmed within the last `ttl`.
     pub view: Option<Arc<ClusterView>>,
-    /// The records as they were last read, however long ago.
+    /// The cluster's keys in etcd as they were last read, however long ago.
     #[serde(default)]
     pub last_view: Option<Arc<ClusterView>>,
-    /// When the records were last known to be current; zero before the first time.
+    /// When the cached etcd keys were last known to be current; zero before the first time.
     pub dcs_last_seen: WallTime,
     /// The local PostgreSQL.
     pub postgres: Arc<LocalPostgres>,
@@ -98,7 +98,7 @@ pub struct Published {
     /// The cause of the failure that `reason` reports, if it is known.
     #[serde(default)]
     pub cause: Option<Cause>,
-    /// What the last decision requires of the lease.
+    /// The leases that the last decision wants renewed.
     pub goal: Option<LeaseGoal>,
     /// Duration of the last cycle in microseconds.
     pub cycle_micros: u64,

@@ -60,11 +60,11 @@ fn a_new_cluster_is_published_only_after_the_guardian_is_armed() {
         }
     });
     assert_eq!(orders(&renewed), (None, true));
-    // No time is left under a session that was renewed long ago.
+    // The etcd lease was renewed so long ago that it is about to expire.
     let spent = made_now.with(|scene| scene.o.now = NOW + Duration::from_secs(28));
     assert_eq!(orders(&spent), (None, false));
     assert_eq!(orders(&made(paused())), (None, true), "S13");
-    // Somebody else makes the cluster.
+    // Another member is bootstrapping the cluster.
     let other = made(json!({})).with(|scene| {
         if let Some(session) = &mut scene.o.dcs.session {
             session.id = LeaseId(7);

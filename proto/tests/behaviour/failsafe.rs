@@ -29,7 +29,7 @@ fn a_released_record_ends_a_failsafe_grant() {
             .0
     };
     assert_eq!(after(&record("released", 4)), "race-ask");
-    // A record from a restored backup of etcd says nothing about the primary that holds our grant.
+    // A `/record` from a restored etcd does not end our failsafe grant: the primary that received it may still run.
     assert_eq!(after(&record("released", 3)), "race-not-allowed");
 }
 
@@ -128,7 +128,7 @@ fn a_primary_without_etcd_moves_the_slot_of_a_cascading_member() {
     assert_eq!(moves, Some(moved), "{:?}", decision.reason);
 }
 
-/// node1 leads by a record, and etcd has not answered for `silent` seconds.
+/// node1 holds the leader lock in `/record`, and etcd has not answered for `silent` seconds.
 fn alone(mode: Value, challenge: Option<u64>, silent: u64) -> Fixture {
     let mut record = json!({"v": 1, "owner": "node1", "epoch": 4, "state": "held", "seq": 3,
         "session": "life", "members": ["node1", "node2"], "w_ms": 700_000, "l_ms": 8_000});
@@ -193,7 +193,7 @@ fn a_failsafe_grant_extends_the_deadline_by_the_lease_length() {
     };
     assert_eq!(until(3), ("failsafe", 7));
     assert_eq!(until(600), ("failsafe", 7), "ten minutes without etcd");
-    // A member of version 0.1.0 that has joined meanwhile takes the record over when it has been unchanged for 700 s.
+    // A member of version 0.1.0 that has joined meanwhile takes over when `/record` has been unchanged for 700 s.
     assert_eq!(until(680), ("failsafe", 2));
 }
 

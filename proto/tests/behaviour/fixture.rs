@@ -214,7 +214,7 @@ impl Fixture {
         })
     }
 
-    /// The primary that was asked is on another branch: our timeline ended before our position.
+    /// Makes our WAL diverge from `who`, whose history leaves our timeline before our position.
     pub fn diverged_from(self, who: &str) -> Self {
         self.with(|scene| {
             scene.o.lineage = Some(Lineage {

@@ -64,7 +64,8 @@ fn standbys_that_name_each_other_follow_the_leader() {
         to(&[("node3", "node4"), ("node4", "node2")]),
         follows("node1")
     );
-    // The tag of the leader has no effect, and a circle of others gets WAL from the leader.
+    // The leader's own `replicatefrom` is ignored. So is a cycle among other members, which then stream from the
+    // leader.
     assert_eq!(
         to(&[("node3", "node1"), ("node1", "node2")]),
         follows("node3")
@@ -212,7 +213,7 @@ fn a_standby_leader_hands_over_without_an_end_of_wal() {
     assert!(memory.stepping_down.is_some());
 }
 
-/// After a manual deletion, the record may restart below the epoch on disk. Trying to store the lower epoch would cause
+/// After a manual deletion, `/record` may restart below the epoch on disk. Trying to store the lower epoch would cause
 /// a busy loop.
 #[test]
 fn the_epoch_on_disk_does_not_go_back() {
@@ -268,8 +269,8 @@ fn told(timeline: u32, position: u64) -> impl Fn(&mut Fixture) {
     }
 }
 
-/// What a WAL receiver reports first is how far it has replayed, and its source counts that, on whatever timeline it
-/// was: a standby that is ahead of the new leader would acknowledge commits that it does not have
+/// A WAL receiver first reports its replay position, which the primary counts as flushed whatever its timeline. So a
+/// standby that is ahead of the new leader would acknowledge commits that it does not have
 /// (`real_postgres/jobs.rs::a_diverged_standby_acknowledges_what_it_does_not_have`).
 #[test]
 fn a_standby_connects_only_to_a_leader_that_is_known_to_have_its_wal() {
@@ -467,7 +468,7 @@ fn a_standby_leader_keeps_running_without_etcd() {
     assert!(decision.actions.contains(&Action::Disarm), "{decision:?}");
     assert_eq!(called(&decision), []);
     assert_eq!(leads(40).job(), stays);
-    // S2: a server that accepts writes, or is about to, is stopped with its lease.
+    // S2: a server that accepts writes, or is about to, is stopped before its lease expires.
     let promoted = leads(25).with(|scene| {
         if let Sql::Sample(sample) = &mut scene.o.postgres.sql {
             sample.in_recovery = false;

@@ -27,7 +27,7 @@ fn later(scene: Fixture, memory: Memory, after: Duration) -> Fixture {
     })
 }
 
-/// A stopped leader would wait in vain until the candidate has everything, and start again.
+/// Otherwise the leader would stop, wait in vain for the candidate to receive all WAL, and start again.
 #[test]
 fn a_member_that_lags_is_refused_before_anything_is_stopped() {
     for request in [SWITCHOVER, FAILOVER] {
@@ -44,7 +44,8 @@ fn a_member_that_lags_is_refused_before_anything_is_stopped() {
     }
 }
 
-/// The names that node2 loads for its promotion while node1 still leads; `None` if it stays configured as a standby.
+/// The `synchronous_standby_names` that node2 loads for its promotion while node1 still leads; `None` if it stays
+/// configured as a standby.
 fn prepared(dynamic: Value, request: &str, sync: &str) -> Option<Option<String>> {
     let scene = scene("node2", dynamic, json!({}))
         .key("failover", Some(request))

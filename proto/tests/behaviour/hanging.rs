@@ -4,7 +4,7 @@ use crate::fixture::*;
 use proto::core::decision::{LeaseGoal, LogLevel};
 use proto::dcs::Key;
 
-/// The decision after the scene has lasted for so many seconds.
+/// The decision after the fixture's state has lasted for `seconds`.
 fn after(scene: &Fixture, seconds: u64) -> Decision {
     let (_, memory) = scene.decide();
     let later = scene.clone().with(|scene| {

@@ -6,7 +6,7 @@ fn ago(millis: u64) -> MonoTime {
     NOW - Duration::from_millis(millis)
 }
 
-/// node1 leads by a quiet record, which has been unchanged for `stood` milliseconds.
+/// node1 leads and rewrites `/record` only on request. The key has been unchanged for `stood` milliseconds.
 fn under_quiet_record(me: &str, more: Value, stood: u64) -> Fixture {
     let mut record = json!({"v": 1, "owner": "node1", "epoch": 3, "state": "held", "seq": 3,
         "session": "other", "members": ["node1", "node2"], "l_ms": 5000, "w_ms": 604_800_000,

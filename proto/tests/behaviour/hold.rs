@@ -1,4 +1,4 @@
-//! Which changes hold clients, and who ends a hold. The simulator tests whole holds.
+//! Which changes pause the poolers, and which member resumes them. The simulator tests the whole sequence.
 
 use super::requests::{FAILOVER, SWITCHOVER, asked};
 use crate::fixture::*;
@@ -45,7 +45,7 @@ fn a_standby_resumes_after_the_limit_even_without_etcd_and_without_the_setting()
     assert!(resumes(&later));
 }
 
-/// The member was frozen, and another one ended the hold before the `PAUSE` was sent.
+/// The member was frozen, and another one resumed the poolers before this member's `PAUSE` was sent.
 #[test]
 fn a_member_whose_pause_came_late_resumes_although_the_hold_is_over() {
     let record: HoldRecord = serde_json::from_str(OPEN).expect("a record");
@@ -63,7 +63,7 @@ fn a_member_whose_pause_came_late_resumes_although_the_hold_is_over() {
     }
 }
 
-/// The leader has ordered the checkpoint of a hold, which still runs 3 s later.
+/// The leader has started the checkpoint that precedes pausing the poolers. It still runs 3 s later.
 fn in_checkpoint(scene: Fixture) -> Fixture {
     let memory = scene.decide().1;
     assert!(memory.hold.attempt.is_some(), "{memory:?}");
@@ -116,7 +116,7 @@ fn the_candidate_is_asked_again_after_the_checkpoint() {
     }
 }
 
-/// No standby streams, so the leader has to change something, as it would without the request.
+/// No standby streams, so the leader must update its synchronous standbys even during the switchover.
 #[test]
 fn synchronous_standbys_are_managed_during_the_checkpoint() {
     let mut dynamic = poolers();

@@ -1,4 +1,4 @@
-//! Who may lead, by a lease and by a quorum, and what keeps a member from it.
+//! Which member may take over, after the lease has expired or in a quorum failover, and what disqualifies a member.
 
 use crate::fixture::*;
 use proto::dcs::{FencePromise, RECORD_VERSION};
@@ -19,7 +19,7 @@ fn ours(name: &str, tags: &Value) -> (String, String) {
     (format!("members/{name}"), record.to_string())
 }
 
-/// node1 is unresponsive and both standbys have cut it off, with these WAL positions and tags.
+/// node1 is unresponsive and both standbys have disconnected from it, with these WAL positions and tags.
 fn cut_off(me: &str, more: Value, ends: [u64; 2], tags: [Value; 2]) -> Fixture {
     let mut dynamic = json!({"synchronous_mode": "quorum"});
     for (key, value) in object(more) {
@@ -141,7 +141,7 @@ fn a_quorum_waits_for_a_member_that_cannot_lead_now() {
     assert_eq!(held_back(promised), "race-not-allowed");
 }
 
-/// Only node2 has recorded a cut-off, five seconds ago.
+/// Only node2 has disconnected from the leader and recorded that, five seconds ago.
 #[test]
 fn a_cut_off_is_withdrawn_when_the_leader_confirms_that_it_leads() {
     let rule = |lease_left: Option<u64>| {

@@ -31,7 +31,7 @@ fn quorum() -> Value {
     json!({"synchronous_mode": "quorum"})
 }
 
-/// What these members answer now: the highest epoch that they know of, or nothing at all.
+/// Sets each member's response: the highest epoch (leadership number) that it knows, or `None` for no response.
 fn told(answers: &[(&str, Option<u64>)]) -> impl Fn(&mut Fixture) + use<> {
     let answer = |epoch: Option<u64>| PeerAnswer {
         asked_at: NOW,
@@ -82,7 +82,7 @@ fn a_running_primary_queries_the_members_before_reclaiming_the_lock() {
     assert!(matches!(job, Some(Job::Stop { .. })), "{job:?}");
 }
 
-/// The record may be found missing before the rest of the new etcd is read. Stopping at once would cause an outage of
+/// `/record` may be found missing before the rest of the new etcd is read. Stopping at once would cause an outage of
 /// `ttl`.
 #[test]
 fn a_primary_whose_record_has_vanished_waits_for_the_reason_while_its_lease_lasts() {
@@ -151,7 +151,8 @@ fn a_former_primary_does_not_lead_if_a_peer_knows_a_later_epoch() {
     assert!(!outdated.decide().1.leading.last_primary);
 }
 
-/// After the record is deleted, a lower epoch would leave members with a higher one on disk without a vote.
+/// After `/record` is deleted, reusing a lower epoch would exclude members with a higher one on disk from quorum
+/// failover.
 #[test]
 fn the_next_epoch_exceeds_all_epochs_that_peers_know() {
     let epoch = |told_of: Option<u64>| {
@@ -223,7 +224,7 @@ fn a_standby_that_was_promoted_by_hand_is_not_the_last_primary() {
     assert_eq!(running(None).job().0, "no-lock");
 }
 
-/// An epoch has one leader: a newer timeline of somebody who knows of no later one was promoted by hand.
+/// Each epoch has one leader, so a member on a newer timeline that knows no later epoch was promoted manually.
 #[test]
 fn the_last_leader_does_not_yield_to_a_manually_created_timeline() {
     let newer = |epoch: u64, native: bool| {
@@ -260,7 +261,7 @@ fn the_last_leader_does_not_yield_to_a_manually_created_timeline() {
     assert!(!claims(&ordered(newer(0, true))), "a Patroni knows of none");
 }
 
-/// The record was deleted, and a manually promoted standby lacks votes. If the last primary deferred to that standby's
+/// `/record` was deleted, and a manually promoted standby lacks votes. If the last primary deferred to that standby's
 /// newer timeline, the cluster would have no leader.
 #[test]
 fn the_last_leader_leads_again_after_its_record_was_deleted() {
@@ -312,7 +313,7 @@ fn the_last_leader_leads_again_after_its_record_was_deleted() {
     assert!(!deleted("", false, 1), "a Patroni may have been promoted");
 }
 
-/// The record may be unchanged while the real primary continues under a failsafe grant.
+/// The lock may look expired while the real primary continues under a failsafe grant.
 #[test]
 fn a_standby_that_was_promoted_by_hand_takes_no_free_lock() {
     let held = json!({
@@ -337,8 +338,8 @@ fn a_standby_that_was_promoted_by_hand_takes_no_free_lock() {
     assert!(matches!(running(None).job().1, Some(Job::Stop { .. })));
 }
 
-/// Compatible mode has no epochs. If the leader forgot its last epoch and etcd were emptied again, it would mistake
-/// itself for manually promoted and stop.
+/// There are no epochs (leadership numbers) while `/leader` is the lock. If the leader forgot its last epoch and etcd
+/// were emptied again, it would mistake itself for manually promoted and stop.
 #[test]
 fn a_leader_in_compatible_mode_remembers_its_last_epoch() {
     let before = Led {

@@ -1,5 +1,5 @@
-//! Rows of the behaviour table, each as one decision: what a member sees, and what it orders. The real
-//! clusters of `chaos-tests/tests/clusters/rows` show the same with processes.
+//! Tests of single decisions: what a member sees, and which actions it orders. The tests in
+//! `chaos-tests/tests/clusters/rows` check the same behaviour on real clusters.
 
 extern crate garden_proto as proto;
 

@@ -16,7 +16,7 @@ fn list(names: &[&str]) -> String {
     Value::Object(members.collect()).to_string()
 }
 
-/// A quiet record of node1 that was challenged, with these fields changed.
+/// node1's `/record` after another member has asked for its renewal, with these fields changed.
 fn record(changes: Value) -> String {
     let mut record = object(
         json!({"v": 1, "owner": "node1", "epoch": 4, "state": "held", "seq": 3,
@@ -34,7 +34,7 @@ fn agent(name: &str, address: &str) -> String {
     record.to_string()
 }
 
-/// node2 has seen the record of node1 unchanged for a minute. Only node2 has a key.
+/// node2 has seen node1's `/record` unchanged for a minute. Only node2 has a member key.
 fn abandoned(dynamic: Value, listed: &[&str]) -> Fixture {
     scene("node2", dynamic, json!({}))
         .key("leader", None)
@@ -279,7 +279,7 @@ fn a_cut_off_is_withdrawn_when_quorum_failover_is_disabled() {
     }
 }
 
-/// The record is of epoch 4, and etcd knows of no promotion.
+/// `/record` has epoch (leadership number) 4, and etcd shows no promotion.
 #[test]
 fn after_a_restore_of_etcd_only_the_last_leader_leads_by_itself() {
     let after = |epoch: u64, timeline: u32, led: bool| {
@@ -300,7 +300,7 @@ fn after_a_restore_of_etcd_only_the_last_leader_leads_by_itself() {
     assert_eq!(after(4, 2, false), "race-claim", "a promotion by hand");
 }
 
-/// node2 has restarted, and finds its own record of epoch 4. node3 has a key, and is not in `/sync`.
+/// node2 has restarted, and `/record` names it as the leader of epoch 4. node3 has a member key, and is not in `/sync`.
 fn restored_owner() -> Fixture {
     let own = record(json!({"owner": "node2", "api_url": url("node2")}));
     let sync = r#"{"leader": "node2", "sync_standby": "node1"}"#;

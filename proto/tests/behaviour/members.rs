@@ -189,7 +189,7 @@ fn a_leader_whose_promotions_fail_after_each_start_steps_aside() {
     );
 }
 
-/// An expired member key must not switch the cluster to compatible mode, in which losing the etcd lease loses the lock.
+/// An expired member key must not switch the lock back to `/leader`, which is lost with the etcd lease.
 #[test]
 fn a_leader_without_a_key_of_its_own_goes_on_leading_by_the_record() {
     let compatible = |ours: bool, theirs: bool| {

@@ -16,7 +16,7 @@ fn asked(scene: &mut Fixture) {
     });
 }
 
-/// An owner who forbids the removal wants to look at the directory first.
+/// An operator who forbids the removal wants to look at the directory first.
 #[test]
 fn a_half_rewound_directory_is_reinitialized_only_if_the_settings_allow_it() {
     let half = found("rewind");

@@ -33,8 +33,8 @@ fn a_standby_that_is_down_in_pause_is_started_only_when_asked() {
     );
 }
 
-/// Otherwise a manual failover would be impossible, because the takeover wait of an unchallenged quiet record is a
-/// week.
+/// Otherwise a manual failover would be impossible: unless a member asks the leader to renew `/record` (a challenge),
+/// the lock becomes free only after a week.
 #[test]
 fn a_leader_that_does_not_answer_is_challenged_in_pause_too() {
     let record = json!({"v": 1, "owner": "node1", "epoch": 4, "state": "held", "seq": 3, "session": "other",
@@ -92,7 +92,7 @@ fn a_former_primary_is_not_started_as_a_second_one_in_pause() {
     assert!(matches!(job, Some(Job::Restart { .. })), "{job:?}");
 }
 
-/// The claim clears the request. The candidate must still keep the lock through all steps of the promotion.
+/// Taking the lock clears `/failover`. The candidate must still keep the lock through all steps of the promotion.
 #[test]
 fn the_named_candidate_is_promoted_in_pause_step_by_step() {
     let standby = scene("node1", paused(), json!({})).with(|scene| {
@@ -108,7 +108,7 @@ fn the_named_candidate_is_promoted_in_pause_step_by_step() {
         .key("failover", Some(r#"{"leader":"node2","member":"node1"}"#));
     let (decision, memory) = free.decide();
     assert_eq!(decision.reason.rule(), "race-candidate");
-    // The claim has cleared the request. No step of the promotion releases the lock.
+    // Taking the lock has cleared `/failover`. No step of the promotion releases the lock.
     let mut mine = standby.clone().with(|scene| scene.m = memory);
     for step in ["prepare-promotion", "promote"] {
         let (decision, memory) = mine.decide();
@@ -186,7 +186,7 @@ fn a_switchover_in_pause_waits_for_the_end_of_wal() {
     assert_eq!(rule(150), "releasing");
 }
 
-/// L10: neither a candidate that responds immediately nor a passed soft deadline may cause a busy loop.
+/// L10: neither a candidate that responds immediately nor a nearly expired lease may cause a busy loop.
 #[test]
 fn waiting_for_the_end_of_wal_is_no_busy_loop() {
     let after = |ms: u64| {
@@ -206,7 +206,7 @@ fn waiting_for_the_end_of_wal_is_no_busy_loop() {
 
 #[test]
 fn a_stopped_leader_does_not_busy_loop_near_the_end_of_its_lease() {
-    // A fifth of the lease is left, in which it is not renewed any more.
+    // The lease is in its last fifth, in which it is no longer renewed.
     let spent = stopped_to_hand_over(json!({}), 149).with(|scene| {
         let session = scene.o.dcs.session.as_mut().expect("a session");
         session.sent_at = NOW - session.ttl.mul_f32(0.9);
@@ -314,7 +314,7 @@ fn stranger(dynamic: Value) -> Fixture {
         })
 }
 
-/// If the record were released while the server can write, there would be two primaries after the pause.
+/// If the lock in `/record` were released while the server can write, there would be two primaries after the pause.
 #[test]
 fn a_system_id_mismatch_in_pause_leaves_the_record_held() {
     let (decision, memory) = stranger(paused()).decide();
@@ -373,7 +373,7 @@ fn no_agent_leaves_a_primary_without_a_deadline_when_a_pause_has_ended() {
     assert!(matches!(free.job().1, Some(Job::Stop { .. })));
 }
 
-/// The request was changed after the leader had waited until another candidate had everything.
+/// The candidate was changed after the leader had verified that the previous candidate had all its WAL.
 #[test]
 fn the_candidate_of_a_switchover_in_pause_is_compared_too() {
     let named = |request: &str, position: u64| {

@@ -3,7 +3,7 @@
 use crate::fixture::*;
 use proto::core::seen::StopMode;
 
-/// PostgreSQL lives and takes no connections: `the database system is starting up`.
+/// PostgreSQL is running but rejects connections: `the database system is starting up`.
 fn hanging(me: &str) -> Fixture {
     scene(me, json!({}), json!({})).with(|scene| {
         scene.o.postgres.sql = Sql::Rejecting;
@@ -317,7 +317,7 @@ fn the_lock_is_released_without_waiting_for_the_archiver() {
     }
 }
 
-/// The guardian would end the archiver at the deadline, and what it had not archived would be missing for ever.
+/// The guardian would kill the archiver at the deadline, and what it had not archived would be missing for ever.
 #[test]
 fn the_guardian_is_disarmed_for_an_archiver_that_outlasts_the_lock() {
     let disarms = |scene: &Fixture| {
@@ -397,7 +397,7 @@ fn primary_stop_timeout_bounds_the_stop_of_an_agent() {
     }
 }
 
-// --- what does not fit --------------------------------------------------------------------------------
+// --- requests that cannot be started ---
 
 /// The leader's restart takes minutes, and the caller's request would time out long before it ends.
 #[test]
@@ -474,7 +474,7 @@ fn on_stop_receives_the_role_of_the_stopped_primary() {
     }
 }
 
-/// The other cluster may follow by the archive alone, which takes as long as it takes; the lock is kept meanwhile.
+/// The other cluster may replicate from the archive alone, so archiving must finish. The lock is kept meanwhile.
 #[test]
 fn demotion_to_a_standby_cluster_has_no_stop_timeout() {
     let demoted = scene("node1", far(), json!({})).with(|scene| {

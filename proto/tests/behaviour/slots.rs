@@ -2,7 +2,7 @@
 
 use crate::fixture::*;
 
-/// Logical slots: what node2 lacks and the leader publishes.
+/// A member that lacks a logical slot which the leader has published.
 fn lacking(me: &str) -> Fixture {
     let slots =
         json!({"slots": {"cdc": {"type": "logical", "database": "db", "plugin": "pgoutput"}}});

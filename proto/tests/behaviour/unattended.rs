@@ -87,7 +87,7 @@ fn a_last_leader_that_runs_as_a_standby_prevents_no_election() {
     assert_eq!([rule(true), rule(false)], ["race-unattended", "race-ask"]);
 }
 
-/// An idle agent may have decided last long before the end of the pause.
+/// An idle agent's last decision may be from long before the end of the pause.
 #[test]
 fn the_wait_after_a_pause_counts_from_its_end() {
     let record = json!({"v": 1, "epoch": 1, "owner": "node1", "session": "other", "seq": 7, "state": "held",

@@ -8,7 +8,7 @@ fn record(owner: &str, state: &str) -> String {
     record.to_string()
 }
 
-/// A new agent of node1 finds a directory that was shut down cleanly, and the record that node1 has released.
+/// A restarted agent of node1 finds a cleanly shut down data directory, and the lock in `/record` released by node1.
 fn upgraded() -> Fixture {
     let mut scene = scene("node1", json!({}), json!({})).down();
     scene.keys.retain(|(key, _)| key == "initialize");

@@ -20,7 +20,7 @@ pub struct Setting {
 }
 
 impl Setting {
-    /// The least and the greatest value, if this is a time.
+    /// The minimum and maximum of this setting, if it is a duration.
     pub fn limits(&self) -> (Millis, Millis) {
         match self.name {
             "patience" => PATIENCE_LIMITS,
@@ -108,7 +108,7 @@ impl Readable for Millis {
     }
 }
 
-/// One value of a section. An invalid value adds a warning, and `otherwise` is used.
+/// Reads one setting of a section. An invalid value adds a warning, and `otherwise` is used.
 fn read<T: Readable>(
     section: &Map<String, Value>,
     name: &str,
@@ -213,7 +213,7 @@ settings! {
 /// The values of `garden.profile`. Each names a consistent set of lease times.
 pub const PROFILES: &[&str] = &["safe", "fast", "tuned", "ttl"];
 
-/// See [`NativeConfig::doubt`].
+/// Milliseconds within which members notice an unresponsive leader; see [`NativeConfig::doubt`].
 const DOUBT_MS: u64 = 1_500;
 
 /// The shortest time that is left for an orderly stop before the end of a lease.
@@ -282,9 +282,9 @@ impl NativeConfig {
         }
     }
 
-    /// The times that apply if no profile is set. A primary that may not continue without etcd gets a longer lease, so
-    /// that an etcd election does not stop it. If a time is set and `patience` is not, the other times default to those
-    /// of `safe`.
+    /// The lease timeouts that apply if no profile is set. A primary that may not continue without etcd gets a longer
+    /// lease, so that an etcd election does not stop it. If one timeout is set and `patience` is not, the others
+    /// default to those of the `safe` profile.
     fn unchosen(map: &Map<String, Value>, patience: Millis, failsafe: bool) -> Self {
         let times = ["lease_ms", "fence_ms", "wait_ms", "renew_ms", "suspect_ms"];
         let adaptive = !times.iter().any(|name| map.contains_key(*name));
@@ -297,20 +297,20 @@ impl NativeConfig {
         Self {
             lease_ms,
             wait_ms: default.wait_for(lease_ms),
-            // The stall may begin just before the next heartbeat.
+            // A stall may begin just before the next heartbeat, so allow for one heartbeat interval more.
             suspect_ms: patience.0 + DOUBT_MS * 5 / 12,
             adaptive,
             ..default
         }
     }
 
-    /// The takeover wait for a lease of this length, both in milliseconds.
+    /// How long a candidate must wait before it takes over from a leader with a lease of this length, in milliseconds.
     pub fn wait_for(&self, lease_ms: u64) -> u64 {
         ((lease_ms + self.fence_ms) * 1003 / 1000 + 80).next_multiple_of(100)
     }
 
-    /// The time within which members notice an unresponsive leader and challenge it. A challenge is harmless and starts
-    /// the takeover wait, so it is not delayed by `patience`.
+    /// The time within which members notice an unresponsive leader and challenge it (ask it through etcd to renew its
+    /// lease). A challenge is harmless and starts the takeover wait, so it is not delayed by `patience`.
     pub fn doubt(&self) -> Duration {
         Duration::from_millis(match self.adaptive {
             true => DOUBT_MS,
@@ -345,7 +345,7 @@ impl NativeConfig {
         }
     }
 
-    /// The times of a profile; `None` for an unknown name.
+    /// The lease timeouts of a `garden.profile`; `None` for an unknown name.
     fn profile(name: &str, ttl: Duration) -> Option<Self> {
         let safe = Self::safe();
         Some(match name {

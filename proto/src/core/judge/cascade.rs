@@ -1,4 +1,4 @@
-//! What the tag `replicatefrom` means. The stream, the slots and the choice of synchronous standbys all ask here, so
+//! Interprets the tag `replicatefrom`. Streaming, slots and the choice of synchronous standbys all use this module, so
 //! that they agree.
 
 use crate::config::Tags;

@@ -1,9 +1,10 @@
 //! Failsafe mode: a primary without etcd continues while every member has granted it time, in which that member does not
 //! lead (S20).
 //!
-//! `/failsafe` lists the members. The leader needs the grant of each listed member, and a member that is not listed does
-//! not take over from a leader that may be continuing. Patroni and older versions do not always keep the second rule, so
-//! unless the owner has set `failsafe_mode`, a member stays listed until an operator removes it with [`forget`].
+//! `/failsafe` lists the members. The leader needs the grant of each listed member, and a member that is not listed
+//! does not take over from a leader that may be continuing. Patroni and older versions do not always keep the second
+//! rule, so unless the operator has set `failsafe_mode`, a member stays listed until an operator removes it with
+//! [`forget`].
 
 use super::tenure;
 use crate::config::{ClusterConfig, Settings};
@@ -17,8 +18,8 @@ use std::time::Duration;
 /// Names and REST URLs.
 pub type Members = BTreeMap<MemberName, String>;
 
-/// Whether failsafe mode is on. If `failsafe_mode` is not set, it is on while the lease record is quiet: then every
-/// member runs garden-agent and honours its grants.
+/// Whether failsafe mode is on. If `failsafe_mode` is not set, it is on while `quiet_lease` is in effect, because every
+/// member then runs garden-agent and honours its failsafe grants.
 pub fn is_on(config: &ClusterConfig, view: Option<&ClusterView>) -> bool {
     let record = view.and_then(|view| view.record.as_ref());
     let quiet = record.is_some_and(|entry| {
@@ -36,8 +37,8 @@ pub struct Terms {
     pub hold: Option<Duration>,
 }
 
-/// In native mode the terms are the record's lease length and takeover wait. A grant then need not survive a restart of
-/// the agent, which must observe the whole takeover wait anyway.
+/// The durations for a failsafe request. If `/record` is the leader lock, they are its lease length and takeover wait.
+/// A grant then need not survive a restart of the agent, which must observe the whole takeover wait anyway.
 pub fn terms(o: &Observation, s: &Settings) -> Terms {
     let entry = o.dcs.view.as_ref().and_then(|view| view.record.as_ref());
     let ours = entry.filter(|entry| entry.record.state == RecordState::Held);
@@ -57,8 +58,9 @@ pub fn terms(o: &Observation, s: &Settings) -> Terms {
     }
 }
 
-/// Until when a primary whose lease was last extended at `extended` may continue at most. A member of version 0.1.0
-/// that joins meanwhile is not asked, and takes over a quiet record that has been unchanged for `w_ms`.
+/// The latest time until which a primary may continue in failsafe mode, if its lease was last extended at `extended`.
+/// The limit exists because a member of version 0.1.0 may join unnoticed, and takes over once `/record` has been
+/// unchanged for `w_ms`.
 pub fn at_most(view: &ClusterView, extended: MonoTime) -> Option<MonoTime> {
     let record = &view.record.as_ref()?.record;
     let wait = Duration::from_millis(record.challenge_ms?);
@@ -74,7 +76,7 @@ fn is_listed(view: &ClusterView, name: &MemberName) -> bool {
     listed(view).any(|(listed, _)| listed == name)
 }
 
-/// The members that have a key.
+/// The name and REST URL of each member that has a member key in etcd.
 pub(super) fn present(view: &ClusterView) -> impl Iterator<Item = (&MemberName, &String)> {
     let members = view.members.iter();
     members.filter_map(|(name, member)| Some((name, member.record.api_url.as_ref()?)))
@@ -95,10 +97,11 @@ pub fn members_to_ask(view: &ClusterView, s: &Settings) -> Option<Members> {
     may.then(|| others.map(|(n, url)| (n.clone(), url.clone())).collect())
 }
 
-/// The leader's write of the list, if the list is not as it should be. `last_read` takes the place of a list that was lost.
+/// The transaction with which the leader updates `/failsafe`; `None` if the key is up to date. If the key was lost, the
+/// list starts from `last_read`.
 ///
-/// The write can be committed only while each new member has its key. So whatever the leader learns of its outcome, each
-/// listed member is in the list or among the keys that the leader sees.
+/// It commits only while each added member still has its member key. So even if the response is lost, the leader knows
+/// every listed member, from the old list or from the member keys.
 pub fn update_list(view: &ClusterView, s: &Settings, last_read: &Members) -> Option<Txn> {
     let stored = view.failsafe.as_ref().map(|list| &list.members);
     let kept = stored.unwrap_or(last_read).iter();
@@ -135,7 +138,7 @@ fn put_list(members: Members) -> Op {
     Op::put(Key::Failsafe, list.to_value())
 }
 
-/// Listed members that have no key.
+/// The members in `/failsafe` that have no member key.
 pub fn absent(view: &ClusterView) -> impl Iterator<Item = &MemberName> {
     let names = listed(view).map(|(name, _)| name);
     names.filter(|name| !view.members.contains_key(*name))
@@ -147,7 +150,7 @@ pub fn missing(view: &ClusterView, config: &ClusterConfig) -> Vec<MemberName> {
     absent(view).filter(|_| stay_listed).cloned().collect()
 }
 
-/// Removes a member that is gone for good from the list, and gives up its replication slot.
+/// Removes a member that is gone for good from `/failsafe`, and gives up its replication slot.
 ///
 /// # Errors
 /// The reason for the refusal, as a message for the caller.
@@ -192,7 +195,7 @@ pub fn may_continue_without(view: &ClusterView, config: &ClusterConfig, name: &M
     if record.is_some_and(|record| record.state == RecordState::Released) {
         return false;
     }
-    // A leader of an older version, whose record has no address, continues alone by default.
+    // An older leader (no `api_url` in `/record`) continues by default even if `/failsafe` lists no other member.
     let stops_alone = record.filter(|r| r.api_url.is_some() && config.failsafe_mode.is_none());
     let counts = |listed: &MemberName| stops_alone.is_none_or(|record| record.owner != *listed);
     is_on(config, Some(view))

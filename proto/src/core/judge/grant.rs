@@ -1,4 +1,4 @@
-//! Whether a member grants time to a leader without etcd (S20).
+//! Decides whether to give a failsafe grant: an agreement not to take over from a leader that cannot reach etcd (S20).
 
 use super::failsafe::{listed, present};
 use super::tenure::{self, Lock};
@@ -37,7 +37,7 @@ pub fn answer(
     if by_default && !protocol::all_challenge(view) {
         return Err("a member has joined that keeps no such promise".into());
     }
-    // A newcomer, or a second agent with the name of a member.
+    // The leader does not ask a member that `/failsafe` lacks: a new one, or a second agent with a member's name.
     let unasked = |member: &(_, _)| !listed(view).any(|listed| listed == *member);
     if let Some((name, url)) = present(view).find(unasked).filter(|_| by_default) {
         return Err(format!("{name} at {url} is not in the failsafe key"));
@@ -45,7 +45,7 @@ pub fn answer(
     if lock != Lock::Free {
         return Ok(());
     }
-    // Only the grants keep us from an election now.
+    // The lock is free, so only our failsafe grants keep us from starting an election.
     let request = election::due_request(view, &s.cluster, o.wall);
     if request.is_some_and(|request| request.candidate.as_ref() == Some(&s.me)) {
         return Err("a request names this member as the next leader".into());

@@ -1,11 +1,12 @@
-//! Failures that leave PostgreSQL running and its monitoring query answered.
+//! Detects disk and postmaster failures during which PostgreSQL still responds to the monitoring query.
 
 use crate::config::ClusterConfig;
 use crate::core::seen::Health;
 use crate::dcs::Trouble;
 use crate::time::MonoTime;
 
-/// What the checks have found, worst first: since when, and from when on it counts. A stall counts after `patience`.
+/// The detected problems, worst first, each with the time when it began and the time from which it is reported. A stall
+/// is reported after `patience`.
 pub fn findings(
     health: &Health,
     config: &ClusterConfig,
@@ -28,7 +29,7 @@ pub fn findings(
     })
 }
 
-/// The worst trouble that counts `now`, and since when it has lasted.
+/// The worst problem to report at `now`, and when it began.
 pub fn trouble(
     health: &Health,
     config: &ClusterConfig,

@@ -8,7 +8,7 @@ use crate::dcs::{ClusterView, HistoryLine, HistoryRecord, TimelineClaim};
 use crate::ids::{MemberName, Revision, SystemId};
 use crate::wal::{Lsn, Switch, Timeline, TimelineHistory};
 
-/// A second line that the first version of this agent wrote for a promotion that had skipped a number.
+/// The reason in an extra `/history` line that the first version wrote when a promotion skipped a timeline number.
 const SKIPPED: &str = "the number is taken by another promotion";
 
 /// A number for the next timeline that nobody has used (S4).
@@ -70,8 +70,8 @@ fn newest(lines: Vec<HistoryLine>, keep: usize) -> Vec<HistoryLine> {
 /// What the running primary should write to `/history`; `None` when the key is right as it is, or when
 /// the history file of the present timeline is not there yet.
 ///
-/// One line for each failover. Readers take a line's number plus one for the timeline that began with it,
-/// so a promotion that has skipped numbers has the one before its own, and not that of its parent.
+/// There is one line for each failover. Readers compute the new timeline as the line's number plus one. So if a
+/// promotion has skipped numbers, its line has the new timeline minus one instead of the parent timeline.
 ///
 /// `local` is the newest local history file with its time of modification as ISO text. `keep` limits
 /// the number of lines; zero keeps all.
@@ -316,7 +316,7 @@ mod tests {
         assert_eq!(written.cluster_timeline(), Some(Timeline(4)));
         let again = |key| next(key, Timeline(4), Some(&local), &"pg1".into(), 0);
         assert_eq!(again(&written), None);
-        // With the second line that the first version wrote.
+        // This `/history` includes the extra line that the first version wrote for a skipped timeline number.
         let before = r#"[[1,16,"why","then","pg1"],[3,16,"the number is taken by another promotion","then","pg1"]]"#;
         let before = HistoryRecord::parse(before).expect("well formed");
         assert_eq!(

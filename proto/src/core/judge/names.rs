@@ -17,7 +17,7 @@ pub fn for_server(names: &str, major: u32) -> String {
     })
 }
 
-/// The text with other names in it, or as it is when no name changes.
+/// Replaces the names in a `synchronous_standby_names` value. The text is returned unchanged if no name changes.
 fn translated(text: &str, other: impl Fn(&str) -> Option<String>) -> String {
     let Some(parsed) = parse_names(text) else {
         return text.to_owned();

@@ -17,8 +17,8 @@ pub enum Elsewhere {
     },
 }
 
-/// `None` when the cluster has moved, or never lived there. One that has moved is known by its identifier in v3; while it
-/// moves, its leader holds the old leader key until it has moved, too.
+/// Why the v2 store forbids leading; `None` if the cluster has migrated to v3 or never used v2. A migrated cluster has
+/// its system identifier in v3. During the migration, the leader holds the v2 leader key until it has migrated itself.
 pub fn lives_elsewhere(old: &OldStore, view: &ClusterView, me: &MemberName) -> Option<Elsewhere> {
     let has_moved = view
         .initialize

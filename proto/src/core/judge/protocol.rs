@@ -15,12 +15,13 @@ pub fn capabilities() -> Capabilities {
     }
 }
 
-/// Whether a member with these capabilities can take a record over.
+/// Whether a member with these capabilities supports `/record` as the leader lock.
 pub fn speaks_our_protocol(capabilities: Option<Capabilities>) -> bool {
     capabilities.is_some_and(|c| c.protocol == PROTOCOL && c.record)
 }
 
-/// Whether every member challenges a leader that it doubts, so that nobody needs to see the record renewed.
+/// Whether every member can ask an unresponsive leader to renew `/record` (a challenge), so that the leader need not
+/// rewrite it periodically.
 pub fn all_challenge(view: &ClusterView) -> bool {
     let challenges =
         |entry: &crate::dcs::MemberEntry| entry.record.capabilities.is_some_and(|c| c.challenge);

@@ -14,8 +14,8 @@ use crate::time::MonoTime;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// Time kept between our own deadline and the moment at which etcd may give the lease to another:
-/// the guardian's fencing bound, plus clock drift over a whole `ttl` (1000 ppm of 30 s).
+/// The margin between our deadline and the expiry of the etcd lease: the time to kill PostgreSQL, plus clock drift over
+/// a whole `ttl` (1000 ppm of 30 s).
 pub const COMPATIBLE_MARGIN: Duration = Duration::from_secs(1);
 
 /// Why nothing is known about the lock.
@@ -23,7 +23,7 @@ pub const COMPATIBLE_MARGIN: Duration = Duration::from_secs(1);
 pub enum Unknown {
     /// etcd was never read.
     NeverRead,
-    /// The view may be outdated: the watch is broken or silent.
+    /// Our cached copy of the etcd keys may be outdated, because the watch is broken or silent.
     NotConfirmed,
     /// `/record` cannot be parsed. No member may lead until an operator has intervened.
     RecordGarbled,
@@ -44,12 +44,12 @@ pub enum Lock {
     Free,
 }
 
-/// Our own leadership.
+/// This member's current period as the leader, with the deadlines of its lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tenure {
-    /// Zero in a cluster that was never native.
+    /// The leadership number; zero if `/record` has never been the leader lock.
     pub epoch: Epoch,
-    /// When the renewal that counts was sent.
+    /// When the last successful lease renewal was sent.
     pub sent_at: MonoTime,
     /// The guardian fences PostgreSQL at this time, after which no write may be accepted (S2).
     pub deadline: MonoTime,
@@ -67,8 +67,8 @@ impl Tenure {
         }
     }
 
-    /// Under a compatible lease: the granted length less [`COMPATIBLE_MARGIN`]. The epoch is that
-    /// of the last native tenure, so that it never goes back.
+    /// The deadlines while `/leader` is the lock: the TTL of the etcd lease minus [`COMPATIBLE_MARGIN`]. `epoch` is the
+    /// last one from `/record`, so that it never decreases.
     pub fn compatible(session: &Session, epoch: Epoch) -> Self {
         let length = session.ttl.saturating_sub(COMPATIBLE_MARGIN);
         Self::new(
@@ -79,7 +79,7 @@ impl Tenure {
         )
     }
 
-    /// In native mode, the deadline is the first attempt of the last renewal plus the lease length.
+    /// While `/record` is the lock, the deadline is the first attempt of the last renewal plus the lease length.
     pub fn native(held: &HeldRecord, config: &NativeConfig) -> Self {
         Self::new(
             held.epoch,
@@ -89,9 +89,8 @@ impl Tenure {
         )
     }
 
-    /// Whether the last process is fenced before etcd can end this session, clocks running apart by 1000
-    /// ppm each: so `/leader` on the session may replace the record as the lock, even if we never learn
-    /// that it has.
+    /// Whether PostgreSQL would be killed before this etcd lease can expire, allowing 1000 ppm of drift for each clock.
+    /// If so, `/leader` on that lease can safely replace `/record` as the lock, even if we never see the response.
     pub fn ends_before(&self, session: &Session, s: &Settings) -> bool {
         let fenced = self.deadline + Duration::from_millis(s.cluster.native.fence_ms);
         fenced + session.ttl / 500 < session.sent_at + session.ttl
@@ -126,14 +125,13 @@ pub fn lock(o: &Observation, m: &Memory, s: &Settings) -> Lock {
         return Lock::Unknown(Unknown::RecordGarbled);
     }
     let mine = if is_native(view) {
-        // A restored etcd may bring back a tenure of ours that another has followed (S23).
+        // A restored etcd may name us as the leader although another member has led since (S23).
         own_record(o, view, s).filter(|tenure| tenure.epoch >= m.epoch_seen)
     } else {
         own_leader_key(o, view, s)
     };
     match mine {
-        // Our own lease is a fact about our own clock: it holds while etcd is out of reach, and not
-        // a moment longer than its deadline.
+        // Our lease is measured on our own clock, so it is valid until its deadline even if etcd is unreachable.
         Some(tenure) => {
             let tenure = tenure.extended(m.leading.failsafe_until);
             if o.now < tenure.deadline {
@@ -142,7 +140,7 @@ pub fn lock(o: &Observation, m: &Memory, s: &Settings) -> Lock {
             if !o.dcs.confirmed {
                 return Lock::Unknown(Unknown::NotConfirmed);
             }
-            // Our expired record is treated like that of any earlier tenure.
+            // Our lease has expired, so treat `/record` like that of any earlier leader.
             if is_native(view) {
                 foreign_record(o, view, m, s)
             } else {
@@ -184,8 +182,8 @@ fn own_record(o: &Observation, view: &ClusterView, s: &Settings) -> Option<Tenur
     ours.then(|| Tenure::native(held, &s.cluster.native))
 }
 
-/// Whether a record with our name was written at another address. Its owner may be this member before it moved, or a copy
-/// of it that still runs, so the record is challenged and waited for like that of any other member.
+/// Whether `/record` has our name but another address. The writer may be this member before it moved, or a copy of it
+/// that still runs, so it is treated like any other leader.
 fn is_of_a_namesake(
     o: &Observation,
     view: &ClusterView,
@@ -199,7 +197,7 @@ fn is_of_a_namesake(
         && address.is_some_and(|address| *address != s.api_url)
 }
 
-/// A record that we do not hold: still to be waited for, or free.
+/// The state of the leader lock when we have no valid lease on `/record`.
 fn foreign_record(o: &Observation, view: &ClusterView, m: &Memory, s: &Settings) -> Lock {
     let Some(entry) = &view.record else {
         return Lock::Unknown(Unknown::RecordGarbled);
@@ -215,14 +213,14 @@ fn foreign_record(o: &Observation, view: &ClusterView, m: &Memory, s: &Settings)
     if record.state == RecordState::Released {
         return Lock::Free;
     }
-    // S23: only an etcd that was restored from a backup has a record older than a lease that still runs.
+    // S23: if `/record` has an older epoch than our unexpired lease, etcd was restored from a backup.
     let leads_on = |armed: Armed| armed.epoch > record.epoch && o.now < armed.deadline;
     let primary = matches!(&o.postgres.sql, Sql::Sample(sample) if !sample.in_recovery);
     if primary && o.guardian.armed.is_some_and(leads_on) {
         return Lock::Free;
     }
     if record.owner == s.me && !is_of_a_namesake(o, view, record, s) {
-        // The record is from an earlier tenure of ours. PostgreSQL must be stopped or in recovery before we claim the
+        // `/record` is from an earlier time when we led. PostgreSQL must be stopped or in recovery before we claim the
         // next epoch.
         return match (&o.postgres.process, &o.postgres.sql) {
             (Process::Gone, _) => Lock::Free,
@@ -230,7 +228,7 @@ fn foreign_record(o: &Observation, view: &ClusterView, m: &Memory, s: &Settings)
             _ => Lock::Inherited,
         };
     }
-    // The takeover wait counts from our own first sight of this revision, on our own clock; no etcd timing enters (S1).
+    // The wait before a takeover counts from when we first saw this revision, on our clock, never on etcd's (S1).
     let wait = Duration::from_millis(record.stands_ms(&s.me).max(s.cluster.native.wait_ms));
     let stood = o
         .dcs

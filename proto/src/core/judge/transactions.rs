@@ -1,5 +1,4 @@
-//! The transactions of the leader key and the record, built in one place. Each says what it
-//! compares and why that is enough.
+//! Builds the etcd transactions on `/leader`, `/record` and related keys. Each documents why its conditions suffice.
 
 use crate::config::Settings;
 use crate::core::seen::Session;
@@ -20,13 +19,13 @@ pub struct Claimant<'a> {
     pub session: &'a str,
     /// The members that may take over.
     pub members: Vec<MemberName>,
-    /// The highest epoch that this machine has ever heard of. The record may have been deleted, and
-    /// etcd replaced; epochs increase all the same (S4), and the guardian takes no lower one.
+    /// The highest epoch (leadership number) that this member knows. The next must exceed it even if `/record` was
+    /// deleted or etcd replaced (S4); the guardian refuses a lower one.
     pub highest: Epoch,
 }
 
 impl Claimant<'_> {
-    /// The record of the tenure after `last`.
+    /// The value of `/record` that makes us the leader, in an epoch after `last`.
     fn held(&self, last: Epoch) -> LeaseRecord {
         LeaseRecord {
             v: RECORD_VERSION,
@@ -51,7 +50,7 @@ fn me(s: &Settings) -> String {
     s.me.as_str().to_owned()
 }
 
-/// Clears the request that named a candidate, together with the claim that answers it.
+/// Clears `/failover` in the same transaction that takes the lock.
 fn clear_request(view: &ClusterView, then: &mut Vec<Op>) {
     if view.failover.is_some() {
         then.push(Op::put(Key::Failover, "{}"));
@@ -67,9 +66,9 @@ fn leader_as_seen(view: &ClusterView) -> Compare {
     }
 }
 
-/// Takes the free lock. Compatible: only if `/leader` does not exist, as every Patroni does it. Native: only if the
-/// record is unchanged since the takeover wait began (or was released), and `/leader` is as it was seen; the epoch
-/// grows by one, so whoever led before can never renew again (S1, S4).
+/// Takes the free lock. If `/leader` is the lock, it must not exist, as in Patroni. If `/record` is the lock, it must
+/// be released or unchanged since the takeover wait began, and `/leader` must be unchanged. The epoch is then
+/// incremented, so the previous leader can never renew again (S1, S4).
 pub fn claim(view: &ClusterView, by: &Claimant<'_>) -> Txn {
     let mut then = vec![Op::put_leased(Key::Leader, me(by.s))];
     clear_request(view, &mut then);
@@ -86,9 +85,9 @@ pub fn claim(view: &ClusterView, by: &Claimant<'_>) -> Txn {
     Txn::when(vec![unchanged, leader_as_seen(view)], then)
 }
 
-/// Challenges the leader by writing our name and the takeover wait into its record. A lease from a check committed
-/// earlier expires before that wait ends. A later check fails, so the leader must renew the record. `None` if the
-/// record is not quiet.
+/// Forces the leader to renew `/record` (a challenge), by writing our name and the takeover wait into it. The leader
+/// can then no longer extend its lease by checking that the key is unchanged, and its current lease expires before that
+/// wait ends. `None` if the leader rewrites the key regularly anyway.
 pub fn challenge(entry: &RecordEntry, s: &Settings) -> Option<Txn> {
     let record = entry.record.challenged(&s.me)?;
     let unchanged = Compare::Unchanged(Key::Record, entry.modified);
@@ -98,8 +97,8 @@ pub fn challenge(entry: &RecordEntry, s: &Settings) -> Option<Txn> {
     ))
 }
 
-/// The claim in a quorum failover: compares the record, `/sync`, and every cut-off that was counted, at the revisions
-/// at which they were counted. A withdrawn cut-off or a changed `/sync` fails it.
+/// Takes the lock in a quorum failover. The transaction fails if `/record` or `/sync` has changed, or the `/fence` key
+/// in which one of the `counted` standbys has recorded its disconnection from the old leader.
 pub fn fenced_claim(view: &ClusterView, by: &Claimant<'_>, counted: &[MemberName]) -> Option<Txn> {
     let mut txn = claim(view, by);
     txn.when
@@ -112,8 +111,8 @@ pub fn fenced_claim(view: &ClusterView, by: &Claimant<'_>, counted: &[MemberName
     Some(txn)
 }
 
-/// Makes the cluster native: only the holder of `/leader` on its own session may, and only while no
-/// other record is in force.
+/// Switches the leader lock from `/leader` to `/record` (native mode). `/leader` must be on our etcd lease, and no
+/// other `/record` may be in force.
 ///
 /// If the response is lost, we continue on the compatible lease while the other members already watch the record. So
 /// `/leader` is detached from the session, which makes further compatible renewals fail (the first native renewal
@@ -145,10 +144,8 @@ pub fn go_native(view: &ClusterView, by: &Claimant<'_>, session: &Session) -> Tx
     )
 }
 
-/// Makes the cluster compatible: the record's holder puts `/leader` on its session at the same
-/// revision at which the record stops counting, so that there is no moment without a lock. The session
-/// must outlast the deadline that the record has earned. `None` when `/leader` names another, who has
-/// won.
+/// Switches the leader lock from `/record` back to `/leader` in one transaction, so that there is always a lock. Our
+/// etcd lease must outlast our current deadline. `None` if `/leader` names another member.
 pub fn go_compatible(view: &ClusterView, s: &Settings) -> Option<Txn> {
     let entry = view.record.as_ref()?;
     if view.leader_name().is_some_and(|name| *name != s.me) {
@@ -168,7 +165,8 @@ pub fn go_compatible(view: &ClusterView, s: &Settings) -> Option<Txn> {
     ))
 }
 
-/// Attaches a `/leader` with our name to our current session, as after a restart. `None` if the key does not name us.
+/// Attaches a `/leader` with our name to our current etcd lease, as after a restart. `None` if the key does not name
+/// us.
 pub fn inherit(view: &ClusterView, s: &Settings) -> Option<Txn> {
     view.leader_name().filter(|name| **name == s.me)?;
     Some(Txn::when(
@@ -177,8 +175,8 @@ pub fn inherit(view: &ClusterView, s: &Settings) -> Option<Txn> {
     ))
 }
 
-/// The condition under which a renewal of the record may also write `/leader`, given its last `seen` value. `None` if
-/// it names another member.
+/// The condition under which a renewal of `/record` may also write `/leader`, given its last `seen` value. `None` if it
+/// names another member.
 pub fn leader_beside_record(seen: Option<&str>, owner: &MemberName) -> Option<Compare> {
     match seen {
         None => Some(Compare::Absent(Key::Leader)),
@@ -190,8 +188,8 @@ pub fn leader_beside_record(seen: Option<&str>, owner: &MemberName) -> Option<Co
 }
 
 /// Gives leadership up. Only ordered when no process of our PostgreSQL is left, or none was writable (S10); `shutdown`
-/// is the end of WAL after a clean shutdown. It ends the tenure that was seen and no later one of ours, even if it is
-/// committed late, and it leaves another's `/leader` alone.
+/// is the end of WAL after a clean shutdown. A delayed commit cannot release a lock that we have taken again, and never
+/// deletes another member's `/leader`.
 pub fn release(view: &ClusterView, s: &Settings, shutdown: Option<(Timeline, Lsn)>) -> Txn {
     let (mut when, mut then) = (Vec::new(), Vec::new());
     if view.leader_name().is_none_or(|name| *name == s.me) {
@@ -222,7 +220,7 @@ pub fn release(view: &ClusterView, s: &Settings, shutdown: Option<(Timeline, Lsn
     Txn::when(when, then)
 }
 
-/// Takes our name out of `/leader` and leaves the record as it is. `None` when it is not there.
+/// Deletes `/leader` without releasing `/record`. `None` if `/leader` does not name us.
 pub fn leave_leader_key(view: &ClusterView, s: &Settings) -> Option<Txn> {
     view.leader_name().filter(|name| **name == s.me)?;
     Some(Txn::when(
@@ -231,7 +229,7 @@ pub fn leave_leader_key(view: &ClusterView, s: &Settings) -> Option<Txn> {
     ))
 }
 
-/// `/sync` is as it was read, also where it was read as absent.
+/// The condition that `/sync` is unchanged, or still absent.
 pub fn sync_as_read(read: &SyncRecord) -> Compare {
     match read.modified {
         Some(revision) => Compare::Unchanged(Key::Sync, revision),
@@ -257,8 +255,8 @@ pub fn delete_sync(read: &SyncRecord, s: &Settings) -> Txn {
     )
 }
 
-/// Publishes a cut-off after it is on disk and streaming has stopped (S19). The key must be unchanged, or a delayed
-/// attempt could restore the cut-off after its withdrawal, while we stream again.
+/// Publishes our disconnection from the leader (a cut-off) after it is on disk and streaming has stopped (S19). The key
+/// must be unchanged, or a delayed attempt could restore the cut-off after its withdrawal, while we stream again.
 pub fn promise(view: &ClusterView, s: &Settings, promise: &FencePromise) -> Txn {
     let key = Key::Fence(s.me.clone());
     let unchanged = match view.fences.get(&s.me) {
@@ -268,8 +266,8 @@ pub fn promise(view: &ClusterView, s: &Settings, promise: &FencePromise) -> Txn 
     Txn::when(vec![unchanged], vec![Op::put(key, promise.to_value())])
 }
 
-/// Withdraws our cut-off by overwriting it with one for epoch zero, so that a delayed write fails. The cut-off may be
-/// removed from disk only after this is known to be committed.
+/// Withdraws our recorded disconnection from the leader (the cut-off) by overwriting it with one for epoch zero, so
+/// that a delayed write fails. The cut-off may be removed from disk only after this is known to be committed.
 ///
 /// `/leader` must have the name that we saw. If a takeover has counted the cut-off, it must hold until we have seen the
 /// new leader. Otherwise we could stream from the old primary again and acknowledge commits that the new one lacks
@@ -333,8 +331,7 @@ pub fn give_up_initialize(session: &Session) -> Txn {
 }
 
 /// Publishes the new cluster: identifier, configuration and leader appear at one revision. Unlike Patroni, it never
-/// overwrites another member's keys. `claimed`: `/initialize` holds a claim, which must be ours; without one nobody
-/// else has begun.
+/// overwrites another member's keys. If `claimed`, `/initialize` must be on our lease; otherwise it must not exist.
 pub fn finish_bootstrap(s: &Settings, session: &Session, claimed: bool, system: SystemId) -> Txn {
     let config = Value::Object(s.dynamic.clone()).to_string();
     let claim = if claimed {
@@ -352,7 +349,7 @@ pub fn finish_bootstrap(s: &Settings, session: &Session, claimed: bool, system: 
     )
 }
 
-/// Clears a request as it was read; a newer one stays.
+/// Clears `/failover`, unless a newer request has replaced this one.
 pub fn clear_failover(request: &FailoverRecord) -> Txn {
     Txn::when(
         vec![Compare::Unchanged(Key::Failover, request.modified)],
@@ -360,8 +357,9 @@ pub fn clear_failover(request: &FailoverRecord) -> Txn {
     )
 }
 
-/// The leader requests its own replacement, in the place of a switchover that is scheduled for later. The request names the
-/// leader, so that the candidate compares its WAL with the others' even if the leader is lost meanwhile (S3).
+/// Writes the leader's request for its own replacement to `/failover`, overwriting any scheduled switchover. The
+/// request names the leader, so that the candidate compares its WAL with the others' even if the leader is lost
+/// meanwhile (S3).
 pub fn request_failover(view: &ClusterView, s: &Settings, candidate: &MemberName) -> Txn {
     let leads = Compare::Value(Key::Leader, s.me.as_str().to_owned());
     let as_read = view.failover.as_ref();

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The longest time between two checks, whatever `loop_wait` is.
+/// The longest interval at which the leader checks `/record` in etcd, whatever `loop_wait` is.
 const CHECK_EVERY_MAX: Duration = Duration::from_secs(10);
 
 /// A fingerprint of a member's view of the cluster's keys. Every write and every deletion changes it.
@@ -36,8 +36,8 @@ pub struct Sight {
 }
 
 impl Sight {
-    /// `None` while the watch is interrupted, and without a record. `watched` must be what the member's decisions get
-    /// their view from, so that they have seen nothing newer.
+    /// The fingerprint of the watched keys; `None` while the watch is interrupted or `/record` is absent. Decisions
+    /// must read the same `watched`, so that they have seen nothing newer.
     pub fn of(watched: &Watched) -> Option<Self> {
         let snapshot = watched.is_live().then(|| watched.snapshot())?;
         let entries = &snapshot.entries;
@@ -69,7 +69,7 @@ pub struct Heartbeat {
 }
 
 impl Heartbeat {
-    /// Whether a member that sees `own` sees what the leader does.
+    /// Whether the receiver's fingerprint of the etcd keys, `own`, equals the leader's.
     pub fn agrees_with(&self, own: Option<Sight>) -> bool {
         own.is_some() && own == self.sight
     }
@@ -89,8 +89,8 @@ pub struct Answer {
 /// The members to which the leader has a connection, each with its last answer.
 pub type Heard = BTreeMap<MemberName, Option<Answer>>;
 
-/// Whether all of `members` have agreed to this question, each in its own name; `None` while that is open. Without
-/// another member nobody vouches.
+/// Whether all `members` have confirmed, in response to request `question`, that they see the same etcd keys as the
+/// leader. `None` while responses are pending. Never true without another member.
 pub fn verdict(heard: &Heard, members: &[MemberName], question: u64) -> Option<bool> {
     let mut verdict = Some(!members.is_empty());
     for member in members {
@@ -115,9 +115,9 @@ pub fn heartbeat_every(config: &ClusterConfig, every: Duration) -> Duration {
     every / parts.max(1)
 }
 
-/// For how long after a check the members may vouch for the leader of a quiet record: `loop_wait`, in which Patroni
-/// looks at etcd, too. Zero where the owner wants no primary without etcd, and where the leader is about to replace
-/// the record by `/leader`, for which nobody waits longer.
+/// For how long after a check in etcd the members' confirmations alone may extend the leader's lease: `loop_wait`,
+/// Patroni's polling interval. Zero with `failsafe_mode: false`, which forbids a primary without etcd. Also zero if the
+/// lock is about to become `/leader`, for which members allow no extra wait.
 pub fn vouched_for(config: &ClusterConfig, view: &ClusterView) -> Duration {
     let on = config.failsafe_mode != Some(false) && config.native.record_lease;
     match on && view.members.len() > 1 {

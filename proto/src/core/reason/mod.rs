@@ -28,7 +28,7 @@ macro_rules! reasons {
                     $(#[$attribute])*
                     $field: $ty,
                 )* $(
-                    /// What the advice depends on. It is no part of the sentence.
+                    /// The cause of the failure, which selects the advice. It is not part of the log message.
                     #[serde(default, skip_serializing_if = "Option::is_none")]
                     $cause: Option<Cause>,
                 )? })?,

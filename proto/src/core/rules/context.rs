@@ -29,11 +29,11 @@ pub struct Context<'a> {
     pub probe_every: Duration,
     /// Why primary health checks must fail although the primary is running (S9).
     pub hold_back: Option<String>,
-    /// We want to keep or get leadership: the keeper shall renew it.
+    /// Whether the renewal thread should renew the leader lease, because we want to become or remain the leader.
     pub keep_leading: bool,
 }
 
-/// The owner of the record, while our failsafe grant to it runs.
+/// The leader in `/record`, while our agreement not to take over from it (a failsafe grant) is in force.
 fn granted<'a>(seen: &'a Observation, settings: &Settings) -> Option<&'a FailsafeCaller> {
     let caller = seen.failsafe_caller.as_ref()?;
     let record = &seen.dcs.view.as_ref()?.record.as_ref()?.record;
@@ -77,7 +77,7 @@ impl<'a> Context<'a> {
         election::due_request(self.view()?, &self.settings.cluster, self.seen.wall)
     }
 
-    /// Whether the request that is due names this member.
+    /// Whether a switchover or failover request is due and names this member as the candidate.
     pub fn is_named(&self) -> bool {
         let candidate = self.request().and_then(|r| r.candidate.as_ref());
         candidate == Some(&self.settings.me)

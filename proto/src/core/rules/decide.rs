@@ -56,7 +56,7 @@ pub fn decide(o: &Observation, memory: &Memory, s: &Settings) -> (Decision, Memo
     housekeeping::housekeeping(&mut cx);
     housekeeping::forget_what_is_over(&mut cx);
     let goal = lease_goal::lease_goal(&mut cx);
-    // The lease goal is cheap to repeat, so it is the first action of every decision.
+    // Setting the leases to renew is cheap, so it is the first action of every decision.
     cx.actions.insert(0, Action::Hold(goal.clone()));
     cx.memory.last_rule = Cow::Borrowed(reason.rule());
     let standing = Standing {
@@ -200,8 +200,7 @@ pub fn lease_runs_out(cx: &mut Context) -> Option<Reason> {
             stop::stop_for(cx, StopReason::Offline, StopMode::Fast, Reason::LeaseSpent),
         ),
         Lock::Mine(tenure) => {
-            // Wake at the next deadline that is still ahead. Past the soft deadline, PostgreSQL is already stopped
-            // here.
+            // Wake at the next deadline that is still ahead: the one for a clean stop, or the one for the kill.
             let next = [tenure.soft_deadline, tenure.deadline]
                 .into_iter()
                 .find(|at| *at > cx.seen.now);
@@ -283,8 +282,8 @@ fn during_job(cx: &mut Context) -> Reason {
     }
 }
 
-/// A change of leader does not wait for the end of a job: neither for the archiver or a long recovery of the old leader,
-/// nor for a start that needs its WAL.
+/// Lets a change of leader proceed while a job runs. It must not wait for the old leader's archiver or crash recovery,
+/// or for a standby's start that needs the old leader's WAL.
 fn leader_changes(cx: &mut Context, running: &RunningJob) -> Option<Reason> {
     match running.job {
         Job::Stop {
@@ -315,7 +314,7 @@ fn start_took_too_long(cx: &mut Context) -> bool {
     ask::somebody_can_take_over(cx).is_some()
 }
 
-/// S8: data with another system identifier than the cluster's.
+/// S8: handles a data directory whose system identifier differs from the cluster's.
 fn foreign_system(cx: &mut Context) -> Option<Reason> {
     let view = cx.view().filter(|_| cx.seen.dcs.confirmed)?;
     let cluster = view.initialize.as_ref()?.system()?;
@@ -441,8 +440,8 @@ fn blind(cx: &mut Context) -> Reason {
         return Reason::FollowingBlind;
     }
     // Our lease record is gone, and the cause is not known yet. If etcd was emptied, we remain the leader once that is
-    // confirmed. Our last lease is still valid: no member can take over before it expires, unless our standbys cut us
-    // off (S2).
+    // confirmed. Our last lease is still valid: no member can take over before it expires, unless our standbys
+    // disconnect from us (S2).
     let native = &cx.settings.cluster.native;
     let reserve = native.reserve(Duration::from_millis(native.lease_ms));
     let armed = cx.seen.guardian.armed.map(|armed| armed.deadline);

@@ -121,7 +121,7 @@ fn nobody_leads(cx: &mut Context) -> Reason {
                 source: "a replica method that needs no leader".into(),
             }
         }
-        // The watch may show our claim before its outcome is known, and still shows one that is given back.
+        // While a write of `/initialize` is in flight, the key may be our own new or just released claim.
         Some(Initialize::Bootstrapping(_)) if cx.seen.in_flight.contains(&Task::Initialize) => {
             Reason::ClaimInitialize
         }
@@ -243,7 +243,7 @@ pub fn unfinished(cx: &mut Context, why: String) -> Reason {
         matches!(finished.job, Job::Rewind { .. }) && finished.end == JobEnd::Done
     });
     if rewound.is_some_and(|finished| cx.seen.postgres.sql_at < finished.at) {
-        // On a slow disk, the last sample may still show the mark of a rewind that has succeeded.
+        // On a slow disk, the last sample may still show the marker file of a rewind that has succeeded.
         cx.wake_in(Duration::from_millis(100));
         return Reason::NotLookedYet;
     }
@@ -329,7 +329,7 @@ pub fn end_after_failure(cx: &mut Context) -> Reason {
     Reason::BootstrapFailed { why }
 }
 
-/// The new cluster is up: its keys are written at one revision, and we lead.
+/// Completes a bootstrap: writes the new cluster's keys in one transaction, which makes us the leader.
 pub fn finish_bootstrap(cx: &mut Context) -> Reason {
     let Some(view) = cx.view().filter(|_| cx.seen.dcs.confirmed) else {
         return Reason::FinishBootstrap;
@@ -355,7 +355,7 @@ pub fn finish_bootstrap(cx: &mut Context) -> Reason {
         Some(Initialize::Bootstrapping(lease)) if *lease != session.id => {
             return Reason::FinishBootstrap;
         }
-        // Our own claim may have expired with an earlier lease.
+        // Our own `/initialize` key may have expired with an earlier etcd lease.
         claim => claim.is_some(),
     };
     if !armed_to_lead(cx, view, session) {

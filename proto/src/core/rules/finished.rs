@@ -79,7 +79,8 @@ fn bootstrap(cx: &mut Context, finished: &Finished) {
     }
 }
 
-/// Handles the end of moving our bootstrap aside. The next step is to clone the existing cluster.
+/// Handles the end of the job that moves our redundant, newly bootstrapped data directory aside. The next step is to
+/// clone the existing cluster.
 fn set_aside(cx: &mut Context, finished: &Finished) {
     match &finished.end {
         JobEnd::Failed(failure) => {
@@ -102,7 +103,7 @@ fn set_aside(cx: &mut Context, finished: &Finished) {
     }
 }
 
-/// Releases `/initialize`. If we have no session, the key has expired with it.
+/// Releases `/initialize`. If we have no etcd lease, the key has expired with it.
 fn give_claim_back(cx: &mut Context) {
     if let Some(session) = &cx.seen.dcs.session {
         cx.push(Action::Write {
@@ -250,7 +251,7 @@ fn copied_slots(cx: &mut Context, finished: &Finished) {
         // PostgreSQL was not stopped.
         _ if cx.alive() => {}
         end => {
-            // As after any other start that failed; one that was cancelled is tried again at once.
+            // Treat this like any failed start. A cancelled start is retried at once.
             cx.memory.server.was_running = false;
             if matches!(end, JobEnd::Failed(_)) {
                 cx.memory.starts.last_failed = true;

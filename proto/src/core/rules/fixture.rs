@@ -156,7 +156,7 @@ impl Fixture {
         self
     }
 
-    /// `/sync` and the names that are in force.
+    /// Sets `/sync` and the current `synchronous_standby_names`.
     pub(crate) fn synchronous(
         self,
         leader: &str,
@@ -208,7 +208,7 @@ impl Fixture {
         decide(&seen, &self.memory, &self.settings)
     }
 
-    /// What is ordered about synchronous replication: `/sync` as written, names as set.
+    /// The `/sync` value and the `synchronous_standby_names` that the decision writes, if any.
     pub(crate) fn orders(&self) -> (Option<SyncRecord>, Option<String>) {
         let (decision, _) = self.decide();
         let mut orders = (None, None);

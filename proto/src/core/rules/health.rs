@@ -32,7 +32,7 @@ pub fn take_note(cx: &mut Context) {
     }
 }
 
-/// The failover is requested in etcd, so it takes the same course as an operator's, and tools show it.
+/// Replaces a stalled primary. The failover is requested in etcd, so that it runs like a manual one and tools show it.
 pub fn step_aside(cx: &mut Context) -> Option<Reason> {
     let (config, now) = (&cx.settings.cluster, cx.seen.now);
     let leads = cx.tenure().is_some() && cx.memory.role == Some(PgRole::Primary);
@@ -40,7 +40,7 @@ pub fn step_aside(cx: &mut Context) -> Option<Reason> {
         .view()
         .filter(|_| leads && cx.alive() && cx.seen.dcs.confirmed)?;
     if cx.request().is_some() {
-        // The other rules wait for the data directory.
+        // While the disk hangs, the rules that normally process the request are not reached.
         let silent =
             matches!(&cx.seen.postgres.data_dir, DataDir::Unreadable(why) if why == DISK_SILENT);
         return silent.then(|| handover::decide(cx)).flatten();
@@ -51,7 +51,7 @@ pub fn step_aside(cx: &mut Context) -> Option<Reason> {
         cx.wake(due);
         return None;
     }
-    // The load that starves the postmaster would follow to the next leader.
+    // If overload has stalled the postmaster, the same load would stall the next leader.
     let overloaded = cx
         .memory
         .stalls
@@ -84,7 +84,7 @@ pub fn step_aside(cx: &mut Context) -> Option<Reason> {
 }
 
 /// Killed processes that wait for a disk keep PostgreSQL from starting. The lock cannot be released while they remain
-/// (S10), so the lease is left to end.
+/// (S10), so the lease is left to expire.
 pub fn give_up_for_orphans(cx: &mut Context) {
     let since = cx.memory.server.orphans_since;
     let config = &cx.settings.cluster;

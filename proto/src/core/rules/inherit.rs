@@ -29,8 +29,8 @@ pub fn inherit(cx: &mut Context) -> Reason {
         return Reason::Inherit;
     }
     let view = cx.view().filter(|_| cx.seen.dcs.confirmed);
-    // L10: if the key is already on our session, rewriting it does not extend the lease, which has expired by our
-    // clock. The next keepalive either confirms the session or finds it gone.
+    // L10: if the key is already on our etcd lease, rewriting it does not extend the lease, which has expired by our
+    // clock. The next keepalive either confirms the lease or finds it gone.
     let on_session = |view: &&ClusterView| {
         let lease = view.leader.as_ref().map(|leader| leader.lease);
         lease == cx.seen.dcs.session.as_ref().map(|session| session.id)

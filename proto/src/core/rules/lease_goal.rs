@@ -1,4 +1,4 @@
-//! What the keeper of the leases has to hold, and for how long each extension counts.
+//! Chooses which leases the renewal thread keeps alive, and their lengths.
 
 use super::context::Context;
 use super::steps::{epochs, guard};
@@ -16,8 +16,8 @@ pub fn lease_goal(cx: &mut Context) -> LeaseGoal {
     };
     let outlasts = |armed: &Armed| armed.epoch != tenure.epoch && armed.deadline > tenure.deadline;
     if cx.seen.guardian.armed.as_ref().is_some_and(outlasts) && cx.is_native() {
-        // The guardian still has the longer deadline from compatible mode. Other members wait that long only until the
-        // first renewal of the record, so shorten the deadline first.
+        // The guardian still has the longer deadline from when `/leader` was the lock. Other members wait that long
+        // only until the first renewal of `/record`, so shorten the deadline first.
         guard::armed(cx, &tenure);
         return LeaseGoal::Session { ttl };
     }
@@ -26,7 +26,7 @@ pub fn lease_goal(cx: &mut Context) -> LeaseGoal {
         return LeaseGoal::Leader { ttl };
     };
     let record = view.record.as_ref().map(|entry| &entry.record);
-    // An absent member may be the reason why the record is not quiet, and would wait a week for a quiet one.
+    // Do not begin `quiet_lease` while a member is absent: an old version would wait a week before it takes over.
     let was_quiet = record.is_some_and(|record| record.challenge_ms.is_some());
     let all_known = was_quiet || failsafe::absent(view).next().is_none();
     let may_be_quiet = native.quiet_lease && protocol::all_challenge(view);
@@ -36,7 +36,7 @@ pub fn lease_goal(cx: &mut Context) -> LeaseGoal {
         // Checks can be infrequent, because a member that suspects the leader contacts it directly.
         let config = &cx.settings.cluster;
         let every = match view.members.len() {
-            // Each extension is a request to etcd, since no member can vouch.
+            // Each lease extension is a request to etcd, since no other member can confirm the lease instead.
             0 | 1 => native
                 .extend_every()
                 .max(length.saturating_sub(native.patience.duration()) / 4),
@@ -76,7 +76,8 @@ fn lengths(cx: &mut Context, view: &ClusterView, may_be_quiet: bool) -> (Duratio
     let (config, now) = (&cx.settings.cluster, cx.seen.now);
     let (native, ttl) = (&config.native, config.timing.ttl());
     let stalls = &mut cx.memory.stalls;
-    // Without the consent of the others, an outage of etcd stops the leader. Every new cluster is alone for a moment.
+    // Without failsafe grants from other members, an etcd outage stops the leader. Being the only member counts only
+    // after a while, because every new cluster starts that way.
     let alone = view.members.len() < 2;
     stalls.alone_since = alone.then(|| stalls.alone_since.unwrap_or(now));
     let stays_alone = stalls

@@ -25,7 +25,8 @@ const ANSWER_LIMIT: Duration = Duration::from_secs(1);
 /// How long a primary that has crashed waits for a leader that refuses its logins. It is asked more than once in this time.
 const REFUSED_LIMIT: Duration = Duration::from_secs(10);
 
-/// An older timeline history is fetched again, because data may be discarded on its basis.
+/// The maximum age of a cached timeline history of the leader. It must be recent, because data may be discarded on its
+/// basis.
 const LINEAGE_FRESH: Duration = Duration::from_secs(2);
 
 /// Requests a comparison of timelines if the leader is on a newer timeline than we have seen, or the stream does not
@@ -81,14 +82,14 @@ pub fn start_needs_another_source(cx: &mut Context, since: MonoTime) -> Option<R
         return None;
     }
     cx.memory.another_leads(cx.seen.now, cx.view()?, &leader);
-    // Without an answer of the leader, the next start would have no source either.
+    // Without the leader's timeline history, the next start would have no upstream either.
     if lineage(cx, &leader).is_none() {
         ask_lineage(cx, &leader);
         cx.wake_in(ANSWER_LIMIT);
         return None;
     }
     if let Some(promised) = postgres.promised {
-        // PostgreSQL starts without an upstream while the cut-off is in force.
+        // PostgreSQL starts without an upstream until its recorded disconnection from the old leader is withdrawn.
         let epoch = cx.view()?.record.as_ref()?.record.epoch;
         let is_current = cx.seen.dcs.confirmed && !outdated::is_outdated(cx) && promised <= epoch;
         let why = format!("the start of PostgreSQL needs WAL from {leader}");
@@ -138,7 +139,7 @@ pub fn on_the_right_branch(cx: &mut Context, leader: &MemberName) -> Option<Reas
 /// never stream again must not report that it follows (S18).
 fn ask_first(cx: &mut Context, leader: &MemberName) -> Option<Reason> {
     let standby_cluster = cx.settings.cluster.standby_cluster.is_some();
-    // The leader must be a primary that answers; its member key says so first.
+    // Query the leader only once its member key shows a running primary.
     if standby_cluster || runs_as_primary(cx, leader) {
         ask_lineage(cx, leader);
     }
@@ -213,7 +214,7 @@ fn carry_out(cx: &mut Context, leader: &MemberName, found: Remedy) -> Option<Rea
             cx.wake_in(Duration::from_secs(1));
             None
         }
-        // The sample that follows an approval wakes the loop.
+        // No timer is needed: the next sample after the operator's approval triggers a decision.
         Remedy::Rewind { .. } | Remedy::CopyAnew { .. } if cx.seen.postgres.awaits_approval => {
             Some(Reason::Diverged {
                 why: format!("waiting for approval to discard commits that {leader} does not have"),
@@ -323,8 +324,8 @@ fn runs_as_primary(cx: &Context, member: &MemberName) -> bool {
     }
 }
 
-/// The timeline history fetched during the leader's current tenure. A history from its earlier tenure would make us
-/// appear diverged.
+/// The leader's timeline history, if it was fetched since that member last took the lock. An older history would make
+/// us appear diverged.
 fn lineage<'a>(cx: &Context<'a>, leader: &MemberName) -> Option<&'a Lineage> {
     let since = cx
         .memory

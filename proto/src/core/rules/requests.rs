@@ -139,12 +139,13 @@ fn done(cx: &mut Context, wish: OperatorRequest, outcome: RequestOutcome) {
     cx.push(Action::Answer { wish, outcome });
 }
 
-/// A restart has begun once the clients are being held for it, however long its checkpoint takes.
+/// Whether the poolers are being paused for a restart. The restart then counts as begun, however long its checkpoint
+/// takes.
 fn is_holding(cx: &Context) -> bool {
     cx.memory.hold.prepares(PlannedChange::Restart)
 }
 
-/// Whether the restart may begin, or why it is refused; `None` while the clients are being held.
+/// Whether the restart may begin, or why it is refused; `None` while the poolers are being paused.
 fn clients_held(cx: &mut Context, insist: bool) -> Option<Result<(), String>> {
     match hold::before(cx, PlannedChange::Restart, insist) {
         Gate::Open { .. } => Some(Ok(())),
@@ -192,8 +193,8 @@ pub fn restart_now(cx: &mut Context, follow: Upstream) -> Option<Reason> {
     Some(Reason::RequestedRestart)
 }
 
-/// A scheduled restart is carried out at its time if its conditions hold then, dropped when it is too late or somebody
-/// else has restarted PostgreSQL meanwhile. Never in pause. Returns `Some` with the timeout if it is due now.
+/// Returns `Some` with the timeout if a scheduled restart is due and its conditions hold. The restart is dropped if it
+/// is too late, or if PostgreSQL was restarted meanwhile. It never runs during a pause.
 fn scheduled_restart(cx: &mut Context) -> Option<Option<u64>> {
     let restart = cx.seen.wishes.scheduled_restart.clone()?;
     if cx.paused() {

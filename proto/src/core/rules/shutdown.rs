@@ -70,11 +70,12 @@ pub fn shutdown(cx: &mut Context) -> Reason {
     release_and_exit(cx)
 }
 
-/// The leader holds the clients if a standby can take over. S2: it stops waiting for that when its lease is in doubt.
+/// Pauses the poolers before the leader shuts down, if a standby can take over. S2: the leader stops waiting for that
+/// when its lease is in doubt.
 fn hold_clients(cx: &mut Context) -> Option<Reason> {
     let request = cx.view()?.failover.as_ref();
     if request.is_some_and(|request| !request.is_switchover()) {
-        // A failover never waits for a hold.
+        // A failover never waits for the poolers to be paused.
         return None;
     }
     let soft_deadline = cx.tenure()?.soft_deadline;

@@ -32,7 +32,8 @@ pub enum Upstream {
 }
 
 impl Upstream {
-    /// The upstream that may actually be configured. A stored cut-off forbids streaming until it is withdrawn (S19).
+    /// The upstream that may actually be configured. A recorded disconnection from the leader (`promised`) forbids
+    /// streaming until it is withdrawn (S19).
     pub fn allowed(&self, standby: bool, promised: bool) -> Self {
         match standby && !promised {
             true => self.clone(),
@@ -69,8 +70,8 @@ pub enum StopMode {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Job {
     /// `initdb` or a custom method, first start, roles, `post_bootstrap`. The new cluster is a primary at the end, and
-    /// its directory still carries the mark of unfinished work: it is not published yet, so a restarted agent that
-    /// finds the mark bootstraps again.
+    /// its directory still carries the marker file for unfinished work: it is not published yet, so a restarted agent
+    /// that finds the marker bootstraps again.
     Bootstrap,
     /// Fill an empty data directory from a source (`None`: by a method that needs none), and start it
     /// as a standby that follows it.
@@ -118,7 +119,7 @@ pub enum Job {
     },
     /// `pre_promote`, then promotion; ends when PostgreSQL is out of recovery.
     Promote {
-        /// The epoch of our leadership; zero in compatible mode.
+        /// Our leadership number; zero while `/leader` is the lock.
         epoch: Epoch,
         /// The new timeline must be higher: up to here every number is taken
         /// ([`crate::core::judge::history::claim`]).
@@ -139,7 +140,7 @@ pub enum Job {
         follow: Upstream,
     },
     /// Read logical slots from the leader, stop, write their files, and start again in recovery: PostgreSQL reads slots
-    /// only when it starts. Without a restart when the leader has none that could be used here.
+    /// only when it starts. There is no restart if the leader has no usable slot.
     CopySlots {
         /// The names of the slots.
         slots: Vec<String>,

@@ -42,10 +42,10 @@ pub struct Observation {
     pub outcomes: BTreeMap<Task, Outcome>,
     /// What the peers answered when they were last asked.
     pub peers: BTreeMap<MemberName, PeerAnswer>,
-    /// The last heartbeat of each member that sends us some, until its connection ends.
+    /// The last heartbeat from each member that sends them. It is removed when the connection closes.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub heartbeats: BTreeMap<MemberName, HeartbeatSeen>,
-    /// The leader's lineage as it was last read from the leader itself.
+    /// The system identifier and timeline history last read from the leader's PostgreSQL.
     pub lineage: Option<Lineage>,
     /// What operators asked this member for.
     pub wishes: OperatorRequests,
@@ -61,16 +61,16 @@ pub struct Observation {
 /// The state of etcd as this member sees it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Dcs {
-    /// The records as last known; `None` before the first read and after etcd was replaced or restored.
+    /// The cluster's keys as last known; `None` before the first read and after etcd was replaced or restored.
     pub view: Option<ClusterView>,
     /// Whether `view` is complete up to now as far as we can tell: the watch is alive and has shown a sign of life
     /// lately. Without it the view may be outdated, and "no leader" in it means nothing.
     pub confirmed: bool,
-    /// When the view was last confirmed.
+    /// When `view` was last known to be up to date.
     pub confirmed_at: MonoTime,
-    /// Our session lease.
+    /// This agent's etcd lease.
     pub session: Option<Session>,
-    /// Our record, when we hold one.
+    /// Our leader lease in `/record`, if we hold it.
     pub held: Option<HeldRecord>,
     /// The revision of the lease record, and since when we have seen it unchanged.
     pub record_seen: Option<RecordSeen>,
@@ -108,7 +108,7 @@ pub struct Session {
     pub sent_at: MonoTime,
 }
 
-/// The record lease that we hold.
+/// The leader lease that we hold in `/record`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HeldRecord {
     /// The epoch of our leadership.
@@ -137,7 +137,7 @@ pub struct RecordSeen {
 pub struct Guardian {
     /// The guardian is connected and has responded recently.
     pub alive: bool,
-    /// The guardian's self-test of the fencing time passed. Otherwise this member must not lead.
+    /// The guardian's self-test showed that it can kill processes in time. Otherwise this member must not lead.
     pub fit: bool,
     /// The deadline that it confirmed: no process of PostgreSQL survives it. `None` while disarmed.
     pub armed: Option<Armed>,
@@ -154,7 +154,7 @@ pub struct Guardian {
 /// A deadline that the guardian confirmed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Armed {
-    /// The epoch of our leadership; zero in compatible mode.
+    /// Our leadership number; zero while `/leader` is the lock.
     pub epoch: Epoch,
     /// When the guardian fences PostgreSQL.
     pub deadline: MonoTime,
@@ -173,9 +173,8 @@ pub struct RunningJob {
     pub phase: String,
     /// Cancelling was ordered.
     pub cancelled: bool,
-    /// A stop of a primary has written its shutdown checkpoint, and this is where its WAL ends for
-    /// good. PostgreSQL does so when no process is left that could write. What still runs archives and sends, for as
-    /// long as that takes.
+    /// The final WAL position of a stopping primary, once its shutdown checkpoint is written. No process can write
+    /// after that, but the archiver and WAL senders may run for a long time.
     #[serde(default)]
     pub ended: Option<(Timeline, Lsn)>,
 }
@@ -205,25 +204,25 @@ pub const PROMOTING: &str = "promoting";
 pub enum Task {
     /// Take or hand over the lock.
     Lock,
-    /// Our member key.
+    /// Writing our member key.
     Member,
-    /// `/status`.
+    /// Writing `/status`.
     Status,
-    /// `/sync`.
+    /// Writing `/sync`.
     Sync,
-    /// `/failover`.
+    /// Writing `/failover`.
     Failover,
-    /// `/history`.
+    /// Writing `/history`.
     History,
-    /// `/initialize`.
+    /// Writing `/initialize`.
     Initialize,
-    /// `/config`.
+    /// Writing `/config`.
     Config,
-    /// `/failsafe`.
+    /// Writing `/failsafe`.
     Failsafe,
-    /// `/record`, to challenge its owner.
+    /// Writing `/record` to make the leader renew its lease.
     Challenge,
-    /// `/fence/<me>`, and the cut-off on disk before it. Journals call it `Fence`.
+    /// Recording a disconnection from the leader: on disk, then in `/fence/<me>`. Journals call it `Fence`.
     #[serde(rename = "Fence")]
     Promise,
     /// Rewriting the PostgreSQL configuration and reloading.
@@ -234,15 +233,15 @@ pub enum Task {
     Checkpoint,
     /// Asking the peers.
     Peers,
-    /// Taking the mark of a bootstrap away.
+    /// Removing the marker file of an unfinished bootstrap.
     ClearMark,
-    /// Asking the leader for its lineage.
+    /// Querying the leader's system identifier and timeline history.
     Lineage,
     /// Requesting failsafe grants from the members.
     AskFailsafe,
-    /// `/hold`.
+    /// Writing `/hold`, the list of paused poolers.
     ClientHold,
-    /// Surveying, pausing or resuming the poolers.
+    /// Querying, pausing or resuming the poolers.
     Poolers,
 }
 
@@ -266,7 +265,7 @@ pub enum TaskResult {
     Failed(String),
     /// The remote server refused the login: a wrong password, no entry in `pg_hba.conf`, or a certificate problem.
     Refused(String),
-    /// The cut-off is on disk and streaming has stopped, at this position.
+    /// The standby has stopped streaming at this position, and has recorded the disconnection on disk.
     Promised(FencePromise),
     /// What the poolers responded.
     Poolers(super::PoolerReport),
@@ -305,7 +304,7 @@ pub struct PeerAnswer {
 /// What a connection to the REST port shows of a member that does not answer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Host {
-    /// Nothing: the machine or the network may be down, or may have stalled.
+    /// No response: the machine or the network may be down or stalled.
     #[default]
     Silent,
     /// The machine runs and refuses the connection, so the agent is dead.

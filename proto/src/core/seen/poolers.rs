@@ -32,11 +32,11 @@ pub enum PoolerOrder {
 /// The result of a [`PoolerOrder`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PoolerReport {
-    /// After a survey, the databases that can be paused. After a resume, the poolers that were resumed.
+    /// After a `Survey` query, the databases that can be paused. After a resume, the poolers that were resumed.
     pub done: Vec<Pooler>,
     /// What was left out or has failed, and is no reason to refuse a change.
     pub skipped: Vec<String>,
-    /// What prevents the hold, such as an open transaction.
+    /// What prevents pausing the poolers, such as an open transaction.
     pub obstacles: Vec<String>,
     /// After a resume, how many clients were waiting.
     pub clients: u64,

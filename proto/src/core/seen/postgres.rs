@@ -43,21 +43,21 @@ impl DataDir {
     }
 }
 
-/// The text of [`DataDir::Unreadable`] when nothing was refused, but no answer came in time.
+/// The text of [`DataDir::Unreadable`] when reading the directory has timed out.
 pub const DISK_SILENT: &str = "the disk does not answer";
 
 /// The beginning of the text of [`DataDir::Unfinished`] that a rewind leaves.
 pub const REWIND_MARK: &str = "rewind";
 
-/// The text of [`DataDir::Unfinished`] for parts of a cluster that carry no mark: the agent did not leave them in this
-/// state.
+/// The text of [`DataDir::Unfinished`] for an incomplete data directory without a marker file: the agent did not leave
+/// it in this state.
 pub const NO_CONTROL_FILE: &str = "no global/pg_control";
 
-/// The beginning of the text for data that has changed since the agent last watched an operator's script fill it. It may
-/// be incomplete, or an operator may have restored it.
+/// The prefix of the `Unfinished` text for a data directory that has changed since an operator's script was interrupted
+/// while filling it. It may be incomplete, or an operator may have restored it.
 pub const CHANGED_MARK: &str = "changed after an interrupted";
 
-/// The beginning of the text for a bootstrap, until its cluster is published in etcd.
+/// The prefix of the `Unfinished` text for a bootstrap, until its cluster is published in etcd.
 pub const BOOTSTRAP_MARK: &str = "bootstrap";
 
 /// The postmaster.
@@ -99,16 +99,17 @@ pub enum Sql {
 pub struct SqlSample {
     /// `pg_is_in_recovery()`.
     pub in_recovery: bool,
-    /// Primary: current. Standby: of the receiver, else of the last checkpoint or `IDENTIFY_SYSTEM`.
+    /// The current timeline. On a standby it comes from the WAL receiver, else from the last checkpoint or
+    /// `IDENTIFY_SYSTEM`.
     pub timeline: Option<Timeline>,
-    /// Primary: flushed.
+    /// On a primary, the flushed WAL position.
     pub flush_lsn: Lsn,
-    /// Standby: received (written or flushed, the larger).
+    /// On a standby, the received WAL position: written or flushed, whichever is larger.
     pub receive_lsn: Lsn,
-    /// Standby: replayed.
+    /// On a standby, the replayed WAL position.
     pub replay_lsn: Lsn,
-    /// Standby: replay has not reached the end of the WAL on the server's own disk since it was started. It holds more
-    /// than both positions say, and no WAL receiver runs before.
+    /// The standby is still replaying its local WAL after a start, so `receive_lsn` and `replay_lsn` are only lower
+    /// bounds. No WAL receiver runs yet.
     #[serde(default)]
     pub lower_bound: bool,
     /// Standby: replay is paused.
@@ -231,8 +232,8 @@ pub struct ControlData {
     pub min_recovery_end: Lsn,
     /// `Min recovery ending loc's timeline`.
     pub min_recovery_timeline: Timeline,
-    /// A standby has no WAL record beyond that location, as after a rewind. It is read from the WAL while the server is
-    /// stopped or starting, and may be out of date in the second case.
+    /// Whether a standby's WAL ends at the minimum recovery point, as after a rewind. It is read from the WAL while the
+    /// server is stopped or starting; during a start it may be outdated.
     #[serde(default)]
     pub wal_ends_at_minimum: bool,
     /// `wal_log_hints setting` is on, or data pages have checksums: `pg_rewind` can work.
@@ -282,17 +283,17 @@ pub struct LocalPostgres {
     pub conf: AppliedConf,
     /// `<timeline>.history` files that exist locally: the newest one, parsed, and its time as ISO text.
     pub history: Option<(TimelineHistory, String)>,
-    /// The cut-off on disk: do not stream from the leader of this or an earlier epoch (S19).
+    /// Stored on disk: this standby must not stream from the leader of this or an earlier epoch (S19).
     pub promised: Option<Epoch>,
-    /// The epoch of the newest WAL that was received, kept on disk.
+    /// The epoch (leadership number) of the leader that wrote the newest received WAL, stored on disk.
     pub wal_epoch: Epoch,
-    /// The last tenure in which this server was the primary, stored on disk.
+    /// The last epoch (leadership number) in which this server was the primary, stored on disk.
     #[serde(default)]
     pub led: Option<Led>,
     /// The last failsafe grant, stored on disk.
     #[serde(default)]
     pub time_promised: TimePromised,
-    /// A job has found commits that the leader lacks, and the owner has yet to allow that they are discarded.
+    /// A job has found commits that the leader lacks, and the operator has yet to allow that they are discarded.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub awaits_approval: bool,
 }
@@ -322,17 +323,17 @@ pub enum TimePromised {
     At(MonoTime),
 }
 
-/// A tenure that a server has led in. An epoch of a native cluster has one leader (S4), so where etcd has forgotten
-/// who it was, this tells the last primary from a standby that somebody promoted by hand (S23).
+/// A period in which this server was the leader. While `/record` is the lock, each epoch has one leader (S4). So after
+/// etcd has lost its data, this tells the last primary from a manually promoted standby (S23).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Led {
-    /// The epoch of the tenure.
+    /// The leadership number of that period.
     pub epoch: Epoch,
-    /// The tenure was in native mode. In compatible mode, other members may have led in the same epoch since.
+    /// Whether `/record` was the lock. With `/leader` as the lock, other members may have led in the same epoch since.
     pub native: bool,
 }
 
-/// What the driver last wrote and PostgreSQL loaded.
+/// The configuration that the agent last wrote and PostgreSQL has loaded.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AppliedConf {
     /// [`crate::config::Settings::conf_generation`] of the last write.

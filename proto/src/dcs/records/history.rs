@@ -57,8 +57,8 @@ impl TimelineClaim {
     }
 }
 
-/// The reason in a line of `/history` that is no failover: the first version of this agent noted the number of a
-/// promotion there.
+/// The reason in a `/history` line with which the first version reserved a timeline number. Such a line is not a
+/// failover.
 pub const CLAIMED: &str = "claimed for a promotion";
 
 /// `/history`.
@@ -119,8 +119,8 @@ impl HistoryRecord {
         Value::Array(rows).to_string()
     }
 
-    /// The timeline that the cluster is on as far as the history tells: the last line's plus one;
-    /// `[]` gives 1; no key gives `None`. Numbers that were only taken do not count.
+    /// The cluster's timeline according to `/history`: that of the last line plus one, or 1 for an empty list. `None`
+    /// without the key. Lines that only reserve a number are ignored.
     pub fn cluster_timeline(&self) -> Option<Timeline> {
         let mut led = self.lines.iter().filter(|line| line.reason != CLAIMED);
         match led.next_back() {

@@ -21,11 +21,11 @@ pub enum PlannedChange {
 /// The value of `/hold`. It is written before the first `PAUSE`, so that any member can resume the poolers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HoldRecord {
-    /// The member that pauses.
+    /// The member that pauses the poolers.
     pub by: MemberName,
-    /// The planned change that needs the hold.
+    /// The planned change for which the poolers are paused.
     pub change: PlannedChange,
-    /// When, in ISO 8601. This text identifies the hold, and is never compared with a clock.
+    /// When the pause began, in ISO 8601. The text identifies the pause, and is never compared with a clock.
     pub started_at: String,
     /// The databases that may be paused at the moment.
     pub paused: Vec<Pooler>,

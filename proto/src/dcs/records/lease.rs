@@ -1,4 +1,4 @@
-//! `/leader`, `/record` and `/fence/*`: who leads, the lease of a native cluster, and the cut-offs of its standbys.
+//! `/leader`, `/record` and `/fence/*`: the leader's name, its lease, and the standbys that have disconnected from it.
 
 use super::problem;
 use crate::ids::{Epoch, LeaseId, MemberName, Revision};
@@ -28,12 +28,12 @@ pub enum RecordState {
     /// The owner has released the lock, and its PostgreSQL can no longer write (S10).
     Released,
     /// `/leader` is the lock, since a member is Patroni. The record only keeps the epoch, so that epochs go on
-    /// increasing when the cluster is native again (S4).
+    /// increasing when `/record` is the lock again (S4).
     Compatible,
 }
 
-/// `/record`: the lease of a native cluster. It is not attached to an etcd lease; its owner renews it by
-/// compare-and-set, and another may take it only after seeing it unchanged for the takeover wait.
+/// `/record`: the leader lock of a cluster of only garden-agent members. It is not attached to an etcd lease; its owner
+/// renews it by compare-and-set, and another may take it only after seeing it unchanged for the takeover wait.
 ///
 /// With `challenge_ms` it is *quiet*: its owner writes it only on demand, and checks meanwhile that it is unchanged. A
 /// member that suspects the owner challenges it: it writes the same record with its own name and the shorter wait. The
@@ -42,7 +42,7 @@ pub enum RecordState {
 pub struct LeaseRecord {
     /// The format version.
     pub v: u32,
-    /// The tenure. Grows with every change of owner, never otherwise.
+    /// The leadership number. It grows with every change of owner, never otherwise.
     pub epoch: Epoch,
     /// The name of the leader.
     pub owner: MemberName,
@@ -59,14 +59,15 @@ pub struct LeaseRecord {
     pub l_ms: u64,
     /// The takeover wait: how long a candidate must see the record unchanged, in milliseconds.
     pub w_ms: u64,
-    /// For a quiet record: the takeover wait after a challenge, in milliseconds.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub challenge_ms: Option<u64>,
-    /// Of a quiet record: for how long after a check a confirmation from all `members` extends the owner's lease, in
+    /// Set if the leader renews only on request (a challenge): how long a candidate waits for that renewal, in
     /// milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub challenge_ms: Option<u64>,
+    /// For how long after a check in etcd a confirmation from all `members` may extend the leader's lease, in
+    /// milliseconds. Only with `challenge_ms`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub vouch_ms: Option<u64>,
-    /// Who has challenged the owner, which has not answered yet.
+    /// The member that suspects the leader and has asked it to renew this record. The renewal clears the field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub challenger: Option<MemberName>,
     /// Who may take over: all members that speak this protocol.
@@ -104,11 +105,12 @@ impl RecordEntry {
 }
 
 impl LeaseRecord {
-    /// The same record as `by` writes it to challenge its owner; `None` where that is of no use: the owner writes it
-    /// all the time, is challenged already, or has left.
+    /// The value that member `by` writes to make the leader renew its lease (a challenge). `None` if the leader renews
+    /// regularly anyway, is already challenged, or no longer holds the lock.
     ///
-    /// Its `w_ms` is for members that do not vouch. The others may not see the challenge, and vouch until the next
-    /// check is due. A quarter more is for the owner's clock, which time synchronisation may slow down.
+    /// Its `w_ms` applies to candidates outside `members`, and is longer: the listed members may miss the challenge,
+    /// and keep confirming the lease until the leader's next check in etcd. A quarter more allows for a slewed clock on
+    /// the leader.
     pub fn challenged(&self, by: &MemberName) -> Option<Self> {
         let vouched = self.vouch_ms.unwrap_or(0).saturating_mul(5) / 4;
         let wait = self.challenge_ms?.saturating_add(vouched);
@@ -120,7 +122,7 @@ impl LeaseRecord {
     }
 
     /// How long `member` must see this revision unchanged before it takes over, in milliseconds. A member that the
-    /// record lists stopped vouching for the owner when it saw the challenge.
+    /// record lists waits less, because it stopped confirming the leader's lease when it saw `challenger` set.
     pub fn stands_ms(&self, member: &MemberName) -> u64 {
         let vouches = self.challenger.is_some() && self.members.contains(member);
         match self.vouch_ms {
@@ -129,7 +131,7 @@ impl LeaseRecord {
         }
     }
 
-    /// How long a candidate must wait at least before the owner is known to have ended, in milliseconds.
+    /// How long a candidate must wait at least before the old primary is known to be stopped, in milliseconds.
     pub fn wait_ms(&self) -> u64 {
         self.challenge_ms.unwrap_or(self.w_ms)
     }
@@ -150,9 +152,9 @@ pub struct FencePromise {
     pub epoch: Epoch,
     /// The newest epoch whose WAL this member holds. Positions order by it first.
     pub wal_epoch: Epoch,
-    /// Timeline of the frozen position.
+    /// The timeline of `lsn`.
     pub timeline: Timeline,
-    /// The frozen position.
+    /// The standby's final WAL position after it has disconnected.
     pub lsn: Lsn,
 }
 

@@ -12,7 +12,7 @@ use serde_json::{Map, Value, json};
 pub struct MemberEntry {
     /// What the member says of itself.
     pub record: MemberRecord,
-    /// The lease of the key: the member's session.
+    /// The member's etcd lease, to which the key is attached.
     pub lease: LeaseId,
     /// The revision of the key's last change.
     pub modified: Revision,
@@ -21,13 +21,13 @@ pub struct MemberEntry {
 /// What a garden-agent member can do beyond Patroni. Absent for a Patroni member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Capabilities {
-    /// The version of the protocol between members. With differing versions the cluster uses compatible mode.
+    /// The version of the protocol between members. With differing versions the cluster uses `/leader` as the lock.
     pub protocol: u32,
-    /// Holds and honours the record lease.
+    /// Supports `/record` as the leader lock.
     pub record: bool,
     /// Takes part in quorum failover.
     pub fence: bool,
-    /// Challenges a leader that it doubts, so that the leader's record can be quiet.
+    /// Asks a suspected leader to renew `/record`, so that the leader need not rewrite it periodically.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub challenge: bool,
 }
@@ -38,7 +38,7 @@ pub struct Capabilities {
 pub enum Trouble {
     /// Writes to its disk hang or fail.
     CannotWrite,
-    /// Its postmaster is stopped or hangs.
+    /// Its postmaster is suspended or hangs.
     NoSessions,
     /// Its disk has no room for a WAL segment.
     DiskFull,

@@ -33,8 +33,8 @@ fn object(text: &str) -> Result<Map<String, Value>, String> {
     }
 }
 
-/// What was expected, and the beginning of what was found: the parser quotes texts whole, and a value may
-/// have a megabyte.
+/// Formats a parse error. The found text is truncated, because the parser quotes it whole and it may be a megabyte
+/// long.
 fn problem(expected: &str, found: impl fmt::Display) -> String {
     const SHOWN_MAX: usize = 80;
     let found: String = found.to_string().chars().take(SHOWN_MAX).collect();

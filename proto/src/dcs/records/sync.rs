@@ -61,7 +61,7 @@ impl SyncRecord {
         self.standbys.iter().any(|s| name.same_standby(s))
     }
 
-    /// Whether `name` is listed as a standby or keeps the key.
+    /// Whether `name` is listed as a standby or as the leader.
     pub fn involves(&self, name: &MemberName) -> bool {
         self.lists(name)
             || self

@@ -31,7 +31,7 @@ impl Writer<'_> {
         self.0.push(u8::from(on));
     }
     pub(super) fn bytes(&mut self, bytes: &[u8]) {
-        // Longer texts cannot pass the check of the whole message's length.
+        // A text too long for `u32` is rejected later, by the length limit of the whole message.
         self.u32(u32::try_from(bytes.len()).unwrap_or(u32::MAX));
         self.0.extend_from_slice(bytes);
     }

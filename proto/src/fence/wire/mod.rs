@@ -73,14 +73,14 @@ pub enum Request {
     Arm(Armed),
     /// See [`super::FenceClock::disarm`].
     Disarm {
-        /// The epoch of the tenure.
+        /// The leadership number to which the deadline belongs.
         epoch: Epoch,
         /// What is known about PostgreSQL.
         basis: Basis,
     },
     /// Kill all PostgreSQL processes now.
     Fence,
-    /// Remember this for the next agent.
+    /// Store this state, and return it to the agent after its next restart.
     Keep(Kept),
     /// Exit, unless there is still a server to guard.
     Leave,
@@ -104,7 +104,7 @@ pub struct Greeting {
     pub is_parent: bool,
     /// The deadline.
     pub armed: Option<Armed>,
-    /// The guardian's self-test of the fencing time passed. Otherwise this member must not lead.
+    /// The guardian's self-test showed that it can kill processes in time. Otherwise this member must not lead.
     pub fit: bool,
     /// The fencing time that the self-test measured.
     pub measured: Duration,

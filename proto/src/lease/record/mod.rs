@@ -28,7 +28,7 @@ use crate::ids::{Epoch, MemberName, Revision};
 use crate::time::MonoTime;
 use std::time::Duration;
 
-/// What a renewal writes, from [`LeaseGoal::Record`].
+/// The parameters for renewing the leader's lease, from [`LeaseGoal::Record`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Terms {
     /// The epoch in which this member leads.
@@ -41,23 +41,24 @@ pub struct Terms {
     pub every: Duration,
     /// The members that the record lists.
     pub members: Vec<MemberName>,
-    /// Write the record seldom, and check it between.
+    /// Rewrite `/record` only on demand. Otherwise extend the lease by checking that the key is unchanged.
     pub quiet: bool,
-    /// The revision of a challenge that waits for an answer; zero without one.
+    /// The revision at which another member has asked the leader to renew `/record` (a challenge); zero if none is
+    /// pending.
     pub challenged: Revision,
     /// Time between two heartbeats; zero for none.
     pub heartbeat: Duration,
-    /// For how long after a check the members may vouch.
+    /// For how long after a check in etcd the members' confirmations alone may extend the lease.
     pub vouched: Duration,
 }
 
-/// The takeover wait of an unchallenged quiet record: a week, in milliseconds. Only version 0.1.0, which has no
-/// challenges, waits for it. The record is not quiet while the leader sees such a member, so this affects only one that
-/// joined unnoticed.
+/// The takeover wait while `/record` is renewed only on request and no member has requested that: a week, in
+/// milliseconds. Only version 0.1.0, which cannot request a renewal, waits so long. The leader renews regularly while
+/// it sees such a member, so this affects only one that joined unnoticed.
 const QUIET_WAIT_MS: u64 = 7 * 24 * 3600 * 1000;
 
 impl Terms {
-    /// From a goal that holds a record.
+    /// Extracts the parameters; `None` unless the goal is to hold `/record`.
     pub fn of(goal: &LeaseGoal) -> Option<Self> {
         let LeaseGoal::Record {
             epoch,
@@ -88,7 +89,7 @@ impl Terms {
     }
 }
 
-/// The record as this process holds it.
+/// The state of renewing the leader lease that this process holds in `/record`.
 #[derive(Clone, Debug)]
 pub struct Renewal {
     /// The last record that is known to be committed.
@@ -96,15 +97,15 @@ pub struct Renewal {
     held: HeldRecord,
     /// The latest deadline of this epoch so far. The guardian may still have it.
     furthest: MonoTime,
-    /// When the first attempt of the last renewal was sent that wrote the record. Others may have seen it since then.
+    /// When the last successful write of `/record` was first sent. Other members may have seen it from then on.
     written_at: MonoTime,
     /// When the last check or renewal was sent that etcd has committed.
     checked_at: MonoTime,
-    /// When the first attempt of the current renewal was sent, or a later check that shows that it had not arrived.
+    /// When the pending renewal was first sent. A later check that finds `/record` unchanged moves this time forward.
     first_send: Option<MonoTime>,
     /// A check has succeeded since the last attempt, so the next attempt can wait.
     postponed: bool,
-    /// An attempt of the current renewal has announced a shorter wait, which would not cover what a check earns.
+    /// The pending renewal shortens the takeover wait, which would then not cover a lease extended by a mere check.
     shortens: bool,
     /// Whether this process has committed a renewal. Until then, a renewal that the previous agent sent may still
     /// arrive at etcd.
@@ -118,7 +119,7 @@ pub enum Resolved {
     Renewed(HeldRecord),
     /// The record is ours, but not as we thought. Send the renewal again.
     Again,
-    /// Another member has challenged the record. Renew the record at once.
+    /// Another member suspects this leader and has asked for a renewal. Renew `/record` at once.
     Challenged,
     /// The record is not ours any more, with the reason.
     Lost(String),
@@ -150,7 +151,7 @@ impl Renewal {
         &self.base.owner
     }
 
-    /// When the next renewal or check is due. While a renewal or a challenge has not been answered, that is at once.
+    /// When the next renewal or check is due: at once if a renewal is unanswered, or another member has requested one.
     pub fn due(&self, terms: &Terms) -> MonoTime {
         let challenged = self.base.challenger.is_some() || terms.challenged > self.held.modified;
         match self.first_send {
@@ -161,8 +162,8 @@ impl Renewal {
         }
     }
 
-    /// Whether a check that is sent at `now` would extend the lease: the record in etcd is quiet, and no member can take it
-    /// over as unchanged before the lease ends that the check would earn.
+    /// Whether checking at `now` that `/record` is unchanged would extend the lease. The record must allow that, and
+    /// its takeover wait must not end before the extended lease does.
     pub fn check_counts(&self, terms: &Terms, now: MonoTime) -> bool {
         let base = &self.base;
         let stands = base.w_ms.saturating_sub(base.wait_ms().saturating_mul(2));
@@ -178,7 +179,7 @@ impl Renewal {
         self.shortens && self.first_send.is_some()
     }
 
-    /// Whether a check is also enough: the record says what it should, and no renewal is open.
+    /// Whether a check can replace a write of `/record`: its content is up to date, and no renewal is pending.
     pub fn may_check(&self, terms: &Terms, now: MonoTime) -> bool {
         let as_written = LeaseRecord {
             seq: self.base.seq,
@@ -187,13 +188,13 @@ impl Renewal {
         self.check_counts(terms, now) && self.first_send.is_none() && as_written == self.base
     }
 
-    /// Notes the guardian's deadline, which failsafe mode may have moved beyond any that was earned here. The record
-    /// announces a shorter wait only when that deadline is near.
+    /// Notes the guardian's deadline, which failsafe mode may have moved beyond that of any renewal. The record
+    /// announces a shorter takeover wait only when that deadline is near.
     pub fn guarded_until(&mut self, deadline: Option<MonoTime>) {
         self.furthest = self.furthest.max(deadline.unwrap_or_default());
     }
 
-    /// The transaction of a check.
+    /// A transaction that writes nothing and succeeds only if `/record` is unchanged.
     pub fn check(&self) -> Txn {
         Txn::when(
             vec![Compare::Unchanged(Key::Record, self.held.modified)],
@@ -201,16 +202,16 @@ impl Renewal {
         )
     }
 
-    /// A check that was sent at this moment was committed.
+    /// Extends the lease from `sent_at`, when a successful check of `/record` was sent.
     pub fn checked(&mut self, sent_at: MonoTime) -> HeldRecord {
         self.checked_at = self.checked_at.max(sent_at);
-        // An open renewal can only be committed after this check, so others see it no earlier.
+        // A pending renewal can only be committed after this check, so others see it no earlier.
         self.first_send = self.first_send.map(|first| first.max(sent_at));
         self.postponed = true;
         self.extend(sent_at)
     }
 
-    /// The members that get heartbeats, and must all vouch.
+    /// The other members. They get heartbeats, and all must confirm a lease extension that bypasses etcd.
     pub fn others(&self) -> impl Iterator<Item = &MemberName> {
         let members = self.base.members.iter();
         members.filter(|member| **member != self.base.owner)
@@ -221,7 +222,8 @@ impl Renewal {
         self.held.sent_at + self.held.length
     }
 
-    /// Whether the lease may be extended at `now` by [`Self::others`] confirming `sight`, without a request to etcd.
+    /// Whether the lease may be extended at `now` by [`Self::others`] confirming the fingerprint `sight`, without a
+    /// request to etcd.
     pub fn may_ask_members(&self, terms: &Terms, now: MonoTime, sight: &Sight) -> bool {
         let vouched = Duration::from_millis(self.base.vouch_ms.unwrap_or(0));
         self.may_check(terms, now)
@@ -229,13 +231,14 @@ impl Renewal {
             && sight.record == self.held.modified
     }
 
-    /// Whether to check although the members have vouched. The last quarter of their time is for an etcd that is slow.
+    /// Whether to check `/record` in etcd although the members have confirmed the lease. This begins in the last
+    /// quarter of `vouch_ms`, to leave time for a slow etcd.
     pub fn checks_early(&self, now: MonoTime) -> bool {
         let vouched = Duration::from_millis(self.base.vouch_ms.unwrap_or(0));
         now >= self.checked_at + vouched / 4 * 3
     }
 
-    /// Extends the lease from `asked_at` after all other members have vouched. An expired lease is not revived: a
+    /// Extends the lease from `asked_at` after all other members have confirmed it. An expired lease is not revived: a
     /// member may have sent its takeover since, and not know of it after a restart.
     pub fn vouched(&mut self, asked_at: MonoTime, now: MonoTime) -> Option<HeldRecord> {
         (now < self.deadline()).then(|| self.extend(asked_at))
@@ -315,7 +318,7 @@ impl Renewal {
         self.held
     }
 
-    /// The condition failed, and this is what etcd has.
+    /// Determines why a renewal's compare-and-set failed, from the `/record` that etcd returned.
     pub fn resolve(&mut self, found: Option<&Entry>) -> Resolved {
         let Some(entry) = found else {
             return Resolved::Lost(String::from("the record was deleted"));

@@ -146,7 +146,7 @@ fn the_takeover_wait_shrinks_only_when_the_longer_deadline_is_near() {
     assert_eq!((longer.l_ms, longer.w_ms), (8000, 8600));
 }
 
-/// The record was renewed at 0, and is quiet from now on.
+/// A lease that was renewed at time 0, and from now on is extended without writes to etcd.
 fn quiet() -> (Renewal, Terms) {
     let terms = Terms {
         quiet: true,
@@ -220,7 +220,7 @@ fn a_late_renewal_of_an_earlier_agent_extends_no_deadline() {
     assert_eq!((held.sent_at, held.seq), (MonoTime(200), 7));
 }
 
-/// The record was renewed at 0, and `b` may vouch for 10 s after each check.
+/// A lease that was renewed at time 0. Confirmations from `b` may extend it for 10 s after each check in etcd.
 fn vouched() -> (Renewal, Terms, Sight) {
     let (mut renewal, terms) = quiet();
     let terms = Terms {

@@ -1,5 +1,6 @@
-//! The keeper's loop for the record: it asks the members to vouch, checks the record or writes it, as [`super::record`]
-//! allows. The driver calls [`Renewer::step`], performs the step, reports the result, and starts over.
+//! The loop that extends the leader's lease: it asks the members to confirm it, checks `/record` or writes it, as
+//! [`super::record`] allows. The driver calls [`Renewer::step`], performs the step, reports the result, and starts
+//! over.
 
 use super::heartbeat::Plan;
 use super::record::{Renewal, Resolved, Terms};
@@ -34,7 +35,7 @@ pub struct Request {
     pub epoch: Epoch,
     /// The transaction.
     pub txn: Txn,
-    /// The session to which it attaches `/leader`.
+    /// The etcd lease to which the transaction attaches `/leader`.
     pub session: LeaseId,
     /// The record that it writes; `None` for a check.
     pub written: Option<LeaseRecord>,
@@ -42,7 +43,7 @@ pub struct Request {
     pub sent_at: MonoTime,
     /// How long to wait for the response.
     pub limit: Limit,
-    /// The members have just vouched, so a failure is no cause for alarm.
+    /// The members have just confirmed the lease, so a failure of this request is harmless.
     pub vouched: bool,
 }
 
@@ -57,7 +58,8 @@ pub enum Limit {
         /// After this long, all attempts are abandoned.
         total: Duration,
     },
-    /// Wait for this long. The server is kept even if it is late, since it may just be collecting its garbage.
+    /// Wait for this long. Do not switch to another etcd server after a timeout, which may be a garbage collection
+    /// pause.
     Lenient(Duration),
     /// Wait for this long.
     Fixed(Duration),
@@ -70,11 +72,11 @@ pub enum Limit {
 pub enum Reply {
     /// etcd has committed it at this revision.
     Committed(Revision),
-    /// A condition failed, and this is the record.
+    /// A condition failed. The value is the current `/record`, if it exists.
     Refused(Option<Entry>),
-    /// etcd does not know the session.
+    /// etcd does not know this agent's lease.
     LeaseGone,
-    /// Any other error, or no response, from one of so many servers. The request may have been committed.
+    /// Any other error, or no response; the request may have been committed. The value is the number of etcd servers.
     Failed(usize),
 }
 
@@ -91,17 +93,19 @@ pub enum News {
 #[derive(Clone, Debug, Default)]
 pub struct Renewer {
     renewal: Option<Renewal>,
-    /// The terms of the last step, if they were for our record.
+    /// The renewal parameters of the last step, if they were for the lease that we hold.
     terms: Option<Terms>,
-    /// A session that etcd did not know. `/leader` is not written again before there is a new one.
+    /// An etcd lease that etcd did not know. `/leader` is not written again before there is a new one.
     dead_session: LeaseId,
     /// The last attempt was refused although the record is ours, so the next one does not write `/leader`.
     leader_moved: bool,
     /// How many attempts in a row had no response.
     silent: usize,
-    /// All members have vouched, and since then etcd has not responded to a check. They would agree to failsafe mode.
+    /// All members have confirmed the lease, and since then etcd has not responded to a check. They would agree to
+    /// failsafe mode.
     backed: bool,
-    /// The members were asked in this round, and whether they have vouched. A check follows.
+    /// Whether the members have confirmed the lease in this round; `None` if they were not asked. A check in etcd
+    /// follows.
     asked: Option<bool>,
     /// A write has failed, so a check comes before the next attempt. A full etcd refuses writes, but not checks.
     write_failed: bool,
@@ -149,7 +153,8 @@ impl Renewer {
                 .sight()
                 .filter(|_| asked.is_none() && self.silent == 0);
             if let Some(sight) = sight.filter(|s| renewal.may_ask_members(terms, now, s)) {
-                // The check that follows a refusal must end before half of the lease, when the members begin to doubt.
+                // If a member refuses, the check in etcd must end within half of the lease, or members suspect the
+                // leader.
                 return Step::Ask(sight, attempt_limit(terms.length) / 4);
             }
             self.has_etcd = asked == Some(true) || (self.silent == 0 && !self.backed);
@@ -243,7 +248,7 @@ impl Renewer {
 fn limit(terms: &Terms, vouched: bool, backed: bool, lease_runs: bool) -> Limit {
     let usual = attempt_limit(terms.length);
     match (vouched, backed) {
-        // The check may take until the next round: the members would all ask an etcd that is slow already.
+        // Wait until the next round. After a timeout, all members would query an etcd that is already slow.
         (true, false) => Limit::Lenient(terms.every.max(usual)),
         (true, true) => Limit::Fixed(terms.every.max(usual)),
         (false, true) => Limit::Patient(terms.length / 2),

@@ -9,7 +9,7 @@ struct Leader {
 }
 
 impl Leader {
-    /// A leader that has written a quiet record at second 2, with revision 11.
+    /// A leader with `quiet_lease` that has written `/record` at second 2, with revision 11.
     fn quiet() -> Self {
         let held = HeldRecord {
             epoch: Epoch(3),
@@ -39,7 +39,7 @@ impl Leader {
         self.renewer.step(&facts, LeaseId(0))
     }
 
-    /// What the request of this second writes, and the deadline that the reply earns.
+    /// Runs one request at second `at`. Returns the record that it writes, and the lease deadline after `reply`.
     fn exchange(&mut self, at: u64, reply: Reply) -> (Option<LeaseRecord>, Option<MonoTime>) {
         let Step::Send(request) = self.step(at) else {
             panic!("no request at second {at}")

@@ -36,7 +36,7 @@ pub enum Step {
     /// Move `/leader` to the second lease if it is on the first, within this limit. The result does not matter: the member
     /// loop moves a key that was left behind. The old lease expires by itself, because the member key may be on it.
     Move(LeaseId, LeaseId, Duration),
-    /// Report this, and take the next step.
+    /// Report this event to the HA loop, and take the next step.
     Tell(News),
     /// Send a keepalive. Report [`Reply::Alive`] or [`Reply::Gone`].
     Beat {
@@ -44,12 +44,12 @@ pub enum Step {
         id: LeaseId,
         /// The limit for one server.
         limit: Duration,
-        /// A server with an open stream is awaited until then, if that is later.
+        /// If a keepalive stream to the server is open, wait until this time even if `limit` has passed.
         stay: Option<MonoTime>,
     },
-    /// Commit a transaction that compares the lease of `/leader` with this one, within this limit, through the server and
-    /// in the raft term of the last keepalive: a deposed leader of etcd responds to keepalives without extending the lease
-    /// (etcd issue 15247). Report [`Reply::Proof`].
+    /// Verify with a transaction, within this timeout, that `/leader` is on this lease. Use the server and Raft term of
+    /// the last keepalive: a deposed leader of etcd responds to keepalives without extending the lease (etcd issue
+    /// 15247). Report [`Reply::Proof`].
     Prove(LeaseId, Duration),
 }
 
@@ -71,12 +71,12 @@ pub enum Reply {
 /// What the member loop has to know.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum News {
-    /// The session was granted or kept alive. Transactions use it from now on.
+    /// The etcd lease was granted or kept alive. Transactions use it from now on.
     Session(Session),
-    /// The session was kept alive, and `/leader` is on it. The guardian first gets this deadline, if the goal is still
-    /// to lead by that key.
+    /// The etcd lease was renewed, and `/leader` is attached to it. If that key is still our lock, this deadline goes
+    /// to the guardian first.
     Leading(Session, MonoTime),
-    /// This session must not be used any more.
+    /// This etcd lease must not be used any more.
     Lost(LeaseId),
     /// This member should hold `/leader`, but the key is not on this lease.
     NotOurs(LeaseId),
@@ -103,9 +103,9 @@ pub struct Sessions {
     asked: Duration,
     /// The length and the time of the request in flight, if that is for a new lease.
     granting: Option<(Duration, MonoTime)>,
-    /// The record is the lock, so no right to lead depends on the session.
+    /// `/record` is the leader lock, so leadership does not depend on the etcd lease.
     by_record: bool,
-    /// The goal is to lead by `/leader`.
+    /// This member should hold `/leader` as the leader lock, as in Patroni.
     leads: bool,
     /// The member loop may believe that `/leader` is on this lease.
     led: bool,
@@ -169,7 +169,7 @@ impl Sessions {
             return Step::Wait(RETRY_PAUSE);
         }
         let (limit, stay) = match self.by_record {
-            // There is time, and thousands of members that all try other servers would finish off a slow etcd.
+            // This keepalive is not urgent, and thousands of members switching servers would overload a slow etcd.
             true => (
                 attempt_limit(length).max(length / 10).max(slow),
                 Some(session.sent_at + length * 3 / 4),
@@ -234,11 +234,11 @@ impl Sessions {
             return (Some(news), Pause::For(beat_every(&session)));
         }
         if !self.leads {
-            // The leadership was lost meanwhile. With a new lease the loop cannot conclude otherwise from an old snapshot.
+            // We no longer lead. Replace the lease, so that an old snapshot cannot show `/leader` as still ours.
             return self.lose(session.id);
         }
-        // The member loop may be about to write the key. New orders may bring the next proof at once, which is why the
-        // time counts and not the number of proofs.
+        // The HA loop may be about to write `/leader`, so wait before reporting it lost. Measure time instead of
+        // counting checks, because new orders can trigger the next check at once.
         let lasts = now.since(since) >= BEAT_EVERY_MIN;
         let news = lasts.then_some(News::NotOurs(session.id));
         (news, Pause::For(BEAT_EVERY_MIN))
@@ -250,12 +250,13 @@ impl Sessions {
     }
 }
 
-/// Until when `/leader` on this session lets PostgreSQL write.
+/// Until when `/leader` on this etcd lease lets PostgreSQL write.
 fn deadline(session: &Session) -> MonoTime {
     Tenure::compatible(session, Epoch(0)).deadline
 }
 
-/// The limit for one server while `/leader` is the lock. Several servers get their turn within the lease, however slow.
+/// The timeout for one etcd server while `/leader` is the lock. It is capped, so that several can be tried within the
+/// lease.
 fn limit(session: &Session, slow: Duration) -> Duration {
     attempt_limit(session.ttl).max(slow).min(session.ttl / 6)
 }

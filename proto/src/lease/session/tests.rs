@@ -17,7 +17,7 @@ fn step(sessions: &mut Sessions, ttl: Duration, at: u64, guardian: Option<u64>) 
     sessions.step(&facts, Duration::ZERO)
 }
 
-/// Lease 1, of 120 s from second 0.
+/// A leader with etcd lease 1, granted at second 0 for 120 s.
 fn leading() -> Sessions {
     let mut sessions = Sessions::default();
     assert_eq!(step(&mut sessions, LONG, 0, None), Step::Grant(LONG));

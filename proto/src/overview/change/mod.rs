@@ -28,7 +28,7 @@ pub struct Entry {
 pub enum Step {
     /// A member has noticed that the leader is lost, or has received a switchover or failover request.
     Detected,
-    /// The old leader cannot commit any more: it has released the lock, or the standbys have cut it off.
+    /// The old leader cannot commit any more: it has released the lock, or the standbys have disconnected from it.
     Fenced,
     /// The new leader has asked for the lock.
     Elected,

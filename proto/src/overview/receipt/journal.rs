@@ -36,7 +36,7 @@ pub(super) enum Fate {
     NotCovered,
 }
 
-/// The evidence of the request for the lock that led to the promotion in this line.
+/// What the new leader knew when it took the lock for the promotion in this `/history` line.
 pub(super) fn claim<'e>(entries: &'e [Entry], line: &HistoryLine) -> Option<&'e Evidence> {
     let promotes = |entry: &&Entry| {
         (entry.evidence.as_ref()).is_some_and(|e| e.promotes_to == Some(line.timeline.next()))
@@ -72,7 +72,8 @@ pub(super) fn fate(entries: &[Entry], old: &str, line: &HistoryLine) -> Fate {
     else {
         return Fate::NotCovered;
     };
-    // While no agent ran, a person may have rewound the data. That is ruled out when it is found on the old timeline.
+    // While no agent ran, a person may have rewound the data. That is ruled out if the data is still on the old
+    // timeline.
     let mut unwatched = false;
     // These two are never reset, because a restored backup is on the old timeline, too.
     let (mut diverged, mut unmanaged) = (false, false);

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-/// What receipts are made from.
+/// The input for the reports of lost commits (receipts).
 #[derive(Clone, Copy, Debug)]
 pub struct Sources<'a> {
     /// The records of etcd.
@@ -42,7 +42,7 @@ pub enum State {
     Lost,
 }
 
-/// Why a receipt has its state.
+/// The evidence for whether commits were lost, or the reason why that is unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Basis {
@@ -85,7 +85,8 @@ pub struct Receipt {
     pub to: Option<String>,
     /// The best evidence, or what is missing.
     pub basis: Basis,
-    /// What members have discarded, the most commits first. They overlap: a standby has a part of the old leader's WAL.
+    /// The WAL that each member has discarded, most commits first. Entries overlap: a standby has part of the old
+    /// leader's WAL.
     pub tails: Vec<Tail>,
 }
 
@@ -93,7 +94,7 @@ impl Receipt {
     /// Whether commits were lost.
     pub fn state(&self) -> State {
         match self.state_of_commits() {
-            // Only the transaction manager knows whether it had decided to commit them.
+            // Only the transaction manager knows whether it had decided to commit the prepared transactions.
             State::NothingLost if self.prepared() > 0 => State::Unknown,
             state => state,
         }
@@ -150,12 +151,12 @@ impl Receipt {
 pub struct LastChange {
     /// The phases of the change; `None` if no journal has them.
     pub change: Option<Change>,
-    /// The receipt of the change; `None` until the new leader has written `/history`.
+    /// Which commits the change has lost; `None` until the new leader has written `/history`.
     pub receipt: Option<Receipt>,
 }
 
-/// The last change of leader with its receipt; `None` if there has been none. If the journals only have an earlier change
-/// than `/history`, its phases are left out.
+/// The last change of leader with its report of lost commits; `None` if there has been none. If the journals only have
+/// an earlier change than `/history`, its phases are left out.
 pub fn last(sources: &Sources<'_>) -> Option<LastChange> {
     let change = change::last_change(sources.entries.to_vec());
     let receipt = all(sources).into_iter().rfind(|r| r.timeline.is_some());
@@ -171,7 +172,7 @@ pub fn last(sources: &Sources<'_>) -> Option<LastChange> {
 }
 
 impl Receipt {
-    /// Whether this is the receipt of that change. The journals of older agents do not name the timeline.
+    /// Whether this report describes that change. The journals of older agents do not name the timeline.
     pub fn is_of(&self, change: &Change) -> bool {
         self.to.as_ref() == Some(&change.to)
             && change
@@ -180,7 +181,8 @@ impl Receipt {
     }
 }
 
-/// A receipt for each line of `/history`, oldest first. Discarded WAL that belongs to no line comes before them.
+/// A report of lost commits for each line of `/history`, oldest first. Discarded WAL that belongs to no line comes
+/// before them.
 pub fn all(sources: &Sources<'_>) -> Vec<Receipt> {
     let listed = sources
         .documents
@@ -252,7 +254,8 @@ fn of_line(
         basis,
         tails,
     };
-    // The other evidence is stronger, because it also covers clients that do not wait for a standby.
+    // Cite synchronous replication only as a last resort, because it does not cover sessions that commit
+    // asynchronously.
     if receipt.state_of_commits() != State::NothingLost && was_synchronous(sources.entries, line) {
         receipt.basis = Basis::Synchronous;
     }

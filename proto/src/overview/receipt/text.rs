@@ -1,4 +1,4 @@
-//! A receipt in words.
+//! Formats the report of which commits a change of leader has lost.
 
 use super::{Basis, Receipt, State};
 use crate::time::WallTime;

@@ -189,7 +189,7 @@ struct Member {
     /// replication state that the request asks for.
     replica: bool,
     running: bool,
-    /// `None` while the records of the cluster are not known.
+    /// The standby's role in synchronous replication; `None` while the keys in etcd are unknown.
     duty: Option<Duty>,
 }
 

@@ -1,4 +1,5 @@
-//! Counts the standbys that have cut off the leader of an epoch, and decides whether they suffice for a takeover.
+//! Counts the standbys that have disconnected from the leader and recorded that (a cut-off), and decides whether they
+//! suffice for a takeover.
 
 use super::election::{self, Verdict, is_near, preference, site_of};
 use super::tenure;
@@ -41,7 +42,7 @@ pub fn of_a_leader(view: &ClusterView, timeline: Timeline) -> bool {
         .is_none_or(|claimed| timeline <= claimed)
 }
 
-/// A standby that has recorded a cut-off.
+/// A standby that has disconnected from the leader and recorded that in etcd.
 struct Promiser {
     name: MemberName,
     end: (Timeline, Lsn),
@@ -49,7 +50,7 @@ struct Promiser {
     preference: (i64, bool),
 }
 
-/// Members of `/sync` with a cut-off for `epoch`, best first.
+/// The members of `/sync` that have recorded their disconnection from the leader of `epoch`, best candidate first.
 fn promised(view: &ClusterView, config: &ClusterConfig, epoch: Epoch) -> Vec<Promiser> {
     let leader = view.record.as_ref().map(|entry| &entry.record.owner);
     let site = leader.and_then(|leader| site_of(view, leader));
@@ -69,22 +70,24 @@ fn promised(view: &ClusterView, config: &ClusterConfig, epoch: Epoch) -> Vec<Pro
             }
         })
         .collect();
-    // Every epoch promotes to a higher timeline, so a position on a later one is of a later epoch
-    // (S4); within a timeline the primary's WAL is one line. The name only breaks ties.
+    // Each new leader has a higher timeline (S4), so compare the timeline first, then the position. The name only
+    // breaks ties.
     let rank = |p: &Promiser| (p.end, p.barred.is_none(), p.preference);
     list.sort_by(|a, b| rank(b).cmp(&rank(a)).then_with(|| a.name.cmp(&b.name)));
     list
 }
 
-/// `|S| - k + 1`: one more than `quorum` in the key, where `quorum = |S| - k`.
+/// How many synchronous standbys must disconnect from the leader so that it cannot commit: `quorum` of `/sync` plus
+/// one. That is `|S| - k + 1` if commits wait for `k` of the standbys `S`.
 pub fn needed(view: &ClusterView) -> usize {
     usize::try_from(view.sync.quorum)
         .unwrap_or(usize::MAX)
         .saturating_add(1)
 }
 
-/// The members whose cut-offs a takeover of `epoch` counts, the winner first. Members that may not lead are skipped,
-/// and so are `skip` others, as long as enough remain: the most advanced member of any sufficient set is a safe choice.
+/// The disconnected standbys on which a takeover from the leader of `epoch` relies, the winner first. Members that may
+/// not lead are skipped, and so are `skip` others, as long as enough remain: the most advanced member of any sufficient
+/// set is a safe choice.
 ///
 /// # Errors
 /// The number of cut-offs, if there are too few.
@@ -105,15 +108,16 @@ pub fn takeover_set(
     Ok(counted.into_iter().map(|promiser| promiser.name).collect())
 }
 
-/// S18: only a member that has streamed in this epoch, on the leader's branch, has a vote.
+/// S18: a standby counts in a quorum failover only if it has streamed from the current leader, on that leader's
+/// timeline.
 pub fn may_vote(view: &ClusterView, me: &MemberName, wal_epoch: Epoch) -> bool {
     view.record.as_ref().is_some_and(|entry| {
         view.sync.lists(me) && wal_epoch == entry.record.epoch && entry.record.members.contains(me)
     })
 }
 
-/// For how long a leader with a lease of `lease_ms` may be silent before its standbys cut it off. One that has asked for a
-/// longer lease gets up to twice the patience.
+/// How long a leader with a lease of `lease_ms` may be unresponsive before its standbys disconnect from it. A lease
+/// that is longer than configured adds the difference, up to `patience`.
 pub fn silence_limit(lease_ms: u64, config: &ClusterConfig) -> std::time::Duration {
     let native = &config.native;
     let longer = lease_ms

@@ -17,7 +17,7 @@ pub struct Handover<'a> {
     pub me: &'a MemberName,
     /// The current view of etcd.
     pub view: &'a ClusterView,
-    /// What the peers said.
+    /// The status responses of the other members.
     pub answers: &'a BTreeMap<MemberName, PeerAnswer>,
     /// The dynamic configuration.
     pub config: &'a ClusterConfig,
@@ -25,11 +25,10 @@ pub struct Handover<'a> {
     pub candidate: Option<&'a MemberName>,
     /// A member that must not be the successor.
     pub excluded: Option<&'a MemberName>,
-    /// A failover that somebody asked for without naming the leader: any member will do, also one
-    /// that is not in `/sync`.
+    /// Whether the successor may be outside `/sync`, as in a manual failover that does not name the leader.
     pub any_member: bool,
-    /// A successor must have this position, the end of the shutdown checkpoint. Without it, it must
-    /// not be lagging.
+    /// The end of the shutdown checkpoint, which a successor must have received. With `None`, only the lag limit
+    /// applies.
     pub at_least: Option<Lsn>,
     /// The leader's WAL position when the request arrived. Its published position may be `loop_wait` old.
     pub written: Lsn,

@@ -36,21 +36,20 @@ pub struct Race<'a> {
     pub timeline: Option<Timeline>,
     /// The cluster now, without a request that is not [due](due_request).
     pub view: &'a ClusterView,
-    /// Who held the lock last, and members at that time: they are asked although their keys may have
-    /// expired since.
+    /// The last leader and the members at that time. They are queried even if their keys have expired since.
     pub last: &'a LastLocked,
-    /// What the peers said. The caller drops answers that are too old.
+    /// The status responses of the other members. The caller drops those that are too old.
     pub answers: &'a BTreeMap<MemberName, PeerAnswer>,
     /// The dynamic configuration.
     pub config: &'a ClusterConfig,
 }
 
-/// Which comparison is asked for.
+/// Whether an election is automatic or was requested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Ballot {
     /// Nobody asked for a change of leader.
     Automatic,
-    /// A request is in `/failover`: lag does not count, and its `leader` is not compared with.
+    /// `/failover` holds a request. The lag limit is ignored, and so is the position of the leader that it names.
     Requested,
 }
 
@@ -59,7 +58,8 @@ pub fn sync_active(view: &ClusterView, config: &ClusterConfig) -> bool {
     config.is_synchronous() && view.sync.is_active()
 }
 
-/// The request in `/failover`, if it counts in an election: one that is scheduled does so only at its time, and not in pause.
+/// The request in `/failover`, if it applies to an election now. A scheduled request applies only at its time, and
+/// never during a pause.
 pub fn due_request<'v>(
     view: &'v ClusterView,
     config: &ClusterConfig,
@@ -76,21 +76,19 @@ pub fn due_request<'v>(
     view.failover.as_ref().filter(due)
 }
 
-/// A scheduled switchover that is later than this is not carried out any more.
+/// The maximum delay after its scheduled time at which a switchover is still carried out.
 pub fn lateness_max(config: &ClusterConfig) -> Duration {
     config.timing.loop_wait() * 3 / 2
 }
 
-/// Whether a takeover needs votes. A key with a quorum in it needs them in mode `on` too: it was
-/// written by a primary that acknowledged after any of several standbys, and stays true until the
-/// next primary has rewritten it.
+/// Whether a candidate needs a quorum of voters to confirm that they are not ahead of it. This also applies in mode
+/// `on` while `/sync` still has a quorum, because the primary that wrote the key did not wait for every listed standby.
 fn needs_votes(view: &ClusterView, config: &ClusterConfig) -> bool {
     sync_active(view, config)
         && (config.synchronous_mode == SyncMode::Quorum || view.sync.quorum > 0)
 }
 
-/// Votes that `me` has before any peer is asked: it counts itself as one of the `quorum + 1` if it is
-/// named in `/sync`, and must find one more if it is not.
+/// The initial vote count of `me`: 0 if `/sync` names it, otherwise -1, because it then needs one more vote.
 pub fn initial_votes(view: &ClusterView, me: &MemberName) -> i64 {
     if view.sync.involves(me) { 0 } else { -1 }
 }
@@ -162,7 +160,7 @@ impl Race<'_> {
             .or_else(|| self.last.members.get(name).cloned())
     }
 
-    /// Whether the peer announces that it applies the rule on timelines, as we do.
+    /// Whether the peer compares timelines before WAL positions in an election, as garden-agent does.
     fn orders_by_timeline(&self, peer: &MemberName) -> bool {
         self.view
             .member(peer)
@@ -285,7 +283,7 @@ pub fn stand_on_request(race: &Race<'_>, request: &FailoverRecord) -> Verdict {
     compare(race, Ballot::Requested)
 }
 
-/// The comparison with all others.
+/// Compares this member's WAL position with those of the other members, and decides whether it may take the lock.
 pub fn compare(race: &Race<'_>, ballot: Ballot) -> Verdict {
     let Race {
         me, view, config, ..
@@ -347,7 +345,7 @@ pub fn compare(race: &Race<'_>, ballot: Ballot) -> Verdict {
     let keeper = !ahead && keeps_what_was_acknowledged(race);
     let enough = !voting || votes >= i64::from(view.sync.quorum) || keeper;
     match replays {
-        // Where commits are synchronous, what was acknowledged is known to be here.
+        // Wait for a peer that replays WAL, unless synchronous mode shows that we have every acknowledged commit.
         Some(peer) if !(enough && active) => Verdict::PeerReplays { peer, enough },
         _ if enough => nearer.unwrap_or(Verdict::Best),
         _ => Verdict::NotEnoughVotes {
@@ -380,8 +378,9 @@ fn keeps_what_was_acknowledged(race: &Race<'_>) -> bool {
     was_leader && !superseded || promoted_last
 }
 
-/// Compares different timelines. One that is not recorded in etcd comes from a manual promotion. No guarantee covers
-/// its commits, and it lacks those acknowledged since, so a leader's timeline outranks it whatever the numbers (S3).
+/// Decides between members on different timelines. A timeline that etcd does not record comes from a manual promotion:
+/// no guarantee covers its commits, and it lacks those acknowledged since. So a leader's timeline wins even with a
+/// lower number (S3).
 fn newer_timeline(
     race: &Race<'_>,
     peer: &MemberName,

@@ -89,7 +89,7 @@ pub enum Verdict {
     },
     /// Too few voters confirmed that they are not ahead.
     NotEnoughVotes {
-        /// Votes, its own not counted; −1 for a member that is no voter itself.
+        /// The votes from other members, minus one if this member is not a voter itself.
         have: i64,
         /// `quorum` of `/sync`.
         need: u32,

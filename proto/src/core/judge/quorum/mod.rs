@@ -26,8 +26,8 @@ use crate::ids::MemberName;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// How long a new primary waits for the first of its standbys to come back before it goes on without
-/// them. It may have replaced the only other member, so it does not wait for `ttl`.
+/// How long a new primary waits for the first of its standbys to reconnect before it commits without them. It may have
+/// replaced the only other member, so it does not wait for `ttl`.
 pub const RECONNECT_TIME: Duration = Duration::from_millis(2_500);
 
 /// Everything that the next change depends on. The primary itself is in none of the sets.
@@ -39,12 +39,12 @@ pub struct QuorumState {
     pub quorum: u32,
     /// `S`: the names that PostgreSQL waits for.
     pub names: Names,
-    /// `n`: how many of them.
+    /// `n`: how many of these standbys must acknowledge a commit.
     pub count: u32,
     /// `A`: standbys that stream and may be synchronous.
     pub active: Names,
-    /// `c`: how many of `S` and `A` have proved that they hold what was acknowledged before the names
-    /// last changed.
+    /// `c`: how many standbys in both `S` and `A` are known to have every commit from before the last change of
+    /// `synchronous_standby_names`.
     pub confirmed: u32,
     /// `w`: how many acknowledgements are wanted; at least one.
     pub wanted: u32,
@@ -70,18 +70,17 @@ pub enum Change {
 }
 
 impl QuorumState {
-    /// Whether every `n` of `S` overlap with every `q + 1` of `V`, and one of the sets contains the other, as all
-    /// sequences keep it. True without voters.
+    /// Whether any standbys that can acknowledge a commit (`n` of `S`) overlap with any election quorum (`q + 1` of
+    /// `V`), and one of `S` and `V` contains the other. True without voters.
     pub fn is_sound(&self) -> bool {
         let nested = self.names.is_subset(&self.voters) || self.voters.is_subset(&self.names);
         let everybody = size(&(&self.voters | &self.names));
         self.voters.is_empty() || (nested && everybody <= self.quorum.saturating_add(self.count))
     }
 
-    /// A key with these voters, and the lowest quorum that is safe with them while PostgreSQL waits
-    /// for `count` of the names.
+    /// A write of `/sync` with these voters and the lowest quorum that is safe while commits wait for `count` standbys.
     fn key(&self, voters: Names, count: u32) -> Change {
-        // Every commit that the key covers is on this many of the voters that stay.
+        // Every commit that `/sync` guarantees is on at least this many of the remaining voters.
         let removed = size(&(&self.voters - &voters));
         let promised = size(&self.voters)
             .saturating_sub(self.quorum)
@@ -91,7 +90,7 @@ impl QuorumState {
         } else {
             self.confirmed
         };
-        // Names that are no voters can acknowledge, too, but have no vote.
+        // A synchronous standby that `/sync` does not list can acknowledge commits, but has no vote.
         let acknowledged = count.saturating_sub(size(&(&self.names - &voters)));
         let quorum = size(&voters).saturating_sub(acknowledged.min(held));
         Change::Key { quorum, voters }
@@ -116,14 +115,14 @@ impl QuorumState {
         }
     }
 
-    /// `n` for these names: no fewer than now, more where more are wanted and possible.
+    /// How many of these standbys a commit should wait for: the larger of the current and wanted counts, at most all.
     fn count_for(&self, names: &Names) -> u32 {
         self.count.max(self.wanted).min(size(names))
     }
 }
 
-/// The next change; `None` when there is nothing to change, or nothing before more standbys are
-/// confirmed. The leader in the key is the primary itself.
+/// The next change of `/sync` or `synchronous_standby_names`; `None` if none is needed, or more standbys must catch up
+/// first. `/sync` must already name this primary as the leader.
 pub fn next_change(state: &QuorumState) -> Option<Change> {
     let mut now = state.clone();
     now.count = now.count.min(size(&now.names));
@@ -144,7 +143,7 @@ pub fn next_change(state: &QuorumState) -> Option<Change> {
         .or_else(|| now.recount())
 }
 
-/// `S` is a subset of `V`: a removal or an addition was begun.
+/// Continues an unfinished change in which `/sync` lists more standbys than `synchronous_standby_names`.
 fn fewer_names_than_voters(now: &QuorumState) -> Option<Change> {
     let abandoned = &(&now.voters - &now.names) - &now.active;
     if !abandoned.is_empty() {
@@ -156,7 +155,8 @@ fn fewer_names_than_voters(now: &QuorumState) -> Option<Change> {
     })
 }
 
-/// `V` is a subset of `S`: a change was begun in the opposite order, or the first standbys were just configured.
+/// Continues an unfinished change in which `synchronous_standby_names` lists more standbys than `/sync`, as after the
+/// first standbys were configured.
 fn more_names_than_voters(now: &QuorumState) -> Option<Change> {
     if now.voters.is_empty() {
         // Without voters the key guarantees nothing, so the names may change freely. The key is filled only after a
@@ -204,8 +204,8 @@ impl QuorumState {
         Some(self.key(self.voters.clone(), self.count))
     }
 
-    /// Standbys that are gone leave `S` first while the quorum lasts, since an election can do without
-    /// that many; then they leave `V` first, since commits wait for them.
+    /// Removes lost standbys. Up to `quorum` of them leave `synchronous_standby_names` first, because an election can
+    /// do without that many. Any others leave `/sync` first, because commits wait for them.
     fn remove_gone(&self) -> Option<Change> {
         let gone = &self.names - &self.active;
         if gone.is_empty() {
@@ -290,7 +290,7 @@ pub fn step_quorum(input: &SyncInput<'_>, memory: &mut SyncMemory) -> SyncStep {
         return take_key(view, me, &in_force);
     }
     if in_force.blocked && !view.sync.standbys.is_empty() {
-        // Nothing was acknowledged under the placeholder, so the key is as true as before.
+        // The placeholder standby name has blocked all commits, so `/sync` is still correct.
         let voters = key_names(view);
         let count = size(&voters).saturating_sub(view.sync.quorum).max(1);
         return SyncStep::SetNames(render(&voters, count, Form::Any));
@@ -358,7 +358,7 @@ fn take_key(view: &ClusterView, me: &MemberName, in_force: &InForce) -> SyncStep
     write_key(voters, view.sync.quorum)
 }
 
-/// The leader and the voters of the key, without `me`.
+/// The leader and the voters of `/sync`, without `me`.
 fn electors(view: &ClusterView, me: &MemberName) -> Names {
     let mut names = key_names(view);
     names.extend(view.sync.leader.as_ref().map(|l| spelled(view, l.as_str())));

@@ -22,7 +22,7 @@ pub enum Remedy {
     Stream,
     /// The leader must be asked for its timelines first.
     Ask,
-    /// Divergence cannot be determined yet: a server that is down is started without a source, to find out.
+    /// Divergence cannot be determined yet: a server that is down is started without an upstream, to find out.
     Undecided,
     /// `pg_rewind`.
     Rewind {
@@ -47,7 +47,7 @@ pub enum Remedy {
 pub struct RejoinFacts<'a> {
     /// The current time.
     pub now: MonoTime,
-    /// What the owner of the data directory allows, and whether `pg_rewind` may be used.
+    /// The settings, which say whether the data directory may be rewound or removed.
     pub settings: &'a Settings,
     /// The local server.
     pub local: &'a LocalPostgres,
@@ -55,7 +55,7 @@ pub struct RejoinFacts<'a> {
     pub lineage: Option<&'a Lineage>,
 }
 
-/// The remedy. What was found out stays in `rejoin`, so that a comparison is made once.
+/// Chooses how this member rejoins the leader. The result of the timeline comparison is cached in `rejoin`.
 pub fn remedy(facts: &RejoinFacts<'_>, rejoin: &mut Rejoin) -> Remedy {
     let RejoinFacts {
         settings, local, ..

@@ -31,7 +31,7 @@ fn settings() -> Settings {
     }
 }
 
-/// Shut down on timeline 1 at 0/60; for the leader it ended at 0/50.
+/// A server that was shut down at 0/60 on timeline 1, which the leader left at 0/50.
 fn diverged(rewindable: bool) -> (LocalPostgres, Lineage) {
     let local = LocalPostgres {
         data_dir: DataDir::Initialised,
@@ -162,7 +162,7 @@ fn the_reason_names_the_setting() {
     assert_eq!(at(&s), format!("{setting} on"));
 }
 
-/// A comparison is made once, and a failure is not forgotten before its time.
+/// Timelines are compared only once, and a failed rewind is remembered until its retry is due.
 #[test]
 fn comparisons_and_failed_rewinds_are_remembered() {
     let s = settings();

@@ -208,9 +208,9 @@ fn member_slots(input: &SlotInput<'_>, wanted: &mut WantedSlots) {
     }
 }
 
-/// How far a member's slot may move: what the leader publishes for it. The leader has no active slot for a member that
-/// streams from another one, so there the position in the member's key is used, as it does under leaders that publish
-/// too little (Patroni before 4.0).
+/// The position to which a member's slot may be advanced: normally the one that the leader publishes. The position in
+/// the member's key is used for a cascading standby, which has no active slot on the leader, and under a leader that
+/// does not publish it (Patroni before 4.0).
 fn member_target(
     view: &ClusterView,
     slot: &str,
@@ -262,7 +262,7 @@ fn permanent_slots(input: &SlotInput<'_>, own: &str, wanted: &mut WantedSlots) {
                 (SlotKind::Physical, usage)
             }
             PermanentSlot::Logical { database, plugin } => {
-                // The slot of a member comes first: see `names::clashes`.
+                // If the names collide, a member's slot takes precedence over a permanent slot: see `names::clashes`.
                 if wanted.slots.contains_key(name) || !can_decode {
                     continue;
                 }

@@ -69,8 +69,8 @@ fn may_go(input: &SlotInput<'_>, row: &SlotRow) -> bool {
         || (input.config.use_slots && blocks_synchronisation(input, row))
 }
 
-/// A failover slot of the time when this member was the primary: the server refuses to synchronise
-/// the leader's slot of the same name over it.
+/// Whether this is a failover slot left from this member's time as the primary. It keeps PostgreSQL from synchronizing
+/// the leader's slot of the same name.
 fn blocks_synchronisation(input: &SlotInput<'_>, row: &SlotRow) -> bool {
     let other_leads = input.view.leader_name().is_some_and(|l| l != input.me);
     row.failover && !row.synced && input.sample.in_recovery && other_leads
@@ -87,7 +87,7 @@ fn matches(row: &SlotRow, kind: &SlotKind) -> bool {
     }
 }
 
-/// Looks after a slot that exists and should; returns whether it must be dropped first.
+/// Plans the maintenance of a wanted slot that exists. Returns whether it must be dropped and recreated.
 fn keep(input: &SlotInput<'_>, row: &SlotRow, want: &WantedSlot, plan: &mut SlotPlan) -> bool {
     if let SlotKind::Logical { database, .. } = &want.kind {
         // On the primary an invalidated slot is left to its consumer. A standby drops it and copies it again.
@@ -135,12 +135,12 @@ fn create(input: &SlotInput<'_>, name: &str, want: &WantedSlot, plan: &mut SlotP
             plan.create_logical
                 .push((name.to_owned(), database.clone(), plugin.clone()));
         }
-        // A standby copies them from the leader: [`to_copy`].
+        // A standby copies logical slots from the leader instead of creating them: see [`to_copy`].
         SlotKind::Logical { .. } => {}
     }
 }
 
-/// The logical slots that this standby lacks and can have from the leader, which publishes what it has.
+/// The logical slots that this standby lacks and the leader lists in `/status`.
 pub fn to_copy(input: &SlotInput<'_>) -> Vec<String> {
     let other_leads = input.view.leader_name().is_some_and(|l| l != input.me);
     if !input.config.use_slots || !input.sample.in_recovery || !other_leads {

@@ -38,7 +38,7 @@ impl SlotMemory {
                 .map(|n| (n.clone(), now))
                 .collect();
         }
-        // An operator has given up the slots that are missing in the key.
+        // Forget the slots that an operator has removed from `retain_slots` in `/status`.
         let published = &view.status.retain_slots;
         self.seen.retain(|name, _| published.contains(name));
         for (name, entry) in &view.members {

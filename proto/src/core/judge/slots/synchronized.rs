@@ -23,7 +23,7 @@ pub fn synchronized_standby_slots(
         // The slot of a cascading member is never active on the leader.
         let cascades = cascade::source(view, name, &tags)
             .is_some_and(|source| source != *me && view.members.contains_key(&source));
-        // The key of a lost primary outlives the failover.
+        // A failed primary's member key remains after the failover, and must not count as a standby.
         let standby = member.is_running() && !member.is_primary();
         standby && !cascades && !tags.nofailover() && !tags.nostream()
     };

@@ -1,5 +1,5 @@
-//! Slots that are neither declared nor ignored (S15). A consumer may disconnect at any time, so being unused at one moment
-//! says nothing about a slot.
+//! Replication slots that are in neither `slots` nor `ignore_slots` (S15). A consumer may disconnect at any time, so a
+//! slot that is unused at one moment may still be needed.
 
 use super::{Owner, SlotInput, owner};
 use crate::core::seen::{SlotHistory, SlotRow, SlotUse};
@@ -36,7 +36,7 @@ impl SlotHistory {
                         ..SlotUse::default()
                     };
                 }
-                // Its member has expired, or the operator has removed it from `slots`.
+                // The slot's member key has expired, or the operator has removed the slot from `slots`.
                 Owner::Unknown if state.managed && !row.active => {
                     review.drop.push(row.name.clone());
                 }
@@ -47,7 +47,7 @@ impl SlotHistory {
         review
     }
 
-    /// The slots cannot be watched now. A consumer may use them meanwhile, or be unable to, so that time does not count.
+    /// Resets the idle timers while the slots cannot be monitored. A consumer may use them meanwhile, or be unable to.
     pub fn interrupt(&mut self) {
         for state in self.0.values_mut() {
             state.unused = None;
@@ -94,8 +94,8 @@ fn watch(
     }
 }
 
-/// How long the slot may stay unused; `None`: for ever. The changes behind a logical slot of the leader cannot be had
-/// again. On a standby such a slot is usually left from its time as the leader, and nobody will return for it.
+/// How long the slot may stay unused before it is dropped; `None` means forever. Dropping a logical slot on the leader
+/// would lose its changes. On a standby, such a slot is usually an abandoned one from its time as the leader.
 fn grace(input: &SlotInput<'_>, row: &SlotRow) -> Option<Duration> {
     let follows = input.view.leader.is_some() && !input.leads();
     (follows || !row.logical).then(|| input.config.member_slots_ttl.max(SHORTEST_GRACE))

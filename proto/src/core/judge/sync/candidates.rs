@@ -14,9 +14,9 @@ use std::cmp::Reverse;
 pub struct Candidate {
     /// Its name as its member key spells it.
     pub name: String,
-    /// What counts as acknowledged under the present `synchronous_commit`.
+    /// The WAL position that the standby has acknowledged, at the current level of `synchronous_commit`.
     pub lsn: Lsn,
-    /// What it has flushed, on which every proof rests.
+    /// The WAL position that the standby has flushed, which shows whether it has caught up.
     pub flush_lsn: Lsn,
     /// `sync`, `quorum`, `potential` or `async`, as PostgreSQL shows it.
     pub sync_state: String,
@@ -28,9 +28,9 @@ pub struct Candidate {
 
 /// All standbys that may be synchronous and are within `maximum_lag_on_syncnode`, best first.
 ///
-/// Unlike Patroni, a standby that is already in `/sync` comes before one with equal priority and
-/// state that is a few bytes further: positions of healthy standbys overtake each other all the time,
-/// and each exchange would leave the key short for a moment.
+/// Unlike Patroni, a standby that is already in `/sync` comes before one with equal priority and state that is a few
+/// bytes further: positions of healthy standbys overtake each other all the time, and each swap would briefly leave
+/// `/sync` with too few standbys.
 pub fn candidates(
     view: &ClusterView,
     me: &MemberName,
@@ -94,8 +94,8 @@ fn cascades(
     connected && view.member(&source).is_some_and(may_be_synchronous)
 }
 
-/// The streaming WAL sender of a standby. After a reconnect there can be two of one name until the
-/// old one has timed out; the one that counts for PostgreSQL and is further is taken.
+/// The streaming WAL sender of a standby. After a reconnect there can be two of one name until the old one has timed
+/// out; the one that is synchronous and further ahead is preferred.
 pub(crate) fn sender_of<'s>(sample: &'s SqlSample, name: &str) -> Option<&'s WalSender> {
     sample
         .wal_senders

@@ -10,8 +10,8 @@ use crate::wal::Lsn;
 use std::time::Duration;
 
 impl SyncMemory {
-    /// Notes what PostgreSQL shows. When the names have changed, everything that is flushed so far is
-    /// what a standby must reach before it counts.
+    /// Notes the current `synchronous_standby_names`. After a change, a standby counts as synchronous only once it has
+    /// reached the position that the primary has flushed by now.
     fn look(&mut self, input: &SyncInput<'_>) {
         let shown = &input.sample.synchronous_standby_names;
         if self.names.as_ref() != Some(shown) {
@@ -33,7 +33,7 @@ impl SyncMemory {
         }
     }
 
-    /// Notes that the key of another leader was found and taken over.
+    /// Notes that we have replaced another member as the leader in `/sync`.
     pub(crate) fn took_key(&mut self, now: MonoTime) {
         self.key_taken_at = Some(now);
     }
@@ -47,8 +47,8 @@ impl SyncMemory {
         now.since(self.set_at) >= SETTLE_TIME
     }
 
-    /// Whether this WAL sender has reloaded the names: it has sent WAL written after the change, or there is no such
-    /// WAL and `SETTLE_TIME` has passed.
+    /// Whether this WAL sender has reloaded `synchronous_standby_names`: it has sent WAL written after the change, or
+    /// there is no such WAL and `SETTLE_TIME` has passed.
     fn passed(&self, flush: Lsn, now: MonoTime) -> bool {
         flush > self.names_set_lsn || (flush == self.names_set_lsn && self.settled(now))
     }
@@ -68,8 +68,8 @@ impl SyncMemory {
         counted && waited_for && former_passed && self.passed(candidate.flush_lsn, input.now)
     }
 
-    /// A reason to do nothing now: work is under way, or PostgreSQL and what was written differ, so
-    /// that it is not known for whom commits wait.
+    /// The step to take while it is unknown for which standbys commits wait: a write is in progress, or PostgreSQL does
+    /// not show the `synchronous_standby_names` that were written.
     pub(crate) fn unclear(&mut self, input: &SyncInput<'_>) -> Option<SyncStep> {
         self.look(input);
         if input.in_flight.contains(&Task::Sync) || input.in_flight.contains(&Task::Configure) {
@@ -95,7 +95,7 @@ pub(crate) struct InForce {
     pub form: Form,
     pub count: u32,
     pub names: Names,
-    /// Only the placeholder is named: nothing is acknowledged at all.
+    /// The list has only the placeholder, a standby that cannot exist, so all commits block.
     pub blocked: bool,
     /// The list contains `*`. `/sync` cannot express that, so it is treated like an empty list.
     pub anybody: bool,

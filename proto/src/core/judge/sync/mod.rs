@@ -33,8 +33,7 @@ pub(crate) type Names = BTreeSet<String>;
 /// next time it turns to its standby, so milliseconds are normal.
 pub const SETTLE_TIME: Duration = Duration::from_secs(2);
 
-/// How long PostgreSQL may go on showing other names than were written last before they are written
-/// again.
+/// How long PostgreSQL may show an outdated `synchronous_standby_names` before the setting is written again.
 pub const REWRITE_AFTER: Duration = Duration::from_secs(3);
 
 /// `synchronous_standby_names` for a standby, where it takes effect at a promotion. In synchronous mode it is never
@@ -48,7 +47,7 @@ pub fn standby_names(config: &ClusterConfig) -> String {
     }
 }
 
-/// Whether this is a primary that acknowledges commits without a standby, although the owner has asked for one.
+/// Whether this is a primary that acknowledges commits without a standby, although the configuration asks for one.
 pub fn commits_alone(config: &ClusterConfig, sample: &SqlSample) -> bool {
     config.is_synchronous()
         && config.synchronous_node_count > 0
@@ -67,7 +66,7 @@ pub struct SyncInput<'a> {
     pub view: &'a ClusterView,
     /// The latest sample of the local PostgreSQL.
     pub sample: &'a SqlSample,
-    /// The names that were written last, [`crate::core::seen::AppliedConf::sync_names`].
+    /// The `synchronous_standby_names` that were written last, [`crate::core::seen::AppliedConf::sync_names`].
     pub written: &'a str,
     /// The running tasks.
     pub in_flight: &'a BTreeSet<Task>,
@@ -83,7 +82,7 @@ pub enum SyncStep {
     /// Write `/sync` with ourselves as its leader, by compare-and-set on the revision that was looked
     /// at, and only while we hold the lock.
     WriteKey {
-        /// The new names.
+        /// The standbys to list in `/sync`.
         standbys: Vec<String>,
         /// The new quorum.
         quorum: u32,
@@ -105,9 +104,9 @@ pub enum SyncWait {
     Busy,
     /// PostgreSQL does not report the new `synchronous_standby_names` yet.
     NamesNotShown,
-    /// These standbys have not proved yet that commits wait for them.
+    /// These standbys are not yet known to be synchronous and caught up.
     Proof(Vec<String>),
-    /// Strict mode, and no standby can be counted on: commits wait for those in the key, or for ever.
+    /// Strict mode without a usable standby: commits wait for the standbys in `/sync`, or indefinitely.
     NoStandby,
     /// No standby streams, and commits wait for these, which are not known to be down.
     Return(Vec<MemberName>),
@@ -174,7 +173,7 @@ pub fn step_on(input: &SyncInput<'_>, memory: &mut SyncMemory) -> SyncStep {
         return write_key(Names::new(), 0);
     }
 
-    // A standby that is to be replaced but still works stays until its successor has proved itself.
+    // A standby that is to be replaced but still works stays until its successor has caught up.
     let kept: Names = key
         .iter()
         .filter(|name| in_force.waits_for(name) && able.iter().any(|c| c.name == **name))

@@ -31,7 +31,7 @@ impl SyncMemory {
                 .get(&c.name)
                 .map_or(Duration::ZERO, |p| p.stalled)
         };
-        // A member that may not lead is no substitute for one that may.
+        // A `nofailover` standby must not replace a synchronous standby that can be promoted.
         let keep_up = able
             .iter()
             .filter(|c| stalled(c) < patience / 2 && !c.nofailover);
@@ -82,13 +82,12 @@ impl SyncMemory {
             answer.is_some_and(|answer| answer.host == Host::Refuses)
         };
         let members = input.view.members.iter().filter(|(name, entry)| {
-            // While one standby replaces another, only PostgreSQL names it.
+            // During a swap, a standby may be in `synchronous_standby_names` but not in `/sync`.
             (input.view.sync.lists(name) || in_force.names.contains(name.as_str()))
                 && (self.key_taken_at.is_none() || self.served.contains_key(name.as_str()))
                 && may_be_synchronous(&entry.record)
                 && !Tags(entry.record.tags.clone()).nostream()
-                // A standby that streams and is not a candidate has stalled for `ttl` already, or is left out by a
-                // setting of the owner.
+                // Do not wait for a standby that streams: it has stalled for `ttl`, or a setting excludes it.
                 && !has_reported(input.sample, name.as_str())
                 && !is_dead(name)
         });

@@ -391,7 +391,7 @@ fn resume(config: &Value, all: &[&str; 3], before: u8, after: u8, cut: usize) {
     set(&mut w, after);
     w.memory = SyncMemory::default();
     if after == 0 {
-        // A standby that only PostgreSQL names is waited for, too.
+        // The primary also waits for a standby that is in `synchronous_standby_names` but not in `/sync`.
         w.step();
         w.pass(w.config.timing.ttl());
     }

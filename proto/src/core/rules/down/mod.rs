@@ -135,7 +135,7 @@ fn leader_down(cx: &mut Context, tenure: Tenure) -> Reason {
     if let Some(reason) = handover::after_stop_or_crash(cx) {
         return reason;
     }
-    // A restore of etcd may give the lock back to a member that was just rewound, and cannot start without a source.
+    // A restore of etcd may give the lock back to a member that was just rewound, and cannot start without an upstream.
     let needs_source = cx.memory.rejoin.state == RewindState::Done
         && cx.settings.cluster.standby_cluster.is_none();
     if cx.memory.starts.failed >= STARTS_BEFORE_STEPPING_ASIDE || needs_source {

@@ -11,7 +11,8 @@ use crate::core::seen::ControlState;
 use crate::dcs::{Initialize, PgRole, RecordState};
 use crate::wal::Timeline;
 
-/// Claims the free lock while PostgreSQL is stopped. The start then waits for the deadline like any other (S2).
+/// Claims the free lock while PostgreSQL is stopped. As always, it starts only after the guardian has confirmed a
+/// deadline (S2).
 pub fn claim_before_start(cx: &mut Context) -> Option<Reason> {
     if !is_first_start(cx)? || claim::held_back(cx).is_some() {
         return None;

@@ -25,7 +25,7 @@ const PAUSE: Duration = Duration::from_secs(30);
 /// The delay is reset after this long without a copy.
 const FORGET: Duration = Duration::from_secs(3600);
 
-/// Orders a copy when slots are missing and it is our turn.
+/// Starts copying missing logical slots from the leader, when it is this standby's turn to restart.
 pub fn decide(cx: &mut Context, leader: &MemberName, sample: &SqlSample) -> Option<Reason> {
     let view = cx.view().filter(|_| cx.seen.dcs.confirmed)?;
     let missing = slots::to_copy(&cx.slot_input(view, sample));

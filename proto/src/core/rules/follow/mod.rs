@@ -117,8 +117,8 @@ fn stream(cx: &mut Context, leader: &MemberName, sample: &SqlSample) -> Reason {
     }
 }
 
-/// A standby that was started for a timeline by its number stays there: PostgreSQL looks for a newer one only with
-/// `recovery_target_timeline = latest`, and reads that setting when it starts.
+/// Whether a numeric `recovery_target_timeline` keeps this standby from following the leader. PostgreSQL looks for a
+/// newer timeline only with `latest`, and reads that setting only at startup.
 fn is_bound_to_an_old_timeline(cx: &Context, leader: &MemberName, sample: &SqlSample) -> bool {
     let theirs = cx.member(leader).filter(|member| member.is_primary());
     let theirs = theirs.and_then(|member| member.timeline);

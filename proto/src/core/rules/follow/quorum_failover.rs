@@ -1,5 +1,5 @@
-//! Quorum failover: the standbys of a synchronous primary cut it off themselves, so that its successor need not wait
-//! for a lease to run out.
+//! Quorum failover: the synchronous standbys disconnect from a failed primary and record that (a cut-off). The primary
+//! then cannot commit, so its successor need not wait for the lease to expire.
 //!
 //! ```text
 //! streaming ──suspicion──▶ cut-off stored, stream cut, key written ──▶ cut-offs of F counted
@@ -27,13 +27,13 @@ use crate::ids::{Epoch, MemberName};
 use crate::time::MonoTime;
 use std::time::Duration;
 
-/// How long the most advanced standby has to take over before another set of cut-offs is tried.
+/// How long the most advanced disconnected standby has to take over before the next one may try.
 const BEST_GRACE: Duration = Duration::from_secs(1);
 
-/// How long a cut-off is kept before it is withdrawn, if the old leader responds again.
+/// How long a standby stays disconnected from the old leader if that leader responds again.
 const QUORUM_GRACE: Duration = Duration::from_secs(3);
 
-/// Called by a standby whose cluster has a leader other than itself.
+/// Takes the next step of a quorum failover, if one is needed, on a standby of `leader`.
 pub fn consider(cx: &mut Context, leader: &MemberName, sample: &SqlSample) -> Option<Reason> {
     let view = cx.view()?;
     let entry = view.record.as_ref()?;
@@ -64,7 +64,7 @@ pub fn consider(cx: &mut Context, leader: &MemberName, sample: &SqlSample) -> Op
 
 fn note_epoch(cx: &mut Context, entry: &RecordEntry, leader: &MemberName, sample: &SqlSample) {
     let epoch = entry.record.epoch;
-    // After a manual deletion the record may restart at a lower epoch. The epoch on disk never decreases.
+    // After a manual deletion `/record` may restart at a lower epoch. The epoch on disk never decreases.
     if cx.seen.postgres.wal_epoch >= epoch || entry.record.owner != *leader {
         return;
     }
@@ -81,7 +81,8 @@ fn note_epoch(cx: &mut Context, entry: &RecordEntry, leader: &MemberName, sample
     }
 }
 
-/// Continues after our cut-off is stored on disk. The view shows whether it is in etcd yet.
+/// Continues a quorum failover after this standby has recorded on disk that it is disconnected from the leader. The
+/// matching key may not be in etcd yet.
 fn promised_state(
     cx: &mut Context,
     entry: &RecordEntry,
@@ -96,7 +97,7 @@ fn promised_state(
     cx.probe(Duration::from_millis(200));
     cx.wake_in(Duration::from_millis(200));
     let promised_at = *cx.memory.suspicion.promised_at.get_or_insert(cx.seen.now);
-    // Withdraw even if there are enough cut-offs: perhaps none of these standbys may lead, and commits wait for us.
+    // Reconnect even if enough standbys have disconnected: perhaps none of them may lead, and commits wait for us.
     if heard_at(cx, entry, leader) > Some(promised_at)
         && cx.seen.now.since(promised_at) >= QUORUM_GRACE
         && cx.may(Task::Promise)
@@ -109,8 +110,8 @@ fn promised_state(
         .get(&cx.settings.me)
         .is_none_or(|f| f.promise.epoch != epoch)
     {
-        // The cut-off was stored before a restart of the agent, or its write is in flight. It includes our final WAL
-        // position, which is unknown while the server replays its local WAL (S3).
+        // Our `/fence` key is missing: the agent was restarted, or the write is in flight. The key includes our final
+        // WAL position, which is unknown while the server replays its local WAL (S3).
         if !sample.lower_bound && cx.may(Task::Promise) {
             cx.push(Action::Promise(epoch));
         }
@@ -125,7 +126,7 @@ fn promised_state(
         };
     }
     let quorum_since = *cx.memory.suspicion.quorum_since.get_or_insert(cx.seen.now);
-    // The most advanced standby with a cut-off takes over. If it does not, the next sufficient set is tried.
+    // The most advanced disconnected standby takes over. If it does not, the next sufficient set is tried.
     let skip =
         usize::try_from(cx.seen.now.since(quorum_since).as_millis() / BEST_GRACE.as_millis())
             .unwrap_or(usize::MAX);

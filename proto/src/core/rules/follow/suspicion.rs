@@ -1,4 +1,5 @@
-//! When a synchronous standby cuts its leader off. The record must be unchanged, and the evidence decides for how long:
+//! Decides when a synchronous standby disconnects from a failed leader. The leader must not have renewed `/record`, for
+//! a time that depends on the evidence:
 //!
 //! | evidence | verdict |
 //! |---|---|
@@ -95,12 +96,12 @@ fn last_sign(
     leader: &MemberName,
     sample: &SqlSample,
 ) -> MonoTime {
-    // A challenge is written by another member, so it is no sign of life from the leader.
+    // A revision of `/record` with a `challenger` was written by that member, so it is no sign of life from the leader.
     let renewed = entry.record.challenger.is_none().then_some(seen);
     let heartbeat = cx.seen.heartbeats.get(leader).map(|heartbeat| heartbeat.at);
     let asked = cx.leader_without_key(leader).map(|caller| caller.at);
     let doubt = &mut cx.memory.doubt;
-    // WAL has arrived between the last two samples, so its time is known only while they are frequent.
+    // New WAL is a sign of life, but its time of arrival is known only while samples are frequent.
     let grew = std::mem::replace(&mut doubt.received, sample.receive_lsn) < sample.receive_lsn;
     let wal = (cx.memory.suspicion.since)
         .filter(|since| grew && cx.seen.postgres.sql_at > *since + 2 * ASK_PAUSE);
@@ -117,12 +118,13 @@ fn last_sign(
         .insert(signs.into_iter().flatten().max().unwrap_or(seen))
 }
 
-/// How long the record may remain unchanged before we check the leader. `None` for a quiet record without a challenge.
+/// How long `/record` may remain unchanged before we check the leader. `None` if the leader renews it only on request,
+/// and no member has requested that.
 fn renewal_limit(cx: &Context, entry: &RecordEntry) -> Option<Duration> {
     let limit = cx.settings.cluster.native.doubt();
     match (entry.record.challenge_ms, &entry.record.challenger) {
         (None, _) => Some(limit),
-        // A leader that has etcd answers a challenge at once.
+        // A leader that can reach etcd renews at once when a member requests it.
         (Some(_), Some(_)) => Some(limit / 4),
         (Some(_), None) => None,
     }

@@ -17,7 +17,8 @@ fn candidate<'a>(cx: &Context<'a>) -> Option<&'a MemberName> {
     request.candidate.as_ref().filter(|_| promotes && now)
 }
 
-/// Returns whether the configuration is in force: that of a standby, or for the candidate that of its promotion.
+/// Applies the standby configuration or, on the switchover candidate, the configuration for its promotion. Returns
+/// whether it is in force.
 pub fn configure(cx: &mut Context) -> bool {
     let (me, cluster) = (&cx.settings.me, &cx.settings.cluster);
     let view = cx.view().filter(|_| candidate(cx) == Some(me));
@@ -26,22 +27,23 @@ pub fn configure(cx: &mut Context) -> bool {
         (Some(view), SyncMode::Quorum) => {
             quorum::pre_promotion(view, me, cluster.synchronous_mode_strict)
         }
-        // In mode `on` the names depend on a write of `/sync`, which needs the lock.
+        // In mode `on` the synchronous standbys depend on a write of `/sync`, which needs the lock.
         (Some(_), SyncMode::On) | (None, _) => String::new(),
     };
-    // In synchronous mode a standby's names are never empty (S3).
+    // In synchronous mode a standby's `synchronous_standby_names` is never empty (S3).
     match names.is_empty() {
         true => cx.configured(Some(sync::standby_names(cluster)), false),
         false => cx.configured(Some(names), true),
     }
 }
 
-/// Another standby must disconnect from the leader before its WAL is compared with the candidate's
-/// ([`may_be_ahead`](super::rejoin::may_be_ahead)), and commits wait for it. So it does that as soon as the leader has
-/// ended the stream. It connects again if the request ends without a new leader.
+/// Disconnects a standby other than the candidate as soon as the leader has ended the stream. That must happen before
+/// its WAL is compared with the candidate's ([`may_be_ahead`](super::rejoin::may_be_ahead)), and the new primary's
+/// commits wait for this standby. It reconnects if the request ends without a new leader.
 pub fn let_go(cx: &mut Context, leader: &MemberName, sample: &SqlSample) -> Option<Reason> {
     let next = candidate(cx).filter(|name| **name != cx.settings.me && *name != leader)?;
-    // With quorum commits the first commit waits for another standby. Beside Patroni a switchover takes seconds anyway.
+    // This saves time only with quorum commit, where the first commit waits for another standby. With Patroni members a
+    // switchover takes seconds anyway.
     if cx.settings.cluster.synchronous_mode != SyncMode::Quorum || !cx.is_native() {
         return None;
     }

@@ -15,7 +15,7 @@ use crate::ids::MemberName;
 use crate::time::MonoTime;
 use std::time::Duration;
 
-/// How often the order is repeated until the guardian confirms it.
+/// The interval at which the kill request is repeated until the guardian confirms it.
 const AGAIN: Duration = Duration::from_millis(50);
 
 pub fn is_ordered(cx: &Context) -> bool {
@@ -25,8 +25,9 @@ pub fn is_ordered(cx: &Context) -> bool {
         .is_some_and(|handover| handover.killed)
 }
 
-/// The stop has not written the end of the WAL yet. A healthy server gets `ttl` in a failover, because it would have to be
-/// rewound after a kill. A switchover waits until the primary would be replaced anyway.
+/// Kills a stopping primary that does not finish its shutdown checkpoint. In a failover, a healthy server gets `ttl`,
+/// because it would need a rewind after a kill. In a switchover, only a hanging server is killed, after
+/// `primary_stall_timeout`.
 pub fn during_stop(cx: &mut Context) -> Option<Reason> {
     cx.tenure()?;
     let (handover, config) = (cx.memory.handover.as_ref()?, &cx.settings.cluster);
@@ -53,7 +54,7 @@ pub fn after_kill(cx: &mut Context) -> Option<Reason> {
     (is_ordered(cx) && cx.tenure().is_some()).then(|| begin(cx))
 }
 
-/// Takes the next step towards the release.
+/// Takes the next step of killing PostgreSQL and then releasing the leader lock.
 pub fn begin(cx: &mut Context) -> Reason {
     let now = cx.seen.now;
     let harmless = cx.seen.postgres.process == Process::Gone || cx.is_killed();

@@ -157,7 +157,7 @@ fn remember(cx: &mut Context, record: &FailoverRecord) {
         .is_none_or(|h| h.request != record.modified);
     if fresh {
         let chosen = cx.memory.handover.take().filter(|h| {
-            // Naming the candidate changed the revision: the same operation goes on.
+            // Writing the candidate to `/failover` changed its revision, but it is still the same request.
             h.candidate.is_some() && h.candidate == record.candidate
         });
         let since = chosen.map_or(now, |h| h.since);
@@ -225,7 +225,7 @@ fn prepare(cx: &mut Context, record: &FailoverRecord) -> Option<Reason> {
     Some(hold_and_stop(cx, record, &candidate))
 }
 
-/// Only a switchover holds the clients first.
+/// Stops the primary. For a switchover, but not a failover, the poolers are paused first.
 fn hold_and_stop(cx: &mut Context, record: &FailoverRecord, candidate: &MemberName) -> Reason {
     if !is_planned(cx, record) || cx.seen.job.is_some() {
         return stop(cx, record, candidate, false);
@@ -375,7 +375,7 @@ pub fn waits_for_successor(cx: &mut Context) -> Option<Reason> {
     None
 }
 
-/// PostgreSQL has stopped for a hand-over, or does nothing more than to archive, and the lock is still ours.
+/// Continues a handover while we still hold the lock, and PostgreSQL has stopped or only archives WAL.
 fn after_stop(cx: &mut Context) -> Reason {
     let Some(handover) = cx.memory.handover.clone() else {
         return Reason::Releasing;

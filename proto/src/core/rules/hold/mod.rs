@@ -1,4 +1,4 @@
-//! Holds clients in the poolers during a planned change of the primary.
+//! Pauses the PgBouncers during a planned change of the primary, so that clients wait instead of failing (a *hold*).
 //!
 //! ```text
 //! CHECKPOINT ─▶ survey ─▶ write /hold ─▶ PAUSE ─▶ the change ─▶ RESUME ─▶ write the result to /hold
@@ -26,23 +26,27 @@ const CHECKPOINT_LIMIT: Duration = Duration::from_secs(60);
 /// The checkpoint limit when the agent shuts down, which is shorter because a service manager is waiting.
 const STOP_CHECKPOINT_LIMIT: Duration = Duration::from_secs(5);
 
-/// Limit of each later step. It is well below [`resume::LIMIT`], so a `PAUSE` that ends in time is still in force.
+/// The timeout of each step after the checkpoint. It is well below [`resume::LIMIT`], so a `PAUSE` that ends in time is
+/// still in force.
 const STEP_LIMIT: Duration = Duration::from_secs(5);
 
-/// How long the other members have to respond after the checkpoint. It is a part of the survey's [`STEP_LIMIT`].
+/// How long the other members have to respond after the checkpoint. It counts towards the [`STEP_LIMIT`] for querying
+/// the poolers.
 const PEERS_LIMIT: Duration = Duration::from_secs(1);
 
 /// Whether a planned change may begin.
 pub enum Gate {
     /// The change may begin. `checkpointed`: a checkpoint has just been run for it.
     Open { checkpointed: bool },
-    /// Not yet; the text says what is being done. The caller must ask again in every decision, or the attempt ends.
+    /// The change must wait; the text says what is being done. The caller must ask again in every decision, or the
+    /// attempt ends.
     Wait(&'static str),
     /// The change is refused, for this reason.
     Refused(String),
 }
 
-/// Prepares the hold for a change. With `insist` the change is never refused: what cannot be held is reported instead.
+/// Pauses the poolers before a planned change. With `insist`, a failure to pause is reported but does not refuse the
+/// change.
 pub fn before(cx: &mut Context, change: PlannedChange, insist: bool) -> Gate {
     if !applies(cx, change) {
         if cx.memory.hold.prepares(change) {
@@ -89,7 +93,7 @@ pub fn switchover_waits_for_checkpoint(cx: &Context) -> bool {
     })
 }
 
-/// Only a working primary has clients that a hold could help.
+/// Whether to pause the poolers for this change. That helps only the clients of a working primary.
 fn applies(cx: &Context, change: PlannedChange) -> bool {
     // The load of the checkpoint can make a monitoring query time out.
     let slow = cx.memory.hold.prepares(change) && cx.alive() && cx.seen.postgres.sql == Sql::Silent;
@@ -99,7 +103,7 @@ fn applies(cx: &Context, change: PlannedChange) -> bool {
         && !cx.memory.trouble.is_some_and(|trouble| trouble.hangs())
 }
 
-/// `Some`: what the attempt waits for. `None`: the clients are held.
+/// Takes the next step of pausing the poolers. Returns what it waits for, or `None` once they are paused.
 fn advance(
     cx: &mut Context,
     attempt: &mut HoldAttempt,
@@ -157,8 +161,8 @@ fn checkpoint(cx: &mut Context, attempt: &mut HoldAttempt) -> bool {
     false
 }
 
-/// Whether the caller has judged the candidate of a switchover by facts from after the checkpoint, in which the candidate
-/// may have failed or left `/sync`.
+/// Whether the switchover candidate was checked again after the checkpoint, during which it may have failed or left
+/// `/sync`.
 fn knows_candidate(cx: &mut Context, attempt: &HoldAttempt) -> bool {
     if attempt.change != PlannedChange::Switchover {
         return true;
@@ -179,7 +183,7 @@ fn survey(cx: &mut Context, attempt: &mut HoldAttempt, insist: bool) -> Result<(
     if !report.obstacles.is_empty() && !insist {
         return Err(report.obstacles.join("; "));
     }
-    // The new record replaces the last one, so it inherits the poolers that could not be resumed.
+    // The new value of `/hold` replaces the last one, so it inherits the poolers that could not be resumed.
     let earlier = cx.memory.hold.open.iter();
     let earlier = earlier.flat_map(|open| &open.record.paused);
     let earlier = earlier.filter(|pooler| !report.done.contains(pooler));
@@ -197,7 +201,7 @@ fn survey(cx: &mut Context, attempt: &mut HoldAttempt, insist: bool) -> Result<(
     Ok(())
 }
 
-/// Writes the record, and pauses the poolers once etcd has it.
+/// Lists the poolers in `/hold`, and pauses them once etcd has committed that.
 fn announce(cx: &mut Context, attempt: &mut HoldAttempt) {
     let HoldStep::Announce { record, own } = &attempt.step else {
         return;
@@ -215,7 +219,7 @@ fn announce(cx: &mut Context, attempt: &mut HoldAttempt) {
             unused: true,
             ..OpenHold::new(record.clone(), cx.seen.now)
         });
-        // The limit of the announcement keeps running, because the other members count from the record.
+        // The step's timer is not reset, because the other members time the pause from the write of `/hold`.
         attempt.step = HoldStep::Pause;
     }
 }
@@ -248,7 +252,7 @@ fn is_busy(cx: &Context) -> bool {
     cx.seen.in_flight.contains(&Task::Poolers) || cx.actions.iter().any(ordered)
 }
 
-/// Gives the driver an order unless it has one. So a `RESUME` never overtakes a `PAUSE` of the same member.
+/// Sends a command to the poolers unless one is running, so that a `RESUME` never overtakes this member's `PAUSE`.
 fn order(cx: &mut Context, order: PoolerOrder) -> bool {
     let idle = !is_busy(cx);
     if idle {
@@ -257,7 +261,7 @@ fn order(cx: &mut Context, order: PoolerOrder) -> bool {
     idle
 }
 
-/// The result of the last order, once it has ended.
+/// The result of the last pooler command, once it has ended.
 fn report<'a>(cx: &Context<'a>) -> Option<&'a PoolerReport> {
     match &cx.outcome(Task::Poolers)?.result {
         TaskResult::Poolers(report) if !is_busy(cx) => Some(report),

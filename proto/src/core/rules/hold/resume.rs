@@ -1,4 +1,4 @@
-//! Ends a hold. PgBouncer has no time limit for a pause, so every member watches `/hold`.
+//! Resumes the paused poolers. PgBouncer has no time limit for a pause, so every member watches `/hold`.
 //!
 //! | member | resumes |
 //! |---|---|
@@ -15,17 +15,18 @@ use crate::core::seen::{HoldStep, Job, OpenHold, PoolerOrder, PoolerReport};
 use crate::dcs::HoldRecord;
 use std::time::Duration;
 
-/// The longest hold. After it, clients get errors if there is still no primary.
+/// The longest time for which the poolers stay paused. After it, clients get errors if there is still no primary.
 pub const LIMIT: Duration = Duration::from_secs(9);
 
-/// The new primary may be a Patroni or an old version, or may not reach a pooler. The old one waits this long for it.
+/// How long the old primary leaves it to the new one to resume the poolers. The new one may run Patroni or an old
+/// version, or may not reach a pooler.
 const SUCCESSOR_GRACE: Duration = Duration::from_secs(1);
 
 /// The pause after the first failed `RESUME`. It doubles up to [`RETRY_MAX`].
 const RETRY: Duration = Duration::from_millis(250);
 const RETRY_MAX: Duration = Duration::from_secs(4);
 
-/// Runs after the rules in every decision.
+/// Resumes the paused poolers when that is due. Runs after the rules in every decision.
 pub fn watch(cx: &mut Context) {
     let hold = &mut cx.memory.hold;
     hold.attempt = hold.attempt.take().filter(|attempt| attempt.wanted);
@@ -56,7 +57,7 @@ pub fn watch(cx: &mut Context) {
     cx.memory.hold.open = Some(open);
 }
 
-/// Whether an agent that stops must stay, because it may be the only one that can resume what it has paused.
+/// Whether the agent must delay its exit, because it may be the only one that can resume the poolers that it paused.
 pub fn delays_exit(cx: &mut Context) -> bool {
     let own = |open: &&OpenHold| open.record.by == cx.settings.me;
     let Some(open) = cx.memory.hold.open.as_ref().filter(own) else {
@@ -69,11 +70,11 @@ pub fn delays_exit(cx: &mut Context) -> bool {
     }
 }
 
-/// Takes the hold to work on out of the memory, or begins to watch the one in etcd. A hold whose key has disappeared is
-/// still resumed.
+/// The current pause of the poolers, taken out of memory or else from `/hold`. The poolers are resumed even if that key
+/// has disappeared.
 fn current(cx: &mut Context, stored: Option<&HoldRecord>) -> Option<OpenHold> {
     let is_replaced = |open: &OpenHold| {
-        // A hold that is over may be an older one, from a restored etcd.
+        // A finished pause in `/hold` may be an older one from a restored etcd, so it does not replace ours.
         let newer = |s: &HoldRecord| s.started_at != open.record.started_at && !s.is_over();
         stored.is_some_and(newer) && !open.resuming && (!open.unused || open.record.is_over())
     };
@@ -84,7 +85,7 @@ fn current(cx: &mut Context, stored: Option<&HoldRecord>) -> Option<OpenHold> {
     })
 }
 
-/// Adds what other members have written. Returns whether etcd lacks something that this member knows.
+/// Merges other members' updates of `/hold` into our copy. Returns whether etcd lacks something that we know.
 fn merge(open: &mut OpenHold, stored: &HoldRecord) -> bool {
     let record = &mut open.record;
     if open.unused && !record.is_over() {
@@ -101,7 +102,7 @@ fn merge(open: &mut OpenHold, stored: &HoldRecord) -> bool {
     record != stored
 }
 
-/// Notes the result of a `RESUME`. Runs before the rules, which may give the driver its next order.
+/// Notes the result of a `RESUME`. Runs before the rules, which may send the next pooler command.
 pub fn note_result(cx: &mut Context) {
     let Some(report) = report(cx) else {
         return;
@@ -170,7 +171,7 @@ fn serves_clients(cx: &Context) -> bool {
         && !cx.actions.iter().any(ordered)
 }
 
-/// Whether this member has paused, and another one has been the primary for [`SUCCESSOR_GRACE`].
+/// Whether this member has paused the poolers, and another one has been the primary for [`SUCCESSOR_GRACE`].
 fn is_succeeded(cx: &mut Context, open: &mut OpenHold) -> bool {
     let Lock::Other(leader) = &cx.lock else {
         return false;

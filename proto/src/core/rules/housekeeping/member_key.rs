@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 /// `loop_wait`, unless a Patroni member may read it.
 const PRIMARY_POSITION_LOOPS: u32 = 6;
 
-/// Positions alone are published once per `loop_wait`; everything else at once.
+/// Updates our member key: once per `loop_wait` if only WAL positions have changed, otherwise at once.
 pub fn own_member_key(cx: &mut Context) {
     let Some(view) = cx.view() else { return };
     let Some(session) = cx.seen.dcs.session else {
@@ -68,7 +68,8 @@ fn member_record(cx: &Context) -> MemberRecord {
     let leading = matches!(cx.lock, Lock::Mine(_));
     let unconfirmed = leading && sample.is_some_and(|s| cx.memory.checkpoint.done != s.timeline);
     let mut tags = cx.settings.tags.published();
-    // Only a running member can be synchronous. The record of a stopped one shows the tags that its owner has set.
+    // Publish `nosync` only while PostgreSQL runs. A stopped member cannot be synchronous, and shows its configured
+    // tags.
     if cx.memory.leaving_sync.is_some() && cx.alive() {
         tags.insert("nosync".into(), Value::Bool(true));
         tags.insert("sync_priority".into(), json!(0));

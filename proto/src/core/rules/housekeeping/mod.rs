@@ -81,7 +81,7 @@ fn note_own_epoch(cx: &mut Context) {
     let (Some(tenure), Some(view)) = (cx.tenure(), cx.view()) else {
         return;
     };
-    // Compatible mode has no epochs, so keep the last epoch in which we led.
+    // There are no epochs while `/leader` is the lock, so keep the last epoch in which we led.
     let before = cx
         .memory
         .leading
@@ -98,15 +98,16 @@ fn note_own_epoch(cx: &mut Context) {
     }
 }
 
-/// Whether native mode is enabled and every member runs garden-agent.
+/// Whether `/record` should be the leader lock: `record_lease` is on, and every member runs garden-agent.
 fn wants_native(cx: &Context, view: &ClusterView) -> bool {
-    // Our member key may have expired. That is no reason to leave native mode.
+    // Our member key may have expired. That is no reason to switch the lock back to `/leader`.
     let known = tenure::is_native(view) || view.members.contains_key(&cx.settings.me);
     let ours = |m: &MemberEntry| protocol::speaks_our_protocol(m.record.capabilities);
     cx.settings.cluster.native.record_lease && known && view.members.values().all(ours)
 }
 
-/// Switches to native mode when every member runs garden-agent, and to compatible mode as soon as one does not.
+/// Switches the leader lock to `/record` when every member runs garden-agent, and back to `/leader` as soon as one does
+/// not.
 fn switch_mode(cx: &mut Context) {
     let Some(view) = cx.view() else { return };
     let native = tenure::is_native(view);
@@ -114,7 +115,7 @@ fn switch_mode(cx: &mut Context) {
     if wanted == native || cx.seen.job.is_some() {
         return;
     }
-    // The keeper may already be moving `/leader` to a lease of a lowered `ttl`.
+    // After `ttl` was lowered, the renewal thread may already be moving `/leader` to a shorter lease.
     let shortest = cx.seen.dcs.session.map(|session| Session {
         ttl: session.ttl.min(cx.settings.cluster.timing.ttl()),
         ..session

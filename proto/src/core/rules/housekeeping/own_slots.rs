@@ -13,7 +13,7 @@ pub fn look_after(cx: &mut Context) {
     };
     let input = cx.slot_input(view, sample);
     let mut plan = slots::plan(&input);
-    // While etcd knows nothing of the cluster, neither its members nor its configuration are known.
+    // Drop no slots while `/initialize` has no system identifier: the members and configuration are then unknown.
     let known = view.initialize.as_ref().and_then(|i| i.system()).is_some();
     if !known {
         plan.drop.clear();

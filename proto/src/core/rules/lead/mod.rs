@@ -64,8 +64,9 @@ pub fn decide(cx: &mut Context, tenure: Tenure) -> Reason {
     leading(cx, tenure)
 }
 
-/// The checkpoint before a hold can take a minute, and commits must not wait that long for a standby that has failed.
-/// The candidate is checked against `/sync` in every decision, also in the one that orders the stop.
+/// Continues a handover, and keeps managing the synchronous standbys during its checkpoint: that can take a minute, and
+/// commits must not wait so long for a failed standby. The candidate is checked against `/sync` in every decision, also
+/// in the one that orders the stop.
 fn hand_over(cx: &mut Context) -> Option<Reason> {
     let reason = handover::decide(cx)?;
     if hold::switchover_waits_for_checkpoint(cx)
@@ -134,7 +135,7 @@ fn paused(cx: &mut Context) -> Reason {
 }
 
 /// Whether half of the lease has passed without a renewal, so that failsafe requests must begin. A short lease would
-/// expire before the view counts as outdated.
+/// expire before our copy of the etcd keys counts as outdated.
 fn renewal_fails(cx: &mut Context, tenure: &Tenure) -> bool {
     if !judge::failsafe::is_on(&cx.settings.cluster, cx.view()) || !cx.is_native() {
         return false;

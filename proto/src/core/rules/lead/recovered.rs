@@ -1,4 +1,4 @@
-//! S9: clients are held back from a primary that has recovered until a quorum has what was recovered.
+//! S9: after crash recovery, the primary fails its health checks until a quorum of standbys has the recovered WAL.
 
 use crate::core::judge::standby_names::parse_names;
 use crate::core::rules::context::Context;
@@ -37,7 +37,7 @@ pub fn hold_back_while_recovering(cx: &mut Context) {
             recovers
         }
     };
-    // Hold clients back until the leader's rules have seen the recovered WAL on a quorum, even during a stop.
+    // Fail the health checks until a quorum is known to have the recovered WAL, even during a stop.
     if recovers || cx.memory.recovered.hold_until.is_some() {
         cx.hold_back = Some("recovered WAL may not be on a quorum yet".to_owned());
     }
@@ -46,9 +46,8 @@ pub fn hold_back_while_recovering(cx: &mut Context) {
 /// After a crash restart the standbys have this long to come back before the usual rules for lost standbys apply (L13).
 const RECONNECT_GRACE: Duration = Duration::from_millis(2500);
 
-/// S9: after a crash restart clients are kept out until as many standbys as a commit needs have what
-/// was recovered; else they could read what an election might still lose. True while standbys are
-/// waited for.
+/// S9: after a crash restart, keeps clients away until enough synchronous standbys have the recovered WAL. Otherwise
+/// clients could read commits that a failover might lose. Returns `true` while the primary waits for its standbys.
 pub fn hold_back_after_crash(cx: &mut Context, sample: &SqlSample) -> bool {
     let Some(target) = cx.memory.recovered.hold_until else {
         return false;

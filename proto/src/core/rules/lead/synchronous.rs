@@ -1,4 +1,5 @@
-//! Synchronous replication: one step at a time towards what [`sync`] and [`quorum`] judge to be right.
+//! Carries out the changes of `/sync` and `synchronous_standby_names` that [`sync`] and [`quorum`] choose, one at a
+//! time.
 
 use crate::config::SyncMode;
 use crate::core::decision::LogLevel;

@@ -30,7 +30,7 @@ fn standbys(key: Option<SyncRecord>) -> Option<(Vec<String>, u32)> {
     key.map(|key| (key.standbys, key.quorum))
 }
 
-/// The call of [`sync::unless_in_doubt`]: the names would be widened to what the key says.
+/// Covers [`sync::unless_in_doubt`], without which `synchronous_standby_names` would be relaxed to match `/sync`.
 #[test]
 fn standby_names_change_only_when_the_outcome_of_the_last_sync_write_is_known() {
     let scene = || leader(quorum()).synchronous("a", "b,c", 1, "ANY 2 (b,c)");
@@ -53,7 +53,7 @@ fn standby_names_change_only_when_the_outcome_of_the_last_sync_write_is_known() 
     }
 }
 
-/// The call of [`prepare_sync`] in mode `quorum`.
+/// Covers [`prepare_sync`] in mode `quorum`.
 #[test]
 fn a_sync_key_from_before_an_agent_restart_is_rewritten_before_the_promotion() {
     let key = Some((vec!["b".to_owned(), "c".to_owned()], 1));
@@ -271,7 +271,7 @@ fn a_server_takes_writes_while_it_is_out_of_recovery_and_not_told_to_stop() {
 
 // --- timelines ----------------------------------------------------------------------------------------
 
-/// Every timeline that is known anywhere is taken: our own, a history file, a member key, an answer.
+/// A timeline number counts as used if it is ours, or appears in a history file, a member key or a peer's response.
 #[test]
 fn the_next_timeline_is_above_every_number_that_is_known() {
     type Change = fn(&mut Fixture);
@@ -318,7 +318,7 @@ fn the_next_timeline_is_above_every_number_that_is_known() {
     }
 }
 
-/// S4: the lease record was deleted, and every process that had led by it was restarted.
+/// S4: `/record` was deleted and every former leader was restarted, but the epoch (leadership number) must still grow.
 #[test]
 fn a_known_epoch_is_never_reused() {
     let record = r#"{"v":1,"epoch":7,"owner":"b","session":"g","seq":1,"state":"released","l_ms":8000,"w_ms":9000,"members":["a","b","c"]}"#;

@@ -9,7 +9,7 @@ use crate::time::MonoTime;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// How soon a lost comparison is repeated, since positions and members change.
+/// How soon a member that has lost the leader race queries the others again, since positions and members change.
 pub const ASK_AGAIN: Duration = Duration::from_millis(700);
 
 /// How often, and for how long, a member is queried again whose position predates the free lock.

@@ -33,7 +33,7 @@ const REPLAY_GRACE: Duration = Duration::from_secs(10);
 /// part in the race needs only a fraction of this time.
 const SITE_GRACE: Duration = Duration::from_secs(2);
 
-/// A stream from a primary that has stopped for a switchover is seen to have ended within this time.
+/// After a primary has stopped for a switchover, its standbys notice the end of streaming within this time.
 const STREAM_GRACE: Duration = Duration::from_secs(2);
 
 pub fn decide(cx: &mut Context) -> Reason {
@@ -144,7 +144,8 @@ fn primary(cx: &mut Context, sample: &SqlSample) -> Reason {
     stop::deposed(cx)
 }
 
-/// A request that names us is refused where the last leader may still take writes, unless the operator has ruled that out.
+/// Refuses a failover to this member if the last leader may still accept writes, unless the operator has ruled that
+/// out.
 fn refuse_a_second_primary(
     cx: &mut Context,
     sample: &SqlSample,
@@ -174,8 +175,8 @@ fn paused(cx: &mut Context, sample: &SqlSample, since: MonoTime) -> Reason {
             return reason;
         }
         cx.memory.leading.by_request = true;
-        // A switchover is compared as without a pause: the request may have been changed after the leader had waited
-        // for another candidate (S3).
+        // In a switchover, WAL positions are compared even during a pause: the request may have been changed after the
+        // leader had waited for another candidate (S3).
         return contest(cx, sample, since);
     }
     // Our claim clears the request, and the watch may show that before the claim's result arrives.
@@ -222,9 +223,10 @@ fn contest(cx: &mut Context, sample: &SqlSample, since: MonoTime) -> Reason {
         answers: &none,
         config: &cx.settings.cluster,
     };
-    // The named candidate needs no comparison at all.
+    // The requested candidate need not compare its WAL position with the others.
     let request = view.failover.as_ref();
-    // S24: if it still streams from the last leader, it first checks whether that primary runs without an agent.
+    // S24: if the candidate still streams from the last leader, it first checks whether that primary runs without an
+    // agent.
     let held = (view.record.as_ref()).is_some_and(|entry| entry.record.state == RecordState::Held);
     let may_run = held && streams_from_last_leader(cx, sample).is_some();
     let is_free = |r: &FailoverRecord| r.old_primary_is_down || !may_run;
@@ -273,7 +275,7 @@ fn peers_to_ask(cx: &Context, race: &Race<'_>, sample: &SqlSample) -> BTreeMap<M
         peers.extend(ask::peers(cx));
     }
     if let Some(leader) = streams_from_last_leader(cx, sample).filter(|_| cx.is_native()) {
-        // For `unattended`, also after its key has expired.
+        // Query the last leader even after its key has expired, to detect a primary without an agent.
         let listed = view
             .failsafe
             .as_ref()
@@ -288,7 +290,8 @@ fn peers_to_ask(cx: &Context, race: &Race<'_>, sample: &SqlSample) -> BTreeMap<M
     peers
 }
 
-/// The view without a request that is not due, and without what a restored etcd says about the past.
+/// The etcd keys as the election should see them: without a request that is not due, and without stale data from a
+/// restored etcd.
 fn what_counts<'a>(cx: &Context, view: &'a ClusterView) -> Cow<'a, ClusterView> {
     let mut view = Cow::Borrowed(view);
     if view.failover.is_some() && unknown_etcd::request(cx).is_none() {

@@ -36,7 +36,7 @@ pub fn unknown_cluster(cx: &mut Context) -> Option<Reason> {
         let led_last = led.is_some_and(|led| led.epoch >= epochs::highest_epoch(cx));
         let owner = view.record.as_ref().map(|entry| &entry.record.owner);
         if led_last && owner == Some(&cx.settings.me) {
-            // The lease that was lost with etcd is our own.
+            // We were the last leader, so there is no other member's lease to wait for.
             return None;
         }
         ("etcd was restored from a backup", led_last)
@@ -66,9 +66,9 @@ pub fn unknown_cluster(cx: &mut Context) -> Option<Reason> {
 }
 
 /// Whether this is a new standby cluster that begins with an existing data directory. Its leader takes no writes, but
-/// it writes `standby_cluster` to `/config`, which would demote a real primary. The file alone may be left from before
-/// a promotion of the cluster, so nothing else may point to an existing cluster: a stored configuration, a leader that
-/// this agent has seen, or a trace in etcd.
+/// it writes `standby_cluster` to `/config`, which would demote a real primary. That section may be left in the local
+/// file from before the cluster was promoted. So there must be no sign of an existing cluster, such as a stored
+/// configuration, a leader that this agent has seen, or a trace in etcd.
 fn seeds_standby_cluster(cx: &Context, view: &ClusterView) -> bool {
     cx.settings.cluster.standby_cluster.is_some()
         && cx.seen.no_stored_config
@@ -83,7 +83,8 @@ pub fn knows_cluster(cx: &Context) -> bool {
     matches!(initialize, Some(Initialize::System(_))) && !outdated::is_outdated(cx)
 }
 
-/// The request that is due. A switchover in a restored etcd came with the backup, as the leader that it names did.
+/// The request in `/failover`, if it is due. A switchover in a restored etcd is ignored, because it came with the
+/// backup.
 pub fn request<'a>(cx: &Context<'a>) -> Option<&'a FailoverRecord> {
     cx.request()
         .filter(|request| !request.is_switchover() || !outdated::is_outdated(cx))

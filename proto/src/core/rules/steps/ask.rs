@@ -11,8 +11,8 @@ use crate::wal::{Lsn, Timeline};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// While the lock is contested or a switchover is under way, the slowest peer is waited for this long:
-/// a dead node's silence changes nothing.
+/// The timeout for querying the other members in an election or switchover. It is short, so that a dead member delays
+/// neither.
 pub const ASK_LIMIT: Duration = Duration::from_millis(300);
 
 /// Older responses are fetched again.

@@ -54,9 +54,9 @@ pub fn forbidden(cx: &mut Context, cause: Option<Cause>, why: &str) -> Reason {
     }
 }
 
-/// S20: forbids taking the lock while our failsafe grant runs. A released record ends the grant: only its holder can
+/// S20: forbids taking the lock while our failsafe grant runs. A released `/record` ends the grant: only its holder can
 /// have received one, and it releases only when PostgreSQL cannot write (S10). A missing `/leader` does not count,
-/// since it may have expired. Nor does a record older than our WAL, which comes from a backup of etcd.
+/// since it may have expired. Nor does a `/record` older than our WAL, which comes from a backup of etcd.
 pub fn promised_time(cx: &mut Context) -> Option<Reason> {
     let record = cx.view()?.record.as_ref().map(|entry| &entry.record);
     let known = cx.seen.postgres.wal_epoch;
@@ -103,10 +103,10 @@ pub fn claim(cx: &mut Context) {
     let mut txn = transactions::claim(view, &claimant);
     let strict = cx.settings.cluster.synchronous_mode_strict;
     let standbys = match cx.settings.cluster.synchronous_mode {
-        // S3: the standbys of a restored key may lack commits, and the new epoch would make the key count again.
+        // S3: empty a restored `/sync`. Its standbys may lack commits, and would be trusted again in the new epoch.
         _ if view.sync.is_active() && outdated::is_outdated(cx) => Some(Vec::new()),
-        // The key must name us before the promotion anyway: at the same
-        // revision it costs no round trip, and a change by the old leader fails the claim.
+        // `/sync` must name us before the promotion anyway. Writing it with the lock saves a round trip, and the
+        // transaction fails if the old leader has changed the key.
         SyncMode::On => Some(sync::pre_promotion(view, &cx.settings.me, strict).standbys),
         SyncMode::Off | SyncMode::Quorum => None,
     };

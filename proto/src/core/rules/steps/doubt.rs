@@ -18,12 +18,12 @@ use crate::time::MonoTime;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The interval between challenges grows up to this factor for a leader that we cannot reach but that answers each
-/// challenge.
+/// If we cannot reach the leader, but it renews `/record` whenever we ask it to (a challenge), the interval between
+/// challenges grows up to this factor.
 const PAUSE_FACTOR_MAX: u32 = 4;
 
-/// Challenges the leader when it stops confirming its leadership. Every member does this in every state, even during a
-/// pause, when an operator may request a failover.
+/// Asks the leader through etcd to renew `/record` (a challenge) when it stops confirming its leadership. Every member
+/// does this in every state, even during a pause, when an operator may request a failover.
 pub fn watch_leader(cx: &mut Context) {
     let Lock::Other(leader) = cx.lock.clone() else {
         cx.memory.doubt = Default::default();
@@ -59,7 +59,7 @@ pub fn watch_leader(cx: &mut Context) {
     let heard = told.max(seen).max(cx.memory.doubt.heard);
     let heard = *cx.memory.doubt.heard.insert(heard.unwrap_or(cx.seen.now));
     // The first half of the detection time allows two requests to the leader's agent; the second half is for the
-    // challenge.
+    // renewal request through etcd.
     let patience = cx.settings.cluster.native.doubt() / 2;
     let challenges = cx.memory.doubt.challenges;
     let asked = cx.seen.peers.get(&leader).map(|answer| answer.asked_at);
@@ -102,7 +102,7 @@ fn heartbeat(cx: &Context, leader: &MemberName, record: &LeaseRecord) -> Option<
     is_enough(heartbeat.lease_left, record).then_some(*heartbeat)
 }
 
-/// A leader whose lease has not been extended for half of its length, which is two checks, may be about to lose it.
+/// Whether at least half of the leader's lease is left. With less, it has missed two extensions and may lose the lease.
 fn is_enough(lease_left: Duration, record: &LeaseRecord) -> bool {
     lease_left >= Duration::from_millis(record.l_ms / 2)
 }

@@ -1,11 +1,11 @@
-//! Tracks the known epochs, and prepares the claim of the next one.
+//! Tracks the known epochs (leadership numbers), and prepares the claim of the next one.
 
 use crate::core::judge::{protocol, transactions};
 use crate::core::rules::context::Context;
 use crate::ids::{Epoch, MemberName};
 
-/// Epochs only grow (S4), even after the record is deleted. Otherwise an old cut-off could count against a later
-/// primary.
+/// Remembers the highest epoch (leadership number), so that epochs grow even after `/record` is deleted (S4). Otherwise
+/// a standby's disconnection from an old primary could count against a later one.
 pub fn note_epoch(cx: &mut Context) {
     let Some(view) = cx.view() else { return };
     let record = view.record.iter().map(|entry| entry.record.epoch);
@@ -14,7 +14,7 @@ pub fn note_epoch(cx: &mut Context) {
     cx.memory.epoch_seen = cx.memory.epoch_seen.max(highest);
 }
 
-/// The highest epoch that we know of, from etcd, from our own disk, or of our own tenures.
+/// The highest epoch (leadership number) that we know from etcd, from our disk, or from having led.
 pub fn highest_epoch(cx: &Context) -> Epoch {
     let known = [
         Some(cx.memory.epoch_seen),
@@ -34,8 +34,8 @@ fn told_epoch(cx: &Context) -> Epoch {
     told.max().unwrap_or_default()
 }
 
-/// Whether nobody can have led since we did, as far as our own disk knows: a standby that was promoted by hand has
-/// received the WAL of an epoch in which it did not lead.
+/// Whether this member was the last leader, according to its own disk. False for a manually promoted standby, which has
+/// received WAL from a later leader.
 pub fn led_last(cx: &Context) -> bool {
     let led = cx
         .memory
@@ -47,7 +47,7 @@ pub fn led_last(cx: &Context) -> bool {
     led.max(armed).unwrap_or_default() >= cx.seen.postgres.wal_epoch
 }
 
-/// All members that could take a record over: those that announce it, and we.
+/// This member, and all others that support `/record` as the leader lock.
 pub fn record_members(cx: &Context) -> Vec<MemberName> {
     let mut names: Vec<MemberName> = cx
         .view()

@@ -11,7 +11,7 @@ use std::time::Duration;
 /// The retry interval for arming. A working guardian confirms within a millisecond.
 const ARM_AGAIN: Duration = Duration::from_millis(20);
 
-/// Whether the guardian has confirmed the deadline of this tenure; orders it if not (S2).
+/// Whether the guardian has confirmed the deadline at which it kills PostgreSQL. If not, sends it the deadline (S2).
 pub fn armed(cx: &mut Context, tenure: &Tenure) -> bool {
     let confirmed = cx
         .seen
@@ -33,7 +33,8 @@ pub fn after_pause(cx: &mut Context) {
     }
 }
 
-/// After `ttl` was lowered, the keeper may already be moving `/leader` to a shorter lease than the session that we know.
+/// The first deadline for the guardian. It allows for a lowered `ttl`, because the renewal thread may already be moving
+/// `/leader` to a shorter etcd lease.
 fn first_deadline(cx: &Context, tenure: &Tenure) -> MonoTime {
     let ttl = cx.settings.cluster.timing.ttl();
     let longer = cx.seen.dcs.session.filter(|session| session.ttl > ttl);
@@ -43,14 +44,14 @@ fn first_deadline(cx: &Context, tenure: &Tenure) -> MonoTime {
     }
 }
 
-/// Whether PostgreSQL is fenced before this session can end, so that `/leader` on it may become the lock (S2). Orders a
-/// shorter deadline if the guardian still has that of a longer lease.
+/// Whether PostgreSQL would be killed before this etcd lease can expire, so that `/leader` on it may become the lock
+/// (S2). Orders a shorter deadline if the guardian still has that of a longer lease.
 pub fn within(cx: &mut Context, session: &Session) -> bool {
     let latest = Tenure::compatible(session, Epoch(0)).deadline;
     let Some(armed) = cx.seen.guardian.armed.filter(|a| a.deadline > latest) else {
         return true;
     };
-    // A session that has nearly ended would stop the primary. Its next keepalive wakes us.
+    // The deadline of a nearly expired etcd lease would stop the primary, so wait for the next keepalive.
     if cx.seen.now < session.sent_at + session.ttl / 2 {
         order_arm(cx, armed.epoch, latest);
     }

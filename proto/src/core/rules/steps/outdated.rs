@@ -1,5 +1,5 @@
-//! S23: noticing that etcd was restored from a backup. Its record and its `/sync` are those of the past then, and a member
-//! that they name may lack what was acknowledged since.
+//! S23: detects that etcd was restored from a backup. `/record` and `/sync` are then stale, and a member that they name
+//! may lack commits acknowledged since.
 
 use super::epochs;
 use crate::core::judge::tenure;
@@ -17,10 +17,10 @@ pub fn take_note(cx: &mut Context) {
         return;
     };
     let (epoch, seq) = (entry.record.epoch, entry.record.seq);
-    // A `/sync` that is absent, because commits are asynchronous, says nothing.
+    // With asynchronous replication `/sync` is absent, which is no sign of a restore.
     let sync = view.sync.modified.unwrap_or(progress.newest.1);
     let went_back = (epoch, sync) < progress.newest;
-    // A record that changes again has a running owner, so etcd is current again.
+    // Once `/record` changes again, a running leader renews it, so etcd is current again.
     if went_back && *progress.outdated.get_or_insert((epoch, seq)) == (epoch, seq) {
         return;
     }
@@ -46,8 +46,8 @@ pub fn is_outdated(cx: &Context) -> bool {
         || known.any(|(epoch, timeline)| is_later(view, epoch, timeline))
 }
 
-/// A leader was promoted that etcd does not know of. A timeline alone may come from a promotion by hand, and an epoch
-/// alone from an earlier cluster whose backup this one was made of.
+/// Whether this epoch and timeline show a leader that etcd does not know. Both must be newer: a timeline alone may come
+/// from a manual promotion, and an epoch alone from a cluster from whose backup this one was created.
 fn is_later(view: &ClusterView, epoch: Epoch, timeline: Option<Timeline>) -> bool {
     let record = view.record.as_ref().filter(|_| tenure::is_native(view));
     record.is_some_and(|entry| entry.record.epoch < epoch)

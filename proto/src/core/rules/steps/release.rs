@@ -112,7 +112,7 @@ fn heirs(cx: &Context) -> Vec<String> {
     }
 }
 
-/// Orders the release once nothing of ours is writable.
+/// Releases the leader lock. The local PostgreSQL must already be unable to write.
 pub fn order(cx: &mut Context, shutdown: Option<(Timeline, Lsn)>) {
     let Some(view) = cx.view().filter(|_| cx.seen.dcs.confirmed) else {
         return;

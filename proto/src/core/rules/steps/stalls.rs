@@ -1,4 +1,4 @@
-//! Noticing that this agent, or the extension of its lease, has run late.
+//! Detects stalls of this agent, and late extensions of its lease.
 
 use crate::core::decision::LogLevel;
 use crate::core::judge::tenure::Lock;
@@ -26,7 +26,7 @@ pub fn take_note(cx: &mut Context) {
         let late = at
             .since(before)
             .saturating_sub(cx.memory.stalls.extend_every);
-        // In failsafe mode the lease was extended otherwise.
+        // A gap that failsafe mode has covered is not a stall.
         if was == epoch && late >= STALL_MIN && cx.memory.leading.failsafe_until < Some(at + late) {
             let cause = "this machine, its network or etcd has stalled";
             note(cx, late, "the lease was not extended", cause);

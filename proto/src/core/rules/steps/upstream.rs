@@ -7,7 +7,7 @@ use crate::core::rules::context::Context;
 use crate::core::seen::Upstream;
 use crate::ids::MemberName;
 
-/// The name under which the remote primary of a standby cluster is asked for its lineage.
+/// The name under which the remote primary of a standby cluster is asked for its timeline history.
 const REMOTE: &str = "remote member";
 
 /// The remote source of a standby cluster.

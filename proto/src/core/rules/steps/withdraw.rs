@@ -1,4 +1,4 @@
-//! Withdraws a cut-off, so that the standby may stream again.
+//! Withdraws a standby's recorded disconnection from the leader (its cut-off), so that it may stream again.
 
 use crate::core::decision::Action;
 use crate::core::reason::Reason;
@@ -7,7 +7,7 @@ use crate::core::seen::{Suspicion, Task};
 use crate::dcs::RecordEntry;
 use crate::ids::Epoch;
 
-/// Withdraws the cut-off once a newer epoch has begun, first in etcd and then on disk.
+/// Allows streaming again once a new leader has taken over: withdraws the recorded disconnection in etcd, then on disk.
 pub fn withdraw_if_over(cx: &mut Context, entry: &RecordEntry) -> Option<Reason> {
     let promised = cx.seen.postgres.promised?;
     if promised >= entry.record.epoch {
@@ -17,7 +17,8 @@ pub fn withdraw_if_over(cx: &mut Context, entry: &RecordEntry) -> Option<Reason>
     Some(withdraw(cx, promised, why))
 }
 
-/// Withdrawing is always safe: the transaction fails if a takeover has already counted the cut-off.
+/// Withdraws our recorded disconnection from the leader. This is always safe: the transaction fails if a takeover has
+/// already relied on it.
 pub fn withdraw(cx: &mut Context, promised: Epoch, why: String) -> Reason {
     cx.memory.suspicion = Suspicion::default();
     if cx.may(Task::Promise) {

@@ -10,7 +10,7 @@ pub struct Bootstrap {
     /// We have won `/initialize` and are making the cluster.
     #[serde(rename = "bootstrapping")]
     pub making: bool,
-    /// The new cluster is up and waits for its keys.
+    /// The new cluster is running, but its keys are not in etcd yet.
     #[serde(rename = "bootstrapped")]
     pub made: bool,
     /// The cause and time of a failed bootstrap, after which the agent exits.

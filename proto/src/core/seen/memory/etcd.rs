@@ -9,6 +9,6 @@ use serde::{Deserialize, Serialize};
 pub struct EtcdProgress {
     /// The newest epoch of the record, and in that epoch the newest revision of `/sync`.
     pub newest: (Epoch, Revision),
-    /// Epoch and `seq` of the record, while etcd is behind `newest`.
+    /// The epoch and `seq` in `/record`, while etcd shows an older state than `newest`.
     pub outdated: Option<(Epoch, u64)>,
 }

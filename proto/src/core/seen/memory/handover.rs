@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 pub struct Handover {
     /// The request: revision of `/failover`.
     pub request: Revision,
-    /// A switchover, or a failover by hand.
+    /// `true` for a switchover, `false` for a failover.
     pub switchover: bool,
     /// Who shall take over; named by the request, or chosen by us.
     pub candidate: Option<MemberName>,

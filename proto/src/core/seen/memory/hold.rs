@@ -4,13 +4,13 @@ use crate::dcs::{HoldRecord, PlannedChange};
 use crate::time::MonoTime;
 use serde::{Deserialize, Serialize};
 
-/// Everything that is remembered about holds. It is empty in a cluster without poolers.
+/// The state of pausing and resuming the poolers (a hold). It is empty in a cluster without poolers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ClientHold {
-    /// The hold that this leader is preparing.
+    /// The pause of the poolers that this leader is preparing.
     pub attempt: Option<HoldAttempt>,
-    /// The active hold, whose poolers must still be resumed.
+    /// The active pause, whose poolers must still be resumed.
     pub open: Option<OpenHold>,
 }
 
@@ -20,16 +20,16 @@ impl ClientHold {
         self.attempt.is_none() && self.open.is_none()
     }
 
-    /// Whether a hold is being prepared for this change.
+    /// Whether the poolers are being paused for this change.
     pub fn prepares(&self, change: PlannedChange) -> bool {
         self.attempt.as_ref().is_some_and(|a| a.change == change)
     }
 }
 
-/// A hold before the change begins.
+/// An attempt to pause the poolers before a planned change of the primary.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HoldAttempt {
-    /// The planned change that needs the hold.
+    /// The planned change for which the poolers are paused.
     pub change: PlannedChange,
     /// The current step.
     pub step: HoldStep,
@@ -37,37 +37,39 @@ pub struct HoldAttempt {
     pub since: MonoTime,
     /// The work of this step has been ordered.
     pub ordered: bool,
-    /// A rule has requested the hold in this decision. Otherwise the request is gone, and the attempt ends.
+    /// A rule has requested the pause of the poolers in this decision. Otherwise the request is gone, and the attempt
+    /// ends.
     pub wanted: bool,
 }
 
-/// The steps of an attempt, in their order.
+/// The steps of pausing the poolers, in order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HoldStep {
     /// `CHECKPOINT` runs while clients still work.
     Checkpoint,
     /// The poolers are asked what can be paused.
     Survey,
-    /// This record is written to `/hold`. Its first `own` poolers are paused next; the others remain from an earlier hold.
+    /// This record is written to `/hold`. Its first `own` poolers are paused next; the others remain from an earlier
+    /// pause.
     Announce {
-        /// The record.
+        /// The value for `/hold`.
         record: HoldRecord,
-        /// How many of its poolers the survey has found.
+        /// How many of the listed poolers this attempt pauses.
         own: usize,
     },
     /// `PAUSE` has been sent.
     Pause,
 }
 
-/// A hold from the moment when this member saw it in etcd, until it is over.
+/// A pause of the poolers, from when this member saw it in `/hold` until all are resumed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OpenHold {
-    /// The record, without the poolers that have been resumed since.
+    /// The value of `/hold`, without the poolers that have been resumed since.
     pub record: HoldRecord,
     /// When this member first saw it. The time limit counts from here.
     pub since: MonoTime,
-    /// This member has sent a `PAUSE` that no change has used in time. It resumes whatever etcd says, because that `PAUSE`
-    /// may have arrived after the `RESUME` of another member.
+    /// This member has sent a `PAUSE`, but the planned change has not begun in time. It resumes the poolers whatever
+    /// etcd says, because that `PAUSE` may have arrived after the `RESUME` of another member.
     pub unused: bool,
     /// A `RESUME` has been ordered, and its result is not noted yet.
     pub resuming: bool,
@@ -80,7 +82,7 @@ pub struct OpenHold {
 }
 
 impl OpenHold {
-    /// A hold that was first seen `now`.
+    /// A pause of the poolers that was first seen `now`.
     pub fn new(record: HoldRecord, now: MonoTime) -> Self {
         Self {
             record,

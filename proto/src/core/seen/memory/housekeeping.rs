@@ -23,7 +23,7 @@ pub struct Housekeeping {
     pub retained: SlotMemory,
     /// How the slots on this member have been used.
     pub slot_history: SlotHistory,
-    /// The revision of garbled values that were logged.
+    /// The revision of each unparsable etcd value that was already logged.
     pub logged_garbled: BTreeMap<String, Revision>,
     /// The member list of `/failsafe` as last read, for an etcd that has lost it.
     pub failsafe_members: Arc<BTreeMap<MemberName, String>>,

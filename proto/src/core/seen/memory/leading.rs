@@ -12,19 +12,19 @@ use std::time::Duration;
 pub struct Leading {
     /// As far as we know nobody has led since our own PostgreSQL was the primary.
     pub last_primary: bool,
-    /// The tenure in which our own PostgreSQL led last.
+    /// The last epoch (leadership number) in which this member led.
     pub led: Option<Led>,
     /// The failsafe grants of all members last until this time (S20).
     pub failsafe_until: Option<MonoTime>,
     /// The lease length in the last failsafe request.
     pub asked_for: Option<Duration>,
-    /// In pause: we took the lock because a request names us, and are to be promoted. The request itself
-    /// is gone with the claim.
+    /// During a pause: we took the lock as the requested candidate, and must be promoted. Taking the lock has cleared
+    /// `/failover`.
     #[serde(rename = "named")]
     pub by_request: bool,
 }
 
-/// After a crash restart in synchronous mode clients are held back until a quorum has what was recovered (S9).
+/// The wait after a crash restart in synchronous mode: health checks fail until a quorum has the recovered WAL (S9).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Recovered {

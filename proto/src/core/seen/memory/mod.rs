@@ -62,9 +62,9 @@ pub struct Memory {
     pub role: Option<PgRole>,
     /// The last job whose result has been processed.
     pub seen_job: Option<JobId>,
-    /// Members and leader of the last view in which somebody led.
+    /// The leader and the members, as of the last time that the cluster had a leader.
     pub last_locked: Option<Arc<LastLocked>>,
-    /// The highest epoch that we have seen in etcd. The record may be deleted by hand.
+    /// The highest epoch (leadership number) seen in etcd. It is remembered because `/record` may be deleted manually.
     #[serde(default)]
     pub epoch_seen: Epoch,
     /// What shows that etcd was restored from a backup.
@@ -107,7 +107,7 @@ pub struct Memory {
     /// Our own leadership, until another member leads.
     #[serde(flatten)]
     pub leading: Leading,
-    /// A primary that has recovered, and holds clients back.
+    /// After crash recovery: the wait until the standbys have the recovered WAL.
     #[serde(flatten)]
     pub recovered: Recovered,
     /// Progress of synchronous replication.
@@ -117,7 +117,7 @@ pub struct Memory {
     pub checkpoint: Checkpoint,
     /// A switchover or failover that we, as the leader, are carrying out.
     pub handover: Option<Handover>,
-    /// Clients that are held in the poolers.
+    /// The state of pausing and resuming the poolers.
     #[serde(default, skip_serializing_if = "ClientHold::is_empty")]
     pub hold: ClientHold,
     /// The request in `/failover`.
@@ -174,7 +174,7 @@ impl Memory {
         self.note_locked(now, view, me);
     }
 
-    /// Another member leads: the race is over, and so is our own leadership, and handing it over.
+    /// Notes that another member leads, and resets the state of the leader race, of our leadership and of any handover.
     pub fn another_leads(&mut self, now: MonoTime, view: &ClusterView, leader: &MemberName) {
         self.race = Race::default();
         self.note_locked(now, view, leader);
@@ -220,8 +220,8 @@ impl Memory {
         if let Some(last) = &self.last_locked
             && (last.leader.as_ref() != Some(leader) || before.is_some_and(|_| before != timeline))
         {
-            // What was compared with one leader says nothing about the next (S18). If the same member leads on a new
-            // timeline, another one may have led in between.
+            // Check for divergence again with each new leader (S18). If the same member leads on a new timeline,
+            // another one may have led in between.
             self.rejoin.doubt();
         }
         let members = reachable

@@ -19,7 +19,7 @@ pub struct Rejoin {
 }
 
 impl Rejoin {
-    /// Asks for a comparison with the leader.
+    /// Requests a check of whether our WAL has diverged from the leader's.
     pub fn doubt(&mut self) {
         self.state = self.state.request();
     }
@@ -56,14 +56,14 @@ pub enum RewindState {
     Need,
     /// Not diverged.
     NotNeeded,
-    /// Rewound; started next.
+    /// The rewind has succeeded, and PostgreSQL is started next.
     Done,
     /// A rewind failed while the leader was healthy: the data directory is not to be started as it is (S18).
     Failed,
 }
 
 impl RewindState {
-    /// Asks for a check. What is known to have diverged stays so, and a failure is not forgotten.
+    /// Requests a divergence check, unless a divergence or a failed rewind is already known.
     fn request(self) -> Self {
         match self {
             Self::Need | Self::Failed => self,

@@ -21,8 +21,8 @@ pub struct LogicalSlots {
     pub no_copy_before: Option<MonoTime>,
 }
 
-/// When the leader last saw the members whose slots are to be retained. Kept over the whole life of
-/// the agent; each tenure begins with the names that the key holds and fresh periods.
+/// When the leader last saw the members whose slots are to be retained. Kept over the whole life of the agent; a new
+/// leader starts with the slots in `/status` and restarts their timers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SlotMemory {
     /// The creation revision of the leader key that we held at the last update.

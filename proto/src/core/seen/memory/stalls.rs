@@ -1,4 +1,4 @@
-//! Stalls that this member has survived, and what else makes a short lease unwise.
+//! Stalls that this member has survived, and other reasons for a longer lease.
 
 use crate::ids::Epoch;
 use crate::time::MonoTime;
@@ -19,7 +19,7 @@ pub struct Stalls {
     pub extended: Option<(Epoch, MonoTime)>,
     /// The time after which the next extension was due.
     pub extend_every: Duration,
-    /// The record was last seen held by another member.
+    /// At the last decision, another member held the leader lock in `/record`.
     pub foreign_record: bool,
     /// When this member took over from a leader that had not released the lock.
     pub took_over_at: Option<MonoTime>,
@@ -28,7 +28,8 @@ pub struct Stalls {
 }
 
 impl Stalls {
-    /// Whether the agent has not run until a moment ago. Its requests have then timed out without a fault of their servers.
+    /// Whether the agent has just resumed after a stall. Its requests may then have timed out although the servers are
+    /// healthy.
     pub fn has_just_ended(&self, now: MonoTime) -> bool {
         let not_decided = self
             .decided_at

@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// A native cluster whose leader, A, is on timeline 2, as `/history` says.
+/// A cluster of only garden-agent members whose leader, A, is on timeline 2, as `/history` says.
 fn native() -> Situation {
     situation(json!({"synchronous_mode": "quorum"})).with(|s| {
         for entry in s.view.members.values_mut() {
@@ -70,7 +70,7 @@ fn a_manually_created_timeline_does_not_outrank_a_leaders_timeline() {
     assert_eq!(claimed.ask("A", 50), newer);
 }
 
-/// B was promoted, acknowledged commits that A lacks, and died before it put itself into the key.
+/// B was promoted, acknowledged commits that A lacks, and died before it put itself into `/sync`.
 #[test]
 fn the_leader_in_the_key_needs_votes_when_another_promotion_has_begun() {
     let alone = || native().sync("A", &["B", "C"], 1);
@@ -124,8 +124,8 @@ fn garden_agent_members_compare_timelines_before_positions() {
     );
 }
 
-/// B was promoted, acknowledged with C by its own names, and died before it had written the key, which still names
-/// A. A alone lacks what B acknowledged.
+/// B was promoted, acknowledged commits with C as its synchronous standby, and died before it updated `/sync`. The key
+/// still names A, which lacks those commits.
 #[test]
 fn the_leader_in_the_sync_key_needs_votes_after_another_promotion() {
     let alone = situation(json!({"synchronous_mode": "quorum"})).sync("A", &["B", "C"], 1);

@@ -1,4 +1,4 @@
-//! Changes of the key and of the names: as published, from every state, and in every order beside elections.
+//! Changes of `/sync` and `synchronous_standby_names`: known sequences, every starting state, and concurrent elections.
 
 mod steps;
 
@@ -9,7 +9,7 @@ fn names(list: &str) -> Names {
     list.chars().map(String::from).collect()
 }
 
-/// `V q S n A c w`, names as single letters and `-` for none.
+/// Parses `voters quorum names count active confirmed wanted`. Each standby is one letter, and `-` is the empty set.
 fn state(text: &str) -> QuorumState {
     let words: Vec<&str> = text.split_whitespace().collect();
     let set = |i: usize| names(words[i].trim_matches('-'));
@@ -68,7 +68,7 @@ fn changes_follow_the_published_vectors() {
 
 #[test]
 fn removing_a_voter_lowers_the_number_of_standbys_known_to_hold_each_commit() {
-    // One commit may be on C alone, and B has proved nothing.
+    // A commit may be on C alone, and B is not known to have caught up.
     check("BC 1 BC 1 B 0 1", "S1(B)");
     check("BCD 1 BCD 2 B 0 2", "S2(BD) K1(BD) S1(B)");
 }
@@ -79,7 +79,7 @@ fn adding_a_standby_keeps_the_guarantee_without_a_new_confirmation() {
     check("BC 1 BC 1 BCD 0 1", "K2(BCD) S1(BCD)");
 }
 
-/// Every state that can be told apart by how many nodes are in which of the sets.
+/// Visits every state with this many nodes, except those that differ only in the names of the nodes.
 fn all_states(nodes: usize, mut visit: impl FnMut(QuorumState)) {
     let pool: Vec<String> = "BCDEFG".chars().take(nodes).map(String::from).collect();
     let mut classes = vec![0_u8; nodes];
@@ -110,7 +110,7 @@ fn all_states(nodes: usize, mut visit: impl FnMut(QuorumState)) {
                 }
             }
         }
-        // The next non-decreasing row of classes: nodes of one class are alike.
+        // Advance to the next sorted list of classes. Nodes of one class (in the same sets) are interchangeable.
         let Some(at) = classes.iter().rposition(|c| *c < 7) else {
             return;
         };
@@ -153,7 +153,7 @@ fn a_broken_state_is_repaired_by_the_first_change() {
 fn sequences_end_where_they_should_from_every_state() {
     for nodes in 1..=4 {
         all_states(nodes, |state| {
-            // Every standby proves itself between two changes.
+            // Every standby catches up between two changes.
             let mut now = state.clone();
             now.confirmed = size(&(&now.names & &now.active));
             let mut left = 30;
@@ -187,7 +187,7 @@ fn sequences_end_where_they_should_from_every_state() {
 /// commits from before the last change of the names. At every moment, whoever collects `q` votes
 /// besides its own must find every acknowledged commit among the voters; and who does, may take over.
 ///
-/// Sets of nodes are bits of a number; so are sets of such sets.
+/// A set of nodes is a bit mask, and so is a set of such sets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Model {
     voters: u8,
@@ -197,7 +197,7 @@ struct Model {
     active: u8,
     proved: u8,
     wanted: u32,
-    /// Holders of commits from before the last change of names, and of those since.
+    /// The sets of standbys that hold commits from before, and since, the last change of `synchronous_standby_names`.
     before: u8,
     since: u8,
 }
@@ -208,7 +208,7 @@ fn members(sets: u8) -> impl Iterator<Item = u8> {
     (0..8).filter(move |set| sets & (1 << set) != 0)
 }
 
-/// Only the smallest sets matter.
+/// Drops each set that contains another one, because the smallest sets are the worst case.
 fn minimal(sets: u8) -> u8 {
     let covered = |set: u8| members(sets).any(|other| other != set && other & set == other);
     members(sets)

@@ -41,7 +41,7 @@ pub enum Diverged {
         /// The leader's timeline.
         leader: Timeline,
     },
-    /// The same number, but another branch: two members made it independently.
+    /// Two members have independently created different timelines with the same number.
     SameNumber {
         /// The number that both timelines have.
         timeline: Timeline,
@@ -125,7 +125,7 @@ pub enum Unclear {
 
 /// Where the local WAL ends.
 enum LocalEnd {
-    /// A standby, at what it replayed and what it received.
+    /// A standby, with its replayed and received WAL positions.
     Standby {
         timeline: Timeline,
         replayed: Lsn,
@@ -153,20 +153,18 @@ impl LocalEnd {
 
 /// Received WAL may go this far beyond the end of a timeline without being counted as diverged.
 ///
-/// A primary that dies while it sends leaves a torn record, which is no WAL yet: replay stops before
-/// it, and so did the new leader. It must not cost a rewind, or where none is possible, the data
-/// directory. Records are rarely longer than one page with its image; what lies within this bound and
-/// is valid is caught when it is replayed.
+/// A primary that dies while sending leaves an incomplete WAL record, which neither this standby nor the new leader
+/// replays. That must not cause a rewind or a new clone. Records are rarely longer than one full-page image. Valid WAL
+/// within this bound is detected as diverged once it is replayed.
 pub const TORN_RECORD_MAX: u64 = 16 * 1024;
 
-/// Compares the local server with the leader's lineage.
+/// Compares the local WAL with the leader's timeline history.
 ///
-/// Beyond Patroni: WAL that a running standby has received but not replayed counts as soon as it
-/// cannot be a torn record, since it will be replayed; and equal timeline numbers are only taken
-/// for the same timeline when their histories agree. [`Divergence::Same`] of a standby that runs
-/// is therefore worth asking again as long as it does not stream. And a crashed server is not started
-/// to find out what its control file tells already: as a standby it would follow its own timeline, of
-/// which `pg_rewind` before PostgreSQL 16 sees nothing without a checkpoint.
+/// This goes beyond Patroni in three ways. First, WAL that was received but not replayed counts, unless it may be an
+/// incomplete record. So repeat the check after [`Divergence::Same`] while a running standby does not stream. Second,
+/// timelines with equal numbers must also have equal histories. Third, a crashed server is not started if its control
+/// file already shows the divergence. As a standby it would follow its own timeline, which `pg_rewind` before
+/// PostgreSQL 16 cannot see without a checkpoint.
 pub fn check(local: &LocalPostgres, lineage: &Lineage) -> Divergence {
     let found = compare(local, lineage);
     let replays = matches!(&local.sql, Sql::Sample(sample) if sample.lower_bound);
@@ -213,8 +211,8 @@ fn compare(local: &LocalPostgres, lineage: &Lineage) -> Divergence {
             why: Diverged::NewerTimeline { mine, leader },
         };
     }
-    // The number says nothing where two members made the timeline independently (S4): what came before it must agree. A
-    // file without a line only says that its number is taken.
+    // Two members may have created the same timeline number independently (S4), so compare the ancestors, too. An empty
+    // history file only reserves its number.
     let ours = local.history.as_ref().map(|(history, _)| history);
     let ours = ours.filter(|history| history.timeline == mine && !history.switches.is_empty());
     let theirs = points(&lineage.history).into_iter();
@@ -329,8 +327,7 @@ fn local_end(local: &LocalPostgres) -> Result<LocalEnd, Unclear> {
         ControlState::InArchiveRecovery | ControlState::ShutDownInRecovery => {
             let known =
                 control.min_recovery_end != Lsn::NONE && control.min_recovery_timeline.0 != 0;
-            // Without an end of recovery it was a primary until a moment ago, set up as a standby
-            // but never run as one.
+            // Without a minimum recovery point, this is a former primary that has not run as a standby yet.
             if !known {
                 return Ok(ended_primary(control));
             }

@@ -8,7 +8,7 @@ use crate::time::MonoTime;
 use serde_json::{Value, json};
 use std::time::Duration;
 
-/// The cluster of the published vector, seen from one of its members.
+/// The test cluster, seen from one of its members.
 struct Node {
     me: MemberName,
     view: ClusterView,

@@ -232,7 +232,8 @@ pub fn highest_timeline(cx: &Context, mine: Timeline) -> Timeline {
         .fold(mine, Timeline::max)
 }
 
-/// The number that the new timeline must exceed, once `/timeline` says that we take the next (S4).
+/// Reserves the next timeline number in `/timeline` (S4). Once that is done, returns the number that the new timeline
+/// must exceed.
 fn claim_timeline(cx: &mut Context) -> Option<Timeline> {
     let view = cx.view()?;
     let sample = cx.sample()?;
@@ -305,7 +306,7 @@ fn prepare_sync(cx: &mut Context) -> Option<Reason> {
     })
 }
 
-/// Whether a configuration has failed since the promotion began.
+/// Whether applying the PostgreSQL configuration has failed since the promotion began.
 fn refuses_configuration(cx: &Context) -> bool {
     let began = cx
         .memory

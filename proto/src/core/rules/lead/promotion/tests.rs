@@ -8,7 +8,7 @@ use crate::ids::JobId;
 use crate::wal::Lsn;
 use serde_json::json;
 
-/// The pid of every scene's postmaster.
+/// The pid of the postmaster in every fixture.
 const POSTMASTER: i32 = 7;
 
 /// A leader that has held the lock for a minute without progress in WAL replay.
