@@ -15,19 +15,19 @@ const LIMIT: Duration = Duration::from_secs(180);
 
 const ENDED: &str = "a process of members has ended, or hangs";
 
-/// One etcd and its members.
+/// One benchmark run: an etcd cluster and the simulated members that use it.
 struct Run {
-    /// Declared before the servers, so that the members are stopped first.
+    /// The worker processes. Declared before `cluster`, so that the members are stopped before etcd.
     shares: Vec<Share>,
     cluster: Cluster,
     began: Instant,
-    /// How many clusters were ordered, and how many of them have started.
+    /// How many clusters the workers were told to start, and how many are running.
     ordered: usize,
     running: usize,
     counters: Counters,
 }
 
-/// Prints the load while the clusters start, and then that of a minute.
+/// Prints the load while the clusters start, and then the average load over one minute.
 ///
 /// # Errors
 /// The reason why etcd cannot sustain `count` clusters.
@@ -65,8 +65,8 @@ impl Run {
     async fn start() -> Self {
         let (_, files) = getrlimit(Resource::RLIMIT_NOFILE).expect("read the limit of files");
         setrlimit(Resource::RLIMIT_NOFILE, files, files).expect("raise the limit of files");
-        // Real members have machines of their own. Here their thousands of threads would leave etcd's few no CPU,
-        // whenever many of them wake at once. So they get only half of the cores.
+        // The members get only half of the cores. Unlike real members they share etcd's machine, and their thousands of
+        // threads would starve etcd whenever many wake at once.
         let cores = cores();
         let (for_etcd, for_members) = cores.split_at(cores.len() / 2);
         run_on(for_etcd);
@@ -123,7 +123,7 @@ impl Run {
         Ok(())
     }
 
-    /// Waits for two consecutive stable steps, and returns when the first of them began.
+    /// Waits until the clusters are stable for two consecutive report intervals, and returns the start of the first.
     async fn calm_down(&mut self) -> Result<Instant, String> {
         let (began, mut calm_since) = (Instant::now(), None);
         while began.elapsed() < LIMIT {

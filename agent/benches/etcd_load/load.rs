@@ -1,4 +1,4 @@
-//! Where etcd and the members run, and how busy they are.
+//! Assigns etcd and the members to CPU cores, and measures their load.
 
 use crate::share::Share;
 use garden_client::http::{HttpClient, HttpOptions};
@@ -8,7 +8,7 @@ use nix::unistd::Pid;
 use std::time::{Duration, Instant};
 use support::etcd::{Cluster, Server};
 
-/// An etcd that is overloaded does not show its metrics, either.
+/// Timeout of a metrics request, to which an overloaded etcd may not respond.
 const METRICS_LIMIT: Duration = Duration::from_secs(3);
 
 /// Priorities, as for nice(1). The few threads of etcd come before the thousands of the members, but do not starve them.
@@ -35,7 +35,8 @@ pub fn run_on(cores: &[usize]) {
     sched_setaffinity(Pid::from_raw(0), &set_of(cores)).expect("two cores or more");
 }
 
-/// Lets a running server use these cores, beside the members. It still runs as many threads at once as it had cores at its start.
+/// Lets a running etcd server share these cores with the members. Its parallelism stays at the number of cores that it
+/// started with.
 pub fn move_to(server: &Server, cores: &[usize]) {
     let threads = format!("/proc/{}/task", server.pid().expect("it runs"));
     for thread in std::fs::read_dir(threads)
@@ -49,7 +50,7 @@ pub fn move_to(server: &Server, cores: &[usize]) {
     }
 }
 
-/// Counters at one moment.
+/// A snapshot of the CPU and request counters.
 #[derive(Clone, Copy)]
 pub struct Counters {
     at: Instant,
@@ -59,7 +60,7 @@ pub struct Counters {
     served: Option<[f64; 2]>,
 }
 
-/// The averages between two moments.
+/// The average load between two snapshots of the counters.
 pub struct Load {
     pub etcd_cores: f64,
     pub member_cores: f64,

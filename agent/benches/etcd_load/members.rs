@@ -1,6 +1,6 @@
-//! Idle clusters with the default times. Each member has its own connections, watch, session and key, and each leader
-//! extends its lease as the agent does. Its heartbeats go through memory instead of TCP, and only those are sent that
-//! request a response: the others do not affect etcd.
+//! Simulated idle clusters with the default timing. Each member has its own connections, watch, etcd lease and member
+//! key, and each leader extends its lease as the agent does. Heartbeats go through memory instead of TCP. Those that
+//! request no response are omitted, because they do not affect etcd.
 
 use garden_agent::clock;
 use garden_agent::lease::{Etcd, EtcdEvent, LeaseEvent};
@@ -18,16 +18,16 @@ use tokio::sync::mpsc;
 
 pub const NAMES: [&str; 3] = ["a", "b", "c"];
 
-/// What members have seen within some time.
+/// What the members observed during one report interval.
 #[derive(Clone, Copy, Default, serde::Serialize, serde::Deserialize)]
 pub struct Report {
     /// How many clusters have started.
     pub clusters: usize,
-    /// The longest time without a confirmation of a watch.
+    /// The longest time for which a member had no confirmation that its etcd watch was up to date.
     pub unconfirmed: Duration,
     /// The longest time without an extension of a lease.
     pub unchecked: Duration,
-    /// Lost sessions, records and watches.
+    /// How often a member lost its etcd lease, the leader lock or its watch.
     pub losses: u64,
 }
 
@@ -39,7 +39,7 @@ impl Report {
         self.losses += other.losses;
     }
 
-    /// Whether no member has lost anything, and no lease has ended.
+    /// Whether the clusters are stable: no member lost an etcd lease, lock or watch, and no leader's lease expired.
     pub fn is_calm(&self) -> bool {
         self.losses == 0 && self.unchecked < lease()
     }
@@ -125,7 +125,7 @@ async fn write(etcd: &Etcd, keys: Vec<Op>) -> Revision {
 }
 
 impl Members {
-    /// Does what their member loops would do about once a second.
+    /// Does the periodic work of the members' main loops: reports progress and consumes the etcd events.
     pub fn look(&mut self) -> Report {
         let mut seen = Report::default();
         for ((etcd, events), confirmed) in self.drivers.iter_mut().zip(&mut self.confirmed) {

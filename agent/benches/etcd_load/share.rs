@@ -1,5 +1,5 @@
-//! A process with some of the clusters. A line of input is a number of clusters to start within the next [`STEP`], or is
-//! empty and asks for a [`Report`]. The process ends with its input.
+//! A worker process that runs some of the clusters. A number on standard input starts that many clusters within the
+//! next [`STEP`]. An empty line requests a [`Report`]. The process exits at the end of its input.
 
 use crate::load::MEMBERS_NICE;
 use crate::members::{Members, Report, lease, start};
@@ -10,13 +10,13 @@ use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
 
-/// A member needs about eleven file descriptors, and one process may not have enough for all.
+/// The maximum number of clusters per worker process, because each member needs about eleven file descriptors.
 pub const CLUSTERS_MAX: usize = 250;
 
 /// The time between two reports.
 pub const STEP: Duration = Duration::from_secs(10);
 
-/// The process, as its parent sees it.
+/// The parent's handle to a worker process.
 pub struct Share {
     child: Child,
     reports: Lines<BufReader<ChildStdout>>,
@@ -51,7 +51,7 @@ impl Share {
         input.write_all(line.as_bytes()).await.ok()
     }
 
-    /// What its members have seen since the last call; `None` if it has ended.
+    /// What the worker's members have observed since the last call; `None` if the worker has exited.
     pub async fn report(&mut self) -> Option<Report> {
         self.send("\n").await?;
         serde_json::from_str(&self.reports.next_line().await.ok()??).ok()
@@ -67,7 +67,8 @@ struct Running {
 /// The main function of the worker process.
 pub async fn run(mut next: usize, endpoints: Vec<String>) {
     let running = Arc::<Mutex<Running>>::default();
-    // This thread does the work of hundreds of member loops, and must not wait in line with as many keepers.
+    // This thread replaces the main loops of hundreds of members, so it keeps a higher priority than their lease
+    // renewal threads.
     let loops = running.clone();
     std::thread::spawn(move || {
         loop {
@@ -76,8 +77,8 @@ pub async fn run(mut next: usize, endpoints: Vec<String>) {
             clusters.iter_mut().for_each(|one| seen.add(one.look()));
         }
     });
-    // The keeper threads inherit this priority. If the watches on this thread had a higher one, a watch whose leader is
-    // late would delay the leader further by querying etcd.
+    // The lease renewal threads inherit this priority. The watches on this thread must not have a higher one: when a
+    // leader is late, they query etcd, which would delay that leader further.
     rustix::process::setpriority_process(None, MEMBERS_NICE).expect("lower the priority");
     let line = || tokio::task::spawn_blocking(|| std::io::stdin().lines().next());
     while let Some(line) = line().await.expect("no panic") {

@@ -31,7 +31,7 @@ impl<S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin + Send> Stream for 
 /// Size limit of a response, far above any document of the REST API.
 const ANSWER_BYTES_MAX: usize = 16 << 20;
 
-/// A connection that was unused for longer is not used again: a firewall may have forgotten it.
+/// A connection that has been idle for longer than this is not reused, because a firewall may have dropped it.
 const KEEP_FOR: Duration = Duration::from_secs(2);
 
 /// How requests are sent.
@@ -44,7 +44,7 @@ pub struct HttpOptions {
 }
 
 impl HttpOptions {
-    /// For calls between agents.
+    /// The options for requests from one agent to another.
     pub fn between_agents(ctl: &CtlConfig) -> Self {
         let tls = ClientTls::between_agents(ctl);
         Self {
@@ -53,7 +53,7 @@ impl HttpOptions {
         }
     }
 
-    /// For an operator's tool.
+    /// The options for requests from `gardenctl`.
     pub fn for_operator(ctl: &CtlConfig) -> Self {
         let tls = ClientTls::for_operator(ctl);
         Self {
@@ -187,7 +187,7 @@ impl HttpClient {
         Ok(response)
     }
 
-    /// Opens a connection and changes it to another protocol; everything within `limit`.
+    /// Opens a connection and switches it to `protocol` with an HTTP upgrade. `limit` is the overall timeout.
     pub async fn upgrade(
         &self,
         url: &str,
@@ -336,7 +336,7 @@ impl Target {
     async fn connect(&self) -> Result<TcpStream, HttpError> {
         let stream = TcpStream::connect((self.host.as_str(), self.port)).await;
         let stream = stream.map_err(|err| self.failed(err))?;
-        // Without this a small request may wait for the acknowledgement of the one before.
+        // Without `TCP_NODELAY`, a small request may wait for the acknowledgement of the previous one.
         let _ = stream.set_nodelay(true);
         Ok(stream)
     }
@@ -360,7 +360,8 @@ struct Connection {
     driver: Pin<Box<dyn Future<Output = Infallible> + Send>>,
 }
 
-/// With TLS 1.3 a client learns only after its handshake that its certificate is refused.
+/// Converts the error of an established connection. It may be a TLS error: with TLS 1.3, a client learns only after the
+/// handshake that its certificate was refused.
 fn broken(err: hyper::Error) -> HttpError {
     match tls_failure(&err) {
         Some(why) => HttpError::Broken(std::io::Error::new(InvalidData, why).into()),

@@ -8,7 +8,7 @@ use std::path::Path;
 /// The file's name.
 pub const FILE: &str = "patroni.dynamic.json";
 
-/// In bytes; larger than any value that etcd accepts (1.5 MB).
+/// The maximum size of the cache file in bytes; larger than any value that etcd accepts (1.5 MB).
 const SIZE_LIMIT: u64 = 4 << 20;
 
 /// Reads the cached configuration; `None` if there is no regular file. The error for an invalid file is a log message,

@@ -7,7 +7,7 @@ use std::fmt;
 /// The maximum number of lines reported for one file.
 pub(crate) const REPORTED_MAX: usize = 10;
 
-/// A suspicious character.
+/// A character that is invisible or only looks like ASCII.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Odd {
     character: char,
@@ -51,7 +51,7 @@ impl fmt::Display for Odd {
     }
 }
 
-/// A suspicious character and its place, counted from one.
+/// An invisible or look-alike character with its line and column, counted from one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Found {
     pub(crate) line: u64,
@@ -92,7 +92,8 @@ pub(crate) fn replaced(text: &str) -> String {
     plain
 }
 
-/// Returns a warning for each key whose name or value contains a suspicious character. Values are not quoted.
+/// Returns a warning for each key whose name or value contains an invisible or look-alike character. The warnings do
+/// not show values.
 pub fn in_document(document: &Map<String, Value>) -> Vec<String> {
     let mut notes = Vec::new();
     for (key, value) in document {

@@ -27,9 +27,9 @@ impl fmt::Display for Problem {
 /// An unknown key, which is ignored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Unknown {
-    /// The key, with dots.
+    /// The dotted path of the unknown key.
     pub key: String,
-    /// The key that was probably meant, with dots.
+    /// The dotted path of the key that was probably meant.
     pub meant: Option<String>,
 }
 

@@ -26,11 +26,11 @@ pub enum Form {
     FlagOrWord(&'static [&'static str]),
     /// A list of texts.
     Texts,
-    /// Access rules: a list of lines.
+    /// A list of `pg_hba.conf` or `pg_ident.conf` lines.
     Rules,
     /// A text, or a list of texts.
     TextOrTexts,
-    /// Options of a program: a list of texts and of mappings with one pair, or a mapping.
+    /// Command-line options: either a mapping, or a list whose items are strings or one-pair mappings.
     Options,
     /// A text, or a list of texts and mappings.
     LogFormat,
@@ -94,11 +94,11 @@ impl Form {
     }
 }
 
-/// Describes valid access rules, for error messages.
+/// Describes a valid `pg_hba` or `pg_ident` value, for error messages.
 pub(crate) const EXPECTED_RULES: &str =
     "a list with one rule in each item; put a rule in quotes if it contains \": \"";
 
-/// The rules of a list. `None` for any other value, except empty text.
+/// The lines of a `pg_hba` or `pg_ident` list. An empty string counts as an empty list; any other value gives `None`.
 pub(crate) fn rule_lines(value: &Value) -> Option<Vec<String>> {
     match value {
         Value::String(text) if text.is_empty() => Some(Vec::new()),

@@ -6,7 +6,7 @@ use super::forms::Form;
 use proto::config::garden::{GardenConfig, Kind, NativeConfig, PROFILES, Setting};
 use std::sync::LazyLock;
 
-/// One key.
+/// The description of one configuration key.
 #[derive(Clone, Copy, Debug)]
 pub struct Key {
     /// The dotted path of the key.
@@ -17,7 +17,7 @@ pub struct Key {
     pub default: &'static str,
     /// The description for the reference page and the JSON schema.
     pub meaning: &'static str,
-    /// See [`Described::variable`].
+    /// The environment variable that sets the key; see [`Described::variable`].
     variable: Option<&'static str>,
 }
 
@@ -384,7 +384,7 @@ pub(crate) fn of(section: &str) -> Vec<&'static str> {
         .collect()
 }
 
-/// The sections, right below the top, that have a key of this name.
+/// The top-level sections that have a key of this name.
 pub(crate) fn sections_with(name: &str) -> Vec<String> {
     let section = |described: Described| {
         let (section, key) = described.path.split_once('.')?;

@@ -20,7 +20,7 @@ pub struct LocalConfig {
     /// Messages about unquoted passwords that YAML has altered, such as `0123`. A member of an existing cluster runs
     /// with them, as in Patroni. They prevent a bootstrap, which would set passwords that the operator does not know.
     pub(super) changed_passwords: Vec<String>,
-    /// Those notes that are about invisible and look-alike characters, which may be the cause of any error.
+    /// The warnings about invisible and look-alike characters, which may be the cause of any configuration error.
     pub(super) odd_characters: Vec<String>,
 }
 
@@ -155,8 +155,8 @@ impl LocalConfig {
         (!path.is_empty()).then(|| self.origins.resolve(path))
     }
 
-    /// `bootstrap.dcs` with its timeouts clamped: the first dynamic document. `None` without a
-    /// `bootstrap` section, when this member must never initialise a cluster.
+    /// The initial dynamic configuration: `bootstrap.dcs` with its timeouts adjusted to Patroni's limits. `None` if
+    /// there is no `bootstrap` section, in which case this member must never initialize a cluster.
     pub fn bootstrap_dcs(&self) -> Option<Map<String, Value>> {
         let bootstrap = self.doc().get("bootstrap")?;
         let dcs = bootstrap

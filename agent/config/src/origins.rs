@@ -4,7 +4,7 @@ use crate::{env, value};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-/// The source that was chosen at start.
+/// Where the configuration is read from. This is chosen once, at startup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Source {
     /// One YAML file, read again on each reload.
@@ -31,7 +31,7 @@ impl Source {
 /// Knows which file or variable a key came from. It holds no values, so no secret gets into a message.
 #[derive(Clone, Debug)]
 pub(super) struct Origins {
-    /// Each key with its sections, separated by dots, and the name of the layer that set it last.
+    /// For each dotted key, the name of the source that set it last.
     pub(super) keys: BTreeMap<String, String>,
     pub(super) variables: Vec<String>,
     pub(super) whole: String,
@@ -44,7 +44,8 @@ impl Origins {
         self.base.join(value::path(text)).components().collect()
     }
 
-    /// The file or variable that set a key, else the whole source.
+    /// The name of the file or variable that set a key. For an unset key, the name of the configuration source as a
+    /// whole.
     pub(super) fn of(&self, dotted: &str) -> String {
         let Some(layer) = self.keys.get(dotted) else {
             return self.whole.clone();

@@ -1,11 +1,13 @@
-//! The lines of `pg_hba.conf` and `pg_ident.conf` in a configuration. Any value but a list of rules is refused in a new
-//! cluster and in an edit. A member of an existing cluster runs without it and reports that. Text is not read as lines,
-//! because released versions ignored it: applying it after an upgrade could lock everybody out.
+//! Validation of the `pg_hba` and `pg_ident` settings, which must be lists of lines.
+//!
+//! Any other value is refused at bootstrap and in a configuration change. A member of an existing cluster ignores such
+//! a value and reports it. A string is not split into lines: released versions ignored it, so applying it after an
+//! upgrade could lock everybody out.
 
 use super::dynamic::{self, Problem};
 use serde_json::{Map, Value};
 
-/// The access rules of a dynamic document that cannot be read.
+/// The invalid `pg_hba` and `pg_ident` settings of a dynamic configuration.
 pub(crate) fn unreadable(document: &Map<String, Value>) -> Vec<Problem> {
     let mut problems = dynamic::problems(document);
     problems.retain(|problem| {
@@ -15,8 +17,8 @@ pub(crate) fn unreadable(document: &Map<String, Value>) -> Vec<Problem> {
     problems
 }
 
-/// Why a change of the dynamic configuration must be refused: it brings access rules that cannot be read. Rules that
-/// were unreadable before, and stay as they are, do not prevent other changes.
+/// An error message if a change of the dynamic configuration introduces an invalid `pg_hba` or `pg_ident` setting. A
+/// setting that was already invalid and is unchanged does not block the change.
 pub fn refusal(before: &Map<String, Value>, after: &Map<String, Value>) -> Option<String> {
     let is_changed = |problem: &Problem| {
         let path: Vec<&str> = problem.key.split('.').collect();

@@ -7,7 +7,7 @@ use serde_json::{Map, Value, json};
 /// Where the schema is kept, for the `$id`.
 const ID: &str = "https://garden-agent.invalid/patroni.schema.json";
 
-/// The schema.
+/// Builds the JSON schema of the configuration file.
 pub fn schema() -> Value {
     let all = keys::all();
     let mut root = section(&all, "", false);
@@ -34,7 +34,7 @@ fn section(all: &[Described], path: &str, methods: bool) -> Value {
             properties.insert(name.to_owned(), property(all, described));
         }
     }
-    // A method can have any name, and its settings are a mapping.
+    // A bootstrap or replica method can have any name, so any other key is allowed if its value is a mapping.
     let others = if methods {
         json!({"type": ["object", "null"]})
     } else {
@@ -49,7 +49,7 @@ fn property(all: &[Described], described: &Described) -> Value {
     let texts = json!({"type": "array", "items": text});
     let pair = json!({"type": ["string", "object"]});
     let mut found = match key.form {
-        // Names and passwords of digits alone are numbers to YAML.
+        // Numbers are allowed, because YAML reads an all-digit name or password as a number.
         Form::Text => json!({"type": ["string", "number", "null"]}),
         Form::Flag => json!({"type": ["boolean", "null"]}),
         Form::Number(min) => json!({"type": ["integer", "null"], "minimum": min}),

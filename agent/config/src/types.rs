@@ -38,9 +38,10 @@ pub struct AgentConfig {
     pub bootstrap: Option<BootstrapConfig>,
     /// PostgreSQL.
     pub postgresql: PostgresConfig,
-    /// The shared settings that this member's file overrides.
+    /// The dynamic settings that this member's local file overrides.
     pub overrides: Overrides,
-    /// The keys, with dots, of access rules that are not in force because their values cannot be read.
+    /// The dotted keys of access rules (`pg_hba`, `pg_ident`, `allowlist`) that are not in force because they are
+    /// invalid.
     pub unread_rules: Vec<String>,
 }
 
@@ -55,7 +56,7 @@ pub struct ControlConfig {
     pub etcd: EtcdConfig,
     /// REST client.
     pub ctl: CtlConfig,
-    /// For `gardenctl query` and `dsn`.
+    /// The superuser credentials, for `gardenctl query` and `dsn`.
     pub superuser: Credentials,
     /// `postgresql.database`.
     pub database: Option<String>,
@@ -68,9 +69,9 @@ pub struct LogConfig {
     pub json: bool,
     /// `DEBUG`, `INFO`, …
     pub level: String,
-    /// Percent-style text, or a list for JSON.
+    /// The log format: a string with `%(name)s` placeholders, or a list of fields for JSON logs.
     pub format: Value,
-    /// `strftime` text.
+    /// The `strftime` format of timestamps.
     pub dateformat: Option<String>,
     /// Added to each JSON line.
     pub static_fields: Map<String, Value>,
@@ -172,13 +173,13 @@ pub struct EtcdConfig {
     pub endpoints: Vec<String>,
     /// DNS domain for SRV discovery, tried before `endpoints`.
     pub srv: Option<String>,
-    /// Suffix of the service names.
+    /// The suffix of the service names in SRV discovery.
     pub srv_suffix: Option<String>,
     /// Never ask etcd for its member list.
     pub use_proxies: bool,
-    /// Part of the credentials for etcd.
+    /// The user name for etcd.
     pub username: Option<String>,
-    /// Part of the credentials for etcd.
+    /// The password for etcd.
     pub password: Option<Secret>,
     /// The CA file for verifying etcd's certificate.
     pub cacert: Option<PathBuf>,
@@ -205,11 +206,11 @@ pub enum EtcdSection {
 pub struct WatchdogConfig {
     /// Whether the watchdog is used or required.
     pub mode: WatchdogMode,
-    /// Device, or the FIFO of the test driver.
+    /// The watchdog device, or a FIFO with the `testing` driver.
     pub device: PathBuf,
     /// `default` or `testing`.
     pub driver: String,
-    /// Seconds; -1 means half the `ttl`.
+    /// `watchdog.safety_margin` in seconds; -1 means half the `ttl`.
     pub safety_margin: i64,
 }
 
@@ -227,7 +228,7 @@ pub enum WatchdogMode {
 /// `bootstrap`.
 #[derive(Clone, Debug, Default)]
 pub struct BootstrapConfig {
-    /// The first dynamic document, timeouts clamped.
+    /// The initial dynamic configuration, with its timeouts adjusted to Patroni's limits.
     pub dcs: Map<String, Value>,
     /// The custom bootstrap method; `None` means `initdb`.
     pub method: Option<CustomMethod>,
@@ -235,7 +236,7 @@ pub struct BootstrapConfig {
     pub initdb: Vec<String>,
     /// Lines for the fresh `pg_hba.conf`.
     pub pg_hba: Vec<String>,
-    /// Command after the superuser exists, split into words.
+    /// The command that runs after the bootstrap has created the superuser, split into words.
     pub post_bootstrap: Option<Vec<String>>,
     /// Errors in this section. They make a bootstrap fail, but do not affect a member of an existing cluster.
     pub problems: Vec<String>,
@@ -258,7 +259,7 @@ pub struct CustomMethod {
     pub keep_existing_recovery_conf: bool,
     /// Recovery settings to write (bootstrap only).
     pub recovery_conf: Option<Map<String, Value>>,
-    /// Passed as `--key=value`, in the order of the file.
+    /// The method's other settings, which the command gets as `--key=value` in the order of the file.
     pub extra: Vec<(String, String)>,
 }
 
@@ -294,18 +295,18 @@ impl std::fmt::Debug for Credentials {
     }
 }
 
-/// The three roles that PostgreSQL's configuration may differ by; also the suffixes of its keys.
+/// The roles that can have their own PostgreSQL configuration, in keys such as `parameters_primary`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ConfRole {
-    /// `_primary`.
+    /// Keys that end in `_primary`.
     Primary,
-    /// `_replica`.
+    /// Keys that end in `_replica`.
     Replica,
-    /// `_standby_leader`.
+    /// Keys that end in `_standby_leader`.
     StandbyLeader,
 }
 
-/// `postgresql`, effective.
+/// The `postgresql` section, merged from the local and the dynamic configuration.
 #[derive(Clone, Debug)]
 pub struct PostgresConfig {
     /// Hosts of `listen`.
@@ -336,7 +337,8 @@ pub struct PostgresConfig {
     pub database: String,
     /// Base name of the main configuration file, `postgresql`.
     pub config_base_name: String,
-    /// Effective parameters, names in lower case, controlled ones included with checked values.
+    /// The effective parameters by lower-case name, including the validated cluster-wide ones such as
+    /// `max_connections`.
     pub parameters: BTreeMap<String, Value>,
     /// Merged over `parameters` for a role.
     pub parameters_by_role: BTreeMap<ConfRole, BTreeMap<String, Value>>,
@@ -362,7 +364,7 @@ pub struct PostgresConfig {
     pub wipe_on_divergence: bool,
     /// The replica creation methods, in the order in which they are tried.
     pub create_replica_methods: Vec<ReplicaMethod>,
-    /// All methods that have a section, by name: a standby cluster may name them.
+    /// All replica methods that have a section, by name, so that `standby_cluster` can refer to them.
     pub methods: BTreeMap<String, CustomMethod>,
     /// Extra options of `pg_basebackup`, checked.
     pub basebackup_options: Vec<String>,
@@ -374,15 +376,16 @@ pub struct PostgresConfig {
     pub before_stop: Option<String>,
     /// The timeout for starting or stopping PostgreSQL.
     pub pg_ctl_timeout: Duration,
-    /// Superuser connections by socket.
+    /// Whether local superuser connections use a Unix socket.
     pub use_unix_socket: bool,
-    /// Local replication connections by socket.
+    /// Whether local replication connections use a Unix socket.
     pub use_unix_socket_repl: bool,
     /// Kerberos service name.
     pub krbsrvname: Option<String>,
 }
 
-/// Keys with dots, as `gardenctl edit-config --set` spells them. Names of parameters are in lower case.
+/// The dynamic settings that a member's file overrides, as dotted keys like those of `gardenctl edit-config --set`.
+/// Parameter names are in lower case.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Overrides {
     /// The keys that the member's file sets. Changing them in the dynamic configuration has no effect on this member.

@@ -1,7 +1,8 @@
 //! `adopt-upgrade`: gives a stopped cluster the system identifier that `pg_upgrade` has assigned.
 //!
-//! `/record` stays. It proves that the last leader has stopped, so the upgraded one need not wait for a lease to end. Once
-//! `/initialize` has the new identifier, an agent with a directory of the old version refuses to run (S8).
+//! The leader's lease record (`/record`) is kept. It proves that the last leader has stopped, so the upgraded leader
+//! need not wait for a lease to expire. Once `/initialize` has the new identifier, an agent with a data directory of
+//! the old version refuses to run (S8).
 
 use super::args::AdoptUpgrade;
 use super::console::confirm;
@@ -13,7 +14,7 @@ use proto::ids::SystemId;
 use std::io::Read;
 use std::path::Path;
 
-/// These keys describe the WAL of the old version. The new one begins again with timeline 1.
+/// The etcd keys that an upgrade invalidates: they describe the old WAL, and the upgraded cluster starts on timeline 1.
 const OUTDATED: [Key; 6] = [
     Key::History,
     Key::Timeline,
@@ -109,7 +110,7 @@ fn stopped(
     }
 }
 
-/// The identifier is the first field of the control file in all versions.
+/// Reads the system identifier, which is the first field of `pg_control` in all PostgreSQL versions.
 fn system_id(data_dir: &Path) -> CtlResult<SystemId> {
     let path = data_dir.join("global/pg_control");
     let mut bytes = [0; 8];

@@ -22,9 +22,9 @@ pub struct Cluster {
     pub scope: String,
     /// Citus group, when one was asked for.
     pub group: Option<i64>,
-    /// The raw records.
+    /// The cluster's etcd keys with their raw values.
     pub snapshot: Snapshot,
-    /// The parsed records.
+    /// The cluster's etcd keys, parsed.
     pub view: ClusterView,
     /// The parsed dynamic configuration.
     pub config: ClusterConfig,
@@ -32,7 +32,7 @@ pub struct Cluster {
     pub etcd_away: Option<String>,
     /// etcd has reached its quota, so no member can take the leader lock.
     pub etcd_full: bool,
-    /// Facts from the responses of the agents that the records in etcd do not contain.
+    /// What the agents' responses add to the information in etcd.
     pub heard: Heard,
     /// The response of each agent to `GET /garden`. Empty while etcd is unavailable.
     pub words: Reports,
@@ -62,7 +62,7 @@ impl Cluster {
         }
     }
 
-    /// The input of [`proto::overview`].
+    /// The cluster's state in the form from which [`proto::overview`] derives problems and the failover forecast.
     pub fn facts(&self) -> Facts {
         let problems = self.view.config.document().map(dynamic::problems);
         let problems = problems.into_iter().flatten();
@@ -86,7 +86,7 @@ impl Cluster {
         &self.etcd
     }
 
-    /// Reads the records again.
+    /// Reads the cluster's keys from etcd again.
     pub async fn read_again(&self) -> CtlResult<Self> {
         let snapshot = self.etcd.read(ETCD_LIMIT).await?;
         let etcd = self.etcd.clone();
@@ -102,7 +102,7 @@ impl Cluster {
         }
     }
 
-    /// Deletes all records of the cluster.
+    /// Deletes all of the cluster's keys in etcd.
     pub async fn delete_all(&self) -> CtlResult<()> {
         Ok(self.etcd.delete_all().await?)
     }
@@ -112,7 +112,7 @@ impl Cluster {
         self.view.leader_name()
     }
 
-    /// The leader and its record, when it has one.
+    /// The leader's name and the content of its member key; `None` if either is missing.
     pub fn leader_member(&self) -> Option<(&MemberName, &MemberRecord)> {
         self.member(self.leader()?.as_str())
     }

@@ -134,7 +134,7 @@ async fn commit(cluster: &Cluster, copy: &Keys) -> CtlResult<()> {
     }
 }
 
-/// The v2 store has no transactions. The configuration comes first, since it says that the cluster is paused.
+/// Writes the keys to the v2 store, which has no transactions. `/config` goes first, because it pauses the cluster.
 async fn write(old: &OldStore, copy: &Keys) -> CtlResult<()> {
     let first = copy.get_key_value(&Key::Config);
     let others = copy.iter().filter(|(key, _)| **key != Key::Config);

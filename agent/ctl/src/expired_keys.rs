@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep};
 const RETURN_LIMIT: Duration = Duration::from_secs(5);
 const READ_EVERY: Duration = Duration::from_millis(200);
 
-/// Adds the missing keys to the view, if the owner of the lease record reports a valid lease.
+/// Adds the expired keys to `view`, the local copy of the etcd keys, if the leader in `/record` reports a valid lease.
 pub async fn complete(session: &Session, scope: &str, view: &mut ClusterView) {
     let Some(owner) = leader(session, scope, view).await else {
         return;
@@ -65,7 +65,7 @@ pub async fn wait_for_keys(session: &Session, mut cluster: Cluster) -> CtlResult
     Ok(cluster)
 }
 
-/// The owner of the lease record, if its keys have expired and it reports a valid lease.
+/// The leader according to `/record`, if its other etcd keys have expired and it reports a valid lease.
 async fn leader(session: &Session, scope: &str, view: &ClusterView) -> Option<MemberName> {
     let held = view.record.as_ref().map(|entry| &entry.record);
     let owner = &held
@@ -103,8 +103,8 @@ async fn has_lease(session: &Session, scope: &str, name: &MemberName, url: &str)
     left.is_some_and(|ms| ms > 0)
 }
 
-/// A member of which only the address is known. It runs garden-agent, because `/record` is not the lock if any member
-/// runs Patroni.
+/// A substitute for an expired member key, from the API URL alone. The member must run garden-agent, because `/record`
+/// is the leader lock only in clusters without Patroni members.
 fn member_at(api_url: String) -> MemberEntry {
     MemberEntry {
         record: MemberRecord {

@@ -1,4 +1,4 @@
-//! Reports how the clients of the poolers were held during a switchover or restart.
+//! Reports how the poolers (PgBouncer) were paused during a switchover or restart.
 
 use super::cluster::Cluster;
 use super::say;
@@ -11,8 +11,8 @@ const LIMIT: Duration = Duration::from_secs(11);
 
 const POLL: Duration = Duration::from_millis(50);
 
-/// Waits for the end of the pooler pause that began after `before` was read, and returns its record. `None` if there
-/// was no pause, or if etcd does not respond.
+/// Waits until a pooler pause that began after `before` was read has ended, and returns its summary from `/hold`.
+/// `None` if there was no pause, or if etcd does not respond.
 pub async fn outcome(before: &Cluster) -> Option<HoldRecord> {
     if before.config.poolers.is_empty() {
         return None;
@@ -33,7 +33,7 @@ pub async fn outcome(before: &Cluster) -> Option<HoldRecord> {
     }
 }
 
-/// Prints [`outcome`].
+/// Prints the [`outcome`] of pausing the poolers, if they were paused.
 pub async fn print(before: &Cluster) {
     if let Some(record) = outcome(before).await {
         say!("Poolers: {record}");

@@ -54,7 +54,8 @@ pub async fn lost(session: &Session, args: Lost) -> CtlResult<()> {
     Ok(())
 }
 
-/// Replaces the public records of discarded WAL with the full records, which need authentication.
+/// Fetches the table names and file paths of each member's discarded WAL, which agents report only after
+/// authentication.
 async fn add_tables_and_paths(session: &Session, cluster: &Cluster, records: &mut Records) {
     let mut urls = cluster.contacts();
     urls.retain(|name, _| {
@@ -194,7 +195,7 @@ fn details(cluster: &Cluster, receipt: &Receipt) {
             let early = tail.commits_with_unknown_tables;
             say!("{early} of them began before that position, and may have changed other tables.");
         }
-        // Only the largest record lists its tables: the other members have a subset of the same commits.
+        // List the tables only for the member that lost the most: the others lost a subset of the same commits.
         if index == 0 && !tail.tables.is_empty() {
             sayn!("{}", tables(&tail.tables).draw(None, Screen::of_output()));
         }

@@ -18,8 +18,8 @@ use proto::rest::json::to_text;
 use proto::rest::stamp::Stamp;
 use serde_json::{Map, json};
 
-/// The response of an agent whose restart is no longer pending, or must follow the leader's restart: parameters such as
-/// `max_connections` are raised on the standbys first, and lowered on the leader first.
+/// An agent's response if its restart is no longer pending, or if the leader must restart first (as when
+/// `max_connections` is lowered).
 const NOT_NOW: &str = "restart conditions are not satisfied";
 
 /// `restart`.

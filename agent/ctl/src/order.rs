@@ -19,9 +19,9 @@ const ORDERED: [&str; 5] = [
 /// Which members are restarted first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum First {
-    /// A parameter is lowered.
+    /// The leader restarts first, because a parameter is lowered.
     Leader,
-    /// A parameter is raised.
+    /// The standbys restart first, because a parameter is raised.
     Standbys,
     /// The order does not matter.
     Anybody,
@@ -29,7 +29,7 @@ pub enum First {
 
 /// The order that the leader's pending parameter changes require.
 pub fn first(leader: &MemberRecord) -> First {
-    // A standby that is restarted too early keeps the old value, and needs another restart.
+    // A standby that restarts before the leader has lowered a parameter keeps the old value, and needs another restart.
     if lowered(leader) > 0 {
         First::Leader
     } else if changes(leader).any(Ordering::is_lt) {
@@ -58,7 +58,7 @@ fn changes(record: &MemberRecord) -> impl Iterator<Item = Ordering> {
     changes.map(move |(_, change)| number(change, "old_value").cmp(&number(change, "new_value")))
 }
 
-/// Puts the members into the right order.
+/// Sorts the members into the order in which they must be restarted.
 pub fn sort(members: &mut [Chosen<'_>], leader: Option<&MemberName>) {
     let is_leader = |name: &MemberName| Some(name) == leader;
     let record = members.iter().find(|(name, _)| is_leader(name));

@@ -88,8 +88,8 @@ pub async fn pause(session: &Session, args: Pause, wanted: bool) -> CtlResult<()
     )
 }
 
-/// The leader, if its agent has disappeared during the pause. Nothing fences PostgreSQL in a pause, so it may still
-/// run.
+/// The leader, if its agent has disappeared while the cluster is paused. Its PostgreSQL may still run, because nothing
+/// stops it during a pause.
 fn lost_leader(cluster: &Cluster) -> Option<&MemberName> {
     let record = &cluster.view.record.as_ref()?.record;
     let is_held = record.state == proto::dcs::RecordState::Held;

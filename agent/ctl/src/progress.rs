@@ -20,7 +20,7 @@ const LOOK_LIMIT: Duration = Duration::from_millis(800);
 /// Maximum length of the line, so that it does not wrap on a terminal.
 const LINE_CHARS: usize = 79;
 
-/// The name and the record of a member.
+/// A member's name and the content of its member key.
 pub type Watched<'a> = (&'a MemberName, &'a MemberRecord);
 
 /// The progress display of one long command.
@@ -45,7 +45,7 @@ impl Progress {
         self.shown
     }
 
-    /// Does the work, and shows meanwhile what these members are doing.
+    /// Runs `work`, and meanwhile shows what these members are doing.
     pub async fn during<T>(
         &self,
         session: &Session,

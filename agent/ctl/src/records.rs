@@ -1,4 +1,4 @@
-//! The journals and the records of discarded WAL of all members, for `timeline` and `lost`.
+//! Fetches each member's journal of decisions and its reports of discarded WAL, for `timeline` and `lost`.
 
 use super::cluster::Cluster;
 use super::error::chain;
@@ -48,7 +48,7 @@ impl Records {
         }
     }
 
-    /// The input for receipts.
+    /// The data from which the commits lost by each change of leader are computed.
     pub fn sources<'a>(&'a self, cluster: &'a Cluster) -> Sources<'a> {
         Sources {
             view: &cluster.view,

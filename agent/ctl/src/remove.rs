@@ -55,7 +55,7 @@ pub async fn remove(session: &Session, args: Remove) -> CtlResult<()> {
     cluster.delete_all().await
 }
 
-/// Clusters whose namespace begins with the path of this one. Their keys would be deleted with it.
+/// Other clusters whose keys lie below this cluster's prefix in etcd, and would be deleted with it.
 fn clusters_below(snapshot: &Snapshot) -> BTreeSet<&str> {
     let paths = snapshot.entries.keys();
     paths

@@ -29,7 +29,7 @@ pub type Answers = BTreeMap<MemberName, Result<HttpResponse, HttpError>>;
 pub const ASK_LIMIT: Duration = Duration::from_secs(1);
 
 impl Session {
-    /// Updates the records of a cluster with the current status of its members.
+    /// Updates the member data that was read from etcd with the status that each agent reports now.
     pub async fn refresh(&self, cluster: &mut Cluster) {
         let is_ours = |name: &MemberName| {
             let record = cluster.view.member(name);
@@ -96,8 +96,8 @@ impl Session {
         let answers = judged(self.ask_all(scope, &urls, None, ASK_LIMIT).await.iter())?;
         cluster.heard = live::refresh(&mut cluster.view, &answers);
         live::name_leader(&mut cluster.view);
-        // For some seconds the members confirm each other's view without etcd, so the last read of etcd may be older
-        // than reported.
+        // For some seconds, members confirm each other's cached keys without contacting etcd, so the last actual read
+        // may be older than reported.
         let age = match newest {
             None => String::new(),
             Some((0, _)) => String::from(". They last read etcd some seconds ago"),
@@ -145,7 +145,7 @@ impl Session {
     }
 }
 
-/// A failed request, as the overview needs it.
+/// Summarizes a failed request to a member: the error message, and whether TLS caused it.
 pub fn no_report(err: &HttpError) -> NoReport {
     NoReport {
         error: chain(err),

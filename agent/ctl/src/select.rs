@@ -9,7 +9,7 @@ use super::sayn;
 use proto::dcs::MemberRecord;
 use proto::ids::MemberName;
 
-/// The name and the record of a member.
+/// A member's name and the content of its member key.
 pub type Chosen<'c> = (&'c MemberName, &'c MemberRecord);
 
 /// The action for which members are selected.

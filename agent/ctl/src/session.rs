@@ -20,7 +20,7 @@ use std::time::Duration;
 /// Timeout of etcd for read-only commands, after which the state is requested from the members.
 const LOOK_LIMIT: Duration = Duration::from_secs(3);
 
-/// How long each server of etcd may take in [`Session::glance`], and all of them together.
+/// The timeouts of [`Session::glance`]: for each etcd server, and in total.
 const GLANCE_LIMITS: (Duration, Duration) =
     (Duration::from_millis(300), Duration::from_millis(900));
 

@@ -85,7 +85,7 @@ pub struct Sheet {
 /// What is printed in JSON and YAML for a cell without a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Empty {
-    /// An empty text.
+    /// An empty string.
     Keep,
     /// The key is omitted.
     Drop,

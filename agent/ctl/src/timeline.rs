@@ -53,7 +53,7 @@ pub async fn timeline(session: &Session, args: Timeline) -> CtlResult<()> {
         );
     }
     if let Some((waited, entry)) = change.held_back() {
-        // Patroni's prefix of this reason would mislead here, because there was no leader to follow.
+        // Drop Patroni's prefix from the message: it would mislead here, because there was no leader to follow.
         let why = (entry.reason).trim_start_matches("following a different leader because ");
         say!("{} had to wait for {waited} ms: {why}", change.to);
     }
@@ -79,7 +79,8 @@ fn summary(
     }
 }
 
-/// Whether the change begins with an election: the old leader did not release the lock, or its journal is missing.
+/// Whether the change of leader begins with an election: the old leader did not release the lock, or its journal is
+/// missing.
 fn not_released(change: &Change) -> bool {
     let first = change.steps.first();
     first.is_some_and(|(_, entry)| entry.rule.starts_with("race-"))

@@ -2,8 +2,8 @@
 
 use std::process::Command;
 
-/// The full name of the running test, which the harness gives to its thread. With another name, a program that is
-/// started again would run nothing, and pass.
+/// The full name of the running test, taken from its thread. The name is verified, because rerunning the test program
+/// with a wrong name would run no test and still pass.
 pub fn this_test() -> String {
     let thread = std::thread::current();
     let name = thread.name().unwrap_or_default();

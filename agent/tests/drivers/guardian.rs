@@ -1,4 +1,5 @@
-//! A PostgreSQL with a guardian for each test, both run by the user `postgres`.
+//! Test fixture: a PostgreSQL server and its guardian (the process that kills it at the lease deadline), run as
+//! `postgres`.
 
 use garden_agent::guardian::{AttachOptions, GuardianClient, GuardianError, GuardianEvent, Hello};
 use garden_guardian::fence::{Scope, Sweeper};
@@ -18,8 +19,8 @@ const BIN: &str = "/usr/lib/postgresql/15/bin";
 /// The longest wait for anything that must happen.
 pub const LIMIT: Duration = Duration::from_secs(20);
 
-/// How long processes of PostgreSQL may run after the deadline (`garden.fence_ms`). The guardian
-/// guarantees only the bound that it is given, so the tests give it one that a busy machine keeps, too.
+/// How long PostgreSQL processes may outlive the lease deadline (`garden.fence_ms`). The value is generous, so that the
+/// guardian can meet it on a busy machine too.
 pub const FENCE_BOUND: Duration = Duration::from_secs(5);
 
 /// Runs a test as the user `postgres`.
@@ -143,7 +144,8 @@ impl Cluster {
         self.try_start(agent, false).expect("start")
     }
 
-    /// Like `start`, but returns errors. If the start is `bounded`, the guardian refuses after its deadline.
+    /// Like `start`, but returns errors. With `bounded`, the guardian refuses the start if the lease deadline has
+    /// passed.
     pub fn try_start(&self, agent: &Agent, bounded: bool) -> Result<i32, GuardianError> {
         let mut command = vec![OsString::from(format!("{BIN}/postgres"))];
         command.extend(self.settings().into_iter().map(OsString::from));
@@ -315,8 +317,7 @@ impl Cluster {
         garden_agent::clock::now()
     }
 
-    /// Waits until a process that has ended has disappeared from the process table. Before that, PostgreSQL does not
-    /// start again, except under the guardian.
+    /// Waits until an exited process has been reaped. Until then, only the guardian can start PostgreSQL again.
     pub fn wait_reaped(&self, pid: i32) {
         let begin = Instant::now();
         while garden_guardian::proc::Process::read(pid).is_some() {
@@ -409,7 +410,7 @@ async fn session(
 }
 
 impl Agent {
-    /// Waits for an event, and returns it after all the events before it.
+    /// Waits for a matching event, and returns all events up to and including it.
     pub fn wait_for(&mut self, wanted: impl Fn(&GuardianEvent) -> bool) -> Vec<GuardianEvent> {
         let begin = Instant::now();
         let mut seen = Vec::new();
@@ -433,7 +434,7 @@ impl Agent {
         }
     }
 
-    /// Gives the guardian a deadline this far ahead, waits for the confirmation, and returns the deadline.
+    /// Tells the guardian to kill PostgreSQL after `ahead`, waits for its confirmation, and returns that deadline.
     pub fn arm(&mut self, epoch: u64, ahead: Duration) -> MonoTime {
         let deadline = garden_agent::clock::now() + ahead;
         self.client

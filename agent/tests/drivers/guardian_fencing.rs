@@ -10,8 +10,8 @@ use std::time::{Duration, SystemTime};
 /// A deadline that no test reaches. If PostgreSQL ends, the cause is something else.
 const FAR: Duration = Duration::from_secs(3600);
 
-/// Waits until no process of PostgreSQL is left, and returns the time. The load has sessions that never end by
-/// themselves. The delays after `from` are only printed.
+/// Waits until all PostgreSQL processes have exited, and returns that time. The sessions of `load` never exit by
+/// themselves. The delays since `from` are printed, not asserted.
 fn wait_ended(what: &str, cluster: &Cluster, load: Load, from: MonoTime) -> MonoTime {
     let empty = cluster.wait_empty();
     let (acked, ended) = (millis(load.last_ack(), from), millis(empty, from));
@@ -19,11 +19,11 @@ fn wait_ended(what: &str, cluster: &Cluster, load: Load, from: MonoTime) -> Mono
     empty
 }
 
-/// Checks that PostgreSQL ends at the deadline. The upper bound is the guarantee itself (S2) and no measure of speed:
-/// after it another member may be promoted, and no order of events on this node shows that a timer is late.
+/// Asserts that PostgreSQL is killed at the deadline. The upper bound tests a safety guarantee (S2), not speed: after
+/// it, another member may be promoted. Only the clock, not the order of events, can reveal a late timer.
 fn check_deadline(what: &str, cluster: &Cluster, load: Load, deadline: MonoTime) {
     let empty = wait_ended(what, cluster, load, deadline);
-    // The kernel timer allows for a clock that runs 8 % fast, so it may fire that much of a lease early.
+    // The kernel timer allows for a clock that runs 8 % fast, so it may fire early by 8 % of the lease.
     let early = Duration::from_millis(400);
     assert!(
         empty + early >= deadline,
@@ -58,8 +58,8 @@ fn postgresql_is_ended_at_the_deadline_while_the_agent_is_silent() {
         println!("guardian says: fenced within {took:?}");
         check_deadline("deadline, agent silent", &cluster, load, deadline);
         if seen.contains(&GuardianEvent::Lost) {
-            // Without real-time priority the load may starve the guardian. The kernel's timer then kills it, and the
-            // witness ends PostgreSQL, so there is no report to check.
+            // Without real-time priority, the load may starve the guardian. The kernel timer then kills the guardian,
+            // and its helper process (the witness) kills PostgreSQL, so there is no report to check.
             return;
         }
         assert!(took.is_some(), "the guardian did not end it: {seen:?}");
@@ -145,7 +145,8 @@ fn a_kernel_timer_ends_postgresql_if_the_guardian_is_stopped() {
         let load = cluster.load(8, 8);
         let guardian = agent.hello.pid;
         let deadline = agent.arm(1, Duration::from_millis(1500));
-        // Without the agent, only the kernel and the witness process can still end PostgreSQL.
+        // With the agent gone and the guardian suspended, only the kernel timer and the guardian's helper process (the
+        // witness) can still kill PostgreSQL.
         drop(agent);
         kill(guardian, Signal::SIGSTOP);
         check_deadline("guardian stopped, agent gone", &cluster, load, deadline);
@@ -309,7 +310,7 @@ fn with_a_pid_namespace_postgresql_ends_even_if_every_process_is_stopped() {
         let deadline = agent.arm(1, Duration::from_millis(1500));
         let guardian = agent.hello.pid;
         drop(agent);
-        // Stop everything: guardian, witness, postmaster and backends.
+        // Suspend all processes: the guardian, its helper (the witness), the postmaster and the backends.
         let stopped = Stopped::all(|| cluster.everybody(guardian));
         assert!(stopped.0.len() > 18, "{:?}", stopped.0);
         check_deadline("strict, everything stopped", &cluster, load, deadline);
@@ -317,11 +318,12 @@ fn with_a_pid_namespace_postgresql_ends_even_if_every_process_is_stopped() {
     });
 }
 
-/// Processes that are stopped (`SIGSTOP`) until this is dropped.
+/// Processes that stay suspended (`SIGSTOP`) until this value is dropped.
 struct Stopped(Vec<i32>);
 
 impl Stopped {
-    /// Stops all listed processes, and repeats until no new process appears. Some may exit before they are stopped.
+    /// Suspends all listed processes, and repeats until no new process appears. Some may exit before the signal
+    /// arrives.
     fn all(everybody: impl Fn() -> Vec<i32>) -> Self {
         let mut stopped = Self(Vec::new());
         loop {

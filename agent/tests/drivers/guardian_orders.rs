@@ -1,4 +1,4 @@
-//! The guardian and its agents: an agent that comes back, one that leaves, and orders that are refused.
+//! How the guardian handles an agent that reconnects, an agent that exits, and requests that it must refuse.
 
 use crate::guardian::{Agent, Cluster, as_postgres, kill};
 use garden_agent::guardian::{Armed, Basis, GuardianError, GuardianEvent};
@@ -88,8 +88,8 @@ fn orders_for_another_epoch_or_without_a_reason_are_refused() {
     });
 }
 
-/// The member loop repeats its request after each event, so forwarding every refusal would cause a busy loop and flood
-/// the log.
+/// The agent's main loop repeats its request after each event. If every refusal by the guardian were an event, the loop
+/// would spin and flood the log.
 #[test]
 fn a_refusal_that_repeats_at_once_is_no_new_event() {
     as_postgres(|| {
@@ -104,7 +104,7 @@ fn a_refusal_that_repeats_at_once_is_no_new_event() {
         last.expect("sent");
         let seen = agent.wait_for(|event| *event == GuardianEvent::Disarmed);
         let refused = |event: &&GuardianEvent| matches!(event, GuardianEvent::Refused(_));
-        // A busy machine may stall in between.
+        // More than one refusal is allowed, because a busy machine may stall between the requests.
         let count = seen.iter().filter(refused).count();
         assert!((1..=3).contains(&count), "{seen:?}");
     });
@@ -130,7 +130,7 @@ fn a_guardian_without_an_agent_leaves_the_next_server_alone() {
         cluster.stop_by_hand("fast");
         cluster.wait_reaped(first);
         let second = cluster.start_by_hand();
-        // The guardian gives the log writer of the first server half of this time to end.
+        // Wait twice as long as the guardian waits for the first server's log writer to exit.
         std::thread::sleep(Duration::from_millis(500));
         assert_eq!(cluster.pid_in_file(), second);
         assert!(cluster.alive() > 0, "the second server runs");

@@ -148,8 +148,9 @@ async fn a_check_that_comes_just_before_the_promotion_finds_the_new_primary() {
     }
 }
 
-/// Starts a mock of a member, and returns the variables that name it in the shipped file. Its database responds to each
-/// byte with `number`. Its health check passes while `primary` is `number`, and stalls while `primary` is `None`.
+/// Starts a mock member, and returns the environment variables that add it to the shipped HAProxy configuration. Its
+/// database responds to each byte with `number`. Its health check passes while `primary` is `number`, and hangs while
+/// `primary` is `None`.
 async fn mock_member(number: u8, primary: watch::Receiver<Option<u8>>) -> [(String, String); 2] {
     let database = TcpListener::bind("127.0.0.1:0").await.expect("binds");
     let rest = TcpListener::bind("127.0.0.1:0").await.expect("binds");

@@ -42,7 +42,7 @@ impl Pki {
         self.dir.join(format!("{name}.crt"))
     }
 
-    /// Its key.
+    /// The path of the private key with this name.
     pub fn key(&self, name: &str) -> PathBuf {
         self.dir.join(format!("{name}.key"))
     }

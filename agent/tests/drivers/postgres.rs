@@ -1,4 +1,5 @@
-//! Members without an etcd: a driver, a guardian and a PostgreSQL 15 each, run as the user `postgres`.
+//! Test members without etcd. Each has the agent's PostgreSQL driver, a guardian and a PostgreSQL 15, run as
+//! `postgres`.
 
 use garden_agent::guardian::{AttachOptions, GuardianClient};
 use garden_agent::postgres::{PgContext, PgEvent, Postgres, connect, pgdata};
@@ -55,7 +56,7 @@ fn run(body: impl Future<Output = ()>) {
     });
 }
 
-/// Set in the environment of a test that already has its mount.
+/// An environment variable that tells a re-executed test that its data directory is already mounted.
 const MOUNTED: &str = "GARDEN_TEST_MOUNTED";
 
 /// As [`as_postgres`], but the data directory of the member `name` is a mount point. The mount exists only for this
@@ -147,7 +148,8 @@ pub struct Node {
 }
 
 impl Node {
-    /// Bootstraps a cluster and removes the mark of an unfinished bootstrap, as the agent does when etcd has its keys.
+    /// Bootstraps a cluster and removes the marker of an unfinished bootstrap, as the agent does once the cluster is
+    /// registered in etcd.
     pub async fn make_cluster(&mut self) {
         assert_eq!(self.job(Job::Bootstrap).await, JobEnd::Done);
         assert!(pgdata::look(&self.data()).abandoned());
@@ -261,7 +263,7 @@ impl Node {
         .await
     }
 
-    /// Waits for a sample that satisfies the condition.
+    /// Waits until the sampled state of PostgreSQL satisfies the condition.
     pub async fn sample(
         &mut self,
         mut fits: impl FnMut(&LocalPostgres) -> bool,

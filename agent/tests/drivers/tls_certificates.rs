@@ -59,7 +59,7 @@ async fn shake(client: Arc<ClientConfig>, server: Arc<ServerConfig>, host: &str)
     both.await.expect("no hang").0.is_some()
 }
 
-/// Names the host in the modern way. Without this, some certificates name it only in their subject.
+/// The extension that names the host. Test certificates without it name the host only in their subject.
 const ALTERNATIVE: &str = "subjectAltName=DNS:localhost";
 
 /// Name, common name, issuer, and extensions. Without extensions a certificate has version 1.

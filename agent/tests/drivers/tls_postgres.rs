@@ -190,7 +190,7 @@ fn connections_succeed_exactly_when_those_of_libpq_do() {
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
-/// `openssl ca -gencrl`: writes `NAME.crl`, a list of `issuer` with these certificates on it.
+/// Runs `openssl ca -gencrl` to write `NAME.crl`, in which `issuer` revokes these certificates.
 fn revocation_list(pki: &Pki, name: &str, issuer: &str, revoked: &[&str], more: &[&str]) {
     let settings = format!(
         "[ca]\ndefault_ca=a\n[a]\ndatabase={name}.db\ndefault_md=sha256\ndefault_crl_days=9\n\
@@ -206,7 +206,7 @@ fn revocation_list(pki: &Pki, name: &str, issuer: &str, revoked: &[&str], more: 
     pki.openssl(&[&["ca", "-config", "ca.cnf", "-gencrl", "-out", &file], more].concat());
 }
 
-/// The lists of the next test, as files and as directories of the same name.
+/// Creates the revocation lists for the next test, each as a file and as a directory.
 fn revocation_lists(pki: &Pki) {
     let past = [
         "-crl_lastupdate",

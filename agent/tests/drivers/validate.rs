@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
-/// The first line of a traceback. The others are left out.
+/// The first line of a Python traceback. Its other lines are dropped from the output.
 pub const TRACEBACK: &str = "Traceback (most recent call last):";
 
 /// Status and lines of standard error and standard output.

@@ -1,5 +1,5 @@
-//! People and scripts search the log for some of Patroni's sentences. These are the sentences of an election, which
-//! depend on a particular race. `chaos-tests/tests/clusters/log_phrases.rs` reads the others in the logs of running agents.
+//! Operators and scripts search the log for some of Patroni's messages. This file tests the election messages, which
+//! appear only in particular races. `chaos-tests/tests/clusters/log_phrases.rs` finds the others in real logs.
 
 use proto::core::judge::election::Verdict;
 use proto::core::reason::Reason;

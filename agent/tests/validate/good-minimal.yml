@@ -1,4 +1,4 @@
-# As little as a member needs.
+# The minimal configuration of a member.
 scope: garden
 name: node1
 restapi:

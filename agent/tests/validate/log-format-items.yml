@@ -1,4 +1,4 @@
-# A format with an item that is none.
+# A log.format list with an invalid item.
 scope: garden
 name: node1
 restapi:

@@ -1,4 +1,4 @@
-# No section of a store.
+# No DCS section.
 scope: garden
 name: node1
 restapi:

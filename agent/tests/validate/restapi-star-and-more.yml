@@ -1,4 +1,4 @@
-# A star beside another address.
+# A listen address that combines * with another host.
 scope: garden
 name: node1
 restapi:

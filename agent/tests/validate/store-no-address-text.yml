@@ -1,4 +1,4 @@
-# Endpoints that are no addresses.
+# etcd endpoints that are not valid addresses.
 scope: garden
 name: node1
 restapi:

@@ -1,4 +1,4 @@
-# An empty section of the store.
+# An empty etcd section.
 scope: garden
 name: node1
 restapi:

@@ -1,4 +1,4 @@
-# Both tags of a pair.
+# Two tags that exclude each other.
 scope: garden
 name: node1
 restapi:

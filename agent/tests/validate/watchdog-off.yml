@@ -1,4 +1,4 @@
-# A mode that YAML reads as false.
+# A watchdog mode that YAML reads as false.
 scope: garden
 name: node1
 restapi:

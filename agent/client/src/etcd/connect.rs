@@ -26,9 +26,9 @@ use tonic::transport::Endpoint;
 use tower::util::BoxCloneSyncService;
 use tower::{BoxError, Service};
 
-/// HTTP/2 pings on a connection whose streams are silent for this long. The pings close connections to servers that
-/// hang or have disappeared. Our own checks find a dead server earlier whenever something changes in the cluster. The
-/// limit outlasts an election of etcd, after which thousands of members would otherwise read and watch again.
+/// An HTTP/2 ping is sent after this much silence on a connection, to detect a server that hangs or has disappeared.
+/// While the cluster is changing, our own checks detect that earlier. `PING_LIMIT`, the timeout of a ping, is longer
+/// than an etcd election; otherwise thousands of members would reread their keys and restart their watches after one.
 const PING_EVERY: Duration = Duration::from_secs(40);
 const PING_LIMIT: Duration = Duration::from_secs(15);
 
@@ -40,10 +40,10 @@ const PING_PROXY_EVERY: Duration = Duration::from_secs(16);
 /// slow.
 const TCP_USER_TIMEOUT_MS: u32 = 3_000;
 
-/// How long TCP may take to connect, to all addresses of a name together.
+/// Total timeout for the TCP connection attempts to all addresses of a host name.
 const CONNECT_LIMIT: Duration = Duration::from_secs(1);
 
-/// Longest TLS handshake.
+/// Timeout of the TLS handshake.
 const HANDSHAKE_LIMIT: Duration = Duration::from_secs(2);
 
 /// The reason why the last connection to a server failed, as text for the log.
@@ -89,7 +89,7 @@ pub async fn client(
     client.map_err(|err| classify(&err))
 }
 
-/// Adds the token to each request.
+/// A gRPC channel that adds etcd's authentication token to each request.
 #[derive(Clone)]
 struct LoggedIn {
     channel: tonic::transport::Channel,
@@ -150,8 +150,8 @@ impl Connector {
         let secure = uri.scheme_str() == Some("https");
         let port = uri.port_u16().unwrap_or(if secure { 443 } else { 80 });
         let stream = connect(host, port).await?;
-        // Without `TCP_NODELAY`, a small request may wait for the acknowledgement of the previous one. Both options are
-        // optional.
+        // Without `TCP_NODELAY`, a small request may wait for the acknowledgement of the previous one. Errors are
+        // ignored, because the connection also works without these options.
         let _ = stream.set_nodelay(true);
         let _ = setsockopt(&stream, sockopt::TcpUserTimeout, &TCP_USER_TIMEOUT_MS);
         let stream: Box<dyn Stream> = match self.tls.as_ref().filter(|_| secure) {
@@ -198,11 +198,11 @@ async fn connect(host: &str, port: u16) -> io::Result<TcpStream> {
 /// A stream that inspects the first bytes of the first response, to detect a server that does not speak HTTP/2.
 struct FirstAnswer {
     stream: Box<dyn Stream>,
-    /// `None` after the first answer.
+    /// Where to record a protocol mismatch; `None` once the first response has been inspected.
     finding: Option<Finding>,
 }
 
-/// The explanation, if this is the beginning of an answer that is not HTTP/2.
+/// An error message if these first bytes of a response show that the server does not speak HTTP/2.
 fn not_http2(answer: &[u8]) -> Option<&'static str> {
     const TLS_ALERT: &[u8] = &[0x15, 0x03];
     if answer.starts_with(b"HTTP/1.") {

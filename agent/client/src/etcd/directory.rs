@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// The endpoints and credentials that all etcd connections of this process share.
 pub struct Directory {
-    /// Zero until etcd has responded once.
+    /// The ID of the etcd cluster; zero until etcd has responded once.
     cluster_id: AtomicU64,
     list: Mutex<List>,
     /// Finds the endpoints by DNS, if the configuration says so.
@@ -145,7 +145,8 @@ impl Directory {
         self.use_proxies || self.configured().len() == 1
     }
 
-    /// The generation of the endpoint list, and the list itself unless its generation equals `known`.
+    /// The version number of the endpoint list, and the list itself unless the caller already has that version
+    /// (`known`).
     pub fn urls(&self, known: u64) -> (u64, Option<Vec<Arc<str>>>) {
         let list = self.list();
         let news = (list.generation != known).then(|| list.urls.clone());
@@ -189,7 +190,7 @@ fn wants_tls(urls: &[Arc<str>]) -> bool {
     urls.iter().any(|url| url.starts_with("https://"))
 }
 
-/// Whether this can be an address. Spaces or quotation marks show that a list was written in a wrong way.
+/// Whether `url` is a plausible single address. Spaces or quotation marks indicate a malformed list of hosts.
 fn is_address(url: &str) -> bool {
     let authority = url.split_once("://").map(|(_, authority)| authority);
     let fits = |c: char| c.is_alphanumeric() || "-._:[]%".contains(c);

@@ -21,7 +21,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// A transaction is sent only to an endpoint that has answered within this time, or more while etcd is slow.
+/// A transaction is sent only to an endpoint that has responded within this time. The time is extended while etcd is
+/// slow.
 const PROVEN_FOR: Duration = Duration::from_secs(2);
 
 /// Connections that were opened while searching for a working endpoint use memory in etcd. They are closed once another
@@ -80,10 +81,10 @@ struct Slots {
     patience: Patience,
 }
 
-/// The connections of one thread. A client belongs to the runtime that made it, so the keeper and the rest of the agent
-/// have separate ones.
+/// The etcd connections of one thread. A client is tied to the Tokio runtime that created it, so the thread that renews
+/// the leases does not share connections with the rest of the agent.
 pub struct Endpoints {
-    /// Shared with the other connections of this process.
+    /// The endpoint list and the credentials, which all etcd connections of this process share.
     pub directory: Arc<Directory>,
     slots: Mutex<Slots>,
 }
@@ -97,8 +98,8 @@ impl Endpoints {
         }
     }
 
-    /// Brings the list up to date with the directory. An endpoint that works stays the current one, even if etcd does
-    /// not advertise it.
+    /// Locks this thread's endpoint list and updates it from the process-wide list. A working endpoint stays in use,
+    /// even if etcd does not advertise it.
     fn slots(&self) -> MutexGuard<'_, Slots> {
         let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
         let (generation, urls) = self.directory.urls(slots.generation);
@@ -161,8 +162,8 @@ impl Endpoints {
         let count = slots.list.len();
         if let Some(at) = slots.list.iter().position(|slot| &*slot.url == url) {
             if let Some(slot) = slots.list.get_mut(at) {
-                // A connection without any response yet may be in its TLS handshake, which continues with the next
-                // request.
+                // Keep a connection that has had no response yet: it may be in its TLS handshake, which the next
+                // request continues.
                 if slot.proven_at.take().is_some() && (self.directory.use_proxies || count == 1) {
                     slot.client = None;
                 }
@@ -210,7 +211,8 @@ impl Endpoints {
         self.attempt_until(url, give_up, request).await
     }
 
-    /// Like [`Self::attempt`], but waits until `give_up` completes with the time that it has waited.
+    /// Like [`Self::attempt`], but the request times out when the future `give_up` completes. That future returns the
+    /// elapsed time.
     pub async fn attempt_until<T, F, Fut>(
         &self,
         url: &Arc<str>,
@@ -288,14 +290,15 @@ impl Endpoints {
         self.slots().patience.pause(clock::now(), fastrand::u64(..))
     }
 
-    /// See [`Patience::check_pause`].
+    /// The minimum pause between two checks that the etcd watch is up to date; see [`Patience::check_pause`].
     pub fn check_pause(&self) -> Duration {
         self.slots()
             .patience
             .check_pause(clock::now(), fastrand::u64(..))
     }
 
-    /// Adds the address to the fault, and what is known about the connection.
+    /// Adds the endpoint's URL to a connection error, and replaces gRPC's message with the actual cause if that is
+    /// known.
     fn with_reason(&self, url: &Arc<str>, fault: Fault) -> Fault {
         let Fault::Away(text) = fault else {
             return fault;
@@ -309,9 +312,11 @@ impl Endpoints {
         }
     }
 
-    /// Sends a request that may be repeated, to one endpoint after the other until one answers or `limit` has passed.
-    /// Each gets `attempt_limit`, or [more](Self::patient) as far as that leaves time for the others.
-    /// Returns the answer and the endpoint.
+    /// Sends an idempotent request to one endpoint after another, until one responds or `limit` has passed. Returns the
+    /// response and the endpoint.
+    ///
+    /// Each attempt times out after `attempt_limit`. While etcd is slow, that timeout is [extended](Self::patient), up
+    /// to an equal share of `limit` for each endpoint.
     pub async fn repeat<T, F, Fut>(
         &self,
         limit: Duration,
@@ -424,7 +429,7 @@ impl Endpoints {
         found
     }
 
-    /// The error for callers outside this driver, after [`Self::repeat`] has failed.
+    /// Converts the failure of [`Self::repeat`] to the public error type.
     pub fn error(&self, limit: Duration, fault: Fault) -> EtcdError {
         match fault {
             Fault::Credentials(text) => EtcdError::Credentials(text),

@@ -1,8 +1,8 @@
 //! Errors of etcd requests, classified by whether the outcome is certain.
 //!
-//! Only three answers end a lease: "lease not found", "compare failed", and a key that belongs to another member. After
-//! every other error we try the next endpoint, repeat the request if that does no harm, and treat the outcome of a
-//! write as unknown.
+//! Only three responses prove that a lease is lost: "lease not found", "compare failed", and a key that belongs to
+//! another member. After any other error we try the next endpoint, repeat the request if it is idempotent, and treat
+//! the outcome of a write as unknown.
 
 use crate::tls::TlsError;
 use proto::time::human;
@@ -14,7 +14,7 @@ pub enum EtcdError {
     /// The configuration names no endpoint.
     #[error("find etcd: no endpoint is configured in section etcd3")]
     NoEndpoints,
-    /// A text that is not an address.
+    /// A configured endpoint is not a valid address.
     #[error("use {0} of section etcd3: it is not an address; hosts are separated by commas")]
     Address(String),
     /// The TLS files cannot be used.
@@ -23,7 +23,7 @@ pub enum EtcdError {
     /// A client certificate without its key, or the other way round.
     #[error("use TLS for etcd: etcd3.key is set without etcd3.cert")]
     KeyWithoutCert,
-    /// The thread of the keeper could not be started.
+    /// The thread that renews the leases could not be started.
     #[error("start the lease keeper")]
     Keeper(#[source] std::io::Error),
     /// User name and password were refused.
@@ -45,9 +45,9 @@ pub enum EtcdError {
     /// The endpoints belong to another etcd cluster than before (S8, S23).
     #[error("reach etcd: its endpoints answer for cluster {is:x}, not for {was:x}")]
     OtherCluster {
-        /// The cluster that we know.
+        /// The ID of the expected etcd cluster.
         was: u64,
-        /// The cluster that responded.
+        /// The ID of the etcd cluster that responded.
         is: u64,
     },
 }
@@ -94,7 +94,7 @@ impl Fault {
         }
     }
 
-    /// Whether the server has answered. Another server would then give the same answer.
+    /// Whether this error is a definite response from etcd, which any other server would return too.
     pub fn is_answer(&self) -> bool {
         match self {
             Self::LeaseGone | Self::Login(_) | Self::AuthOff | Self::Compacted => true,

@@ -1,4 +1,4 @@
-//! What to report when one server after the other has failed.
+//! Chooses the error to report after a request has failed on several etcd servers.
 
 use super::error::Fault;
 use proto::time::human;
@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Attempts in a row that have failed.
+/// The endpoints on which a request has failed so far, and the most important error.
 #[derive(Default)]
 pub struct Failures {
     urls: BTreeSet<Arc<str>>,

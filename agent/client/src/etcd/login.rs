@@ -20,11 +20,11 @@ const LOGIN_LIMIT: Duration = Duration::from_secs(20);
 /// If a login takes longer than this, the server may hang, and another one is asked as well.
 const SLOW: Duration = Duration::from_secs(2);
 
-/// Pauses after a refusal: the first one, and the longest.
+/// The initial and the maximum backoff after etcd has refused a login.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(15);
 
-/// Shared by all connections of this process.
+/// The etcd credentials and authentication token, which all connections of this process share.
 pub struct Login {
     /// Name and password.
     user: Mutex<Option<(String, String)>>,
@@ -33,7 +33,7 @@ pub struct Login {
 
 #[derive(Default)]
 struct State {
-    /// The number of the current token. An error that concerns an older token does not invalidate this one.
+    /// The sequence number of the current token. An error that concerns an older token does not invalidate this one.
     generation: u64,
     token: Token,
     /// Servers with a login in progress, and when each login began.
@@ -132,7 +132,8 @@ impl Login {
         }
     }
 
-    /// Waits until there is a token, and returns its number. The login continues if the caller stops waiting.
+    /// Logs in if there is no token, and returns the token's sequence number. The login continues if the caller stops
+    /// waiting.
     pub async fn ready(self: &Arc<Self>, url: &Arc<str>, client: &Client) -> Result<u64, Fault> {
         let Some(user) = self.user() else {
             return Ok(0);
@@ -179,7 +180,8 @@ impl Login {
         self.state.borrow().asked.iter().any(slow)
     }
 
-    /// etcd does not accept the token with this number any more, because etcd was restarted or the token is too old.
+    /// Discards the token with this sequence number. etcd rejects a token after a restart, or when the token is too
+    /// old.
     pub fn expired(&self, generation: u64) {
         self.state.send_if_modified(|state| {
             let current = state.generation == generation;
@@ -190,7 +192,7 @@ impl Login {
         });
     }
 
-    /// The number of the current token.
+    /// The sequence number of the current authentication token.
     pub fn generation(&self) -> u64 {
         self.state.borrow().generation
     }

@@ -25,7 +25,7 @@ use proto::lease::ATTEMPT_LIMIT;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Limit for [`EtcdClient::delete_all`].
+/// Timeout of [`EtcdClient::delete_all`].
 const DELETE_LIMIT: Duration = Duration::from_secs(10);
 
 /// Reads and writes the keys of one cluster. Clones share their connections.
@@ -73,7 +73,7 @@ impl EtcdClient {
         self.read_with(limit, ATTEMPT_LIMIT.min(limit)).await
     }
 
-    /// [`Self::read`] that tries the next endpoint after `each`.
+    /// Like [`Self::read`], but `each` is the timeout after which the next endpoint is tried.
     ///
     /// # Errors
     /// As [`Self::read`].
@@ -108,7 +108,7 @@ impl EtcdClient {
         login.change(directory::user(config));
     }
 
-    /// This limit for a request, or more while all servers of etcd are slow.
+    /// The timeout to use for a request: `limit`, or longer while all etcd servers are slow.
     pub fn patient(&self, limit: Duration) -> Duration {
         self.endpoints.patient(limit)
     }

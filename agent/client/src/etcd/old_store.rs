@@ -40,10 +40,10 @@ pub enum Found {
 /// Why the v2 store could not be read or written.
 #[derive(Debug, thiserror::Error)]
 pub enum OldStoreError {
-    /// The TLS files of the section cannot be used.
+    /// The TLS files configured for etcd cannot be used.
     #[error("section etcd: {0}")]
     Tls(#[from] TlsError),
-    /// The section names no usable endpoint.
+    /// The configuration has no usable etcd endpoint.
     #[error(transparent)]
     Endpoints(#[from] EtcdError),
     /// The DNS lookup of the etcd servers failed.
@@ -57,7 +57,7 @@ pub enum OldStoreError {
         /// The error at that endpoint.
         source: HttpError,
     },
-    /// etcd refused.
+    /// etcd responded with an error status.
     #[error("{endpoint} answers {status}: {text}")]
     Refused {
         /// The endpoint that responded.

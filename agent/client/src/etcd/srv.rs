@@ -15,9 +15,8 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
-/// The names of the records, in the order in which Patroni looks for them; the first name with records counts. `peers`
-/// means that the records name the ports that etcd's servers use among themselves. The client URLs are then requested
-/// from those ports.
+/// The SRV service names, in Patroni's lookup order; the first name that has records is used. If `peers` is set, the
+/// records point to etcd's peer ports, from which the client URLs are then requested.
 const SERVICES: [Service; 6] = [
     Service::new("etcd-client-ssl", "https", false),
     Service::new("etcd-client", "http", false),
@@ -121,7 +120,7 @@ impl Srv {
         ))
     }
 
-    /// Hosts and ports, the preferred ones first.
+    /// The hosts and ports in the SRV records of `name`, the preferred ones first.
     async fn records(&self, name: &str) -> Result<Vec<(String, u16)>, String> {
         let name: Name<Vec<u8>> = name.parse().map_err(|err| format!("{name}: {err}"))?;
         let answer = timeout(QUESTION_LIMIT, self.resolver.query((&name, Rtype::SRV))).await;

@@ -16,15 +16,15 @@ use proto::time::MonoTime;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// A key below the prefix that never exists. A server of etcd answers a transaction without writes from its own memory,
-/// which may be out of date. Deleting this key changes nothing and wakes no watch, but the transaction then has to be
-/// committed by a majority.
+/// A key below the cluster's prefix that never exists. An etcd server answers a transaction without writes from its own
+/// memory, which may be stale. Deleting this key forces the transaction through a majority commit, but changes nothing
+/// and triggers no watch.
 const NEVER_WRITTEN: &str = ".never";
 
-/// Translates a transaction. `session` is what [`LeaseRef::Session`] stands for.
+/// Converts a transaction to etcd's form. `session` is this member's etcd lease, which [`LeaseRef::Session`] refers to.
 ///
 /// Each compare has the meaning that [`Snapshot::holds`] gives it. For etcd a missing key has revision 0 and lease 0,
-/// so a condition on one of these also demands that the key exists.
+/// so a condition on either value also requires that the key exists.
 pub fn to_etcd(txn: &Txn, keyspace: &Keyspace, session: LeaseId) -> etcd_client::Txn {
     let when: Vec<EtcdCompare> = txn
         .when
@@ -87,12 +87,12 @@ fn operation(op: &Op, keyspace: &Keyspace, session: LeaseId) -> TxnOp {
     }
 }
 
-/// The write that changes nothing; see [`NEVER_WRITTEN`].
+/// A no-op write that forces a transaction through a majority commit; see [`NEVER_WRITTEN`].
 fn commit_only(keyspace: &Keyspace) -> TxnOp {
     TxnOp::delete(format!("{}{NEVER_WRITTEN}", keyspace.prefix()), None)
 }
 
-/// Moves `/leader` from one lease of ours to another, when a new session replaces one that still exists.
+/// The transaction that moves `/leader` to this member's new etcd lease while the old lease still exists.
 pub fn move_leader(keyspace: &Keyspace, from: LeaseId, to: LeaseId) -> etcd_client::Txn {
     let leader = keyspace.path(&Key::Leader);
     let options = PutOptions::new().with_lease(to.0).with_ignore_value();
@@ -105,7 +105,7 @@ pub fn move_leader(keyspace: &Keyspace, from: LeaseId, to: LeaseId) -> etcd_clie
         .and_then([TxnOp::put(leader.as_str(), "", Some(options))])
 }
 
-/// Whether a transaction attaches a key to the session.
+/// Whether a transaction attaches a key to this member's etcd lease (its session).
 pub fn needs_session(txn: &Txn) -> bool {
     txn.then.iter().any(|op| {
         matches!(
@@ -129,7 +129,7 @@ pub fn outcome(response: &TxnResponse) -> TxnOutcome {
     }
 }
 
-/// Sends a transaction once. `session` is zero when there is none.
+/// Sends a transaction without retrying it. `session` is this member's etcd lease, or zero if it has none.
 pub async fn commit(
     endpoints: &Endpoints,
     keyspace: &Keyspace,
@@ -189,7 +189,8 @@ pub fn entry(kv: &KeyValue, keyspace: &Keyspace) -> Option<(String, Entry)> {
     Some((suffix, entry))
 }
 
-/// Asks for the [`Milestone`].
+/// Requests the [`Milestone`]: the newest revision and the number of the cluster's keys, which show whether a watch is
+/// up to date.
 pub async fn milestone(client: Client, keyspace: Keyspace) -> Result<GetResponse, Error> {
     let mut client = client;
     client.get(keyspace.prefix(), Some(newest_key())).await
@@ -203,9 +204,10 @@ fn newest_key() -> GetOptions {
         .with_sort(SortTarget::Mod, SortOrder::Descend)
 }
 
-/// The transaction that extends the leader lease, by a check or a renewal of the record. A check is committed, writes
-/// nothing, and reads the [`Milestone`]. If a condition fails, both kinds read the record, which saves a second request
-/// when etcd is slow.
+/// The transaction that extends the leader's lease. A renewal rewrites the lease record (`/record`). A check only
+/// verifies that key through a majority commit, and reads the newest revision and the key count ([`Milestone`]).
+///
+/// If a condition fails, both kinds read `/record`, which saves a second request when etcd is slow.
 pub fn extension(request: &Request, keyspace: &Keyspace) -> etcd_client::Txn {
     let txn = match request.written {
         Some(_) => to_etcd(&request.txn, keyspace, request.session),
@@ -227,20 +229,21 @@ fn last_read(response: &TxnResponse) -> Option<GetResponse> {
     }
 }
 
-/// The record according to an [`extension`] that was refused; `None` if the response does not say.
+/// The `/record` entry that an [`extension`] read because its condition failed. `Some(None)` if the key does not exist;
+/// `None` if the response contains no read.
 pub fn record_found(response: &TxnResponse, keyspace: &Keyspace) -> Option<Option<Entry>> {
     let found = last_read(response)?;
     let found = found.kvs().first().and_then(|kv| entry(kv, keyspace));
     Some(found.map(|(_, entry)| entry))
 }
 
-/// What a check that was sent at `sent_at` has read; `None` if it was refused.
+/// The newest revision and the key count from a lease check that was sent at `sent_at`; `None` if its condition failed.
 pub fn reading(response: &TxnResponse, sent_at: MonoTime) -> Option<Reading> {
     let found = last_read(response).filter(|_| response.succeeded())?;
     read_milestone(response.header(), &found, sent_at)
 }
 
-/// Reads the response to a request for the [`milestone`].
+/// Extracts the newest revision and the key count from the response to [`milestone`].
 pub fn read_milestone(
     header: Option<&ResponseHeader>,
     found: &GetResponse,

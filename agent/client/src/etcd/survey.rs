@@ -59,7 +59,7 @@ impl EtcdStatus {
         self.quota_bytes.unwrap_or(DEFAULT_QUOTA)
     }
 
-    /// Whether etcd takes no writes for lack of space. Each server knows the alarms of all.
+    /// Whether etcd rejects writes for lack of space. Each server reports the alarms of all servers.
     pub fn is_full(&self) -> bool {
         self.alarms.iter().any(|alarm| alarm.contains("NOSPACE"))
     }

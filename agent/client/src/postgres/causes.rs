@@ -3,7 +3,8 @@
 use proto::core::reason::Cause;
 use tokio_postgres::error::SqlState;
 
-/// Parts of the untranslated messages of the server and its programs, PostgreSQL 14 to 18. The first row that fits counts.
+/// Substrings of the English error messages of PostgreSQL 14 to 18 and its programs, with their causes. The first match
+/// wins.
 const MESSAGES: [(&str, Cause); 17] = [
     ("could not map anonymous shared memory", Cause::OutOfMemory),
     ("could not create shared memory segment", Cause::OutOfMemory),
@@ -24,13 +25,13 @@ const MESSAGES: [(&str, Cause); 17] = [
     ("exists but is not empty", Cause::DirectoryNotEmpty),
 ];
 
-/// The cause that the output of a program, or a line of the server's log, names.
+/// Recognizes the cause of a failure in a program's output or in a line of the server log.
 pub fn of_output(output: &str) -> Option<Cause> {
     let row = MESSAGES.iter().find(|(part, _)| output.contains(part));
     row.map(|(_, cause)| *cause)
 }
 
-/// Why a server refuses a login that would fail again; `None` for other errors.
+/// The cause of a permanent login failure, such as a wrong password; `None` for any other SQLSTATE.
 pub fn of_refusal(code: &SqlState) -> Option<Cause> {
     if *code == SqlState::INVALID_PASSWORD {
         Some(Cause::WrongPassword)

@@ -35,10 +35,10 @@ pub enum ConnectError {
     /// The server is unreachable, closed the connection, or did not respond in time.
     #[error("the server does not answer: {0}")]
     Silent(String),
-    /// The login fails until somebody corrects a password, a rule, a certificate or the name of the database.
+    /// The login fails until an operator corrects a password, a `pg_hba.conf` rule, a certificate or the database name.
     #[error("connect: {1}")]
     Denied(Cause, String),
-    /// Anything else.
+    /// Any other connection error.
     #[error("connect: {0}")]
     Other(String),
     /// There is nowhere to connect to.
@@ -47,7 +47,7 @@ pub enum ConnectError {
 }
 
 impl ConnectError {
-    /// The cause, where an operator has to correct something.
+    /// The cause of the error if it needs action from an operator; otherwise `None`.
     pub fn cause(&self) -> Option<Cause> {
         match self {
             Self::Denied(cause, _) => Some(*cause),
@@ -57,8 +57,8 @@ impl ConnectError {
     }
 }
 
-/// A session with a server that no configuration describes yet, for `--generate-config`. Each host is a
-/// name, an address or the directory of a socket; none means the usual directories.
+/// Connects with explicit parameters, for `--generate-config`. Each host is a name, an address or a socket directory.
+/// Without hosts, the default socket directories are tried.
 pub async fn direct(
     hosts: &[String],
     port: u16,
@@ -120,8 +120,7 @@ pub async fn first_of(
     Err(failure)
 }
 
-/// Directories that builds of PostgreSQL have for their socket when none is configured: Debian's and
-/// Red Hat's, then upstream's.
+/// The compiled-in default socket directories: that of Debian and Red Hat, then that of upstream PostgreSQL.
 const DEFAULT_SOCKET_DIRS: [&str; 2] = ["/var/run/postgresql", "/tmp"];
 
 /// The address of a server, with its port.

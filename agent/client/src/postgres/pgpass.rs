@@ -39,7 +39,7 @@ fn find(file: &Path, wanted: &[String; 4]) -> Option<String> {
     text.lines().find_map(|line| password_in(line, wanted))
 }
 
-/// The password of a line whose other fields fit (PostgreSQL documentation, "The Password File").
+/// The password in a `.pgpass` line, if its first four fields match (PostgreSQL documentation, "The Password File").
 fn password_in(line: &str, wanted: &[String; 4]) -> Option<String> {
     if line.starts_with('#') {
         return None;

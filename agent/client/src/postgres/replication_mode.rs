@@ -1,4 +1,4 @@
-//! Replication mode, which tokio-postgres does not know: its startup packet gets one parameter more.
+//! Replication connections. tokio-postgres does not support them, so `replication=true` is added to its startup packet.
 
 use std::io;
 use std::pin::Pin;
@@ -6,8 +6,8 @@ use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_postgres::tls::{TlsConnect, TlsStream};
 
-/// A stream that adds `replication=true` to the startup packet, which tokio-postgres cannot. Everything
-/// else passes: before the packet there may be a request for TLS, after it there is nothing to change.
+/// A stream that adds `replication=true` to the startup packet, which tokio-postgres cannot do. All other bytes,
+/// including a TLS request before that packet, pass unchanged.
 #[derive(Debug)]
 pub struct Startup<S> {
     inner: S,
@@ -24,7 +24,7 @@ enum Patch {
         written: usize,
         original: usize,
     },
-    /// Nothing left to do.
+    /// All further bytes pass unchanged.
     Done,
 }
 
@@ -40,8 +40,8 @@ impl<S> Startup<S> {
     }
 }
 
-/// The startup packet (PostgreSQL documentation, "Message Formats", StartupMessage) with one parameter
-/// more; `None` when the bytes are something else.
+/// Adds `replication=true` to a startup packet (PostgreSQL documentation, "Message Formats", StartupMessage). `None` if
+/// the bytes are not a startup packet.
 pub fn with_replication(packet: &[u8]) -> Option<Vec<u8>> {
     const PROTOCOL_3_0: [u8; 4] = [0, 3, 0, 0];
     let length = u32::from_be_bytes(packet.get(..4)?.try_into().ok()?);
@@ -86,7 +86,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Startup<S> {
                 original: buf.len(),
             };
         }
-        // A caller that got `Pending` comes back with the same bytes.
+        // After `Pending`, the caller retries with the same bytes, so a partial write can be resumed.
         while let Patch::Writing {
             packet,
             written,
@@ -123,11 +123,11 @@ impl<S: TlsStream + Unpin> TlsStream for Startup<S> {
     }
 }
 
-/// Puts a [`Startup`] inside the TLS session.
+/// A TLS connector that wraps its stream in a [`Startup`], so that the startup packet is changed before encryption.
 pub struct Inside<C> {
     /// Makes the TLS session.
     pub connector: C,
-    /// Whether the packet is changed.
+    /// Whether to add `replication=true` to the startup packet.
     pub replication: bool,
 }
 

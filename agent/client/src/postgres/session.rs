@@ -1,4 +1,4 @@
-//! One session with one server: what libpq does with `sslmode` and timeouts is done here.
+//! Opens a session on one PostgreSQL server, and handles `sslmode` and timeouts as libpq does.
 
 use super::Address;
 use super::pgpass;
@@ -41,7 +41,7 @@ pub enum SessionKind {
     Plain,
     /// A walsender.
     Replication,
-    /// With a pooler or through a proxy. It sends no `options`, which PgBouncer refuses.
+    /// A session with a pooler or through a proxy. It omits the startup parameter `options`, which PgBouncer refuses.
     Proxied,
 }
 
@@ -76,7 +76,7 @@ pub async fn connect(address: &Address, session: &Session<'_>) -> Result<Client,
     };
     let first = limited(address, session, mode).await;
     match first {
-        // As libpq does: without TLS after a failed handshake, or when `pg_hba.conf` wants it so.
+        // Like libpq, retry without TLS if the handshake fails or `pg_hba.conf` rejects the connection.
         Err(ConnectError::Other(_) | ConnectError::Denied(..)) if mode == TlsMode::Prefer => {
             limited(address, session, TlsMode::Disable).await
         }
@@ -122,7 +122,8 @@ async fn open(
             let socket = reach(host, *port)
                 .await
                 .map_err(|err| match unreachable(&err) {
-                    // The name of a stopped container does not resolve. For PostgreSQL that proves nothing about the server.
+                    // The host name of a stopped container does not resolve. Only for a pooler or proxy is that
+                    // reported as a missing address: a failed lookup does not prove that a PostgreSQL server is down.
                     ConnectError::Other(why) if session.kind == SessionKind::Proxied => {
                         ConnectError::NoAddress(format!("{host}: {why}"))
                     }
@@ -174,7 +175,8 @@ async fn reach(host: &str, port: u16) -> io::Result<TcpStream> {
     Err(answer.or(no_way).unwrap_or_else(none))
 }
 
-/// The connection's task lives as long as the client that is handed out, and ends by itself after it.
+/// Spawns the task that performs the connection's I/O, and returns the client. The task exits when the client is
+/// dropped.
 fn hand_over<S, T>(
     opened: Result<(Client, tokio_postgres::Connection<S, T>), tokio_postgres::Error>,
 ) -> Result<Client, ConnectError>
@@ -272,7 +274,8 @@ enum TlsMode {
 }
 
 impl TlsMode {
-    /// libpq's default is `prefer`; `allow` differs from it only in which of two ways is tried first.
+    /// Reads `sslmode`; the default is `prefer`, as in libpq. `allow` is treated as `prefer`, because the two differ
+    /// only in whether TLS is tried first.
     fn of(credentials: &Credentials) -> Self {
         match credentials.options.get("sslmode").map(String::as_str) {
             Some("disable") => Self::Disable,
@@ -303,8 +306,8 @@ impl Session<'_> {
             config.password(password);
         }
         match self.kind {
-            // A parameter that no loaded library defines is kept as a placeholder, so this parameter is no error where
-            // pg_stat_statements is absent; only superusers may set it where it is present.
+            // Setting `pg_stat_statements.track` is harmless without the extension: PostgreSQL keeps it as a
+            // placeholder. With the extension, only superusers may set it.
             SessionKind::Superuser => config.options(format!(
                 "-c statement_timeout={STATEMENT_TIMEOUT_MS} -c pg_stat_statements.track=none"
             )),
@@ -334,7 +337,7 @@ impl Session<'_> {
         Ok(config)
     }
 
-    /// A root certificate, once given, is used whatever the mode, as libpq does.
+    /// The TLS configuration of this session. As in libpq, a configured root certificate is used in every `sslmode`.
     async fn tls(&self, mode: TlsMode) -> Result<rustls::ClientConfig, ConnectError> {
         let verified = matches!(mode, TlsMode::VerifyCa | TlsMode::VerifyFull);
         let home = || std::env::var_os("HOME").map(PathBuf::from);
@@ -372,8 +375,8 @@ impl Session<'_> {
             Some(Ok(config)) => {
                 let mut config = (*config).clone();
                 if self.option("sslnegotiation") == Some("direct") {
-                    // The server refuses a session that begins with TLS and does not name its protocol
-                    // (PostgreSQL documentation, "SSL Session Encryption").
+                    // With direct TLS negotiation, the server requires this ALPN protocol name (PostgreSQL
+                    // documentation, "SSL Session Encryption").
                     config.alpn_protocols = vec![b"postgresql".to_vec()];
                 }
                 Ok(config)

@@ -16,9 +16,9 @@ use x509_cert::{TbsCertificate, Version};
 /// What a certificate is presented for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Purpose {
-    /// By a server.
+    /// The certificate authenticates a server.
     Server,
-    /// By a client.
+    /// The certificate authenticates a client.
     Client,
 }
 
@@ -31,7 +31,7 @@ impl Purpose {
     }
 }
 
-/// The outer form of a certificate or of a revocation list.
+/// The signed envelope of a certificate or revocation list: content, algorithm and signature.
 pub(super) struct Signed<'a> {
     /// The bytes that the issuer signed.
     pub(super) content: &'a [u8],
@@ -94,7 +94,7 @@ impl<'a> Certificate<'a> {
         })
     }
 
-    /// Begin and end of its validity, in seconds since 1970.
+    /// The certificate's `notBefore` and `notAfter`, in seconds since 1970.
     pub(super) fn validity(&self) -> (u64, u64) {
         let validity = &self.fields.validity;
         (
@@ -184,8 +184,7 @@ impl<'a> Certificate<'a> {
     }
 }
 
-/// The public key of a certificate. It reads nothing else, so that a server whose certificate is not to be verified may
-/// present any.
+/// Extracts the public key without parsing the other fields, so that any certificate works when verification is off.
 pub(super) fn public_key(der: &[u8]) -> Result<SubjectPublicKeyInfoDer<'_>> {
     const VERSION: Tag = Tag::ContextSpecific {
         constructed: true,

@@ -1,6 +1,7 @@
-//! Chain validation for certificates that `webpki` does not read: those of X.509 version 1, which `openssl x509 -req`
-//! makes without further options, and those that are marked as an authority and presented by a server or client all the
-//! same, as `openssl req -x509` makes them. OpenSSL accepts both.
+//! Chain validation for two kinds of certificates that OpenSSL accepts and `webpki` rejects:
+//!
+//! - X.509 version 1 certificates, which `openssl x509 -req` creates by default;
+//! - server or client certificates that are marked as a CA, which `openssl req -x509` creates.
 
 use super::certificate::{Certificate, Purpose};
 use rustls::CertificateError;
@@ -21,8 +22,8 @@ pub(super) struct Trusted<'a> {
 }
 
 impl Trusted<'_> {
-    /// Whether `leaf` is one of the trusted certificates itself, or was issued by one of them, directly or by way of
-    /// `sent`.
+    /// Checks that `leaf` is a trusted certificate or chains to one. `sent` are the intermediate certificates from the
+    /// peer.
     pub(super) fn check(
         &self,
         leaf: &CertificateDer<'_>,

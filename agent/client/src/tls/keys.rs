@@ -14,8 +14,8 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 
-/// A chain of certificates and the key of the first one; without `key_file` both are in one file. `rustls` would read
-/// the certificate to compare it with the key, and refuse some that its peers accept; so the comparison is done here.
+/// Loads a certificate chain and its private key; without `key_file`, both are in one file. This function checks that
+/// they match, because the check in `rustls` rejects some certificates that peers accept.
 pub(super) fn certified_key(
     certificate_file: &Path,
     key_file: Option<&Path>,
@@ -62,7 +62,7 @@ pub(super) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, 
     }
 }
 
-/// The certificates of a file, or of those files of a directory that hold some.
+/// Loads the trusted CA certificates from a file, or from all certificate files in a directory.
 pub(super) fn anchors(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     if !path.is_dir() {
         return certificates(path);
@@ -110,7 +110,7 @@ fn private_key(path: &Path, password: Option<&Secret>) -> Result<PrivateKeyDer<'
     PrivateKeyDer::from_pem_slice(&pem).map_err(|err| unreadable("private key", path, err))
 }
 
-/// The bytes of the first section of this name.
+/// The decoded content of the first PEM section with this name.
 fn section(pem: &str, name: &str) -> Option<Vec<u8>> {
     let (_, rest) = pem.split_once(&format!("-----BEGIN {name}-----"))?;
     let (body, _) = rest.split_once("-----END ")?;
@@ -152,7 +152,7 @@ fn decrypt_by_program(path: &Path, password: &Secret) -> Result<Vec<u8>, String>
         .spawn()
         .map_err(missing)?;
     if let Some(mut stdin) = child.stdin.take() {
-        // If the child does not read the password, its exit status reports the failure.
+        // A write error is ignored: if `openssl` does not read the password, its exit status reports the failure.
         let _ = writeln!(stdin, "{}", password.reveal());
     }
     let output = child.wait_with_output().map_err(|err| err.to_string())?;

@@ -120,8 +120,8 @@ impl ClientTls {
     }
 }
 
-/// Only members with `restapi.verify_client` ask for a certificate, so a certificate without its key must not stop a
-/// program that may never need it.
+/// The client certificate and key files. A certificate without a key is skipped with a warning instead of an error,
+/// because only members with `restapi.verify_client` require one.
 fn client_certificate(ctl: &CtlConfig) -> Option<(PathBuf, Option<PathBuf>)> {
     let certificate = ctl.certfile.clone()?;
     if ctl.keyfile.is_none() && certificate.exists() && !keys::holds_key(&certificate) {
@@ -140,7 +140,8 @@ pub fn client_config(tls: &ClientTls) -> Result<Arc<ClientConfig>, TlsError> {
     client_config_checking(tls, &RevocationFiles::default())
 }
 
-/// [`client_config`] that also refuses revoked certificates, if it trusts the CAs of a file.
+/// Like [`client_config`], but also refuses revoked certificates. Revocation is checked only if a CA file is
+/// configured.
 pub fn client_config_checking(
     tls: &ClientTls,
     revocation: &RevocationFiles,

@@ -1,5 +1,5 @@
-//! Whether a certificate is for a host, as libpq decides it with `sslmode=verify-full` (PostgreSQL documentation,
-//! "SSL Support"): an alternative name of the host's kind counts, and only where there is none, the common name.
+//! Matches a certificate against a host as libpq does with `sslmode=verify-full` (PostgreSQL documentation, "SSL
+//! Support"). The common name is used only if there is no subject alternative name of the host's type (DNS or IP).
 
 use super::certificate::Certificate;
 use rustls_pki_types::ServerName;
@@ -43,7 +43,7 @@ pub(super) fn is_for(certificate: &Certificate<'_>, host: &ServerName<'_>) -> bo
     !of_this_kind && common_name(certificate).is_some_and(|name| fits(name, &text))
 }
 
-/// `*.example.com` stands for exactly one label before the rest.
+/// Matches a host name against a certificate name. In `*.example.com`, the wildcard matches exactly one label.
 fn fits(pattern: &str, host: &str) -> bool {
     let Some(rest) = pattern
         .strip_prefix('*')

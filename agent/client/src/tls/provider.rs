@@ -37,7 +37,8 @@ static P521_SHA256: &dyn SignatureVerificationAlgorithm = &P521::Sha256;
 static P521_SHA384: &dyn SignatureVerificationAlgorithm = &P521::Sha384;
 static P521_SHA512: &dyn SignatureVerificationAlgorithm = &P521::Sha512;
 
-/// TLS 1.2 names only the digest, so a server with a P-521 key may answer under the name of another curve.
+/// Adds P-521 to the signature algorithms. TLS 1.2 specifies only the digest, so a P-521 signature may be labelled with
+/// the scheme of another curve.
 fn with_p521(known: &WebPkiSupportedAlgorithms) -> WebPkiSupportedAlgorithms {
     let all = known.all.iter().copied();
     let all: Vec<_> = all.chain([P521_SHA256, P521_SHA384, P521_SHA512]).collect();

@@ -1,6 +1,6 @@
-//! Certificate revocation lists, with the rules of libpq: once lists are in use, each certificate of the server's chain
-//! needs a current list of its issuer, and must not be on it. `webpki` reads neither lists nor certificates of version
-//! 1, and OpenSSL writes both by default.
+//! Certificate revocation lists (CRLs), with libpq's rules: if CRLs are configured, each certificate in the server's
+//! chain needs a current CRL from its issuer, and must not be on it. `webpki` cannot be used, because it rejects
+//! version 1 CRLs and certificates, which OpenSSL writes by default.
 
 use super::certificate::{Certificate, Signed};
 use super::chain::{AUTHORITIES_MAX, SENT_MAX, Trusted};
@@ -13,13 +13,13 @@ use x509_cert::der::{self, Decode, Header, Reader, SliceReader};
 use x509_cert::name::Name;
 use x509_cert::time::Time;
 
-/// The lists of a connection, in DER form.
+/// The certificate revocation lists for a connection, in DER form.
 pub(super) type Lists = Vec<CertificateRevocationListDer<'static>>;
 
 /// Where the revocation lists are: libpq's `sslcrl` and `sslcrldir`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RevocationFiles {
-    /// A PEM file with lists. If it cannot be read, nothing is checked, as in libpq.
+    /// A PEM file with revocation lists. If it cannot be read, revocation is not checked, as in libpq.
     pub file: Option<PathBuf>,
     /// A directory that `openssl rehash` has prepared.
     pub directory: Option<PathBuf>,
@@ -55,7 +55,7 @@ fn of_file(path: &Path) -> Option<Lists> {
     (!lists.is_empty()).then_some(lists)
 }
 
-/// One list (RFC 5280, section 5.1).
+/// A parsed certificate revocation list (RFC 5280, section 5.1).
 struct List<'a> {
     signed: Signed<'a>,
     issuer: Name,
@@ -80,14 +80,14 @@ impl<'a> List<'a> {
         })
     }
 
-    /// `now` is in seconds since 1970.
+    /// Whether the revocation list is valid at `now`, in seconds since 1970.
     fn is_current(&self, now: u64) -> bool {
         let seconds = |time: Time| time.to_unix_duration().as_secs();
         seconds(self.this_update) <= now && self.next_update.is_none_or(|end| now <= seconds(end))
     }
 }
 
-/// Checks each certificate from `leaf`, which is known to be trusted otherwise, up to the root.
+/// Checks that no certificate from `leaf` up to the root is revoked. The chain itself must already be verified.
 pub(super) fn check(
     trusted: &Trusted<'_>,
     lists: &Lists,

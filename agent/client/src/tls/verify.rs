@@ -21,7 +21,7 @@ use rustls_pki_types::{CertificateDer, ServerName, SubjectPublicKeyInfoDer, Unix
 use std::sync::Arc;
 use webpki::RawPublicKeyEntity;
 
-/// Whether only the form of the peer's certificate was refused: its version, or that it is marked as an authority.
+/// Whether the peer's certificate was refused only for its X.509 version, or because it is marked as a CA.
 fn only_the_form(err: &Error) -> bool {
     let Error::InvalidCertificate(CertificateError::Other(other)) = err else {
         return false;
@@ -61,7 +61,7 @@ fn verify_tls12_signature(
         .iter()
         .find(|(scheme, _)| *scheme == signed.scheme)
         .ok_or(PeerMisbehaved::SignedHandshakeWithUnadvertisedSigScheme)?;
-    // TLS 1.2 does not name the kind of the key, so each algorithm of the scheme may be meant.
+    // In TLS 1.2 a signature scheme does not fully specify the key type, so try each algorithm of the scheme.
     let valid = candidates.iter().any(|algorithm| {
         key.verify_signature(*algorithm, message, signed.signature())
             .is_ok()
@@ -121,7 +121,7 @@ enum Accepted {
     Any,
     /// Certificates that chain to one of these trust anchors.
     Trusted(Vec<CertificateDer<'static>>, Arc<WebPkiServerVerifier>),
-    /// None: there is no CA certificate on this system.
+    /// No certificate is accepted, because this system has no CA certificates.
     None,
 }
 

@@ -11,7 +11,7 @@ const PORT: u16 = 2379;
 
 const HOSTS: &str = "a list of host:port, or a comma-separated string";
 
-/// Reads the section that Patroni would use; sections of other stores are refused when Patroni would use them.
+/// Reads the DCS section that Patroni would use. Fails if that DCS is not etcd.
 pub(super) fn build(top: &Section<'_>) -> Result<EtcdConfig, ConfigError> {
     let which = choose(top)?;
     let section = match which {

@@ -20,7 +20,7 @@ use std::collections::BTreeMap;
 
 const LOGIN: &str = "pooler_authentication";
 
-/// The whole section. It has no `Debug`, because it contains passwords.
+/// The parsed `garden` section. It has no `Debug`, because it contains passwords.
 #[derive(Default, Deserialize)]
 struct Settings {
     #[serde(flatten)]

@@ -71,7 +71,7 @@ pub(super) fn options(
     (arguments, problems)
 }
 
-/// An item of a list: a name, or names with their values.
+/// Converts one item of an option list, either a bare name or a mapping, to pairs of name and value.
 fn pairs<'a>(item: &'a Value, none: &'a Value) -> Vec<(&'a str, &'a Value)> {
     match item {
         Value::String(name) => vec![(name, none)],
@@ -222,7 +222,8 @@ fn extra(map: &Map<String, Value>, own: impl Fn(&str) -> bool) -> Vec<(String, S
         .collect()
 }
 
-/// The order in which methods are tried; a name without a section is a command.
+/// The replica creation methods in the order in which they are tried. A name without its own section is run as a
+/// command.
 pub(super) fn order(
     postgresql: &Section<'_>,
     methods: &BTreeMap<String, CustomMethod>,

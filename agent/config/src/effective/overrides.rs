@@ -1,4 +1,4 @@
-//! Which shared settings a member's file takes precedence over. Only names are kept, because values may be secrets.
+//! Finds the dynamic settings that a member's local file overrides. Only names are kept, because values may be secrets.
 
 use super::parameters::is_controlled;
 use crate::keys::LOCAL_ONLY;
@@ -7,7 +7,7 @@ use crate::types::Overrides;
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 
-/// Compares the `postgresql` sections of two whole documents.
+/// Finds the overridden settings by comparing the local and the dynamic `postgresql` section.
 pub(super) fn find(local: &Map<String, Value>, dynamic: &Map<String, Value>) -> Overrides {
     let (local, shared) = (settings(local), settings(dynamic));
     let differs = |(key, value): &(&String, &Value)| {

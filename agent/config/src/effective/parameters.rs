@@ -1,5 +1,5 @@
-//! `postgresql.parameters`: the settings that must be equal on all members come from the dynamic
-//! document alone, and are checked.
+//! `postgresql.parameters`. The *controlled* parameters, which must be equal on all members, are validated and are
+//! taken only from the dynamic configuration.
 
 use super::read::Section;
 use crate::known::nearest;
@@ -9,7 +9,7 @@ use crate::value::{parse_bool, parse_int, python_text};
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 
-/// The roles and the suffixes of their keys.
+/// Each role with its suffix in role-specific keys such as `parameters_primary`.
 pub(super) const ROLES: [(ConfRole, &str); 3] = [
     (ConfRole::Primary, "primary"),
     (ConfRole::Replica, "replica"),
@@ -95,8 +95,8 @@ pub(super) fn effective(
     let controlled = controlled(&merged, postgresql);
     let mut local_only = BTreeMap::new();
     merge::parameters(&mut local_only, local);
-    // Controlled parameters in the file are ignored silently, as in Patroni, because many files list them for the
-    // bootstrap.
+    // Cluster-wide parameters such as `max_connections` are silently ignored in the local file, as in Patroni, because
+    // many files list them for the bootstrap.
     local_only.retain(|name, _| !is_controlled(name));
     merged.retain(|name, _| !is_controlled(name));
     merged.extend(local_only);
@@ -110,7 +110,8 @@ pub(super) fn effective(
     (merged, recovery)
 }
 
-/// The controlled settings, each checked; `wal_keep_segments` becomes `wal_keep_size`.
+/// The validated values of the cluster-wide parameters in `CONTROLLED`. `wal_keep_segments` is converted to
+/// `wal_keep_size`.
 fn controlled(
     dynamic: &BTreeMap<String, Value>,
     postgresql: &Section<'_>,
@@ -146,7 +147,7 @@ fn controlled(
     let segments = settings
         .remove("wal_keep_segments")
         .and_then(|v| v.as_i64());
-    // Segments of 16 MB.
+    // The conversion assumes WAL segments of 16 MB.
     let size = segments.map_or_else(
         || String::from("128MB"),
         |n| format!("{}MB", n.saturating_mul(16)),
@@ -157,7 +158,8 @@ fn controlled(
     settings
 }
 
-/// The controlled parameters of a dynamic document whose values are not valid, each with a message for the operator.
+/// The cluster-wide parameters (`CONTROLLED`) that have an invalid value in a dynamic configuration, each with a
+/// message.
 pub fn invalid_controlled(document: &Map<String, Value>) -> BTreeMap<&'static str, String> {
     let mut given = BTreeMap::new();
     let postgresql = document.get("postgresql");
@@ -203,7 +205,7 @@ fn check(rule: Rule, value: &Value) -> Option<Value> {
     }
 }
 
-/// `parameters_<role>`, without the controlled settings.
+/// Reads `parameters_<role>` for each role, without the parameters that the agent controls.
 pub(super) fn by_role(postgresql: &Section<'_>) -> BTreeMap<ConfRole, BTreeMap<String, Value>> {
     let mut roles = BTreeMap::new();
     for (role, suffix) in ROLES {

@@ -49,7 +49,7 @@ fn normal(path: &Path) -> PathBuf {
 fn decimal_commas(pg: &PostgresConfig) -> impl Iterator<Item = String> {
     let is_digits = |text: &str| !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit());
     let all = std::iter::once(&pg.parameters).chain(pg.parameters_by_role.values());
-    // Parameters of extensions have a dot, and may be lists of numbers.
+    // Skip the parameters of extensions (names with a dot), whose values may be lists of numbers.
     let own = all.flatten().filter(|(name, _)| !name.contains('.'));
     own.filter_map(move |(name, value)| {
         let text = value.as_str()?;
@@ -122,7 +122,7 @@ pub(super) fn of_new_cluster(config: &AgentConfig, local: &Map<String, Value>) -
     problems.extend(unread.map(|key| format!("{key}: expected {EXPECTED_RULES}")));
     let pg = &config.postgresql;
     if pg.pg_hba.is_none() && pg.pg_hba_by_role.is_empty() && bootstrap.pg_hba.is_empty() {
-        // The cluster would run with the rules of initdb, which trust every local user.
+        // A misplaced `pg_hba` is ignored, so the cluster would run with initdb's rules, which trust every local user.
         for (section, map) in [("", local), ("bootstrap.dcs.", &dcs)] {
             if map.get("pg_hba").is_some_and(truthy) {
                 problems.push(format!(

@@ -19,7 +19,7 @@ const PORT: u16 = 5432;
 /// Default of `pg_ctl_timeout`, in seconds.
 const PG_CTL_TIMEOUT: f64 = 60.0;
 
-/// Builds the section.
+/// Builds the effective `postgresql` section from the local and the dynamic configuration.
 pub(super) fn build(
     local: &Section<'_>,
     dynamic: &Map<String, Value>,
@@ -103,7 +103,7 @@ fn listen(section: &Section<'_>) -> Result<HostPort, ConfigError> {
     split_host_port(&text, Some(PORT)).ok_or_else(|| section.wrong("listen", expected))
 }
 
-/// A local key replaces the dynamic one as a whole.
+/// Merges the local and the dynamic `postgresql` section. A local key replaces the whole dynamic value.
 fn merge<'a>(
     local: &'a Section<'a>,
     dynamic: &Map<String, Value>,
@@ -132,7 +132,7 @@ fn merge<'a>(
     })
 }
 
-/// The effective parameters with those that follow from other settings, and the recovery settings.
+/// Returns the effective parameters, including derived ones such as `listen_addresses`, and the recovery settings.
 fn parameters(
     local: &Section<'_>,
     section: &Section<'_>,

@@ -15,7 +15,7 @@ use std::path::PathBuf;
 pub(super) struct Notes {
     /// Warnings for the log.
     sentences: RefCell<Vec<String>>,
-    /// See [`crate::AgentConfig::unread_rules`].
+    /// The keys of invalid access rules (`pg_hba`, `pg_ident`, `allowlist`); see [`crate::AgentConfig::unread_rules`].
     unread_rules: RefCell<Vec<String>>,
 }
 
@@ -39,12 +39,12 @@ pub(super) struct Section<'a> {
     pub(super) path: String,
     pub(super) origins: &'a Origins,
     pub(super) notes: &'a Notes,
-    /// For merged sections: the keys that the local layer has; the others are dynamic.
+    /// The local part of a merged section. Keys that it lacks come from the dynamic configuration.
     pub(super) local: Option<&'a Map<String, Value>>,
 }
 
 impl<'a> Section<'a> {
-    /// A section of the local document. Absent or falsy is an empty one.
+    /// A top-level section of the local configuration. It is empty if the value is missing or false by Python's rules.
     pub(super) fn of(
         doc: &Map<String, Value>,
         name: &str,
@@ -71,7 +71,7 @@ impl<'a> Section<'a> {
         })
     }
 
-    /// A mapping inside this section; absent or falsy is an empty one.
+    /// A subsection. It is empty if the value is missing or false by Python's rules.
     pub(super) fn sub(&self, key: &str) -> Result<Self, ConfigError> {
         let map = match self.map.get(key) {
             Some(Value::Object(map)) => map.clone(),
@@ -129,7 +129,7 @@ impl<'a> Section<'a> {
             .push(format!("{origin}: {key}: expected {expected}; {instead}"));
     }
 
-    /// Notes that an access rule is not used, for the log and for `gardenctl doctor`.
+    /// Records that `pg_hba`, `pg_ident` or `allowlist` is invalid and unused, for the log and for `gardenctl doctor`.
     pub(super) fn unread_rule(&self, key: &str, expected: &str, instead: &str) {
         self.unusable(key, expected, instead);
         self.notes.unread_rules.borrow_mut().push(self.key(key));
@@ -149,12 +149,13 @@ impl<'a> Section<'a> {
         }
     }
 
-    /// An absolute path, because the guardian and PostgreSQL have other working directories than the agent.
+    /// Reads a path and makes it absolute, because the guardian process and PostgreSQL run in other working
+    /// directories.
     pub(super) fn path(&self, key: &str) -> Result<Option<PathBuf>, ConfigError> {
         Ok(self.text(key)?.map(|text| self.origins.resolve(&text)))
     }
 
-    /// A password. A number is accepted, but YAML may have changed its text already.
+    /// Reads a password. A number is accepted, although YAML may have altered it (`0123` becomes `83`).
     pub(super) fn secret(&self, key: &str) -> Result<Option<Secret>, ConfigError> {
         if matches!(self.get(key), Some(Value::Number(_) | Value::Bool(_))) {
             let (origin, key) = (self.origin(key), self.key(key));
@@ -164,7 +165,7 @@ impl<'a> Section<'a> {
         Ok(self.text(key)?.map(Secret::new))
     }
 
-    /// A whole number.
+    /// Reads an integer.
     pub(super) fn int(&self, key: &str) -> Result<Option<i64>, ConfigError> {
         match self.get(key) {
             None => Ok(None),
@@ -196,7 +197,8 @@ impl<'a> Section<'a> {
         }
     }
 
-    /// Access rules. An empty list is a value of its own; any other empty value counts as absent.
+    /// Reads the lines of `pg_hba` or `pg_ident`. An empty list is returned as such; any other empty value gives
+    /// `None`.
     pub(super) fn lines(&self, key: &str) -> Result<Option<Vec<String>>, ConfigError> {
         self.get(key)
             .filter(|value| value.is_array() || truthy(value))
@@ -204,8 +206,8 @@ impl<'a> Section<'a> {
             .transpose()
     }
 
-    /// As [`Self::lines`], but a value that cannot be read is only reported, because the member may have run with it
-    /// for years. A list with such an item counts as empty, so that no other rules are written in its place.
+    /// Like [`Self::lines`], but an invalid value is only a warning, because the member may have run with it for years.
+    /// A list with an invalid item counts as empty, so that no other rules are written in its place.
     pub(super) fn readable_lines(&self, key: &str) -> Option<Vec<String>> {
         self.lines(key).unwrap_or_else(|_| {
             self.unread_rule(key, EXPECTED_RULES, "these access rules are NOT in force");

@@ -33,8 +33,8 @@ impl Default for LogConfig {
     }
 }
 
-/// `log`. An unknown level is an error, as in Patroni, which knows upper case
-/// only; lower case is accepted here.
+/// Reads the `log` section. An unknown level is an error, as in Patroni. Unlike in Patroni, a level may be in lower
+/// case.
 pub(super) fn log(section: &Section<'_>) -> Result<LogConfig, ConfigError> {
     let default = LogConfig::default();
     let level = section
@@ -133,7 +133,7 @@ pub(super) fn watchdog(section: &Section<'_>) -> Result<WatchdogConfig, ConfigEr
     })
 }
 
-/// `tags`, as given.
+/// Reads the `tags` section unchanged, and warns of conflicting or misleading values.
 pub(super) fn tags(section: &Section<'_>) -> Tags {
     for note in tag_conflicts(&section.map) {
         section.notes.push(note);

@@ -70,7 +70,7 @@ enum Kind {
     Boolean,
     List,
     Mapping,
-    /// `log.format`: text when it has a `%(word)`, else a list.
+    /// `log.format`: a string if the value contains a placeholder such as `%(message)`, otherwise a list.
     Format,
 }
 
@@ -169,7 +169,7 @@ fn has_percent_name(text: &str) -> bool {
     })
 }
 
-/// A list may come without its brackets.
+/// Parses a variable as a YAML list. The brackets are optional.
 fn list(text: &str) -> Option<Value> {
     let bare = !text.trim_start().starts_with('-') && !text.contains('[');
     let text = if bare {
@@ -248,7 +248,7 @@ fn target(name: &str) -> Option<Target> {
     Some(Target::new(&[section, key], kind))
 }
 
-/// The suffixes that set a key in a section of any name.
+/// The value type of a key that `PATRONI_<SECTION>_<KEY>` can set in any section; `None` for other keys.
 fn generic(key: &str) -> Option<Kind> {
     match key {
         "host"

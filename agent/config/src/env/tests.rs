@@ -10,7 +10,7 @@ fn layer_of(variables: &[(&str, &str)]) -> (Value, Vec<String>) {
     (Value::Object(doc), notes)
 }
 
-/// A variable, its text, and the document that they make.
+/// Test cases: an environment variable with its value, and the resulting configuration.
 const VARIABLES: &str = r#"
 PATRONI_NAME=a -> {"name": "a"}
 PATRONI_THREAD_POOL_SIZE=6 -> {"thread_pool_size": "6"}

@@ -93,7 +93,7 @@ impl Target {
     }
 }
 
-/// `key = value` words; a value may be quoted, a backslash keeps the next character.
+/// Parses `key = value` pairs. A value may be quoted, and a backslash escapes the next character.
 pub fn keywords(text: &str) -> Option<BTreeMap<String, String>> {
     let mut words = BTreeMap::new();
     let mut rest = text.trim_start();

@@ -1,5 +1,5 @@
-//! `--generate-sample-config`: a first configuration from a template, which `--generate-config` fills in from a
-//! PostgreSQL that already runs.
+//! The configuration template. `--generate-sample-config` writes it as it is, and `--generate-config` fills it in from
+//! a running PostgreSQL.
 
 pub mod dsn;
 
@@ -97,7 +97,7 @@ pub fn template(environment: &Captured) -> Map<String, Value> {
                 "host replication replicator all scram-sha-256",
             ],
         },
-        // Priorities and the older booleans exclude each other, so only one kind is offered.
+        // The priority tags conflict with `nofailover` and `nosync`, so the sample has only the priorities.
         "tags": {
             "failover_priority": 1, "sync_priority": 1, "noloadbalance": false, "clonefrom": true,
             "nostream": false,
@@ -143,7 +143,7 @@ fn host_name() -> String {
     name.unwrap_or_else(|| FIXME.to_owned())
 }
 
-/// Where Debian and Ubuntu keep PostgreSQL's programs: the newest version. They put only some of them in `PATH`.
+/// The `bin` directory of the newest PostgreSQL on Debian and Ubuntu, which put only some of its programs in `PATH`.
 fn bin_dir() -> Option<String> {
     let versions = fs::read_dir("/usr/lib/postgresql").ok()?;
     let dirs = versions.flatten().filter_map(|entry| {

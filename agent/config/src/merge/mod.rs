@@ -18,7 +18,7 @@ pub fn patch(target: &mut Map<String, Value>, patch: &Map<String, Value>) -> boo
     for (key, value) in patch {
         changed |= match (target.get_mut(key), value) {
             (None, Value::Null) => false,
-            // `remove` would move the last key into the hole; the order of keys is visible outside.
+            // Unlike `remove`, `shift_remove` preserves the order of the keys, which users can see.
             (Some(_), Value::Null) => target.shift_remove(key).is_some(),
             (None, value) => target.insert(key.clone(), value.clone()).is_none(),
             (Some(Value::Object(old)), Value::Object(over)) => self::patch(old, over),
@@ -41,7 +41,7 @@ pub fn same(left: &Value, right: &Value) -> bool {
     }
 }
 
-/// [`same`], of two documents.
+/// Like [`same`], for two mappings.
 pub fn same_map(left: &Map<String, Value>, right: &Map<String, Value>) -> bool {
     left.len() == right.len()
         && left
@@ -85,8 +85,8 @@ pub fn set(target: &mut Map<String, Value>, path: &[&str], value: Value) {
     }
 }
 
-/// The path of a dotted key of `edit-config --set`: below `postgresql.parameters` the rest is one key,
-/// since names of settings have dots.
+/// Splits a dotted key of `edit-config --set`. The part after `postgresql.parameters.` is not split, because parameter
+/// names may contain dots.
 pub fn split_path(dotted: &str) -> Vec<&str> {
     match dotted.strip_prefix("postgresql.parameters.") {
         Some(name) => vec!["postgresql", "parameters", name],

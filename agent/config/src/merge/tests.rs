@@ -114,7 +114,8 @@ proptest! {
     fn a_patch_applied_twice_changes_nothing_more(old in any_doc(), new in any_doc()) {
         let (once, changed) = patched(old.clone(), new.clone());
         prop_assert_eq!(changed, once != old);
-        // The first patch stores the nulls of a new mapping, and the second one removes them.
+        // Applying a patch twice differs from once if it has nulls: a new mapping is first stored with them, then loses
+        // them.
         let settled = if new.to_string().contains("null") { patched(once, new.clone()).0 } else { once };
         prop_assert_eq!(patched(settled.clone(), new), (settled, false));
     }

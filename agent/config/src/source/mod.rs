@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// One layer: a document and its name.
+/// One of the documents that are merged into the local configuration, with the name of its source.
 struct Layer {
     name: String,
     doc: Map<String, Value>,
@@ -74,7 +74,7 @@ impl Loader {
         }
     }
 
-    /// The source.
+    /// Where the configuration is read from.
     pub fn source(&self) -> &Source {
         &self.source
     }
@@ -158,7 +158,7 @@ fn default_control_file() -> Option<PathBuf> {
     Some(base.join("patroni").join("patronictl.yaml"))
 }
 
-/// `*.yml` and `*.yaml` directly inside, sorted by their bytes.
+/// The `*.yml` and `*.yaml` files of a directory (not recursive), sorted bytewise by name.
 fn list_directory(path: &Path) -> Result<Vec<PathBuf>, ConfigError> {
     let failed = |source| ConfigError::Read {
         path: path.to_owned(),

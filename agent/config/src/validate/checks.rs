@@ -17,7 +17,7 @@ fn wrong<T>() -> Result<T, String> {
     Err(String::from("contains a wrong value"))
 }
 
-/// Host names of a list with one port at its end.
+/// The hosts of an address such as `host1,host2:5432`.
 fn hosts(address: &HostPort) -> impl Iterator<Item = &str> {
     address.host.split(',').map(str::trim)
 }
@@ -30,7 +30,7 @@ pub(super) fn listen(value: &Value, world: &World<'_>) -> Result<(), String> {
     listens(&[address.host.as_str()], address.port, world)
 }
 
-/// `postgresql.listen`: several hosts.
+/// Checks `postgresql.listen`, which may list several hosts.
 pub(super) fn postgres_listen(value: &Value, world: &World<'_>) -> Result<(), String> {
     let Some(address) = split_host_port(text(value), Some(POSTGRES_PORT)) else {
         return wrong();
@@ -55,7 +55,7 @@ fn listens(hosts: &[&str], port: u16, world: &World<'_>) -> Result<(), String> {
 pub(super) const LOOPBACK: &str =
     "must not contain \"127.0.0.1\", \"0.0.0.0\", \"*\", \"::1\", \"localhost\"";
 
-/// An address that others use to reach this member.
+/// Checks a `connect_address`, which other machines must be able to use.
 pub(super) fn connect_address(value: &Value, _world: &World<'_>) -> Result<(), String> {
     let Some(address) = split_host_port(text(value), Some(POSTGRES_PORT)) else {
         return wrong();

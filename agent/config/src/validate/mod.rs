@@ -171,7 +171,8 @@ impl Checker<'_> {
         self.object(format!("{path}  is not defined."));
     }
 
-    /// Records a finding about the form of the file, in which Patroni's checks are stricter than the agent.
+    /// Records a finding that fails Patroni's validation but would not keep the agent from starting. With `startable`,
+    /// it is only a warning.
     fn object(&mut self, line: String) {
         match self.world.options.startable {
             true => self.found.remarks.push(line),
@@ -183,7 +184,8 @@ impl Checker<'_> {
         for field in fields {
             let path = join(path, field.key);
             match map.get(field.key) {
-                // Debian's template leaves keys empty. Both agents run with that, although Patroni's check refuses it.
+                // Debian's template leaves keys empty. Patroni and this agent run with them, although Patroni's
+                // validation refuses them.
                 Some(Value::Null) if !field.required => {}
                 Some(value) => self.value(&path, value, &field.shape),
                 None if field.required => self.undefined(&path),
@@ -291,7 +293,7 @@ impl Checker<'_> {
             return;
         }
         let message = format!("didn't pass validation: {message}");
-        // These checks are about the machine: the data directory, the programs, and whether etcd responds.
+        // A problem with etcd, the data directory or the programs is always an error, even with `startable`.
         let needed = ["etcd", "postgresql.data_dir", "postgresql.bin_name"];
         if needed.iter().any(|prefix| path.starts_with(prefix)) {
             let line = format!("{path} {} {message}", python_text(value));

@@ -7,20 +7,20 @@ use crate::forms::Form;
 use crate::keys;
 use serde_json::{Map, Value};
 
-/// A check of one value beyond its type; the text follows `didn't pass validation: `.
+/// A check of one value beyond its type. Its error is printed after `didn't pass validation: `.
 pub(super) type Check = fn(&Value, &World<'_>) -> Result<(), String>;
 
 /// What a value must be.
 pub(super) enum Shape {
-    /// The form that [`keys`] declares for the key.
+    /// The type that [`keys`] declares for the key.
     Declared,
     /// Text.
     Text,
-    /// `true` or `false`, not a text that means it.
+    /// A YAML Boolean; a string such as `"true"` is refused.
     Boolean,
     /// A mapping of anything.
     Mapping,
-    /// A mapping of known keys, and others.
+    /// A mapping in which these keys are checked. Other keys are allowed.
     Section(&'static [Field]),
     /// A list of texts that is not empty.
     Texts,
@@ -62,7 +62,7 @@ const fn may(key: &'static str, shape: Shape) -> Field {
     }
 }
 
-/// An optional key whose check follows from its form in [`keys`].
+/// An optional key that is checked against its type in [`keys`].
 const fn declared(key: &'static str) -> Field {
     may(key, Shape::Declared)
 }
@@ -219,7 +219,7 @@ const DCS_POSTGRESQL: &[Field] = &[
     declared("use_slots"),
 ];
 
-/// PostgreSQL's own ranges, looser than those that are enforced at run time.
+/// The parameter ranges that PostgreSQL accepts. The running agent enforces narrower ones.
 const PARAMETERS: &[Field] = &[
     may("max_connections", setting(1, 262_143)),
     may("max_locks_per_transaction", setting(10, 2_147_483_647)),
@@ -311,7 +311,8 @@ pub(super) const WATCHDOG: &[Field] = &[
     declared("safety_margin"),
 ];
 
-/// `tags`: keys, and pairs of a boolean tag and its priority tag, which exclude each other.
+/// The keys of `tags`, in groups. The keys of one group, such as `nofailover` and `failover_priority`, exclude each
+/// other.
 pub(super) const TAGS: &[&[Field]] = &[
     &[declared("nofailover"), declared("failover_priority")],
     &[declared("clonefrom")],

@@ -13,7 +13,7 @@ postgresql:
   data_dir: /nonexistent/data
 ";
 
-/// The messages for the file above with a patch over it, without those about missing programs.
+/// The validation messages for the test configuration with `more` merged over it, except those about missing programs.
 fn lines(more: &str) -> Vec<String> {
     problems(more, false)
 }
@@ -42,7 +42,7 @@ fn problems(more: &str, startable: bool) -> Vec<String> {
         .collect()
 }
 
-/// A patch, and below it the lines that the released Patroni 4.1 prints for the same values.
+/// Test cases: a configuration change, followed by the lines that Patroni 4.1 prints for it.
 const MESSAGES: &str = r#"
 {}
 thread_pool_size: 3
@@ -161,7 +161,7 @@ postgresql: {authentication: {rewind: {username: w, password: }}}";
 
 #[test]
 fn the_check_for_an_upgrade_refuses_only_what_cannot_start() {
-    // The section bootstrap is judged only if nothing else is wrong, so the programs must be found.
+    // Problems in `bootstrap` are errors only if nothing else is wrong, so `sh` stands in for PostgreSQL's programs.
     let bootstrap = "bootstrap: {dcs: {ttl: 30}, pg_hba: 5}
 postgresql:
   bin_name: {pg_ctl: sh, initdb: sh, pg_controldata: sh, pg_basebackup: sh, postgres: sh, pg_isready: sh}";

@@ -9,10 +9,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// Limit of one connection attempt.
+/// Timeout of one connection attempt.
 const CONNECT_LIMIT: Duration = Duration::from_secs(3);
 
-/// Limit of `postgres --version`.
+/// Timeout of `postgres --version`.
 const VERSION_LIMIT: Duration = Duration::from_secs(10);
 
 /// The switches that go with `--validate-config`.
@@ -74,12 +74,12 @@ impl<'a> World<'a> {
             .any(|a| TcpStream::connect_timeout(&a, CONNECT_LIMIT).is_ok()))
     }
 
-    /// The configured directory as messages show it.
+    /// `postgresql.bin_dir` as it is written in the configuration.
     pub(super) fn bin_dir(&self) -> Option<&'a str> {
         self.bin_dir
     }
 
-    /// The name under which a program is looked for.
+    /// The file name of a PostgreSQL program, which `bin_name` may override.
     pub(super) fn name_of<'n>(&self, program: &'n str) -> &'n str
     where
         'a: 'n,

@@ -7,7 +7,7 @@ use proto::units;
 use serde_json::{Number, Value};
 use std::path::{Path, PathBuf};
 
-/// Python's truth of a value: the text `"false"` is true.
+/// Whether Python treats the value as true. Any non-empty string is true, even `"false"`.
 pub fn truthy(value: &Value) -> bool {
     match value {
         Value::Null => false,
@@ -102,8 +102,8 @@ fn python_float(float: f64) -> String {
     format!("{mantissa}e{sign}{:02}", exponent.abs())
 }
 
-/// Python's `int(value)`, which the three dynamic timeouts go through: numbers are cut off, text must
-/// be a plain decimal number.
+/// Python's `int(value)`, used for `ttl`, `loop_wait` and `retry_timeout`. A fraction is truncated, and a string must
+/// be a plain decimal integer.
 pub fn python_int(value: &Value) -> Option<i64> {
     match value {
         Value::Bool(flag) => Some(i64::from(*flag)),
@@ -125,8 +125,7 @@ pub fn python_int(value: &Value) -> Option<i64> {
     }
 }
 
-/// A whole number with an optional unit, in the base unit. Without a base unit
-/// no unit is accepted.
+/// Parses an integer with an optional unit, and converts it to `base_unit`. If that is `None`, no unit is accepted.
 pub fn parse_int(value: &Value, base_unit: Option<&str>) -> Option<i64> {
     match value {
         Value::Number(number) if number.is_f64() => units::round(number.as_f64()?),
@@ -149,7 +148,7 @@ fn parse_int_text(text: &str, base_unit: Option<&str>) -> Option<i64> {
     }
 }
 
-/// A real number with an optional unit, in the base unit.
+/// Parses a real number with an optional unit, and converts it to `base_unit`.
 pub fn parse_real(value: &Value, base_unit: Option<&str>) -> Option<f64> {
     match value {
         Value::Number(number) => number.as_f64(),

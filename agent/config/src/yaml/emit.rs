@@ -125,7 +125,7 @@ impl Writer {
         }
     }
 
-    /// A scalar and the end of its line; `level` is where its further lines begin.
+    /// Writes a scalar and a newline. `level` is the indentation of continuation lines.
     fn scalar_line(&mut self, value: &Value, level: usize) {
         let shown = scalar(value, level);
         if shown.contains('\n') || shown.starts_with('"') {
@@ -208,7 +208,7 @@ fn flow_text(s: &str) -> String {
     }
 }
 
-/// PyYAML's rules for plain scalars: nothing that another type or an indicator would be read from.
+/// Whether PyYAML would write the string without quotes: it must not look like another type or like YAML syntax.
 fn is_plain(s: &str, flow: bool) -> bool {
     if s.is_empty() || resolve::is_special(s) || s.starts_with("---") || s.starts_with("...") {
         return false;
@@ -234,7 +234,8 @@ fn is_plain(s: &str, flow: bool) -> bool {
     !(flow && s.contains([',', '?', '[', ']', '{', '}', ':']))
 }
 
-/// Control characters need escapes; so does a text whose blanks at a line's ends would be lost.
+/// Whether the string needs double quotes: it has control characters, or spaces next to a line break, which would be
+/// lost.
 fn needs_double_quotes(s: &str) -> bool {
     s.chars().any(|c| {
         let printable = !c.is_control() && !matches!(c, '\u{2028}' | '\u{2029}' | '\u{feff}');

@@ -10,7 +10,8 @@ use std::io::Cursor;
 /// a backslash in double quotes. The parser keeps this kind of line break unchanged, so it can be removed from the value.
 const FINAL_BREAK: char = '\u{2028}';
 
-/// More nested brackets than the parser can reach, with its lookahead, before the document is rejected as too deep.
+/// The bracket depth at which the scan for tags stops. The parser rejects a document as too deep before it gets this
+/// far, even with its lookahead.
 const SCAN_DEPTH_LIMIT: usize = 1200;
 
 /// Line and column of an event, counted from one.

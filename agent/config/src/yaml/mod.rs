@@ -35,9 +35,9 @@ const NODE_TEXT: usize = 16;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("line {line}, column {column}: {problem}")]
 pub struct YamlError {
-    /// Counted from one.
+    /// The line of the error, counted from one.
     pub line: u64,
-    /// Counted from one.
+    /// The column of the error, counted from one.
     pub column: u64,
     /// What is wrong.
     pub problem: String,
@@ -61,8 +61,8 @@ fn error(mark: Mark, problem: impl Into<String>) -> YamlError {
     }
 }
 
-/// Reads one document. An empty text is null. Several documents, unknown tags and unknown aliases are
-/// errors; of a key given twice the last value counts, at the place of the first.
+/// Parses one YAML document; empty input gives null. Several documents, unknown tags and unknown aliases are errors. A
+/// duplicate key keeps its first position and gets its last value.
 pub fn from_str(text: &str) -> Result<Value, YamlError> {
     read(text).map(|document| document.value)
 }
@@ -72,8 +72,8 @@ pub fn from_str(text: &str) -> Result<Value, YamlError> {
 pub struct Document {
     /// The content of the document.
     pub value: Value,
-    /// Lines with a password that YAML takes for a number or a boolean, so that another text comes out: `0123`
-    /// becomes `83`, and `yes` becomes `True`.
+    /// The numbers of the lines with an unquoted password that YAML alters: `0123` becomes `83`, and `yes` becomes
+    /// `True`.
     pub changed_passwords: Vec<u64>,
 }
 

@@ -21,8 +21,7 @@ pub(super) fn plain(text: &str) -> Value {
     Value::String(text.to_owned())
 }
 
-/// Whether a plain scalar would read back as something else than this text; such texts are quoted
-/// when they are written.
+/// Whether this string must be quoted because YAML would otherwise read it as another type.
 pub(super) fn is_special(text: &str) -> bool {
     !matches!(plain(text), Value::String(_))
         || integer(text).is_some()
@@ -88,7 +87,7 @@ fn integer(text: &str) -> Option<Value> {
     }
 }
 
-/// `190:20:30`: the first part any number, each further one below 60.
+/// Parses a base-60 integer such as `190:20:30`. Each part after the first must be below 60.
 fn sexagesimal(body: &str) -> Option<i128> {
     let mut parts = body.split(':');
     let first = parts.next()?;

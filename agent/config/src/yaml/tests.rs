@@ -2,7 +2,7 @@ use super::*;
 use proptest::prelude::*;
 use serde_json::json;
 
-/// As PyYAML 6 reads them, which Patroni uses.
+/// The expected values are those of PyYAML 6, which Patroni uses.
 #[test]
 fn plain_scalars_are_yaml_1_1() {
     for (text, expected) in [

@@ -40,8 +40,8 @@ const COMMIT: &str = "SELECT pg_catalog.pg_logical_emit_message(true, 'gardenctl
 const SITUATION: &str = "SELECT pg_catalog.current_setting('synchronous_commit') IN ('off', 'local'), EXISTS \
     (SELECT FROM pg_catalog.pg_replication_slots WHERE database = pg_catalog.current_database())";
 
-/// For each standby that streams, or whose state this user may not see: whether it has flushed this position, and how
-/// many milliseconds that took.
+/// For each streaming standby: whether it has flushed the LSN `$1`, and its `flush_lag` in milliseconds. Standbys whose
+/// state this user may not see are listed too.
 const STANDBYS: &str = "SELECT application_name, flush_lsn >= $1::text::pg_catalog.pg_lsn, \
     (extract(epoch FROM flush_lag) * 1000)::pg_catalog.float8 \
     FROM pg_catalog.pg_stat_replication WHERE coalesce(state, 'streaming') = 'streaming'";
@@ -68,7 +68,8 @@ fn mode(cluster: &Cluster) -> &'static str {
     }
 }
 
-/// `cost` is in milliseconds. `now` and `then` are the failover times in seconds, without and with synchronous commits.
+/// Formats the advice. `cost` is the added commit latency in milliseconds. `now` and `then` are the failover times in
+/// seconds, without and with synchronous commits.
 fn sentence(mode: &str, cost: f64, now: u64, then: Option<u64>) -> String {
     let cost = match cost {
         cost if cost < 10.0 => format!("{cost:.1}"),
@@ -126,7 +127,7 @@ fn login(session: &Session) -> Credentials {
     login
 }
 
-/// The median, in milliseconds. Each commit waits for the fastest `needed` of these standbys.
+/// The median time in milliseconds until the fastest `needed` of these standbys have flushed a test commit.
 async fn measure(client: &Client, standbys: &[MemberName], needed: u32) -> Result<f64, String> {
     let asked = client.query_one(SITUATION, &[]).await;
     let row = asked.map_err(|err| chain(&err))?;
@@ -234,8 +235,8 @@ mod tests {
             "synchronous_mode: quorum would cost about 0.4 ms a commit, as measured, and a lost leader would be \
              replaced in about 2 s instead of 9 s, with no acknowledged commit lost."
         );
-        // Failover is not faster if a member is Patroni, or if the lease ends before the standbys would suspect the
-        // leader.
+        // Synchronous commits do not speed up a failover if a member runs Patroni, or if the leader's lease expires
+        // before the standbys would consider the leader lost.
         for then in [None, Some(9)] {
             assert_eq!(
                 sentence("true", 23.7, 9, then),

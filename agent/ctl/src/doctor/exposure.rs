@@ -15,8 +15,8 @@ use tokio::task::JoinSet;
 /// Timeout of the name lookup, and of the read that follows.
 const LIMIT: Duration = Duration::from_secs(1);
 
-/// The addresses of this cluster's etcd, other than loopback, at which its keys can be read without a password and without
-/// a certificate. That is tried, because credentials in our file do not mean that etcd requires them.
+/// The non-loopback etcd addresses at which the cluster's keys can be read without a password or certificate. An
+/// anonymous read is attempted, because configured credentials do not prove that etcd requires them.
 pub async fn open_addresses(
     config: &ControlConfig,
     cluster: &Cluster,
@@ -59,7 +59,8 @@ async fn reachable_by_others(url: &str) -> Option<bool> {
     Some(addresses.any(|address| !address.ip().to_canonical().is_loopback()))
 }
 
-/// Whoever can write `/config` can run commands on the members, for example with `archive_command`.
+/// Reports an etcd without authentication. Whoever can write `/config` can run commands on the members, for example
+/// with `archive_command`.
 pub fn etcd(patient: &Patient<'_>, notes: &mut Notes) {
     const CHECK: &str = "access to etcd";
     if !patient.open_etcd.is_empty() {
@@ -75,7 +76,8 @@ pub fn etcd(patient: &Patient<'_>, notes: &mut Notes) {
     }
 }
 
-/// Dynamic settings that a member's local file overrides. A parameter may differ on purpose; an access rule must not.
+/// Reports dynamic settings that a member's file overrides. A parameter may differ on purpose; an access rule such as
+/// `pg_hba` must not.
 pub fn overrides(patient: &Patient<'_>, notes: &mut Notes) {
     const CHECK: &str = "overridden settings";
     let mut found: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
@@ -107,7 +109,7 @@ pub fn overrides(patient: &Patient<'_>, notes: &mut Notes) {
     );
 }
 
-/// Access rules that a member runs without, because it cannot read them.
+/// Reports access rules (`pg_hba`, `pg_ident`, `allowlist`) that a member ignores because they are invalid.
 pub fn unread_rules(patient: &Patient<'_>, notes: &mut Notes) {
     for (name, agent) in &patient.agents {
         let Agent::Answers(documents) = agent else {

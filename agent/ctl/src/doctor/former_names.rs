@@ -21,7 +21,8 @@ pub fn of(findings: &[Finding]) -> Vec<Finding> {
         })
     };
     let mut copies: Vec<Finding> = findings.iter().filter_map(copy).collect();
-    // A check that was split has not passed if one of its parts has a problem.
+    // Several current checks may share one former name. That name is reported as passed only if all of them have
+    // passed.
     let problems = copies.iter().filter(|finding| finding.level > Level::Ok);
     let troubled: Vec<&str> = problems.map(|finding| finding.check).collect();
     copies.retain(|finding| finding.level > Level::Ok || !troubled.contains(&finding.check));

@@ -54,7 +54,7 @@ pub fn check(patient: &Patient<'_>, notes: &mut Notes) {
     // PostgreSQL reports a missing user as a wrong password, which would lead to the wrong advice.
     found.retain(|(_, purpose, ..), _| *purpose != "pg_rewind" || !lacks_rewind_user(patient));
     for (problem, pairs) in found {
-        // An agent without a login can neither check nor promote its server.
+        // An agent that cannot log in to its own PostgreSQL can neither monitor nor promote it.
         let level = match pairs.iter().any(|(from, to)| from == to) {
             true => Level::Fail,
             false => Level::Warn,
@@ -113,7 +113,7 @@ fn problem(refusal: &Value) -> Option<Problem<'_>> {
     Some((text("user")?, text("for")?, reason, cause))
 }
 
-/// Earlier versions send no cause, only the SQLSTATE at the end of the text.
+/// Derives the cause from the SQLSTATE at the end of the message, for older agents that do not report a cause.
 fn cause_by_sqlstate(reason: &str) -> Option<&'static str> {
     let known = [
         ("(28P01)", Cause::WrongPassword),

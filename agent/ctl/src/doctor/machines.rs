@@ -1,10 +1,11 @@
-//! The members' machines: disks and postmasters that do not work, and stalls that come close to `garden.patience`.
+//! Checks of the members' machines: failing disks, unresponsive postmasters, and stalls that are almost long enough to
+//! cause a failover (`garden.patience`).
 
 use super::checks::Notes;
 use super::{Agent, Patient};
 use proto::overview::{Severity, problems};
 
-/// Whether every member can write, and accepts sessions.
+/// Reports members whose disks cannot be written, or whose postmaster does not accept connections.
 pub fn health(patient: &Patient<'_>, notes: &mut Notes) {
     const CHECK: &str = "machines";
     let facts = patient.cluster.facts();
@@ -23,7 +24,7 @@ pub fn health(patient: &Patient<'_>, notes: &mut Notes) {
     );
 }
 
-/// Checks that `garden.patience` is well above the longest stall that an agent has measured.
+/// Checks that the stall tolerated without a failover (`garden.patience`) is well above the longest measured stall.
 pub fn stalls(patient: &Patient<'_>, notes: &mut Notes) {
     const CHECK: &str = "patience";
     let (scope, native) = (&patient.cluster.scope, &patient.cluster.config.native);

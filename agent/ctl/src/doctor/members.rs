@@ -13,8 +13,8 @@ use proto::rest::live::SILENT;
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-/// A larger clock difference confuses operators and scheduled actions; leases do not depend on it. The HTTP `Date`
-/// header has a resolution of one second.
+/// The largest clock difference, in seconds, that is not reported. More confuses operators and scheduled actions, but
+/// does not affect leases. The HTTP `Date` header has a resolution of one second.
 const CLOCK_SECONDS_MAX: i64 = 2;
 
 /// Whether there is a leader, and only one.
@@ -112,8 +112,8 @@ pub fn lease(patient: &Patient<'_>, notes: &mut Notes) {
             format!("{owner} holds the lease record, but the leader key names {leader}. If this lasts, see their logs"),
         );
     }
-    // A cut-off (a standby's recorded disconnection from a leader) stays in etcd after its failover, so cut-offs of
-    // earlier epochs are ignored.
+    // A cut-off (a standby's recorded disconnection from a leader) stays in etcd after the failover, so ignore those
+    // from earlier leadership terms (epochs).
     let epoch = record.map_or(Epoch(0), |entry| entry.record.epoch);
     let fences = cluster.view.fences.iter();
     for (name, _) in fences.filter(|(_, fence)| fence.promise.epoch >= epoch) {
@@ -123,7 +123,7 @@ pub fn lease(patient: &Patient<'_>, notes: &mut Notes) {
     }
 }
 
-/// Whether the leader reports a valid lease that it extends without rewriting the lease record (a quiet record).
+/// Whether the leader reports a valid lease that it extends without rewriting `/record` in etcd.
 fn extends(patient: &Patient<'_>, entry: &RecordEntry) -> bool {
     let Some(Agent::Answers(documents)) = patient.agents.get(&entry.record.owner) else {
         return false;
@@ -132,8 +132,8 @@ fn extends(patient: &Patient<'_>, entry: &RecordEntry) -> bool {
     entry.record.challenge_ms.is_some() && left.and_then(Value::as_u64).is_some_and(|ms| ms > 0)
 }
 
-/// A healthy leader does not rewrite a quiet lease record, so the state of the lease is unknown if the leader does not
-/// respond.
+/// Whether the state of the lease is unknown: the leader does not respond, and `/record` is quiet, which means that
+/// even a healthy leader does not rewrite it.
 fn is_unknown(patient: &Patient<'_>, entry: &RecordEntry) -> bool {
     let owner = patient.agents.get(&entry.record.owner);
     entry.record.challenge_ms.is_some() && matches!(owner, Some(Agent::Silent(..)))
@@ -295,11 +295,12 @@ pub fn candidates(patient: &Patient<'_>, notes: &mut Notes) {
     }
 }
 
-/// The level of the finding that standbys are eligible, and the clause that qualifies the finding.
+/// The severity of the finding that standbys could take over, and a ", but …" clause if a failover may still not
+/// happen.
 fn reservation(forecast: &Forecast) -> (Level, String) {
     match forecast {
         Forecast::Ready { .. } => (Level::Ok, String::new()),
-        // The checks of etcd and of the leader decide whether the blocker is a failure.
+        // Only a warning here: the checks of etcd and of the leader report whether the obstacle is urgent.
         Forecast::None(blocker) => (Level::Warn, format!(", but {blocker}")),
         Forecast::Unknown => (
             Level::Ok,
@@ -308,7 +309,7 @@ fn reservation(forecast: &Forecast) -> (Level, String) {
     }
 }
 
-/// Members that need a restart, in the right order.
+/// Reports the members with a pending restart, in the order in which they must be restarted.
 pub fn restarts(patient: &Patient<'_>, notes: &mut Notes) {
     const CHECK: &str = "pending restart";
     let cluster = patient.cluster;

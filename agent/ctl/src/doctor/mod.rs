@@ -41,10 +41,10 @@ use std::io::IsTerminal;
 use std::time::Duration;
 use store::Store;
 
-/// A lease record is renewed more often than this.
+/// How long to wait for the leader to renew its lease record in etcd; longer than the renewal interval.
 const RENEWAL_LIMIT: Duration = Duration::from_secs(3);
 
-/// Each agent tries its logins for five seconds at most.
+/// Timeout of the request that makes an agent test its PostgreSQL logins, which takes up to 5 s.
 const LOGINS_LIMIT: Duration = Duration::from_secs(7);
 
 /// How serious a finding is.
@@ -91,7 +91,7 @@ pub enum Agent {
 /// The responses of one agent.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Documents {
-    /// The status document.
+    /// The member's status, as `GET /patroni` returns it.
     pub status: Value,
     /// `GET /garden`; null for a member of Patroni.
     pub garden: Value,
@@ -115,7 +115,7 @@ pub struct Patient<'c> {
     pub open_etcd: Vec<String>,
     /// The response of each member's agent.
     pub agents: BTreeMap<MemberName, Agent>,
-    /// Whether the lease record was renewed during the check; `None` if no member holds it.
+    /// Whether the leader renewed its lease in etcd (`/record`) during the check; `None` if no member holds the lease.
     pub record_renewed: Option<bool>,
     /// Warnings about the local configuration.
     pub notes: Vec<String>,
@@ -172,7 +172,7 @@ pub async fn doctor(session: &Session, args: Doctor) -> CtlResult<()> {
         );
     }
     if !std::io::stdout().is_terminal() {
-        // Scripts that were written for version 0.1.0 search for passed checks, too.
+        // Scripts written for version 0.1.0 search the output for the former check names, including passed checks.
         findings.extend(former_names::of(&findings));
     } else if !args.all {
         findings.retain(|finding| finding.level > Level::Ok);
@@ -332,8 +332,8 @@ fn ahead(date: &str, asked: jiff::Timestamp, answered: jiff::Timestamp) -> Optio
     Some(theirs - theirs.max(asked.as_second()).min(answered.as_second()))
 }
 
-/// Polls the lease record until it is renewed. A quiet record is not polled, because a healthy leader does not rewrite
-/// it.
+/// Polls `/record` until the leader renews its lease there. A quiet record, which even a healthy leader does not
+/// rewrite, is not polled.
 async fn watch_record(cluster: &Cluster) -> CtlResult<Option<bool>> {
     let record = cluster.view.record.as_ref();
     let Some(before) = record.filter(|r| r.record.state == RecordState::Held) else {

@@ -18,7 +18,7 @@ pub fn configuration(patient: &Patient<'_>, notes: &mut Notes) {
     notes.else_ok(CHECK, "every key is known");
 }
 
-/// Whether all records can be read.
+/// Reports etcd keys whose values cannot be parsed.
 pub fn records(patient: &Patient<'_>, notes: &mut Notes) {
     const CHECK: &str = "records in etcd";
     let view = &patient.cluster.view;
@@ -39,7 +39,7 @@ pub fn records(patient: &Patient<'_>, notes: &mut Notes) {
     );
 }
 
-/// Reports missing members whose failsafe grant the leader would need during an outage of etcd.
+/// Reports missing members whose consent the leader would need to stay primary during an etcd outage (failsafe mode).
 pub fn member_list(patient: &Patient<'_>, notes: &mut Notes) {
     const CHECK: &str = "list of members";
     for name in failsafe::missing(&patient.cluster.view, &patient.cluster.config) {

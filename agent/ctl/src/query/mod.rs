@@ -27,7 +27,7 @@ use values::{Cell, unquoted};
 /// Maximum size of SQL from a file or a pipe.
 const SQL_BYTES_MAX: u64 = 64 << 20;
 
-/// Names and rows of a result.
+/// The column names and rows of a query result.
 type Table = (Vec<String>, Vec<Vec<Cell>>);
 
 /// `query`.
@@ -118,7 +118,8 @@ fn failure(text: String) -> Table {
     )
 }
 
-/// `None`: there is no such member, or it does not have the role. An error comes from PostgreSQL or the network.
+/// Connects to a member's PostgreSQL; `None` if there is no such member or it lacks the requested role. Errors come
+/// from PostgreSQL or the network.
 async fn connect(
     member: Option<&MemberRecord>,
     args: &Query,

@@ -25,7 +25,7 @@ pub enum Cell {
     List(Vec<Cell>),
 }
 
-/// See [`Cell::Typed`].
+/// The printed forms of a value whose type exists in Python but not in JSON ([`Cell::Typed`]).
 #[derive(Clone, Debug, PartialEq)]
 pub struct Typed {
     /// The text in a table: Python's `str()`.
@@ -34,7 +34,7 @@ pub struct Typed {
     pub repr: String,
     /// The text in JSON output. `patronictl` fails on such values.
     pub json: String,
-    /// Whether YAML has such a type.
+    /// Whether YAML has a type for this value, so that it is written without quotes.
     pub yaml: bool,
 }
 

@@ -147,8 +147,9 @@ fn steps(leader: &Facts, standbys: &[Facts]) -> Vec<Step> {
         chosen.map(|standby| standby.step(Way::Standby))
     };
     if leader.lowered > 0 {
-        // A standby keeps the higher value until its primary runs with the lower one, also through a promotion. Other
-        // changes still go to the standbys first: they may be raised values, or prevent the start.
+        // A standby keeps a parameter's higher value until its primary runs with the lower one, even if it is promoted,
+        // so a switchover would not help. Other changes still go to the standbys first, because they may raise a value
+        // or prevent the start.
         let mut steps: Vec<Step> = restart(|s| s.changes.len() > s.lowered).collect();
         steps.push(leader.step(Way::InPlace(
             "a parameter must be lowered on the primary first",
@@ -190,7 +191,8 @@ fn notes(cluster: &Cluster, reports: &Reports) -> Vec<String> {
 mod tests {
     use super::*;
 
-    /// Each member is `(changes, of which lowered, candidate)`. The first one, `a`, is the leader.
+    /// Each member is `(number of changes, number of lowered parameters, can be promoted)`. The first one, `a`, is the
+    /// leader.
     fn order(members: &[(usize, usize, bool)]) -> String {
         let facts = |(name, &(changes, lowered, candidate)): (&str, _)| Facts {
             name: name.into(),

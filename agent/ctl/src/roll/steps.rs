@@ -16,10 +16,11 @@ use proto::wal::Lsn;
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
-/// A drain expires after this many seconds, so the standby passes `/replica` again even if gardenctl is killed.
+/// A drain (deliberately failing the health check `/replica`) expires after this many seconds, even if gardenctl is
+/// killed.
 const DRAIN_SECONDS: u64 = 8;
 
-/// How often the drain is renewed.
+/// How often gardenctl repeats the request that makes a standby fail the health check `/replica`.
 const DRAIN_POLL: Duration = Duration::from_millis(500);
 
 /// How long open transactions may delay the restart of a drained standby.
@@ -68,7 +69,8 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// The cluster and the member's record, once the cluster is healthy. Fails if the leader is not that of `before`.
+    /// Waits until the cluster is healthy, and returns its state and the member's key. Fails if the leader has changed
+    /// since `before`.
     async fn checked(
         &self,
         before: &Cluster,
@@ -101,7 +103,7 @@ impl Run<'_> {
             self.wait_for_readers(record).await;
         }
         let work = async {
-            // During the drain this standby may have been promoted, or another one may have failed.
+            // While its clients were drained, this standby may have been promoted, or another one may have failed.
             let (now, record) = self.checked(cluster, name).await?;
             let now = self.restart(&now, name, &record).await?;
             self.caught_up(&now, name, |record| record.xlog_location)
@@ -118,7 +120,7 @@ impl Run<'_> {
         result
     }
 
-    /// Gives the load balancers time to notice the drain, and the open transactions time to finish.
+    /// Waits for the load balancers to stop using the standby, and for its open transactions to finish.
     async fn wait_for_readers(&self, record: &MemberRecord) {
         let (began, least) = (Instant::now(), Duration::from_secs(self.args.drain));
         while let Some(open) = self.drain(record, DRAIN_SECONDS).await {
@@ -179,7 +181,7 @@ impl Run<'_> {
             super::command::run(command, name).await?;
             return self.restarted(cluster, name).await;
         }
-        // With the role, the agent refuses the request if it has been promoted since the last check.
+        // `role` makes the agent refuse the restart if the member has been promoted since the last check.
         let mut body = json!({ "timeout": self.args.timeout, "role": "replica" });
         if cluster.leader() == Some(name) {
             // No timeout is sent: a leader that exceeds it loses its role, so `primary_start_timeout` should apply.
@@ -190,7 +192,7 @@ impl Run<'_> {
         self.restarted(cluster, name).await
     }
 
-    /// The leader chooses the candidate: it knows best which standby has all commits.
+    /// Requests a switchover without a candidate, because the leader knows best which standby has all commits.
     async fn switchover(
         &self,
         cluster: &Cluster,
@@ -209,7 +211,7 @@ impl Run<'_> {
             |cluster: &Cluster| wait::status(cluster, name, "postmaster_start_time").cloned();
         let old = started(before);
         let same = |now: &Cluster| {
-            // The record of an agent that is being replaced can stay in etcd, and look healthy.
+            // While an agent is being replaced, its old member key can stay in etcd and look healthy.
             let absent = !now.words.get(name).is_some_and(Result::is_ok);
             (old.is_some() && (absent || started(now) == old))
                 .then(|| format!("{name} has not restarted"))
@@ -224,7 +226,7 @@ impl Run<'_> {
         endpoint: &str,
         mut body: Value,
     ) -> CtlResult<()> {
-        // Agents that cannot hold clients refuse this field.
+        // Send `now` only if poolers are configured: agents that cannot pause poolers reject this field.
         if let Some(fields) = body.as_object_mut()
             && self.args.now
             && !cluster.config.poolers.is_empty()

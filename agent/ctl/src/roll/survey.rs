@@ -31,11 +31,11 @@ pub struct Report {
     pub version_change: Option<String>,
 }
 
-/// Patroni and older agents have no report.
+/// Each member's response to `GET /garden/restart`. Patroni members and older agents are missing.
 pub type Reports = BTreeMap<MemberName, Report>;
 
 impl Report {
-    /// `None` if the document is not a report.
+    /// Parses a response to `GET /garden/restart`; `None` for any other document.
     pub fn parse(document: &Value) -> Option<Self> {
         let version = |key: &str| document.get(key)?.as_u64();
         let versions = version("running_version").zip(version("installed_version"));

@@ -22,14 +22,14 @@ pub struct Health {
     limit: Duration,
 }
 
-/// The current records, with what the agents report.
+/// Reads the cluster from etcd again, and adds the current status of each agent.
 pub async fn read(session: &Session, cluster: &Cluster) -> CtlResult<Cluster> {
     let mut now = cluster.read_again().await?;
     session.refresh(&mut now).await;
     Ok(now)
 }
 
-/// A text in the member's `GET /garden`.
+/// A string field of the member's response to `GET /garden`.
 pub fn reported<'c>(cluster: &'c Cluster, name: &MemberName, key: &str) -> Option<&'c str> {
     cluster.words.get(name)?.as_ref().ok()?.get(key)?.as_str()
 }
@@ -41,7 +41,8 @@ pub fn status<'c>(cluster: &'c Cluster, name: &MemberName, key: &str) -> Option<
 }
 
 impl Health {
-    /// The members and the number of synchronous standbys that `cluster` has now. Each wait takes `limit` at most.
+    /// Defines "healthy" by the current members and number of synchronous standbys. `limit` is the timeout of each
+    /// wait.
     pub fn of(cluster: &Cluster, limit: Duration) -> Self {
         let config = &cluster.config;
         let synchronous = config.is_synchronous() && config.standby_cluster.is_none();

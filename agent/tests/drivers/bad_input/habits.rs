@@ -10,7 +10,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::time::{Duration, Instant};
 use support::etcd::Cluster;
 
-/// For `initdb` and a start on a busy machine.
+/// Long enough for `initdb` and a start of PostgreSQL on a busy machine.
 const LIMIT: Duration = Duration::from_secs(90);
 
 fn is_primary(address: &str) -> bool {
@@ -85,7 +85,7 @@ fn gardenctl_says_that_it_may_not_read_a_file() {
     );
 }
 
-/// In a user namespace without a mapping, no further one can be created.
+/// The test provokes the failure with a user namespace that has no ID mapping, in which no namespace can be created.
 #[test]
 fn a_pid_namespace_that_cannot_be_created_is_refused() {
     let case = Case::new("namespace", NOWHERE);

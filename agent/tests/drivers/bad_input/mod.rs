@@ -76,7 +76,7 @@ impl Case {
         self.dir.join("data")
     }
 
-    /// A program as the user of this case, in its directory.
+    /// A command that runs `program` as the user of this test case, in the case's directory.
     fn command(&self, program: &str) -> Command {
         let mut command = Command::new("setpriv");
         // Avoid root: PostgreSQL refuses to run as root, and missing permissions would not be noticed.

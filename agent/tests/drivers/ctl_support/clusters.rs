@@ -1,8 +1,8 @@
-//! Clusters in etcd, as gardenctl may find them.
+//! Test fixtures: the etcd keys of clusters in various states.
 
 use super::Stage;
 
-/// Clusters whose tables look different.
+/// The etcd keys of several clusters, each of which produces a different member table.
 pub fn clusters(stage: &Stage) -> Vec<Vec<(String, String)>> {
     vec![
         stage.usual(),

@@ -80,7 +80,7 @@ impl Agents {
             .insert(key, (status, body.to_owned()));
     }
 
-    /// Forgets all answers.
+    /// Resets all mock responses to the default.
     pub fn forget_answers(&self) {
         self.answers.lock().expect("unpoisoned").clear();
     }
@@ -138,7 +138,7 @@ impl Agent {
     }
 }
 
-/// etcd, agents, and a configuration file that names them.
+/// The test environment: a real etcd, mock agents, and a configuration file for gardenctl.
 pub struct Stage {
     /// etcd.
     pub etcd: etcd::Cluster,
@@ -221,7 +221,7 @@ impl Stage {
         self.run(env!("CARGO_BIN_EXE_gardenctl"), args, input)
     }
 
-    /// Runs a control tool with this stage's configuration.
+    /// Runs gardenctl or `patronictl` with the test's configuration file.
     pub fn run(&self, program: &str, args: &[&str], input: &str) -> Outcome {
         let mut child = Command::new(program)
             .args(args)
@@ -261,7 +261,7 @@ impl Stage {
         }
     }
 
-    /// A leader, a synchronous standby, and a replica that is stopped.
+    /// The etcd keys of the default test cluster: a leader, a synchronous standby, and a stopped replica.
     pub fn usual(&self) -> Vec<(String, String)> {
         let url = |name: &str| self.agents.api_url(name);
         let member_a = format!(

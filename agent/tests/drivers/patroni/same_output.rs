@@ -41,7 +41,7 @@ fn moment_length(text: &str) -> Option<usize> {
         return None;
     }
     let long = matches(25, "0000-00-00 00:00:00.00000");
-    // Only a time that a user has entered has a time zone, and that one must be equal in both outputs.
+    // Timestamps with a time zone are not masked: they come from the user, and must be equal in both outputs.
     let zoned = |length: usize| {
         text.get(length..)
             .is_some_and(|rest| rest.starts_with(['+', '.']))

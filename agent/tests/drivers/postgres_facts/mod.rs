@@ -83,7 +83,7 @@ async fn the_state_of_a_primary_and_its_standby_is_found() {
     check_shutdown(&mut primary, &mut state).await;
 }
 
-/// The file contains all settings in quotes, except those with which a server would not start.
+/// Asserts that `postgresql.conf` has all settings in quotes, and omits those that would prevent a start.
 fn check_written(node: &Node) {
     let text = fs::read_to_string(node.data().join("postgresql.conf")).expect("written");
     assert!(text.contains("include 'postgresql.base.conf'\n"), "{text}");
@@ -197,8 +197,8 @@ async fn check_walsender(primary: &Node, standby: &Node, upstream: &Upstream) {
     assert_eq!(row.get::<_, String>(0), "2s");
 }
 
-/// In a cut-off, a reload stops the WAL receiver. The files contain no recovery settings
-/// but our own.
+/// Asserts that a reload stops the WAL receiver when a standby disconnects from its leader (a cut-off), and that only
+/// the agent's recovery settings remain in the files.
 async fn check_promise(standby: &mut Node, upstream: &Upstream, state: &mut ProbeState) {
     let auto = fs::read_to_string(standby.data().join("postgresql.auto.conf")).expect("read");
     assert_eq!(auto, "# kept\nwork_mem = '5MB'\n");
@@ -293,7 +293,7 @@ async fn a_server_that_hangs_or_refuses_logins_is_recognised_in_time() {
     drop(state);
     let mut server = node.server.take().expect("runs");
     let started = Instant::now();
-    // This must not block, because the closed sessions end in tasks of this thread.
+    // Do not block this thread: its async tasks must run to finish closing the sessions.
     while server.try_wait().expect("wait").is_none() {
         assert!(
             started.elapsed() < Duration::from_secs(20),

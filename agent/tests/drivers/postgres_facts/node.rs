@@ -103,8 +103,8 @@ impl Node {
         self.server.take().expect("runs").wait().expect("wait");
     }
 
-    /// Takes a sample. The pid comes from the test, as it would come from the guardian, because the probe ignores a pid
-    /// in `postmaster.pid` that belongs to a child of this process.
+    /// Samples the state of PostgreSQL. The test supplies the postmaster's pid, as the guardian would, because the pid
+    /// in `postmaster.pid` is ignored if it belongs to a child of this process.
     pub async fn sample(&self, state: &mut ProbeState) -> LocalPostgres {
         state.postmaster = self
             .server

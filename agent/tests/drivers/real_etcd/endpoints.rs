@@ -106,7 +106,8 @@ async fn members_are_discovered_and_configured_endpoints_stay_as_a_fallback() {
     commit(etcd.client(), "1").await;
 }
 
-/// The relay stands for a name in DNS. The addresses that the old servers have advertised never answer again.
+/// The TCP relay simulates a DNS name that moves to a new etcd. The addresses that the old servers advertised stay
+/// dead.
 #[tokio::test]
 async fn an_etcd_on_new_hosts_is_accepted_when_its_name_has_moved() {
     let (old, new) = (Cluster::start(3).await, Cluster::start(1).await);
@@ -130,7 +131,7 @@ async fn an_etcd_on_new_hosts_is_accepted_when_its_name_has_moved() {
     commit(etcd.client(), "1").await;
 }
 
-/// With one address in the message, an operator looks for the fault on that host alone.
+/// If the message named only one address, an operator would suspect only that host.
 #[tokio::test]
 async fn an_outage_of_all_servers_is_not_reported_as_a_single_failure() {
     let cluster = Cluster::start(3).await;
@@ -234,8 +235,8 @@ async fn a_token_that_etcd_has_forgotten_is_renewed() {
     wait_for(&mut events, "keepalive", later).await;
     let alive = |event: &EtcdEvent| matches!(event, EtcdEvent::Alive).then_some(());
     wait_for(&mut events, "sign of life", alive).await;
-    // The watch, the keeper and the commits have separate connections, but only one login. There may be none, if the
-    // server finds the token in its log after the restart.
+    // The watch, the lease renewals and the transactions use separate connections, but share one login. Even that login
+    // is unnecessary if the restarted server recovers the token from its log.
     assert!(logins(&cluster.servers[0].url()).await <= 1);
 }
 

@@ -1,5 +1,5 @@
-//! The lease keeper with a real etcd: the session, `/leader` and the lease record, and what happens to them when
-//! servers die or hang, or when somebody else writes these keys.
+//! Tests the thread that renews the leases (the keeper) with a real etcd: what happens to the member's etcd lease,
+//! `/leader` and `/record` when servers die or hang, or when another client writes these keys.
 
 use garden_agent::clock;
 use garden_agent::lease::keeper::Guardian;
@@ -54,7 +54,7 @@ fn refused(event: &EtcdEvent) -> bool {
     matches!(event, EtcdEvent::Lease(LeaseEvent::Refused(_)))
 }
 
-/// The key of a new leader is written a moment after the goal is set.
+/// A new leader writes `/leader` shortly after it tells the lease renewal thread to maintain that key.
 #[tokio::test]
 async fn a_missing_leader_key_is_reported_only_after_a_grace_period() {
     let cluster = Cluster::start(1).await;
@@ -139,7 +139,7 @@ async fn a_changed_ttl_moves_the_leader_key_to_the_new_lease() {
     assert_eq!((leader.value.as_str(), leader.lease), ("a", second.id));
 }
 
-/// A guardian that confirms nothing by itself.
+/// A mock guardian that records requests to shorten its deadline, and confirms them only when the test says so.
 struct Stalled {
     confirmed: Mutex<MonoTime>,
     ordered: mpsc::UnboundedSender<MonoTime>,
@@ -348,7 +348,8 @@ async fn a_renewal_with_a_lost_answer_counts_from_its_first_attempt() {
         tokio::time::sleep(Duration::from_millis(1500)).await;
         let thawed_at = clock::now();
         cluster.servers[0].thaw();
-        // The renewal whose answer was lost counts from its first attempt, near the beginning.
+        // If the response to a renewal is lost, the lease counts from the first attempt, at about the time etcd was
+        // suspended.
         let late = |event: &EtcdEvent| {
             held(event).filter(|h| h.sent_at + Duration::from_millis(100) > frozen_at)
         };
@@ -382,7 +383,8 @@ async fn a_restarted_agent_renews_a_record_that_has_changed_meanwhile() {
         agent.renewal().await;
     }
     drop(agent);
-    // The previous agent renewed the record once more after it told the guardian.
+    // The previous agent process renewed `/record` once more than the guardian knows, so the new agent's copy is
+    // outdated.
     let mut agent = Agent::start(&cluster.config());
     agent.short_session().await;
     let known = LeaseRecord {

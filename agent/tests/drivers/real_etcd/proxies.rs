@@ -55,7 +55,7 @@ impl Drop for Proxy {
     }
 }
 
-/// However often keepalives are sent, the proxy answers them only three times within the length of the lease.
+/// However often keepalives are sent, the proxy answers only three of them per lease TTL.
 #[tokio::test]
 async fn a_leader_behind_grpc_proxy_keeps_its_lease() {
     const TTL: Duration = Duration::from_secs(9);
@@ -100,7 +100,7 @@ async fn a_leader_behind_grpc_proxy_keeps_its_lease() {
     ticker.abort();
 }
 
-/// In a quiet cluster the leader's readings confirm the watch, so its connection carries nothing else.
+/// In an idle cluster, members learn from the leader that their watch is up to date, so its connection has no traffic.
 #[tokio::test]
 async fn grpc_proxy_leaves_an_idle_watch_open() {
     /// The proxy of etcd 3.4 closes a connection at the fourth ping, which would come after 64 s.

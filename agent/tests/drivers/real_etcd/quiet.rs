@@ -1,4 +1,5 @@
-//! A quiet lease record with a real etcd: it is checked instead of written, and a challenge is answered.
+//! A quiet lease record with a real etcd: the leader verifies `/record` instead of rewriting it, until another member
+//! demands a rewrite as proof of life (a challenge).
 
 use etcd_client::{AlarmAction, AlarmOptions, AlarmType};
 use garden_agent::clock;
@@ -38,7 +39,7 @@ async fn a_quiet_record_is_checked_and_a_challenge_is_answered() {
     agent.take_record(LENGTH).await;
     let keeper = agent.etcd.keeper();
     keeper.set(quiet_goal(Revision(0)));
-    // The first renewal makes the record quiet.
+    // The first renewal marks `/record` as quiet: from then on the leader verifies it without rewriting it.
     let first = wait_for(&mut agent.events, "renewal", held).await;
     let written = stands(&agent).await;
     assert_eq!(written.record.challenge_ms, Some(3_600));
@@ -59,7 +60,7 @@ async fn a_quiet_record_is_checked_and_a_challenge_is_answered() {
         .revision;
     assert_eq!(stands(&agent).await, written, "nothing was written");
 
-    // Another member challenges this leader.
+    // Another member writes a challenge into `/record`, which demands that the leader prove it is alive.
     let doubted = written.record.challenged(&"b".into()).expect("it is quiet");
     assert_eq!(doubted.w_ms, 3_600);
     let unchanged = Compare::Unchanged(Key::Record, written.modified);
@@ -105,7 +106,8 @@ async fn checks_extend_the_lease_while_a_full_etcd_refuses_the_new_list_of_membe
     assert_eq!(stands(&agent).await.record.members, ["a".into()]);
 }
 
-/// etcd is frozen in the second half, so each confirmation there can only come from a reading.
+/// A reading is the newest revision and the key count that the leader saw in etcd. The test suspends etcd, so only a
+/// reading can confirm that the standby's watch is up to date.
 #[tokio::test]
 async fn the_leaders_reading_confirms_only_a_watch_that_has_caught_up() {
     let cluster = Cluster::start(1).await;
@@ -119,7 +121,8 @@ async fn the_leaders_reading_confirms_only_a_watch_that_has_caught_up() {
     }
     leader.etcd.keeper().set(goal);
     let alive = |event: &EtcdEvent| matches!(event, EtcdEvent::Alive);
-    // On a busy machine the standby's own check may have begun before etcd was frozen; then no reading counts.
+    // Retry: on a busy machine the standby may already be querying etcd when etcd is suspended, and then ignores what
+    // the leader has read.
     for _ in 0..10 {
         let read = wait_for(&mut leader.events, "reading", |_| leader.etcd.reading()).await;
         let mut standby = Agent::start(&cluster.config());
@@ -153,7 +156,7 @@ async fn the_leaders_reading_confirms_only_a_watch_that_has_caught_up() {
             alive(e).then_some(())
         });
         if tokio::time::timeout(EVERY, confirmed).await.is_ok() {
-            // Readings do not hide that this member has lost etcd.
+            // Once this member finds etcd unreachable, what the leader has read no longer confirms its watch.
             let away = |event: &_| matches!(event, EtcdEvent::Unreachable(_)).then_some(());
             wait_for(&mut standby.events, "own check", away).await;
             hears(|_| ());

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 const LATE: Duration = Duration::from_millis(1300);
 
-/// Passes requests on at once, and answers [`LATE`].
+/// Forwards requests immediately, and delays each response by [`LATE`].
 async fn delay(inside: TcpStream, target: u16) -> std::io::Result<()> {
     let outside = TcpStream::connect(("127.0.0.1", target)).await?;
     let ((mut asked, mut client), (mut answered, mut server)) =
@@ -51,7 +51,8 @@ async fn delayed(cluster: &Cluster) -> EtcdConfig {
     config
 }
 
-/// These are the steps of a failover: a confirmed view, a claim, and a lease that is extended before it ends.
+/// Covers the etcd steps of a failover: confirming that the cached keys are current, taking the leader lock, and
+/// extending the lease before it expires.
 #[tokio::test]
 async fn a_member_can_take_over_and_lead_although_every_response_is_late() {
     let cluster = Cluster::start(1).await;
@@ -70,7 +71,7 @@ async fn a_member_can_take_over_and_lead_although_every_response_is_late() {
     }
 }
 
-/// Members that give up each request keep an overloaded etcd busy for ever.
+/// If members timed out and retried every request, an overloaded etcd would never recover.
 #[tokio::test]
 async fn a_member_waits_longer_when_no_server_answers_in_time() {
     let cluster = Cluster::start(1).await;
@@ -90,8 +91,8 @@ async fn a_member_waits_longer_when_no_server_answers_in_time() {
     assert!(done.is_ok(), "view: {view}, session: {session}");
 }
 
-/// After a stall of some seconds, etcd would otherwise have tens of thousands of connections to accept. But a proxy may
-/// lead a new connection to another server.
+/// If members reconnected after each timeout, a short stall would leave etcd with tens of thousands of connections to
+/// accept. Reconnecting to a proxy is useful, because it may choose another server.
 #[tokio::test]
 async fn only_a_connection_to_a_proxy_is_replaced_after_a_timeout() {
     let cluster = Cluster::start(1).await;

@@ -176,7 +176,7 @@ async fn a_server_that_hangs_makes_the_outcome_unknown_in_time() {
         panic!("{outcome:?}")
     };
     assert!(!text.contains("not sent"), "{text}");
-    // The endpoint has just not answered, so the next transaction is not even sent to it.
+    // The last request to this endpoint timed out, so the next transaction is not sent at all.
     let outcome = etcd.commit(&put("3"), Duration::from_millis(500)).await;
     let TxnOutcome::Unknown(text) = outcome else {
         panic!("{outcome:?}")

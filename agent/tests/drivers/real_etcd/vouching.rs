@@ -1,5 +1,5 @@
-//! Members that confirm their leader's lease by heartbeats. The real etcd is frozen, so only the members can extend the
-//! lease.
+//! Members extend their leader's lease by responding to its heartbeats (vouching). The real etcd is suspended, so only
+//! the members can extend the lease.
 
 use garden_agent::clock;
 use garden_agent::lease::{EtcdEvent, LeaseEvent};
@@ -11,12 +11,13 @@ use std::time::Duration;
 use support::etcd::{Cluster, Relay, config, stays_quiet, wait_for};
 use support::keeper::{Agent, LIMIT, held, in_memory, member_key, record_goal};
 
-/// Long, so that the members have a second for their answer.
+/// The length of the lease; long enough to give the members one second to respond to a heartbeat.
 const LENGTH: Duration = Duration::from_secs(24);
 const EVERY: Duration = Duration::from_millis(300);
 const VOUCHED: Duration = Duration::from_secs(4);
 
-/// `a` leads, and the address of `b` leads to this member, which calls itself `name`.
+/// Starts the leader `a`. Its heartbeats for member `b` reach the agent in `other`, which responds under the given
+/// name.
 async fn lead(cluster: &Cluster, other: (&str, &Agent)) -> Agent {
     lead_for(LENGTH, cluster, other).await
 }
@@ -55,7 +56,8 @@ fn heartbeat(event: &EtcdEvent) -> Option<bool> {
     }
 }
 
-/// Freezes etcd when heartbeats arrive, and counts the extensions of the lease until it has been quiet for a while.
+/// Waits until `other` receives heartbeats, then suspends etcd and counts how often the leader's lease is still
+/// extended.
 async fn extensions_without_etcd(cluster: &Cluster, leader: &mut Agent, other: &mut Agent) -> u32 {
     for _ in 0..3 {
         wait_for(&mut other.events, "heartbeat", heartbeat).await;
@@ -81,7 +83,7 @@ async fn members_extend_the_lease_until_the_next_check_is_due() {
     let cluster = Cluster::start(1).await;
     let mut other = Agent::start(&cluster.config());
     let mut leader = lead(&cluster, ("b", &other)).await;
-    // On a busy machine a check may be due just when etcd is frozen.
+    // Retry: on a busy machine, the leader's next lease check in etcd may be due just when etcd is suspended.
     for _ in 0..5 {
         if extensions_without_etcd(&cluster, &mut leader, &mut other).await > 0 {
             return;
@@ -123,7 +125,7 @@ async fn a_leader_whose_loop_hangs_falls_silent_and_is_heard_again_afterwards() 
     let came = |event: &_| heartbeat(event).filter(|came| *came);
     wait_for(&mut other.events, "heartbeat", came).await;
     leader.hung.store(true, Ordering::Relaxed);
-    // The keeper gives the loop a third of the lease.
+    // Heartbeats stop once the leader's main loop has hung for a third of the lease.
     tokio::time::sleep(LENGTH / 3 + 2 * EVERY).await;
     while other.events.try_recv().is_ok() {}
     stays_quiet(&mut other.events, 5 * EVERY, |event| came(event).is_some()).await;

@@ -31,7 +31,7 @@ fn rewind(source: &Node) -> Job {
     }
 }
 
-/// A stopped former primary with a commit of its own, and the new primary.
+/// Returns a stopped former primary that has a diverged commit, and the new primary.
 async fn diverged(port: u16, old: &str, new: &str) -> (Node, Node) {
     let mut a = primary("a", port, old).await;
     let mut b = Node::new("b", port + 1, new);
@@ -48,7 +48,7 @@ async fn diverged(port: u16, old: &str, new: &str) -> (Node, Node) {
     (a, b)
 }
 
-/// PostgreSQL reports these before its logging collector runs, so they are in no file.
+/// PostgreSQL reports these startup errors before its logging collector runs, so they are not in its log files.
 #[test]
 fn a_server_that_does_not_start_is_reported_with_its_reason() {
     as_postgres(async {
@@ -155,7 +155,7 @@ fn a_rewind_that_lacks_wal_does_not_show_the_restore_command() {
     });
 }
 
-/// A switchover waits until the candidate has received WAL up to this position.
+/// The end of the old primary's WAL is needed in a switchover, which waits until the candidate has received all of it.
 #[test]
 fn the_end_of_the_wal_is_known_without_pg_waldump() {
     as_postgres(async {

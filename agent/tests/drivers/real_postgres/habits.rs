@@ -11,7 +11,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-/// The directory that a member of this name gets.
+/// The temporary directory of the test member with this name.
 fn root_of(name: &str) -> PathBuf {
     std::env::temp_dir().join(format!("garden-jobs-{}-{name}", std::process::id()))
 }
@@ -44,7 +44,8 @@ fn again_from(source: &Node) -> Job {
 
 const RESTORE: &str = "initdb -D backup -U postgres -A trust --no-sync; mv backup data";
 
-/// `mv` and `cp -r` would put the backup one level too deep into a directory that exists.
+/// The agent must not create the data directory for a script: `mv` and `cp -r` would put the backup in a subdirectory
+/// of it.
 #[test]
 fn scripts_make_the_data_directory_themselves() {
     as_postgres(async {
@@ -66,7 +67,7 @@ fn scripts_make_the_data_directory_themselves() {
             "copy": {"command": shell("b", copy)},
         }});
         let mut b = Node::new("b", 23801, &extra.to_string());
-        // An empty directory that the owner has made is there for the first attempt.
+        // An empty data directory that the operator has created is left in place for the first clone.
         fs::create_dir(b.data()).expect("made");
         assert_eq!(b.job(clone_of(&a)).await, JobEnd::Done);
         assert_eq!(b.job(again_from(&a)).await, JobEnd::Done);
@@ -102,7 +103,8 @@ fn a_restore_keeps_the_owners_hba_file_and_its_script_gets_the_options_of_tls() 
     });
 }
 
-/// Otherwise the data would be removed, and `pg_basebackup` would then refuse the directory for ever.
+/// `pg_basebackup` refuses a WAL directory that is not empty, so a stray file must be reported before the data is
+/// removed.
 #[test]
 fn a_foreign_file_beside_the_wal_is_named_before_any_data_is_removed() {
     as_postgres(async {
@@ -143,7 +145,8 @@ fn every_member_of_a_standby_cluster_is_copied_by_the_methods_of_that_section() 
     });
 }
 
-/// Long queries would hold back vacuum on the primary. A member that may lead needs the feedback for logical slots.
+/// With `hot_standby_feedback`, long queries delay vacuum on the primary. Only a standby that may be promoted needs it
+/// for logical slots.
 #[test]
 fn a_nofailover_standby_keeps_feedback_off_and_runs_on_reload_for_a_new_upstream() {
     as_postgres(async {

@@ -258,9 +258,9 @@ fn a_diverged_primary_is_rewound_and_others_follow_by_reload() {
     });
 }
 
-/// This shows why a standby must be compared with a leader before it connects (S3). If it has WAL from after the point
-/// where the leader's timeline begins, PostgreSQL takes it for a standby that is ahead, and acknowledges commits that
-/// it does not have.
+/// Shows why a standby's WAL must be compared with a leader's history before the standby connects (S3). If its WAL
+/// extends past the start of the leader's timeline, PostgreSQL considers it ahead, and acknowledges commits that the
+/// standby does not have.
 #[test]
 fn a_diverged_standby_acknowledges_what_it_does_not_have() {
     as_postgres(async {
@@ -293,7 +293,8 @@ fn a_diverged_standby_acknowledges_what_it_does_not_have() {
         assert_eq!(b.task(Task::Configure).await, TaskResult::Done);
         b.query_until("SHOW synchronous_standby_names", "a").await;
 
-        // The crashed primary comes back as the agent does it: it starts without an upstream and is compared.
+        // Rejoin the crashed primary as the agent would: start it without an upstream, then compare its WAL with the
+        // leader's.
         let start = Job::StartStandby {
             follow: Upstream::None,
             timeout: TIMEOUT,

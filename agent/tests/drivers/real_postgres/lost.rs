@@ -55,7 +55,7 @@ fn reinitialize(source: &Node) -> Job {
     }
 }
 
-/// The only record of a member, which must have the commits of [`failover`].
+/// The member's only report of discarded WAL, which must contain the commits made in [`failover`].
 fn the_tail(node: &Node) -> Tail {
     let [tail] = <[Tail; 1]>::try_from(node.ctx.lost.tails()).expect("one record");
     assert_eq!((tail.commits, tail.complete), (3, true), "{tail:?}");
@@ -64,7 +64,7 @@ fn the_tail(node: &Node) -> Tail {
     tail
 }
 
-/// The number of commits that the record's `inspect` command prints.
+/// The number of commits that the suggested `inspect` command prints for the saved WAL.
 fn inspected_commits(tail: &Tail) -> usize {
     let mut inspect = std::process::Command::new("sh");
     inspect.arg("-c").args(&tail.inspect);
@@ -80,7 +80,7 @@ fn mode(path: &Path) -> u32 {
         & 0o777
 }
 
-/// Starts a second driver on the same files, as a restarted agent does, and waits for `count` records.
+/// Starts a second driver on the same files, as a restarted agent does, and waits for `count` reports of discarded WAL.
 async fn restarted(node: &Node, count: usize) -> Vec<Tail> {
     let ctx = PgContext::new(node.ctx.config.clone(), node.ctx.cluster.clone());
     let _driver = Postgres::spawn(ctx.clone(), node.guardian.clone());
@@ -102,7 +102,7 @@ fn the_commits_of_a_killed_primary_are_saved_before_the_rewind_and_expire() {
         };
         assert_eq!(a.job(alone).await, JobEnd::Done);
         a.query_until("SELECT count(*) FROM t", "4").await;
-        // Only the old primary can name the table now.
+        // After this, the table's name is only in the old primary's catalog.
         b.query("DROP TABLE t").await;
         assert_eq!(a.job(rewind(&b)).await, JobEnd::Done);
         let mut tail = the_tail(&a);
@@ -198,7 +198,8 @@ fn reinit_records_discarded_wal_only_on_a_diverged_standby() {
     });
 }
 
-/// S7. `before_stop` holds the job while it saves the WAL of a running primary.
+/// The last copy of the data must not be removed (S7). A `before_stop` script blocks the reinitialization while it
+/// saves the diverged WAL, and the leader is killed meanwhile.
 #[test]
 fn reinit_keeps_the_data_if_the_leader_fails_while_wal_is_saved() {
     as_postgres(async {
@@ -251,7 +252,7 @@ fn a_failed_save_is_repeated_after_approval() {
 fn an_unreadable_data_directory_postpones_the_rewind() {
     as_postgres(async {
         let (mut a, b) = failover(23418, |_| {}).await;
-        // Unlike the agent, pg_rewind does not read this file.
+        // Make a marker file unreadable. The agent reads this file, but pg_rewind does not.
         let mark = a.data().join("garden.unfinished");
         std::fs::write(&mark, "").expect("write");
         std::fs::set_permissions(&mark, std::fs::Permissions::from_mode(0o200)).expect("chmod");

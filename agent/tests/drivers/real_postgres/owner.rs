@@ -71,7 +71,7 @@ fn a_directory_that_cannot_be_filled_is_reported_at_once() {
     });
 }
 
-/// Otherwise PostgreSQL would be stopped and its data removed before the agent notices that it cannot make a new copy.
+/// The agent must detect that it cannot clone before it stops PostgreSQL and removes the data.
 #[test]
 fn no_data_is_removed_if_the_copy_cannot_be_made_or_is_not_allowed() {
     as_postgres(async {
@@ -131,8 +131,8 @@ fn a_directory_without_a_control_file_is_removed_only_if_an_operator_asks() {
     });
 }
 
-/// After a cut-off, `restore_command` is empty. `pg_rewind` still needs one to fetch WAL
-/// from the archive.
+/// A standby that has disconnected from the old leader (a cut-off) has an empty `restore_command`. `pg_rewind` still
+/// needs the command to fetch WAL from the archive.
 #[test]
 fn a_rewind_can_use_the_archive_after_a_cut_off() {
     as_postgres(async {
@@ -183,8 +183,8 @@ fn a_directory_that_postgresql_refuses_is_reported_with_advice() {
     });
 }
 
-/// Debian's packages keep the configuration outside of the data directory, in a file that names both. A copy brings
-/// that file to the other members, whose directories may have other names.
+/// Debian keeps `postgresql.conf` outside the data directory, and the file contains the paths of both directories. A
+/// clone copies the file to a member whose paths may differ.
 #[test]
 fn a_copy_starts_with_the_configuration_of_a_leader_that_keeps_it_elsewhere() {
     as_postgres(async {

@@ -12,7 +12,7 @@ use proto::time::MonoTime;
 use proto::wal::{Lsn, Timeline};
 use std::time::Duration;
 
-/// Settings without checkpoints in between, so that replay takes long after a crash.
+/// Settings that avoid checkpoints during the test, so that replay takes long after a crash.
 const LONG_REPLAY: &str =
     "{postgresql: {parameters: {checkpoint_timeout: 30min, max_wal_size: 4GB}}}";
 
@@ -37,7 +37,8 @@ async fn start_alone(node: &mut Node) {
     }
 }
 
-/// Performs a cut-off. While the standby is replaying WAL, that may need several attempts.
+/// Disconnects the standby from its leader and records that (a cut-off). During WAL replay this may need several
+/// attempts.
 async fn promise(node: &mut Node, epoch: Epoch) -> FencePromise {
     loop {
         node.driver.promise(epoch);
@@ -49,8 +50,8 @@ async fn promise(node: &mut Node, epoch: Epoch) -> FencePromise {
     }
 }
 
-/// A standby accepts connections long before it has replayed all the WAL that it acknowledged before the crash. The
-/// position of the cut-off must include all of that WAL.
+/// A standby accepts connections long before it has replayed all the WAL that it acknowledged before the crash. The LSN
+/// that it reports when it disconnects from the leader (the cut-off) must include all of that WAL.
 #[test]
 fn a_cut_off_after_a_crash_reports_all_acknowledged_wal() {
     as_postgres(async {
@@ -136,7 +137,7 @@ fn a_failsafe_grant_is_stored_on_disk_until_it_is_cleared() {
             .await;
         let now = clock::now();
         a.driver.promise_time(now).await.expect("stored");
-        // Each sample reads the disk, as a new agent does.
+        // Each sample reads the time of the last failsafe grant from disk, as a restarted agent would.
         a.sample(|pg| pg.time_promised == TimePromised::At(now))
             .await;
         a.driver.forget_time_promised(now - Duration::from_secs(1));
@@ -149,7 +150,7 @@ fn a_failsafe_grant_is_stored_on_disk_until_it_is_cleared() {
 /// An idle primary is queried this often.
 const REST: Duration = Duration::from_secs(5);
 
-/// When the first sample was taken for which `fits` holds, given the time since the one before.
+/// Waits for a sample of PostgreSQL whose interval since the previous sample satisfies `fits`, and returns its time.
 async fn sampled(node: &mut Node, mut last: MonoTime, fits: fn(Duration) -> bool) -> MonoTime {
     node.next(|event| match event {
         PgEvent::Sample(pg) => {
@@ -220,7 +221,7 @@ fn the_end_of_the_wal_of_a_stopped_or_rewound_standby_is_read() {
         .await;
         assert!(ends_at_minimum(&mut a).await);
 
-        // A busy source may be in a new segment at the end of the copy.
+        // Simulate a busy source server that has switched to a new WAL segment by the end of the copy.
         let name = "SELECT pg_walfile_name(pg_current_wal_insert_lsn())";
         let name = b.query(name).await.expect("a name");
         std::fs::remove_file(a.data().join("pg_wal").join(name)).expect("it was copied");
@@ -238,8 +239,9 @@ fn the_end_of_the_wal_of_a_stopped_or_rewound_standby_is_read() {
     });
 }
 
-/// An empty archive whose `restore_command` takes longer than `wal_retrieve_retry_interval`: PostgreSQL never pauses.
-/// A request hangs while the data directory has a file `hold-NAME`. Without prefetching, replay gets as far as that segment.
+/// An empty archive whose `restore_command` takes longer than `wal_retrieve_retry_interval`, so PostgreSQL retries
+/// without a pause. The command hangs for segment `NAME` while the data directory has a file `hold-NAME`. Prefetching
+/// is off, so that replay reaches that segment.
 const SLOW_ARCHIVE: &str = "{postgresql: {\
     recovery_conf: {restore_command: 'while test -e hold-%f; do sleep 0.1; done; sleep 0.3; exit 1'}, \
     parameters: {wal_retrieve_retry_interval: 1ms, recovery_prefetch: 'off'}}}";
@@ -268,7 +270,7 @@ fn a_standby_with_a_slow_archive_finds_the_end_of_its_wal() {
 /// PostgreSQL asks the archive for each segment before it reads its own copy.
 #[test]
 fn a_slow_archive_that_stalls_replay_at_a_segment_switch_is_not_the_end() {
-    /// Long enough for a reading of `pg_wal`.
+    /// How long the archive blocks replay; long enough for the agent to inspect `pg_wal`.
     const HELD: Duration = Duration::from_secs(6);
     as_postgres(async {
         let a = primary("a", 21610, "").await;

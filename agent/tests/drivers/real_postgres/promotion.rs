@@ -143,7 +143,7 @@ fn a_standby_that_refuses_our_logins_can_still_be_promoted() {
         assert_eq!(b.query(shown).await.as_deref(), Some(""));
         assert_eq!(b.job(promote(1)).await, JobEnd::Done);
         b.query("CREATE TABLE t()").await;
-        // The names of the synchronous standbys can be set, too.
+        // The agent can still change `synchronous_standby_names`.
         b.driver.configure(wanted("nobody"));
         assert_eq!(b.task(Task::Configure).await, TaskResult::Done);
         assert_eq!(b.query(shown).await.as_deref(), Some("nobody"));

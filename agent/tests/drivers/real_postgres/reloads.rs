@@ -33,7 +33,7 @@ async fn with_standby(port: u16) -> (Node, Node) {
     (a, b)
 }
 
-/// A failover has three reloads of standbys, and writes wait for each login.
+/// Each login during a reload prolongs a failover, which reloads standbys three times.
 #[test]
 fn a_reload_takes_one_login() {
     as_postgres(async {
@@ -97,8 +97,9 @@ fn pending_restart_is_reported_during_fast_sampling() {
     });
 }
 
-/// Commits wait for standbys only when the checkpointer knows that there are names (S3). An idle session reads the files
-/// with its next statement, so after somebody else's signal it has the new names before anybody else.
+/// Commits wait for standbys only after the checkpointer has loaded `synchronous_standby_names` (S3). Seeing the new
+/// value in a session does not prove that: after an unrelated reload signal, an idle session rereads the files at its
+/// next statement, possibly before any other process.
 #[test]
 fn setting_synchronous_standby_names_on_a_standby_waits_for_the_checkpointer() {
     as_postgres(async {

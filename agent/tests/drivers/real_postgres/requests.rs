@@ -8,7 +8,7 @@ use proto::core::seen::{Job, JobEnd, Sql, StopMode, StopReason, Upstream};
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// The directory that a member of this name gets.
+/// The temporary directory of the test member with this name.
 fn root_of(name: &str) -> PathBuf {
     std::env::temp_dir().join(format!("garden-jobs-{}-{name}", std::process::id()))
 }

@@ -34,7 +34,7 @@ fn again_from(source: &Node) -> Job {
     }
 }
 
-/// The directory that a member of this name gets.
+/// The temporary directory of the test member with this name.
 fn root_of(name: &str) -> PathBuf {
     std::env::temp_dir().join(format!("garden-jobs-{}-{name}", std::process::id()))
 }
@@ -72,7 +72,8 @@ fn a_data_directory_that_is_a_mount_point_can_be_copied_again() {
     });
 }
 
-/// The parent of a container's volume does not survive the container, so a mark there would be lost.
+/// The marker file of an unfinished clone must be inside a mounted volume, because the parent directory is lost with
+/// the container.
 #[test]
 fn a_mount_point_is_marked_inside_while_a_script_fills_it() {
     as_postgres_on_a_mount("b", async {
@@ -170,7 +171,7 @@ fn keep_data_keeps_the_old_data_and_no_leader_works_without_a_leader() {
                 root.display()
             ),
         );
-        // This stands for a restore from a backup. Here it copies the only server that there is.
+        // This script simulates a restore from a backup by copying the only server.
         script(
             &root.join("alone.sh"),
             &format!(
@@ -395,7 +396,8 @@ fn vanishing_server(port: u16) {
 #[test]
 fn a_wal_receiver_that_gets_no_first_answer_is_replaced() {
     const NOBODY: u16 = 23662;
-    // Root runs the test again as `postgres`, who lacks the capability and uses the server of the first process.
+    // When root reruns the test as `postgres`, that user lacks `CAP_NET_ADMIN` and reuses the server that root has
+    // started.
     if TcpStream::connect(("127.0.0.1", NOBODY)).is_err() {
         vanishing_server(NOBODY);
     }

@@ -192,8 +192,8 @@ fn on_reload_gets_the_role_and_runs_only_after_a_change() {
                 as_primary: true,
             });
         };
-        // The standby is configured for a promotion, but is still a replica. The owner's settings change with the
-        // generation, and the files with the synchronous standbys. `on_reload` runs only if both change.
+        // The standby is configured for a promotion, but is still a replica. A new `generation` means that the
+        // operator's settings have changed, and new `names` change the files. `on_reload` runs only if both change.
         for (generation, names) in [(7, "x"), (7, "y"), (8, "y"), (8, "x"), (9, "z")] {
             configure(&b, generation, names);
             assert_eq!(b.task(Task::Configure).await, TaskResult::Done);
@@ -213,8 +213,8 @@ fn on_reload_gets_the_role_and_runs_only_after_a_change() {
     });
 }
 
-/// A data directory is moved away only if it has the mark of an unfinished bootstrap, or contains the cluster that the
-/// decision named (S7).
+/// A data directory is moved aside only if it is marked as an unfinished bootstrap, or has the system identifier that
+/// the job names (S7).
 #[test]
 fn the_data_of_a_bootstrap_is_kept_when_another_member_was_faster() {
     as_postgres(async {
@@ -247,7 +247,7 @@ fn a_custom_bootstrap_recovers_to_its_target_and_gets_the_real_rules_back() {
         let mut a = primary("a", 23110, "").await;
         a.query("CREATE TABLE t AS SELECT 1 AS n").await;
         a.job(stop(StopMode::Fast)).await;
-        // The target is the end of the WAL that was copied.
+        // The recovery target is the end of the copied WAL.
         let copy = format!(
             "bootstrap: {{method: copy, copy: {{command: \"/bin/sh -c 'cp -a {}/. $PGCOPY'\", \
              no_params: true, recovery_conf: {{restore_command: /bin/false, \
@@ -292,7 +292,7 @@ fn a_new_callback_ends_the_older_one_and_its_child_processes() {
         wait_for(|| lines(calls).len() == 2).await;
         assert_eq!(lines(calls)[1], "on_stop replica batman");
         wait_for(|| sleepers() == 1).await;
-        // An event without a callback does not end the running one.
+        // An event for which no callback is configured does not kill the running callback.
         a.driver.callback("on_restart", "replica");
         a.driver.callback("on_start", "demoted");
         wait_for(|| lines(calls).len() == 3).await;

@@ -64,7 +64,7 @@ fn a_standby_is_started_for_the_leaders_timeline_and_not_for_the_latest_one() {
         assert_eq!(c.job(start(a.upstream())).await, JobEnd::Done);
         c.streams_from(&a).await;
         c.sample(|pg| bound(pg) == Some(Some(Timeline(1)))).await;
-        // A reload keeps the setting, which would else be shown as waiting for a restart.
+        // A reload must keep `recovery_target_timeline`, or the member would show a pending restart.
         let follow = Job::Follow {
             follow: a.upstream(),
         };
@@ -72,7 +72,7 @@ fn a_standby_is_started_for_the_leaders_timeline_and_not_for_the_latest_one() {
         let pending = "SELECT count(*) FROM pg_settings WHERE pending_restart";
         assert_eq!(c.query(pending).await.as_deref(), Some("0"));
 
-        // The next promotion has a higher number, and the latest timeline is the right one again.
+        // The next promotion creates a timeline above the stray one, so `latest` is the right target again.
         let stop = Job::Stop {
             mode: StopMode::Fast,
             checkpoint_first: true,

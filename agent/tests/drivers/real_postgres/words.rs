@@ -1,5 +1,5 @@
-//! How a real PostgreSQL understands what the agent tells it: names of standbys, settings, slots, TLS.
-//! `GARDEN_POSTGRES` names the programs of another version.
+//! Checks that a real PostgreSQL interprets the agent's standby names, settings, slots and TLS options as intended. Set
+//! `GARDEN_POSTGRES` to the `bin` directory of another version to test that version.
 
 use crate::postgres::{Node, as_postgres, primary};
 use garden_agent::postgres::conf::guc;
@@ -107,7 +107,7 @@ fn thousands_of_slots_that_do_not_fit_make_one_log_line() {
     });
 }
 
-/// PostgreSQL 17 and later admit a session that begins with TLS only when it names its protocol.
+/// PostgreSQL 17 and later accept direct TLS negotiation only if the client sends the ALPN protocol name.
 #[test]
 fn a_session_can_begin_with_tls() {
     as_postgres(async {

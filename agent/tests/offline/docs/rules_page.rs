@@ -1,5 +1,5 @@
-//! Collects the contents of the reference page of the rules from the sources: what a rule means (the comment above its
-//! variant), where it is decided (the functions that create it), and which tests mention it.
+//! Generates the reference page of the agent's decision rules from the source code: each rule's meaning (the comment on
+//! its variant), the functions that apply it, and the tests that mention it.
 
 use super::{files, read, root};
 use proto::core::reason::{ABOUT_RULES, Cause};
@@ -132,7 +132,7 @@ pub fn rules(sentences: &BTreeMap<&str, &str>) -> String {
     text
 }
 
-/// What to do about a rule.
+/// The advice for an operator who sees this decision rule; empty if there is none.
 fn advice(rule: &str) -> &'static str {
     let row = ABOUT_RULES.iter().find(|(of, _)| *of == rule);
     row.map_or("", |(_, advice)| *advice)
@@ -148,7 +148,7 @@ pub fn about_servers() -> String {
     text
 }
 
-/// Each file, with the functions in it that build the rule.
+/// The source files and functions that make a decision with this rule.
 fn places(all: &[Function], rule: &Rule) -> String {
     let mut by_file: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for function in all {
@@ -167,7 +167,8 @@ fn places(all: &[Function], rule: &Rule) -> String {
     places.collect::<Vec<_>>().join("; ")
 }
 
-/// The tests that mention the rule. If there is none, the simulator shows it, because it fails if it has not reached a rule.
+/// The tests that mention the rule. If there are none, a link to the simulator, which fails unless it reaches every
+/// rule.
 fn shown_by(all: &[Function], rule: &Rule) -> String {
     let id = format!("\"{}\"", rule.id);
     let named = all.iter().filter(|function| {

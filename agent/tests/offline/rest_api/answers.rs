@@ -235,7 +235,7 @@ async fn unsafe_requests_need_the_password() {
     );
 }
 
-/// Nobody listens where these members should be.
+/// The other members' addresses point to a closed port, so logins to them fail.
 #[tokio::test]
 async fn login_checks_run_only_for_authorized_clients() {
     let user = ("user".to_owned(), Secret::new("pass"));

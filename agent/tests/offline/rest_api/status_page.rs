@@ -10,7 +10,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
 const PAGE: &str = "/garden/ui";
-/// Longer than the page caches the members' responses.
+/// Longer than the time for which the status page caches the members' responses.
 const EXPIRY: Duration = Duration::from_millis(1200);
 
 /// A streaming standby.
@@ -50,7 +50,7 @@ impl Standby {
     }
 }
 
-/// The leader gd-a, and these other members with their `api_url`.
+/// Starts the REST server of the leader gd-a. `others` are the name and `api_url` of each other member.
 async fn serve(others: &[(&str, &str)]) -> Server {
     let mut records = vec![
         ("leader".to_owned(), "gd-a".to_owned()),

@@ -205,7 +205,7 @@ async fn a_certificate_mismatch_is_reported_as_a_refusal_of_the_leader() {
         ),
         (&other.0, Some(&cert), "its certificate"),
     ] {
-        // The member may close the connection before its alert is read. The leader tries again, too.
+        // Retry, as the leader does: the member may close the connection before its TLS alert has been read.
         let mut told = None;
         for _ in 0..20 {
             if let Some(NoLine::Refused(why)) = dial(port, ca, own).await {
@@ -416,7 +416,7 @@ async fn a_renewed_certificate_is_used_without_a_reload() {
     assert_eq!(asked_until_answered(&server, &second.0).await, Ok(200));
 }
 
-/// At this moment, the task that looks for changed files has not run yet.
+/// The certificate is replaced before the task that watches the TLS files has run for the first time.
 #[tokio::test]
 async fn a_certificate_that_is_renewed_during_the_start_is_used() {
     let folder = Folder::new();

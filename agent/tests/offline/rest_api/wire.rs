@@ -89,7 +89,7 @@ async fn every_method_on_every_path_has_the_expected_answer() {
     let named = config(|c| c.restapi.server_tokens = "ProductOnly".into());
     for (who, describe) in [("leader", leader as fn(&_) -> _), ("replica", replica)] {
         let mut server = Server::start(named.clone(), RECORDS, describe).await;
-        // There is no member loop, so requests that need it are refused at once.
+        // The agent's main loop does not run here, so requests that need it are refused immediately.
         let (_, nobody) = tokio::sync::mpsc::channel(1);
         drop(std::mem::replace(&mut server.requests, nobody));
         for target in TARGETS {

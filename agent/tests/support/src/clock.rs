@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-/// Real time after which the work counts as waiting for a timer.
+/// If the work has not finished after this much real time, it is assumed to be waiting for a timer.
 const LIMIT: Duration = Duration::from_secs(30);
 
-/// Runs `work` while the clock stands at one instant, so the result does not depend on the speed of the machine.
+/// Runs `work` with Tokio's clock paused, so the result does not depend on the speed of the machine.
 ///
 /// # Panics
 /// When `work` finishes only after a timer has fired.

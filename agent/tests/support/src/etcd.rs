@@ -1,5 +1,5 @@
-//! Real etcd servers on 127.0.0.1, which a test can stop, kill and restart. They end with the test. `GARDEN_ETCD_BIN` names
-//! another program than the one in `PATH`.
+//! Real etcd servers on 127.0.0.1, which a test can suspend, kill and restart. They exit with the test.
+//! `GARDEN_ETCD_BIN` overrides the `etcd` in `PATH`.
 
 use garden_agent::lease::EtcdEvent;
 use garden_client::etcd::EtcdClient;
@@ -35,11 +35,11 @@ pub struct TlsFiles {
     pub ca: PathBuf,
     /// Certificate of server and client.
     pub cert: PathBuf,
-    /// Its key.
+    /// The private key of `cert`.
     pub key: PathBuf,
 }
 
-/// One server.
+/// One etcd server process.
 pub struct Server {
     args: Vec<String>,
     data_dir: PathBuf,
@@ -69,13 +69,13 @@ impl Server {
         self.child = Some(command.spawn().expect("start etcd"));
     }
 
-    /// `None` while it is down.
+    /// The process ID; `None` while the server is down.
     pub fn pid(&self) -> Option<Pid> {
         let child = self.child.as_ref()?;
         Some(Pid::from_raw(child.id().cast_signed()))
     }
 
-    /// Stops the process (`SIGSTOP`). The kernel still accepts connections, but nothing answers.
+    /// Suspends the process (`SIGSTOP`). The kernel still accepts connections, but nothing responds.
     pub fn freeze(&self) {
         let Some(pid) = self.pid() else { return };
         kill(pid, Signal::SIGSTOP).expect("stop etcd");
@@ -104,7 +104,8 @@ impl Server {
         self.spawn();
     }
 
-    /// Restarts the server with etcd's own heartbeat and election timeout, which the tests shorten.
+    /// Restarts the server with etcd's default heartbeat interval and election timeout, instead of the shorter test
+    /// values.
     pub fn restart_with_default_times(&mut self) {
         let short = |arg: &String| arg.starts_with("--heartbeat") || arg.starts_with("--election");
         self.args.retain(|arg| !short(arg));
@@ -147,9 +148,9 @@ pub fn scratch(what: &str) -> PathBuf {
     dir.expect("a directory").keep()
 }
 
-/// A cluster.
+/// An etcd cluster for one test.
 pub struct Cluster {
-    /// Its servers.
+    /// The etcd servers.
     pub servers: Vec<Server>,
 }
 
@@ -228,12 +229,12 @@ impl Cluster {
         }
     }
 
-    /// All of its endpoints.
+    /// A client configuration with the endpoints of all servers.
     pub fn config(&self) -> EtcdConfig {
         config(self.servers.iter().map(Server::url))
     }
 
-    /// The client of the library, for requests that the agent never sends.
+    /// A plain `etcd_client` client, for requests that the agent never sends.
     pub async fn admin(&self) -> etcd_client::Client {
         let url = self.servers.first().expect("there is a server").url();
         etcd_client::Client::connect([url], None)
@@ -274,7 +275,7 @@ pub async fn wait_for<T>(
         .unwrap_or_else(|_| panic!("no {what} within {PATIENCE:?}"))
 }
 
-/// Asserts that no such event arrives within `quiet`.
+/// Asserts that no event matching `pick` arrives for the duration `quiet`.
 pub async fn stays_quiet(
     events: &mut mpsc::Receiver<EtcdEvent>,
     quiet: Duration,
@@ -287,11 +288,11 @@ pub async fn stays_quiet(
     }
 }
 
-/// A TCP relay that can be cut.
+/// A TCP relay that a test can interrupt to simulate a network failure.
 pub struct Relay {
-    /// Where it listens.
+    /// The port on which the relay listens.
     pub port: u16,
-    /// The port that it leads to, from its next start on.
+    /// The port to which the relay forwards. A change takes effect when the relay is restarted.
     pub target: u16,
     accepted: Arc<AtomicU16>,
     task: Option<tokio::task::JoinHandle<()>>,
@@ -310,7 +311,7 @@ impl Relay {
         relay
     }
 
-    /// Its address.
+    /// The URL of the relay.
     pub fn url(&self) -> String {
         format!("http://127.0.0.1:{}", self.port)
     }

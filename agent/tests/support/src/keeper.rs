@@ -1,4 +1,4 @@
-//! The parts of an agent that the keeper of leases needs, and a record for it to hold.
+//! Fixtures for testing the thread that renews the leases (the keeper): a minimal agent, and a lease record to renew.
 
 use super::etcd::{PATIENCE, keyspace, wait_for};
 use garden_agent::clock;
@@ -22,7 +22,8 @@ use tokio::sync::mpsc;
 pub const LIMIT: Duration = Duration::from_secs(3);
 pub const TTL: Duration = Duration::from_secs(3);
 
-/// The parts of an agent that the keeper needs. Its member loop makes progress until the test lets it hang.
+/// A minimal agent around the lease renewal thread. Its simulated main loop reports progress until the test makes it
+/// hang.
 pub struct Agent {
     pub etcd: Etcd,
     pub events: mpsc::Receiver<EtcdEvent>,
@@ -68,7 +69,7 @@ impl Agent {
         wait_for(&mut self.events, "session", session).await
     }
 
-    /// Waits for the session with the short length that these tests use.
+    /// Requests an etcd lease (a session) with the short TTL of these tests, and waits for it.
     pub async fn short_session(&mut self) -> Session {
         self.etcd.keeper().set(LeaseGoal::Session { ttl: TTL });
         let short = |event: &EtcdEvent| session(event).filter(|s| s.ttl == TTL);
@@ -85,7 +86,8 @@ impl Agent {
         self.commit(Txn::always(put)).await;
     }
 
-    /// Takes the record with a transaction and hands it to the keeper, as the member loop does.
+    /// Takes the leader lock by writing `/record`, and passes it to the lease renewal thread, as the agent's main loop
+    /// does.
     pub async fn take_record(&self, length: Duration) {
         let record = record(length);
         let sent_at = clock::now();
@@ -105,7 +107,7 @@ impl Agent {
         self.etcd.keeper().adopt_record(record, held);
     }
 
-    /// Takes the record and lets the keeper renew it.
+    /// Takes the leader lock (`/record`) with a lease of `length`, and has it renewed at the interval `every`.
     pub async fn hold_record(&self, length: Duration, every: Duration) {
         self.take_record(length).await;
         self.etcd.keeper().set(record_goal(length, every));
@@ -118,7 +120,7 @@ impl Agent {
             .expect("the keeper lives")
     }
 
-    /// Drops all renewals up to this moment.
+    /// Discards the notifications of all lease renewals so far.
     pub fn forget_renewals(&mut self) {
         while self.renewals.try_recv().is_ok() {}
     }
@@ -195,7 +197,8 @@ pub fn member_key(name: &str) -> String {
     serde_json::json!({ "api_url": api_url(name), "filler": "x".repeat(250) }).to_string()
 }
 
-/// Leads heartbeats to these members, which have a [`member_key`] and listen on the thread of the leader's keeper.
+/// A connector that delivers the leader's heartbeats to these members in memory. Each member needs a [`member_key`],
+/// and listens on the leader's lease renewal thread.
 pub fn in_memory(members: &[(&str, &Etcd)]) -> Box<Dial> {
     let by_url = |(name, etcd): &(&str, &Etcd)| {
         (api_url(name), (MemberName::from(*name), Etcd::clone(etcd)))

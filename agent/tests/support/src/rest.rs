@@ -193,7 +193,7 @@ fn published(etcd: &FakeEtcd) -> Published {
     published
 }
 
-/// The server, and what it needs.
+/// A running REST server, with the fake etcd and the channels through which a test controls it.
 pub struct Server {
     pub etcd: Arc<FakeEtcd>,
     pub published: watch::Sender<Arc<Published>>,
@@ -290,7 +290,7 @@ impl Server {
     }
 }
 
-/// The answer. Code 0 means that the connection was closed without one.
+/// An HTTP response. Code 0 means that the connection was closed without a response.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Reply {
     pub code: u16,

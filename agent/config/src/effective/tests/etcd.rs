@@ -42,7 +42,7 @@ fn other_stores_are_refused_by_name() {
     );
 }
 
-/// With `etcd` Patroni speaks v2. The endpoints are the same ones.
+/// With an `etcd` section Patroni uses the v2 API. The agent uses the v3 API on the same endpoints.
 #[test]
 fn endpoints_of_an_etcd_section_are_used_through_v3() {
     let keys = "{hosts: [x, 'y:1'], protocol: https, username: u, password: p, use_proxies: on, cacert: /ca}";

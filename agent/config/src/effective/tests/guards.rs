@@ -108,7 +108,7 @@ fn auth_as_user_colon_password_is_equivalent_to_authentication() {
     assert!(!error.contains("hush"), "{error}");
 }
 
-/// Templates put quotes around everything.
+/// Configuration templates often quote every value, and Patroni reads the string "false" as true.
 #[test]
 fn a_quoted_false_tag_gets_a_warning_that_it_counts_as_true() {
     let notes = warnings(

@@ -1,4 +1,4 @@
-//! What people really write: relative paths, rules as a block of text, keys in the wrong place, copied text.
+//! Common quirks of real files: relative paths, `pg_hba` as a block of text, misplaced keys, and pasted characters.
 
 use super::{FILE, local, map, warnings};
 use crate::{ConfigError, Loader, LocalConfig};
@@ -174,7 +174,7 @@ fn credentials_in_the_dynamic_configuration_are_reported_as_ignored_and_exposed(
     );
 }
 
-/// A patch stores such a null when `parameters` is new.
+/// `PATCH /config` stores a null parameter if the `parameters` section did not exist before.
 #[test]
 fn a_null_among_the_shared_parameters_means_the_default() {
     let dynamic = map(json!({"postgresql": {"parameters": {"max_connections": null}}}));

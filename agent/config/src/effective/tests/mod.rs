@@ -27,7 +27,7 @@ postgresql:
     superuser: {username: postgres, password: zalando, sslmode: verify-ca, options: -c x=1}
 ";
 
-/// The file above with a text added (later keys win), and environment variables.
+/// Loads `FILE` with the YAML in `more` merged over it, and with these environment variables.
 fn local(more: &str, env: &[(&str, &str)]) -> LocalConfig {
     let mut doc = crate::yaml::from_str(FILE).expect("valid");
     let extra = crate::yaml::from_str(more).expect("valid");
@@ -97,7 +97,7 @@ fn a_plain_file_has_all_defaults() {
     .assert_eq(&shown.join("\n"));
 }
 
-/// Controlled parameters in a member's file are ignored, as in Patroni.
+/// Cluster-wide parameters such as `max_connections` are ignored in a member's file, as in Patroni.
 #[test]
 fn controlled_parameters_come_from_the_dynamic_document_alone() {
     let parameter = |more: &str, dynamic: Value, name: &str| {

@@ -66,7 +66,7 @@ fn not_streaming(patient: &Patient<'_>, name: &MemberName) -> Option<String> {
     Some(why.map_or(trouble.as_str(), |(_, why)| why).to_owned())
 }
 
-/// Whether commits wait for the standbys that they should wait for.
+/// Checks synchronous replication: commits are not blocked, and `/sync` names the current leader and existing standbys.
 pub fn synchronous(patient: &Patient<'_>, notes: &mut Notes) {
     const CHECK: &str = "synchronous commits";
     let (view, config) = (&patient.cluster.view, &patient.cluster.config);

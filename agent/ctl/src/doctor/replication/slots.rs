@@ -95,7 +95,7 @@ fn unknown(member: &MemberName, slot: &Slot, leads: bool, notes: &mut Notes) {
     );
 }
 
-/// A logical slot of the leader that is meant to survive a failover must be on each standby that may be promoted.
+/// Warns if a logical slot that should survive a failover is missing on a standby that may be promoted.
 fn copies(patient: &Patient<'_>, slot: &Slot, notes: &mut Notes) {
     let advice = match (slot.failover, slot.belongs_to("cluster")) {
         (true, _) => {

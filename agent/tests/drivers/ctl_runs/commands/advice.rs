@@ -67,7 +67,7 @@ async fn remove_leaves_other_clusters_below_the_same_name_alone() {
     assert_eq!(outcome.code, Some(1));
     assert!(outcome.stderr.contains("below demo: shop"), "{outcome:?}");
 
-    // A member may have any name.
+    // A member named `config` must not be mistaken for a nested cluster.
     stage
         .put(&stage.usual_but(&[("members/config", "{}")]))
         .await;
@@ -121,7 +121,7 @@ async fn the_doctor_names_slots_that_a_failover_would_lose_and_a_paused_replay()
     assert!(said.contains("WAL replay is paused"), "{said}");
 }
 
-/// If machines freeze during snapshots, a shorter lease causes failovers that did not happen with Patroni.
+/// The default leader lease is shorter than Patroni's, so machines that freeze during snapshots may see new failovers.
 #[tokio::test]
 async fn doctor_warns_a_patroni_cluster_of_the_shorter_lease() {
     let stage = usual().await;

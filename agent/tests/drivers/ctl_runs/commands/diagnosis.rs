@@ -299,7 +299,7 @@ async fn commits_that_wait_for_a_lost_standby_are_reported() {
         }
     }
 
-    // Without a leader that works, nothing commits, whatever the setting.
+    // If the leader's PostgreSQL is stopped, no commits are waiting, even in strict mode.
     let config = r#"{"synchronous_mode":true,"synchronous_mode_strict":true}"#;
     stage.put(&stage.usual_but(&[("config", config)])).await;
     let stopped = r#"{"state": "stopped", "role": "primary"}"#;
@@ -398,7 +398,7 @@ async fn timeline_says_that_a_lease_had_to_end_before_the_lock_was_free() {
     }
 }
 
-/// The leader is replaced when its lease record has not changed for the takeover wait.
+/// The leader is replaced once its lease record in etcd has been unchanged for the time that the record specifies.
 #[tokio::test]
 async fn explain_names_the_time_until_a_failover() {
     let stage = usual().await;
@@ -417,7 +417,7 @@ async fn explain_names_the_time_until_a_failover() {
             r#""w_ms":5600,"challenge_ms":5600,"challenger":"gd-b""#,
             6,
         ),
-        // Without a lease record, the etcd lease of the leader key decides, which lasts for `ttl`.
+        // Without `/record`, a failover waits for the leader key to expire, which takes `ttl`.
         ("without", "", 30),
     ] {
         let mut keys = stage.usual_but(&[("record", &record(wait))]);
@@ -428,7 +428,8 @@ async fn explain_names_the_time_until_a_failover() {
         assert!(outcome.stdout.contains(&line), "{kind}: {outcome:?}");
     }
 
-    // Commits are synchronous, and all members can cut a lost leader off.
+    // Commits are synchronous, and all members support the faster failover in which standbys disconnect from a lost
+    // leader.
     let ours = |name: &str| {
         format!(
             r#"{{"api_url":"{}","state":"running","garden":{{"protocol":1,"record":true,"fence":true}}}}"#,

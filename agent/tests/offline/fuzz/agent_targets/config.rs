@@ -1,4 +1,4 @@
-//! What operators write: YAML, variables, values, connection strings, the log's format.
+//! Fuzz targets for operator input: YAML, variables, values, connection strings and the log format.
 
 use super::text;
 use crate::fuzz::engine::Seen;
@@ -75,7 +75,7 @@ pub const VARIABLES: &[&str] = &[
     "PATRONI_RESTAPI_ALLOWLIST",
 ];
 
-/// Every password in the examples.
+/// The password that all corpus examples use.
 const SECRET: &str = "S3CR3T";
 
 /// How large a YAML document may become when its aliases are expanded.
@@ -120,7 +120,7 @@ fn loaded(variables: Captured) -> Result<LocalConfig, ConfigError> {
     Loader::new(None, variables)?.load()
 }
 
-/// A file, by way of `PATRONI_CONFIGURATION`, which is the same text.
+/// Fuzzes a configuration file. The text is passed in `PATRONI_CONFIGURATION`, which is parsed in the same way.
 pub fn file(input: &[u8]) -> Seen {
     let text = text(input);
     let source = Captured::from([(
@@ -209,7 +209,7 @@ fn assert_usable(config: &AgentConfig) {
         "{:?}",
         pg.pg_ctl_timeout
     );
-    // libpq must read what we write for it.
+    // The connection string that the agent builds must be valid for libpq.
     if let Some(conninfo) = fuzz_entry::conninfo(config, "postgres://10.0.0.2:5433/postgres") {
         let words = fuzz_entry::keywords(&conninfo).unwrap_or_else(|| panic!("{conninfo}"));
         assert_eq!(
@@ -264,7 +264,7 @@ pub fn dynamic(input: &[u8]) -> Seen {
     }
 }
 
-/// Variables, one on a line.
+/// Fuzzes the environment variables. The input has one variable per line.
 pub fn environment(input: &[u8]) -> Seen {
     let text = text(input);
     let variables: Captured = text
@@ -346,7 +346,7 @@ fn assert_decoded(text: &str) {
     }
 }
 
-/// Two documents on two lines: the current one, and a change to it.
+/// Fuzzes configuration patches. The first input line is the current document, and the second is the patch.
 pub fn patch(input: &[u8]) -> Seen {
     let text = text(input);
     let read = |line: Option<&str>| match serde_json::from_str(line.unwrap_or_default()) {
@@ -383,8 +383,8 @@ pub fn dsn(input: &[u8]) -> Seen {
     }
 }
 
-/// `log.format` and `log.dateformat`, on two lines. A log line contains its message unless the format has no place for
-/// it, and it is not longer than the widths in the format demand.
+/// Fuzzes `log.format` (first input line) and `log.dateformat` (second line). A log line must contain its message if
+/// the format includes it, and must not be longer than the format's field widths require.
 pub fn log_format(input: &[u8]) -> Seen {
     let text = text(input);
     let (format, dateformat) = text.split_once('\n').unwrap_or((&text, ""));

@@ -1,4 +1,4 @@
-//! What comes from other members: addresses, answers, journals and certificates. Also the allowlist of the REST API.
+//! Fuzz targets for input from other members (addresses, responses, journals, certificates) and for the REST allowlist.
 
 use super::text;
 use crate::fuzz::engine::Seen;
@@ -19,7 +19,7 @@ pub const RULES: &[&str] = &[
     "\"detail\"",
 ];
 
-/// The address of another endpoint has the same host and port.
+/// Fuzzes a member's API URL. A URL derived from it for another path must keep the host and port.
 pub fn url(input: &[u8]) -> Seen {
     let text = text(input);
     let Ok(other) = sibling_url(&text, "/failsafe") else {
@@ -37,7 +37,7 @@ pub fn url(input: &[u8]) -> Seen {
     Seen::Accepted
 }
 
-/// Headers, an empty line, and the body of an answer to `GET /patroni`.
+/// Fuzzes a response to `GET /patroni`. The input is the headers, an empty line, and the body.
 pub fn status(input: &[u8]) -> Seen {
     let text = text(input);
     let (head, body) = text.split_once("\n\n").unwrap_or(("", &text));
@@ -64,7 +64,7 @@ pub fn status(input: &[u8]) -> Seen {
         let same = PeerStatus {
             watchdog_failed: false,
             age: nothing.age,
-            // The agent reads the same from its own state.
+            // Ignore the leadership term (epoch), which an agent knows even without its PostgreSQL.
             epoch: nothing.epoch,
             ..status
         };
@@ -75,7 +75,7 @@ pub fn status(input: &[u8]) -> Seen {
     Seen::Accepted
 }
 
-/// JSON lines of several members.
+/// Fuzzes the members' journals of decisions, given as JSON lines.
 pub fn journal(input: &[u8]) -> Seen {
     let Some((steps, told)) = fuzz_entry::last_change(&text(input)) else {
         return Seen::Refused;
@@ -98,8 +98,7 @@ pub fn certificate(input: &[u8]) -> Seen {
     Seen::Accepted
 }
 
-/// An entry of the allowlist. It allows the addresses that it names, and a narrower network allows no address that a
-/// wider one does not.
+/// Fuzzes an allowlist entry. It must allow the addresses that it names, and narrowing its network must not allow more.
 pub fn allowlist(input: &[u8]) -> Seen {
     let text = text(input);
     let (address, mask) = text.split_once('/').unwrap_or((&text, ""));

@@ -1,4 +1,4 @@
-//! The table of all readers that are fuzzed. The examples for each are in `tests/corpus`, in a directory with its name.
+//! The table of the agent's fuzzed parsers. Each has its examples in a directory of the same name in `tests/corpus`.
 
 mod config;
 mod members;

@@ -1,4 +1,4 @@
-//! Output and files of PostgreSQL's programs, of the kernel, and what we send to PostgreSQL.
+//! Fuzz targets for the output and files of PostgreSQL and of the kernel, and for what the agent sends to PostgreSQL.
 
 use super::text;
 use crate::fuzz::engine::Seen;
@@ -54,7 +54,7 @@ pub fn waldump(input: &[u8]) -> Seen {
     Seen::Accepted
 }
 
-/// Reads the file only. Whether that postmaster runs depends on `/proc`, too.
+/// Fuzzes `postmaster.pid`. The input counts as accepted if it parses, whether or not that postmaster is running.
 pub fn postmaster_pid(input: &[u8]) -> Seen {
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("fuzz/postmaster_pid");
     std::fs::write(dir.join("postmaster.pid"), input).expect("written");
@@ -70,8 +70,8 @@ pub fn postmaster_pid(input: &[u8]) -> Seen {
     Seen::Accepted
 }
 
-/// There are two readers for this file, because one of them must not allocate memory. For any text that the kernel
-/// could have written, both find the same parent.
+/// `/proc/PID/stat` has two parsers, because the guardian's must not allocate memory. Both must find the same parent
+/// process in any text that the kernel could have written.
 pub fn proc_stat(input: &[u8]) -> Seen {
     let guardian = fuzz_entry::process(input);
     let driver = std::str::from_utf8(input)
@@ -103,7 +103,7 @@ pub fn complaint(input: &[u8]) -> Seen {
     Seen::from(found.is_some())
 }
 
-/// Removes all lines with recovery settings, and nothing else.
+/// Cleaning `postgresql.auto.conf` must remove all recovery settings and nothing else.
 pub fn auto_conf(input: &[u8]) -> Seen {
     let text = text(input);
     let cleaned = fuzz_entry::without_recovery_settings(&text);
@@ -160,7 +160,8 @@ pub fn conf_value(input: &[u8]) -> Seen {
     Seen::Accepted
 }
 
-/// `conn_url` of a member; the second line is the port of a list of hosts.
+/// Fuzzes a member's `conn_url`. The first input line is also parsed as a host list, with the ports from the second
+/// line.
 pub fn conn_url(input: &[u8]) -> Seen {
     let text = text(input);
     let (url, ports) = text.split_once('\n').unwrap_or((&text, ""));
@@ -179,7 +180,8 @@ pub fn conn_url(input: &[u8]) -> Seen {
     Seen::from(fuzz_entry::addresses(url).is_some())
 }
 
-/// A value, and its unit on the second line. The text that users see has the same meaning.
+/// Fuzzes a parameter value (first input line) and its unit (second line). The displayed form must parse to the same
+/// number.
 pub fn setting(input: &[u8]) -> Seen {
     let text = text(input);
     let (value, unit) = text.split_once('\n').unwrap_or((&text, ""));
@@ -222,7 +224,7 @@ pub fn startup_packet(input: &[u8]) -> Seen {
     Seen::Accepted
 }
 
-/// In `/proc`, a space is a backslash and three octal digits (proc(5)). Nothing else changes.
+/// Fuzzes the decoding of mount points: only octal escapes, such as `\040` for a space (proc(5)), may change.
 pub fn mount_point(input: &[u8]) -> Seen {
     let plain = fuzz_entry::mount_point(input);
     let escape = |at: usize| {

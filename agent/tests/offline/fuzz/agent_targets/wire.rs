@@ -67,7 +67,7 @@ fn serve(tell: &std::sync::mpsc::Sender<SocketAddr>) {
         .build();
     runtime.expect("a runtime").block_on(async {
         let mut server = Server::start(config(|_| {}), RECORDS, leader).await;
-        // There is no member loop, so requests that need it are refused at once.
+        // The agent's main loop does not run here, so requests that need it are refused immediately.
         let (_, nobody) = tokio::sync::mpsc::channel(1);
         drop(std::mem::replace(&mut server.requests, nobody));
         tell.send(server.address).expect("somebody waits");
@@ -75,8 +75,8 @@ fn serve(tell: &std::sync::mpsc::Sender<SocketAddr>) {
     });
 }
 
-/// A request counts as accepted if the server sees its end. Otherwise it depends on the timing what the server answers
-/// before the connection closes.
+/// Fuzzes an HTTP request. The input counts as accepted if its headers are complete. The response is not used for that,
+/// because it depends on timing.
 pub fn request(input: &[u8]) -> Seen {
     let before = PANICS.load(Ordering::Relaxed);
     let answer = exchange(input, PATIENCE);

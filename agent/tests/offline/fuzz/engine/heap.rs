@@ -1,4 +1,4 @@
-//! Counts what a thread allocates. A limit on that is the same on every machine, which a limit on time is not.
+//! Counts the bytes that each thread allocates. Unlike a time limit, an allocation limit is the same on every machine.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
@@ -18,7 +18,7 @@ pub fn limit(length: usize) -> u64 {
 pub struct Counting;
 
 thread_local! {
-    // Without a destructor and constant at first: touching it allocates nothing.
+    // The counter has a constant initializer and no destructor, so accessing it does not allocate.
     static ALLOCATED: Cell<u64> = const { Cell::new(0) };
 }
 

@@ -37,7 +37,7 @@ impl From<bool> for Seen {
     }
 }
 
-/// The results that a parser can have. A target in which one result never occurs tests nothing.
+/// Whether a parser is expected to refuse some inputs. A fuzz target tests nothing if an expected result never occurs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Answers {
     Both,
@@ -47,18 +47,18 @@ pub enum Answers {
 
 /// A parser of external input, with the property that it must satisfy.
 pub struct Target {
-    /// Also the directory of its corpus.
+    /// The name of the fuzz target and of its corpus directory.
     pub name: &'static str,
-    /// Panics when the property is violated.
+    /// Parses one input, and panics if the target's property is violated.
     pub read: fn(&[u8]) -> Seen,
     pub answers: Answers,
     /// Tokens of the input language that the corpus lacks.
     pub words: &'static [&'static str],
-    /// Its share of the mutations of a run.
+    /// The target's relative share of the mutations in a run.
     pub weight: u64,
 }
 
-/// How much is run, from the environment.
+/// Which targets to fuzz and with how many inputs, as set by environment variables.
 #[derive(Clone, Debug)]
 pub struct Plan {
     pub only: Option<String>,
@@ -70,13 +70,14 @@ pub struct Plan {
     pub failures: PathBuf,
 }
 
-/// An ordinary run is not optimised, and is part of every `cargo test`.
+/// Mutations per unit of a target's weight. The ordinary number is small, because every unoptimized `cargo test` runs
+/// it.
 const ORDINARY_FACTOR: u64 = 50;
 const LONG_FACTOR: u64 = 100_000;
 
 impl Plan {
-    /// An ordinary run has the same seed each time, so that what it finds is a matter of the change under test; a
-    /// long one has a new seed each time.
+    /// Reads the plan from the environment. An ordinary run has a fixed seed, so that only a code change can make it
+    /// fail. A long run has a new seed each time.
     pub fn asked(failures: &str) -> Self {
         let text = |name| std::env::var(name).ok().filter(|text| !text.is_empty());
         let number = |name| text(name).and_then(|text| text.parse().ok());
@@ -108,13 +109,13 @@ pub struct Report {
     pub runs: u64,
     pub accepted: u64,
     pub refused: u64,
-    /// Largest share of what the heap limit allows, in percent.
+    /// The largest allocation for one input, as a percentage of its limit.
     pub heap: u64,
     pub failures: BTreeMap<String, String>,
 }
 
-/// Runs all targets, prints their table, and fails when a property is violated, a file of the corpus is not read as its
-/// name says, or a target never produces one of its expected results.
+/// Fuzzes all targets and prints a table of results. Fails if a property is violated, or if a target never produces one
+/// of its expected results. Corpus files named `bad-*` must be refused, and all others accepted.
 pub fn run_all(targets: &[Target], corpus: &Path, plan: &Plan) {
     let mut lines = Vec::new();
     let mut wrong = strangers(targets, corpus);
@@ -188,7 +189,7 @@ fn files(dir: &Path) -> Vec<Example> {
     files
 }
 
-/// One target: its corpus as it is, then mutations.
+/// Fuzzes one target: first with its unmodified corpus, then with mutations.
 pub fn run(target: &Target, examples: &[Example], plan: &Plan) -> Report {
     let mut course = Course {
         target,
@@ -239,7 +240,7 @@ impl Course<'_> {
         }
     }
 
-    /// `None` if the property is violated.
+    /// Runs the target on one input; `None` if its property is violated.
     fn try_one(&mut self, input: &[u8]) -> Option<Seen> {
         self.watch.see(input);
         self.report.runs += 1;
@@ -285,7 +286,7 @@ struct Fault {
     message: String,
 }
 
-/// The answer, and the bytes allocated for it; or what went wrong.
+/// Runs the parser, and returns its result and the bytes allocated. A panic or excessive allocation is an error.
 fn attempt(target: &Target, input: &[u8]) -> Result<(Seen, u64), Fault> {
     catch_panics();
     WATCHED.set(true);
@@ -312,7 +313,7 @@ thread_local! {
     static LAST: RefCell<Option<Fault>> = const { RefCell::new(None) };
 }
 
-/// Panics of watched threads are kept in place of being printed: there may be thousands of one kind.
+/// Installs a hook that records the panics of fuzzing threads instead of printing them, because there may be thousands.
 fn catch_panics() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {

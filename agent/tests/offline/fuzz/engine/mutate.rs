@@ -2,12 +2,13 @@
 
 use std::collections::BTreeSet;
 
-/// Longest input of an ordinary mutation unless an example is longer, and of one in [`LARGE_EVERY`].
+/// The maximum length of a mutated input, unless a corpus example is longer. One mutation in [`LARGE_EVERY`] may reach
+/// `LARGE_MAX`.
 const SIZE_MAX: usize = 2 << 10;
 const LARGE_MAX: usize = 32 << 10;
 const LARGE_EVERY: usize = 500;
 
-/// Maximum number of remembered input shapes, enough for a run of several days.
+/// Maximum number of remembered hashes of input structures, enough for a run of several days.
 const SHAPES_MAX: usize = 1 << 22;
 
 /// Boundary values of integer types and formats.
@@ -46,11 +47,11 @@ const COMMON: [&str; 46] = [
     "infinity", "0x", "1e",
 ];
 
-/// Makes inputs; the same ones for the same seed, target and corpus.
+/// Generates mutated inputs, deterministically for a given seed, target and corpus.
 pub struct Mutator {
     rng: fastrand::Rng,
     words: Vec<Vec<u8>>,
-    /// The shapes of the inputs that are kept for mutation.
+    /// Hashes of the structure of the inputs that are kept for mutation.
     shapes: BTreeSet<u64>,
     size_max: usize,
 }
@@ -76,7 +77,7 @@ impl Mutator {
         self.rng.usize(..limit)
     }
 
-    /// Whether to keep an accepted input for further mutation: its shape is new, and it is not too long.
+    /// Whether to keep an accepted input for further mutation: its structure is new, and it is not too long.
     pub fn keeps(&mut self, input: &[u8]) -> bool {
         input.len() <= self.size_max && self.shapes.len() < SHAPES_MAX && {
             let shape = self.shape(input);
@@ -109,7 +110,7 @@ impl Mutator {
         hash(&shape)
     }
 
-    /// A mutation of one of the parents.
+    /// Mutates a randomly chosen input from `parents`.
     pub fn next(&mut self, parents: &[Vec<u8>]) -> Vec<u8> {
         let large = self.below(LARGE_EVERY) == 0;
         let mut input = parents[self.below(parents.len())].clone();
@@ -293,7 +294,7 @@ fn is_word(byte: &u8) -> bool {
     byte.is_ascii_alphanumeric() || *byte == b'_'
 }
 
-/// Parts between separators, and parts in brackets with the word before them.
+/// The byte ranges of the input's syntactic parts: text between separators, and bracketed text with its preceding word.
 fn parts(input: &[u8]) -> Vec<(usize, usize)> {
     let mut parts = spans(input, |byte| !b"{}[](),;\n".contains(byte));
     let mut open = Vec::new();
@@ -328,7 +329,7 @@ fn tokens(example: &[u8]) -> Vec<Vec<u8>> {
         .collect()
 }
 
-/// Where runs of such bytes begin and end.
+/// The start and end of each run of bytes that satisfy `of`.
 fn spans(input: &[u8], of: impl Fn(&u8) -> bool) -> Vec<(usize, usize)> {
     let mut spans = Vec::new();
     let mut start = None;

@@ -9,10 +9,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-/// Any input takes less than a millisecond; the machine may be busy with something else.
+/// A parser counts as hung after this long. An input normally takes under a millisecond, but the machine may be busy.
 const STUCK_SECONDS: u32 = 120;
 
-/// The file is removed when this is dropped.
+/// Keeps the current fuzz input in a file, which is removed on drop.
 pub struct Watch {
     path: PathBuf,
     file: File,
@@ -35,7 +35,7 @@ impl Watch {
         }
     }
 
-    /// The next input.
+    /// Saves the input that is about to be parsed.
     pub fn see(&self, input: &[u8]) {
         self.inputs.fetch_add(1, Ordering::Relaxed);
         let mut written = self.file.write_all_at(input, 0);

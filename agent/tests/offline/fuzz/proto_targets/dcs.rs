@@ -1,5 +1,5 @@
-//! Records in etcd. What is accepted must survive being written by us and read again, since that is what our own
-//! agents of another version do with it.
+//! Fuzz targets for the values of etcd keys. An accepted value must survive being written and parsed again, because
+//! agents of different versions exchange it that way.
 
 use super::{alike, fits, same, text, told_briefly};
 use crate::fuzz::engine::Seen;
@@ -101,7 +101,8 @@ pub fn config(input: &[u8]) -> Seen {
     }
 }
 
-/// Checks the safety conditions of `ClusterConfig`, with other integer types than the product uses.
+/// Asserts the safety conditions of `ClusterConfig`. It uses other integer types than the product, to be independent of
+/// it.
 fn assert_config_fits_together(config: &ClusterConfig) {
     let (ttl, loop_wait) = (
         config.timing.ttl().as_secs(),

@@ -1,4 +1,4 @@
-//! The table of readers; each has the directory of its name in `tests/corpus`.
+//! The table of the fuzzed parsers of `proto`. Each has its examples in a directory of the same name in `tests/corpus`.
 
 mod dcs;
 mod decision;
@@ -79,8 +79,8 @@ fn object(input: &[u8]) -> Option<Map<String, Value>> {
     }
 }
 
-/// Whether two values are the same for a reader. A number with a fraction may change in its last digit when it is
-/// written and read, and nothing depends on that.
+/// Whether two values are equal as JSON. The last digit of a fraction may differ, because a round trip can change it
+/// harmlessly.
 fn same<T: Serialize>(left: &T, right: &T) -> bool {
     let value = |of: &T| serde_json::to_value(of).expect("plain data");
     alike(&value(left), &value(right))
@@ -106,7 +106,8 @@ fn alike(left: &Value, right: &Value) -> bool {
     }
 }
 
-/// Checks the size of a value after it is written again, allowing `\u0000` for each byte, plus field names.
+/// Asserts that a re-serialized value is not much larger than its input. Each byte may become `\u0000`, and field names
+/// may be added.
 fn fits(written: &str, input: &[u8]) {
     let limit = 8 * input.len() + 512;
     assert!(
@@ -117,7 +118,7 @@ fn fits(written: &str, input: &[u8]) {
     );
 }
 
-/// Longest sentence about a value that cannot be read: it goes to the log with every change of the key.
+/// The maximum length of the message about an invalid etcd value, which is logged at every change of the key.
 const PROBLEM_MAX: usize = 400;
 
 fn told_briefly(problem: &str) {

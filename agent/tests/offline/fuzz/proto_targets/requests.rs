@@ -81,7 +81,8 @@ fn decoded(text: &str) -> String {
     String::from_utf8_lossy(&bytes).into_owned()
 }
 
-/// `/restart`; the same body is also tried as that of `/reinitialize` and of `/failsafe`, which refuse nothing.
+/// Fuzzes the body of `/restart`. It is also parsed as the body of `/reinitialize` and `/failsafe`, which accept
+/// anything.
 pub fn restart(input: &[u8]) -> Seen {
     let Some(body) = object(input) else {
         return Seen::Refused;
@@ -112,7 +113,8 @@ pub fn restart(input: &[u8]) -> Seen {
     }
 }
 
-/// `/switchover` and `/failover`: what is accepted is stored, and every member reads the same request again.
+/// Fuzzes the body of `/switchover` and `/failover`. An accepted request must be unchanged when read back from its etcd
+/// key.
 pub fn handover(input: &[u8]) -> Seen {
     let Some(body) = object(input) else {
         return Seen::Refused;
@@ -157,7 +159,7 @@ fn assert_stored(request: &HandoverRequest) {
     }
 }
 
-/// An accepted timestamp is in the future, and members read the same time from the record.
+/// Asserts that an accepted timestamp is not in the past, and that its stored text parses to the same time.
 fn assert_moment(shown: &str, at: WallTime) {
     assert!(at >= NOW, "{shown} is past");
     assert_eq!(WallTime::parse(shown), Some(at), "{shown}");

@@ -29,7 +29,8 @@ fn examples(texts: &[&str]) -> Vec<Example> {
     texts.iter().map(example).collect()
 }
 
-/// `name = number;` and `name { … }`, nested; the fault is three levels down, behind a word and a large number.
+/// A toy parser for nested `name = number;` and `name { … }`. Its deliberate bug needs three levels of nesting, a
+/// particular name and a large number.
 fn grammar(mut rest: &str, depth: u32) -> Option<&str> {
     loop {
         rest = rest.trim_start();
@@ -77,7 +78,7 @@ fn a_fault_deep_in_a_grammar_is_found_and_made_small() {
         .nth(1)
         .and_then(|rest| rest.split(": ").next());
     let input = std::fs::read(path.expect("a path")).expect("the input is kept");
-    // `a{a{a{cascade=4294967296;`, or as short.
+    // The shrunk input should be about as short as `a{a{a{cascade=4294967296;`.
     assert!(input.len() <= 36, "{:?}", String::from_utf8_lossy(&input));
 }
 
@@ -86,7 +87,7 @@ fn the_same_seed_gives_the_same_run() {
     assert_eq!(format!("{:?}", planted()), format!("{:?}", planted()));
 }
 
-/// Copies what it has each time that it meets a `,`.
+/// A deliberately quadratic parser: at each `,` it copies the input so far.
 fn quadratic(input: &[u8]) -> Seen {
     let mut copies = 0;
     for (at, _) in input.iter().enumerate().filter(|(_, byte)| **byte == b',') {

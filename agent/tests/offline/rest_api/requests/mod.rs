@@ -210,7 +210,7 @@ async fn a_switchover_ends_when_the_leader_has_changed() {
     server.etcd.put("leader", "gd-b");
     server.etcd.put("members/gd-b", r#"{"role": "promoted"}"#);
     server.publish(|p| p.view = Some(server.etcd.view()));
-    // In virtual time, because the request ends by itself after a second.
+    // Wait on Tokio's paused clock, because the request would finish by itself after one real second.
     support::clock::in_virtual_time(async { tokio::time::sleep(Duration::from_millis(50)).await })
         .await;
     assert!(!asking.is_finished(), "the new leader takes no writes yet");
@@ -308,7 +308,7 @@ async fn a_scheduled_switchover_is_stored_and_deleted() {
     assert_eq!(server.etcd.get("failover").as_deref(), Some("{}"));
 }
 
-/// Answers the next request that waits for the member loop.
+/// Plays the agent's main loop: responds to the next request that the REST server forwards to it.
 async fn as_loop(server: &mut Server, code: u16, text: &str) -> String {
     let request = server.requests.recv().await.expect("a request");
     let shown = format!("{request:?}");

@@ -61,8 +61,8 @@ async fn failsafe_is_accepted_with_our_position() {
     );
 }
 
-/// A candidate must see whether a WAL position is older than the end of the last leadership (S3), and a primary whether
-/// others have led since (S23).
+/// A candidate needs the age to tell whether a WAL position predates the end of the last leader's term (S3). A primary
+/// needs the highest term number (epoch) to tell whether another member has led since (S23).
 #[tokio::test]
 async fn a_member_reports_the_age_of_its_position_and_the_highest_epoch() {
     let server = Server::start(config(|_| ()), RECORDS, replica).await;
@@ -111,7 +111,7 @@ async fn a_wal_position_is_fresh_only_if_sampled_after_the_request_arrived() {
         answer.tells_since(answer.asked_at)
     };
     assert!(!is_fresh(false).await);
-    // On a busy machine the sample may come too late.
+    // Try three times, because on a busy machine the new sample of PostgreSQL may arrive too late.
     assert!(is_fresh(true).await || is_fresh(true).await || is_fresh(true).await);
 }
 
