@@ -217,7 +217,12 @@ fn extent(tail: &Tail) -> String {
     let bound = if tail.complete { "" } else { "at least " };
     let plural = if tail.commits == 1 { "" } else { "s" };
     let (commits, fork, timeline) = (tail.commits, tail.fork, tail.timeline.0);
-    format!("{bound}{commits} commit{plural} after {fork} on timeline {timeline}")
+    let prepared = match tail.prepared {
+        0 => String::new(),
+        1 => String::from(" and 1 prepared transaction"),
+        count => format!(" and {count} prepared transactions"),
+    };
+    format!("{bound}{commits} commit{plural}{prepared} after {fork} on timeline {timeline}")
 }
 
 fn tables(tables: &[Table]) -> Sheet {

@@ -26,6 +26,7 @@ use proto::core::{Memory, Observation};
 use proto::dcs::Keyspace;
 use proto::ids::{MemberName, STRICT_PLACEHOLDER};
 use proto::rest::Published;
+use proto::version::VERSION;
 use serde_json::{Map, Value};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -136,10 +137,7 @@ pub async fn run(
     if changed {
         member.reload();
     }
-    tracing::info!(
-        "garden-agent {} is running as {me}",
-        proto::version::VERSION
-    );
+    tracing::info!("garden-agent {VERSION} is running as {me}");
     tokio::select! {
         code = member.run(inputs) => Ok(code),
         why = refused => Err(why),

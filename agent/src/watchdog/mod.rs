@@ -1,6 +1,6 @@
 //! `/dev/watchdog`: resets the machine as a last resort, in addition to the guardian.
 //!
-//! A watchdog that is not pinged in time resets the machine. The member loop pings it after each renewal of the lease
+//! A watchdog that is not pinged in time resets the machine. The member loop pings it after each decision as the leader
 //! and never from another thread, so that a suspended agent stops pinging. Options and rules are Patroni's: `required`
 //! means no leadership without it, `automatic` means continue without it and log that.
 //!
@@ -239,7 +239,7 @@ impl Watchdog {
         ))
     }
 
-    /// Pings the device after a lease renewal. If pings fail, the device resets the machine, as intended.
+    /// Pings the device. If pings fail, the device resets the machine, as intended.
     pub fn ping(&mut self) {
         if let Some(device) = &self.device
             && let Err(error) = device.write(PING)

@@ -231,6 +231,61 @@ fn reinit_keeps_the_data_if_the_leader_fails_while_wal_is_saved() {
     });
 }
 
+/// Kills the leader while a standby's reinitialization waits in `before_stop`, or else in its `keep_data` method, which
+/// then fails. Returns the standby, and whether the method was run.
+async fn delta_restore_without_leader(port: u16, in_before_stop: bool) -> (Node, bool) {
+    let dir = tempfile::tempdir().expect("a directory");
+    let at = dir.path().display();
+    let wait = format!("touch {at}/waiting; while test -e {at}/waiting; do sleep 0.1; done");
+    let (stop, method) = if in_before_stop {
+        (wait.as_str(), ":")
+    } else {
+        (":", wait.as_str())
+    };
+    let extra = format!(
+        "postgresql: {{before_stop: \"sh -c '{stop}'\", create_replica_methods: [delta, basebackup], \
+         delta: {{command: \"sh -c 'touch {at}/ran; {method}; false'\", keep_data: true, no_params: true}}}}"
+    );
+    let mut a = primary("a", port, "").await;
+    let mut b = Node::new("b", port + 1, &extra);
+    let clone = Job::Clone {
+        source: Some(a.upstream()),
+        follow: a.upstream(),
+        basebackup_only: true,
+    };
+    assert_eq!(b.job(clone).await, JobEnd::Done);
+    b.streams_from(&a).await;
+    let id = b.start(reinitialize(&a));
+    let fail_leader = async {
+        let waiting = dir.path().join("waiting");
+        while !waiting.exists() {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        a.guardian.fence().expect("killed");
+        a.sample(|pg| pg.process == Process::Gone).await;
+        std::fs::remove_file(waiting).expect("remove");
+    };
+    let (end, ()) = tokio::join!(b.end_of(id), fail_leader);
+    assert!(matches!(end, JobEnd::Failed(_)), "{end:?}");
+    (b, dir.path().join("ran").exists())
+}
+
+#[test]
+fn a_delta_restore_does_not_overwrite_the_last_copy() {
+    as_postgres(async {
+        let (_standby, ran) = delta_restore_without_leader(23420, true).await;
+        assert!(!ran);
+    });
+}
+
+#[test]
+fn the_method_after_a_failed_delta_restore_does_not_remove_the_last_copy() {
+    as_postgres(async {
+        let (standby, ran) = delta_restore_without_leader(23422, false).await;
+        assert!(ran && standby.data().join("global/pg_control").exists());
+    });
+}
+
 #[test]
 fn a_failed_save_is_repeated_after_approval() {
     as_postgres(async {

@@ -19,8 +19,8 @@ impl Receipt {
     pub fn sentence(&self) -> String {
         let prepared = match self.prepared() {
             0 => return self.about_commits(),
-            1 => String::from("1 prepared transaction was discarded"),
-            n => format!("{n} prepared transactions were discarded"),
+            1 => String::from("1 prepared transaction did not reach the new leader"),
+            n => format!("{n} prepared transactions did not reach the new leader"),
         };
         let action = "Check the transaction manager.";
         match self.state_of_commits() {

@@ -98,6 +98,8 @@ pub(crate) async fn again(
     check_source(job, source).await?;
     wipe::permitted(job, leader, by).await?;
     stop::halt(job, &Stop::immediate()).await?;
+    // The same holds for `before_stop`, and a method with `keep_data` overwrites the files without another check.
+    wipe::permitted(job, leader, by).await?;
     // Nothing is deleted here: each replica creation method empties the directory or reuses its files.
     fill(job, Some(source), follow, leader, basebackup_only, by).await
 }
@@ -139,9 +141,14 @@ async fn fill(
     let source = source.filter(|source| source.streams());
     let methods = methods(job, &config.postgresql, source, basebackup_only);
     let for_scripts = methods.iter().any(makes_directory);
+    let may_be_intact = methods.iter().any(keeps_data);
     for method in methods {
         if !keeps_data(&method) {
             let had_data = pgdata::inspect(job.ctx()).await != DataDir::Empty;
+            // A failed `keep_data` method leaves the directory marked as disposable, even if it changed nothing.
+            if let Some(source) = source.filter(|_| had_data && may_be_intact) {
+                check_source(job, source).await?;
+            }
             wipe::data_dir(job, witness, by).await?;
             if had_data && makes_directory(&method) {
                 target_dir::vacate(job).await?;

@@ -34,7 +34,7 @@ const QUERY_LIMIT: Duration = Duration::from_secs(2);
 ///
 /// # Errors
 /// [`JobError::Cancelled`] also if the operator has to approve first; the samples then report that. An unreadable data
-/// directory is always an error. Other failures to find the WAL are errors only if approval is required.
+/// directory or an unreachable leader is always an error. Other failures are errors only if approval is required.
 pub(crate) async fn keep(
     job: &JobCx,
     leader: &Upstream,
@@ -57,7 +57,9 @@ pub(crate) async fn keep(
     }
     let tail = match examine(job, leader, stop).await {
         Ok(tail) => tail,
-        Err(JobError::Failed(why) | JobError::Diagnosed(why, _)) if !asks => {
+        Err(JobError::Failed(why) | JobError::Diagnosed(why, _))
+            if !asks && !matches!(why, Failure::SourceUnavailable(_)) =>
+        {
             tracing::warn!(%why, "cannot check for WAL that only this member has; none is saved");
             None
         }
@@ -136,7 +138,9 @@ async fn save_again(
     mut tail: Tail,
     until: Instant,
 ) -> Tail {
-    if tail.not_kept.is_some() && tail.may_hold_commits() {
+    // Repeating a partial save delays every retry of a rewind, so that is done only for an operator's approval.
+    let is_useful = tail.saved_bytes == 0 || (wal.whole && (tail.approved || tail.awaits_approval));
+    if is_useful && tail.not_kept.is_some() && tail.may_hold_commits() {
         let dir = store::root(job.ctx()).join(name);
         let saved = copy::run(job, wal, &dir, until).await;
         if saved.bytes > tail.saved_bytes {

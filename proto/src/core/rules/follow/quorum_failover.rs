@@ -4,7 +4,7 @@
 //! ```text
 //! streaming ──suspicion──▶ cut-off stored, stream cut, key written ──▶ cut-offs of F counted
 //!     ▲                            │                                        │ we are the most advanced
-//!     └── key deleted, then forgotten ◀── no quorum, or a newer epoch leads  ▼
+//!     └── key cleared, then forgotten ◀── no quorum, or a newer epoch leads  ▼
 //!                                                       one transaction: record, /sync, each cut-off
 //! ```
 //!
