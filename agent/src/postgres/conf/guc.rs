@@ -7,7 +7,7 @@
 //!
 //! The file is anonymous, because values may be secrets that must not appear on disk or in the process list.
 
-pub use super::units::{Setting, human, parse_bool, parse_int, parse_real, same_value};
+pub use super::units::{Setting, human, parse_bool, parse_int};
 
 use super::escape;
 use crate::postgres::context::{PgContext, ProgramError, SHORT_PROGRAM_LIMIT};

@@ -11,13 +11,13 @@ pub fn parse_bool(text: &str) -> Option<bool> {
     }
 }
 
-/// Like [`parse_real`], rounded half to even.
+/// Like `parse_real`, rounded half to even.
 pub fn parse_int(text: &str, unit: Option<&str>) -> Option<i64> {
     units::round(parse_real(text, unit)?)
 }
 
 /// Parses a number with an optional unit and converts it to `unit`. `None` if the text is invalid for that unit.
-pub fn parse_real(text: &str, unit: Option<&str>) -> Option<f64> {
+fn parse_real(text: &str, unit: Option<&str>) -> Option<f64> {
     match units::split_number(text)? {
         (number, "") => Some(number),
         (number, written) => units::convert_exact(number, written, unit?),
@@ -33,30 +33,6 @@ pub struct Setting {
     pub unit: Option<String>,
     /// `bool`, `integer`, `real`, `enum` or `string`.
     pub vartype: String,
-    /// When the parameter can be changed: `postmaster`, `sighup`, …
-    pub context: String,
-    /// Value without any configuration.
-    pub boot_value: Option<String>,
-}
-
-/// Whether a configured value and the running one mean the same. Values that
-/// do not parse count as different.
-pub fn same_value(configured: &str, row: &Setting) -> bool {
-    let unit = row.unit.as_deref();
-    let both = |f: &dyn Fn(&str) -> Option<f64>| match (f(configured), f(&row.setting)) {
-        (Some(a), Some(b)) => a == b,
-        _ => false,
-    };
-    match row.vartype.as_str() {
-        "bool" => both(&|t| parse_bool(t).map(|b| if b { 1.0 } else { 0.0 })),
-        "integer" => match (parse_int(configured, unit), parse_int(&row.setting, unit)) {
-            (Some(a), Some(b)) => a == b,
-            _ => false,
-        },
-        "real" => both(&|t| parse_real(t, unit)),
-        "enum" => configured.eq_ignore_ascii_case(&row.setting),
-        _ => configured == row.setting,
-    }
 }
 
 /// Formats a value as `SHOW` does, in the largest unit that gives a whole number.
@@ -116,22 +92,7 @@ mod tests {
             setting: setting.into(),
             unit: unit.map(str::to_owned),
             vartype: vartype.into(),
-            ..Setting::default()
         }
-    }
-
-    #[test]
-    fn values_are_compared_by_meaning() {
-        assert!(same_value("True", &row("bool", "on", None)));
-        assert!(same_value("128MB", &row("integer", "16384", Some("8kB"))));
-        assert!(!same_value("129MB", &row("integer", "16384", Some("8kB"))));
-        assert!(same_value("REPLICA", &row("enum", "replica", None)));
-        assert!(!same_value("A", &row("string", "a", None)));
-        assert!(same_value("0.90", &row("real", "0.9", None)));
-        assert!(
-            !same_value("much", &row("integer", "much", None)),
-            "unparsable is different"
-        );
     }
 
     #[test]

@@ -155,7 +155,6 @@ impl Session {
                 setting: text(row, 1).unwrap_or_default(),
                 unit: text(row, 2),
                 vartype: text(row, 3).unwrap_or_default(),
-                ..Setting::default()
             };
             let Some(name) = text(row, 0) else { continue };
             let old = guc::human(&setting.setting, &setting);

@@ -189,10 +189,8 @@ pub fn setting(input: &[u8]) -> Seen {
         setting: value.to_owned(),
         unit: Some(unit.to_owned()).filter(|unit| !unit.is_empty()),
         vartype: String::from("integer"),
-        ..Setting::default()
     };
     let number = guc::parse_int(value, row.unit.as_deref());
-    assert_eq!(guc::same_value(value, &row), number.is_some());
     let shown = guc::human(value, &row);
     if let Some(number) = number.filter(|number| number.unsigned_abs() < 1 << 40 && unit.len() <= 6)
     {
@@ -202,7 +200,6 @@ pub fn setting(input: &[u8]) -> Seen {
             "{value:?} is shown as {shown}"
         );
     }
-    let _ = guc::parse_real(value, row.unit.as_deref());
     let _ = guc::parse_bool(value);
     let _ = fuzz_entry::major_version(&text);
     Seen::from(number.is_some())
