@@ -6,8 +6,6 @@
 mod files;
 mod rewind;
 
-pub(crate) use crate::postgres::jobs::rewind::REWIND_FUNCTIONS;
-
 use crate::postgres::PgContext;
 use crate::postgres::jobs::would_start::libraries;
 use garden_client::disk;

@@ -74,6 +74,7 @@ use BodyRule::{Mandatory, None as NoBody, Optional};
 /// Builds the router with all routes of the REST API.
 #[rustfmt::skip]
 pub(super) fn router(shared: Arc<Shared>) -> Router {
+    let cache = ui::Cache::default();
     Table::new(shared)
         .on(operation("GET", "liveness", Open, NoBody, &[200, 503], "The agent works: its main loop makes progress."), read::liveness)
         .on(operation("GET", "readiness", Open, NoBody, &[200, 503], "This member is the leader, or a standby that streams with little lag."), read::readiness)
@@ -84,7 +85,7 @@ pub(super) fn router(shared: Arc<Shared>) -> Router {
         .on(operation("GET", "metrics", Open, NoBody, &[200], "Metrics for Prometheus."), read::metrics)
         .on(operation("GET", "failsafe", Open, NoBody, &[200, 502], "The members that must all agree before a primary continues without etcd."), read::failsafe)
         .on(operation("GET", "garden", Open, NoBody, &[200], "The last decision of this member, and its reason."), read::garden)
-        .on(operation("GET", "garden/ui", Open, NoBody, &[200], "The status page of the cluster, for a browser."), ui::show)
+        .on(operation("GET", "garden/ui", Open, NoBody, &[200], "The status page of the cluster, for a browser."), move |state| ui::show(state, cache))
         .on(operation("GET", "garden/records", Open, NoBody, &[200, 503], "The records of the cluster as this member last read them from etcd."), read::records)
         .on(operation("GET", "garden/journal", Open, NoBody, &[200, 400], "The latest decisions as JSON lines, at most `limit` of them."), read::journal)
         .on(operation("GET", "garden/logins", Checked, NoBody, &[200, 401, 403, 503], "Tests whether this member can log in to PostgreSQL on all members, as a failover needs it."), logins::logins)

@@ -36,8 +36,6 @@ pub(super) struct Shared {
     pub(super) heartbeats: Arc<Semaphore>,
     /// For the requests of `gardenctl roll`.
     pub(super) maintenance: Maintenance,
-    /// The cached data of the status page.
-    pub(super) ui: super::ui::Cache,
     /// Which failovers synchronous replication protected, for the metric `garden_lost_commits`.
     pub(super) covers: Covers,
 }
@@ -59,7 +57,6 @@ impl Shared {
             logins: tokio::sync::Mutex::new(None),
             heartbeats: Arc::new(Semaphore::new(heartbeats::CONNECTIONS_MAX)),
             maintenance: Maintenance::default(),
-            ui: super::ui::Cache::default(),
             covers: Covers::default(),
         }
     }

@@ -1,5 +1,5 @@
 //! The keeper, the agent's thread that renews leases. It performs the steps of the real [`Sessions`] and [`Renewer`],
-//! as `agent/src/etcd/{session,renewals}.rs` do.
+//! as `agent/src/lease/{session,renewals}.rs` do.
 
 use super::clock::{SEC, T, nanos};
 use super::mutation::Mutation;

@@ -348,6 +348,10 @@ fn own_part(page: &mut Page, published: &Published, now: MonoTime) {
             .is_some_and(|v| tenure::is_native(v)),
     );
     health_part(page, published);
+    diagnosis_part(page, published, now);
+}
+
+fn diagnosis_part(page: &mut Page, published: &Published, now: MonoTime) {
     if let Some(ready) = crate::overview::local::failover_ready(published, now) {
         page.flag(
             "garden_failover_ready",

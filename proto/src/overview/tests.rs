@@ -10,7 +10,7 @@ fn cluster(changes: &Value) -> Facts {
     let standby = json!({"state": "running", "role": "replica", "timeline": 2,
         "replication_state": "streaming", "receive_lsn": 9_000_000, "replay_lsn": 8_999_000});
     let mut keys = object(json!({
-        "initialize": "7268616322854375442", "leader": "a", "config": {}, "status": {"optime": 9_000_000},
+        "initialize": "7268616322854375442", "leader": "a", "config": {"ttl": 30}, "status": {"optime": 9_000_000},
         "members/a": {"state": "running", "role": "primary", "timeline": 2, "xlog_location": 9_000_000},
         "members/b": standby, "members/c": standby,
     }));

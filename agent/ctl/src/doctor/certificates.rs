@@ -1,7 +1,7 @@
 //! Checks the expiry of the server certificates of the members and of etcd, and of the configured certificate files.
 
 use super::Patient;
-use super::checks::Notes;
+use super::notes::Notes;
 use garden_client::tls::{ClientTls, Trust, client_config, validity};
 use garden_config::ControlConfig;
 use rustls_pki_types::pem::PemObject;
@@ -122,7 +122,7 @@ async fn end_of(address: &str, config: &ControlConfig) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::super::Level;
-    use super::super::checks::Notes;
+    use super::super::notes::Notes;
     use super::*;
 
     #[test]

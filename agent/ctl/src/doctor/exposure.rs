@@ -1,6 +1,6 @@
 //! Security checks: etcd without authentication, access rules that are not in force, and publicly readable passwords.
 
-use super::checks::Notes;
+use super::notes::Notes;
 use super::{Agent, Level, Patient};
 use crate::cluster::Cluster;
 use garden_client::etcd::{EtcdClient, EtcdMember};

@@ -1,6 +1,6 @@
 //! Whether the members can log in to each other, as they have to after a failover.
 
-use super::checks::Notes;
+use super::notes::Notes;
 use super::{Agent, Level, Patient};
 use proto::core::reason::Cause;
 use proto::rest::preflight::Topic;

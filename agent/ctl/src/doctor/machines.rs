@@ -1,7 +1,7 @@
 //! Checks of the members' machines: failing disks, unresponsive postmasters, and stalls that are almost long enough to
 //! cause a failover (`garden.patience`).
 
-use super::checks::Notes;
+use super::notes::Notes;
 use super::{Agent, Patient};
 use proto::overview::{Severity, problems};
 

@@ -1,7 +1,7 @@
 //! Checks of the members: the leader, the agents, the PostgreSQL servers and pending restarts.
 
 use super::super::order::{self, First};
-use super::checks::Notes;
+use super::notes::Notes;
 use super::{Agent, Level, Patient};
 use proto::config::Tags;
 use proto::core::reason::Cause;

@@ -14,6 +14,7 @@ mod logins;
 mod machines;
 mod members;
 mod moving;
+mod notes;
 mod poolers;
 mod preflight;
 mod records;

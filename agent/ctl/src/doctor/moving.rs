@@ -2,7 +2,7 @@
 //! `docs/compatibility.md` lists all differences; this check reports those that affect this cluster's configuration.
 
 use super::Patient;
-use super::checks::Notes;
+use super::notes::Notes;
 use proto::config::ClusterConfig;
 use proto::dcs::MemberRecord;
 use serde_json::{Map, Value};

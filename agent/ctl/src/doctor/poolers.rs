@@ -1,6 +1,6 @@
 //! Checks that the PgBouncers can be paused. Each agent checks them, because any member may have to resume a PgBouncer.
 
-use super::checks::Notes;
+use super::notes::Notes;
 use super::{Agent, Patient};
 use std::collections::BTreeMap;
 

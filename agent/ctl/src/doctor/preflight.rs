@@ -1,6 +1,6 @@
 //! Reports the prerequisites of a failover that the members have found missing.
 
-use super::checks::Notes;
+use super::notes::Notes;
 use super::{Agent, Level, Patient};
 use proto::rest::preflight::Topic;
 use std::collections::BTreeMap;

@@ -1,7 +1,7 @@
 //! Checks of the configuration file and of the keys in etcd.
 
 use super::super::edit::slips;
-use super::checks::Notes;
+use super::notes::Notes;
 use super::{Agent, Level, Patient};
 use proto::cluster_table::identity;
 use proto::core::judge::failsafe;

@@ -1,7 +1,7 @@
 //! Checks of etcd: its servers, its free space and its compaction.
 
 use super::Patient;
-use super::checks::Notes;
+use super::notes::Notes;
 use crate::cluster::Cluster;
 use garden_client::etcd::{EtcdMember, EtcdStatus, NoStatus, REVISIONS_MAX};
 use proto::ids::Revision;

@@ -1,6 +1,6 @@
 //! Checks for PostgreSQL binaries that are newer than the running server, and for settings that would prevent a start.
 
-use super::checks::Notes;
+use super::notes::Notes;
 use super::{Agent, Finding, Level, Patient};
 use crate::cluster::Cluster;
 use crate::roll::survey::Report;

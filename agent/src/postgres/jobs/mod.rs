@@ -9,6 +9,7 @@
 pub(crate) mod archive;
 pub(crate) mod bootstrap;
 pub(crate) mod clone;
+mod config_copies;
 pub mod copy_slots;
 pub(crate) mod cut_off;
 pub(crate) mod follow;

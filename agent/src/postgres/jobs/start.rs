@@ -113,7 +113,7 @@ async fn save_config_copies(job: &JobCx) {
     let config = job.ctx().config();
     let work = move || {
         let pg = &config.postgresql;
-        super::clone::save_config_copies(&pg.data_dir, &pg.config_dir, &pg.config_base_name)
+        super::config_copies::save_config_copies(&pg.data_dir, &pg.config_dir, &pg.config_base_name)
     };
     if let Some(Err(err)) = disk::on_disk(work).await {
         tracing::warn!(

@@ -22,7 +22,7 @@ use tokio::sync::Mutex;
 const REUSE_FOR: Duration = Duration::from_secs(1);
 
 /// The cache that all viewers share. The request that collects holds the lock.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Cache(Arc<Mutex<Cached>>);
 
 #[derive(Default)]
@@ -39,8 +39,8 @@ struct Collection {
 }
 
 /// `GET /garden/ui`.
-pub(super) async fn show(State(shared): State<Arc<Shared>>) -> Answer {
-    let Some(collection) = current(shared).await else {
+pub(super) async fn show(State(shared): State<Arc<Shared>>, cache: Cache) -> Answer {
+    let Some(collection) = current(shared, cache).await else {
         return Answer::page(500);
     };
     match collection.page.html(clock::now().since(collection.began)) {
@@ -53,10 +53,10 @@ pub(super) async fn show(State(shared): State<Arc<Shared>>) -> Answer {
     }
 }
 
-async fn current(shared: Arc<Shared>) -> Option<Collection> {
-    let mut kept = Arc::clone(&shared.ui.0).lock_owned().await;
+async fn current(shared: Arc<Shared>, cache: Cache) -> Option<Collection> {
+    let mut cached = cache.0.lock_owned().await;
     let is_fresh = |last: &&Collection| clock::now().since(last.ended) < REUSE_FOR;
-    if let Some(last) = kept.last.as_ref().filter(is_fresh) {
+    if let Some(last) = cached.last.as_ref().filter(is_fresh) {
         return Some(last.clone());
     }
     // In a task of its own: otherwise a viewer that disconnects would cancel the requests, and the next would repeat them.
@@ -64,10 +64,13 @@ async fn current(shared: Arc<Shared>) -> Option<Collection> {
         let began = clock::now();
         let published = shared.published();
         let facts = collect::facts(&shared, &published).await;
-        let change = kept.journals.last_change(&shared, &facts).await;
+        let change = cached.journals.last_change(&shared, &facts).await;
         let page = Arc::new(Page::new(&published, &facts, change, clock::wall()));
         let ended = clock::now();
-        kept.last.insert(Collection { page, began, ended }).clone()
+        cached
+            .last
+            .insert(Collection { page, began, ended })
+            .clone()
     });
     collecting.await.ok()
 }

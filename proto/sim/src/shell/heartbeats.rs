@@ -1,4 +1,4 @@
-//! The leader's heartbeats, and the members' responses, as `agent/src/heartbeats` carries them.
+//! The leader's heartbeats, and the members' responses, as `agent/src/lease/heartbeats` carries them.
 
 use super::super::clock::{T, nanos};
 use super::super::mutation::Mutation;

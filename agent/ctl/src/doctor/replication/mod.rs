@@ -4,7 +4,7 @@ mod slots;
 
 pub use slots::slots;
 
-use super::checks::Notes;
+use super::notes::Notes;
 use super::{Agent, Level, Patient};
 use proto::config::SyncMode;
 use proto::ids::MemberName;

@@ -1,6 +1,6 @@
 //! Replication slots that fill a disk, or that a failover would lose.
 
-use super::super::checks::Notes;
+use super::super::notes::Notes;
 use super::super::{Agent, Patient};
 use proto::config::Tags;
 use proto::ids::MemberName;

@@ -2,10 +2,10 @@
 
 use super::mark;
 use crate::postgres::connect::{self, Role};
+use crate::postgres::jobs::rewind::REWIND_FUNCTIONS;
 use crate::postgres::pgdata;
 use crate::postgres::shared::tool::Tool;
 use crate::postgres::shared::{JobCx, JobError};
-use crate::preflight::REWIND_FUNCTIONS;
 use garden_client::postgres::ConnectError;
 use garden_config::{AgentConfig, BootstrapConfig, Credentials, PostgresConfig};
 use postgres_protocol::escape::{escape_identifier, escape_literal};

@@ -18,11 +18,7 @@ fn config_file(entry: &str, base_name: &str) -> String {
 }
 
 /// Copies the configuration files into the data directory, so that base backups contain them.
-pub(in crate::postgres) fn save_config_copies(
-    dir: &Path,
-    conf_dir: &Path,
-    base_name: &str,
-) -> io::Result<()> {
+pub(super) fn save_config_copies(dir: &Path, conf_dir: &Path, base_name: &str) -> io::Result<()> {
     for entry in CONFIG_FILES {
         let name = config_file(entry, base_name);
         let copy = dir.join(format!("{name}.backup"));

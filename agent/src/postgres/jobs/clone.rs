@@ -4,10 +4,7 @@
 //! `checkpoint`. And the directory has a marker file until the clone is complete, so that an incomplete clone is never
 //! started (S18).
 
-mod files;
-
-pub(super) use files::save_config_copies;
-
+use super::config_copies::restore_config_copies;
 use super::lost;
 use super::mark;
 use super::start;
@@ -402,7 +399,7 @@ async fn settle(job: &JobCx, promise: Option<proto::ids::Epoch>) -> Result<(), J
     job.blocking(move || {
         target_dir::settle_mode(&dir)?;
         own_state(&dir, promise)?;
-        if let Err(err) = files::restore_config_copies(&dir, &conf_dir, &base) {
+        if let Err(err) = restore_config_copies(&dir, &conf_dir, &base) {
             tracing::warn!(
                 error = chain(&err),
                 "cannot restore the configuration files from their backups after the clone"
