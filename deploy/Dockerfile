@@ -10,19 +10,19 @@
 #
 # Arguments:
 #   PG_MAJOR    14 to 18. Debian 12 has 15; another one is taken from PostgreSQL's own archive (PGDG).
-#   EXTENSIONS  packages of extensions, without "postgresql-15-". What old databases of Supabase use, as far as there are
-#               packages. The names that they have in SQL are in gardenos-prod/postgres/extensions, for the deployment.
-#   PGDG        no: only what Debian has, so no pgvector with PostgreSQL 15
+#   EXTENSIONS  extension packages, without "postgresql-15-". The default covers the packaged extensions that Supabase
+#               databases use. gardenos-prod/postgres/extensions lists their SQL names for the deployment.
+#   PGDG        "no" uses only Debian's packages, which lack pgvector for PostgreSQL 15
 #   BASE_IMAGE  any Debian or Ubuntu
-#   RUST_IMAGE  what builds the programs. With garden-agent in deploy/prebuilt/ nothing is built, and the
-#               base image will do: --build-arg RUST_IMAGE=debian:bookworm-slim
+#   RUST_IMAGE  the build image. If garden-agent is in deploy/prebuilt/, nothing is compiled, and the
+#               base image is enough: --build-arg RUST_IMAGE=debian:bookworm-slim
 #
 # Every container runs as user and group 15432, needs no capability, and has no secret in any layer: it reads
 # configuration, certificates and passwords from directories that are mounted.
 ARG BASE_IMAGE=debian:bookworm-slim
 ARG RUST_IMAGE=rust:1-bookworm
 
-# ---- what all have in common ---------------------------------------------------------------------------
+# ---- common base ---------------------------------------------------------------------------------------
 FROM ${BASE_IMAGE} AS base
 SHELL ["/bin/bash", "-o", "pipefail", "-ec"]
 # hadolint ignore=DL3008
@@ -53,7 +53,7 @@ RUN apt-get update; \
     rm -rf /var/lib/apt/lists/*; \
     install -d -m 750 -o 15432 -g 15432 /run/haproxy
 USER 15432:15432
-# USR2 to the first process reads the configuration again and loses no connection.
+# SIGUSR2 to PID 1 reloads the configuration without closing connections.
 ENTRYPOINT ["haproxy", "-W", "-db", "-f", "/etc/gardenos/haproxy"]
 
 # ---- PgBouncer -----------------------------------------------------------------------------------------
@@ -76,7 +76,7 @@ COPY Cargo.toml Cargo.lock ./
 COPY proto proto
 COPY agent agent
 COPY chaos-tests chaos-tests
-# Package versions are the archive's at the time: they get security updates that way.
+# Package versions are not pinned, so that a rebuild gets security updates.
 # hadolint ignore=DL3008
 RUN if [ -e deploy/prebuilt/garden-agent ]; then \
         from=deploy/prebuilt; \
@@ -91,15 +91,15 @@ RUN if [ -e deploy/prebuilt/garden-agent ]; then \
     /programs/usr/local/bin/garden-agent --version
 
 # ---- the agent alone -----------------------------------------------------------------------------------
-# Beside a PostgreSQL of another image: start from that image and take the programs,
+# To use another PostgreSQL image, copy the programs into it:
 #   FROM postgres:17
 #   COPY --from=gardenos/agent:1 /usr/local/bin/garden-agent /usr/local/bin/gardenctl /usr/local/bin/
 #   USER postgres
 #   ENTRYPOINT ["garden-agent", "/etc/gardenos/agent"]
-# or, without an image of one's own, have a volume filled with them and start the other image through it,
+# Or, without building an image, mount the programs from a volume:
 #   docker run --rm -v garden-agent:/usr/local/bin --entrypoint true gardenos/agent:1
 #   docker run -v garden-agent:/garden:ro --entrypoint /garden/garden-agent --user postgres … postgres:17 /etc/gardenos/agent
-# Not the other way round, PostgreSQL's programs in this image: it does not have the libraries that they need.
+# Do not copy PostgreSQL into this image, which lacks the libraries that PostgreSQL needs.
 FROM base AS slim
 COPY --from=programs /programs/ /
 USER 15432:15432
@@ -114,10 +114,9 @@ FROM base AS full
 ARG PG_MAJOR=15
 ARG EXTENSIONS="pgvector hypopg partman pgaudit pgrouting pgtap plpgsql-check postgis-3 postgis-3-scripts repack rum"
 ARG PGDG=yes
-# wal2json is what Supabase's Realtime decodes with; pg_cron is preloaded. With a server from Debian, PGDG gives only what
-# Debian lacks: hence the priority.
-# `create_main_cluster = false`: the agent makes the cluster. The link: one place for the programs,
-# whichever version (postgresql.bin_dir).
+# Supabase's Realtime needs wal2json, and pg_cron is preloaded. If Debian has the server, the pin limits PGDG to
+# packages that Debian lacks. `create_main_cluster = false` leaves initdb to the agent. The symbolic link makes
+# postgresql.bin_dir independent of the version.
 # hadolint ignore=DL3008,SC3054
 RUN mkdir -p /etc/postgresql-common; \
     echo 'create_main_cluster = false' > /etc/postgresql-common/createcluster.conf; \
@@ -154,8 +153,8 @@ USER 15432:15432
 WORKDIR /var/lib/postgresql
 VOLUME /var/lib/postgresql/data
 EXPOSE 5432 8008
-# The agent is the first process: it starts its own supervisor, which passes signals on and reaps, and the
-# guardian, which is PostgreSQL's parent. SIGTERM hands the leadership over and stops PostgreSQL cleanly.
+# The agent is PID 1. It starts a supervisor, which forwards signals and reaps children, and the guardian, which is
+# PostgreSQL's parent. SIGTERM switches over and stops PostgreSQL cleanly.
 STOPSIGNAL SIGTERM
 HEALTHCHECK --interval=5s --timeout=4s --start-period=60s --retries=3 CMD ["gardenos-health"]
 ENTRYPOINT ["garden-agent"]

@@ -1,32 +1,31 @@
 #!/usr/bin/env bash
-# Puts the GardenOS production stack on a server that runs a PostgreSQL, with its data, over ssh:
+# Deploys the GardenOS production stack to a server over ssh, and migrates the server's PostgreSQL data into it:
 #
 #   deploy-gardenos-prod-to-hetzner.sh [OPTIONS] [USER@]HOST
 #
-# Can be run again at any time: steps that are done are not done again (a file on the host knows them), what was
-# interrupted is done from there on. Until the last step, nothing of the old database is changed; while its data is
-# copied for good it answers reads only, by locks that end with this program. Afterwards it is closed for writes,
-# and --rollback opens it again.
+# The script can be run again at any time: it skips completed steps and resumes an interrupted one. The old database is
+# not changed before the last step. During the final copy, locks block writes to it; they are released when this script
+# exits. The last step makes the old database read-only, and --rollback makes it writable again.
 #
-#   --dry-run              looks at the host, writes nothing, says what would be done
-#   --rollback             stops the new stack and opens the old database
-#   --verify               does the verification again, which includes a switchover
+#   --dry-run              check the host and print the plan, without changing anything
+#   --rollback             stop the new stack and make the old database writable
+#   --verify               repeat the verification, which includes a switchover
 #   --settings FILE        .env.production for the first run (default: the template, with HOST as PUBLIC_HOST)
 #   --images FILE          archive of the stack's images (docker save), sent to the host
-#   --build                the host builds the images from this source tree
+#   --build                build the images on the host, from this source tree
 #   --without-supabase     database, HAProxy and etcd only
 #   --without-old          there is no old database
-#   --old-port PORT        of the old server on the host (default 5432)
-#   --old-user ROLE        a superuser of it (default postgres)
-#   --old-container NAME   it runs in this container
-#   --old-files DIR        where the old Supabase's Storage has its files on the host (default: asks its container); none
-#   --leave-out A,B        go without these extensions of the old databases, and without what they keep
-#   --backup-dir DIR       where a copy of the backup is kept here (default ./gardenos-backups)
+#   --old-port PORT        port of the old server on the host (default 5432)
+#   --old-user ROLE        superuser of the old server (default postgres)
+#   --old-container NAME   container in which the old server runs
+#   --old-files DIR        directory of the old Supabase Storage on the host, or "none" (default: from its container)
+#   --leave-out A,B        omit these extensions of the old databases, and their data
+#   --backup-dir DIR       local directory for a copy of the backup (default ./gardenos-backups)
 #   --ssh-config FILE      as in ssh -F
-#   --yes                  asks nothing
+#   --yes                  do not ask for confirmation
 #
 # docs/gardenos/deploy.md says what each step does and what to do when one fails.
-# shellcheck disable=SC2034 # options() sends the variables with large names to the host
+# shellcheck disable=SC2034 # options() sends the uppercase variables to the host
 set -euo pipefail
 project=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 host_scripts=$project/deploy/gardenos-prod/host
@@ -69,11 +68,11 @@ while [ $# -gt 0 ]; do
     esac
     shift
 done
-[ -n "$host" ] || die "which host? see --help"
+[ -n "$host" ] || die "no host given; see --help"
 for file in "$settings" "$images"; do [ -z "$file" ] || [ -r "$file" ] || die "cannot read $file"; done
 [ -z "$settings" ] || PG_MAJOR=$(sed -n 's/^PG_MAJOR=//p' "$settings" | grep . || echo "$PG_MAJOR")
 PUBLIC_HOST=${host#*@}
-# Which ports it names, for the look at the host before anything is sent.
+# The host check needs the configured ports before the settings file is sent.
 PORTS=$([ -z "$settings" ] || grep -E '^[A-Z0-9_]+_PORT=[0-9]+$' "$settings" | tr '\n' ' ' || true)
 
 steps=(docker settings images backup etcd nodes haproxy restore supabase verify backups cutover)
@@ -85,11 +84,11 @@ declare -A does=(
     [etcd]="start etcd"
     [nodes]="start the three PostgreSQL nodes"
     [haproxy]="start HAProxy"
-    [restore]="copy the data, the old database being locked against writes, and compare"
-    [supabase]="copy the files that were uploaded to an old Supabase, and start the new one's services"
+    [restore]="lock the old database against writes, copy the data, and compare it"
+    [supabase]="copy the files that were uploaded to an old Supabase, and start the new services"
     [verify]="write, read, look at every part, switch over"
-    [backups]="make the first backup of the new cluster; timers for the next"
-    [cutover]="close the old database for writes"
+    [backups]="make the first backup of the new cluster, and install the backup timers"
+    [cutover]="make the old database read-only"
 )
 [ "$WITHOUT_OLD" = no ] || steps=(docker settings images etcd nodes haproxy supabase verify backups)
 STEPS=${steps[*]}
@@ -100,7 +99,7 @@ on_host() {
     ssh "${ssh_options[@]}" -o BatchMode=yes -o ConnectTimeout=10 -o ServerAliveInterval=5 -o ServerAliveCountMax=3 -- "$host" "$@"
 }
 
-# Options as assignments for the shell over there.
+# Prints the options as assignments for the remote shell.
 options() {
     local name
     for name in WITHOUT_SUPABASE WITHOUT_OLD BUILD YES PG_MAJOR PUBLIC_HOST OLD_PORT OLD_USER OLD_CONTAINER OLD_DATABASE OLD_FILES LEAVE_OUT EXTENSIONS PORTS STEPS; do
@@ -109,22 +108,22 @@ options() {
 }
 
 there=/opt/gardenos/deploy/gardenos-prod/host/step
-# step NAME: on the host, without our input.
+# step NAME: runs a step on the host, without standard input.
 step() { on_host "$(options) bash $there $1" </dev/null; }
 
-# beat: a line now and then, as long as this program lives.
+# beat: prints a heartbeat line every 3 s while this script runs.
 beat() { while kill -0 $$ 2>/dev/null && echo; do sleep 3; done; }
 
 check() {
-    say "check: whether the host can take it"
+    say "check: verify that the host meets the requirements"
     on_host true </dev/null || die "cannot log in to $host with ssh; nothing was done"
     (printf '%s MODE=%s; export LC_ALL=C\n' "$(options)" "$mode" && cat "$host_scripts/lib.sh" "$host_scripts/files.sh" "$host_scripts/check.sh") | on_host bash -s ||
-        die "$host cannot take the stack as it is; nothing was done"
+        die "$host does not meet the requirements; nothing was done"
 }
 
-# ---- what is sent ------------------------------------------------------------------------------------------
+# ---- file transfer -----------------------------------------------------------------------------------------
 
-# tree: an archive of what the host needs, the same bytes for the same files.
+# tree: prints a reproducible archive of the files that the host needs.
 tree() {
     local what=(deploy/gardenos-prod deploy/monitoring deploy/Dockerfile deploy/docker)
     [ "$BUILD" = no ] || what+=(Cargo.toml Cargo.lock proto agent chaos-tests deploy/prebuilt deploy/systemd/put-programs)
@@ -134,7 +133,7 @@ tree() {
         --exclude=deploy/gardenos-prod/test --exclude=deploy/gardenos-prod/tests -cf - "${what[@]}"
 }
 
-# send FILE PLACE MODE: unless it is there already; a file that is there is not written to, but replaced.
+# send FILE PLACE MODE: replaces the remote file atomically, unless it is identical.
 send() {
     local sum
     sum=$(sha256sum <"$1" | cut -d ' ' -f 1)
@@ -151,14 +150,14 @@ copy() {
     if [ "$(on_host 'cat /var/lib/gardenos/tree 2>/dev/null || true' </dev/null)" = "$sum" ]; then
         echo "    done before"
     else
-        # Secrets, certificates and what was changed there are not in it.
+        # The archive contains no secrets, certificates or host-specific changes.
         tree | on_host "tar -C /opt/gardenos --no-same-owner -xf - && sync && echo $sum >/var/lib/gardenos/tree"
         echo "    sent"
     fi
     [ -z "$settings" ] || send "$settings" /var/lib/gardenos/settings 600
 }
 
-# The archive is loaded once: its sum stays on the host, the archive does not.
+# The host keeps only the checksum, so that the archive is loaded once.
 copy_images() {
     local sum
     [ -n "$images" ] || return 0
@@ -168,7 +167,7 @@ copy_images() {
     on_host "echo $sum >/var/lib/gardenos/images" </dev/null
 }
 
-# A copy of the backup that is not on the host.
+# Keeps a copy of the backup off the host.
 fetch_backup() {
     local dir=$backup_dir/$PUBLIC_HOST
     umask 077
@@ -180,32 +179,32 @@ fetch_backup() {
     fi
 }
 
-# ---- the whole ---------------------------------------------------------------------------------------------
+# ---- main sequence -----------------------------------------------------------------------------------------
 
 current='' holding=no
 
-# What happened, and how the old database is.
+# Reports the failed step and the state of the old database.
 ended() {
     local status=$?
     if [ "$status" -eq 0 ] || [ -z "$current" ]; then return; fi
-    echo "error: the step '$current' did not end well (${does[$current]:-})" >&2
+    echo "error: the step '$current' failed (${does[$current]:-})" >&2
     if [ "$WITHOUT_OLD" = no ]; then
         if step old >/dev/null 2>&1; then
-            echo "       the old database takes writes as before; run this again to go on from here" >&2
+            echo "       the old database still accepts writes; run this command again to continue" >&2
         else
-            echo "       whether the old database takes writes could not be seen from here; --rollback makes sure of it" >&2
+            echo "       could not check whether the old database accepts writes; --rollback makes it writable" >&2
         fi
     fi
 }
 trap ended EXIT
 trap 'exit 130' INT TERM HUP
 
-# The program here and the one there live as long as each other.
+# The remote session lasts as long as this script.
 open_session() {
     local answer lines
     exec {lines}< <(beat | on_host "$(options) bash $there session")
     read -r -t 40 answer <&"$lines" || answer="no answer"
-    [ "$answer" = yours ] || die "another deployment to $host is at work ($answer)"
+    [ "$answer" = yours ] || die "another deployment to $host is in progress ($answer)"
 }
 
 hold_old() {
@@ -218,8 +217,8 @@ hold_old() {
     echo "    the old database is locked against writes until the cutover"
 }
 
-# What an earlier run copied counts only if nobody has written to the old database since: looked at first, and
-# again when nobody can any more.
+# A copy from an earlier run is valid only if the old database has not changed since. This is checked before the lock is
+# taken, and again afterwards.
 still_fresh() {
     local pending
     current=restore
@@ -244,7 +243,7 @@ run_steps() {
         fi
         case $name in
             images) copy_images ;;
-            # From here on nothing that is written to the old database would reach the new one.
+            # From here on, a write to the old database would not reach the new cluster.
             restore | supabase | verify | backups | cutover) [[ $pending != *" cutover "* ]] || hold_old ;;
         esac
         step "$name"
@@ -262,13 +261,13 @@ dry_run() {
 
 where_things_are() {
     cat <<TEXT
-Where things are on $PUBLIC_HOST:
+Addresses and files on $PUBLIC_HOST:
 $(step where)
     the stack              /opt/gardenos-prod, scripts/compose ps
     passwords and keys     /opt/gardenos-prod/.env.production, for root only
     CA for clients         /opt/gardenos-prod/certs/clients/ca.crt
     dumps of the old data  /var/lib/gardenos/{backup,final}; a copy of the backup in $backup_dir/$PUBLIC_HOST
-    the old database       answers reads; --rollback opens it for writes again
+    the old database       is read-only; --rollback makes it writable again
 TEXT
 }
 
@@ -277,7 +276,7 @@ case $mode in
     dry-run) dry_run ;;
     rollback)
         if [ "$YES" = no ]; then
-            read -r -p "Stop the new stack on $host and open the old database? Type yes: " answer
+            read -r -p "Stop the new stack on $host and make the old database writable? Type yes: " answer
             [ "$answer" = yes ] || die "nothing was changed"
         fi
         open_session

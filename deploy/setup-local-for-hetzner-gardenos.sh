@@ -1,16 +1,16 @@
 #!/usr/bin/env bash
-# Prepares a developer's machine for an application against the GardenOS server: fetches what a developer may have over
-# ssh, looks whether the server can be reached, puts it into .env.local, tries the database and Supabase.
+# Configures an application on a developer's machine for the GardenOS server. Fetches the developer settings over ssh,
+# checks the ports, writes .env.local, and tests the database and Supabase.
 #
 #   setup-local-for-hetzner-gardenos.sh [OPTIONS] [USER@]HOST
 #
-# Keys of .env.local that are not in the template stay as they are, and so do its comments. What it was before is
-# kept beside it when something changes. Prints no secret. Can be run again: it changes nothing then.
+# Other keys and comments in .env.local are kept, and the previous file is saved if anything changes. The script prints
+# no secrets and can be run again.
 #
 #   --env FILE             (default .env.local)
 #   --database-host NAME   how this machine reaches 5000 and 5001 (default HOST)
-#   --supabase-url URL     how it reaches Supabase, http://localhost:8000 for a tunnel (default: the server's public address)
-#   --read-write           the database role may change rows; else it reads only
+#   --supabase-url URL     Supabase's URL, http://localhost:8000 for a tunnel (default: the server's public address)
+#   --read-write           allow the database role to change rows (default: read-only)
 #   --ssh-config FILE      as in ssh -F
 set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
@@ -30,13 +30,13 @@ while [ $# -gt 0 ]; do
         --supabase-url) supabase_url=${2:?--supabase-url needs an address} && shift ;;
         --ssh-config) ssh_options=(-F "${2:?--ssh-config needs a file}") && shift ;;
         --read-write) rights=--read-write ;;
-        -h | --help) sed -n '2,/^set /s/^# \{0,1\}//p' "$0" | sed '$d' && exit ;;
+        -h | --help) sed -n '2,/^set /s/^# \{0,1\}//p' "$0" && exit ;;
         -*) die "unknown option $1; see --help" ;;
         *) [ -z "$host" ] || die "one host, please" && host=$1 ;;
     esac
     shift
 done
-[ -n "$host" ] || die "which host? see --help"
+[ -n "$host" ] || die "no host given; see --help"
 database_host=${database_host:-${host#*@}}
 umask 077
 work=$(mktemp -d)
@@ -48,7 +48,7 @@ on_host() {
 
 value() { sed -n "s/^$1=//p" "$work/values"; }
 
-# ---- 2: can it be reached? -----------------------------------------------------------------------------------
+# ---- 2: connectivity -----------------------------------------------------------------------------------------
 
 # shellcheck disable=SC2016 # for the inner bash
 reached() { timeout 5 bash -c 'exec 3<>"/dev/tcp/$0/$1"' "$database_host" "$1" 2>/dev/null; }
@@ -57,20 +57,20 @@ reach() {
     local port bad=0
     say "ports of $database_host"
     for port in "$(value DATABASE_PORT)" "$(value DATABASE_READ_PORT)"; do
-        if reached "$port"; then echo "    $port answers"; else echo "    $port does not answer" && bad=1; fi
+        if reached "$port"; then echo "    $port is reachable"; else echo "    $port is not reachable" && bad=1; fi
     done
-    [ "$bad" -eq 0 ] || die "the database cannot be reached from here: BIND_DATABASE in .env.production of the server, its firewall, or a tunnel (ssh $(forward DATABASE_PORT) $(forward DATABASE_READ_PORT) $host, then --database-host localhost)"
+    [ "$bad" -eq 0 ] || die "the database cannot be reached from here: check BIND_DATABASE in .env.production of the server and its firewall, or use a tunnel (ssh $(forward DATABASE_PORT) $(forward DATABASE_READ_PORT) $host, then --database-host localhost)"
 }
 
-# forward KEY: the option of ssh that brings the server's port here.
+# forward KEY: prints the ssh option that forwards this port.
 forward() { printf -- '-L %s:127.0.0.1:%s' "$(value "$1")" "$(value "$1")"; }
 
-# ---- 1: what a developer may have ------------------------------------------------------------------------------
+# ---- 1: developer settings -------------------------------------------------------------------------------------
 
 fetch() {
     on_host true </dev/null || die "cannot log in to $host with ssh"
     say "settings from $host"
-    on_host "/opt/gardenos-prod/scripts/developer-settings $rights" </dev/null >"$work/settings" || die "the server does not give them"
+    on_host "/opt/gardenos-prod/scripts/developer-settings $rights" </dev/null >"$work/settings" || die "cannot fetch the developer settings from the server"
     # Absolute, since the application may run anywhere.
     ca_file=$(cd "$(dirname "$env_file")" && pwd)/gardenos-ca.crt
     on_host 'cat /opt/gardenos-prod/certs/clients/ca.crt' </dev/null >"$work/ca.crt"
@@ -80,7 +80,7 @@ fetch() {
         echo "    wrote $ca_file"
     fi
     {
-        # Not where the server has none.
+        # Only if the server runs Supabase.
         if [ -n "$supabase_url" ] && grep -q '^SUPABASE_PUBLIC_URL=' "$work/settings"; then printf 'SUPABASE_PUBLIC_URL=%s\n' "${supabase_url%/}"; fi
         sed "${supabase_url:+/^SUPABASE_PUBLIC_URL=/d}" "$work/settings"
         printf 'CA_FILE=%s\nDATABASE_HOST=%s\n' "$ca_file" "$database_host"
@@ -89,8 +89,8 @@ fetch() {
 
 # ---- 3: .env.local -----------------------------------------------------------------------------------------------
 
-# The template with its values, less the lines about parts that the server does not have. Values may have any character, so
-# no sed.
+# Fills in the template, omitting components that the server does not run. Values may contain any character, so sed is
+# not used.
 filled() {
     awk -v values="$work/values" '
         function lacks(line) {
@@ -107,7 +107,7 @@ filled() {
           print }' "$template"
 }
 
-# Lines of the old file in their order, those with our keys replaced; ours that were not there at the end.
+# Keeps the order of the old file, replaces the template's keys, and appends the missing ones.
 merged() {
     awk -v ours="$work/filled" '
         BEGIN { while ((getline line < ours) > 0) { key = line; sub(/=.*/, "", key); order[++n] = key; new[key] = line } }
@@ -116,7 +116,7 @@ merged() {
         END { for (i = 1; i <= n; i++) if (!(order[i] in done)) print new[order[i]] }' "$1"
 }
 
-# unserved: keys of the template that the file has from elsewhere, or from before, and the server has nothing for.
+# unserved: prints the template's keys that are in the file but have no value on the server.
 unserved() {
     sed -n 's/^\([A-Z][A-Z_]*\)=.*/\1/p' "$template" | grep -vxFf <(cut -d = -f 1 "$work/filled") |
         while IFS= read -r key; do ! grep -qE "^(export )?$key=" "$env_file" || echo "$key"; done | paste -sd ' '
@@ -127,7 +127,7 @@ write() {
     say "$env_file"
     filled >"$work/filled"
     [ ! -e "$env_file" ] || kept=$(unserved || true)
-    [ -z "$kept" ] || echo "    the server has nothing for $kept: as before"
+    [ -z "$kept" ] || echo "    the server has no value for $kept: left unchanged"
     if [ -e "$env_file" ]; then merged "$env_file" >"$work/new"; else merged /dev/null >"$work/new"; fi
     if [ -e "$env_file" ] && cmp -s "$work/new" "$env_file"; then
         echo "    nothing to change"
@@ -135,18 +135,18 @@ write() {
     fi
     if [ -e "$env_file" ]; then
         backup=$env_file.backup-$(date +%Y%m%d-%H%M%S)
-        # Never over an earlier one.
+        # Never overwrite an earlier backup.
         [ ! -e "$backup" ] || backup+=-$$
         cp -p "$env_file" "$backup"
-        echo "    what it was is in $backup"
+        echo "    saved the previous file as $backup"
     fi
-    # Beside and renamed, so that nobody reads half of it.
+    # Replace the file atomically.
     cp "$work/new" "$env_file.new"
     mv "$env_file.new" "$env_file"
     echo "    set $(cut -d = -f 1 "$work/filled" | paste -sd ' ')"
 }
 
-# ---- 4: does it work? --------------------------------------------------------------------------------------------
+# ---- 4: connection tests -----------------------------------------------------------------------------------------
 
 # The address is read from a file: a command line can be seen by others.
 ask() {
@@ -159,15 +159,15 @@ ask() {
 try() {
     local version
     say "the database"
-    command -v psql >/dev/null || { echo "    no psql here: not tried" && return; }
-    version=$(ask DATABASE_URL 'show server_version') || die "the database does not let us in for writes"
+    command -v psql >/dev/null || { echo "    skipped: psql is not installed" && return; }
+    version=$(ask DATABASE_URL 'show server_version') || die "cannot log in to the database on the port for writes"
     [ "$(ask DATABASE_URL 'select pg_is_in_recovery()')" = f ] || die "the port for writes does not reach the primary"
     echo "    writes: PostgreSQL $version, the primary"
-    [ -n "$(ask DATABASE_READ_URL 'select pg_is_in_recovery()')" ] || die "the database does not let us in for reads"
-    echo "    reads: $([ "$(ask DATABASE_READ_URL 'select pg_is_in_recovery()')" = t ] && echo 'a standby' || echo 'the primary, since no standby is well')"
+    [ -n "$(ask DATABASE_READ_URL 'select pg_is_in_recovery()')" ] || die "cannot log in to the database on the port for reads"
+    echo "    reads: $([ "$(ask DATABASE_READ_URL 'select pg_is_in_recovery()')" = t ] && echo 'a standby' || echo 'the primary, since no standby is available')"
 }
 
-# answers URL [OPTIONS]: whether a part of Supabase does there, whichever the server has.
+# answers URL [OPTIONS]: whether any Supabase service responds at the URL.
 answers() {
     local path url=$1
     shift
@@ -175,31 +175,31 @@ answers() {
         "  " | *" auth "*) path=/auth/v1/health ;;
         *" storage "*) path=/storage/v1/status ;;
         *" realtime "*) path=/realtime/v1/api/ping ;;
-        # A gateway that has none of them says so itself.
+        # If none of these services is enabled, the gateway responds itself.
         *) path=/auth/v1/health && set -- --no-fail "$@" ;;
     esac
     printf 'header = "apikey: %s"\n' "$(value ANON_KEY)" | curl -fsS -o /dev/null --max-time 5 -K - "$@" "$url$path" 2>"$work/curl"
 }
 
-# Its absence ends nothing: the database alone is of use, too.
+# A failure is not fatal, because the database is useful without Supabase.
 try_supabase() {
     local url
     url=$(value SUPABASE_PUBLIC_URL)
     say "Supabase"
     if [ -z "$url" ]; then
-        echo "    this server has none"
+        echo "    this server does not run Supabase"
     elif answers "$url"; then
-        echo "    $url answers"
+        echo "    $url responds"
     elif answers "$url" --cacert "$ca_file"; then
         cat <<TEXT
-    $url answers, with a certificate of the server's own authority: give $ca_file
-    to your browser, and start the application with NODE_EXTRA_CA_CERTS=$ca_file npm run dev
+    $url responds with a certificate from the stack's own CA: import $ca_file
+    into your browser, and start the application with NODE_EXTRA_CA_CERTS=$ca_file npm run dev
 TEXT
     else
         cat <<TEXT
-    $url does not answer: $(head -n 1 "$work/curl")
-    docs/gardenos/public-address.md has what it needs. Until then, a tunnel:
-    ssh -L 8000:127.0.0.1:$(value GATEWAY_PORT) $host, and this again with --supabase-url http://localhost:8000
+    $url does not respond: $(head -n 1 "$work/curl")
+    docs/gardenos/public-address.md describes the setup. Until then, use a tunnel:
+    ssh -L 8000:127.0.0.1:$(value GATEWAY_PORT) $host, then run this again with --supabase-url http://localhost:8000
 TEXT
     fi
 }

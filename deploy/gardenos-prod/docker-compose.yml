@@ -1,10 +1,10 @@
 # GardenOS, the production stack: etcd, three PostgreSQL nodes with garden-agent, HAProxy, Supabase
 # without analytics. For `docker compose` (version 2) and docker-compose 1.29 alike; start it with
-# scripts/compose, which picks the one that is there and hands it .env.production.
+# scripts/compose, which selects the installed version and passes .env.production to it.
 #
-# Nobody waits in `depends_on` for somebody else to be healthy, except Supabase's services for HAProxy:
-# the parts of the cluster find each other in any order, and a stack that has lost a part must still
-# come up. HAProxy is healthy when port 5000 reaches a writable server.
+# The cluster's components do not wait for each other in `depends_on`: they can start in any order, and the stack must
+# start even if one is lost. Supabase's services wait for HAProxy, which is healthy when port 5000 reaches a writable
+# server.
 #
 # No secret is in this file or in the environment of etcd, the nodes or HAProxy: they read files below
 # runtime/ and certs/, which scripts/make-secrets and scripts/make-certs write.
@@ -15,7 +15,7 @@ x-logging: &logging
     max-size: ${LOG_MAX_SIZE:-20m}
     max-file: ${LOG_MAX_FILES:-5}
 
-# What every service has.
+# Settings shared by all services.
 x-service: &service
   restart: unless-stopped
   logging: *logging
@@ -39,7 +39,7 @@ x-etcd: &etcd
   mem_limit: ${ETCD_MEMORY:-512m}
   cpus: ${ETCD_CPUS:-1}
   pids_limit: 256
-  # In front of others when the disk or memory is short: a slow etcd costs the leader its lease.
+  # etcd has priority when resources are short, because a slow etcd can cost the leader its lease.
   oom_score_adj: -800
   healthcheck: &etcd-health
     test: [CMD, etcdctl, --command-timeout=3s, --endpoints=https://127.0.0.1:2379, endpoint, health]
@@ -54,7 +54,7 @@ x-etcd-environment: &etcd-environment
   ETCD_INITIAL_CLUSTER_TOKEN: ${COMPOSE_PROJECT_NAME:-gardenos-prod}
   ETCD_LISTEN_CLIENT_URLS: https://0.0.0.0:2379
   ETCD_LISTEN_PEER_URLS: https://0.0.0.0:2380
-  # What is older than an hour is of no use to anybody.
+  # No client needs revisions older than an hour.
   ETCD_AUTO_COMPACTION_MODE: periodic
   ETCD_AUTO_COMPACTION_RETENTION: 1h
   ETCD_QUOTA_BACKEND_BYTES: ${ETCD_QUOTA_BYTES:-2147483648}
@@ -66,7 +66,7 @@ x-etcd-environment: &etcd-environment
   ETCD_PEER_TRUSTED_CA_FILE: /etc/gardenos/certs/ca.crt
   ETCD_PEER_CERT_FILE: /etc/gardenos/certs/server.crt
   ETCD_PEER_KEY_FILE: /etc/gardenos/certs/server.key
-  # Figures for Prometheus, in plain text on a port of their own inside the control network: they hold no data.
+  # Metrics contain no data, so they are served without TLS, on a separate port in the control network.
   ETCD_LISTEN_METRICS_URLS: http://0.0.0.0:2381
   ETCD_LOGGER: zap
   # For etcdctl in the container.
@@ -84,7 +84,7 @@ x-postgres: &postgres
     target: full
     args:
       PG_MAJOR: ${PG_MAJOR:-15}
-  # A clean stop writes a checkpoint, hands the leadership over and waits for the standbys to have it.
+  # A clean stop includes a checkpoint, a switchover, and a wait for the standbys to receive the WAL.
   stop_grace_period: 120s
   networks: [control, database]
   shm_size: ${POSTGRES_SHM:-512m}
@@ -199,7 +199,7 @@ services:
       dockerfile: deploy/Dockerfile
       target: haproxy
     stop_grace_period: 10s
-    # The way in must come up whichever node is down.
+    # HAProxy must start even if a node is down.
     depends_on: [postgres-1, postgres-2, postgres-3]
     networks: [database, services]
     ports:
@@ -214,7 +214,7 @@ services:
     pids_limit: 64
     ulimits:
       nofile: 65536
-    # Healthy means: port 5000 reaches a server that takes writes.
+    # Healthy while port 5000 reaches a writable server.
     healthcheck:
       test: [CMD, curl, -fsS, -o, /dev/null, "http://127.0.0.1:8405/writable"]
       interval: 3s
@@ -251,21 +251,21 @@ services:
       timeout: 2s
       retries: 3
 
-  # Supabase's services: all of them by the profile "supabase", or each by its own. Those that another one needs come with it.
+  # The profile "supabase" starts all of Supabase's services. A service's own profile starts it and its dependencies.
   auth:
     <<: *service
     container_name: gardenos-auth-prod
     profiles: [supabase, auth]
     image: ${AUTH_IMAGE:-supabase/gotrue:v2.196.0}
-    # It migrates its schema at its start and ends when it cannot.
+    # Auth migrates its schema at startup, and exits if that fails.
     depends_on: {haproxy: {condition: service_healthy}}
     networks: [services]
-    # The database's address, the JWT secret and what scripts/configure works out come from the file, not from the environment.
+    # The database URL, the JWT secret and derived settings are read from this file, not from the environment.
     command: [auth, --config, /etc/gardenos/auth/auth.env]
     environment:
       GOTRUE_API_HOST: 0.0.0.0
       GOTRUE_API_PORT: "9999"
-      # The application: where people are after a link in a mail. Developers have it on their own machine.
+      # The application's URL, to which mail links redirect. Developers run the application locally.
       GOTRUE_SITE_URL: ${SITE_URL:-http://localhost:3000}
       GOTRUE_URI_ALLOW_LIST: ${ADDITIONAL_REDIRECT_URLS:-}
       GOTRUE_DISABLE_SIGNUP: ${DISABLE_SIGNUP:-false}
@@ -317,7 +317,7 @@ services:
       PGRST_DB_ANON_ROLE: anon
       PGRST_DB_POOL: "10"
       PGRST_APP_SETTINGS_JWT_EXP: ${JWT_EXPIRY:-3600}
-      # An address for `postgrest --ready`: the default is none that can be asked.
+      # `postgrest --ready` cannot connect to the default, which is a wildcard.
       PGRST_SERVER_HOST: 0.0.0.0
       PGRST_ADMIN_SERVER_PORT: "3001"
     volumes:
@@ -334,7 +334,7 @@ services:
 
   realtime:
     <<: *service
-    # The first label of its name is the tenant: the gateway must call it so, too.
+    # The first label of the host name selects the tenant, so the gateway must use this name too.
     container_name: realtime-dev.gardenos-realtime-prod
     profiles: [supabase, realtime]
     image: ${REALTIME_IMAGE:-supabase/realtime:v2.134.10}
@@ -344,7 +344,7 @@ services:
     environment:
       PORT: "4000"
       DB_HOST: haproxy
-      # 5010 is 5000 for those who cannot do TLS; it is not published. Realtime's own tenant cannot.
+      # Realtime's tenant cannot use TLS. Port 5010 allows that, and is not published.
       DB_PORT: "5010"
       DB_USER: supabase_admin
       DB_NAME: ${POSTGRES_DB:-postgres}
@@ -376,7 +376,7 @@ services:
     environment:
       REQUEST_ALLOW_X_FORWARDED_PATH: "true"
       FILE_SIZE_LIMIT: ${STORAGE_FILE_SIZE_LIMIT:-52428800}
-      # Where files are, here or in S3, is in storage.env.
+      # storage.env selects the volume or S3.
       FILE_STORAGE_BACKEND_PATH: /var/lib/storage
       GLOBAL_S3_BUCKET: ${STORAGE_BUCKET:-gardenos}
       TENANT_ID: ${STORAGE_TENANT:-gardenos}
@@ -389,7 +389,7 @@ services:
     mem_limit: ${STORAGE_MEMORY:-512m}
     cpus: ${STORAGE_CPUS:-1}
     healthcheck:
-      # Storage listens on IPv4 only, and the wget of its image takes localhost for ::1.
+      # Storage listens on IPv4 only, and the wget of its image resolves localhost to ::1.
       test: [CMD, wget, --no-verbose, --tries=1, --spider, "http://127.0.0.1:5000/status"]
       interval: 5s
       timeout: 5s
@@ -406,7 +406,7 @@ services:
       IMGPROXY_BIND: ":5001"
       IMGPROXY_LOCAL_FILESYSTEM_ROOT: /
       IMGPROXY_USE_ETAG: "true"
-      # Smaller pictures for browsers that take them; and none so large that it takes all of the memory below.
+      # Serve WebP where supported, and reject images that would exceed the memory limit.
       IMGPROXY_AUTO_WEBP: "true"
       IMGPROXY_MAX_SRC_RESOLUTION: "16.8"
     volumes:
@@ -434,7 +434,7 @@ services:
       PG_META_DB_NAME: ${POSTGRES_DB:-postgres}
       PG_META_DB_USER: supabase_admin
       PG_META_DB_SSL_MODE: verify-full
-      # Its own PG_META_DB_SSL_ROOT_CERT wants the certificate's text, which an env file cannot hold.
+      # PG_META_DB_SSL_ROOT_CERT expects the certificate's text, which an env file cannot hold.
       NODE_EXTRA_CA_CERTS: /etc/gardenos/certs/ca.crt
     volumes:
       - ./certs/clients:/etc/gardenos/certs:ro
@@ -452,7 +452,7 @@ services:
     container_name: gardenos-studio-prod
     profiles: [supabase, studio]
     image: ${STUDIO_IMAGE:-supabase/studio:2026.09.07-sha-7996410}
-    # It asks meta when somebody looks at a page: one that is slow on a busy server must not keep the rest from coming up.
+    # Studio needs meta only to serve pages, so a slow meta must not block the startup.
     depends_on: [meta]
     networks: [services]
     ports:
@@ -461,8 +461,8 @@ services:
     environment:
       HOSTNAME: "::"
       STUDIO_PG_META_URL: http://meta:8080
-      # What Studio's SQL editor does, meta does for it, at this address and without TLS: so 5010, and the role that
-      # may come without. There is one password for both users, so reads go as that role, too.
+      # meta runs Studio's SQL without TLS, which requires port 5010 and the role supabase_admin. Both users share one
+      # password, so reads use that role too.
       POSTGRES_HOST: haproxy
       POSTGRES_PORT: "5010"
       POSTGRES_DB: ${POSTGRES_DB:-postgres}
@@ -474,7 +474,7 @@ services:
       DEFAULT_ORGANIZATION_NAME: ${STUDIO_DEFAULT_ORGANIZATION:-GardenOS}
       DEFAULT_PROJECT_NAME: ${STUDIO_DEFAULT_PROJECT:-GardenOS}
       SUPABASE_URL: http://gateway:8000
-      # Where the SQL editor keeps what people save.
+      # Saved queries of the SQL editor.
       SNIPPETS_MANAGEMENT_FOLDER: /app/snippets
       # Its log pages need the analytics service, which this stack leaves out.
       ENABLED_FEATURES_LOGS_ALL: "false"
@@ -489,8 +489,8 @@ services:
       retries: 3
       start_period: 60s
 
-  # One address for supabase-js and Studio: /auth/v1, /rest/v1, /realtime/v1, /storage/v1. HAProxy again,
-  # apart from the one in front of the database, so that no web request can take its connections.
+  # One address for supabase-js and Studio: /auth/v1, /rest/v1, /realtime/v1, /storage/v1. This is a separate HAProxy,
+  # so that web requests cannot exhaust the connections of the database proxy.
   gateway:
     <<: *own
     container_name: gardenos-gateway-prod
@@ -588,7 +588,7 @@ services:
       timeout: 5s
       retries: 3
 
-  # One for each node, since it says what that node's server sees. The role is pg_monitor.
+  # One exporter per node, because statistics are per server. Its role is a member of pg_monitor.
   postgres-exporter-1: &exporter
     <<: *service
     container_name: gardenos-postgres-exporter-1-prod
@@ -620,12 +620,12 @@ services:
       DATA_SOURCE_URI: postgres-3:5432/postgres?sslmode=verify-full&sslrootcert=/etc/gardenos/certs/ca.crt
 
 networks:
-  # etcd and the agents; nothing of it leaves the host.
+  # etcd and the agents. This traffic never leaves the host.
   control:
     internal: true
   # PostgreSQL and the agents' REST.
   database: {}
-  # HAProxy and whoever uses it. Supabase's services see neither a node nor etcd.
+  # HAProxy and its clients. Supabase's services cannot reach the nodes or etcd directly.
   services: {}
 
 volumes:

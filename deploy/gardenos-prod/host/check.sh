@@ -1,10 +1,10 @@
 # shellcheck shell=bash
-# Whether this host can take the stack. Writes nothing; sent to the host behind lib.sh, so nothing here may read
-# standard input. Each finding is one line; all are told before it fails.
+# Checks that this host meets the requirements, and changes nothing. The file is piped to the remote shell after lib.sh,
+# so nothing here may read standard input. All findings are printed, one per line, before it fails.
 # shellcheck disable=SC2154 # from lib.sh
 
 bad=0
-# The nodes' least, 768 MB each, are half the memory; docs say what the rest is for.
+# The nodes need at least 768 MB each and get half of the memory.
 memory_min_mb=4608
 disk_min_mb=6000
 
@@ -47,18 +47,18 @@ check_old() {
     local version
     [ "$WITHOUT_OLD" = no ] || { say "no old database: --without-old" && return; }
     if ! version=$(old_sql "${OLD_DATABASE:-postgres}" 'show server_version_num'); then
-        finding "the old database does not answer; see --old-port, --old-container, --old-user, --without-old"
+        finding "cannot connect to the old database; see --old-port, --old-container, --old-user, --without-old"
         return
     fi
     version=$((version / 10000))
     [ "$version" -le "$PG_MAJOR" ] ||
-        finding "the old database is PostgreSQL $version, the new one $PG_MAJOR: data goes only to the same or a later version"
+        finding "the old database is PostgreSQL $version, the new one $PG_MAJOR: data can be migrated only to the same or a later version"
     [ "$(old_sql "${OLD_DATABASE:-postgres}" 'select rolsuper from pg_roles where rolname = current_user')" = t ] ||
         finding "${OLD_USER:-postgres} is not a superuser of the old database; --old-user names one"
     say "old database: PostgreSQL $version, $(old_databases | tr '\n' ' ')"
 }
 
-# What a database uses and the new servers lack must be known before anything begins: the dump could not be restored.
+# Find missing extensions early, because the dump could not be restored without them.
 check_extensions() {
     local missing
     [ "$WITHOUT_OLD" = no ] || return 0
@@ -66,13 +66,13 @@ check_extensions() {
     [ -z "$missing" ] || finding "$(about_extensions "$missing")"
 }
 
-# chosen KEY: the port that the settings of the host name, or, before the first run, those that are sent.
+# chosen KEY: prints the port from the host's settings or, before the first run, from --settings.
 chosen() {
     if [ -r "$settings" ]; then cat "$settings"; else tr ' ' '\n' <<<"${PORTS:-}"; fi | sed -n "s/^$1=//p" | head -n 1
 }
 
-# Those of the nodes, the gateway and Studio are not looked at unless somebody chose them: when an old server or an old
-# Supabase has the usual one, they get others.
+# The ports of the nodes, the gateway and Studio are checked only if set explicitly. Otherwise the deployment selects
+# alternatives when the defaults are in use.
 check_ports() {
     local pair port ports=(DATABASE_PORT=5000 DATABASE_READ_PORT=5001 STATISTICS_PORT=7000 AGENT_1_PORT=8008 AGENT_2_PORT=8009 AGENT_3_PORT=8010
         POSTGRES_1_PORT= POSTGRES_2_PORT= POSTGRES_3_PORT=)
@@ -81,7 +81,7 @@ check_ports() {
         port=$(chosen "${pair%%=*}")
         port=${port:-${pair#*=}}
         if [ -n "$port" ] && taken "$port" && ! ours "$port"; then
-            finding "port $port is taken by $(ss -Hltnp "sport = :$port" | awk '{print $NF; exit}'): end that, or choose another one, ${pair%%=*} in the file for --settings"
+            finding "port $port is taken by $(ss -Hltnp "sport = :$port" | awk '{print $NF; exit}'): stop that program, or set ${pair%%=*} in the file for --settings"
         fi
     done
 }

@@ -1,20 +1,20 @@
 # shellcheck shell=bash
-# The data's way: out of the old database, into a scratch instance to see that it can be done, into the cluster.
+# Data migration: dumps the old database, and restores it into a scratch instance as a test and then into the cluster.
 # Sourced by `step`. A target is a container with a server that listens at /var/run/postgresql.
 # shellcheck disable=SC2154 # from lib.sh and step
 
 scratch=gardenos-scratch
 
-# target CONTAINER COMMAND...: there, with our standard input.
+# target CONTAINER COMMAND...: runs the command in the container, passing standard input.
 target() { docker exec -i "$@"; }
 # Statements with hashes of passwords must not reach a log, even if they fail.
 quiet="-c log_statement=none -c log_min_duration_statement=-1 -c log_min_error_statement=panic -c client_min_messages=warning"
 target_sql() { docker exec -e "PGOPTIONS=$quiet" "$1" psql -U postgres -XAtq -v ON_ERROR_STOP=1 -d "$2" -c "$3" </dev/null; }
 
-# ---- out of the old database -----------------------------------------------------------------------------
+# ---- dump ------------------------------------------------------------------------------------------------
 
-# entries_of DATABASE EXTENSIONS: what a list of a dump has of these extensions (separated by commas): themselves, rows of
-# their tables, rights on what is theirs, and views that use any of it, as the vault's decrypted_secrets does.
+# entries_of DATABASE EXTENSIONS: prints the dump entries that belong to these comma-separated extensions: the
+# extensions, their table data, their privileges, and dependent views such as the vault's decrypted_secrets.
 entries_of() {
     old psql -XAtq -v ON_ERROR_STOP=1 -v "names=$2" -d "$1" -f - <<'SQL'
 set search_path = pg_catalog;
@@ -41,7 +41,7 @@ union all select format('ACL - SCHEMA %I', nspname) from pg_namespace n where ('
 SQL
 }
 
-# dump_old DIRECTORY: every database and the roles; complete, or not there at all.
+# dump_old DIRECTORY: dumps all databases and roles. The directory appears only when it is complete.
 dump_old() {
     local dir=$1 new=$1.new n=0 database
     rm -rf "$new"
@@ -52,13 +52,13 @@ dump_old() {
         n=$((n + 1))
         old pg_dump -Fc -d "$database" </dev/null >"$new/$n.dump"
         docker run -i --rm --network none --entrypoint pg_restore "$image" --list <"$new/$n.dump" >"$new/$n.list"
-        grep -q '^;     Dumped from database version' "$new/$n.list" || die "the dump of $database has no list of contents"
+        grep -q '^;     Dumped from database version' "$new/$n.list" || die "the dump of $database has no table of contents"
         say "dumped $database: $(du -h "$new/$n.dump" | cut -f 1), $(grep -c '^[0-9]' "$new/$n.list") entries"
     done 3<"$new/databases"
     n=0
     while IFS= read -r database <&3; do
         n=$((n + 1))
-        # Where extensions are: what uses them names the schema.
+        # Record the schema of each extension, because dependent objects refer to it.
         old_sql "$database" "select quote_ident(extname) || ' ' || quote_ident(nspname)
             from pg_extension e join pg_namespace s on s.oid = extnamespace where extname <> 'plpgsql'" >"$new/$n.extensions"
         entries_of "$database" "${LEAVE_OUT:-}" >"$new/$n.without"
@@ -70,15 +70,15 @@ dump_old() {
     mv "$new" "$dir"
 }
 
-# ---- into a target -----------------------------------------------------------------------------------------
+# ---- restore -----------------------------------------------------------------------------------------------
 
-# Whatever `postgres` makes in the schema public can be read and written through the API: that is how Supabase has it. A table
-# of an old database that was for its owner alone would be open to the world then, so somebody else makes it.
+# In Supabase, default privileges expose everything that `postgres` creates in the schema public through the API. A
+# separate role runs the restore, so that private tables stay private.
 restorer=gardenos_restorer
 
-# Roles that the target has stay as they are there: their passwords are the stack's. Others come with theirs.
-# The roles of the API keep their time limits and what they tell PostgREST, except the old secret: pgrst.db_pre_request may be what
-# keeps strangers out.
+# Roles that exist in the target keep the stack's passwords; other roles are restored with their own. The API roles keep
+# their timeouts and PostgREST settings, except the old JWT secret, because pgrst.db_pre_request may enforce access
+# control.
 restore_roles() {
     local container=$1 dir=$2 known
     known=$(mktemp)
@@ -98,7 +98,7 @@ restore_roles() {
         sed "s/^/    cannot log in before it gets a new password (its old one is MD5): /"
 }
 
-# An extension that both have goes where the old database has it.
+# Moves preinstalled extensions to the schemas that they have in the old database.
 move_extensions() {
     local container=$1 database=$2 file=$3 extension schema now
     while read -r extension schema <&3; do
@@ -110,8 +110,8 @@ move_extensions() {
     done 3<"$file"
 }
 
-# only_old_rights CONTAINER DATABASE ROLES_FILE: a dump grants rights, and does not say which ones somebody has revoked. So each role
-# of the API that the old server had loses what the stack has given it in the schema public, and the dump gives back what it had.
+# only_old_rights CONTAINER DATABASE ROLES_FILE: a dump records grants but not revocations. So revoke the stack's grants
+# in the schema public from each API role that the old server had; the dump then restores the old grants.
 only_old_rights() {
     local role kind sql=
     for role in anon authenticated service_role; do
@@ -124,8 +124,8 @@ only_old_rights() {
     [ -z "$sql" ] || target_sql "$1" "$2" "$sql"
 }
 
-# contents_missing CONTAINER DATABASE LIST: the lines of LIST whose object the target does not have yet. Rights are
-# set all the same: they add to those of the stack.
+# contents_missing CONTAINER DATABASE LIST: prints the entries of LIST that the target lacks. Privileges are always
+# included, and add to those of the stack.
 contents_missing() {
     local there
     there=$(mktemp)
@@ -139,8 +139,8 @@ contents_missing() {
     rm -f "$there"
 }
 
-# wanted FILE: of a list on standard input, what is restored: all but the lines that FILE names, and the jobs of pg_cron.
-# These begin to run as soon as they are there; start_jobs brings them when the old database has stopped to run them.
+# wanted FILE: filters a restore list on standard input, removing the entries in FILE and the pg_cron jobs. Jobs run as
+# soon as they are restored, so start_jobs restores them after the cutover.
 wanted() {
     awk -v file="$1" '
         BEGIN { while ((getline line < file) > 0) without[line] = 1 }
@@ -149,8 +149,8 @@ wanted() {
         { print }'
 }
 
-# properties CONTAINER DATABASE FILE: owner, settings and rights of a database that was there before its restore. The
-# secret that Supabase once kept in a setting is not the one of this stack.
+# properties CONTAINER DATABASE FILE: restores the owner, settings and privileges of a database that already existed,
+# except the setting in which old Supabase versions kept the JWT secret.
 properties() {
     awk '/^[0-9]+; [0-9]+ [0-9]+ (DATABASE|DATABASE PROPERTIES|(ACL|COMMENT) - DATABASE) /' "$3.list" | target "$1" sh -c 'cat >/tmp/properties'
     target "$1" pg_restore -C -L /tmp/properties -f - <"$3.dump" | awk '/^(ALTER DATABASE|COMMENT ON DATABASE|GRANT|REVOKE) / && !/app\.settings\.jwt/' |
@@ -170,7 +170,7 @@ select format('alter table %s disable trigger %I', tgrelid::regclass, tgname),
 SQL
 }
 
-# restore_database CONTAINER DATABASE FILE: FILE.dump and what is beside it.
+# restore_database CONTAINER DATABASE FILE: restores FILE.dump and its companion files.
 restore_database() {
     local container=$1 database=$2 file=$3 there options=(-d postgres -C)
     there=$(target_sql "$container" postgres "select 1 from pg_database where datname = '${database//\'/\'\'}'")
@@ -184,11 +184,11 @@ restore_database() {
     fi
     docker exec -i -e "PGOPTIONS=$quiet" "$container" pg_restore -U postgres --role=$restorer --exit-on-error --no-tablespaces \
         --no-subscriptions -L /tmp/contents "${options[@]}" <"$file.dump"
-    # What has no owner in a dump, as extensions.
+    # For objects that have no owner in a dump, such as extensions.
     target_sql "$container" "$database" "reassign owned by $restorer to postgres"
     [ -z "$there" ] || properties "$container" "$database" "$file"
     if [ -z "$(target_sql "$container" "$database" "select 1 from pg_namespace where nspname = 'pgbouncer'")" ]; then
-        # What template1 would have given it: PgBouncer's look-up.
+        # PgBouncer's lookup function, which the database would otherwise inherit from template1.
         target "$container" psql -U postgres -XAtq -v ON_ERROR_STOP=1 -d "$database" \
             -f /usr/local/share/gardenos/pooler.sql </dev/null
     fi
@@ -197,7 +197,7 @@ restore_database() {
     say "restored $database"
 }
 
-# start_jobs CONTAINER DIRECTORY: the jobs of pg_cron, which run from now on.
+# start_jobs CONTAINER DIRECTORY: restores the pg_cron jobs, which starts them.
 start_jobs() {
     local container=$1 dir=$2 n=0 database
     while IFS= read -r database <&4; do
@@ -223,9 +223,9 @@ restore_all() {
     target_sql "$container" postgres "drop role $restorer"
 }
 
-# ---- the same on both sides? -------------------------------------------------------------------------------
+# ---- comparison --------------------------------------------------------------------------------------------
 
-# One statement for each table and sequence: its name, how many rows, a sum over their text.
+# One statement per table and sequence, which returns its name, row count and checksum.
 statements="select format('select %L, count(*), coalesce(sum((''x'' || substr(md5(t::text), 1, 16))::bit(64)::bigint::numeric), 0) from only %s t',
         'table ' || c.oid::regclass, c.oid::regclass)
     from pg_class c join pg_namespace n on n.oid = relnamespace
@@ -241,7 +241,7 @@ select format('select %L, last_value, is_called from %s', 'sequence ' || c.oid::
 \gexec
 select 'large objects', count(*) from pg_largeobject_metadata;"
 
-# contents_old, contents_new CONTAINER: the same lines when the same is in both.
+# contents_old, contents_new CONTAINER: print summaries that are equal if the data is equal.
 contents_old() {
     local database
     local old_options="$old_options $text_options"
@@ -273,18 +273,18 @@ start_scratch() {
         'host=/var/run/postgresql user=postgres dbname=postgres' </dev/null
 }
 
-# A backup that was never restored is a hope: so it is, into a server that nobody else sees.
+# Verifies the backup by restoring it into an isolated server.
 step_backup() {
     dump_old "$var/backup"
     start_scratch
-    # shellcheck disable=SC2064 # the name of now
+    # shellcheck disable=SC2064 # expand the name now
     trap "docker rm -fv $scratch >/dev/null 2>&1 || true" EXIT
     restore_all "$scratch" "$var/backup"
-    say "the backup can be restored: $(tr '\n' ' ' <"$var/backup/databases")came up in a scratch instance"
+    say "the backup can be restored: $(tr '\n' ' ' <"$var/backup/databases")restored in a scratch instance"
 }
 
-# Everything between the lock on the old tables and its end is one restore: the marker says that the cluster holds
-# something, so that a later run makes the cluster anew rather than restore on top.
+# The marker records that the cluster contains data, so that a later run recreates the cluster instead of restoring over
+# it.
 step_restore() {
     local name
     name=$(leader_container) || die "the cluster has no leader"
@@ -296,21 +296,20 @@ step_restore() {
     contents_new "$name" >"$var/contents.new"
     if ! cmp -s "$var/contents" "$var/contents.new"; then
         diff "$var/contents" "$var/contents.new" | head -n 20 >&2
-        die "the new database does not have what the old one has"
+        die "the data in the new database differs from the old database"
     fi
-    say "the same in both: $(grep -c '^table' "$var/contents" || true) tables, $(awk -F '|' '/^table/ {rows += $2} END {print rows + 0}' "$var/contents") rows, $(grep -c '^sequence' "$var/contents" || true) sequences"
+    say "identical in both databases: $(grep -c '^table' "$var/contents" || true) tables, $(awk -F '|' '/^table/ {rows += $2} END {print rows + 0}' "$var/contents") rows, $(grep -c '^sequence' "$var/contents" || true) sequences"
 }
 
-# unchanged: whether the old database still has what was restored.
+# unchanged: succeeds if the old database still matches the restored data.
 unchanged() { [ -e "$var/contents" ] && cmp -s "$var/contents" <(contents_old); }
 
-# hold: keeps every table of the old database from being written to (readers go on) while somebody sends a line
-# now and then. The locks belong to sessions whose input ends with this process, however it ends: no accident
-# leaves the old database locked, nor closed by a cutover that did not end.
+# hold: locks all tables of the old database against writes while heartbeat lines arrive. The locking sessions exit with
+# this process, so no failure leaves the old database locked, or read-only after an incomplete cutover.
 hold() {
     local database n=0 pipes=() dir
     dir=$(mktemp -d)
-    # shellcheck disable=SC2064 # the name of now
+    # shellcheck disable=SC2064 # expand the name now
     trap "rm -rf $dir; open_unless_cut_over" EXIT
     while IFS= read -r database <&5; do
         n=$((n + 1))
@@ -342,7 +341,7 @@ SQL
     while IFS= read -r -t 60 _; do :; done
 }
 
-# open_unless_cut_over: a cutover that is at work ends first, one way or the other; the locks last until then.
+# open_unless_cut_over: waits for a running cutover, with the locks held, and undoes it if it did not complete.
 open_unless_cut_over() {
     exec 7>"$var/cutover.lock"
     flock -w 60 7 || return
@@ -355,28 +354,28 @@ locks_held() {
         where state = 'idle in transaction' and query like '%''held''%'")" = "$(old_databases | wc -l)" ]
 }
 
-# From now on the new one is the one: a program that was not told can still read from the old one, no more.
+# Makes the old database read-only, so that an application with the old address cannot write to it.
 step_cutover() {
-    # Kept until this process ends, after it has noted that the step is done.
+    # The lock is held until this process has recorded the step as done and exits.
     exec 7>"$var/cutover.lock"
-    flock -w 60 7 || die "an earlier run still opens the old database"
+    flock -w 60 7 || die "an earlier run is still making the old database writable"
     trap 'release_old || true' EXIT
     old_sql "${OLD_DATABASE:-postgres}" "alter system set default_transaction_read_only = on"
     old_sql "${OLD_DATABASE:-postgres}" "select pg_reload_conf()" >/dev/null
-    until_true 10 "the old database answers reads only" old_is_closed
-    # Who waits for a lock would write when it is gone. Those who hold the locks wait for our next line.
+    until_true 10 "the old database is read-only" old_is_closed
+    # Sessions that wait for a lock would write after its release. The sessions that hold the locks are idle.
     old_sql "${OLD_DATABASE:-postgres}" "select count(pg_terminate_backend(pid)) from pg_stat_activity
         where backend_type = 'client backend' and pid <> pg_backend_pid() and not (state = 'idle in transaction' and query like '%''held''%')" >/dev/null
-    # If the operator's program ended meanwhile, so did the locks, perhaps before writes were refused.
-    locks_held || die "the locks on the old database did not last until it was closed: it is open again, run this again"
-    # In the old one they fail from now on.
+    # If the deployment script has exited, the locks may have been released before the database became read-only.
+    locks_held || die "the locks on the old database were lost before it became read-only; it is writable again, so repeat the command"
+    # The jobs now fail in the old database.
     start_jobs "$(leader_container)" "$var/final"
     trap - EXIT
 }
 
 old_is_closed() { ! old_accepts_writes; }
 
-# release_old: the old database is as it was before the cutover.
+# release_old: undoes the cutover in the old database.
 release_old() {
     [ "$(old_sql "${OLD_DATABASE:-postgres}" "select count(*) from pg_file_settings where name = 'default_transaction_read_only' and sourcefile like '%postgresql.auto.conf'")" = 0 ] ||
         old_sql "${OLD_DATABASE:-postgres}" "alter system reset default_transaction_read_only" || return

@@ -1,12 +1,12 @@
 # shellcheck shell=bash
-# What the steps of a deployment share on the host: messages, the old database, the state file. Sourced, or sent
-# to the host in front of check.sh. Options come as variables, see ../../deploy-gardenos-prod-to-hetzner.sh.
-# shellcheck disable=SC2034 # used by those who source it
+# Shared functions of the deployment steps: messages, the old database, the state file. Sourced, or sent to the host
+# before check.sh. Options are passed as variables; see ../../deploy-gardenos-prod-to-hetzner.sh.
+# shellcheck disable=SC2034 # used by the scripts that source this file
 
 base=/opt/gardenos
 stack=$base/deploy/gardenos-prod
 settings=$stack/.env.production
-# Dumps and the state file: root's only, since dumps have people's data and hashes of passwords.
+# Dumps and the state file. Only root has access, because dumps contain user data and password hashes.
 var=/var/lib/gardenos
 state=$var/state
 
@@ -17,7 +17,7 @@ die() {
     exit 1
 }
 
-# Whether somebody listens on the port, and whether that is a container of this stack.
+# Whether a port is in use, and whether a container of this stack uses it.
 taken() { ss -Hltn "sport = :$1" | grep -q .; }
 ours() { command -v docker >/dev/null && [ -n "$(docker ps -q --filter name=gardenos- --filter "publish=$1" 2>/dev/null)" ]; }
 
@@ -34,8 +34,8 @@ until_true() {
 
 # ---- the old database ------------------------------------------------------------------------------------
 
-# old COMMAND...: one of PostgreSQL's programs beside the old server, as somebody who may do everything.
-# `cd /`: the user postgres cannot read root's directory. What reads nothing from us must not take our input.
+# old COMMAND...: runs a PostgreSQL client against the old server as a superuser. `cd /` is needed because postgres
+# cannot read root's directory. Commands that need no input must not consume standard input.
 old() {
     if [ -n "${OLD_CONTAINER:-}" ]; then
         docker exec -i -e "PGUSER=${OLD_USER:-postgres}" -e "PGOPTIONS=$old_options" "$OLD_CONTAINER" "$@"
@@ -52,10 +52,10 @@ old_options="-c statement_timeout=0 -c lock_timeout=0 -c idle_in_transaction_ses
 # old_sql DATABASE STATEMENT
 old_sql() { old psql -XAtq -v ON_ERROR_STOP=1 -d "$1" -c "$2" </dev/null; }
 
-# old_databases: their names, one a line.
+# old_databases: prints the database names, one per line.
 old_databases() { old_sql "${OLD_DATABASE:-postgres}" "select datname from pg_database where datallowconn and not datistemplate order by 1"; }
 
-# missing_extensions NAMES: those that the old databases use and that are neither among the names nor to be left out.
+# missing_extensions NAMES: prints the extensions of the old databases that are neither in NAMES nor in --leave-out.
 missing_extensions() {
     local database
     while IFS= read -r database <&6; do
@@ -64,10 +64,10 @@ missing_extensions() {
 }
 
 about_extensions() {
-    printf 'the old databases use extensions that the new servers do not have: %s. To go without them, and without what they keep (the secrets of the vault), add --leave-out %s' "$1" "$1"
+    printf 'the old databases use extensions that the new servers do not have: %s. To omit them and their data (such as the secrets of the vault), add --leave-out %s' "$1" "$1"
 }
 
-# old_accepts_writes: succeeds if it does, without writing anything.
+# old_accepts_writes: checks that the old database is writable, without writing.
 old_accepts_writes() {
     [ "$(old_sql "${OLD_DATABASE:-postgres}" "select not pg_is_in_recovery() and not current_setting('transaction_read_only')::bool")" = t ]
 }

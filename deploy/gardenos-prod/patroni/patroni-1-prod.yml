@@ -1,5 +1,4 @@
-# Node 1: what differs from the others. Names and inner ports of the container network; the host's own ports
-# are for operators only.
+# Settings of node 1. Addresses are those of the container network; the host ports are for operators only.
 name: postgres-1
 restapi:
   connect_address: postgres-1:8008

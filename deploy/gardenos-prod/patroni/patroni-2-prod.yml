@@ -1,5 +1,4 @@
-# Node 2: what differs from the others. Names and inner ports of the container network; the host's own ports
-# are for operators only.
+# Settings of node 2. Addresses are those of the container network; the host ports are for operators only.
 name: postgres-2
 restapi:
   connect_address: postgres-2:8008

@@ -1,5 +1,4 @@
-# Node 3: what differs from the others. Names and inner ports of the container network; the host's own ports
-# are for operators only.
+# Settings of node 3. Addresses are those of the container network; the host ports are for operators only.
 name: postgres-3
 restapi:
   connect_address: postgres-3:8008

@@ -1,5 +1,4 @@
-# What the three nodes have in common: an ordinary Patroni configuration. A node reads the directory
-# /etc/gardenos/agent, its files laid over each other by name:
+# Settings shared by the three nodes, in Patroni's format. A node merges the files of /etc/gardenos/agent in name order:
 #
 #   10-common.yml      this file
 #   20-node.yml        patroni-N-prod.yml: name and addresses
@@ -8,8 +7,8 @@
 #   50-poolers.yml     PgBouncer, if its profile is selected, from scripts/configure
 #   90-secrets.yml     passwords, from scripts/configure
 #
-# After a change: scripts/configure, then scripts/reload. `bootstrap` counts
-# only when the cluster is made; later, `gardenctl edit-config` in any node's container.
+# After a change, run scripts/configure and scripts/reload. `bootstrap` applies only when the cluster is created; later,
+# use `gardenctl edit-config` in any node's container.
 
 scope: gardenos
 namespace: /service/
@@ -26,7 +25,7 @@ restapi:
   certfile: /etc/gardenos/certs/server.crt
   keyfile: /etc/gardenos/certs/server.key
   cafile: /etc/gardenos/certs/ca.crt
-  # Whoever changes something needs a certificate of our CA, and the password.
+  # Requests that change anything need a client certificate from the stack's CA, and the password.
   verify_client: optional
 ctl:
   cacert: /etc/gardenos/certs/ca.crt
@@ -38,8 +37,8 @@ bootstrap:
     ttl: 30
     loop_wait: 10
     retry_timeout: 10
-    # No acknowledged row is lost with one node: a commit is on a standby before the client hears of it.
-    # Strict: with no standby left, writes wait rather than be on one node only.
+    # A commit is acknowledged only after a standby has it, so it survives the loss of one node. In strict mode, commits
+    # wait if no standby is left.
     synchronous_mode: quorum
     synchronous_mode_strict: true
     synchronous_node_count: 1
@@ -55,10 +54,10 @@ bootstrap:
         max_replication_slots: 20
         max_prepared_transactions: 0
         track_commit_timestamp: "off"
-    # A logical slot that is named here exists on all nodes and survives a failover; its consumer may see
-    # changes twice. Only for consumers that always come back: until they do, WAL and dead rows are kept.
-    # Never Realtime's own slots (supabase_realtime_…): they end with its sessions. Ones that stay would keep WAL while
-    # nobody listens, tell whoever comes next all of it, and keep Realtime from making the one for messages.
+    # A logical slot listed here exists on all nodes and survives a failover; its consumer may see changes twice. WAL
+    # and dead rows are retained while the consumer is disconnected. Never list Realtime's temporary slots
+    # (supabase_realtime_…): permanent ones would retain WAL without listeners, replay it to the next listener, and
+    # prevent Realtime from creating its slot for messages.
     #   gardenctl edit-config --set 'slots.cdc={"type": "logical", "database": "postgres", "plugin": "pgoutput"}'
     slots: {}
   initdb:
@@ -75,7 +74,7 @@ postgresql:
   data_dir: /var/lib/postgresql/data/pgdata
   pgpass: /run/gardenos/pgpass
   use_unix_socket: true
-  # A node that cannot be rewound is copied anew; the last good copy is never thrown away.
+  # A node that cannot be rewound is reinitialized. The last good copy is never deleted.
   remove_data_directory_on_rewind_failure: true
   remove_data_directory_on_diverged_timelines: true
   authentication:
@@ -94,8 +93,8 @@ postgresql:
   pg_hba:
     - local all postgres peer
     - local all all scram-sha-256
-    # samenet: the container networks, which is where everybody comes from: HAProxy, the other nodes, and
-    # the host through the published ports.
+    # samenet matches the container networks, from which all clients connect: HAProxy, the other nodes, and the host
+    # through the published ports.
     - hostssl replication replicator samenet scram-sha-256
     - hostssl all all samenet scram-sha-256
     # Realtime connects to its tenant's database without TLS, and so does meta for Studio, from port 5010 of
@@ -109,9 +108,9 @@ postgresql:
     ssl_cert_file: /etc/gardenos/certs/server.crt
     ssl_key_file: /etc/gardenos/certs/server.key
     ssl_ca_file: /etc/gardenos/certs/ca.crt
-    # pg_cron cannot be created in a database without being here. Its jobs run on the primary.
+    # pg_cron must be preloaded. Its jobs run on the primary.
     shared_preload_libraries: pg_stat_statements,pg_cron
-    # Not through connections: these would need a password.
+    # Background workers need no password, unlike connections.
     cron.use_background_workers: "on"
     # SSDs.
     random_page_cost: 1.1
@@ -127,7 +126,7 @@ postgresql:
     tcp_keepalives_interval: 5
     tcp_keepalives_count: 3
     tcp_user_timeout: 25s
-    # To the container's log. No statements: they can hold passwords and people's data.
+    # Log to the container's output. Statements are not logged, because they can contain passwords and user data.
     logging_collector: "off"
     log_line_prefix: "%m [%p] %q%u@%d "
     log_checkpoints: "on"

@@ -1,4 +1,4 @@
--- What PgBouncer asks (auth_query). Not for superusers and replication: those do not come through a pooler.
+-- PgBouncer's auth_query. Superusers and replication roles may not connect through the pooler.
 CREATE SCHEMA pgbouncer AUTHORIZATION postgres;
 REVOKE ALL ON SCHEMA pgbouncer FROM PUBLIC;
 CREATE FUNCTION pgbouncer.user_lookup(wanted text, OUT username text, OUT password text)

@@ -15,14 +15,14 @@ CREATE ROLE dashboard_user CREATEDB CREATEROLE REPLICATION;
 CREATE ROLE pgbouncer LOGIN PASSWORD :'password_pgbouncer';
 CREATE ROLE gardenos_monitor LOGIN CONNECTION LIMIT 10 PASSWORD :'password_gardenos_monitor';
 
--- `postgres` stays a superuser here, other than in Supabase's own image: the agents work as it.
+-- Unlike in Supabase's own image, `postgres` remains a superuser, because the agents use it.
 GRANT anon, authenticated, service_role TO authenticator, postgres;
 GRANT authenticator TO supabase_storage_admin;
 GRANT supabase_auth_admin, supabase_storage_admin, supabase_realtime_admin TO postgres;
 GRANT pg_read_all_data TO supabase_read_only_user;
 GRANT pg_monitor TO gardenos_monitor;
 
--- An API's query that takes longer is a mistake or an attack.
+-- Limit the run time of API queries.
 ALTER ROLE anon SET statement_timeout = '3s';
 ALTER ROLE authenticated SET statement_timeout = '8s';
 ALTER ROLE authenticator SET statement_timeout = '8s';
@@ -33,14 +33,13 @@ ALTER ROLE supabase_storage_admin SET search_path = storage;
 ALTER ROLE supabase_functions_admin SET search_path = supabase_functions;
 ALTER ROLE supabase_admin SET search_path = public, extensions;
 
--- PgBouncer asks for the password of whoever connects, in whatever database that is: so also in those
--- that are made later.
+-- PgBouncer looks up passwords in the client's database, so future databases need the function too.
 \connect template1
 \ir pooler.sql
 \connect postgres
 \ir pooler.sql
 
--- The database of Supabase, if it is another one than `postgres`.
+-- Supabase's database, unless it is `postgres`.
 SELECT format('CREATE DATABASE %I', :'database')
     WHERE NOT EXISTS (SELECT FROM pg_database WHERE datname = :'database') \gexec
 SELECT format('ALTER DATABASE %I SET "app.settings.jwt_exp" = %L', :'database', :'jwt_exp') \gexec

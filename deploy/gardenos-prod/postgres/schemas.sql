@@ -1,5 +1,5 @@
--- Schemas, extensions and rights that Supabase's services expect to find. Auth, Storage and Realtime make
--- and migrate their own tables.
+-- Schemas, extensions and privileges that Supabase's services expect. Auth, Storage and Realtime create and migrate
+-- their own tables.
 \connect :"database"
 
 CREATE SCHEMA extensions;
@@ -11,7 +11,7 @@ SELECT format('ALTER DATABASE %I SET search_path = "$user", public, extensions',
 
 CREATE SCHEMA auth AUTHORIZATION supabase_auth_admin;
 GRANT USAGE ON SCHEMA auth TO anon, authenticated, service_role, dashboard_user, postgres;
--- Policies of row-level security call these. Auth replaces them, so they must be its own.
+-- Row-level security policies call these functions. Auth replaces them, so it must own them.
 CREATE FUNCTION auth.uid() RETURNS uuid LANGUAGE sql STABLE AS $$
     SELECT (nullif(current_setting('request.jwt.claims', true), '')::jsonb ->> 'sub')::uuid
 $$;
@@ -33,7 +33,7 @@ CREATE SCHEMA _realtime AUTHORIZATION supabase_admin;
 CREATE SCHEMA realtime AUTHORIZATION supabase_admin;
 GRANT USAGE ON SCHEMA realtime TO anon, authenticated, service_role, postgres;
 GRANT ALL ON SCHEMA realtime TO supabase_realtime_admin;
--- Users add the tables whose changes are to be told.
+-- Users add the tables whose changes Realtime should publish.
 CREATE PUBLICATION supabase_realtime;
 
 CREATE SCHEMA supabase_functions AUTHORIZATION supabase_admin;
@@ -41,7 +41,7 @@ GRANT USAGE ON SCHEMA supabase_functions TO anon, authenticated, service_role, p
 GRANT ALL ON SCHEMA supabase_functions TO supabase_functions_admin;
 CREATE SCHEMA graphql_public AUTHORIZATION supabase_admin;
 GRANT USAGE ON SCHEMA graphql_public TO anon, authenticated, service_role, postgres;
--- What /graphql/v1 calls. GraphQL itself is pg_graphql, which no archive of packages has; clients are told so.
+-- /graphql/v1 calls this function. pg_graphql is not packaged, so clients get an error that says so.
 CREATE FUNCTION graphql_public.graphql("operationName" text DEFAULT NULL, query text DEFAULT NULL, variables jsonb DEFAULT NULL, extensions jsonb DEFAULT NULL)
     RETURNS jsonb LANGUAGE sql IMMUTABLE AS $$
     SELECT '{"errors": [{"message": "this database does not have the extension pg_graphql"}]}'::jsonb
@@ -49,7 +49,7 @@ $$;
 
 GRANT USAGE ON SCHEMA public TO anon, authenticated, service_role;
 GRANT ALL ON SCHEMA public TO postgres;
--- What either of the two makes in `public` can be reached through the API; policies say which rows.
+-- Objects that these two roles create in `public` are exposed through the API; policies restrict the rows.
 ALTER DEFAULT PRIVILEGES FOR ROLE postgres IN SCHEMA public GRANT ALL ON TABLES TO anon, authenticated, service_role;
 ALTER DEFAULT PRIVILEGES FOR ROLE postgres IN SCHEMA public GRANT ALL ON SEQUENCES TO anon, authenticated, service_role;
 ALTER DEFAULT PRIVILEGES FOR ROLE postgres IN SCHEMA public GRANT ALL ON FUNCTIONS TO anon, authenticated, service_role;
@@ -57,7 +57,7 @@ ALTER DEFAULT PRIVILEGES FOR ROLE supabase_admin IN SCHEMA public GRANT ALL ON T
 ALTER DEFAULT PRIVILEGES FOR ROLE supabase_admin IN SCHEMA public GRANT ALL ON SEQUENCES TO postgres, anon, authenticated, service_role;
 ALTER DEFAULT PRIVILEGES FOR ROLE supabase_admin IN SCHEMA public GRANT ALL ON FUNCTIONS TO postgres, anon, authenticated, service_role;
 
--- PostgREST hears of new tables at once.
+-- Notify PostgREST of schema changes.
 CREATE FUNCTION extensions.pgrst_ddl_watch() RETURNS event_trigger LANGUAGE plpgsql AS $$
 DECLARE
     command record;

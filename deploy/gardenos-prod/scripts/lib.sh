@@ -1,13 +1,14 @@
 # shellcheck shell=bash
-# What the scripts share: places, messages, settings. Sourced, not run.
+# Shared paths, messages and settings of the scripts. Sourced, not run.
 
-# shellcheck disable=SC2034 # used by those who source it
+# shellcheck disable=SC2034 # used by the scripts that source this file
 stack=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd -P)
 settings=${GARDENOS_ENV:-$stack/.env.production}
-# User and group of every container of our own, one that no host has otherwise; files are for the group only.
+# The user and group ID of the stack's own containers, chosen to be unused on hosts. Only this group can read their
+# files.
 gardenos_gid=15432
 
-# Every script answers --help with the comment at its top, and does nothing else.
+# --help prints the comment at the top of the script and exits.
 case ${1:-} in -h | --help) sed -n '1d; /^# shellcheck/q; /^#/!q; s/^# \{0,1\}//p' "$0" && exit ;; esac
 
 say() { printf '==> %s\n' "$*"; }
@@ -18,11 +19,11 @@ die() {
 }
 
 need_root() {
-    [ "$(id -u)" -eq 0 ] || die "this needs root: it gives files to the containers' group"
+    [ "$(id -u)" -eq 0 ] || die "this script must run as root, to assign files to the containers' group"
 }
 
-# setting KEY: prints its value, nothing when there is none. Values are plain text, never evaluated; quotation marks
-# around the whole of one are not part of it, as for Compose.
+# setting KEY: prints the value, or nothing if unset. Values are never evaluated. Enclosing quotation marks are removed,
+# as in Compose.
 setting() {
     local value
     value=$(grep -m 1 "^$1=" "$settings") || return 0
@@ -33,14 +34,14 @@ without_quotes() {
     if [[ $1 =~ ^\"(.*)\"$ || $1 =~ ^\'(.*)\'$ ]]; then printf '%s' "${BASH_REMATCH[1]}"; else printf '%s' "$1"; fi
 }
 
-# read_settings: for who asks some hundred times, and changes none: the file is read once.
+# read_settings: caches the file, for scripts that read many settings and change none.
 declare -A value_of=()
 read_settings() {
     local line
     while IFS= read -r line || [ -n "$line" ]; do
         [[ ! $line =~ ^[A-Za-z_][A-Za-z_0-9]*= ]] || [ -n "${value_of[${line%%=*}]+there}" ] || value_of[${line%%=*}]=${line#*=}
     done <"$settings"
-    # shellcheck disable=SC2317 # whoever asks for a setting calls it from then on
+    # shellcheck disable=SC2317 # replaces the function above
     setting() { without_quotes "${value_of[$1]:-}"; }
 }
 
@@ -56,8 +57,7 @@ profile() {
 # started PART: whether COMPOSE_PROFILES starts this one of Supabase's services. Studio does not work without meta.
 started() { profile supabase "$1" || { [ "$1" = meta ] && profile studio; }; }
 
-# part_address PART: where the gateway finds this one of Supabase's services: at what the settings name in its place, else at
-# the stack's own. Nothing when the stack goes without it.
+# part_address PART: prints the address of a Supabase service or of its replacement, or nothing if it is disabled.
 part_address() {
     local other
     other=$(setting "${1^^}_ADDRESS")
@@ -73,13 +73,13 @@ part_address() {
     esac
 }
 
-# parts: those that there are.
+# parts: prints the enabled components.
 parts() {
     local part
     for part in auth rest realtime storage meta studio; do [ -z "$(part_address "$part")" ] || echo "$part"; done
 }
 
-# supabase_services: the containers that COMPOSE_PROFILES starts beside the database, those that others need first.
+# supabase_services: prints the enabled Supabase containers, dependencies first.
 supabase_services() {
     local part
     for part in auth rest realtime storage meta studio; do
@@ -90,11 +90,11 @@ supabase_services() {
     ! profile tls || echo front
 }
 
-# public_url: where browsers reach the gateway. All that makes links asks here.
+# public_url: prints the gateway's URL for browsers. All links are built from it.
 public_url() {
     local url port
     url=$(setting SUPABASE_PUBLIC_URL)
-    # Or what earlier templates had there.
+    # The default of earlier templates counts as unset.
     case $url in
         '' | https://gardenos.example.org)
             url=https://$(setting PUBLIC_HOST)
@@ -105,13 +105,13 @@ public_url() {
     printf '%s' "${url%/}"
 }
 
-# public_certificate: whose certificate browsers are shown: `acme`, `own`, or the path of a file.
+# public_certificate: prints the source of the public certificate: `acme`, `own`, or a path.
 public_certificate() {
     local wanted host
     wanted=$(setting PUBLIC_CERTIFICATE)
     if [ -n "$wanted" ]; then printf '%s' "$wanted" && return; fi
     host=$(setting PUBLIC_HOST)
-    # No authority signs for an address, or for a name that the world's name servers do not know (RFC 2606, 6761, 6762, 8375).
+    # ACME is not used for IP addresses or reserved names (RFC 2606, 6761, 6762, 8375).
     case $host in
         *.local | *.localhost | *.internal | *.lan | *.home | *.corp | *.home.arpa | *.test | *.invalid | *.example | *.example.* | example.*) echo own ;;
         *.*[!0-9.]*) echo acme ;;
@@ -137,11 +137,10 @@ set_setting() {
     mv "$new" "$settings"
 }
 
-# place FILE MODE: standard input becomes FILE, for the containers' group; says so when it changed. Written
-# beside it and renamed, so that no reader sees half of it.
+# place FILE MODE: replaces FILE atomically with standard input, for the containers' group, and reports a change.
 place() {
     local file=$1 mode=$2 new text
-    # The dot keeps the end of the last line.
+    # The dot preserves trailing newlines.
     text=$(cat && echo .)
     if [ -e "$file" ] && [ "$text" = "$(cat "$file" && echo .)" ]; then return; fi
     new=$(mktemp "$file.XXXXXX")
@@ -159,7 +158,7 @@ place_dir() {
     chmod "$2" "$1"
 }
 
-# The file for the containers' names: gardenos-SERVICE-prod.
+# Containers are named gardenos-SERVICE-prod.
 container() { printf 'gardenos-%s-prod' "$1"; }
 
 # leader: prints the service name of the node that leads; fails when there is none.
@@ -175,12 +174,12 @@ leader() {
     return 1
 }
 
-# rest N PATH: what the REST of node N says, asked inside its container.
+# rest N PATH: prints the response of node N's REST API, requested inside its container.
 rest() {
     docker exec "$(container "postgres-$1")" curl -fsS --max-time 3 --cacert /etc/gardenos/certs/ca.crt "https://localhost:8008$2"
 }
 
-# whole: one leader, two standbys that stream.
+# whole: succeeds if there is one leader and two streaming standbys.
 whole() {
     local n
     leader >/dev/null || return
@@ -194,7 +193,7 @@ whole() {
 wait_whole() {
     local begin=$SECONDS
     until whole; do
-        [ $((SECONDS - begin)) -lt "$1" ] || die "not one leader and two streaming standbys after $1 s: scripts/compose ps, docker logs gardenos-postgres-N-prod"
+        [ $((SECONDS - begin)) -lt "$1" ] || die "the cluster does not have a leader and two streaming standbys after $1 s; see scripts/compose ps, docker logs gardenos-postgres-N-prod"
         sleep 1
     done
 }

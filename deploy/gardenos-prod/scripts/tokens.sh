@@ -24,7 +24,7 @@ unhex() {
     for ((i = 0; i < ${#1}; i += 2)); do printf '%b' "\\x${1:i:2}"; done
 }
 
-# token_part TOKEN NUMBER: its header (1) or its claims (2) as JSON without blanks; rubbish if it is no token.
+# token_part TOKEN NUMBER: prints the header (1) or claims (2) as JSON without spaces. Undefined for an invalid token.
 token_part() {
     { cut -d . -f "$2" <<<"$1" | tr '_-' '/+' | sed 's/$/==/' | base64 -d 2>/dev/null || true; } | tr -dc '[:graph:]'
 }

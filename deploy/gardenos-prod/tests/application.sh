@@ -1,9 +1,8 @@
 # shellcheck shell=bash
-# Checks of deploy/gardenos-prod/test from where an application's users are: Supabase's official client for Python, and a page in
-# a browser. Sourced.
+# End-user checks of deploy/gardenos-prod/test, with Supabase's official Python client and a page in a browser. Sourced.
 # shellcheck disable=SC2154 # project, work, cache and stack are set by the test
 
-# What an application has in its database, in SQL.
+# The application's schema.
 application_sql="set client_min_messages = warning;
     create table if not exists public.notes(id bigserial primary key, author uuid default auth.uid(), text text not null, at timestamptz default now());
     alter table public.notes enable row level security;
@@ -16,7 +15,7 @@ official_client() {
     touch "$cache/supabase"
 }
 
-# user_and_bucket ADDRESS: by way of the API, as an operator would.
+# user_and_bucket ADDRESS: creates both through the API.
 user_and_bucket() {
     curl -sS --fail-with-body -o "$work/answer" "$1/auth/v1/signup" -H "apikey: $(secret ANON_KEY)" -d '{"email": "gardener@example.org", "password": "of-the-gardener-0123456789"}' &&
         curl -sS --fail-with-body -o "$work/answer" "$1/storage/v1/bucket" -H "apikey: $(secret SERVICE_ROLE_KEY)" -d '{"id": "letters", "name": "letters"}'
@@ -30,7 +29,7 @@ official_client_checks() {
     configure
 }
 
-# with_services COMMAND...: while they are there; GATEWAY and PUBLIC say where.
+# with_services COMMAND...: runs the command while the services run. GATEWAY and PUBLIC hold their URLs.
 with_services() {
     configure || { cat "$work/configure.log" && return 1; }
     COMPOSE_PROFILES=etcd3,supabase "$stack/scripts/compose" config | /usr/bin/python3 -c 'import json, sys, yaml; json.dump(yaml.safe_load(sys.stdin), sys.stdout)' >"$work/config.json"
@@ -54,27 +53,26 @@ mail_checks() {
         set_to "${pair%%=*}" "${pair#*=}"
     done
     mkdir -p "$work/here"
-    # The gateway's container is this machine.
+    # Commands for the gateway's container run locally.
     # shellcheck disable=SC2016 # for its shell
     printf '#!/bin/bash\nwhile [ "$1" != bash ]; do shift; done\nexec "$@"\n' >"$work/here/docker"
     chmod 755 "$work/here/docker"
     # shellcheck disable=SC2016 # for the inner shell
     with_services bash -ec 'PATH=$1/here:$PATH exec /usr/bin/python3 "$0/tests/mail.py" "$2" "$GATEWAY" "$3" https://garden.example.net http://localhost:3000 "$0/scripts/test-mail" somebody@example.org' \
-        "$stack" "$work" "$port" "$(secret ANON_KEY)" || die "a new user does not get in by way of a mail"
+        "$stack" "$work" "$port" "$(secret ANON_KEY)" || die "a new user cannot confirm the address by mail"
     cp -p "$work/settings.mail" "$stack/.env.production"
     configure
 }
 
 # ---- in containers -----------------------------------------------------------------------------------------
 
-# What people notice who use an application while the leader changes: one with the official client, one in a browser, both by
-# way of the public address.
+# Measures the outage during a change of leader, with the official client and a browser at the public address.
 application() {
     supabase_up
     official_client
     install_missing chromium=/usr/bin/chromium libnss3-tools=/usr/bin/certutil
     people_use "a switchover" 10 switch_over
-    # On a machine with three times the load that it has cores for, 11 s were seen.
+    # Stopping the container takes longer on an overloaded machine.
     people_use "docker stop of the leader" 20 stop_and_start
 }
 
@@ -84,7 +82,7 @@ stop_and_start() {
     local name
     name=$(container "postgres-$(leader)")
     docker stop "$name" >/dev/null
-    wait_for 30 "writes through 5000 go on" writable
+    wait_for 30 "writes through 5000 resume" writable
     docker start "$name" >/dev/null
 }
 
@@ -97,7 +95,7 @@ visitor() {
     clients[$name]=$!
     until grep -qs ready "$work/client-$name.err"; do
         tries=$((tries - 1))
-        [ "$tries" -gt 0 ] || die "the client $name does not begin: $(cat "$work/client-$name.err")"
+        [ "$tries" -gt 0 ] || die "the client $name did not start: $(cat "$work/client-$name.err")"
         sleep 0.1
     done
 }
@@ -111,18 +109,18 @@ people_use() {
     # A plain client of port 5000 under the same load shows how much of a pause the services add.
     start_writer
     sleep 5
-    say "$what, as people see it"
+    say "$what, with application clients"
     "$@"
-    wait_for 120 "the cluster is whole again" whole
+    wait_for 120 "the cluster is healthy again" whole
     sleep 5
     finish writer
     for name in official browser; do
         finish "$name"
-        for doing in "sign in" read write upload; do at_most "$doing ($name) stood still" "$(gap "$name" "$doing")" "$limit"; done
-        # Realtime is not told what is changed until it has connected again, and it waits up to three times as long before each attempt.
-        at_most "listen ($name) stood still" "$(gap "$name" listen)" "$(gap "$name" write | awk '{print 4 * $1 + 3}')"
-        # Before that, and from then on, nothing may be missing.
-        at_most "how often changes were not told ($name)" "$(field "$name" times_unheard)" 1
+        for doing in "sign in" read write upload; do at_most "$doing ($name) stalled" "$(gap "$name" "$doing")" "$limit"; done
+        # Realtime misses changes until it reconnects, and its backoff grows up to threefold per attempt.
+        at_most "listen ($name) stalled" "$(gap "$name" listen)" "$(gap "$name" write | awk '{print 4 * $1 + 3}')"
+        # No change may be missed outside that interval.
+        at_most "intervals with missed changes ($name)" "$(field "$name" times_unheard)" 1
     done
 }
 

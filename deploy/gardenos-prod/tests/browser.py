@@ -1,10 +1,9 @@
 #!/usr/bin/python3
-"""page.html in a headless Chromium, from an origin of its own, as an application on a developer's machine is. Says the same as
-official.py.
+"""Runs page.html in headless Chromium, from a separate origin. Prints the same report as official.py.
 
     browser.py ADDRESS KEY [--seconds N] [--flawless] [--authority FILE]
 
---authority is given to the browser as one to trust, in a profile that ends with it.
+--authority is a CA certificate that the browser trusts, in a temporary profile.
 """
 
 import argparse
@@ -48,13 +47,13 @@ class Application(http.server.BaseHTTPRequestHandler):
 
 
 def chromium(home, authority, address):
-    """Its own list of authorities is in its home."""
+    """Chromium reads its trusted CAs from the home directory."""
     if authority:
         store = pathlib.Path(home) / ".pki/nssdb"
         store.mkdir(parents=True)
         subprocess.run(["certutil", "-N", "--empty-password", "-d", f"sql:{store}"], check=True)
         subprocess.run(["certutil", "-A", "-n", "GardenOS", "-t", "C,,", "-i", authority, "-d", f"sql:{store}"], check=True)
-    # By itself it would ask its makers' servers for updates.
+    # Keep Chromium from contacting its update servers.
     local = ["--disable-background-networking", "--no-proxy-server", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE localhost, EXCLUDE 127.0.0.1"]
     return subprocess.Popen(["chromium", "--headless=new", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage", *local, f"--user-data-dir={home}/profile", address],
                             env=os.environ | {"HOME": home}, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, start_new_session=True)
@@ -79,7 +78,7 @@ def main():
             over.wait(arguments.seconds)
             over.set()
             if not ended.wait(30):
-                sys.exit("the page does not end")
+                sys.exit("the page did not finish")
         finally:
             os.killpg(browser.pid, signal.SIGKILL)
             browser.wait()

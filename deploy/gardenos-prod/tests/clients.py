@@ -1,4 +1,4 @@
-"""Stand-ins for the kinds of clients that Supabase's services and applications are, for deploy/gardenos-prod/test.
+"""Database clients that imitate Supabase's services and applications, for deploy/gardenos-prod/test.
 
 Each subcommand runs until SIGTERM, then writes one JSON object with what it saw to its standard output. All go
 through HAProxy with the server's certificate verified, and reconnect as a service would.
@@ -7,8 +7,8 @@ through HAProxy with the server's certificate verified, and reconnect as a servi
   pool      eight threads over a pool of connections, every statement prepared on the server (PostgREST, Auth)
   listener  LISTEN on one session, NOTIFY from another every 100 ms (PostgREST's and Realtime's listeners)
   consumer  a logical replication consumer of a permanent slot (Debezium, ETL)
-  cdc       a temporary slot made anew after each loss, polled by SQL (Realtime's postgres_changes)
-  check     reads the ledger of a writer and tells which acknowledged rows are missing
+  cdc       a temporary slot recreated after each disconnect, polled by SQL (Realtime's postgres_changes)
+  check     reads the ledger of a writer and reports which acknowledged rows are missing
 """
 
 import argparse
@@ -26,12 +26,12 @@ import psycopg_pool
 
 STOP = threading.Event()
 RETRY_SECONDS = 0.05
-# What a service would use, too: a server that vanished silently is found out by these.
+# Detect an unresponsive server, as a service would.
 KEEPALIVES = "connect_timeout=2 keepalives_idle=2 keepalives_interval=1 keepalives_count=2 tcp_user_timeout=3000"
 
 
 class Gaps:
-    """When something last worked, and the longest time between two of those moments."""
+    """Tracks the longest interval between two successes."""
 
     def __init__(self):
         self.lock = threading.Lock()
@@ -57,7 +57,7 @@ class Gaps:
             self.errors[code] = self.errors.get(code, 0) + 1
 
     def report(self, **more):
-        """What to print at the end."""
+        """Returns the final report."""
         at = self.longest_from and time.strftime("%H:%M:%S", time.gmtime(self.longest_from))
         return dict(worked=self.count, longest_gap_s=round(self.longest, 3), gap_began=at, errors=self.errors, **more)
 
@@ -176,13 +176,13 @@ def consumer(args):
             time.sleep(RETRY_SECONDS)
     acknowledged = read_ledger(args.ledger)
     # What was acknowledged in the last seconds may still be on its way.
-    # Rows of before the slot was made are none of its business.
+    # Rows written before the slot was created are not expected.
     missing = sorted(n for n in acknowledged - seen if args.first <= n <= max(seen, default=0))
     return gaps.report(seen=len(seen), seen_twice=twice, missing=missing[:20], missing_count=len(missing))
 
 
 def cdc(args):
-    """Realtime's way: a temporary slot, polled; after a loss a new one, what happened in between is not told."""
+    """Polls a temporary slot, like Realtime. Changes between a disconnect and the new slot are missed."""
     gaps, slots, session = Gaps(), 0, None
     while not STOP.is_set():
         try:
@@ -209,7 +209,7 @@ def read_ledger(path):
 
 
 def check(args):
-    """Acknowledged rows that are not there."""
+    """Reports acknowledged rows that are missing."""
     acknowledged = read_ledger(args.ledger)
     with psycopg.connect(args.dsn) as connection:
         there = {row[0] for row in connection.execute("SELECT n FROM ledger")}

@@ -1,9 +1,9 @@
 # shellcheck shell=bash
-# The way of an old database's data into the stack, without a container: two servers of this machine's PostgreSQL on sockets,
-# the real dump and restore of ../host/data.sh between them. Sourced by deploy/gardenos-prod/test.
+# Tests the dump and restore of ../host/data.sh without containers, between two local PostgreSQL servers. Sourced by
+# deploy/gardenos-prod/test.
 # shellcheck disable=SC2154 # project, work and stack are set by the test
 
-# server NAME: made and started in $work/NAME; nobody else reaches it.
+# server NAME: creates and starts a server in $work/NAME, on a Unix socket only.
 server() {
     install -d -o postgres -g postgres "$work/$1"
     as_postgres "$1" initdb -D "$work/$1/data" -U postgres --auth trust -E UTF8 >/dev/null
@@ -24,8 +24,8 @@ as_postgres() {
 }
 in_new() { as_postgres new psql -XAtq -v ON_ERROR_STOP=1 -d "$1" -c "$2"; }
 
-# docker_here: a program `docker` that stands in for the containers: `exec … NAME COMMAND` and `run … pg_restore …` do it here,
-# with the new server.
+# docker_here: installs a fake `docker` that runs `exec … NAME COMMAND` and `run … pg_restore …` against the new local
+# server.
 docker_here() {
     mkdir -p "$work/bin"
     cat >"$work/bin/docker" <<'SCRIPT'
@@ -51,7 +51,7 @@ data_checks() {
     chmod 711 "$work"
     server old
     server new
-    # An extension that this machine has takes the place of the one that no archive has.
+    # A locally installed extension plays the part of the unpackaged one.
     sed 's/extension pgjwt/extension citext/; /^grant.*extensions\.sign/d; s/extensions\.sign(.*)/extensions.citext(true)/' \
         "$project/deploy/gardenos-prod/tests/host/old.sql" | as_postgres old psql -XAtq -v ON_ERROR_STOP=1 -f - >/dev/null
     with_setting POSTGRES_DB crm configure
@@ -59,13 +59,13 @@ data_checks() {
     cp -r "$stack/postgres" "$work/new/scripts"
     chmod -R a+rX "$work/new/scripts"
     as_postgres new env "GARDENOS_AGENT_DIR=$work/new" bash "$work/new/scripts/post-bootstrap" "host=$work/new user=postgres dbname=postgres"
-    # Not `restored || die`: in there, a command that fails would end nothing, as it does on a host.
+    # `restored || die` would disable `set -e` inside the function.
     restored &
-    wait $! || die "an old database does not come over as it was"
+    wait $! || die "the old database was not migrated correctly"
     configure
 }
 
-# In a shell of its own: the host's functions have the names of ours.
+# A subshell, because the host's function names clash with the test's.
 restored() {
     local right
     docker_here
@@ -79,11 +79,11 @@ restored() {
     old() { as_postgres old env "PGOPTIONS=$old_options" "$@"; }
     var=$work/var
     mkdir -p "$var"
-    [ "$(application_database)" = crm ] || die "Supabase's services do not go on with the database that has Auth's users"
+    [ "$(application_database)" = crm ] || die "Supabase's services do not use the database that has Auth's users"
     [ "$(LEAVE_OUT='' missing_extensions 'uuid-ossp plpgsql pgcrypto')" = citext ] || die "an extension that the new servers lack is not noticed"
     dump_old "$var/final" >"$work/dump.log"
     restore_all new "$var/final" >/dev/null
-    grep -q 'the view public signed again is left out' "$work/dump.log" || die "a view is left out without a word"
+    grep -q 'the view public signed again is left out' "$work/dump.log" || die "an omitted view is not reported"
     start_jobs new "$var/final"
     diff <(contents_old) <(contents_new new) || die "not the same rows"
     in_new crm 'create table later()'
@@ -97,10 +97,10 @@ restored() {
         "rolconfig::text ~ 'db_pre_request' and rolconfig::text !~ 'jwt_secret|safeupdate' from pg_roles where rolname = 'authenticator'" \
         "tgenabled = 'D' from pg_trigger where tgname = 'tell'" \
         "not exists (select from pg_extension where extname = 'citext')" "not exists (select from pg_roles where rolname = 'gardenos_restorer')"; do
-        [ "$(in_new crm "select $right")" = t ] || die "in the new database it is not so that $right"
+        [ "$(in_new crm "select $right")" = t ] || die "false in the new database: $right"
     done
     # The clients that use this database next write to a new table.
     in_new crm 'grant usage on schema public to anon; alter default privileges in schema public grant all on tables to anon, authenticated;
         alter default privileges in schema public grant all on sequences to anon, authenticated'
-    echo "    an old database comes over with its rows, owner, settings and rights"
+    echo "    the old database is migrated with its rows, owner, settings and privileges"
 }

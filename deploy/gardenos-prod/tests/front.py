@@ -1,5 +1,5 @@
 #!/usr/bin/python3
-"""What a browser meets at https://PUBLIC_HOST: the front's and the gateway's real configuration, one behind the other.
+"""Tests https://PUBLIC_HOST with the real configurations of the front and the gateway.
 
     front.py STACK ADDRESS
 
@@ -28,7 +28,7 @@ def problems(plain, tls):
     if (status, seen.get("service"), headers.get("access-control-allow-origin")) != (200, "rest", "*"):
         yield f"a request does not reach the service behind the gateway: {status} {seen}"
     elif "198.51.100.7" in seen["headers"]["x-forwarded-for"] or seen["headers"]["x-forwarded-proto"] != "https":
-        yield f"a client can say that it is another one: {seen['headers']}"
+        yield f"a client can spoof its address: {seen['headers']}"
     if ask(tls, "GET", "/", {}, authority, name)[0] != 401:
         yield "Studio asks for no password"
     try:
@@ -43,4 +43,4 @@ with haproxy(stack / "runtime/gateway") as gateway, \
     wrong = list(problems(front(8080), front(8443)))
 if wrong:
     sys.exit("\n".join(wrong))
-print(f"    {address}: one certificate, one way to the services")
+print(f"    {address}: certificate and forwarding are correct")

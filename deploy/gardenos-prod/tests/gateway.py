@@ -1,10 +1,10 @@
 #!/usr/bin/python3
-"""The gateway's real configuration in a real HAProxy on loopback, in front of servers that say what reached them.
+"""Tests the gateway's configuration in a real HAProxy on loopback, in front of echo servers.
 
     gateway.py RUNTIME_GATEWAY SETTINGS [PART...]
 
-RUNTIME_GATEWAY is what scripts/configure wrote, SETTINGS the .env.production it was written from. With parts, it only looks
-whether the gateway has these and no others.
+RUNTIME_GATEWAY is the output of scripts/configure, and SETTINGS its .env.production. With PARTs, the test only checks
+that the gateway serves exactly these.
 """
 
 import base64
@@ -25,9 +25,9 @@ def key(value, token=None):
 password = {"Authorization": "Basic " + base64.b64encode(
     f"{settings['DASHBOARD_USERNAME']}:{settings['DASHBOARD_PASSWORD']}".encode()).decode()}
 
-# Who may what: method, path, headers, status, and the service that the request reaches with the path that it sees.
+# Access rules: method, path, headers, expected status, and the service and path that the request reaches.
 requests = [
-    # Whatever is no route of the API is Studio, and Studio needs its password.
+    # Any path outside the API goes to Studio, which requires its password.
     ("GET", "/", {}, 401, None),
     ("GET", "/", password, 200, "studio /"),
     ("GET", "/graphql/v1x", {}, 401, None),
@@ -40,7 +40,7 @@ requests = [
     ("GET", "/realtime/v1", {}, 401, None),
     ("GET", "/storage/v1x/", {}, 401, None),
     ("POST", "/api/mcp", password, 403, None),
-    # Realtime's management is for nobody outside, with whatever key and however it is written.
+    # Realtime's management API is blocked for every key and every spelling of the path.
     *(("DELETE", path, key(which), 403, None) for which in (anon, service) for path in (
         "/realtime/v1/api/tenants/realtime-dev", "/realtime/v1/api//tenants/realtime-dev",
         "/realtime/v1/api/%74enants/realtime-dev", "/realtime/v1/api/tenants", "/realtime/v1/api/openapi")),
@@ -67,11 +67,11 @@ requests = [
     ("GET", "/pg/tables", key(service), 200, "meta /tables"),
 ]
 
-# What a service sees of who asks: path, headers, Authorization there.
+# Path, request headers, and the Authorization header that the service receives.
 tokens = [
     ("/rest/v1/customers", key(anon), anon),
     ("/rest/v1/customers", key(anon, "of.a.user"), "of.a.user"),
-    # New keys are no tokens: the services get the token that such a key stands for.
+    # Opaque keys are mapped to tokens.
     ("/rest/v1/customers", key(publishable), anon),
     ("/rest/v1/customers", key(publishable, publishable), anon),
     ("/rest/v1/customers", key(secret, secret), service),
@@ -97,7 +97,7 @@ def check_tokens(port):
     for path, headers, wanted in tokens:
         _, _, seen = ask(port, "GET", path, headers)
         if seen.get("headers", {}).get("authorization") != f"Bearer {wanted}":
-            yield f"{path}: another token than wanted reaches the service"
+            yield f"{path}: the wrong token reaches the service"
     for which, wanted in ((publishable, anon), (anon, anon)):
         _, _, seen = ask(port, "GET", f"/realtime/v1/websocket?apikey={which}")
         if seen.get("headers", {}).get("x-api-key") != wanted:
@@ -126,7 +126,7 @@ def check_browsers(port):
     _, headers, _ = ask(port, "OPTIONS", "/api/platform/profile", asks)
     if "access-control-allow-origin" in headers:
         yield "pages of other origins may use Studio"
-    # A client of resumable uploads asks what the server can: that is no preflight.
+    # Resumable uploads use OPTIONS to query capabilities; that is not a preflight request.
     if ask(port, "OPTIONS", "/storage/v1/upload/resumable")[2].get("service") != "storage":
         yield "OPTIONS of an upload does not reach Storage"
 
@@ -144,7 +144,7 @@ def check_files(port):
 
 
 def check_limit(port):
-    """Behind a TLS proxy on the host all come from its address: one busy client must not shut out the others."""
+    """Behind a TLS proxy, all clients share its address. One busy client must not block the others."""
     busy, other = {"X-Forwarded-For": "198.51.100.1"}, {"X-Forwarded-For": "198.51.100.2"}
     statuses = {ask(port, "GET", "/auth/v1/settings", busy)[0] for _ in range(1100)}
     if 429 not in statuses:
@@ -158,9 +158,9 @@ def check_parts(port, parts):
                        "storage": "/storage/v1/bucket", "meta": "/pg/tables", "studio": "/"}.items():
         status, headers, seen = ask(port, "GET", path, password if part == "studio" else key(service))
         if part in parts and status != 200:
-            yield f"{part} is there, and {path} is answered with {status}"
-        if part not in parts and (status != 404 or "goes without" not in seen.get("message", "")):
-            yield f"the stack goes without {part}, and {path} is answered with {status} {seen}"
+            yield f"{part} is enabled, and {path} is answered with {status}"
+        if part not in parts and (status != 404 or "not enabled" not in seen.get("message", "")):
+            yield f"{part} is disabled, and {path} is answered with {status} {seen}"
         if part not in ("meta", "studio") and headers.get("access-control-allow-origin") != "*":
             yield f"a page cannot read what the gateway says of {part}"
 
@@ -172,7 +172,7 @@ def main():
         print(f"    gateway: {' '.join(sys.argv[3:])}, and nothing else" if not wrong else "\n".join(wrong))
         sys.exit(bool(wrong))
     with haproxy(sys.argv[1]) as port:
-        # The limit comes last: afterwards this address has used it up.
+        # The rate limit is tested last, because that exhausts it for this address.
         wrong = [line for check in (check_requests, check_tokens, check_browsers, check_files, check_limit)
                  for line in check(port(8000))]
     print(*wrong, sep="\n", end="\n" if wrong else "")

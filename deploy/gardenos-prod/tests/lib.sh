@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# What deploy/gardenos-prod/test stands on: tools, images, a copy of the stack, clients, waiting. Sourced.
+# Helpers of deploy/gardenos-prod/test: tools, images, a copy of the stack, clients, waiting. Sourced.
 # shellcheck disable=SC2154 # project, work, cache and built are set by the test
 
 # shellcheck source=deploy/lib/docker.sh
@@ -11,7 +11,7 @@ take_turn() {
     flock -n 9 || { say "waiting for another stack on this machine" && flock 9; }
 }
 
-# What the checks need beside Docker; from Debian and the Python package index.
+# Installs the test's tools from Debian and the Python package index.
 install_tools() {
     command -v docker >/dev/null || die "no docker: this test needs an engine"
     docker info >/dev/null 2>&1 || die "the Docker engine does not answer"
@@ -26,8 +26,7 @@ install_tools() {
     fi
 }
 
-# compose_v2: prints the path of Compose v2, taken from the next Debian without installing it; nothing when it
-# cannot be had.
+# compose_v2: unpacks Compose v2 from the next Debian release and prints its path, or nothing if it is unavailable.
 compose_v2() {
     local dir=$cache/compose2 apt
     local program=$dir/root/usr/libexec/docker/cli-plugins/docker-compose
@@ -43,8 +42,8 @@ compose_v2() {
     printf '%s' "$program"
 }
 
-# unpacked PROGRAM PACKAGE...: prints the directory that has the program, from packages of this Debian that are not installed:
-# they would start servers.
+# unpacked PROGRAM PACKAGE...: unpacks the packages and prints the program's directory. Installing them would start
+# servers.
 unpacked() {
     local program=$1 dir=$cache/$1
     shift
@@ -56,8 +55,7 @@ unpacked() {
     printf '%s' "$dir/usr/bin"
 }
 
-# The programs come from a build on this machine, not from a Rust image; packages from Debian alone. One extension of the many:
-# it is quicker.
+# Use prebuilt programs and only Debian's packages. A single extension keeps the build short.
 build_arguments=(--build-arg RUST_IMAGE=debian:bookworm-slim --build-arg PGDG=no --build-arg EXTENSIONS=hypopg)
 images() {
     local target tag
@@ -71,23 +69,23 @@ images() {
     done
 }
 
-# stand_ins: prints the name of each of Supabase's images, as the compose file has it, and sees that there is an image
-# of that name: the real one if somebody brought it here, else one that stands in for it.
+# stand_ins: prints the names of Supabase's images, and creates a stand-in under each name unless the real image is
+# present.
 stand_ins() {
     local service image user container=garden-stand-in-$$
     docker build -t gardenos/test-stand-in:1 "$project/deploy/gardenos-prod/tests/supabase" >"$work/build-stand-in.log" 2>&1 </dev/null ||
-        { tail -n 30 "$work/build-stand-in.log" >&2 && die "cannot build what stands in for Supabase's images"; }
+        { tail -n 30 "$work/build-stand-in.log" >&2 && die "cannot build the stand-in for Supabase's images"; }
     docker create --name "$container" gardenos/test-stand-in:1 >/dev/null
     sed -n 's/^ *image: ${\(AUTH\|REST\|REALTIME\|STORAGE\|IMGPROXY\|META\|STUDIO\)_IMAGE:-\(.*\)}$/\1 \2/p' \
         "$project/deploy/gardenos-prod/docker-compose.yml" >"$work/supabase-images"
     [ "$(wc -l <"$work/supabase-images")" = 7 ] || die "the compose file does not have Supabase's seven images"
     while read -r service image; do
         service=${service,,} user=65534
-        # Of the real ones only this runs as root, to write to its volume.
+        # Of the real images, only Storage runs as root, to write to its volume.
         [ "$service" != storage ] || user=0
         if ! docker image inspect "$image" >/dev/null 2>&1 || stands_in "$image"; then
             docker commit --change "ENV STAND_IN=$service" --change "LABEL gardenos.stands-in-for=$service" --change "USER $user" \
-                "$container" "$image" >/dev/null || die "cannot make what stands in for $image"
+                "$container" "$image" >/dev/null || die "cannot create the stand-in for $image"
         fi
         echo "$image"
     done <"$work/supabase-images"
@@ -96,7 +94,7 @@ stand_ins() {
 
 stands_in() { [ -n "$(docker image inspect -f '{{index .Config.Labels "gardenos.stands-in-for"}}' "$1" 2>/dev/null)" ]; }
 
-# forget_stand_ins: nobody shall take them for the real ones.
+# forget_stand_ins: removes the stand-ins, so that they are not mistaken for the real images.
 forget_stand_ins() {
     local service image
     [ -e "$work/supabase-images" ] || return 0
@@ -105,7 +103,7 @@ forget_stand_ins() {
     done <"$work/supabase-images"
 }
 
-# A copy of the stack's files, as somebody would have them on a host.
+# Copies the stack's files, as a deployment does.
 copy_stack() {
     stack=$work/deploy/gardenos-prod
     mkdir -p "$work/deploy"
@@ -117,8 +115,8 @@ copy_stack() {
         s/^COMPOSE_PROJECT_NAME=.*/COMPOSE_PROJECT_NAME=gardenos-test/' "$stack/.env.production"
 }
 
-# override: what differs from the stack as it is. Node 1 has its data on a small disk of its own. And where the
-# engine may not raise limits (no CAP_SYS_RESOURCE, as in a container of its own), they stay as they are.
+# override: prints the test's Compose override. Node 1 gets a small disk. If the engine cannot raise resource limits (no
+# CAP_SYS_RESOURCE), the stack does not request them.
 override() {
     cat <<END
 volumes:
@@ -133,8 +131,7 @@ END
     limits_kept
 }
 
-# limits_kept: an override for engines that may not raise limits. memlock, rtprio and nofile are what a process gets
-# without asking.
+# limits_kept: prints an override with limits that need no privilege.
 limits_kept() {
     local service
     echo "services:"
@@ -179,7 +176,7 @@ import json, sys
 print(*[m["name"][-1] for m in json.load(sys.stdin)["members"] if m["role"] == "leader" and m["state"] == "running"])'
 }
 
-# standbys: how many stream.
+# standbys: prints the number of streaming standbys.
 standbys() {
     cluster | /usr/bin/python3 -c '
 import json, sys
@@ -189,7 +186,7 @@ print(sum(m["state"] == "streaming" for m in json.load(sys.stdin)["members"]))'
 whole() { [ -n "$(leader)" ] && [ "$(standbys)" = 2 ] && sql 5000 'select 1' >/dev/null; }
 writable() { [ "$(sql 5000 'select pg_is_in_recovery()')" = f ]; }
 
-# wait_for SECONDS WHAT COMMAND...: says how long it took; fails loudly.
+# wait_for SECONDS WHAT COMMAND...: prints the elapsed time, or the cluster's state on a timeout.
 wait_for() {
     local limit=$1 what=$2 begin now
     shift 2
@@ -216,7 +213,7 @@ client() {
     clients[$name]=$!
 }
 
-# finish NAME: ends it and prints what it saw.
+# finish NAME: stops a client and prints its report.
 finish() {
     kill -TERM "${clients[$1]}"
     wait "${clients[$1]}" || { cat "$work/client-$1.err" && die "the client $1 failed"; }
@@ -224,17 +221,17 @@ finish() {
     printf '    %-9s %s\n' "$1" "$(cat "$work/client-$1.json")"
 }
 
-# field NAME KEY: of what a finished client said.
+# field NAME KEY: prints a field of a finished client's report.
 field() { /usr/bin/python3 -c 'import json, sys; print(json.load(open(sys.argv[1]))[sys.argv[2]])' "$work/client-$1.json" "$2"; }
 
 # at_most WHAT VALUE LIMIT
 at_most() {
-    awk -v value="$2" -v limit="$3" 'BEGIN {exit !(value <= limit)}' || die "$1: $2, at most $3 was wanted"
+    awk -v value="$2" -v limit="$3" 'BEGIN {exit !(value <= limit)}' || die "$1: $2, expected at most $3"
 }
 
 ledger() { printf '%s/ledger' "$work"; }
 
-# none_lost: every acknowledged row is there.
+# none_lost: checks that every acknowledged row exists.
 none_lost() {
     local result
     result=$("$cache/bin/python" "$stack/tests/clients.py" check --dsn "$(dsn 5000)" --ledger "$(ledger)")
@@ -255,7 +252,7 @@ start_writer() {
     client writer writer --dsn "$(dsn 5000)" --ledger "$(ledger)" --first "$begin"
     until [ "$(first)" -ge "$begin" ]; do
         tries=$((tries - 1))
-        [ "$tries" -gt 0 ] || die "the writer gets no row in: $(tail -n 1 "$work/client-writer.err")"
+        [ "$tries" -gt 0 ] || die "the writer cannot insert a row: $(tail -n 1 "$work/client-writer.err")"
         sleep 0.1
     done
 }

@@ -1,4 +1,4 @@
-"""HAProxy with the configuration that scripts/configure wrote, on loopback, in front of servers that say what reached them.
+"""HAProxy with the configuration that scripts/configure wrote, on loopback, in front of echo servers.
 
 Only addresses and paths are replaced. Ports from GARDENOS_TEST_PORTS on (30000).
 """
@@ -25,21 +25,21 @@ taken: dict[str, int] = {}
 
 
 def free():
-    """The next port that nobody has: some connection may come from it."""
+    """Returns the next free port; outgoing connections may occupy some."""
     for number in itertools.count(max([first_port - 1, *taken.values()]) + 1):
         with contextlib.suppress(OSError), socket.create_server(("127.0.0.1", number)):
             return number
 
 
 def port(name):
-    """The port here of what is called so; the same one each time."""
+    """Returns the local port for a name, the same on every call."""
     if name not in taken:
         taken[name] = free()
     return taken[name]
 
 
 class Echo(http.server.BaseHTTPRequestHandler):
-    """Says which service was reached, by what path and headers. `?type=` chooses what the answer claims to be."""
+    """Echoes the service name, path and headers. `?type=` sets the response's content type."""
 
     def answer(self):
         url = urllib.parse.urlsplit(self.path)
@@ -50,7 +50,7 @@ class Echo(http.server.BaseHTTPRequestHandler):
         self.send_header("Content-Type", urllib.parse.parse_qs(url.query).get("type", ["application/json"])[0])
         self.send_header("Content-Length", str(len(text)))
         if self.server.name == "auth":
-            # As the real one does: for origins that it allows, with credentials.
+            # Like the real service, allow credentials for permitted origins.
             self.send_header("Access-Control-Allow-Origin", "https://somebody.example.org")
             self.send_header("Access-Control-Allow-Credentials", "true")
         self.end_headers()
@@ -69,7 +69,7 @@ class Server(http.server.ThreadingHTTPServer):
 
 
 def echo(name):
-    """An address where such a server answers under that name."""
+    """Returns the address of an echo server with this name."""
     if name not in taken:
         server = Server(("127.0.0.1", port(name)), Echo)
         server.name = name
@@ -78,13 +78,13 @@ def echo(name):
 
 
 def on_loopback(text, directory, prefix, services):
-    """The text with each address on loopback: `services` has those of other servers than echoes."""
+    """Rewrites all addresses to loopback. `services` has the addresses of servers that are not echo servers."""
     def service(match):
         address = services.get(match[2]) or echo(match[2])
         return f"{match[1]}{address}"
 
     text = re.sub(r"bind \S*:(\d+)", lambda match: f"bind 127.0.0.1:{port(prefix + match[1])}", text)
-    # Who is behind the gateway, and behind its front.
+    # The backends of the gateway and the front.
     text = re.sub(r"(setenv GARDENOS_[A-Z]+ )([a-z]+):\d+", service, text)
     text = re.sub(r"(server gateway )(gateway):\d+", service, text)
     return text.replace("/etc/gardenos/haproxy", directory)
@@ -92,7 +92,7 @@ def on_loopback(text, directory, prefix, services):
 
 @contextlib.contextmanager
 def haproxy(source, prefix="", services=None):
-    """HAProxy with the directory `source`: gives the function that finds the port here of one of its configuration."""
+    """Runs HAProxy with the directory `source`, and yields a function that maps configured ports to local ports."""
     with tempfile.TemporaryDirectory() as directory:
         configuration = pathlib.Path(directory) / "conf"
         configuration.mkdir()
@@ -115,7 +115,7 @@ def wait_for(process, health):
         with contextlib.suppress(OSError):
             return ask(health, "GET", "/ready")
         if process.poll() is not None:
-            sys.exit(f"HAProxy does not take its configuration:\n{process.stderr.read().decode()}")
+            sys.exit(f"HAProxy rejects its configuration:\n{process.stderr.read().decode()}")
         time.sleep(0.1)
     sys.exit("HAProxy does not answer")
 
@@ -124,7 +124,7 @@ def ask(at, method, path, headers=None, authority=None, name="127.0.0.1"):
     """Status, headers and body of an answer; by TLS when an authority's certificate is given."""
     if authority:
         connection = http.client.HTTPSConnection(name, at, timeout=5, context=ssl.create_default_context(cafile=authority))
-        # The name is for the certificate; nobody looks it up.
+        # The name is only verified against the certificate, not resolved.
         connection._create_connection = lambda _, *rest: socket.create_connection(("127.0.0.1", at), *rest)
     else:
         connection = http.client.HTTPConnection("127.0.0.1", at, timeout=5)

@@ -1,10 +1,10 @@
 #!/usr/bin/python3
-"""A new user's way with a mail server: signs up, cannot log in yet, follows the link in the mail, and can.
+"""Tests confirmation by mail: a new user can log in only after following the link.
 
     mail.py PORT GATEWAY KEY ADDRESS SITE COMMAND...
 
-A server for mails listens at PORT of this machine; GATEWAY is how the gateway is reached here, ADDRESS where links must lead,
-SITE where they must end. COMMAND sends a mail of its own.
+The test runs a mail server on PORT. GATEWAY is the gateway's local URL. Links must point to ADDRESS and redirect to
+SITE. COMMAND must send a mail too.
 """
 
 import json
@@ -39,7 +39,7 @@ class Smtp(socketserver.StreamRequestHandler):
 
 
 class Stay(urllib.request.HTTPRedirectHandler):
-    """Where a link ends is looked at, not gone to."""
+    """Redirects are inspected, not followed."""
 
     def redirect_request(self, *_):
         return None
@@ -64,13 +64,13 @@ with socketserver.ThreadingTCPServer(("127.0.0.1", port), Smtp) as server:
     user = {"email": "new@example.org", "password": "of-the-new-0123456789"}
     expect("nobody can sign up", ask("/auth/v1/signup", user)[0] == 200)
     expect("no mail comes", arrived.acquire(timeout=10))
-    expect("who did not follow the link can log in", ask("/auth/v1/token?grant_type=password", user)[2].get("error_code") == "email_not_confirmed")
-    expect("the mail comes from somebody else", "From: GardenOS <garden@example.org>" in mails[0])
+    expect("an unconfirmed user can log in", ask("/auth/v1/token?grant_type=password", user)[2].get("error_code") == "email_not_confirmed")
+    expect("the mail has the wrong sender", "From: GardenOS <garden@example.org>" in mails[0])
     link = re.search(r'href="([^"]+)"', mails[0])[1]
     expect(f"the link does not lead to {address}", link.startswith(address + "/auth/v1/verify?"))
     status, headers, _ = ask(link.removeprefix(address))
     expect(f"the link ends at {headers.get('Location')}", status == 303 and headers["Location"].startswith(site + "#access_token="))
-    expect("who followed the link cannot log in", ask("/auth/v1/token?grant_type=password", user)[0] == 200)
+    expect("a confirmed user cannot log in", ask("/auth/v1/token?grant_type=password", user)[0] == 200)
     expect("scripts/test-mail fails", subprocess.run(sys.argv[6:], check=False).returncode == 0 and arrived.acquire(timeout=5))
     expect("scripts/test-mail sends another mail", "From: GardenOS <garden@example.org>" in mails[-1] and "arrive" in mails[-1])
 print("    mail: a new user signs up, follows the link, and can log in")

@@ -1,11 +1,11 @@
 #!/usr/bin/python3
-"""Somebody who uses an application that Supabase's official client is in: signs in, reads, writes, uploads and listens, again
-and again, until it is told to end. Then it says as JSON how often each went well, the longest time without, and the errors.
+"""Signs in, reads, writes, uploads and listens with Supabase's official client until SIGTERM. Then prints JSON with the
+successes, the longest gap and the errors of each operation.
 
     official.py ADDRESS KEY [--seconds N] [--flawless]
 
-ADDRESS is the public address of the stack, KEY one that browsers have. The table `notes`, the bucket `letters` and the user
-below must be there; see application.sh. --flawless fails when anything went wrong.
+ADDRESS is the stack's public address, and KEY a public API key. The table `notes`, the bucket `letters` and the user
+below must exist; see application.sh. --flawless fails on any error.
 """
 
 import argparse
@@ -24,7 +24,7 @@ email, password = "gardener@example.org", "of-the-gardener-0123456789"
 
 
 class Tally:
-    """One thing that somebody does again and again."""
+    """Statistics of one repeated operation."""
 
     def __init__(self):
         self.count, self.longest, self.errors = 0, 0.0, collections.Counter()
@@ -42,7 +42,7 @@ class Tally:
         return {"count": self.count, "longest_gap_s": round(max(self.longest, end - self.last), 2), "errors": dict(self.errors)}
 
 
-# Nothing more is done; nobody listens any more.
+# `over` stops the operations, and `quiet` stops the listener.
 over, quiet = threading.Event(), threading.Event()
 tallies = collections.defaultdict(Tally)
 written, heard = [], set()
@@ -59,7 +59,7 @@ def again_and_again(name, action):
 
 
 def doings(address, key):
-    """A client for each, as if they were on different pages."""
+    """Returns the operations, each with its own client."""
     def signed_in():
         client = supabase.create_client(address, key)
         client.auth.sign_in_with_password({"email": email, "password": password})
@@ -87,7 +87,7 @@ def doings(address, key):
 
 
 async def listen(address, key):
-    """Hears of new rows; a gap is what nobody heard of."""
+    """Subscribes to inserts, and records which rows arrive."""
     client = await supabase.acreate_client(address, key)
     session = (await client.auth.sign_in_with_password({"email": email, "password": password})).session
     await client.realtime.set_auth(session.access_token)
@@ -131,7 +131,7 @@ def main():
     quiet.set()
     listener.join()
     said = {name: tally.summary(end) for name, tally in sorted(tallies.items())}
-    # Of what was written since it listens; and how often rows were missed, however many one after the other.
+    # Count the rows missed since the subscription began, and the runs of consecutive missed rows.
     missed = [row not in heard for row in written if heard and row > min(heard)]
     unheard, times = sum(missed), sum(now and not before for before, now in itertools.pairwise([False, *missed]))
     print(json.dumps(said | {"written": len(written), "unheard": unheard, "times_unheard": times}), flush=True)

@@ -1,11 +1,11 @@
 #!/usr/bin/python3
-"""Supabase's services as the compose file starts them, but without containers: their stand-ins, the gateway and its front on
-loopback, with a database of this machine. Runs a command while they are there.
+"""Runs a command while the stand-ins, the gateway and the front run on loopback, with the compose file's settings and a
+local database.
 
     on_loopback.py STACK SOCKET COMMAND... <CONFIG
 
-STACK is a configured directory of the stack, SOCKET the directory of a server that scripts of the stack have filled, CONFIG
-what `docker-compose config` says, as JSON. The command gets the gateway's address as GATEWAY and the public one as PUBLIC.
+STACK is a configured stack directory, SOCKET the socket directory of a prepared server, and CONFIG the output of
+`docker-compose config` as JSON. The command gets the URLs in GATEWAY and PUBLIC.
 """
 
 import json
@@ -22,12 +22,12 @@ from loopback import ask, haproxy, port
 
 stack, database = pathlib.Path(sys.argv[1]), sys.argv[2]
 config = json.load(sys.stdin)["services"]
-# Each with its ports in a container.
+# The container ports of each service.
 names = {"imgproxy": [5001], "auth": [9999], "rest": [3000, 3001], "realtime": [4000], "storage": [5000]}
 
 
 def environment(name, files):
-    """What Compose gives the service, with paths and addresses of here."""
+    """Returns the service's Compose settings, with local paths and addresses."""
     service = config[name]
     result = {key: str(value) for key, value in service["environment"].items()}
     for volume in sorted(service.get("volumes", []), key=str, reverse=True):
@@ -41,7 +41,7 @@ def environment(name, files):
 
 
 def here(text):
-    """An address of the database, by way of HAProxy and TLS, as one of the server here."""
+    """Rewrites a database URL to point to the local server."""
     return re.sub(r"@haproxy:5000/(\w+)\?\S*", rf"@/\1?host={database}", text)
 
 
@@ -64,7 +64,7 @@ def up(name):
             return ask(port(f"{name} {names[name][0]}"), "GET", health)
         except OSError:
             time.sleep(0.1)
-    sys.exit(f"what stands in for {name} does not start")
+    sys.exit(f"the stand-in for {name} does not start")
 
 
 def main():

@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Steps of deploy/gardenos-prod/test: what docs/gardenos/operate.md tells operators to do, as it has it. Sourced.
+# Steps of deploy/gardenos-prod/test that run the procedures of docs/gardenos/operate.md. Sourced.
 # shellcheck disable=SC2154 # project, work and stack are set by the test
 
 etcd_member_lost() {
@@ -11,12 +11,12 @@ etcd_member_lost() {
     "$stack/scripts/replace-etcd-member" 2 | sed 's/^/    /'
     sleep 3
     finish writer
-    at_most "writes stood still" "$(field writer longest_gap_s)" 5
-    whole || die "the cluster is not whole"
+    at_most "writes stalled" "$(field writer longest_gap_s)" 5
+    whole || die "the cluster is not healthy"
     none_lost
 }
 
-# All of etcd, as the operations guide has it.
+# All etcd members are lost.
 etcd_lost() {
     start_writer
     sleep 2
@@ -24,14 +24,14 @@ etcd_lost() {
     docker volume rm gardenos-test_etcd-{1,2,3}-data >/dev/null
     sed -i 's/^ETCD_\([123]\)_STATE=.*/ETCD_\1_STATE=new/' "$stack/.env.production"
     compose up -d etcd-1 etcd-2 etcd-3 >/dev/null 2>&1
-    # Not just whole: for as long as its lease holds, the primary goes on whatever etcd knows.
+    # `whole` is not enough: the primary continues until its lease expires, even with an empty etcd.
     wait_for 90 "etcd knows the cluster again" known_to_etcd
-    wait_for 90 "the cluster is whole with an etcd that knew nothing" whole
+    wait_for 90 "the cluster is healthy with a new etcd" whole
     finish writer
     none_lost
 }
 
-# Away for three times as long as the usual lease. Every member answers the leader, so it goes on: no new leader, not even a new timeline.
+# etcd is down for three leases. All members respond to the leader, so neither the leader nor the timeline may change.
 etcd_away() {
     local before node last etcd=(gardenos-etcd-{1,2,3}-prod)
     before=$(leadership)
@@ -42,18 +42,18 @@ etcd_away() {
     sleep 20
     last=$(first)
     sleep 1
-    [ "$(first)" -gt "$last" ] || die "nothing is written while etcd is away"
-    goes_on_without_etcd "$node" 1 || die "the leader does not know that etcd is away"
+    [ "$(first)" -gt "$last" ] || die "nothing is written while etcd is down"
+    goes_on_without_etcd "$node" 1 || die "the leader does not report failsafe mode"
     docker start "${etcd[@]}" >/dev/null
     wait_for 60 "the leader has its lease again" goes_on_without_etcd "$node" 0
-    wait_for 60 "the cluster is whole" whole
+    wait_for 60 "the cluster is healthy" whole
     finish writer
-    at_most "writes stood still" "$(field writer longest_gap_s)" 2
-    [ "$(leadership)" = "$before" ] || die "it was $before, and is $(leadership)"
+    at_most "writes stalled" "$(field writer longest_gap_s)" 2
+    [ "$(leadership)" = "$before" ] || die "the leadership changed from $before to $(leadership)"
     none_lost
 }
 
-# goes_on_without_etcd NODE 1|0: whether it says so of itself.
+# goes_on_without_etcd NODE 1|0: whether the node's failsafe metric has this value.
 goes_on_without_etcd() { rest "$1" /metrics | grep "^patroni_failsafe_mode_is_active{.*} $2\$" >/dev/null; }
 leadership() { echo "node $(leader) on timeline $(sql 5000 'select left(pg_walfile_name(pg_current_wal_lsn()), 8)')"; }
 
@@ -71,7 +71,7 @@ new_certificates() {
     wait_for 30 "new certificates are served" other_than "$before"
     # A failover is the proof that all parts still trust each other.
     docker exec gardenos-postgres-1-prod gardenctl switchover gardenos --force >/dev/null
-    wait_for 60 "the cluster is whole after a switchover" whole
+    wait_for 60 "the cluster is healthy after a switchover" whole
     finish writer
     none_lost
 }
@@ -92,7 +92,7 @@ other_than() {
     [ "$(echo "$now" | wc -l)" = 6 ] && ! grep -qxF "$1" <<<"$now"
 }
 
-# Another build of the image: here one more label.
+# An additional label simulates a new build of the image.
 minor_upgrade() {
     local before wanted n
     before=$(docker image inspect -f '{{.Id}}' gardenos/postgres:15)
@@ -104,11 +104,11 @@ minor_upgrade() {
     "$stack/scripts/upgrade-nodes" 2>&1 | sed 's/^/    /'
     sleep 1
     finish writer
-    at_most "writes stood still" "$(field writer longest_gap_s)" 5
+    at_most "writes stalled" "$(field writer longest_gap_s)" 5
     for n in 1 2 3; do
         [ "$(docker inspect -f '{{.Image}}' "gardenos-postgres-$n-prod")" = "$wanted" ] || die "node $n has the old image"
     done
-    whole || die "the cluster is not whole"
+    whole || die "the cluster is not healthy"
     none_lost
     docker ps --format '{{.ID}}' | sort >"$work/containers"
     "$stack/scripts/upgrade-nodes" >/dev/null
@@ -123,37 +123,37 @@ replace_node() {
     sleep 1
     "$stack/scripts/replace-node" "$standby" 2>&1 | sed 's/^/    /'
     finish writer
-    at_most "writes stood still" "$(field writer longest_gap_s)" 5
+    at_most "writes stalled" "$(field writer longest_gap_s)" 5
     none_lost
 }
 
 rotate_secrets() {
     local old
     old=$(secret POSTGRES_PASSWORD)
-    # Its session was there before and goes on.
+    # An existing session must survive the rotation.
     start_writer
     sleep 1
     "$stack/scripts/rotate-secrets" >"$work/rotate.log" 2>&1 || { cat "$work/rotate.log" && die "the rotation fails"; }
     ! grep -qF -e "$old" -e "$(secret POSTGRES_PASSWORD)" "$work/rotate.log" || die "a password is printed"
     finish writer
-    at_most "writes stood still" "$(field writer longest_gap_s)" 5
+    at_most "writes stalled" "$(field writer longest_gap_s)" 5
     [ "$old" != "$(secret POSTGRES_PASSWORD)" ] || die "the password is the same"
     ! PGPASSWORD=$old psql -XAtqw "host=localhost port=5000 user=postgres dbname=postgres sslmode=require" -c 'select 1' 2>/dev/null ||
-        die "the old password is still good"
+        die "the old password is still valid"
     sql 5000 'select 1' >/dev/null
     psql -XAtq "$(dsn 5000 authenticator AUTHENTICATOR_PASSWORD)" -c 'select 1' >/dev/null
     curl -fsS -o /dev/null -u "admin:$(secret STATISTICS_PASSWORD)" http://localhost:7000/stats || die "the statistics do not know the new password"
-    # Replication, rewind and REST with the new ones: a switchover, and a standby from nothing.
+    # A switchover and a new standby exercise the new replication, rewind and REST passwords.
     docker exec gardenos-postgres-1-prod gardenctl switchover gardenos --force >/dev/null
-    wait_for 60 "the cluster is whole after a switchover" whole
+    wait_for 60 "the cluster is healthy after a switchover" whole
     replace_node
-    # A rotation that was interrupted before the database was told.
+    # A rotation that was interrupted before the roles were changed.
     sed -i 's/^MONITOR_PASSWORD=.*/MONITOR_PASSWORD=changed0123456789changed0123456789/' "$stack/.env.production"
     "$stack/scripts/rotate-secrets" --apply >/dev/null
     psql -XAtq "$(dsn 5000 gardenos_monitor MONITOR_PASSWORD)" -c 'select 1' >/dev/null
 }
 
-# From 15 to 17, which the next Debian has; back; and there again for good.
+# Upgrades from 15 to 17 (from the next Debian release), rolls back, and upgrades again.
 major_upgrade() {
     base_image trixie
     docker build -q --build-arg BASE_IMAGE=debian:trixie-slim "${build_arguments[@]}" --build-arg PG_MAJOR=17 \
@@ -167,22 +167,22 @@ major_upgrade() {
     upgraded
     sql 5000 "create table of_17()"
     "$stack/scripts/upgrade-major" --back 2>&1 | sed 's/^/    /'
-    wait_for 60 "port 5000 takes writes" writable
+    wait_for 60 "port 5000 accepts writes" writable
     [[ $(sql 5000 'show server_version') == 15.* ]] || die "not the old version"
     [ -z "$(sql 5000 "select to_regclass('of_17')")" ] || die "not the old data"
     none_lost
     upgraded
     "$stack/scripts/upgrade-major" --done | sed 's/^/    /'
     docker exec gardenos-postgres-1-prod gardenctl switchover gardenos --force >/dev/null
-    wait_for 60 "the cluster is whole after a switchover" whole
+    wait_for 60 "the cluster is healthy after a switchover" whole
     "$stack/scripts/backup" check >"$work/backup.log" 2>&1 || { tail "$work/backup.log" && die "the archive does not work"; }
 }
 
 upgraded() {
     "$stack/scripts/upgrade-major" gardenos/postgres:17 2>&1 | sed 's/^/    /'
-    wait_for 60 "port 5000 takes writes" writable
+    wait_for 60 "port 5000 accepts writes" writable
     [[ $(sql 5000 'show server_version') == 17.* ]] || die "not the new version"
-    [ "$(sql 5000 "select nextval('numbers')")" -gt 500 ] || die "the sequence began anew"
-    whole || die "the cluster is not whole"
+    [ "$(sql 5000 "select nextval('numbers')")" -gt 500 ] || die "the sequence was reset"
+    whole || die "the cluster is not healthy"
     none_lost
 }

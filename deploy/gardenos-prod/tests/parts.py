@@ -1,6 +1,5 @@
 #!/usr/bin/python3
-"""Every choice of Supabase's parts, on the level of files: what Compose would start has what it needs, and is what the
-scripts believe to be there.
+"""Checks every combination of Supabase's profiles: all dependencies start, and the scripts agree with Compose.
 
     parts.py STACK
 
@@ -17,7 +16,7 @@ import yaml
 stack = pathlib.Path(sys.argv[1])
 services = yaml.safe_load((stack / "docker-compose.yml").read_text())["services"]
 names = ["auth", "rest", "realtime", "storage", "meta", "studio"]
-# What the database alone consists of.
+# The services of the database alone.
 base = {"etcd-1", "postgres-1", "postgres-2", "postgres-3", "haproxy"}
 
 
@@ -27,7 +26,7 @@ def started(profiles):
 
 
 def believed(choices):
-    """What scripts/lib.sh says of each choice: the containers, and the parts that the gateway has."""
+    """Returns the containers and gateway routes that scripts/lib.sh computes for each combination."""
     script = f"""source {stack}/scripts/lib.sh
         setting() {{ if [ "$1" = COMPOSE_PROFILES ]; then printf '%s' "$chosen"; fi; }}
         while IFS= read -r chosen; do echo $(supabase_services) / $(parts); done"""
@@ -49,7 +48,7 @@ def problems():
         wanted = set(names) if "supabase" in chosen else set(chosen) & set(names) | ({"meta"} if "studio" in chosen else set())
         if parts != wanted or not wanted <= there:
             yield f"{chosen}: the gateway has {sorted(parts)}"
-    print(f"    parts: {len(choices)} choices start what they need, and the scripts know what is there")
+    print(f"    parts: {len(choices)} combinations start their dependencies, and the scripts agree with Compose")
 
 
 wrong = list(problems())

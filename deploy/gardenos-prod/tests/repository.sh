@@ -16,12 +16,12 @@ backups() {
     "$stack/scripts/backup" check >>"$work/backup.log" 2>&1
     "$stack/scripts/backup" info | sed 's/^/    /'
     "$stack/scripts/restore-drill" --time "$moment" --query 'select * from pitr' --query 'select count(*) from ledger' | tee "$work/drill.log" | sed 's/^/    /'
-    grep -qx "$rows" "$work/drill.log" || die "the drill does not have the $rows rows of the moment"
-    ! grep -q mistake "$work/drill.log" || die "the drill has rows of after the moment"
+    grep -qx "$rows" "$work/drill.log" || die "the drill does not have the $rows rows of the target time"
+    ! grep -q mistake "$work/drill.log" || die "the drill has rows from after the target time"
     "$stack/scripts/restore-cluster" --yes --time "$moment" >"$work/restore.log" 2>&1 || { tail -n 40 "$work/restore.log" && die "the restore fails"; }
-    wait_for 120 "the cluster is whole after the restore" whole
-    [ "$(sql 5000 'select count(*) from ledger')" = "$rows" ] || die "not the rows of the moment"
-    [ "$(sql 5000 'select * from pitr')" = kept ] || die "not the state of the moment"
+    wait_for 120 "the cluster is healthy after the restore" whole
+    [ "$(sql 5000 'select count(*) from ledger')" = "$rows" ] || die "the row count differs from that at the target time"
+    [ "$(sql 5000 'select * from pitr')" = kept ] || die "the data differs from that at the target time"
     none_lost
     # A node that has lost everything comes back from the repository, not from the primary.
     "$stack/scripts/backup" full >>"$work/backup.log" 2>&1
@@ -35,7 +35,7 @@ backups() {
     sql 5000 "drop table pitr"
 }
 
-# The same with a bucket of an S3 server that has a certificate of the stack's own CA; then in the volume again.
+# Repeats the backup test with an S3 server whose certificate is from the stack's CA, then returns to the volume.
 backups_s3() {
     local key objects
     key=$(openssl rand -hex 20)
@@ -50,17 +50,17 @@ backups_s3() {
     [ "$objects" -gt 20 ] || die "there are $objects objects in the bucket"
     in_volume | cmp - "$work/volume.before" || die "something was written to the volume"
     echo "    $objects objects in the bucket, the volume is as it was"
-    # An endpoint whose certificate is of another CA is not talked to.
+    # An endpoint with a certificate from another CA must be rejected.
     settings_are BACKUP_S3_CA_FILE=
-    ! "$stack/scripts/backup" check >"$work/backup.log" 2>&1 || die "a certificate of an unknown authority is taken"
+    ! "$stack/scripts/backup" check >"$work/backup.log" 2>&1 || die "a certificate of an unknown authority is accepted"
     grep -qi certificate "$work/backup.log" || { tail "$work/backup.log" && die "it fails for another reason"; }
     settings_are BACKUP_TYPE=local
-    # A push that is under way ends with what it began with; the next one goes to the volume.
+    # A running archive-push keeps its old settings; the next one writes to the volume.
     wait_for 90 "WAL goes to the volume again" "$stack/scripts/backup" check
     docker rm -fv "$s3" >/dev/null
 }
 
-# settings_are KEY=VALUE...: for the containers, too.
+# settings_are KEY=VALUE...: changes the settings and applies them to the containers.
 settings_are() {
     local pair
     for pair in "$@"; do sed -i "s|^${pair%%=*}=.*|$pair|" "$stack/.env.production"; done
@@ -71,12 +71,12 @@ in_volume() { docker run --rm --volume gardenos-test_backups:/volume --entrypoin
 
 s3=garden-s3-$$
 
-# start_s3: moto, from the Python package index, in a container on the nodes' network; with HAProxy for TLS, since moto's
-# own server ends connections in a way that pgBackRest takes for an attack.
+# start_s3: runs moto in the nodes' network. HAProxy terminates TLS, because pgBackRest rejects the way moto closes TLS
+# connections.
 start_s3() {
     local certs=$work/s3-certs
     if [ ! -x "$cache/s3/bin/moto_server" ]; then
-        # For the base image's Python, whatever there is here.
+        # Install for the base image's Python version, not the local one.
         "$cache/bin/pip" --disable-pip-version-check --quiet install --target "$cache/s3" --python-version 3.11 --only-binary=:all: \
             'moto[s3]==5.2.5' flask flask-cors
     fi
@@ -107,5 +107,5 @@ END
 
 in_s3() { docker exec "$s3" curl -fsSk --aws-sigv4 aws:amz:us-east-1:s3 --user anybody:anything "$@"; }
 
-# objects_in_s3: how many the bucket has; of a page, which is enough to see that there are some.
+# objects_in_s3: counts the objects on the first page of the bucket's listing.
 objects_in_s3() { in_s3 'https://localhost:9000/gardenos-backups?list-type=2' | { grep -o '<Key>' || true; } | wc -l; }

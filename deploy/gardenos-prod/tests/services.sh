@@ -1,11 +1,11 @@
 # shellcheck shell=bash
-# Steps of deploy/gardenos-prod/test: Supabase's services, by what stands in for them (supabase/): the compose file's
-# start order, environment and health checks, requests through the gateway, new keys. Sourced.
+# Steps of deploy/gardenos-prod/test with the stand-ins for Supabase's services (supabase/): start order, environment,
+# health checks, requests through the gateway, and key rotation. Sourced.
 # shellcheck disable=SC2154 # project, work and stack are set by the test
 
 services=(auth rest realtime imgproxy meta storage studio gateway front)
 
-# All of it from nothing, by one command.
+# Starts the complete stack with one command.
 supabase_up() {
     local pair
     [ -z "$(docker ps -q --filter name=gardenos-front-prod)" ] || return 0
@@ -15,7 +15,7 @@ supabase_up() {
     compose down >>"$work/down.log" 2>&1
     compose up -d >>"$work/up.log" 2>&1 || { tail -n 20 "$work/up.log" && die "compose up fails"; }
     wait_for 120 "every service of Supabase's is healthy" services_healthy
-    wait_for 60 "the cluster is whole" whole
+    wait_for 60 "the cluster is healthy" whole
     sql 5000 "$application_sql"
     user_and_bucket http://localhost:8000
 }
@@ -23,34 +23,34 @@ supabase_up() {
 supabase() {
     local service
     supabase_up
-    # As the guide has it.
+    # Compose must also work without scripts/compose.
     (cd "$stack" && docker-compose ps) | grep -c '(healthy)' | sed 's/$/ healthy containers in docker-compose ps/; s/^/    /'
     (cd "$stack" && docker-compose logs rest) | grep -q 'stands in for rest' || die "docker-compose logs shows nothing"
     for service in "${services[@]}"; do
         [ "$(docker inspect -f '{{.RestartCount}}' "$(service_container "$service")")" = 0 ] ||
             die "$service was started before port 5000 took writes"
     done
-    echo "    none of them had to be started twice"
+    echo "    no service was restarted"
     through_gateway "$(secret ANON_KEY)" "$(secret SERVICE_ROLE_KEY)"
     sign_up
     uploaded_files
     docker exec gardenos-postgres-1-prod gardenctl switchover gardenos --force >/dev/null
     wait_for 30 "the gateway's answers are the same after a switchover" through_gateway "$(secret ANON_KEY)" "$(secret SERVICE_ROLE_KEY)"
-    wait_for 60 "the cluster is whole" whole
+    wait_for 60 "the cluster is healthy" whole
 }
 
 # Sign-up and log-in as an application does; no server for mail is set.
 sign_up() {
     local body='{"email": "somebody@example.org", "password": "of-somebody-0123456789"}'
-    answers 200 /auth/v1/signup -H "apikey: $(secret ANON_KEY)" -d "$body" || die "nobody can sign up"
-    answers 200 '/auth/v1/token?grant_type=password' -H "apikey: $(secret SUPABASE_PUBLISHABLE_KEY)" -d "$body" || die "whoever signed up cannot log in"
-    echo "    who signs up can log in"
+    answers 200 /auth/v1/signup -H "apikey: $(secret ANON_KEY)" -d "$body" || die "sign-up failed"
+    answers 200 '/auth/v1/token?grant_type=password' -H "apikey: $(secret SUPABASE_PUBLISHABLE_KEY)" -d "$body" || die "a new user cannot log in"
+    echo "    a new user can log in"
 }
 
-# in_storage COMMAND...: where Storage has its files.
+# in_storage COMMAND...: runs Python in Storage's directory.
 in_storage() { docker exec gardenos-storage-prod /usr/bin/python3 -c "import os; os.chdir('/var/lib/storage'); $1"; }
 
-# What was uploaded comes back, with the type that Storage keeps in an attribute of the file.
+# Uploaded files are restored with their content type, which is an extended attribute.
 uploaded_files() {
     in_storage "os.makedirs('gardenos/gardenos/pictures', exist_ok=True); open('gardenos/gardenos/pictures/one', 'w').write('1'); os.setxattr('gardenos/gardenos/pictures/one', 'user.supabase.content-type', b'image/png')"
     "$stack/scripts/backup-files" full
@@ -61,7 +61,7 @@ uploaded_files() {
     in_storage "open('gardenos/gardenos/pictures/three', 'w').write('3'); os.remove('gardenos/gardenos/pictures/one'); os.remove('gardenos/gardenos/pictures/two')"
     "$stack/scripts/backup-files" restore
     in_storage "assert sorted(os.listdir('gardenos/gardenos/pictures')) == ['one', 'three', 'two']; assert os.getxattr('gardenos/gardenos/pictures/one', 'user.supabase.content-type') == b'image/png'" ||
-        die "uploaded files do not come back from the backup as they were"
+        die "the restored files differ from the uploaded files"
 }
 
 service_container() { if [ "$1" = realtime ]; then echo realtime-dev.gardenos-realtime-prod; else container "$1"; fi; }
@@ -73,7 +73,7 @@ services_healthy() {
     done
 }
 
-# answers STATUS PATH [CURL OPTIONS]: whether the gateway does.
+# answers STATUS PATH [CURL OPTIONS]: whether the gateway returns this status.
 answers() {
     local wanted=$1 path=$2 status
     shift 2
@@ -81,7 +81,7 @@ answers() {
     [ "$status" = "$wanted" ] || { echo "    the gateway answers $status for $path, not $wanted" >&2 && return 1; }
 }
 
-# through_gateway ANON SERVICE: who may what with which key.
+# through_gateway ANON SERVICE: checks the access rules for both keys.
 through_gateway() {
     local anon="apikey: $1" service="apikey: $2" path
     for path in /auth/v1/health /rest/v1/notes /realtime/v1/api/ping; do
@@ -100,7 +100,7 @@ through_gateway() {
     answers 200 /api/platform/profile -u "$(secret DASHBOARD_USERNAME):$(secret DASHBOARD_PASSWORD)" || return
 }
 
-# The secret that tokens are signed with, and the two keys that are such tokens.
+# Rotates the JWT secret and the two API keys that are signed with it.
 rotate_keys() {
     local before=$work/settings.before old_anon old_service old_jwt service
     cp "$stack/.env.production" "$before"
@@ -115,19 +115,19 @@ rotate_keys() {
     "$stack/scripts/rotate-secrets" --keys >"$work/rotate.log" 2>&1 || { cat "$work/rotate.log" && die "the rotation fails"; }
     sleep 1
     finish writer
-    at_most "writes stood still" "$(field writer longest_gap_s)" 5
+    at_most "writes stalled" "$(field writer longest_gap_s)" 5
     none_lost
     rotated_settings "$before"
     wait_for 120 "every service of Supabase's is healthy" services_healthy
     wait_for 30 "the gateway takes the new keys" through_gateway "$(secret ANON_KEY)" "$(secret SERVICE_ROLE_KEY)"
-    # The old keys at the gateway; tokens of users, signed with the old secret, behind it.
-    answers 401 /rest/v1/notes -H "apikey: $old_anon" || die "the old anon key is still good"
-    answers 401 /rest/v1/notes -H "apikey: $old_service" || die "the old service key is still good"
-    answers 401 /rest/v1/notes -H "apikey: $(secret ANON_KEY)" -H "Authorization: Bearer $old_anon" || die "rest takes an old token"
-    answers 400 /storage/v1/bucket -H "Authorization: Bearer $old_service" || die "storage takes an old token"
-    answers 401 /auth/v1/admin/users -H "apikey: $(secret ANON_KEY)" -H "Authorization: Bearer $old_service" || die "auth takes an old token"
+    # The gateway must reject old keys, and the services must reject old user tokens.
+    answers 401 /rest/v1/notes -H "apikey: $old_anon" || die "the old anon key is still valid"
+    answers 401 /rest/v1/notes -H "apikey: $old_service" || die "the old service key is still valid"
+    answers 401 /rest/v1/notes -H "apikey: $(secret ANON_KEY)" -H "Authorization: Bearer $old_anon" || die "rest accepts an old token"
+    answers 400 /storage/v1/bucket -H "Authorization: Bearer $old_service" || die "storage accepts an old token"
+    answers 401 /auth/v1/admin/users -H "apikey: $(secret ANON_KEY)" -H "Authorization: Bearer $old_service" || die "auth accepts an old token"
     [ "$(docker exec -i realtime-dev.gardenos-realtime-prod curl -s -o /dev/null -w '%{http_code}' -K - http://localhost:4000/api/tenants/realtime-dev/health \
-        <<<"header = \"Authorization: Bearer $old_anon\"")" = 403 ] || die "realtime takes an old token"
+        <<<"header = \"Authorization: Bearer $old_anon\"")" = 403 ] || die "realtime accepts an old token"
     for service in "${services[@]}"; do docker inspect "$(service_container "$service")"; done >"$work/inspect"
     ! grep -qF -e "$old_jwt" -e "$old_anon" -e "$old_service" "$work/inspect" "$stack"/runtime/*/* || die "an old key is still handed out"
     echo "    old keys and tokens are refused by the gateway, rest, auth, storage and realtime"
@@ -135,13 +135,13 @@ rotate_keys() {
     "$stack/scripts/rotate-secrets" --apply >/dev/null
     cmp "$before" "$stack/.env.production" || die "--apply changes a setting"
     wait_for 120 "every service of Supabase's is healthy" services_healthy
-    # The faults that follow are about what is below them.
+    # The remaining steps test only the database.
     compose rm -sf "${services[@]}" >/dev/null 2>&1
     set_to COMPOSE_PROFILES etcd3
 }
 
-# rotated_settings BEFORE: every password and key is another one, what data is encrypted with is not; nothing of either
-# was printed.
+# rotated_settings BEFORE: checks that all passwords and API keys have changed, that encryption keys have not, and that
+# no rotated secret was printed.
 rotated_settings() {
     local key same
     for key in JWT_SECRET ANON_KEY SERVICE_ROLE_KEY SUPABASE_PUBLISHABLE_KEY SUPABASE_SECRET_KEY $(sed -n 's/^\([A-Z_]*_PASSWORD\)=.*/\1/p' "$1"); do
@@ -153,6 +153,6 @@ rotated_settings() {
     for key in BACKUP_CIPHER_PASS REALTIME_DB_ENC_KEY PG_META_CRYPTO_KEY SECRET_KEY_BASE; do
         [ "$(secret "$key")" = "$(sed -n "s/^$key=//p" "$1")" ] || die "$key was changed"
     done
-    cmp "$1" "$stack/.env.production.before" || die "what was valid before is not kept"
-    [ "$(stat -c %a "$stack/.env.production.before")" = 600 ] || die "others can read what was valid before"
+    cmp "$1" "$stack/.env.production.before" || die "the previous secrets were not saved"
+    [ "$(stat -c %a "$stack/.env.production.before")" = 600 ] || die "other users can read the previous secrets"
 }

@@ -1,6 +1,6 @@
 # shellcheck shell=bash
-# Checks of deploy/gardenos-prod/test that need no container: what the scripts make of the settings, and the gateway's
-# answers. Sourced.
+# Checks of deploy/gardenos-prod/test that need no container: the handling of settings, and the gateway's responses.
+# Sourced.
 # shellcheck disable=SC2154 # project, work, cache and stack are set by the test
 
 # set_to KEY VALUE: in .env.production.
@@ -9,7 +9,7 @@ set_to() {
     bash -c 'source "$0/scripts/lib.sh" && set_setting "$1" "$2"' "$stack" "$1" "$2"
 }
 
-# with_setting KEY VALUE COMMAND...: runs it while .env.production says so. A command that fails ends it only where it says so.
+# with_setting KEY VALUE COMMAND...: runs the command with a temporary setting. `set -e` does not apply inside it.
 with_setting() {
     local status=0 kept
     kept=$(mktemp "$work/settings.XXXXXX")
@@ -22,20 +22,20 @@ with_setting() {
 
 configure() { "$stack/scripts/configure" >"$work/configure.log" 2>&1; }
 
-# refused KEY VALUE [OTHER]: the settings are refused with the name of the key, or of the other one that it needs; nothing is
-# written.
+# refused KEY VALUE [OTHER]: checks that the setting is rejected with an error that names KEY or OTHER, and that nothing
+# is written.
 refused() {
     local before
     before=$(find "$stack/runtime" -type f -exec sha256sum {} + | sort)
-    ! with_setting "$1" "$2" configure || die "$1 may be $2"
-    grep -q "^error: ${3:-$1} " "$work/configure.log" || { cat "$work/configure.log" && die "nobody is told what is wrong with $1"; }
+    ! with_setting "$1" "$2" configure || die "$1=$2 was accepted"
+    grep -q "^error: ${3:-$1} " "$work/configure.log" || { cat "$work/configure.log" && die "no error names $1"; }
     [ "$before" = "$(find "$stack/runtime" -type f -exec sha256sum {} + | sort)" ] || die "$1 is refused, and something was written"
 }
 
-# warned KEY VALUE: the settings are taken, with a warning that names the key.
+# warned KEY VALUE: the settings are accepted, with a warning that names the key.
 warned() {
-    with_setting "$1" "$2" configure || die "$1 may not be $2"
-    grep -q "^warning: $1 " "$work/configure.log" || die "nobody is warned of $1=$2"
+    with_setting "$1" "$2" configure || die "$1=$2 was rejected"
+    grep -q "^warning: $1 " "$work/configure.log" || die "no warning for $1=$2"
 }
 
 mistakes_checks() {
@@ -52,7 +52,7 @@ mistakes_checks() {
     ! grep '^warning' "$work/configure.log" || die "the template's settings get a warning"
     GARDENOS_ENV=$work/not-made "$stack/scripts/prepare" --help >"$work/help"
     [ ! -e "$work/not-made" ] || die "--help makes settings"
-    grep -q '^Everything that must be there' "$work/help" || die "--help does not help"
+    grep -q '^Prepares the stack' "$work/help" || die "--help does not print the description"
 }
 
 settings_checks() {
@@ -66,9 +66,9 @@ settings_checks() {
     refused BACKUP_TYPE s3 BACKUP_S3_BUCKET
     with_setting POSTGRES_PASSWORD '"in.quotation-marks"' configure || { cat "$work/configure.log" && die "quotation marks around a value are refused"; }
     grep -q '{password: "in.quotation-marks"}' "$stack/runtime/postgres-1/90-secrets.yml" || die "quotation marks are taken for a part of the password"
-    with_setting DASHBOARD_PASSWORD 'My garden, 1!' configure || die "people may not choose the dashboard's password"
+    with_setting DASHBOARD_PASSWORD 'My garden, 1!' configure || die "a dashboard password with punctuation was rejected"
     mistakes_checks
-    echo "    settings: what would not stay what it is is refused, with the key"
+    echo "    settings: invalid values are rejected, and the error names the key"
 }
 
 gateway_checks() {
@@ -87,8 +87,7 @@ front_answers() {
         "$stack/tests/acme" "$stack" "$(unpacked caddy caddy):$(unpacked dehydrated dehydrated)"
 }
 
-# Each choice of Supabase's parts as far as files say it; and a few whole ones, from the settings to the gateway's answers and a
-# developer's .env.local.
+# Checks all profile combinations statically, and a few end to end, up to the gateway and a developer's .env.local.
 parts_checks() {
     /usr/bin/python3 "$stack/tests/parts.py" "$stack"
     developer_can DATABASE_URL DATABASE_READ_URL NEXT_PUBLIC_SUPABASE_URL NEXT_PUBLIC_SUPABASE_ANON_KEY NEXT_PUBLIC_SUPABASE_PUBLISHABLE_KEY
@@ -99,16 +98,17 @@ parts_checks() {
     [ "$(without_supabase_and_back etcd3,auth,tls)" = "etcd3 etcd3,auth,tls" ] || die "a deployment without Supabase forgets which parts were chosen"
 }
 
-# without_supabase_and_back PROFILES: what a deployment with --without-supabase makes of them, and the next one without that.
+# without_supabase_and_back PROFILES: prints the profiles after a deployment with --without-supabase, and after one
+# without.
 without_supabase_and_back() {
-    # In a shell of its own: the host's functions have the names of ours.
+    # A separate shell, because the host's function names clash with the test's.
     # shellcheck disable=SC2016 # for that shell
     bash -euo pipefail -c 'var=$0 now=$2; source "$1/host/stack.sh"
         setting() { echo "$now"; }; change() { now=$2; }; say() { :; }
         WITHOUT_SUPABASE=yes; choose_parts; printf "%s " "$now"; WITHOUT_SUPABASE=no; choose_parts; echo "$now"' "$work" "$stack" "$1"
 }
 
-# gateway_has PART...: what it sends on; for all else it says that the stack does without.
+# gateway_has PART...: checks that the gateway forwards to exactly these services.
 gateway_has() {
     configure || { cat "$work/configure.log" && return 1; }
     /usr/bin/python3 "$stack/tests/gateway.py" "$stack/runtime/gateway" "$stack/.env.production" "$@"
@@ -145,8 +145,7 @@ developer_machine() {
     return "$status"
 }
 
-# Supabase's services take their settings, and every link of theirs leads to the one address, in a stack where only
-# PUBLIC_HOST was changed, as the deployment does.
+# With only PUBLIC_HOST changed, as in a deployment, the stand-ins accept their settings and all links use that host.
 supabase_accepts() {
     with_setting PUBLIC_HOST garden.example.net configured supabase_settings
     configure

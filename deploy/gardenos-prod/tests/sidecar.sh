@@ -1,6 +1,6 @@
 # shellcheck shell=bash
-# A step of deploy/gardenos-prod/test: the slim image beside a PostgreSQL of somebody else's image, both ways that the
-# Dockerfile tells, as two members of one cluster. Sourced.
+# A step of deploy/gardenos-prod/test: two members run a third-party PostgreSQL image with the slim image's programs,
+# one for each method that the Dockerfile describes. Sourced.
 # shellcheck disable=SC2154 # project and work are set by the test
 
 sidecar_names=(garden-sidecar-etcd garden-sidecar-copied garden-sidecar-mounted garden-sidecar-operator)
@@ -47,7 +47,7 @@ no_sidecar() {
     docker network rm "$sidecar_network" >/dev/null 2>&1 || true
 }
 
-# sidecar_images: a PostgreSQL that knows nothing of us, and what the Dockerfile's lines make of it.
+# sidecar_images: builds a plain PostgreSQL image, and extends it with the Dockerfile's example.
 sidecar_images() {
     local name
     mkdir -p "$work/sidecar"
@@ -99,7 +99,7 @@ END
 
 sidecar_sql() { docker exec "garden-sidecar-$1" psql -XAtq -v ON_ERROR_STOP=1 -d postgres -c "$2"; }
 from_operator() { docker exec garden-sidecar-operator curl -fsS --max-time 3 "$@"; }
-# The agent leads a moment before PostgreSQL takes writes.
+# The agent leads a moment before PostgreSQL accepts writes.
 leads_sidecar() {
     from_operator -o /dev/null "http://garden-sidecar-$1:8008/primary" && [ "$(sidecar_sql "$1" 'select pg_is_in_recovery()')" = f ]
 }

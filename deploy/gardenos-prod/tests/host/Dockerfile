@@ -8,7 +8,7 @@ RUN apt-get update; \
     pg_dropcluster 15 main; \
     pg_createcluster --locale C.UTF-8 15 main; \
     mkdir -p /run/sshd
-# Extensions and files as an old Supabase has them: one that no archive of packages has, and an upload with its type.
+# As in an old Supabase: an unpackaged extension, and an uploaded file with its content type.
 RUN printf "default_version = '1'\nrelocatable = true\n" >/usr/share/postgresql/15/extension/pgjwt.control; \
     printf 'create function sign(payload json, secret text) returns text language sql as $$ select secret $$;\n' \
         >/usr/share/postgresql/15/extension/pgjwt--1.sql; \

@@ -1,4 +1,4 @@
--- What the old server has: two databases with what is easily lost on the way.
+-- The old server: two databases with objects that a migration could easily lose.
 create role crm_owner login password 'of-the-old-server-0123456789';
 create role "crm readers" nologin;
 grant pg_read_all_settings to crm_owner;
@@ -41,13 +41,13 @@ create schema extensions;
 create extension pgjwt schema extensions;
 create extension pgcrypto schema extensions;
 grant execute on function extensions.sign(json, text) to crm_owner;
--- As the vault's decrypted_secrets: views that are in a dump although they cannot be without the extension.
+-- Like the vault's decrypted_secrets, these views are dumped but depend on the extension.
 create view public.signed as select extensions.sign('{}', 'a') as token;
 create view public."signed again" as select token from public.signed;
 comment on view public.signed is 'needs the extension';
 comment on column public.signed.token is 'so does this';
 grant select on public."signed again" to crm_owner;
--- What people give the roles of the API, which the new servers have, too.
+-- Custom settings of the API roles, which also exist on the new servers.
 create role authenticated;
 create role authenticator noinherit;
 grant "crm readers" to authenticated;

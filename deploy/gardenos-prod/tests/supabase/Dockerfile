@@ -1,5 +1,5 @@
-# What stands in for Supabase's images in tests; ../lib.sh makes one image of it for each service, with STAND_IN as the
-# service's name. Under the name of the real image it gets the real compose file's environment, mounts and health check.
+# The stand-in for Supabase's images. ../lib.sh derives one image per service, selected by STAND_IN, and tags it with
+# the real image's name, so that the compose file runs unchanged.
 FROM debian:bookworm-slim
 SHELL ["/bin/bash", "-o", "pipefail", "-ec"]
 # What the compose file's health checks call: curl, wget, node.

@@ -1,5 +1,5 @@
 #!/usr/bin/python3
-"""What Supabase's services would refuse of the settings that Compose gives them, without a container.
+"""Checks the Compose settings against the stand-ins for Supabase's services, without containers.
 
     accepts.py STACK ADDRESS <CONFIG
 
@@ -20,7 +20,7 @@ services = json.load(sys.stdin)["services"]
 
 
 def mounts(service, directory):
-    """Where the paths of the container are here: [path there, path here]."""
+    """Returns the mounts as [container path, local path]."""
     for volume in service.get("volumes", []):
         source, target = (volume["source"], volume["target"]) if isinstance(volume, dict) else volume.split(":")[:2]
         if not source.startswith("/"):

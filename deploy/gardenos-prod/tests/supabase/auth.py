@@ -28,7 +28,7 @@ class Auth(Service):
         # `auth --config FILE`, as the compose file starts it.
         if sys.argv[1:2] != ["--config"]:
             sys.exit("auth was not given --config FILE")
-        # What the file says goes before the environment.
+        # The file overrides the environment.
         env.update(file_settings(sys.argv[2]))
         self.secret = need("GOTRUE_JWT_SECRET")
         self.site = address("GOTRUE_SITE_URL")
@@ -41,12 +41,12 @@ class Auth(Service):
 
     def refuses(self):
         if not self.confirmed and not env["GOTRUE_SMTP_HOST"]:
-            yield "whoever signs up cannot log in: no mail is sent, and none is confirmed without"
+            yield "new users cannot log in: confirmation is required, but no mail is sent"
         if env["GOTRUE_SMTP_HOST"] and not env["GOTRUE_SMTP_ADMIN_EMAIL"]:
-            yield "no mail can be sent: it would come from nobody"
+            yield "no mail can be sent: the sender is empty"
 
     def start(self):
-        # As it migrates: what an older one made goes on.
+        # Like a migration, keep the tables of an older version.
         self.database.run("create table if not exists auth.users(id uuid primary key default gen_random_uuid())")
         self.database.run("alter table auth.users add column if not exists email text, add column if not exists encrypted_password text, "
                           "add column if not exists email_confirmed_at timestamptz, add column if not exists created_at timestamptz default now(), "
@@ -81,7 +81,7 @@ class Auth(Service):
         return Answer(200, shown(row))
 
     def mail(self, to, proof, redirect):
-        """As the real one's library: TLS when the server offers it; a password only with it."""
+        """Like Auth's mail library: uses TLS if offered, and sends a password only over TLS."""
         if not env["GOTRUE_SMTP_HOST"]:
             return
         query = urllib.parse.urlencode({"token": proof, "type": "signup", "redirect_to": redirect})
@@ -104,7 +104,7 @@ class Auth(Service):
             server.send_message(mail)
 
     def verify(self, request):
-        """What somebody's browser opens from the mail: it ends at the application, with a session."""
+        """Handles the link in the mail: redirects to the application with a session."""
         wanted = request.one("redirect_to") or self.site
         allowed = [self.site, *env["GOTRUE_URI_ALLOW_LIST"].split(",")]
         goal = wanted if any(wanted.startswith(place.split("*")[0].rstrip("/")) for place in allowed if place) else self.site

@@ -19,7 +19,7 @@ env = os.environ
 
 
 def value_or_file(key):
-    """PostgREST's way: "@" and a path."""
+    """Reads a setting; as in PostgREST, "@" introduces a file name."""
     value = env[key]
     if value.startswith("@"):
         with open(value[1:]) as file:
@@ -39,7 +39,7 @@ def address(key):
     value = env.get(key, "")
     url = urllib.parse.urlsplit(value)
     if url.scheme not in ("http", "https") or not url.netloc:
-        sys.exit(f"{key} is no address: '{value}'")
+        sys.exit(f"{key} is not a URL: '{value}'")
     return value
 
 
@@ -74,8 +74,8 @@ def encoded(data):
 
 
 class Database:
-    """A pool of connections. Where the real service looks whether one is still good before it uses it, `again` does so by
-    a second try."""
+    """A connection pool. `again` retries on a new connection, to imitate services that validate connections before
+    use."""
 
     def __init__(self, dsn, again=True, **more):
         self.dsn, self.again, self.more = dsn, again, more
@@ -86,7 +86,7 @@ class Database:
         return psycopg2.connect(self.dsn, connect_timeout=3, **self.more)
 
     def run(self, statement, *arguments, before=()):
-        """The rows of a statement, in a transaction with those that go before it."""
+        """Runs `before` and the statement in one transaction, and returns the statement's rows."""
         with self.lock:
             connection = self.idle.pop() if self.idle else None
         if connection and self.again:
@@ -116,7 +116,7 @@ class Request:
     query: list
     headers: http.client.HTTPMessage
     body: bytes
-    # For who goes on with the connection himself.
+    # For services that take over the connection.
     handler: http.server.BaseHTTPRequestHandler = None
 
     def json(self):
@@ -138,7 +138,7 @@ class Answer:
 
 
 class Service:
-    """What all have: health needs a database that can be written to."""
+    """Base class of the stand-ins. A service is healthy if its database is writable."""
 
     database = None
     health_path = "/health"
@@ -147,7 +147,7 @@ class Service:
         pass
 
     def refuses(self):
-        """What the real one starts with all the same, and refuses to users later."""
+        """Lists settings with which the real service starts but fails requests later."""
         return []
 
     def healthy(self):
@@ -160,7 +160,7 @@ class Service:
         return Answer(404, {"message": f"no route {request.method} {request.path}"})
 
     def failed(self, error):
-        """Its answer when the database fails."""
+        """Returns the response to a database error."""
         return Answer(500, {"message": f"{type(error).__name__}: {str(error).strip()}"})
 
 
@@ -192,11 +192,11 @@ class Handler(http.server.BaseHTTPRequestHandler):
     do_GET = do_HEAD = do_POST = do_PUT = do_PATCH = do_DELETE = do_OPTIONS = handle_any
 
     def log_message(self, *_):
-        """Addresses can have keys in them."""
+        """Logs nothing, because URLs can contain keys."""
 
 
 def mapped(route, path):
-    """What a path has in the places of a route's {names}, else None: "/object/{bucket}/{*name}"."""
+    """Matches a path against a route such as "/object/{bucket}/{*name}". Returns the parameters, or None."""
     parts, found, wanted = path.strip("/").split("/"), {}, route.strip("/").split("/")
     for at, name in enumerate(wanted):
         if name.startswith("{*") and len(parts) > at:

@@ -1,4 +1,4 @@
-"""Stands in for Realtime: websockets, on which applications hear of changed rows and of each other."""
+"""Stands in for Realtime: row changes and broadcasts over WebSockets."""
 
 import base64
 import contextlib
@@ -58,7 +58,7 @@ class Realtime(Service):
         self.secret = need("API_JWT_SECRET")
         self.database = Database("", host=env["DB_HOST"], port=env["DB_PORT"], user=env["DB_USER"], dbname=env["DB_NAME"],
                                  password=need("DB_PASSWORD"), sslmode="disable")
-        # (socket, topic) -> what it wants to hear of: role and the changes that it asked for.
+        # (socket, topic) -> the subscriber's role and requested changes.
         self.joined = {}
 
     def start(self):
@@ -80,7 +80,7 @@ class Realtime(Service):
             return Answer(200, {"message": "Success"})
         if not request.path.startswith("/api/tenants/realtime-dev"):
             return Answer(404, {})
-        # Whoever has a token may manage tenants: the anon key is one.
+        # Any valid token may manage tenants, including the anon key.
         if not claims(request.token(), self.secret):
             return Answer(403, {})
         if request.method == "DELETE":
@@ -135,8 +135,8 @@ class Realtime(Service):
     # ---- changed rows ----
 
     def listen(self):
-        """A slot of its own, which ends with its session: what is changed before there is another one, nobody hears of. The pauses are
-        those of the real one and its driver, which connects at once after a loss and waits longer after each attempt that fails."""
+        """Polls a temporary slot, so changes are missed while disconnected. Like the real driver, it reconnects at once
+        and backs off after each failed attempt."""
         pause = 1.0
         while True:
             try:
@@ -158,7 +158,7 @@ class Realtime(Service):
         connection.autocommit = True
         with connection.cursor() as cursor:
             cursor.execute("select lsn from pg_create_logical_replication_slot(%s, 'wal2json', true)", [slot])
-            print("changes: told from", cursor.fetchone()[0], file=sys.stderr, flush=True)
+            print("changes: streaming from", cursor.fetchone()[0], file=sys.stderr, flush=True)
             while True:
                 cursor.execute("select data from pg_logical_slot_get_changes(%s, null, null, 'format-version', '2', 'include-timestamp', 'true', "
                                "'include-transaction', 'false')", [slot])

@@ -8,7 +8,7 @@ from common import Answer, Database, Service, claims, env, value_or_file
 from psycopg2 import sql
 
 operators = {"eq": "=", "neq": "<>", "gt": ">", "gte": ">=", "lt": "<", "lte": "<=", "like": "like", "ilike": "ilike"}
-# Of errors of the database; a class stands for all that begin so (PostgREST's Error.hs).
+# HTTP statuses by SQLSTATE or its class (PostgREST's Error.hs).
 statuses = {"23503": 409, "23505": 409, "25006": 405, "42501": 403, "42883": 404, "42P01": 404, "57P01": 503, "08": 503, "53": 503,
             "25": 500, "40": 500, "57": 500, "58": 500, "XX": 500}
 
@@ -20,7 +20,7 @@ class Rest(Service):
 
     def __init__(self):
         self.secret = value_or_file("PGRST_JWT_SECRET")
-        # It learns that a connection is gone by using it, and says so.
+        # PostgREST detects a lost connection only when it uses it, and returns an error.
         self.database = Database(value_or_file("PGRST_DB_URI"), again=False)
         self.schemas = env["PGRST_DB_SCHEMAS"].split(",")
         if int(env["PGRST_ADMIN_SERVER_PORT"]) != self.admin_port:
@@ -32,7 +32,7 @@ class Rest(Service):
 
     @staticmethod
     def unaskable():
-        """Its health check asks the address that it listens at. The default is a kind of address, not one."""
+        """The health check connects to the listen address, which fails for a wildcard such as the default."""
         host = env.get("PGRST_ADMIN_SERVER_HOST") or env.get("PGRST_SERVER_HOST") or "!4"
         if host in ("*", "*4", "!4", "*6", "!6"):
             return f'postgrest --ready cannot be used when server-host is "{host}"'

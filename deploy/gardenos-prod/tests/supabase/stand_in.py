@@ -1,12 +1,11 @@
 #!/usr/bin/python3
 """Stands in for one of Supabase's services, named by STAND_IN, in tests of the production stack.
 
-It does what the real one does with what the compose file gives it: reads the same variables and files, logs in to the
-database with the same address, role and TLS, makes its tables where the real one migrates, checks tokens with the same
-secret, answers the requests of the official clients and the same health check. It ends when the database is not there or
-cannot be written to, as they do, and refuses what they refuse.
+Like the real service, it reads the compose file's variables and files, connects with the same address, role and TLS
+mode, creates its tables, verifies tokens, and serves the official clients and the health check. It exits at startup if
+the database is unavailable or read-only.
 
-With --accepts it only says what the real one would refuse of its settings, now or to its users later; see accepts.py.
+With --accepts it only reports the settings that the real service would reject; see accepts.py.
 """
 
 import hmac
@@ -47,8 +46,8 @@ class Meta(Service):
     def __init__(self):
         self.port = int(env["PG_META_PORT"])
         self.key = need("CRYPTO_KEY")
-        # The real one takes a certificate's text in PG_META_DB_SSL_ROOT_CERT, no path; without one, Node's list of
-        # authorities counts.
+        # The real service expects a certificate's text in PG_META_DB_SSL_ROOT_CERT, not a path. If unset, it uses
+        # Node's CAs.
         if "PG_META_DB_SSL_ROOT_CERT" in env:
             sys.exit("PG_META_DB_SSL_ROOT_CERT: this stand-in does not know it")
         self.database = Database("", host=env["PG_META_DB_HOST"], port=env["PG_META_DB_PORT"], user=env["PG_META_DB_USER"],
@@ -58,7 +57,7 @@ class Meta(Service):
     def answer(self, request):
         if request.path != "/query":
             return super().answer(request)
-        # From Studio: a connection string that only who has the key can make. The real one asks for no TLS then.
+        # Studio sends a connection string protected by the shared key. The real service then connects without TLS.
         place, _, signed = request.headers.get("x-connection-encrypted", "").rpartition(" ")
         if not hmac.compare_digest(signed, signature(place, self.key)):
             return Answer(401, {})
@@ -114,7 +113,7 @@ def main():
         probe(f"http://localhost:{env['PGRST_ADMIN_SERVER_PORT']}/ready")
     if program == "imgproxy" and sys.argv[1:] == ["health"]:
         probe(f"http://localhost{env['IMGPROXY_BIND']}/health")
-    # The first process of a container ends by a signal only if it asked for that.
+    # PID 1 ignores signals for which it has no handler.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
     Handler.service = SERVICES[env["STAND_IN"]]()
     if "--accepts" in sys.argv:
@@ -123,7 +122,7 @@ def main():
     ports = [Handler.service.port]
     if hasattr(Handler.service, "admin_port"):
         ports.append(Handler.service.admin_port)
-    # Elsewhere than in a container, several share a machine.
+    # Outside containers, the stand-ins share one machine and need distinct ports.
     moved = json.loads(env.get("STAND_IN_PORTS", "{}"))
     servers = [http.server.ThreadingHTTPServer(("127.0.0.1" if moved else "", moved.get(str(port), port)), Handler) for port in ports]
     for server in servers[1:]:

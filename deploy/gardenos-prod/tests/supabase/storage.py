@@ -1,4 +1,4 @@
-"""Stands in for Storage: buckets and files, which are rows of the database, and where the real one keeps them on disk."""
+"""Stands in for Storage: buckets and objects in the database, and files in the real service's directory layout."""
 
 import email.parser
 import email.policy
@@ -30,7 +30,7 @@ class Storage(Service):
         self.database = Database(need("DATABASE_URL"))
 
     def start(self):
-        # As it migrates: what an older one made goes on.
+        # Like a migration, keep the tables of an older version.
         self.database.run("create table if not exists storage.buckets(id text primary key, name text not null, public boolean default false)")
         self.database.run("create table if not exists storage.objects(id uuid primary key default gen_random_uuid(), bucket_id text references storage.buckets, "
                           "name text, owner_id text, version text, metadata jsonb, created_at timestamptz default now(), unique (bucket_id, name))")
@@ -96,7 +96,7 @@ class Storage(Service):
         return Answer(200, {"Key": f"{place['bucket']}/{place['name']}", "Id": version})
 
     def send(self, place, who=None):
-        """The database knows which version of a file counts, the file its type."""
+        """The database has the current version, and the file has the content type."""
         rows = self.database.run("select version, owner_id from storage.objects where bucket_id = %s and name = %s", place["bucket"], place["name"])
         if not rows or who and who["role"] != "service_role" and rows[0][1] != who.get("sub"):
             return missing("Object")
@@ -116,7 +116,7 @@ class Storage(Service):
 
 
 def refused(status, kind, message):
-    # What was wrong is in the body only: the status is 400 for all but its own faults.
+    # Storage returns 400 for all client errors, with the cause in the body.
     return Answer(500 if status == 500 else 400, {"statusCode": str(status), "error": kind, "code": kind, "message": message})
 
 
