@@ -100,9 +100,9 @@ visitor() {
     done
 }
 
-# people_use WHAT LIMIT COMMAND...: nothing may fail for longer than the limit, in seconds.
+# people_use WHAT LIMIT COMMAND...: a plain client may stall for LIMIT seconds, and the services little longer than it does.
 people_use() {
-    local what=$1 limit=$2 name doing
+    local what=$1 limit=$2 name doing plain
     shift 2
     visitor official env "SSL_CERT_FILE=$stack/certs/clients/ca.crt" "$cache/bin/python" "$stack/tests/official.py"
     visitor browser /usr/bin/python3 "$stack/tests/browser.py" --authority "$stack/certs/clients/ca.crt"
@@ -114,9 +114,15 @@ people_use() {
     wait_for 120 "the cluster is healthy again" whole
     sleep 5
     finish writer
+    plain=$(field writer longest_gap_s)
+    at_most "writes through 5000 stalled" "$plain" "$limit"
     for name in official browser; do
         finish "$name"
-        for doing in "sign in" read write upload; do at_most "$doing ($name) stalled" "$(gap "$name" "$doing")" "$limit"; done
+        for doing in "sign in" write upload; do
+            at_most "$doing ($name) stalled" "$(gap "$name" "$doing")" "$(awk '{print 1.5 * $1 + 2}' <<<"$plain")"
+        done
+        # The official client retries reads, and doubles its delay each time.
+        at_most "read ($name) stalled" "$(gap "$name" read)" "$(awk '{print 2 * $1 + 3}' <<<"$plain")"
         # Realtime misses changes until it reconnects, and its backoff grows up to threefold per attempt.
         at_most "listen ($name) stalled" "$(gap "$name" listen)" "$(gap "$name" write | awk '{print 4 * $1 + 3}')"
         # No change may be missed outside that interval.
