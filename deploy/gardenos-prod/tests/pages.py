@@ -1,10 +1,9 @@
 #!/usr/bin/python3
-"""What the pages about the deployment say is so: each port, command and file of the GardenOS guide is in the table, with a name
-that the stack has; each setting of Supabase's services is in its list, and none that is gone.
+"""Checks the GardenOS pages against the stack: container names, scripts, published ports, and the settings of Supabase's services.
 
     pages.py PROJECT STACK
 
-PROJECT has docs/, STACK is a configured directory of the stack.
+PROJECT contains docs/, and STACK is a configured stack directory.
 """
 
 import pathlib
@@ -15,25 +14,27 @@ import yaml
 
 project, stack = pathlib.Path(sys.argv[1]), pathlib.Path(sys.argv[2])
 services = yaml.safe_load((stack / "docker-compose.yml").read_text())["services"]
-# What somebody who follows the guide types, opens or looks for.
-ports = [2379, 3000, 3001, 4000, 5000, 5001, 5432, 5433, 5434, 7000, 8008, 8009, 8010, 8080, 9999]
-others = ["deploy-gardenos-prod-to-hetzner.sh", "setup-local-for-hetzner-gardenos.sh", "npm run dev", "docker-compose ps", "docker-compose logs",
-          "docker stop", "curl -I", "telnet", "psql", "watch", "/stats", "/health", "docker-compose.yml", ".env.production", "README.md",
-          "haproxy-prod.cfg", "patroni-1-prod.yml", ".env.local.hetzner-gardenos", "GARDENOS_HETZNER_IMPLEMENTATION.md"]
 
 
-def table():
-    text = (project / "docs/gardenos/deploy.md").read_text()
-    rows = [re.split(r"(?<!\\)\|", line)[1:3] for line in text.split("| the guide says |")[1].split("\n\n")[0].splitlines()[2:]]
-    left = " ".join(row[0] for row in rows)
-    right = " ".join(row[1] for row in rows)
-    yield from (f"the table does not have {word}" for word in [*map(str, ports), *others] if word not in left)
+def names():
     containers = {service["container_name"] for service in services.values()}
-    yield from (f"no container is called {name}" for name in re.findall(r"gardenos-[\w-]+-prod\b", right) if name not in containers)
-    for path in re.findall(r"(?:^|[ `])(/opt/gardenos-prod|deploy)(/[\w./-]+)", right):
-        file = (stack if path[0].startswith("/opt") else project / "deploy") / path[1].strip("/")
-        if not file.exists():
-            yield f"there is no {''.join(path)}"
+    for page in [*project.glob("docs/gardenos/*.md"), stack / "README.md"]:
+        text = page.read_text()
+        for name in re.findall(r"(?:realtime-dev\.)?gardenos-[a-z0-9-]+-prod\b", text):
+            if name not in containers:
+                yield f"{page.name}: no container is named {name}"
+        for path in re.findall(r"\bscripts/[\w-]+", text) + re.findall(r"/opt/gardenos-prod/([\w./-]*\w)", text):
+            if not (stack / path).exists():
+                yield f"{page.name}: the stack has no {path}"
+        for path in re.findall(r"\bdeploy/[\w./-]*\w", text):
+            if not (project / path).exists():
+                yield f"{page.name}: the repository has no {path}"
+
+
+def ports():
+    listed = set(re.findall(r"\d+", " ".join(re.findall(r"^\| ([\d, ]+) \|", (stack / "README.md").read_text(), re.MULTILINE))))
+    published = {re.search(r"_PORT:-(\d+)", port)[1] for service in services.values() for port in service.get("ports", [])}
+    yield from (f"README.md and the compose file disagree about port {port}" for port in sorted(listed ^ published))
 
 
 def settings():
@@ -46,14 +47,14 @@ def settings():
         found |= set(service["environment"])
         version = re.search(r":-(.*)}", service["image"])[1]
         if f"`{version}`" not in text:
-            yield f"the list is not of {version}"
+            yield f"services.md does not name {version}"
     for file in [*stack.glob("runtime/env/*.env"), stack / "runtime/auth/auth.env"]:
         found |= {line.split("=")[0] for line in file.read_text().splitlines() if "=" in line}
     yield from (f"{name} is set and not listed" for name in sorted(found - listed))
     yield from (f"{name} is listed and not set" for name in sorted(listed - found))
 
 
-wrong = [*table(), *settings()]
+wrong = [*names(), *ports(), *settings()]
 if wrong:
     sys.exit("\n".join(wrong))
-print("    pages: the guide's table and the list of settings are those of the stack")
+print("    pages: names, ports and settings match the stack")
