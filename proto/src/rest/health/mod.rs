@@ -244,6 +244,10 @@ impl Member {
 }
 
 fn replica_ok(published: &Published, role: PgRole, query: &Query) -> bool {
+    // Readers would see commits that the cluster has lost.
+    if published.postgres.awaits_approval {
+        return false;
+    }
     let running = shown_state(published) == PgState::Running.as_str();
     let Some(sample) = sample(published).filter(|_| running && role == PgRole::Replica) else {
         return false;
@@ -311,7 +315,7 @@ pub fn ready(published: &Published, query: &Query, now: MonoTime) -> bool {
     let Some(sample) = sample(published).filter(|_| published.state == PgState::Running) else {
         return false;
     };
-    if replication_state(sample) != Some("streaming") {
+    if published.postgres.awaits_approval || replication_state(sample) != Some("streaming") {
         return false;
     }
     if published.view.is_none() && latest_end(published).is_none() {

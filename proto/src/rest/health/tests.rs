@@ -411,3 +411,28 @@ fn the_primary_check_waits_only_on_a_standby_about_to_be_promoted() {
     let crashed = down(leader(), PgState::Stopped, Sql::None);
     assert!(!passes_soon(&crashed, "/primary", NOW));
 }
+
+#[test]
+fn a_standby_that_awaits_approval_gets_no_readers() {
+    let listed = |mode: Value| standby(json!({"synchronous_mode": mode}), json!(null), LISTED);
+    for (mut published, paths) in [
+        (replica(), ["/replica", "/read-only", "/async"]),
+        (
+            listed(json!(true)),
+            ["/replica", "/sync", "/read-only-sync"],
+        ),
+        (
+            listed(json!("quorum")),
+            ["/replica", "/quorum", "/read-only-quorum"],
+        ),
+    ] {
+        for (waits, status) in [(false, 200), (true, 503)] {
+            Arc::make_mut(&mut published.postgres).awaits_approval = waits;
+            for path in paths {
+                assert_eq!(check(&published, path), status, "{path}");
+            }
+            assert_eq!(ready(&published, &Query::parse(""), NOW), !waits);
+            assert_eq!(check(&published, "/health"), 200);
+        }
+    }
+}
