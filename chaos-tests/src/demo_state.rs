@@ -183,6 +183,8 @@ impl DemoState {
 
     /// Waits until one member leads, all others with a running agent stream from it, and one of them is synchronous.
     async fn settled(&self) -> Result<()> {
+        let seconds = SETTLE_LIMIT.as_secs();
+        eprintln!("waiting up to {seconds} s until the cluster is healthy");
         let mut nodes = self.nodes()?;
         nodes.retain(|node| !node.agents(false).is_empty());
         wait::until("a leader with streaming standbys", SETTLE_LIMIT, || async {

@@ -185,6 +185,7 @@ pub fn not_running(record: &MemberRecord) -> String {
 /// A state of PostgreSQL as a predicate: "is stopped", "has crashed".
 pub fn is(state: &str) -> String {
     match state {
+        "creating replica" => String::from("is being cloned"),
         "crashed" => String::from("has crashed"),
         state if state.ends_with("failed") => format!("has the state \"{state}\""),
         state => format!("is {state}"),

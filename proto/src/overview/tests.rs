@@ -49,11 +49,12 @@ fn the_verdict_the_forecast_and_the_severity_agree() {
         (json!({"config": quorum, "sync": both}), yes, Ok, "b or c takes over in about 30 s and nothing is lost."),
         (json!({"config": local, "sync": only_c}), yes, Ok, "the last ones may be lost."),
         (json!({"config": on}), yes, Ok, "the last ones may be lost."),
-        (json!({"members/a": {"timeline": 3}}), yes, Ok, "but without the commits of timeline 3."),
+        (json!({"members/a": {"timeline": 3}}), yes, Warning, "but without the commits of timeline 3."),
         (json!({"config": {"standby_cluster": {"host": "x"}}}), yes, Ok, "a leads this standby cluster. If it is lost, b or c takes over in about 30 s."),
         (json!({"members/b": silent}), yes, Warning, "If it is lost, c takes over"),
         (json!({"config": on, "sync": only_c, "members/c": silent}), no, Critical, "no member can take over. Repair a standby."),
         (json!({"config": quorum, "sync": both, "members/c": silent}), no, Critical, "no member can take over"),
+        (json!({"members/b": barred, "members/c": barred}), no, Critical, "no member can take over. Every standby has the tag nofailover"),
         (json!({"members/b": barred, "members/c": behind}), no, Critical, "no member can take over"),
         (json!({"members/b": barred, "members/c": {"state": "starting"}}), None, Warning, "it is not known whether"),
         (json!({"members/b": null, "members/c": null}), no, Ok, "because there is no standby."),
@@ -213,4 +214,10 @@ fn the_forecast_is_unknown_if_other_members_may_reach_etcd() {
         facts.reports.insert("a".into(), report);
         assert_eq!(Forecast::of(&facts).is_ready(), ready);
     }
+}
+
+#[test]
+fn a_state_of_postgres_reads_as_a_predicate() {
+    assert_eq!(forecast::is("creating replica"), "is being cloned");
+    assert_eq!(forecast::is("stopped"), "is stopped");
 }

@@ -2,6 +2,7 @@
 
 use super::forecast::{self, Blocker, Forecast, Loss};
 use super::{Facts, Severity};
+use crate::config::Tags;
 use crate::dcs::{MemberRecord, Trouble};
 use crate::ids::MemberName;
 use crate::rest::cluster::is_promoting;
@@ -38,7 +39,12 @@ pub(super) fn severity(facts: &Facts, forecast: &Forecast) -> Severity {
         return Severity::Critical;
     }
     match forecast {
-        Forecast::None(Blocker::Paused) | Forecast::Unknown => Severity::Warning,
+        Forecast::None(Blocker::Paused)
+        | Forecast::Unknown
+        | Forecast::Ready {
+            loss: Loss::Timeline(_),
+            ..
+        } => Severity::Warning,
         Forecast::Ready { .. } | Forecast::None(Blocker::NoStandby) => {
             match leader_is_promoting(facts) {
                 true => Severity::Warning,
@@ -76,10 +82,22 @@ fn if_lost(facts: &Facts, forecast: &Forecast) -> String {
             String::from("If it is lost, no member can take over, because there is no standby")
         }
         Forecast::None(Blocker::NoCandidate) => {
-            String::from("If it is lost, no member can take over. Repair a standby")
+            format!("If it is lost, {}", no_candidate(facts))
         }
         Forecast::None(blocker) => blocked(facts, *blocker),
         Forecast::Unknown => format!("If it is lost, {UNKNOWN}"),
+    }
+}
+
+/// States that none of the standbys is eligible, and what to do; without a final full stop.
+pub fn no_candidate(facts: &Facts) -> &'static str {
+    let mut standbys = facts.standbys();
+    match standbys.all(|(_, record)| Tags(record.tags.clone()).nofailover()) {
+        true => {
+            "no member can take over. Every standby has the tag nofailover, or failover_priority 0: remove that tag \
+             from one standby, and reload its agent"
+        }
+        false => "no member can take over. Repair a standby",
     }
 }
 
@@ -169,7 +187,7 @@ pub fn failover_line(facts: &Facts) -> String {
         Forecast::None(Blocker::NoStandby) => {
             String::from("there is no other member that can take over")
         }
-        Forecast::None(_) => String::from("no member can take over. Repair a standby"),
+        Forecast::None(_) => no_candidate(facts).to_owned(),
         Forecast::Unknown => UNKNOWN.to_owned(),
     };
     format!("if {leader} is lost, {outcome}")

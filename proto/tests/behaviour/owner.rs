@@ -170,6 +170,8 @@ fn a_member_that_awaits_approval_is_neither_rewound_nor_copied_until_its_owner_a
         assert_eq!(approved.job().0, rule);
         let waits = approved.with(|scene| scene.o.postgres.awaits_approval = true);
         assert_eq!(waits.job(), ("diverged".into(), None));
+        let message = waits.decide().0.reason.to_string();
+        assert!(message.starts_with("the local timeline has diverged: waiting for approval"));
         let cause = waits.decide().0.reason.cause();
         assert_eq!(cause, Some(proto::core::reason::Cause::AwaitsApproval));
         assert_eq!(waits.with(asked).job().0, "reinitialize");

@@ -2,12 +2,12 @@
 
 use super::super::order::{self, First};
 use super::notes::Notes;
-use super::{Agent, Level, Patient};
+use super::{Agent, Finding, Level, Patient};
 use proto::config::Tags;
 use proto::core::reason::Cause;
 use proto::dcs::{MemberRecord, RecordEntry, RecordState};
 use proto::ids::{Epoch, MemberName};
-use proto::overview::{Forecast, forecast, problems, verdict};
+use proto::overview::{Forecast, Loss, forecast, problems, verdict};
 use proto::rest::cluster::is_promoting;
 use proto::rest::live::SILENT;
 use serde_json::Value;
@@ -286,19 +286,24 @@ pub fn candidates(patient: &Patient<'_>, notes: &mut Notes) {
     }
     if cluster.leader().is_some() {
         let text = match forecast {
-            Forecast::Unknown => {
-                "if the leader is lost now, it is not known whether a standby can take over"
-            }
-            _ => "if the leader is lost now, no member can take over",
+            Forecast::Unknown => "it is not known whether a standby can take over",
+            _ => verdict::no_candidate(&facts),
         };
-        notes.fail(CHECK, text);
+        notes.fail(CHECK, format!("if the leader is lost now, {text}"));
     }
 }
 
 /// The severity of the finding that standbys could take over, and a ", but …" clause if a failover may still not
-/// happen.
+/// happen, or would lose a whole timeline.
 fn reservation(forecast: &Forecast) -> (Level, String) {
     match forecast {
+        Forecast::Ready {
+            loss: Loss::Timeline(timeline),
+            ..
+        } => (
+            Level::Warn,
+            format!(", but without the commits of timeline {timeline}"),
+        ),
         Forecast::Ready { .. } => (Level::Ok, String::new()),
         // Only a warning here: the checks of etcd and of the leader report whether the obstacle is urgent.
         Forecast::None(blocker) => (Level::Warn, format!(", but {blocker}")),
@@ -307,6 +312,17 @@ fn reservation(forecast: &Forecast) -> (Level, String) {
             String::from(", but it is not known whether the election succeeds"),
         ),
     }
+}
+
+/// The part of the advice for pending restarts that follows the command.
+const ROLLS: &str = "restarts them one after the other";
+
+/// Adds the failures of the check `next start`. They replace the advice to run `roll`, which would be refused.
+pub fn add_start_failures(findings: &mut Vec<Finding>, failures: Vec<Finding>) {
+    if !failures.is_empty() {
+        findings.retain(|finding| !finding.text.contains(ROLLS));
+    }
+    findings.extend(failures);
 }
 
 /// Reports the members with a pending restart, in the order in which they must be restarted.
@@ -342,10 +358,7 @@ pub fn restarts(patient: &Patient<'_>, notes: &mut Notes) {
             First::Standbys => ", the standbys first, because a parameter is raised",
             First::Anybody => "",
         };
-        notes.warn(
-            CHECK,
-            format!("`gardenctl roll {scope}` restarts them one after the other{order}"),
-        );
+        notes.warn(CHECK, format!("`gardenctl roll {scope}` {ROLLS}{order}"));
     }
     notes.else_ok(CHECK, "no member needs a restart");
 }
@@ -384,6 +397,40 @@ pub fn schedules(patient: &Patient<'_>, notes: &mut Notes) {
 mod tests {
     use super::*;
     use proto::overview::Blocker;
+    use proto::wal::Timeline;
+
+    #[test]
+    fn a_successor_on_an_old_timeline_is_a_warning() {
+        let ready = |loss| Forecast::Ready {
+            successors: vec!["b".into()],
+            seconds: 4,
+            loss,
+        };
+        assert_eq!(reservation(&ready(Loss::LastCommits)).0, Level::Ok);
+        assert_eq!(
+            reservation(&ready(Loss::Timeline(Timeline(6)))).0,
+            Level::Warn
+        );
+    }
+
+    #[test]
+    fn roll_is_not_advised_if_a_server_would_not_start_again() {
+        let finding = |text: String| Finding {
+            check: "pending restart",
+            level: Level::Warn,
+            text,
+        };
+        let pending = finding("a needs a restart for port".into());
+        let mut findings = vec![
+            pending.clone(),
+            finding(format!("`gardenctl roll demo` {ROLLS}")),
+        ];
+        add_start_failures(&mut findings, Vec::new());
+        assert_eq!(findings.len(), 2);
+        let failure = finding("a would not start again".into());
+        add_start_failures(&mut findings, vec![failure.clone()]);
+        assert_eq!(findings, [pending, failure]);
+    }
 
     #[test]
     fn a_blocked_failover_is_a_warning_even_with_eligible_standbys() {

@@ -164,7 +164,8 @@ pub async fn doctor(session: &Session, args: Doctor) -> CtlResult<()> {
         cluster = look().await?;
         findings = examine(session, &cluster).await?;
     }
-    findings.extend(versions::next_start(session, &cluster).await);
+    let failures = versions::next_start(session, &cluster).await;
+    members::add_start_failures(&mut findings, failures);
     let healthy = findings.iter().all(|finding| finding.level == Level::Ok);
     if healthy && !args.all {
         let (scope, names, checked) = (&cluster.scope, cluster.names(), findings.len());

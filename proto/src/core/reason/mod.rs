@@ -282,7 +282,7 @@ reasons! {
     /// This member has WAL that the leader lacks and cannot be rewound, so it is reinitialized.
     CopyAnew { leader: MemberName, why: String } = "copy-anew", "reinitializing due to diverged timelines from {leader}: {why}";
     /// This member has WAL that the leader lacks, and the settings allow neither rewinding nor reinitializing it, so an operator must decide. Or `pg_rewind` has failed and will be retried, or the member waits for an approval.
-    Diverged { why: String; cause } = "diverged", "the local timeline has diverged and neither pg_rewind nor reinitializing is possible or allowed: {why}";
+    Diverged { why: String; cause } = "diverged", "the local timeline has diverged: {why}";
     /// An operator has requested that this member is reinitialized.
     Reinitialize = "reinitialize", "reinitialize requested";
     /// All is well: this member leads a standby cluster, and follows the remote primary.

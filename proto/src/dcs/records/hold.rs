@@ -56,7 +56,7 @@ impl fmt::Display for HoldRecord {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let seconds = std::time::Duration::from_millis(self.held_ms).as_secs_f64();
         match self.clients {
-            0 => f.write_str("no client had to wait")?,
+            0 => f.write_str("no client of a pooler had to wait")?,
             1 => write!(f, "1 client was held for {seconds:.2} s")?,
             clients => write!(f, "{clients} clients were held for {seconds:.2} s")?,
         }

@@ -268,13 +268,18 @@ fn worked_ms(story: &[&Entry], old: Option<&str>) -> Option<i64> {
 }
 
 /// The steps of a change. `after` begins with the promotion.
-fn steps_of(story: &[&Entry], after: &[Entry], to: &str) -> Vec<(Step, Entry)> {
+fn steps_of(story: &[&Entry], after: &[Entry], from: Option<&str>, to: &str) -> Vec<(Step, Entry)> {
     let is = |entry: &Entry, rules: &[&str]| rules.contains(&entry.rule.as_str());
     let own = |entry: &Entry, rules: &[&str]| entry.member == to && is(entry, rules);
+    // Another standby may notice the free lock only after the election.
+    let involved = |entry: &Entry| entry.member == to || Some(entry.member.as_str()) == from;
     let before = || story.iter().copied();
     let found = [
         (Step::Detected, before().find(|entry| is(entry, DETECTED))),
-        (Step::Fenced, before().rfind(|entry| is(entry, FENCED))),
+        (
+            Step::Fenced,
+            before().rfind(|entry| involved(entry) && is(entry, FENCED)),
+        ),
         (Step::Elected, before().find(|entry| own(entry, ELECTED))),
         (Step::Promoted, after.first()),
         (Step::Routed, after.iter().find(|entry| own(entry, LEADING))),
@@ -320,7 +325,7 @@ pub fn last_change(mut entries: Vec<Entry>) -> Option<Change> {
         .map(|(_, entry)| entry)
         .collect();
 
-    let steps = steps_of(&story, after, &to);
+    let steps = steps_of(&story, after, led, &to);
     let start = steps.first().map_or(i64::MIN, |(_, entry)| entry.wall_ms);
     let end = steps.last().map_or(i64::MAX, |(_, entry)| entry.wall_ms);
     let worked_ms = worked_ms(&story, led);

@@ -93,6 +93,8 @@ fn a_switchover_begins_with_the_old_leader() {
         (260, "a", "handover-wait"),
         (270, "a", "releasing"),
         (275, "b", "race-candidate"),
+        // An uninvolved standby must not supply the step `fenced`.
+        (277, "c", "race-ask"),
         (280, "b", "promote"),
         (340, "b", "leading"),
         (900, "a", "start-standby"),
