@@ -26,6 +26,9 @@ use tokio::task::JoinSet;
 /// Timeout of each request. `gardenctl` uses the same, so both report the same members as unresponsive.
 const ASK_LIMIT: Duration = Duration::from_secs(1);
 
+/// While etcd responds, the view is confirmed at least this often.
+const CONFIRMED_WITHIN_MS: i64 = 2000;
+
 /// Queries all members in parallel for the status page, for [`ASK_LIMIT`] at most.
 pub(super) async fn facts(shared: &Shared, published: &Published) -> Facts {
     let settings = &published.settings;
@@ -51,9 +54,12 @@ pub(super) async fn facts(shared: &Shared, published: &Published) -> Facts {
         answers.insert(name, answer);
     }
     let heard = live::refresh(&mut view, &answers);
+    // The agent keeps its view for `ttl`, but the page must not announce a takeover for that long without etcd.
+    let age_ms = published.dcs_last_seen.millis_until(crate::clock::wall());
+    let has_lost_etcd = published.failsafe_active && age_ms > CONFIRMED_WITHIN_MS;
     let etcd = match published.view {
-        Some(_) => EtcdState::Available,
-        None => {
+        Some(_) if !has_lost_etcd => EtcdState::Available,
+        _ => {
             live::name_leader(&mut view);
             EtcdState::Unavailable
         }

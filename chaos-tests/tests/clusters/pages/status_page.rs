@@ -80,6 +80,7 @@ fn the_page_works_without_etcd_and_without_script() {
         scripts(false)?;
         browser.open(port, "/garden/ui")?;
         Fault::FreezeEtcd.inject(&cluster)?;
+        browser.shows("#verdict", "Critical").await?;
         browser.shows("main", "etcd").await?;
         browser.shows("#members", "streaming").await?;
         browser.screenshot("without-etcd", DESKTOP, "light")?;

@@ -36,6 +36,7 @@ async fn timeline_uses_the_journals_that_it_can_read() {
         | promoted |     70 |       10 | gd-b   | promote       | promoted       |
         | routed   |    130 |       60 | gd-b   | leading       | I lead         |
         +----------+--------+----------+--------+---------------+----------------+
+        Whether commits were lost is unknown: it is not known which members led before.
     "#]]
     .assert_eq(&outcome.stdout);
 }
