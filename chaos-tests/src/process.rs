@@ -216,7 +216,10 @@ fn adopt_orphans() {
                 std::thread::sleep(REAP);
                 let own = own();
                 for (pid, _) in zombies_of(std::process::id().cast_signed()) {
-                    if !own.contains(&pid) {
+                    // A child in this session was started as a plain command, whose caller waits for its status.
+                    let is_plain =
+                        nix::unistd::getsid(Some(Pid::from_raw(pid))) == nix::unistd::getsid(None);
+                    if !own.contains(&pid) && !is_plain {
                         // Another thread may have collected it already, and then there is nothing to do.
                         let _ = waitpid(Pid::from_raw(pid), Some(WaitPidFlag::WNOHANG));
                     }
@@ -356,5 +359,18 @@ pub fn sweep(dir: &Path) -> Vec<i32> {
             let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
         }
         std::thread::sleep(POLL);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_reaper_leaves_the_status_of_a_plain_command_to_its_caller() {
+        adopt_orphans();
+        let mut child = Command::new("true").spawn().expect("started");
+        std::thread::sleep(REAP * 5);
+        assert!(child.wait().expect("a status").success());
     }
 }
