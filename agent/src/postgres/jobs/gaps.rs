@@ -63,8 +63,8 @@ async fn until_whole(ctx: &PgContext) {
             Err(why) if why == told => {}
             Err(why) => {
                 tracing::warn!(
-                    "the archive lacks a timeline history file, without which a restore ends before the last failovers. It will be archived as soon \
-                     as possible: {why}"
+                    "a timeline history file may be missing from the archive, so a restore may end on an old timeline. The agent will retry; \
+                     checking or archiving the file failed: {why}"
                 );
                 told = why;
             }

@@ -27,7 +27,7 @@ mod lease_goal;
 mod race;
 mod shutdown;
 
-// Work that runs in every decision, before or after the branch.
+// Work that runs in every decision, before or after the branch that `decide` chooses.
 mod finished;
 mod health;
 mod housekeeping;

@@ -303,7 +303,7 @@ impl State {
 pub enum Act {
     Tick,
     Observe(u8),
-    /// A keepalive. A leader follows it with the transaction that confirms it.
+    /// An etcd lease keepalive. In compatible mode, a leader then checks that `/leader` is still attached to its lease.
     Beat(u8),
     NewSession(u8),
     Send(u8, Ask),

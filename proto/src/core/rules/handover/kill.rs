@@ -49,7 +49,7 @@ pub fn during_stop(cx: &mut Context) -> Option<Reason> {
     Some(begin(cx))
 }
 
-/// Continues a handover by kill after the stop job has ended, whether or not processes remain.
+/// Continues a handover that kills PostgreSQL. Called after the stop job has ended, even if processes remain.
 pub fn after_kill(cx: &mut Context) -> Option<Reason> {
     (is_ordered(cx) && cx.tenure().is_some()).then(|| begin(cx))
 }

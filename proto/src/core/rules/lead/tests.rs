@@ -128,7 +128,7 @@ fn without_synchronous_mode_the_operators_own_names_are_in_force_at_the_promotio
     }
 }
 
-// --- S9: what recovery makes visible ----------------------------------------------------------------
+// --- S9: after recovery, `/primary` returns 503 until enough standbys have the recovered WAL --------
 
 /// A primary whose standbys do not have the recovered WAL yet.
 fn behind() -> Fixture {

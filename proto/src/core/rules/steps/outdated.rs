@@ -27,7 +27,7 @@ pub fn take_note(cx: &mut Context) {
     (progress.newest, progress.outdated) = ((epoch, sync), None);
 }
 
-/// Keeps the later epoch that a peer has reported after a restore, because the peer may not respond again.
+/// After a restore of etcd, remembers the later epoch that a peer has reported, because the peer may not respond again.
 pub fn remember(cx: &mut Context, epoch: Epoch) {
     if is_outdated(cx) {
         cx.memory.epoch_seen = cx.memory.epoch_seen.max(epoch);
