@@ -8,7 +8,7 @@
 //!
 //! 1. [`ids`], [`time`] and [`wal`]: names, clocks, WAL positions and timelines.
 //! 2. [`dcs`]: the keys in etcd, and transactions on them. [`config`]: the settings that the rules read.
-//! 3. [`core`](crate::core): one function from an observation to a decision. Its module `reason` lists every rule.
+//! 3. [`core`]: one function from an observation to a decision. Its module `reason` lists every rule.
 //! 4. [`lease`]: how the leader's lease is extended between decisions.
 //! 5. [`fence`]: the state machine of the guardian.
 //! 6. [`rest`], [`metrics`], [`overview`], [`cluster_table`] and [`lost`]: what is reported to clients and operators.

@@ -121,35 +121,35 @@ impl Postgres {
         self.shared.generation.store(generation, Ordering::Release);
     }
 
-    /// Writes the configuration and reloads PostgreSQL. Reports [`Task::Configure`].
+    /// Writes the configuration and reloads PostgreSQL. Reports `Task::Configure`.
     pub fn configure(&self, wanted: WantedConf) {
         self.order(Order::Configure(wanted));
     }
 
-    /// Runs `CHECKPOINT`. Reports [`Task::Checkpoint`].
+    /// Runs `CHECKPOINT`. Reports `Task::Checkpoint`.
     pub fn checkpoint(&self) {
         self.order(Order::Checkpoint);
     }
 
-    /// Creates, advances and drops slots; [`Task::Slots`]. Advancing copies of logical slots continues in the
+    /// Creates, advances and drops slots; `Task::Slots`. Advancing copies of logical slots continues in the
     /// background, at most until the next job begins.
     pub fn slots(&self, plan: SlotPlan) {
         self.order(Order::Slots(plan));
     }
 
-    /// Reads a leader's timeline history. Reports [`PgEvent::Lineage`] and [`Task::Lineage`].
+    /// Reads a leader's timeline history. Reports [`PgEvent::Lineage`] and `Task::Lineage`.
     pub fn lineage(&self, leader: MemberName, upstream: Upstream) {
         self.order(Order::Lineage(leader, upstream));
     }
 
     /// Cuts this standby off from the leader of `epoch`: records that on disk, stops replication and reads the final
-    /// WAL position. Reports [`Task::Promise`] with [`TaskResult::Promised`].
+    /// WAL position. Reports `Task::Promise` with `TaskResult::Promised`.
     pub fn promise(&self, epoch: Epoch) {
         self.order(Order::Promise(epoch));
     }
 
     /// Removes the cut-off (the recorded disconnection from the old leader) from disk, after its etcd key was deleted.
-    /// Reports [`Task::Promise`].
+    /// Reports `Task::Promise`.
     pub fn withdraw(&self, epoch: Epoch) {
         self.order(Order::Withdraw(epoch));
     }
@@ -179,7 +179,7 @@ impl Postgres {
         self.order(Order::ForgetTimePromised(before));
     }
 
-    /// Removes the marker file of an unfinished bootstrap. Reports [`Task::ClearMark`].
+    /// Removes the marker file of an unfinished bootstrap. Reports `Task::ClearMark`.
     pub fn clear_mark(&self) {
         self.order(Order::ClearMark);
     }

@@ -2,7 +2,6 @@
 //! basic authentication.
 
 use super::answer::Answer;
-use super::routes::Access;
 use super::shared::{Caller, Shared};
 use axum::extract::{Extension, Request, State};
 use axum::http::Uri;
@@ -16,6 +15,18 @@ use proto::dcs::ClusterView;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
+
+/// Who may call a route.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Access {
+    /// Everybody.
+    Open,
+    /// Callers that pass the allowlist, client certificate and password checks.
+    Checked,
+    /// Like `Checked`, for requests of the leader, which also come while etcd is unavailable.
+    /// `allowlist_include_members` uses the last known addresses of the members.
+    Members,
+}
 
 /// The prefix length of IPv4-mapped IPv6 addresses (`::ffff:0:0/96`).
 const MAPPED_BITS: u32 = 96;

@@ -1,7 +1,8 @@
 //! `GET /openapi.json`, made from the operations that the router has.
 
+use super::access::Access;
 use super::answer::Answer;
-use super::routes::{Access, BodyRule, Operation, Operations};
+use super::routes::{BodyRule, Operation, Operations};
 use axum::extract::Extension;
 use axum::http::StatusCode;
 use proto::rest::health;

@@ -1,7 +1,7 @@
 //! Which handler a request goes to: the method and the first segment of the path decide. Each operation is listed here
 //! once, with everything that the OpenAPI document says about it. Health checks are in `proto::rest::health`.
 
-use super::access::{self, Gate};
+use super::access::{self, Access, Gate};
 use super::answer::{self, Answer};
 use super::extract::{BODY_BYTES_MAX, Parameters};
 use super::shared::Shared;
@@ -14,18 +14,6 @@ use axum::middleware::from_fn_with_state;
 use axum::routing::{MethodFilter, MethodRouter, any};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-
-/// Who may call.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Access {
-    /// Everybody.
-    Open,
-    /// Callers that pass the allowlist, client certificate and password checks.
-    Checked,
-    /// Like `Checked`, for requests of the leader, which also come while etcd is unavailable.
-    /// `allowlist_include_members` uses the last known addresses of the members.
-    Members,
-}
 
 /// Whether a request has a body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
