@@ -47,7 +47,45 @@ const TAKEN_OVER: &str = "the restart as a standby leader has applied the pendin
 const LAST_VIEW: &str = "without etcd garden-agent responds from the last view, Patroni closes the connection without \
                          a response";
 
+const MEMBER_LIST: &str =
+    "garden-agent keeps the list of members also while failsafe_mode is unset";
+
 const RULES: &[Rule] = &[
+    Rule {
+        request: "GET /failsafe",
+        field: "status",
+        theirs: "502",
+        why: MEMBER_LIST,
+        ..ANY
+    },
+    Rule {
+        request: "GET /failsafe",
+        field: "header content-type",
+        theirs: "text/html*",
+        why: MEMBER_LIST,
+        ..ANY
+    },
+    Rule {
+        request: "GET /failsafe",
+        field: "header x-extra",
+        theirs: "-",
+        why: MEMBER_LIST,
+        ..ANY
+    },
+    Rule {
+        request: "GET /failsafe",
+        field: "page Error code",
+        theirs: "*502",
+        why: MEMBER_LIST,
+        ..ANY
+    },
+    Rule {
+        request: "GET /failsafe",
+        field: "page Message",
+        theirs: "*Bad Gateway.",
+        why: MEMBER_LIST,
+        ..ANY
+    },
     Rule {
         state: "starting",
         member: "tool",
@@ -63,7 +101,7 @@ const RULES: &[Rule] = &[
         ..ANY
     },
     Rule {
-        field: "metric garden_agent_*",
+        field: "metric garden_*",
         theirs: "-",
         why: "series of our own, under our own prefix",
         ..ANY
