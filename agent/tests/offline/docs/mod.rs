@@ -77,16 +77,16 @@ fn metrics_are_those_of_the_code() {
 fn exit_codes_are_those_of_the_code() {
     let mut table = String::from("| code | meaning |\n|---|---|\n");
     for (exit, meaning) in [
-        (Exit::Success, "ended as asked"),
+        (Exit::Success, "success, or a requested shutdown"),
         (
             Exit::Failure,
-            "could not start or go on, the reason is the last line of the log; or the configuration \
-             did not pass `--validate-config`; or `replay` found another decision",
+            "the agent could not start or continue (see the last log line); or the configuration \
+             did not pass `--validate-config`; or `replay` reached another decision than the journal",
         ),
-        (Exit::Usage, "the command line is not understood"),
+        (Exit::Usage, "the command line is invalid"),
         (
             Exit::LogLost,
-            "ended as asked, but the last log records could not be written",
+            "a requested shutdown, but the last log records could not be written",
         ),
     ] {
         writeln!(table, "| {} | {meaning} |", exit.code()).expect("text");
