@@ -35,23 +35,25 @@ pub struct Standing {
     pub state: PgState,
     /// `role` of our PostgreSQL.
     pub role: PgRole,
-    /// We hold the lock until this moment (S16).
+    /// We hold the lock until this moment (guarantee S16).
     pub leader_until: Option<MonoTime>,
     /// PostgreSQL accepts writes, as far as is known. If false, primary health checks fail even while we hold the lock.
     #[serde(default)]
     pub writable: bool,
-    /// Why primary checks answer 503 although we hold the lock (S9).
+    /// Why the primary's health checks return 503 although we hold the lock (guarantee S9).
     pub hold_back: Option<String>,
-    /// Failsafe mode is extending our lease, or that of a leader to which we gave a failsafe grant.
+    /// Failsafe mode is extending our leader lease, or we have agreed not to take over from a
+    /// leader that cannot reach etcd.
     pub failsafe_active: bool,
     /// When our lease expires. Also set during a handover.
     #[serde(default)]
     pub lease_until: Option<MonoTime>,
-    /// The highest epoch (leadership number) that we know. It shows a primary whether another member has led since
-    /// (S23).
+    /// The highest epoch (leadership number) that we know. It shows a primary whether another
+    /// member has led since (guarantee S23).
     #[serde(default)]
     pub epoch: Epoch,
-    /// The newest timeline that a leader had, as far as is known. PostgreSQL is not started for a newer one.
+    /// The newest timeline that a leader had, as far as is known. A standby does not recover to a
+    /// newer timeline.
     #[serde(default)]
     pub leaders_timeline: Option<Timeline>,
     /// The leases that the renewal thread must keep alive.
@@ -75,21 +77,23 @@ pub enum Action {
     Start(Job),
     /// Cancel the job, if its current phase allows that.
     Cancel(JobId),
-    /// Set the deadline at which the guardian process kills PostgreSQL: when we become the leader, or in failsafe mode.
-    /// Lease renewals extend it without this action. It must be confirmed before PostgreSQL may become writable (S2).
+    /// Set the deadline at which the guardian process kills PostgreSQL: when we become the leader,
+    /// or in failsafe mode. Lease renewals extend it without this action. It must be confirmed
+    /// before PostgreSQL may become writable (guarantee S2).
     Arm {
         /// The epoch of our leadership.
         epoch: Epoch,
         /// When the guardian kills PostgreSQL.
         deadline: MonoTime,
     },
-    /// Tell the guardian that no deadline is needed: nothing is writable, or the cluster is paused.
+    /// Clear the deadline at which the guardian process kills PostgreSQL, because the server cannot
+    /// accept writes or the cluster is paused.
     Disarm,
     /// Have the guardian kill all local PostgreSQL processes now.
     Fence,
     /// Bring the PostgreSQL configuration to this state and reload.
     Configure(WantedConf),
-    /// `CHECKPOINT`, so that a rewind from here is possible.
+    /// Run `CHECKPOINT`, so that `pg_rewind` can use this server as its source.
     Checkpoint,
     /// Query, pause or resume the PgBouncers.
     Poolers(PoolerOrder),
@@ -118,8 +122,8 @@ pub enum Action {
         /// For how long the granting member must not take over; `None` means `ttl`.
         hold: Option<Duration>,
     },
-    /// Disconnect from the leader of this epoch (a cut-off): record that on disk, stop streaming, read the final WAL
-    /// position, then write `/fence/<me>` (S19).
+    /// Disconnect from the leader of this epoch (a cut-off): record that on disk, stop streaming,
+    /// read the final WAL position, then write `/fence/<me>` (guarantee S19).
     Promise(Epoch),
     /// Undo the disconnection from the leader (the cut-off): first in `/fence/<me>`, then on disk. Only then may the
     /// member stream again.
@@ -128,13 +132,14 @@ pub enum Action {
     NoteWalEpoch(Epoch),
     /// Store on disk that this server is the leader of this epoch (leadership number), and that its WAL belongs to it.
     NoteLed(Led),
-    /// Record on disk that no failsafe grant is in force, unless one was given after `before` (S20).
+    /// Record on disk that no failsafe grant is in force, unless one was given after `before`
+    /// (guarantee S20).
     ForgetTimePromised {
         /// A time on this machine's boot clock.
         before: MonoTime,
     },
-    /// Remove the bootstrap marker from the data directory. etcd may refer to this cluster from now on, so the
-    /// directory may no longer be discarded as unfinished work (S7).
+    /// Remove the bootstrap marker from the data directory. etcd may refer to this cluster from now
+    /// on, so the directory may no longer be discarded as unfinished work (guarantee S7).
     ClearMark,
     /// Resume WAL replay that PostgreSQL paused by itself.
     ResumeReplay,
@@ -262,7 +267,7 @@ pub enum LeaseGoal {
         ttl: Duration,
         /// The epoch of our leadership.
         epoch: Epoch,
-        /// Length of the record lease.
+        /// The length of the leader's lease in `/record`.
         length: Duration,
         /// How long other members must see `/record` unchanged before they take over.
         wait: Duration,
@@ -295,7 +300,7 @@ pub struct WantedConf {
     pub generation: u64,
     /// `synchronous_standby_names`; empty means none. `None`: the operator's own value.
     pub sync_names: Option<String>,
-    /// For a primary, or for a standby.
+    /// Whether the configuration is for a primary rather than a standby.
     pub as_primary: bool,
 }
 
@@ -303,8 +308,9 @@ impl WantedConf {
     /// The configuration for a server that starts now or changes its upstream. `order` is the configuration that was
     /// last ordered, and `generation` is the version of the current settings.
     ///
-    /// Until the rules have chosen synchronous standbys, a primary gets a placeholder in `synchronous_standby_names`,
-    /// so that it acknowledges no commit (S9). A standby gets the placeholder too
+    /// Until the rules have chosen synchronous standbys, a primary gets a placeholder (the name of
+    /// a standby that cannot exist) in `synchronous_standby_names`, so that it acknowledges no
+    /// commit (guarantee S9). A standby gets the placeholder too
     /// ([`super::judge::sync::standby_names`]).
     pub fn at_start(
         order: Option<&Self>,
@@ -324,8 +330,9 @@ impl WantedConf {
         }
     }
 
-    /// The configuration after this order is applied to a server that would start `with` the given one. An order
-    /// without `sync_names` keeps the starting value, which is never empty on a standby (S3).
+    /// Merges this requested configuration with `with`, the configuration that the server would
+    /// start with. If `sync_names` is not requested, it keeps the starting value, which is never
+    /// empty on a standby (guarantee S3).
     pub fn carried_out(self, with: Self) -> Self {
         Self {
             sync_names: self.sync_names.or(with.sync_names),

@@ -11,7 +11,7 @@ pub fn second(seconds: u64) -> MonoTime {
     MonoTime(0) + Duration::from_secs(seconds)
 }
 
-/// Member `a` leads beside `b` in epoch 3, with a lease of 8 s.
+/// A lease record of 8 s in epoch 3. Member `a` is the leader, and `b` the other member.
 pub fn record() -> LeaseRecord {
     LeaseRecord {
         v: RECORD_VERSION,
@@ -57,7 +57,7 @@ pub fn entry(record: &LeaseRecord, modified: i64) -> Entry {
     }
 }
 
-/// etcd cluster 7, with nothing but this record.
+/// A snapshot of etcd cluster 7 whose only key is this lease record.
 pub fn snapshot(record: &LeaseRecord, modified: i64) -> Snapshot {
     Snapshot {
         cluster_id: 7,

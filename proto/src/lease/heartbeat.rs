@@ -1,7 +1,7 @@
-//! Both ends of the leader's [heartbeats](crate::core::judge::vouching).
+//! Sending and receiving the leader's [heartbeats](crate::core::judge::vouching).
 //!
-//! Heartbeats are only an optimization. A member that gets none asks the leader, and a leader that gets no response
-//! asks etcd.
+//! Heartbeats are only an optimization. A member that receives no heartbeat queries the leader, and
+//! a leader that receives no response queries etcd.
 
 use super::record::{Renewal, Terms};
 use super::watch::Watch;
@@ -12,11 +12,11 @@ use crate::ids::MemberName;
 use crate::time::MonoTime;
 use std::time::Duration;
 
-/// A request that the members confirm the lease replaces a heartbeat. This delay avoids sending a heartbeat just before
-/// that request.
+/// Heartbeats are delayed by this much. The leader's request to confirm its lease also counts as a
+/// heartbeat, so if both are due together, only that request is sent.
 const QUESTION_FIRST: Duration = Duration::from_millis(3);
 
-/// A member ends the connection when so many heartbeats in a row have not come.
+/// A member closes the connection after this many consecutive missed heartbeats.
 const MISSED_MAX: u32 = 3;
 
 /// The longest wait for a heartbeat, whatever interval the leader announces. It also applies before the first one.
@@ -32,7 +32,8 @@ pub struct Plan {
     leader: MemberName,
     length: Duration,
     deadline: MonoTime,
-    /// etcd has responded to the last check or renewal, so what we see is worth comparing.
+    /// etcd has responded to the leader's last lease check or renewal, so the members may compare
+    /// their cached etcd keys with the leader's.
     has_etcd: bool,
 }
 
@@ -81,13 +82,13 @@ impl Plan {
 pub struct Received {
     /// The response to send to the leader.
     pub answer: Option<Answer>,
-    /// The leader sees the same etcd keys, so our copy is up to date.
+    /// The leader sees the same etcd keys, so this member's cached copy of them is up to date.
     pub confirms: bool,
     /// The heartbeat as the next decision sees it.
     pub seen: HeartbeatSeen,
 }
 
-/// A member's end of one connection.
+/// The receiving side of one heartbeat connection.
 #[derive(Clone, Debug)]
 pub struct Listener {
     leader: Option<MemberName>,
@@ -96,7 +97,7 @@ pub struct Listener {
 }
 
 impl Listener {
-    /// For a connection that was opened `now`.
+    /// Creates the listener for a connection that was opened at `now`.
     pub fn new(now: MonoTime) -> Self {
         Self {
             leader: None,
@@ -115,7 +116,8 @@ impl Listener {
         self.leader.as_ref()
     }
 
-    /// Takes a heartbeat as member `me` of the `cluster` with this prefix in etcd. `None`: close the connection.
+    /// Processes a heartbeat that member `me` has received. `cluster` is our key prefix in etcd.
+    /// Returns `None` if the connection must be closed.
     pub fn receive(
         &mut self,
         heartbeat: &Heartbeat,
@@ -124,10 +126,11 @@ impl Listener {
         at: MonoTime,
     ) -> Option<Received> {
         let own = watch.sight();
-        // Earlier versions do not name their cluster.
+        // Heartbeats from earlier versions of the agent have no `cluster` field.
         let foreign = heartbeat.cluster.as_ref().is_some_and(|c| c != cluster)
             || (own.zip(heartbeat.sight)).is_some_and(|(a, b)| a.cluster_id != b.cluster_id);
-        // A heartbeat that has waited while this process was suspended says nothing about the present.
+        // Reject a late heartbeat: it may have been queued while this process was suspended, so it
+        // does not show that the sender still leads.
         let late = at.since(self.last) > self.limit;
         if foreign || late || self.leader().is_some_and(|l| *l != heartbeat.leader) {
             return None;

@@ -15,14 +15,15 @@ use std::time::Duration;
 /// A lease record that this member wrote or tried to write, and when it sent the transaction.
 pub type Claim = (LeaseRecord, MonoTime);
 
-/// What the guardian keeps for the next agent. Other versions of the agent read and write the same form.
+/// The lease state that the guardian process stores across a restart of the agent. Other versions
+/// of the agent read and write the same format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Kept {
     epoch: Epoch,
     length_ms: u64,
 }
 
-/// What the driver has to do.
+/// The I/O that the caller must perform.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(
     clippy::large_enum_variant,
@@ -38,15 +39,18 @@ pub enum Order {
 /// What the HA loop remembers about its own leader lease, besides the observation.
 #[derive(Clone, Debug, Default)]
 pub struct Holder {
-    /// A transaction that writes the record is in flight, or its outcome is unknown.
+    /// A transaction that writes the lease record is in flight, or its outcome is unknown.
     claimed: Option<Claim>,
-    /// The guardian's deadline and the length of the lease, from before the agent was restarted.
+    /// The deadline at which the guardian process kills PostgreSQL, and the length of the lease.
+    /// Both date from before the agent was restarted.
     inherited: Option<(Armed, Duration)>,
 }
 
 impl Holder {
-    /// Starts from what the guardian has: its deadline, and the bytes of the last [`Order::Keep`]. Call this before the
-    /// first view, so that a record with the guardian's session is known as our own and PostgreSQL keeps running.
+    /// Restores the lease state from the guardian process, which outlives the agent: its kill
+    /// deadline, and the bytes of the last [`Order::Keep`]. Call this before the first snapshot of
+    /// etcd is processed, so that a `/record` with the guardian's session id is recognized as ours
+    /// and PostgreSQL keeps running.
     pub fn inherit(
         o: &mut Observation,
         session: String,
@@ -54,7 +58,8 @@ impl Holder {
         kept: &[u8],
     ) -> Self {
         let kept = serde_json::from_slice::<Kept>(kept).ok();
-        // The guardian refuses lower epochs, even when its deadline has passed and the record was deleted.
+        // Remember the guardian's epoch (leadership number). The guardian refuses lower epochs,
+        // even after its deadline has passed and `/record` was deleted.
         o.guardian.epoch = kept.map_or(Epoch(0), |kept| kept.epoch);
         o.guardian.session = session;
         let same = armed.zip(kept).filter(|(a, kept)| a.epoch == kept.epoch);
@@ -64,9 +69,11 @@ impl Holder {
         }
     }
 
-    /// Notes a transaction that is sent `now`. If it writes the record, pass the claim to [`Self::written`] later.
+    /// Notes a transaction that is sent `now`. If it writes the lease record, pass the returned
+    /// [`Claim`] to [`Self::written`] later.
     pub fn sending(&mut self, txn: &Txn, now: MonoTime) -> (Option<Claim>, Vec<Order>) {
-        // Asking the leader to renew (a challenge) is no claim, even if that leader is another agent with our name.
+        // A write that asks the leader to renew `/record` (a challenge) is not an attempt to take
+        // the lock, even if that leader is another agent with our name.
         let challenges = |r: &LeaseRecord| r.state == RecordState::Held && r.challenger.is_some();
         let Some(record) = record_in(txn).filter(|record| !challenges(record)) else {
             return (None, Vec::new());
@@ -77,7 +84,8 @@ impl Holder {
         let earlier = earlier.filter(|(claim, _)| claim.epoch == record.epoch);
         let first = earlier.map_or(now, |(_, at)| at.min(now));
         self.claimed = Some((record.clone(), first));
-        // A release may take effect at any moment from here on, so a restarted agent must not resume the lease.
+        // The release of the leader lock may take effect at any moment from here on, so a restarted
+        // agent must not resume the lease.
         let forget = (record.state == RecordState::Released).then(|| Order::Keep(Vec::new()));
         (Some((record, now)), forget.into_iter().collect())
     }
@@ -114,8 +122,9 @@ impl Holder {
         Vec::new()
     }
 
-    /// Checks a new snapshot of etcd for a `/record` in our name that we do not hold yet. Either a claim succeeded
-    /// although its outcome was unknown, or this member was the leader before the agent was restarted.
+    /// Checks a new snapshot of etcd for a `/record` in our name that we do not hold yet. Either
+    /// our attempt to take the lock succeeded although its outcome was unknown, or this member was
+    /// the leader before the agent was restarted.
     pub fn adopt(&mut self, o: &mut Observation, me: &MemberName) -> Vec<Order> {
         let Some(entry) = o.dcs.view.as_ref().and_then(|view| view.record.as_ref()) else {
             return Vec::new();
@@ -141,9 +150,9 @@ impl Holder {
         self.hold(o, record, held)
     }
 
-    /// From when and for how long a record in our name lets us lead. An inherited lease ends at the guardian's deadline.
-    /// The length in the record does not count then: the previous agent may have written a longer one with a renewal
-    /// whose response it never saw.
+    /// The start and length of the lease that a `/record` in our name gives us. A lease from before
+    /// a restart of the agent ends at the guardian's kill deadline. The length in `/record` is then
+    /// ignored: the previous agent may have increased it in a renewal whose response it never saw.
     fn lease_of(&self, record: &LeaseRecord) -> Option<(MonoTime, Duration)> {
         match (&self.claimed, self.inherited) {
             (Some((claim, at)), _) if claim.epoch == record.epoch => {
@@ -178,11 +187,13 @@ pub fn lost(o: &mut Observation, epoch: Epoch) {
     o.dcs.held.take_if(|held| held.epoch == epoch);
 }
 
-/// The new deadline for the guardian, if any. `armed` is its current deadline, and `earned` that of the latest renewal.
+/// The new deadline at which the guardian process kills PostgreSQL, if it changes. `armed` is the
+/// current deadline, and `earned` the deadline from the latest lease renewal.
 ///
-/// Only the member loop arms the guardian: in pause and on a standby it must remain disarmed. An earlier deadline is
-/// not passed on, because a late response would undo an extension by failsafe mode. A lease that becomes shorter must
-/// therefore wait for the guardian: see [`super::session`] and [`super::record::Renewal::guarded_until`].
+/// A renewal only extends an existing deadline. The HA loop sets the first deadline, because there
+/// must be none during a pause or on a standby. A renewal never shortens the deadline, because a
+/// late response would undo an extension by failsafe mode. Shortening the lease must therefore wait
+/// for the guardian: see [`super::session`] and [`super::record::Renewal::guarded_until`].
 pub fn extension(armed: Option<Armed>, earned: Armed, paused: bool) -> Option<Armed> {
     let later = |armed: Armed| armed.epoch == earned.epoch && earned.deadline > armed.deadline;
     (!paused && armed.is_some_and(later)).then_some(earned)
@@ -194,7 +205,7 @@ pub fn is_read_only(o: &Observation) -> bool {
         || o.job.as_ref().is_some_and(|job| job.ended.is_some())
 }
 
-/// On what grounds the guardian may drop its deadline.
+/// The reason why the guardian process may drop its deadline for killing PostgreSQL.
 pub fn disarm_basis(o: &Observation, paused: bool) -> Basis {
     match (paused, is_read_only(o)) {
         (true, _) => Basis::Paused,
@@ -229,7 +240,7 @@ mod tests {
     use super::*;
     use crate::dcs::ClusterView;
 
-    /// The record of epoch 3, with a lease of 8 s, is in the view.
+    /// Runs `adopt` while etcd shows a lease record of 8 s in epoch 3.
     fn adopted(armed: Option<Armed>, kept: &str, claimed: &[u64]) -> Option<MonoTime> {
         let mut o = Observation::default();
         let mut holder = Holder::inherit(&mut o, "s".into(), armed, kept.as_bytes());

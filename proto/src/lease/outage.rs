@@ -9,11 +9,12 @@ use std::time::Duration;
 /// How long an outage is assumed after a single heartbeat reports one. Only one server may be affected.
 const FIRST: Duration = Duration::from_secs(2);
 
-/// After several such heartbeats, the outage is assumed to last this multiple of their time span, because heartbeats
-/// stop when the leader's lease expires.
+/// After several heartbeats have reported an etcd outage, it is assumed to continue for this
+/// multiple of the time that they span. An estimate is needed because heartbeats stop when the
+/// leader's lease expires.
 const TIMES: u32 = 5;
 
-/// The longest time for which an outage is assumed after the last such heartbeat.
+/// The longest time for which an outage is assumed after the last heartbeat that reported it.
 const LONGEST: Duration = Duration::from_secs(20);
 
 /// The times of the first and last consecutive heartbeats in which the leader reported etcd as unreachable.

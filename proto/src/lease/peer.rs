@@ -14,7 +14,8 @@ use crate::ids::{MemberName, SystemId};
 use serde_json::{Map, Value};
 use std::time::Duration;
 
-/// Who has responded, or for whom a request is meant. What the other side does not state is `None`.
+/// The member that has responded, or to which a request is addressed. Fields that the sender omits
+/// are `None`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Identity {
     /// The member. Old versions of Patroni do not state it.
@@ -33,7 +34,8 @@ impl Identity {
         Self::read(own.unwrap_or(&Map::new()), system_id)
     }
 
-    /// Reads for whom a body of `POST /failsafe` is meant; `None` if the caller does not say, like Patroni.
+    /// Reads the addressee from the body of `POST /failsafe`; `None` if the body names none, as in
+    /// Patroni's requests.
     pub fn of_request(body: &Map<String, Value>) -> Option<Self> {
         let to = body.get("to")?.as_object()?;
         Some(Self::read(to, to.get("database_system_identifier")))
@@ -66,9 +68,10 @@ impl std::fmt::Display for Identity {
 /// The cluster to which this member belongs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Cluster {
-    /// Its name.
+    /// The cluster's name.
     pub scope: String,
-    /// Its identifier according to `/initialize`. Our own data directory is no evidence: it may be the wrong one.
+    /// The system identifier in `/initialize`. The local data directory is not consulted, because
+    /// it may belong to another cluster.
     pub system_id: Option<SystemId>,
 }
 
@@ -104,15 +107,17 @@ impl Cluster {
     }
 }
 
-/// The failsafe grant that this member has given last: it does not take over until the grant ends (S20).
+/// This member's latest failsafe grant: its agreement not to take over, for a limited time, from a
+/// leader that cannot reach etcd (guarantee S20).
 #[derive(Clone, Debug, Default)]
 pub struct Grant {
     given: Moment,
 }
 
 impl Grant {
-    /// Evaluates a failsafe request that has arrived `now`, and notes the grant in the observation. A grant never ends
-    /// earlier than the one before.
+    /// Evaluates a leader's request that we do not take over for some time, and notes our agreement
+    /// (the failsafe grant) in the observation. A new grant never expires earlier than the previous
+    /// grant.
     ///
     /// Returns whether the grant must be on disk before the response is sent, so that it outlives this agent. That is
     /// unnecessary for a member without data. It is also unnecessary if `/record` is the lock, because a restarted
@@ -135,7 +140,8 @@ impl Grant {
         let most = Duration::from_millis(wait_ms.max(s.cluster.native.wait_ms)).max(ttl);
         let asked = caller.hold.unwrap_or(ttl);
         if asked > most {
-            // A shorter grant would not help, because the caller counts on what it has asked for.
+            // Refuse instead of granting less time, because the leader relies on the full duration
+            // that it requested.
             let most = most.as_millis();
             return Err(format!("hold_ms may be {most} at most"));
         }

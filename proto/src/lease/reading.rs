@@ -1,22 +1,23 @@
 //! The leader shares the result of one etcd read (a *reading*), with which every member verifies that its watch is
 //! current.
 //!
-//! The leader's check of its lease also reads how far a watch should have come. The standbys ask the leader anyway
-//! whether it leads, and get this reading with its answer. A watch that has come so far is complete, so its member need
-//! not ask etcd. Without a reading, each member asks for itself ([`super::watch`]).
+//! When the leader checks its lease in etcd, it also reads the newest revision and the number of
+//! the cluster's keys. Standbys receive these numbers when they ask the leader whether it still
+//! leads. A watch that has reached them is up to date, so its member need not query etcd. Without a
+//! reading, each member queries etcd itself ([`super::watch`]).
 
 use super::ATTEMPT_LIMIT;
 use crate::ids::Revision;
 use crate::time::MonoTime;
 use std::time::Duration;
 
-/// Reads of etcd by the leader that are this close together count as one: a standby receives each several times, and
-/// computes a slightly different time for it.
+/// The leader's etcd reads that are this close in time count as the same read. A standby receives
+/// each result several times, and computes a slightly different time for each copy.
 const SAME_WITHIN: Duration = Duration::from_millis(300);
 
-/// How far a watch should have come, according to a linearizable read: the newest revision of all keys below the
-/// prefix, and how many keys there are. A view with the same two numbers is complete, because a write changes the first
-/// number and a deletion the second.
+/// The state that an etcd watch should have reached, according to a linearizable read: the newest
+/// revision of all keys below the prefix, and how many keys there are. A view with the same two
+/// numbers is complete, because a write changes the first number and a deletion the second.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Milestone {
     /// The newest `mod_revision`; zero without keys.
@@ -47,7 +48,8 @@ impl Reading {
         format!("{id} {} {} {keys} {age}", self.revision.0, newest.0)
     }
 
-    /// Reads [`Self::to_header`] from the answer to a question that was sent at `asked_at`. `None` for any other text.
+    /// Reads [`Self::to_header`] from the response to a request that was sent at `asked_at`. `None`
+    /// for any other text.
     pub fn from_header(text: &str, asked_at: MonoTime) -> Option<Self> {
         let mut words = text.split(' ');
         Some(Self {
@@ -61,12 +63,12 @@ impl Reading {
         })
     }
 
-    /// Whether the reading is as recent as the response to a read of our own would have to be.
+    /// Whether this etcd read, shared by the leader, is no older than the timeout of a direct read.
     pub(super) fn is_fresh(&self, now: MonoTime) -> bool {
         now.since(self.sent_at) <= ATTEMPT_LIMIT
     }
 
-    /// Whether it comes from a later transaction than `other`.
+    /// Whether this etcd read comes from a later transaction than `other`.
     pub(super) fn is_after(&self, other: &Self) -> bool {
         self.sent_at > other.sent_at + SAME_WITHIN
     }

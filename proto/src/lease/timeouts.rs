@@ -1,14 +1,15 @@
 //! How long to wait for an etcd whose servers are all slow, and how soon to ask it again.
 //!
-//! A short limit finds another server soon when one hangs. But an etcd that has more requests than it can answer within
-//! that limit works only for clients that have given up, and they all ask again: it never recovers. So the limit grows
-//! once every server has failed, and follows the time of the answers until they are quick again. Waiting costs little,
-//! because a server that has stalled answers as soon as it runs.
+//! With a short timeout, a member soon switches away from a hanging server. But an overloaded etcd
+//! then only processes requests that have already timed out, and the retries keep it from
+//! recovering. So the timeout grows once every server has failed, and follows the response times
+//! until they are short again. Waiting costs little, because a stalled server responds as soon as
+//! it resumes.
 
 use crate::time::MonoTime;
 use std::time::Duration;
 
-/// A faster request is no sign of overload.
+/// A request that takes less time than this does not indicate overload.
 const QUICK: Duration = Duration::from_millis(500);
 
 /// A response this slow indicates overload, even if no request has failed.
@@ -17,8 +18,8 @@ const SLOW: Duration = Duration::from_secs(2);
 /// The longest timeout. A member may wait this long for a hanging server after the others have recovered.
 pub(super) const LONGEST: Duration = Duration::from_secs(8);
 
-/// A raised timeout is reset after this long. An idle member may send no request for minutes, and must not carry it
-/// into the next failure.
+/// A raised timeout is reset after this long. An idle member may send no request for minutes, and
+/// must not still use the raised timeout at the next failure.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(30);
 
 /// The bounds of the retry delay while etcd refuses requests, as during its own election. The delay is a tenth of the
@@ -36,9 +37,9 @@ pub fn spread(pause: Duration, dice: u64) -> Duration {
 /// Adaptive etcd timeouts, based on the recent requests of one thread.
 #[derive(Clone, Debug, Default)]
 pub struct Patience {
-    /// Requests in a row without an answer.
+    /// The number of consecutive requests without a response.
     failed: usize,
-    /// When the first of them failed.
+    /// When the first of the consecutive failures occurred.
     failing_since: Option<MonoTime>,
     /// The raised timeout; zero while there is no sign of overload.
     limit: Duration,
@@ -47,7 +48,7 @@ pub struct Patience {
 }
 
 impl Patience {
-    /// The limit for the next request, whose usual one is `limit`.
+    /// The timeout for the next request: `limit`, or longer while etcd is overloaded.
     pub fn stretch(&self, limit: Duration, now: MonoTime) -> Duration {
         match now.since(self.slow_at) < FORGOTTEN_AFTER {
             true => limit.max(self.limit),
@@ -55,7 +56,7 @@ impl Patience {
         }
     }
 
-    /// The pause before a request is sent again that no server has answered.
+    /// The delay before retrying a request to which no etcd server has responded.
     pub fn pause(&self, now: MonoTime, dice: u64) -> Duration {
         let failing = now.since(self.failing_since.unwrap_or(now));
         let overload = self.stretch(Duration::ZERO, now) / 2;

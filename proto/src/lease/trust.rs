@@ -1,4 +1,5 @@
-//! Tracks whether the cached etcd keys are up to date (S11), and since when `/record` has been unchanged (S21).
+//! Tracks whether the cached etcd keys are up to date (guarantee S11), and since when `/record` has
+//! been unchanged (guarantee S21).
 
 use crate::core::seen::{Dcs, RecordSeen};
 use crate::fence::Moment;
@@ -11,22 +12,23 @@ pub const CONFIRM_LIMIT: Duration = Duration::from_secs(3);
 /// A slow etcd is checked less often, so a check stays valid for this multiple of its response time.
 const SLOW_TIMES: u32 = 3;
 
-/// The member loop's knowledge about its watch.
+/// The HA loop's knowledge about its watch.
 #[derive(Clone, Debug, Default)]
 pub struct Trust {
     /// When the cached keys were last confirmed as up to date, and when that confirmation expires.
     confirmed: Option<(MonoTime, MonoTime)>,
     /// The watch has delivered a snapshot since it was last interrupted.
     watching: bool,
-    /// When the current revision of the record was first seen.
+    /// When the current revision of the lease record was first seen.
     record_first_seen: Moment,
 }
 
 impl Trust {
     /// `dcs.view` has been replaced by a new snapshot.
     pub fn snapshot(&mut self, dcs: &mut Dcs, now: Moment) {
-        // Only the first snapshot after an interruption comes from a new read. A later one may be out of date when it
-        // arrives, for example if this process was suspended for a while.
+        // Only the first snapshot after an interruption proves that the keys are current, because
+        // it comes from a new read. Later snapshots may be outdated on arrival, for example if this
+        // process was suspended.
         if !std::mem::replace(&mut self.watching, true) {
             self.confirm(now.boot, Duration::ZERO);
         }
@@ -47,13 +49,15 @@ impl Trust {
         self.confirmed = Some((now, until.max(before)));
     }
 
-    /// The watch was interrupted. The leader may renew its record unseen, so the wait for a takeover begins again.
+    /// Notes that the etcd watch was interrupted. We could miss a renewal of the leader's lease, so
+    /// the wait before a takeover restarts.
     pub fn interrupted(&mut self, dcs: &mut Dcs) {
         *self = Self::default();
         (dcs.watching_since, dcs.record_seen) = (None, None);
     }
 
-    /// etcd was replaced or restored from a backup. Nothing that we knew from it counts any more (S23).
+    /// etcd was replaced or restored from a backup. Nothing that we knew from it counts any more
+    /// (guarantee S23).
     pub fn replaced(&mut self, dcs: &mut Dcs) {
         self.interrupted(dcs);
         (dcs.view, dcs.held) = (None, None);

@@ -1,9 +1,11 @@
-//! When a watch must be checked, and what confirms that it has delivered every change (S11).
+//! When a watch must be checked, and what confirms that it has delivered every change (guarantee
+//! S11).
 //!
-//! If a watch is silent, nothing may have changed, or the connection may be dead. etcd's own progress messages do not
-//! help, because they may overtake changes (etcd issue 15220, fixed in 3.4.25 and 3.5.8). So the member regularly asks
-//! the same server, with a linearizable read, how far the watch should have come. While the leader passes on what it has
-//! read ([`Reading`]), or its heartbeats show that it sees the same, that replaces most of these reads.
+//! If a watch is silent, nothing may have changed, or the connection may be dead. etcd's own
+//! progress messages do not help, because they may overtake changes (etcd issue 15220, fixed in
+//! 3.4.25 and 3.5.8). So the member regularly asks the same server, with a linearizable read, which
+//! revision the watch should have reached. Most of these reads are skipped while the leader shares
+//! its own reads ([`Reading`]), or its heartbeats show that it sees the same keys.
 
 use super::ATTEMPT_LIMIT;
 use super::outage::Outage;
@@ -22,11 +24,12 @@ const CHECK_EVERY: Duration = Duration::from_millis(700);
 /// confirmed.
 const CHECK_SELDOM: Duration = Duration::from_millis(1800);
 
-/// The time until the next check when the watch has not come far enough yet.
+/// The delay before the next check when the watch is behind etcd.
 const CHECK_AGAIN: Duration = Duration::from_millis(100);
 
-/// How long a member waits for the leader to share its next etcd read, before it queries etcd itself. There is one
-/// every 1.25 s by default, and one may be missed: more checks would only slow down a slow etcd.
+/// How long a member waits for the leader to share its next etcd read, before it queries etcd
+/// itself. The leader reads every 1.25 s by default, and one missed read is tolerated: more checks
+/// would only slow down a slow etcd.
 const READING_LASTS: Duration = Duration::from_millis(2600);
 
 /// A member queries etcd after this long without any response from it, because reads shared by the leader do not show
@@ -40,21 +43,22 @@ const OWN_CHECK_EVERY: Duration = Duration::from_secs(600);
 /// A watch that has been behind for this long is replaced.
 const BEHIND_LIMIT: Duration = Duration::from_secs(3);
 
-/// A single read that is older than the watch is a stale read (etcd issue 20418). This many in a row mean that etcd was
-/// restored from a backup (S23).
+/// A single read that is older than the watch is a stale read (etcd issue 20418). This many in a
+/// row mean that etcd was restored from a backup (guarantee S23).
 const BACKWARD_READS_MAX: u32 = 3;
 
 /// etcd may be restored on new hosts while we still know the addresses of the old ones, which never respond again. If
 /// only servers of the other cluster have responded for this long, that cluster has replaced ours.
 const REPLACED_AFTER: Duration = Duration::from_secs(30);
 
-/// The longest wait for the watch's own server while another server would not help.
+/// The longest wait for a response from the etcd server of the watch, when switching servers would
+/// not help.
 pub const WAIT_MAX: Duration = Duration::from_secs(30);
 
-/// How often to ask [`Watch::keeps_waiting`] during that wait.
+/// How often to ask [`Watch::keeps_waiting`] while the etcd server of the watch does not respond.
 pub const WAIT_STEP: Duration = Duration::from_millis(250);
 
-/// What the first read of a new watch is, compared with what was seen before.
+/// How the initial read of a new watch compares with the revision seen before.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Listing {
     /// The read is at least as new as the previous view.
@@ -70,13 +74,13 @@ pub enum Listing {
 pub enum Verdict {
     /// The watch is up to date. The value is the response time of the check.
     Confirmed(Duration),
-    /// Nothing is known yet.
+    /// The check was inconclusive.
     Open,
     /// The watch does not catch up, and must be replaced.
     Stuck,
 }
 
-/// Why a member waits for its silent server of etcd instead of trying another.
+/// Why a member keeps waiting for an unresponsive etcd server instead of switching to another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Waiting {
     /// The leader cannot reach etcd either.
@@ -85,7 +89,7 @@ pub enum Waiting {
     Readings,
 }
 
-/// The state of one watch's own checks.
+/// The state of the direct etcd reads that verify the watch.
 #[derive(Clone, Debug, Default)]
 struct Checks {
     in_flight: bool,
@@ -104,7 +108,7 @@ struct Checks {
 /// The watched keys, and the evidence that they are complete.
 #[derive(Clone, Debug, Default)]
 pub struct Watch {
-    /// The keys. The driver applies the watch's events and its own commits here.
+    /// The keys. The caller applies the watch's events and its own commits here.
     pub keys: Watched,
     checks: Checks,
     /// The last etcd read of the leader, which may be this member.
@@ -136,8 +140,9 @@ impl Watch {
     /// Whether etcd cluster `is` has replaced ours, `was`; if so, the keys are forgotten. `found` has for each endpoint
     /// whether it is a configured one, and the cluster for which it responds.
     ///
-    /// A single address may have been given to another server. So more than half of all endpoints must belong to the other
-    /// cluster. More than half of the configured ones are enough when ours has not responded for a long time.
+    /// A single address may have been given to another server. So more than half of all endpoints
+    /// must belong to the other cluster. More than half of the configured endpoints are enough when
+    /// our cluster has not responded for a long time.
     pub fn is_replaced(
         &mut self,
         (was, is): (u64, u64),
@@ -159,7 +164,7 @@ impl Watch {
         replaced
     }
 
-    /// A new watch begins with this read. See [`Watched::list`]. `dice` is a random number.
+    /// Starts a new watch from this initial read. See [`Watched::list`]. `dice` is a random number.
     pub fn listed(&mut self, snapshot: Snapshot, same_world: bool, now: MonoTime, dice: u64) {
         self.keys.list(snapshot, same_world);
         self.checks = Checks {
@@ -187,12 +192,13 @@ impl Watch {
         Sight::of(&self.keys)
     }
 
-    /// etcd has responded to a keepalive of our session.
+    /// etcd has responded to a keepalive of this agent's etcd lease.
     pub fn kept_alive(&mut self, now: MonoTime) {
         self.kept_alive_at = now;
     }
 
-    /// Notes whether the leader has etcd, according to a heartbeat that was just sent or received.
+    /// Notes whether the leader can reach etcd, according to a heartbeat that was just sent or
+    /// received.
     pub fn heartbeat(&mut self, has_etcd: bool, now: MonoTime) {
         self.outage.heard(has_etcd, now);
     }
@@ -257,7 +263,8 @@ impl Watch {
         self.checks.in_flight
     }
 
-    /// The check is late. Says why to keep waiting for the same server, if there is a reason.
+    /// Returns the reason, if any, to keep waiting for the same etcd server although the response
+    /// to a check is overdue.
     pub fn keeps_waiting(&mut self, now: MonoTime) -> Option<Waiting> {
         if self.outage.lasts(now) {
             self.checks.doubted = true;
@@ -269,8 +276,9 @@ impl Watch {
     /// Compares the watch with the result of a direct `read` of etcd. `backoff` is
     /// [`Patience::check_pause`](super::timeouts::Patience::check_pause).
     ///
-    /// A slow response counts for as long as a member would wait for one. A takeover compares the record in its
-    /// transaction, so an older view can delay it, but cannot make it wrong.
+    /// A slow response is accepted for as long as a member would wait for it. That is safe because
+    /// a takeover is a compare-and-set on `/record`: outdated keys can delay a takeover, but cannot
+    /// cause a wrong one.
     pub fn checked(&mut self, read: &Reading, now: MonoTime, backoff: Duration) -> Verdict {
         if !self.has_reached(read) {
             self.unanswered(now, CHECK_AGAIN);

@@ -5,8 +5,9 @@ use crate::config::Tags;
 use crate::dcs::ClusterView;
 use crate::ids::MemberName;
 
-/// The source that a member with these tags names. `None` means the leader: the member has no such tag, or it is one of
-/// several standbys that name each other in a circle, in which none of them would ever get WAL.
+/// The upstream named by the member's `replicatefrom` tag. `None` means the leader: the member has
+/// no such tag, or it is one of several standbys that name each other in a circle, in which none of
+/// them would ever get WAL.
 pub fn source(view: &ClusterView, member: &MemberName, tags: &Tags) -> Option<MemberName> {
     let named = tags.replicatefrom()?;
     let next = |name: &MemberName| {

@@ -1,10 +1,10 @@
-//! Failsafe mode: a primary without etcd continues while every member has granted it time, in which that member does not
-//! lead (S20).
+//! Failsafe mode: a primary that cannot reach etcd keeps running while every member agrees not to
+//! take over for some time. Such an agreement is a *failsafe grant* (guarantee S20).
 //!
-//! `/failsafe` lists the members. The leader needs the grant of each listed member, and a member that is not listed
-//! does not take over from a leader that may be continuing. Patroni and older versions do not always keep the second
-//! rule, so unless the operator has set `failsafe_mode`, a member stays listed until an operator removes it with
-//! [`forget`].
+//! `/failsafe` lists the members. The leader needs the grant of each listed member, and a member
+//! that is not listed does not take over from a leader that may be continuing. An unlisted member
+//! that runs Patroni or an older version may take over anyway. So unless the operator has set
+//! `failsafe_mode`, a member stays listed until an operator removes it with [`forget`].
 
 use super::tenure;
 use crate::config::{ClusterConfig, Settings};
@@ -28,7 +28,7 @@ pub fn is_on(config: &ClusterConfig, view: Option<&ClusterView>) -> bool {
     config.failsafe_mode.unwrap_or(quiet)
 }
 
-/// The terms of a failsafe request.
+/// The durations in a failsafe request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Terms {
     /// How long the primary remains the leader after sending the request.
@@ -37,8 +37,9 @@ pub struct Terms {
     pub hold: Option<Duration>,
 }
 
-/// The durations for a failsafe request. If `/record` is the leader lock, they are its lease length and takeover wait.
-/// A grant then need not survive a restart of the agent, which must observe the whole takeover wait anyway.
+/// The durations for a failsafe request. If `/record` is the leader lock, they are its lease length
+/// and takeover wait. A member then need not store its agreement on disk, because a restarted agent
+/// waits that long before a takeover anyway.
 pub fn terms(o: &Observation, s: &Settings) -> Terms {
     let entry = o.dcs.view.as_ref().and_then(|view| view.record.as_ref());
     let ours = entry.filter(|entry| entry.record.state == RecordState::Held);
@@ -82,11 +83,13 @@ pub(super) fn present(view: &ClusterView) -> impl Iterator<Item = (&MemberName, 
     members.filter_map(|(name, member)| Some((name, member.record.api_url.as_ref()?)))
 }
 
-/// The members whose grant the leader needs; `None` if it may not continue without etcd.
+/// The members that must agree before the leader continues without etcd; `None` if it may not
+/// continue at all.
 ///
-/// A member with a key is asked before it is listed, because the response to the write that lists it may be lost
-/// ([`update_list`]). By default a leader that is listed alone stops: no other member could stop it when a copy of it, or
-/// a Patroni, takes over.
+/// Members that have a member key are included even if `/failsafe` does not seem to list them,
+/// because the response to the write that added them may have been lost ([`update_list`]). By
+/// default, a leader that is the only listed member may not continue: no other member could stop it
+/// if a copy of it, or a Patroni member, took over.
 pub fn members_to_ask(view: &ClusterView, s: &Settings) -> Option<Members> {
     let has_others = listed(view).any(|(name, _)| *name != s.me);
     let may = is_on(&s.cluster, Some(view))
@@ -144,7 +147,8 @@ pub fn absent(view: &ClusterView) -> impl Iterator<Item = &MemberName> {
     names.filter(|name| !view.members.contains_key(*name))
 }
 
-/// The absent members whose silence would stop the leader in an outage of etcd.
+/// The members in `/failsafe` that have no member key. In an etcd outage they would not respond,
+/// and the leader would have to stop.
 pub fn missing(view: &ClusterView, config: &ClusterConfig) -> Vec<MemberName> {
     let stay_listed = config.failsafe_mode.is_none() && config.native.record_lease;
     absent(view).filter(|_| stay_listed).cloned().collect()
@@ -162,7 +166,8 @@ pub fn forget(view: &ClusterView, name: &MemberName) -> Result<Txn, String> {
             "{name} still has its key in etcd: {first}stop it, and wait until the key has expired"
         ));
     }
-    // A leader that has lost etcd relies on the list as it has read it last.
+    // Require a current leader: a leader that has lost etcd still relies on the list that it read
+    // last.
     let Some(leader) = view.leader.as_ref().filter(|leader| leader.name != *name) else {
         return Err("the cluster has no leader: members can be removed when it has one".into());
     };
@@ -195,7 +200,8 @@ pub fn may_continue_without(view: &ClusterView, config: &ClusterConfig, name: &M
     if record.is_some_and(|record| record.state == RecordState::Released) {
         return false;
     }
-    // An older leader (no `api_url` in `/record`) continues by default even if `/failsafe` lists no other member.
+    // A leader of an older version (no `api_url` in `/record`) continues by default even if
+    // `/failsafe` lists no other member.
     let stops_alone = record.filter(|r| r.api_url.is_some() && config.failsafe_mode.is_none());
     let counts = |listed: &MemberName| stops_alone.is_none_or(|record| record.owner != *listed);
     is_on(config, Some(view))

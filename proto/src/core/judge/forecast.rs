@@ -9,7 +9,8 @@ use crate::ids::MemberName;
 use crate::time::MonoTime;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What each running standby would decide, without the leader. `unfit`: members that require a watchdog and have none.
+/// What each running standby would decide if the leader were gone. `unfit`: members that require a
+/// watchdog and have none.
 pub fn without_leader(
     view: &ClusterView,
     config: &ClusterConfig,

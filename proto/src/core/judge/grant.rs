@@ -1,4 +1,5 @@
-//! Decides whether to give a failsafe grant: an agreement not to take over from a leader that cannot reach etcd (S20).
+//! Decides whether to give a failsafe grant: an agreement not to take over from a leader that
+//! cannot reach etcd (guarantee S20).
 
 use super::failsafe::{listed, present};
 use super::tenure::{self, Lock};
@@ -7,7 +8,8 @@ use crate::config::Settings;
 use crate::core::seen::{Memory, Observation, Process, Sql};
 use crate::ids::MemberName;
 
-/// Whether to give `caller` a failsafe grant. We then stay out of elections for the requested time.
+/// Whether to agree not to take over from `caller`, a leader that cannot reach etcd (a failsafe
+/// grant). We then stay out of elections for the requested time.
 ///
 /// # Errors
 /// The reason for the refusal, as a message for the caller.
@@ -37,7 +39,8 @@ pub fn answer(
     if by_default && !protocol::all_challenge(view) {
         return Err("a member has joined that keeps no such promise".into());
     }
-    // The leader does not ask a member that `/failsafe` lacks: a new one, or a second agent with a member's name.
+    // Refuse if `/failsafe` lacks a member, because the leader does not ask that member. It may be
+    // new, or a second agent with an existing member's name.
     let unasked = |member: &(_, _)| !listed(view).any(|listed| listed == *member);
     if let Some((name, url)) = present(view).find(unasked).filter(|_| by_default) {
         return Err(format!("{name} at {url} is not in the failsafe key"));
@@ -45,7 +48,7 @@ pub fn answer(
     if lock != Lock::Free {
         return Ok(());
     }
-    // The lock is free, so only our failsafe grants keep us from starting an election.
+    // The lock is free, so agreeing would delay an election. Refuse if an election is needed.
     let request = election::due_request(view, &s.cluster, o.wall);
     if request.is_some_and(|request| request.candidate.as_ref() == Some(&s.me)) {
         return Err("a request names this member as the next leader".into());
@@ -54,7 +57,7 @@ pub fn answer(
     let streams = receiver.is_some_and(|receiver| receiver.status == "streaming");
     let awaited = election::sync_active(view, &s.cluster) && view.sync.lists(&s.me);
     if awaited && !streams && !s.cluster.pause {
-        // The caller cannot change `/sync` without etcd.
+        // Without etcd the leader cannot remove us from `/sync`, so its commits would stay blocked.
         return Err("commits wait for this member, which does not stream".into());
     }
     Ok(())

@@ -5,8 +5,8 @@ use crate::core::seen::Health;
 use crate::dcs::Trouble;
 use crate::time::MonoTime;
 
-/// The detected problems, worst first, each with the time when it began and the time from which it is reported. A stall
-/// is reported after `patience`.
+/// The detected problems, worst first, each with the time when it began and the time from which it
+/// is reported. A stall is reported after `garden.patience`.
 pub fn findings(
     health: &Health,
     config: &ClusterConfig,
@@ -39,7 +39,7 @@ pub fn trouble(
     Some((trouble, since))
 }
 
-/// From when on a primary with this trouble is replaced; `None`: never.
+/// The time from which a primary with this problem is replaced; `None` means never.
 pub fn takeover_at(
     (trouble, since): (Trouble, MonoTime),
     config: &ClusterConfig,

@@ -11,7 +11,7 @@ use crate::wal::{Lsn, Switch, Timeline, TimelineHistory};
 /// The reason in an extra `/history` line that the first version wrote when a promotion skipped a timeline number.
 const SKIPPED: &str = "the number is taken by another promotion";
 
-/// A number for the next timeline that nobody has used (S4).
+/// A number for the next timeline that no member has used (guarantee S4).
 ///
 /// PostgreSQL uses the number after its current timeline, so two members promoted in turn from timeline 1 both create
 /// timeline 2. If they also branch at the same position, the two are indistinguishable: `pg_rewind` finds nothing to
@@ -19,13 +19,13 @@ const SKIPPED: &str = "the number is taken by another promotion";
 /// a number above all earlier ones.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Claim {
-    /// The new timeline is to be higher than this.
+    /// The reservation is in etcd. The new timeline must be higher than this number.
     Above(Timeline),
     /// This reservation must be written to `/timeline` first.
     Write(TimelineClaim),
 }
 
-/// What [`claim`] has to know of the member that asks.
+/// The member that reserves a timeline number with [`claim`].
 #[derive(Clone, Copy, Debug)]
 pub struct Claimant<'a> {
     /// The local member.
@@ -67,8 +67,8 @@ fn newest(lines: Vec<HistoryLine>, keep: usize) -> Vec<HistoryLine> {
     lines.into_iter().skip(surplus).collect()
 }
 
-/// What the running primary should write to `/history`; `None` when the key is right as it is, or when
-/// the history file of the present timeline is not there yet.
+/// What the running primary should write to `/history`; `None` when the key is up to date, or the
+/// history file of the current timeline does not exist yet.
 ///
 /// There is one line for each failover. Readers compute the new timeline as the line's number plus one. So if a
 /// promotion has skipped numbers, its line has the new timeline minus one instead of the parent timeline.
@@ -83,7 +83,7 @@ pub fn next(
     keep: usize,
 ) -> Option<HistoryRecord> {
     if timeline <= Timeline::FIRST {
-        // A new cluster under an old name: its predecessor's timelines mean nothing.
+        // Any existing lines are left from an earlier cluster of the same name, so clear them.
         let stale = !key.lines.is_empty();
         return stale.then(|| HistoryRecord {
             present: true,

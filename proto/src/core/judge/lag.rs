@@ -5,8 +5,8 @@ use crate::core::seen::{LocalPostgres, Sql, SqlSample};
 use crate::dcs::ClusterView;
 use crate::wal::Lsn;
 
-/// The position with which a server stands for election: what a primary has flushed, or the larger
-/// of what a standby has received and replayed. Replay can be ahead of the receiver when WAL comes
+/// The WAL position that is compared in an election: what a primary has flushed, or the larger of
+/// what a standby has received and replayed. Replay can be ahead of the receiver when WAL comes
 /// from an archive.
 pub fn position(sample: &SqlSample) -> Lsn {
     if sample.in_recovery {

@@ -1,5 +1,6 @@
-//! Whether the cluster still lives in etcd's v2 store. Two stores know nothing of each other, so a member that looks
-//! into one of them alone would make a second cluster, or a second primary, of the same name.
+//! Whether the cluster's keys are still in etcd's v2 store. The v2 and v3 stores are independent,
+//! so a member that read only one could create a second cluster of the same name, or a second
+//! primary.
 
 use crate::core::seen::OldStore;
 use crate::dcs::ClusterView;

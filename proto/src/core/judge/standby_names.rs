@@ -19,7 +19,7 @@ pub enum Form {
 pub struct ParsedNames {
     /// How standbys are chosen.
     pub form: Form,
-    /// How many a commit waits for. Zero only for the empty value.
+    /// How many standbys a commit waits for. Zero only for the empty value.
     pub count: u32,
     /// The list, in its order, without quotes.
     pub names: Vec<String>,
@@ -136,9 +136,9 @@ fn is_keyword(word: &str) -> bool {
     word.eq_ignore_ascii_case("any") || word.eq_ignore_ascii_case("first")
 }
 
-/// The value that makes commits wait for `count` of `names`, in the form that Patroni writes: sorted,
-/// without a keyword for [`Form::First`], one name alone without its number. No names give the empty
-/// value, which lets commits pass.
+/// The value that makes commits wait for `count` of `names`, in the form that Patroni writes:
+/// sorted, without a keyword for [`Form::First`], one name alone without its number. An empty list
+/// gives the empty value, with which commits do not wait.
 pub fn render_names(names: &[String], count: u32, form: Form) -> String {
     let mut quoted: Vec<String> = names.iter().map(|name| quote(name)).collect();
     quoted.sort_unstable();

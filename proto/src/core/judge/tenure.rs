@@ -36,7 +36,8 @@ pub enum Lock {
     Unknown(Unknown),
     /// We hold the lock, and our lease has not expired.
     Mine(Tenure),
-    /// The lock has our name from before a restart of the agent. It counts only after a transaction has confirmed it.
+    /// The lock has our name from before a restart of the agent. We may lead only after an etcd
+    /// transaction has confirmed that we still hold the lock.
     Inherited,
     /// Another member holds the lock. If the name is ours, it is an agent at another address.
     Other(MemberName),
@@ -51,7 +52,8 @@ pub struct Tenure {
     pub epoch: Epoch,
     /// When the last successful lease renewal was sent.
     pub sent_at: MonoTime,
-    /// The guardian fences PostgreSQL at this time, after which no write may be accepted (S2).
+    /// The guardian process kills PostgreSQL at this time, after which no write may be accepted
+    /// (guarantee S2).
     pub deadline: MonoTime,
     /// From this time on the agent shuts PostgreSQL down cleanly.
     pub soft_deadline: MonoTime,
@@ -89,14 +91,16 @@ impl Tenure {
         )
     }
 
-    /// Whether PostgreSQL would be killed before this etcd lease can expire, allowing 1000 ppm of drift for each clock.
-    /// If so, `/leader` on that lease can safely replace `/record` as the lock, even if we never see the response.
+    /// Whether PostgreSQL would be killed before this etcd lease can expire, allowing 1000 ppm of
+    /// drift for each clock. If so, `/leader` on that lease can safely replace `/record` as the
+    /// lock, even if we never see the response to that switch.
     pub fn ends_before(&self, session: &Session, s: &Settings) -> bool {
         let fenced = self.deadline + Duration::from_millis(s.cluster.native.fence_ms);
         fenced + session.ttl / 500 < session.sent_at + session.ttl
     }
 
-    /// Extends the deadline to the end of the members' failsafe grants (S20).
+    /// Extends the deadline for as long as the members have agreed, in failsafe mode, not to take
+    /// over (guarantee S20).
     fn extended(self, until: Option<MonoTime>) -> Self {
         match until {
             Some(until) if until > self.deadline => Self {
@@ -125,7 +129,8 @@ pub fn lock(o: &Observation, m: &Memory, s: &Settings) -> Lock {
         return Lock::Unknown(Unknown::RecordGarbled);
     }
     let mine = if is_native(view) {
-        // A restored etcd may name us as the leader although another member has led since (S23).
+        // A restored etcd may name us as the leader although another member has led since
+        // (guarantee S23).
         own_record(o, view, s).filter(|tenure| tenure.epoch >= m.epoch_seen)
     } else {
         own_leader_key(o, view, s)
@@ -203,7 +208,8 @@ fn foreign_record(o: &Observation, view: &ClusterView, m: &Memory, s: &Settings)
         return Lock::Unknown(Unknown::RecordGarbled);
     };
     let record = &entry.record;
-    // Another member in `/leader` took it by Patroni's rules, possibly after the record was released.
+    // Another member in `/leader` took it by Patroni's rules, possibly after the lease record was
+    // released.
     if let Some(other) = view
         .leader_name()
         .filter(|n| **n != record.owner && **n != s.me)
@@ -213,7 +219,8 @@ fn foreign_record(o: &Observation, view: &ClusterView, m: &Memory, s: &Settings)
     if record.state == RecordState::Released {
         return Lock::Free;
     }
-    // S23: if `/record` has an older epoch than our unexpired lease, etcd was restored from a backup.
+    // Guarantee S23: if `/record` has an older epoch than our unexpired lease, etcd was restored
+    // from a backup.
     let leads_on = |armed: Armed| armed.epoch > record.epoch && o.now < armed.deadline;
     let primary = matches!(&o.postgres.sql, Sql::Sample(sample) if !sample.in_recovery);
     if primary && o.guardian.armed.is_some_and(leads_on) {
@@ -228,14 +235,16 @@ fn foreign_record(o: &Observation, view: &ClusterView, m: &Memory, s: &Settings)
             _ => Lock::Inherited,
         };
     }
-    // The wait before a takeover counts from when we first saw this revision, on our clock, never on etcd's (S1).
+    // The wait before a takeover counts from when we first saw this revision, on our clock, never
+    // on etcd's (guarantee S1).
     let wait = Duration::from_millis(record.stands_ms(&s.me).max(s.cluster.native.wait_ms));
     let stood = o
         .dcs
         .record_seen
         .filter(|seen| seen.modified == entry.modified);
-    // There is no deadline during a pause (S13), so a primary may write although its record is old. The takeover wait
-    // restarts at the end of the pause, which gives the primary time to renew or stop (S2).
+    // PostgreSQL is not killed at the end of its lease during a pause (guarantee S13), so a primary
+    // may write although `/record` was not renewed. The wait before a takeover therefore restarts
+    // when the pause ends, which gives the primary time to renew or stop (guarantee S2).
     let paused = m.was_paused.then_some(o.now).or(m.paused_at);
     let paused = paused.filter(|_| !s.cluster.pause);
     match stood {

@@ -19,8 +19,9 @@ pub struct Claimant<'a> {
     pub session: &'a str,
     /// The members that may take over.
     pub members: Vec<MemberName>,
-    /// The highest epoch (leadership number) that this member knows. The next must exceed it even if `/record` was
-    /// deleted or etcd replaced (S4); the guardian refuses a lower one.
+    /// The highest epoch (leadership number) that this member knows. The next epoch must exceed it
+    /// even if `/record` was deleted or etcd replaced (guarantee S4); the guardian refuses a lower
+    /// one.
     pub highest: Epoch,
 }
 
@@ -66,9 +67,10 @@ fn leader_as_seen(view: &ClusterView) -> Compare {
     }
 }
 
-/// Takes the free lock. If `/leader` is the lock, it must not exist, as in Patroni. If `/record` is the lock, it must
-/// be released or unchanged since the takeover wait began, and `/leader` must be unchanged. The epoch is then
-/// incremented, so the previous leader can never renew again (S1, S4).
+/// Takes the free lock. If `/leader` is the lock, it must not exist, as in Patroni. If `/record` is
+/// the lock, it must be released or unchanged since the takeover wait began, and `/leader` must be
+/// unchanged. The epoch is then incremented, so the previous leader can never renew again
+/// (guarantees S1, S4).
 pub fn claim(view: &ClusterView, by: &Claimant<'_>) -> Txn {
     let mut then = vec![Op::put_leased(Key::Leader, me(by.s))];
     clear_request(view, &mut then);
@@ -114,9 +116,10 @@ pub fn fenced_claim(view: &ClusterView, by: &Claimant<'_>, counted: &[MemberName
 /// Switches the leader lock from `/leader` to `/record` (native mode). `/leader` must be on our etcd lease, and no
 /// other `/record` may be in force.
 ///
-/// If the response is lost, we continue on the compatible lease while the other members already watch the record. So
-/// `/leader` is detached from the session, which makes further compatible renewals fail (the first native renewal
-/// reattaches it), and the first record's takeover wait covers the whole compatible lease.
+/// If the response is lost, we still rely on the etcd lease while the other members already treat
+/// `/record` as the lock. Two things make that safe. `/leader` is detached from the etcd lease, so
+/// keepalives no longer extend our leadership (the first renewal of `/record` reattaches it). And
+/// the first `/record` makes other members wait for the whole etcd lease before a takeover.
 pub fn go_native(view: &ClusterView, by: &Claimant<'_>, session: &Session) -> Txn {
     let (when, last) = match &view.record {
         None => (Compare::Absent(Key::Record), Epoch(0)),
@@ -187,9 +190,9 @@ pub fn leader_beside_record(seen: Option<&str>, owner: &MemberName) -> Option<Co
     }
 }
 
-/// Gives leadership up. Only ordered when no process of our PostgreSQL is left, or none was writable (S10); `shutdown`
-/// is the end of WAL after a clean shutdown. A delayed commit cannot release a lock that we have taken again, and never
-/// deletes another member's `/leader`.
+/// Gives leadership up. Only ordered when no process of our PostgreSQL is left, or none was
+/// writable (guarantee S10); `shutdown` is the end of WAL after a clean shutdown. A delayed commit
+/// cannot release a lock that we have taken again, and never deletes another member's `/leader`.
 pub fn release(view: &ClusterView, s: &Settings, shutdown: Option<(Timeline, Lsn)>) -> Txn {
     let (mut when, mut then) = (Vec::new(), Vec::new());
     if view.leader_name().is_none_or(|name| *name == s.me) {
@@ -237,8 +240,8 @@ pub fn sync_as_read(read: &SyncRecord) -> Compare {
     }
 }
 
-/// Writes `/sync` with ourselves as its leader. It compares with the revision that was read, and that
-/// we still lead: a takeover and a change of `/sync` exclude each other.
+/// Writes `/sync` with ourselves as its leader. The key must be unchanged since it was read, and we
+/// must still be the leader, so that a takeover and a change of `/sync` exclude each other.
 pub fn write_sync(read: &SyncRecord, s: &Settings, standbys: &[String], quorum: u32) -> Txn {
     let value = SyncRecord::value(&s.me, standbys, quorum);
     Txn::when(
@@ -255,8 +258,9 @@ pub fn delete_sync(read: &SyncRecord, s: &Settings) -> Txn {
     )
 }
 
-/// Publishes our disconnection from the leader (a cut-off) after it is on disk and streaming has stopped (S19). The key
-/// must be unchanged, or a delayed attempt could restore the cut-off after its withdrawal, while we stream again.
+/// Publishes our disconnection from the leader (a cut-off) after it is on disk and streaming has
+/// stopped (guarantee S19). The key must be unchanged, or a delayed attempt could restore the
+/// cut-off after its withdrawal, while we stream again.
 pub fn promise(view: &ClusterView, s: &Settings, promise: &FencePromise) -> Txn {
     let key = Key::Fence(s.me.clone());
     let unchanged = match view.fences.get(&s.me) {
@@ -269,9 +273,9 @@ pub fn promise(view: &ClusterView, s: &Settings, promise: &FencePromise) -> Txn 
 /// Withdraws our recorded disconnection from the leader (the cut-off) by overwriting it with one for epoch zero, so
 /// that a delayed write fails. The cut-off may be removed from disk only after this is known to be committed.
 ///
-/// `/leader` must have the name that we saw. If a takeover has counted the cut-off, it must hold until we have seen the
-/// new leader. Otherwise we could stream from the old primary again and acknowledge commits that the new one lacks
-/// (S3).
+/// `/leader` must have the name that we saw. If a takeover has relied on our disconnection, we must
+/// stay disconnected until we have seen the new leader. Otherwise we could stream from the old
+/// primary again and acknowledge commits that the new one lacks (guarantee S3).
 pub fn withdraw(view: &ClusterView, s: &Settings) -> Txn {
     let nothing = FencePromise {
         v: RECORD_VERSION,
@@ -288,8 +292,8 @@ pub fn withdraw(view: &ClusterView, s: &Settings) -> Txn {
     Txn::when(vec![same_leader], vec![put])
 }
 
-/// Reserves a timeline number (S4). We must hold the lock and the keys must be unchanged, so that two promotions never
-/// choose the same number.
+/// Reserves a timeline number (guarantee S4). We must hold the lock and the keys must be unchanged,
+/// so that two promotions never choose the same number.
 pub fn claim_timeline(view: &ClusterView, s: &Settings, claimed: &TimelineClaim) -> Txn {
     let as_read = |key, revision: Option<Revision>| match revision {
         Some(revision) => Compare::Unchanged(key, revision),
@@ -306,7 +310,8 @@ pub fn claim_timeline(view: &ClusterView, s: &Settings, claimed: &TimelineClaim)
     )
 }
 
-/// Claims `/initialize` on our session lease, so that the claim expires if this member dies during the bootstrap.
+/// Creates `/initialize` on our etcd lease, so that the key expires if this member dies during the
+/// bootstrap.
 pub fn claim_initialize() -> Txn {
     Txn::when(
         vec![Compare::Absent(Key::Initialize)],
@@ -314,12 +319,13 @@ pub fn claim_initialize() -> Txn {
     )
 }
 
-/// The condition that `/initialize` is on our lease. The value is the same for every member's claim.
+/// The condition that `/initialize` is attached to our etcd lease. The key's value cannot identify
+/// the owner, because every member writes the same value.
 fn our_claim(session: &Session) -> Compare {
     Compare::OnLease(Key::Initialize, session.id)
 }
 
-/// Releases our claim on `/initialize`.
+/// Deletes `/initialize` if we hold it, so that another member can bootstrap.
 pub fn give_up_initialize(session: &Session) -> Txn {
     Txn::when(
         vec![
@@ -357,9 +363,9 @@ pub fn clear_failover(request: &FailoverRecord) -> Txn {
     )
 }
 
-/// Writes the leader's request for its own replacement to `/failover`, overwriting any scheduled switchover. The
-/// request names the leader, so that the candidate compares its WAL with the others' even if the leader is lost
-/// meanwhile (S3).
+/// Writes the leader's request for its own replacement to `/failover`, overwriting any scheduled
+/// switchover. The request names the leader, so that the candidate compares its WAL with the
+/// others' even if the leader is lost meanwhile (guarantee S3).
 pub fn request_failover(view: &ClusterView, s: &Settings, candidate: &MemberName) -> Txn {
     let leads = Compare::Value(Key::Leader, s.me.as_str().to_owned());
     let as_read = view.failover.as_ref();

@@ -6,11 +6,12 @@
 //!        ◀── "I see the same" (when the heartbeat has a question) ──┘
 //! ```
 //!
-//! A member counts the takeover wait `W` from its own first sight of a challenge. A member that reports no challenge
-//! after time `s` cannot take over before `s + W`, just as after a check that was sent at `s`. So a confirmation from
-//! every member in the record extends the lease as a check does. Members that the record does not name are not asked.
-//! They wait longer ([`LeaseRecord::challenged`](crate::dcs::LeaseRecord::challenged)), by as much as may pass between
-//! two checks.
+//! Before a takeover, a member must see a request for renewal (a challenge) remain unanswered in
+//! `/record` for the takeover wait `W`. So a member that has seen no challenge by time `s` cannot
+//! take over before `s + W`. A check in etcd sent at `s` proves the same, so a confirmation from
+//! every member listed in `/record` extends the lease as a check does. Unlisted members are not
+//! asked. Their wait is longer ([`LeaseRecord::challenged`](crate::dcs::LeaseRecord::challenged))
+//! by the maximum interval between two checks.
 
 use crate::config::ClusterConfig;
 use crate::dcs::{ClusterView, Key, Watched};
@@ -36,8 +37,9 @@ pub struct Sight {
 }
 
 impl Sight {
-    /// The fingerprint of the watched keys; `None` while the watch is interrupted or `/record` is absent. Decisions
-    /// must read the same `watched`, so that they have seen nothing newer.
+    /// The fingerprint of the watched keys; `None` while the watch is interrupted or `/record` is
+    /// absent. Decisions must read the same `watched`, so that they never act on newer keys than
+    /// the fingerprint shows.
     pub fn of(watched: &Watched) -> Option<Self> {
         let snapshot = watched.is_live().then(|| watched.snapshot())?;
         let entries = &snapshot.entries;
@@ -78,7 +80,7 @@ impl Heartbeat {
 /// A member's response to a heartbeat that requests one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Answer {
-    /// Who answers. An address may lead to another member than the one that the leader means.
+    /// The responding member. The address may belong to a different member than the leader expects.
     pub member: MemberName,
     /// The request number from the heartbeat.
     pub question: u64,
@@ -107,17 +109,19 @@ pub fn verdict(heard: &Heard, members: &[MemberName], question: u64) -> Option<b
     verdict
 }
 
-/// The heartbeat interval. It divides `every`, the interval of lease extensions, so that the leader wakes once for
-/// both. It is less than half the failure detection time, which leaves room for a direct request and a challenge.
+/// The heartbeat interval. It divides `every`, the interval of lease extensions, so that the leader
+/// wakes once for both. It is less than half the failure detection time, which leaves room for a
+/// member to query the leader directly, and then to request a renewal through etcd.
 pub fn heartbeat_every(config: &ClusterConfig, every: Duration) -> Duration {
     let most = (config.native.doubt().as_millis() * 5 / 12).max(1);
     let parts = u32::try_from(every.as_millis().div_ceil(most)).unwrap_or(u32::MAX);
     every / parts.max(1)
 }
 
-/// For how long after a check in etcd the members' confirmations alone may extend the leader's lease: `loop_wait`,
-/// Patroni's polling interval. Zero with `failsafe_mode: false`, which forbids a primary without etcd. Also zero if the
-/// lock is about to become `/leader`, for which members allow no extra wait.
+/// For how long after a check in etcd the members' confirmations alone may extend the leader's
+/// lease: `loop_wait`, Patroni's polling interval. Zero with `failsafe_mode: false`, which forbids
+/// a primary without etcd. Also zero if the lock is about to become `/leader`, because members take
+/// an expired `/leader` without any extra wait.
 pub fn vouched_for(config: &ClusterConfig, view: &ClusterView) -> Duration {
     let on = config.failsafe_mode != Some(false) && config.native.record_lease;
     match on && view.members.len() > 1 {

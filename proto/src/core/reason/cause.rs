@@ -114,7 +114,7 @@ causes! {
 /// The message of a failure, with its cause.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Diagnosis {
-    /// `None` if the agent does not recognize it.
+    /// The cause; `None` if the agent does not recognize the failure.
     pub cause: Option<Cause>,
     /// What has happened, quoting PostgreSQL's message if there is one. No code may depend on the wording.
     pub text: String,

@@ -1,7 +1,7 @@
 //! The reason for a decision: the rule that fired, with the facts that made it fire. The log, the journal, `gardenctl
 //! explain` and the tests show the same sentence.
 //!
-//! A rule's id never changes its meaning; the ids are part of the journal's form.
+//! A rule's id never changes its meaning; the ids are part of the format of the decision journal.
 
 mod advice;
 mod cause;

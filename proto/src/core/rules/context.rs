@@ -27,7 +27,7 @@ pub struct Context<'a> {
     pub actions: Vec<Action>,
     pub wake_at: MonoTime,
     pub probe_every: Duration,
-    /// Why primary health checks must fail although the primary is running (S9).
+    /// Why primary health checks must fail although the primary is running (guarantee S9).
     pub hold_back: Option<String>,
     /// Whether the renewal thread should renew the leader lease, because we want to become or remain the leader.
     pub keep_leading: bool,
@@ -46,7 +46,8 @@ impl<'a> Context<'a> {
         let mut wake_at = seen.now + settings.cluster.timing.loop_wait();
         let mut lock = tenure::lock(seen, memory, settings);
         if let Some(leader) = granted(seen, settings).filter(|_| lock == Lock::Free) {
-            // S20: that member remains the leader under our failsafe grant, and its commits may wait for us.
+            // Guarantee S20: we have agreed not to take over from this leader (a failsafe grant),
+            // so keep following it. Its commits may wait for us.
             lock = Lock::Other(leader.name.clone());
             wake_at = wake_at.min(leader.until(settings.cluster.timing.ttl()));
         }
@@ -115,9 +116,9 @@ impl<'a> Context<'a> {
         }
     }
 
-    /// Whether PostgreSQL is a primary, is being promoted, or does not respond and may be a primary (S2). An
-    /// unresponsive server counts if it was a primary or has no signal file: creating that file does not demote a
-    /// running primary.
+    /// Whether PostgreSQL is a primary, is being promoted, or does not respond and may be a primary
+    /// (guarantee S2). An unresponsive server counts if it was a primary or has no signal file:
+    /// creating that file does not demote a running primary.
     pub fn may_write(&self) -> bool {
         let silent_standby =
             self.seen.postgres.signal_file && self.memory.role != Some(PgRole::Primary);
@@ -127,7 +128,8 @@ impl<'a> Context<'a> {
         self.alive() && (!recovers || self.being_promoted())
     }
 
-    /// The end of WAL of a stopping primary, once none of its remaining processes can write (S10).
+    /// The end of WAL of a stopping primary, once none of its remaining processes can write
+    /// (guarantee S10).
     pub fn only_archives(&self) -> Option<(Timeline, Lsn)> {
         self.seen.job.as_ref()?.ended
     }
@@ -308,8 +310,8 @@ impl<'a> Context<'a> {
         }
     }
 
-    /// Whether the delay after a failed job is still running. Without it, a source that refuses at once would cause a
-    /// busy loop (L10).
+    /// Whether the delay after a failed job is still running. Without it, a source that refuses at
+    /// once would cause a busy loop (guarantee L10).
     pub fn too_early(&mut self) -> bool {
         let until = self
             .memory

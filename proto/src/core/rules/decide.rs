@@ -142,8 +142,8 @@ fn judge(cx: &mut Context) -> Reason {
     match cx.seen.postgres.process {
         Process::Unknown => Reason::NotLookedYet,
         Process::Orphans => {
-            // S10: nothing is released or started while a child of the old postmaster may still commit. The guardian is
-            // killing these processes.
+            // Guarantee S10: nothing is released or started while a child of the old postmaster may
+            // still commit. The guardian is killing these processes.
             cx.wake_in(Duration::from_millis(50));
             health::give_up_for_orphans(cx);
             Reason::Orphans
@@ -175,14 +175,16 @@ fn first_look(cx: &mut Context) -> Option<Reason> {
         });
     }
     if !cx.seen.guardian.alive && !cx.seen.wishes.shutdown {
-        // Without a guardian nothing enforces the deadline: stop renewing, so that others may lead.
+        // Without the guardian process, nothing would kill PostgreSQL when the lease expires. Stop
+        // renewing the lease, so that another member can lead.
         cx.keep_leading = false;
         return Some(Reason::GuardianLost);
     }
     None
 }
 
-/// S2: our leadership expires by the local clock, independently of etcd.
+/// Handles the expiry of our leader lease, which is measured on the local clock, independently of
+/// etcd (guarantee S2).
 pub fn lease_runs_out(cx: &mut Context) -> Option<Reason> {
     if cx.paused() {
         return None;
@@ -213,8 +215,8 @@ pub fn lease_runs_out(cx: &mut Context) -> Option<Reason> {
     }
 }
 
-/// A standby leader accepts no writes, so it may outlive its lease: the guardian is disarmed before the deadline, and
-/// armed again after a renewal.
+/// A standby leader accepts no writes, so it may keep running after its lease expires. The
+/// guardian's deadline for killing PostgreSQL is cleared in time, and set again after a renewal.
 fn runs_on(cx: &mut Context, tenure: &Tenure) -> Option<Reason> {
     if cx.seen.guardian.armed.is_some() && cx.sample().is_some() {
         cx.push(Action::Disarm);
@@ -314,7 +316,7 @@ fn start_took_too_long(cx: &mut Context) -> bool {
     ask::somebody_can_take_over(cx).is_some()
 }
 
-/// S8: handles a data directory whose system identifier differs from the cluster's.
+/// Guarantee S8: handles a data directory whose system identifier differs from the cluster's.
 fn foreign_system(cx: &mut Context) -> Option<Reason> {
     let view = cx.view().filter(|_| cx.seen.dcs.confirmed)?;
     let cluster = view.initialize.as_ref()?.system()?;
@@ -338,8 +340,8 @@ fn foreign_system(cx: &mut Context) -> Option<Reason> {
     let guarded =
         cx.seen.guardian.armed.is_some() && matches!(cx.lock, Lock::Mine(_) | Lock::Inherited);
     if cx.may_write() && !guarded {
-        // S13: after a pause the primary has no deadline that other members wait for, so stop it before the agent
-        // exits.
+        // Guarantee S13: after a pause, nothing ensures that this primary is killed before another
+        // member takes over. So stop it before the agent exits.
         return Some(stop::stop_for(
             cx,
             StopReason::LostLock,
@@ -439,9 +441,9 @@ fn blind(cx: &mut Context) -> Reason {
     if !cx.may_write() {
         return Reason::FollowingBlind;
     }
-    // Our lease record is gone, and the cause is not known yet. If etcd was emptied, we remain the leader once that is
-    // confirmed. Our last lease is still valid: no member can take over before it expires, unless our standbys
-    // disconnect from us (S2).
+    // Our lease record is gone, and the cause is not known yet. If etcd was emptied, we remain the
+    // leader once the loss of its data is confirmed. Our last lease is still valid: no member can
+    // take over before it expires, unless our standbys disconnect from us (guarantee S2).
     let native = &cx.settings.cluster.native;
     let reserve = native.reserve(Duration::from_millis(native.lease_ms));
     let armed = cx.seen.guardian.armed.map(|armed| armed.deadline);
@@ -451,8 +453,9 @@ fn blind(cx: &mut Context) -> Reason {
             left: cx.seen.now.until(deadline),
         };
     }
-    // An unresponsive primary may still write, and after a pause it has no deadline. The other members wait only for
-    // the takeover wait, counted from the end of the pause (S2, S3).
+    // Stop an unresponsive primary in immediate mode. It may still write, and after a pause no kill
+    // deadline is set. Other members may take over once the takeover wait has passed since the end
+    // of the pause (guarantees S2, S3).
     let mode = match cx.is_primary() {
         true => StopMode::Fast,
         false => StopMode::Immediate,

@@ -20,14 +20,16 @@ use std::time::Duration;
 /// After this time, an unreadable data directory no longer counts as a transient fault.
 const UNREADABLE_LIMIT: Duration = Duration::from_secs(2);
 
-/// If our claim on `/initialize` cannot be released within this time, it is left to expire with its lease.
+/// If we cannot delete our `/initialize` key within this time, it is left to expire with its etcd
+/// lease.
 const CLAIM_LIMIT: Duration = Duration::from_secs(5);
 
 /// Handles files that the operating system refuses to open, so that PostgreSQL cannot accept new sessions either. A
 /// hanging disk is treated differently, because it may recover.
 pub fn unreadable(cx: &mut Context, why: String) -> Reason {
     if let Lock::Other(leader) = cx.lock.clone() {
-        // S13: a primary that ran during a pause has no deadline.
+        // Guarantee S13: stop a deposed primary here, because after a pause the guardian process
+        // has no deadline for killing it.
         let writes = cx.may_write() && (cx.is_primary() || cx.memory.role == Some(PgRole::Primary));
         if writes && !cx.paused() {
             return stop::deposed(cx);
@@ -64,7 +66,7 @@ pub fn decide(cx: &mut Context) -> Reason {
         cx.memory.role = Some(PgRole::Uninitialized);
     }
     if cx.alive() {
-        // Somebody removed the files under a running server.
+        // The files were removed while the server was running.
         cx.start(Job::Stop {
             mode: StopMode::Immediate,
             checkpoint_first: false,
@@ -98,7 +100,8 @@ fn nobody_leads(cx: &mut Context) -> Reason {
     let Some(view) = cx.view() else {
         return Reason::WaitLeader;
     };
-    // Never bootstrap again a cluster that is or was seen running, merely because etcd has lost its keys (S22, S23).
+    // If the cluster is or was seen running, etcd has merely lost its keys, so do not bootstrap
+    // again (guarantees S22, S23).
     let lives = cx.memory.last_locked.is_some()
         || view
             .members
@@ -121,12 +124,14 @@ fn nobody_leads(cx: &mut Context) -> Reason {
                 source: "a replica method that needs no leader".into(),
             }
         }
-        // While a write of `/initialize` is in flight, the key may be our own new or just released claim.
+        // While a write of `/initialize` is in flight, the key that we see may be one that we have
+        // just created or deleted.
         Some(Initialize::Bootstrapping(_)) if cx.seen.in_flight.contains(&Task::Initialize) => {
             Reason::ClaimInitialize
         }
-        // We hold `/initialize`, even if etcd's response was lost. No other member can claim it while our session
-        // lasts, so we must bootstrap, or the whole cluster would wait (L1).
+        // We hold `/initialize`, even if etcd's response was lost. No other member can claim it
+        // while our etcd lease lasts, so we must bootstrap, or the whole cluster would wait
+        // (guarantee L1).
         Some(Initialize::Bootstrapping(lease)) if may_bootstrap && is_ours(cx, *lease) => {
             cx.memory.bootstrap.making = true;
             create(cx)
@@ -150,8 +155,9 @@ fn create(cx: &mut Context) -> Reason {
         };
     }
     let Some(cluster) = &cx.settings.cluster.standby_cluster else {
-        // No deadline is needed yet: the cluster has no leader until we write its keys, so the new server cannot be a
-        // second primary. The guardian is armed before that write.
+        // The guardian process needs no deadline for killing PostgreSQL yet. The cluster has no
+        // leader until we write its keys, so the new server cannot be a second primary. The
+        // deadline is set before that write.
         cx.start(Job::Bootstrap);
         return Reason::Bootstrap;
     };
@@ -218,8 +224,9 @@ fn clone_from_cluster(cx: &mut Context, leader: &MemberName) -> Reason {
     Reason::Clone { source }
 }
 
-/// S18: PostgreSQL is never started after an interrupted rewind or clone. The member is reinitialized if the settings
-/// allow it, and only while another primary is running (S7).
+/// Guarantee S18: PostgreSQL is never started after an interrupted rewind or clone. The member is
+/// reinitialized if the settings allow it, and only while another primary is running (guarantee
+/// S7).
 pub fn unfinished(cx: &mut Context, why: String) -> Reason {
     if matches!(cx.lock, Lock::Mine(_)) {
         return release::begin(cx, None, Reason::ReleasedForData);
@@ -362,8 +369,8 @@ pub fn finish_bootstrap(cx: &mut Context) -> Reason {
         return Reason::FinishBootstrap;
     }
     if marked {
-        // S7: a directory with the bootstrap marker may be discarded, so remove the marker before the cluster is
-        // published.
+        // Guarantee S7: a directory with the bootstrap marker may be discarded, so remove the
+        // marker before the cluster is published.
         if cx.may(Task::ClearMark) {
             cx.push(Action::ClearMark);
         }
@@ -374,9 +381,10 @@ pub fn finish_bootstrap(cx: &mut Context) -> Reason {
     Reason::FinishBootstrap
 }
 
-/// S2: arms the guardian before the new cluster's keys are written. The write may commit without our knowledge; other
-/// members could then clone our server and fail over when our lease expires. Retries do not extend the deadline,
-/// because any earlier attempt may have committed.
+/// Guarantee S2: sets the guardian's deadline for killing PostgreSQL before the new cluster's keys
+/// are written. The write may commit without our knowledge; other members could then clone our
+/// server and fail over when our lease expires. Retries do not extend the deadline, because any
+/// earlier attempt may have committed.
 fn armed_to_lead(cx: &mut Context, view: &ClusterView, session: &Session) -> bool {
     if cx.paused() {
         return true;
@@ -389,8 +397,8 @@ fn armed_to_lead(cx: &mut Context, view: &ClusterView, session: &Session) -> boo
     cx.seen.now < tenure.soft_deadline && guard::armed(cx, &tenure)
 }
 
-/// Another member has created the cluster first. Ours was never published in etcd, so it is moved aside for a clone,
-/// once the two are known to differ.
+/// Another member has created the cluster first. Our cluster was never published in etcd, so its
+/// data directory is moved aside for a clone, once the system identifiers are known to differ.
 fn overtaken(
     cx: &mut Context,
     marked: bool,

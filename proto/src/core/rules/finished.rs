@@ -84,7 +84,7 @@ fn bootstrap(cx: &mut Context, finished: &Finished) {
 fn set_aside(cx: &mut Context, finished: &Finished) {
     match &finished.end {
         JobEnd::Failed(failure) => {
-            // S2: no PostgreSQL process may outlive the agent.
+            // Guarantee S2: no PostgreSQL process may outlive the agent.
             cx.push(Action::Fence);
             cx.push(Action::Exit {
                 code: 1,
@@ -183,7 +183,8 @@ fn started(cx: &mut Context, finished: &Finished) {
             };
             cx.memory.is_up(role);
             if primary && cx.settings.cluster.is_synchronous() {
-                // S9: a crash restart makes commits visible that no standby may have.
+                // Guarantee S9: a crash restart may make unreplicated commits visible, so health
+                // checks fail until the standbys have caught up.
                 cx.memory.recovered.hold_until = Some(Lsn::NONE);
             }
             // A role that a restarted agent has inferred from the data directory was never reported to callbacks.
@@ -213,7 +214,8 @@ fn started(cx: &mut Context, finished: &Finished) {
 fn restarted(cx: &mut Context, finished: &Finished, wish: Option<u64>) {
     let stopped = !matches!(finished.end, JobEnd::Failed(_)) || !cx.alive();
     if stopped && cx.memory.role == Some(PgRole::Primary) && cx.settings.cluster.is_synchronous() {
-        // S9: commits that were waiting for a standby at the stop are visible after the restart.
+        // Guarantee S9: commits that were waiting for a standby at the stop are visible after the
+        // restart, so health checks fail until the standbys have caught up.
         cx.memory.recovered.hold_until = Some(Lsn::NONE);
     }
     let outcome = match &finished.end {

@@ -16,7 +16,7 @@ use std::time::Duration;
 pub(crate) const NOW: MonoTime = MonoTime(1_000_000_000_000);
 const SYSTEM: u64 = 7_268_616_322_854_375_442;
 
-/// One member at one moment; `a` leads by `/leader`, `b` and `c` follow.
+/// One member at one moment; `a` holds `/leader` as the lock, and `b` and `c` follow.
 #[derive(Clone)]
 pub(crate) struct Fixture {
     pub(crate) seen: Observation,

@@ -1,4 +1,5 @@
-//! A member whose disk or postmaster does not work reports that, and a primary requests a failover when it lasts.
+//! A member whose disk or postmaster does not work reports that, and a primary requests a failover
+//! if the problem persists.
 //!
 //! The worst case is a failover for a stall that would have ended a moment later. It costs what any failover costs, and
 //! `garden.primary_stall_timeout: 0` rules it out.
@@ -51,7 +52,8 @@ pub fn step_aside(cx: &mut Context) -> Option<Reason> {
         cx.wake(due);
         return None;
     }
-    // If overload has stalled the postmaster, the same load would stall the next leader.
+    // Do not fail over if overload has stalled the postmaster: the same load would stall the next
+    // leader.
     let overloaded = cx
         .memory
         .stalls
@@ -67,7 +69,7 @@ pub fn step_aside(cx: &mut Context) -> Option<Reason> {
     let Takeover::By(candidate) = ask::takeover_candidate(cx) else {
         return None;
     };
-    // If the candidate's disk is nearly full, it would soon be full too.
+    // Do not fail over from a full disk to a candidate whose disk is nearly full.
     let same_fate = trouble == Trouble::DiskFull && view.member(&candidate)?.trouble.is_some();
     if same_fate {
         return None;
@@ -83,8 +85,8 @@ pub fn step_aside(cx: &mut Context) -> Option<Reason> {
     })
 }
 
-/// Killed processes that wait for a disk keep PostgreSQL from starting. The lock cannot be released while they remain
-/// (S10), so the lease is left to expire.
+/// Killed processes that wait for a disk keep PostgreSQL from starting. The lock cannot be released
+/// while they remain (guarantee S10), so the lease is left to expire.
 pub fn give_up_for_orphans(cx: &mut Context) {
     let since = cx.memory.server.orphans_since;
     let config = &cx.settings.cluster;

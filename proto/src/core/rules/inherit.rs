@@ -11,8 +11,9 @@ use crate::dcs::ClusterView;
 /// Handles a leader lock in our name that dates from before a restart of the agent, or from an expired lease.
 pub fn inherit(cx: &mut Context) -> Reason {
     if cx.is_native() {
-        // We cannot renew the epoch in the record. Stop a server that is or may become writable; then the next epoch
-        // may be claimed. The deadline stays armed meanwhile.
+        // We cannot renew the lease in `/record`, and must take the lock again in a new epoch.
+        // First stop a server that is or may become writable. The guardian's deadline for killing
+        // it stays set meanwhile.
         if cx.may_write() && !cx.paused() {
             return stop::stop_for(cx, StopReason::LostLock, StopMode::Fast, Reason::LeaseSpent);
         }
@@ -20,8 +21,8 @@ pub fn inherit(cx: &mut Context) -> Reason {
             if cx.seen.guardian.armed.is_some() {
                 cx.push(Action::Disarm);
             }
-            // The agent was restarted during a pause, and its primary would be stopped when the pause ends. Claim the
-            // next epoch to remain the leader.
+            // The agent was restarted during a pause, and its primary would be stopped when the
+            // pause ends. Take the lock again, in the next epoch, to remain the leader.
             if cx.is_primary() {
                 claim::claim(cx);
             }
@@ -29,8 +30,9 @@ pub fn inherit(cx: &mut Context) -> Reason {
         return Reason::Inherit;
     }
     let view = cx.view().filter(|_| cx.seen.dcs.confirmed);
-    // L10: if the key is already on our etcd lease, rewriting it does not extend the lease, which has expired by our
-    // clock. The next keepalive either confirms the lease or finds it gone.
+    // Guarantee L10: do not rewrite `/leader` if it is already attached to our etcd lease. That
+    // lease has expired by our clock, and a write would not extend it. The next keepalive either
+    // renews the lease or finds it gone.
     let on_session = |view: &&ClusterView| {
         let lease = view.leader.as_ref().map(|leader| leader.lease);
         lease == cx.seen.dcs.session.as_ref().map(|session| session.id)

@@ -16,8 +16,9 @@ pub fn lease_goal(cx: &mut Context) -> LeaseGoal {
     };
     let outlasts = |armed: &Armed| armed.epoch != tenure.epoch && armed.deadline > tenure.deadline;
     if cx.seen.guardian.armed.as_ref().is_some_and(outlasts) && cx.is_native() {
-        // The guardian still has the longer deadline from when `/leader` was the lock. Other members wait that long
-        // only until the first renewal of `/record`, so shorten the deadline first.
+        // The guardian process still has the later kill deadline from when `/leader` was the lock.
+        // After the first renewal of `/record`, other members no longer wait that long before a
+        // takeover. So shorten the deadline before renewing.
         guard::armed(cx, &tenure);
         return LeaseGoal::Session { ttl };
     }
@@ -26,14 +27,17 @@ pub fn lease_goal(cx: &mut Context) -> LeaseGoal {
         return LeaseGoal::Leader { ttl };
     };
     let record = view.record.as_ref().map(|entry| &entry.record);
-    // Do not begin `quiet_lease` while a member is absent: an old version would wait a week before it takes over.
+    // Do not begin `quiet_lease` (renewing `/record` only on request) while a member is absent. It
+    // may run an old version, which cannot request a renewal and would wait a week before a
+    // takeover.
     let was_quiet = record.is_some_and(|record| record.challenge_ms.is_some());
     let all_known = was_quiet || failsafe::absent(view).next().is_none();
     let may_be_quiet = native.quiet_lease && protocol::all_challenge(view);
     let quiet = may_be_quiet && all_known;
     let (length, wait) = lengths(cx, view, may_be_quiet);
     let (every, heartbeat, vouched) = if quiet {
-        // Checks can be infrequent, because a member that suspects the leader contacts it directly.
+        // The leader's checks of its lease can be infrequent, because a member that suspects the
+        // leader contacts it directly.
         let config = &cx.settings.cluster;
         let every = match view.members.len() {
             // Each lease extension is a request to etcd, since no other member can confirm the lease instead.
@@ -76,8 +80,9 @@ fn lengths(cx: &mut Context, view: &ClusterView, may_be_quiet: bool) -> (Duratio
     let (config, now) = (&cx.settings.cluster, cx.seen.now);
     let (native, ttl) = (&config.native, config.timing.ttl());
     let stalls = &mut cx.memory.stalls;
-    // Without failsafe grants from other members, an etcd outage stops the leader. Being the only member counts only
-    // after a while, because every new cluster starts that way.
+    // A leader that is alone, or has an absent member, cannot rely on failsafe mode in an etcd
+    // outage, so it gets a longer lease. Being alone counts only after a while, because every new
+    // cluster starts with one member.
     let alone = view.members.len() < 2;
     stalls.alone_since = alone.then(|| stalls.alone_since.unwrap_or(now));
     let stays_alone = stalls
@@ -92,7 +97,8 @@ fn lengths(cx: &mut Context, view: &ClusterView, may_be_quiet: bool) -> (Duratio
         // About as long as a Patroni leader survives without etcd.
         native.lease_ms.max(ttl.as_secs().min(900) * 2_000 / 3)
     } else if lately(stalls.took_over_at) {
-        // The load that stalled the previous leader may move to this member.
+        // Use a longer lease after a takeover: the load that stalled the previous leader may move
+        // to this member.
         native.lease_ms + native.patience.0
     } else {
         native.lease_ms

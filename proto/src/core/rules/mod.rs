@@ -9,7 +9,7 @@ mod context;
 // Single steps that several branches take.
 mod steps;
 
-// Holds clients in the poolers during planned changes.
+// Pauses the poolers during planned changes of the primary.
 mod hold;
 
 // Multi-step procedures that several branches share.

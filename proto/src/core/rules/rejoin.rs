@@ -19,10 +19,11 @@ use std::time::Duration;
 /// A standby that has failed to stream for this long compares timelines with the leader again.
 const NOT_STREAMING_LIMIT: Duration = Duration::from_secs(5);
 
-/// How long a stopped standby waits for the answer of its leader.
+/// How long a stopped standby waits for the leader's timeline history.
 const ANSWER_LIMIT: Duration = Duration::from_secs(1);
 
-/// How long a primary that has crashed waits for a leader that refuses its logins. It is asked more than once in this time.
+/// How long a primary that has crashed waits for a leader that refuses its logins. The login is
+/// tried more than once in this time.
 const REFUSED_LIMIT: Duration = Duration::from_secs(10);
 
 /// The maximum age of a cached timeline history of the leader. It must be recent, because data may be discarded on its
@@ -60,11 +61,12 @@ pub fn watch_the_stream(cx: &mut Context, leader: &MemberName, sample: &SqlSampl
     }
 }
 
-/// L2: a rewound standby accepts connections only after it has streamed the rest of its source's WAL. If that source is
-/// gone, or none was known at the start, the standby is stopped, so that it is compared with the leader and started
-/// again.
+/// Guarantee L2: a rewound standby accepts connections only after it has streamed the rest of its
+/// source's WAL. If that source is gone, or none was known at the start, the standby is stopped, so
+/// that it is compared with the leader and started again.
 ///
-/// The worst case: it was still replaying its own WAL, and repeats a part of that, once for each new leader.
+/// The worst case: the standby was still replaying its own WAL, and repeats a part of that, once
+/// for each new leader.
 pub fn start_needs_another_source(cx: &mut Context, since: MonoTime) -> Option<Reason> {
     let (postgres, Lock::Other(leader)) = (&cx.seen.postgres, cx.lock.clone()) else {
         return None;
@@ -135,8 +137,8 @@ pub fn on_the_right_branch(cx: &mut Context, leader: &MemberName) -> Option<Reas
     }
 }
 
-/// Fetches the leader's timeline history, even if neither rewinding nor reinitializing is allowed: a member that can
-/// never stream again must not report that it follows (S18).
+/// Fetches the leader's timeline history, even if neither rewinding nor reinitializing is allowed:
+/// a member that can never stream again must not report that it follows (guarantee S18).
 fn ask_first(cx: &mut Context, leader: &MemberName) -> Option<Reason> {
     let standby_cluster = cx.settings.cluster.standby_cluster.is_some();
     // Query the leader only once its member key shows a running primary.
@@ -233,11 +235,12 @@ fn carry_out(cx: &mut Context, leader: &MemberName, found: Remedy) -> Option<Rea
 
 /// Delays connecting to a new leader while we may have WAL that it lacks.
 ///
-/// S3, S18: the first thing that a WAL receiver reports to its new source is how far *it* has replayed, whatever
-/// timeline that was on, and the source counts that as flushed before it has found out that there is nothing to stream
-/// (`real_postgres/jobs.rs::a_diverged_standby_acknowledges_what_it_does_not_have`). A standby beyond the place where
-/// the leader's timeline begins would acknowledge commits that it does not have. So a standby connects only when the
-/// leader is known to have all its WAL.
+/// Guarantees S3, S18: the first thing that a WAL receiver reports to its new source is how far
+/// *it* has replayed, whatever timeline that was on, and the source counts that as flushed before
+/// it has found out that there is nothing to stream
+/// (`real_postgres/jobs.rs::a_diverged_standby_acknowledges_what_it_does_not_have`). A standby
+/// beyond the place where the leader's timeline begins would acknowledge commits that it does not
+/// have. So a standby connects only when the leader is known to have all its WAL.
 pub fn may_be_ahead(
     cx: &mut Context,
     leader: &MemberName,
@@ -308,7 +311,8 @@ fn is_on_the_leaders_timeline(cx: &Context, leader: &MemberName, receiver: &Rece
         && runs_as_primary(cx, leader)
 }
 
-/// Whether the leader has ever reported a position that covers our WAL. Positions on one timeline only grow.
+/// Whether the leader has ever reported a position that is at or beyond the end of our WAL.
+/// Positions on one timeline only grow.
 fn has_told_as_much(cx: &Context, leader: &MemberName, sample: &SqlSample) -> bool {
     let told = cx.seen.peers.get(leader).and_then(|a| a.status.as_ref());
     told.is_some_and(|status| {
@@ -358,8 +362,9 @@ fn rewind_from(cx: &mut Context, leader: &MemberName, why: String) -> Reason {
             leader: leader.clone(),
         };
     };
-    // pg_rewind reads the source's control file: it must know of the new timeline already. A remote primary publishes
-    // nothing; the job checks that itself.
+    // `pg_rewind` reads the timeline from the source's control file, so wait for the leader's first
+    // checkpoint after its promotion. A remote primary has no member key, so the rewind job checks
+    // for that checkpoint itself.
     let checkpointed = cx
         .member(leader)
         .is_some_and(|m| m.checkpoint_after_promote != Some(false));
@@ -377,8 +382,8 @@ fn rewind_from(cx: &mut Context, leader: &MemberName, why: String) -> Reason {
     }
 }
 
-/// S7: our data directory is removed only while another live primary with the same identifier exists; the job checks
-/// the rest.
+/// Guarantee S7: our data directory is removed only while another live primary with the same
+/// identifier exists; the job checks the rest.
 fn copy_anew(cx: &mut Context, leader: &MemberName, why: String) -> Reason {
     let source = cx.upstream_of(leader);
     let Some(source) = source.filter(|_| !cx.too_early()) else {

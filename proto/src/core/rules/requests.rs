@@ -40,8 +40,9 @@ fn is_late(cx: &Context, asked: Option<Asked>) -> bool {
     asked.is_some_and(|asked| cx.seen.now.since(asked.since) >= PATIENCE)
 }
 
-/// Restarts or reinitializes an unresponsive server without waiting for it: these requests are the remedy for a start
-/// that hangs, on a dead archive for example. A server that may write without the lock is stopped first (S2).
+/// Restarts or reinitializes an unresponsive server without waiting for it: these requests are the
+/// remedy for a start that hangs, on a dead archive for example. A server that may write without
+/// the lock is stopped first (guarantee S2).
 pub fn of_a_silent_server(cx: &mut Context) -> Option<Reason> {
     let leads = matches!(cx.lock, Lock::Mine(_)) && cx.seen.guardian.armed.is_some();
     if cx.may_write() && !leads {

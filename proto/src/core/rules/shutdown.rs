@@ -20,8 +20,8 @@ pub fn shutdown(cx: &mut Context) -> Reason {
     cx.probe(Duration::from_millis(100));
     let stopping = |job: &RunningJob| matches!(job.job, Job::Stop { .. });
     let stopping = cx.seen.job.as_ref().is_some_and(stopping);
-    // S2: a running stop is completed. The pause flag may be outdated, and exiting would leave a primary without a
-    // deadline.
+    // Guarantee S2: a running stop is completed. The pause flag may be outdated, and exiting would
+    // leave a primary that nothing kills when its lease expires.
     if cx.paused() && !stopping {
         let stays = hold::delays_exit(cx);
         if !stays || cx.seen.guardian.armed.is_some() {
@@ -40,7 +40,8 @@ pub fn shutdown(cx: &mut Context) -> Reason {
         if !stopping && !job.cancelled {
             cx.push(Action::Cancel(job.id));
         }
-        // The archiver may go on for long; others need not wait for it.
+        // The archiver may run for a long time, so release the lock once another member has all our
+        // WAL.
         let end = cx.only_archives();
         if let Some(end) = end.filter(|_| matches!(cx.lock, Lock::Mine(_)))
             && ask::successor_has(cx, end)
@@ -70,8 +71,8 @@ pub fn shutdown(cx: &mut Context) -> Reason {
     release_and_exit(cx)
 }
 
-/// Pauses the poolers before the leader shuts down, if a standby can take over. S2: the leader stops waiting for that
-/// when its lease is in doubt.
+/// Pauses the poolers before the leader shuts down, if a standby can take over. guarantee S2: the
+/// leader stops waiting for that when its lease is in doubt.
 fn hold_clients(cx: &mut Context) -> Option<Reason> {
     let request = cx.view()?.failover.as_ref();
     if request.is_some_and(|request| !request.is_switchover()) {

@@ -10,21 +10,21 @@ use std::time::Duration;
 /// Where a standby streams from.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Upstream {
-    /// Nowhere: archive recovery, or nothing at all.
+    /// No streaming. The standby recovers from the archive, if there is one.
     #[default]
     None,
     /// A member of this cluster.
     Member {
-        /// Its name.
+        /// The member's name.
         name: MemberName,
-        /// Its `conn_url`.
+        /// The member's `conn_url`.
         conn_url: String,
     },
     /// The remote primary of a standby cluster.
     Remote {
         /// One or several hosts.
         host: Option<String>,
-        /// Its port.
+        /// The remote primary's port.
         port: Option<String>,
         /// The slot to use there.
         slot: Option<String>,
@@ -32,8 +32,8 @@ pub enum Upstream {
 }
 
 impl Upstream {
-    /// The upstream that may actually be configured. A recorded disconnection from the leader (`promised`) forbids
-    /// streaming until it is withdrawn (S19).
+    /// The upstream that may actually be configured. A recorded disconnection from the leader
+    /// (`promised`) forbids streaming until it is withdrawn (guarantee S19).
     pub fn allowed(&self, standby: bool, promised: bool) -> Self {
         match standby && !promised {
             true => self.clone(),
@@ -41,7 +41,7 @@ impl Upstream {
         }
     }
 
-    /// Whether WAL can be streamed from there: a remote source may be an archive alone.
+    /// Whether WAL can be streamed from this upstream. A remote source may be only an archive.
     pub fn streams(&self) -> bool {
         match self {
             Self::None
@@ -55,7 +55,7 @@ impl Upstream {
     }
 }
 
-/// How a stop is asked of the postmaster (PostgreSQL documentation, "Shutting Down the Server").
+/// The shutdown mode (PostgreSQL documentation, "Shutting Down the Server").
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StopMode {
     /// SIGTERM: waits for sessions.
@@ -83,7 +83,7 @@ pub enum Job {
         /// Use only `pg_basebackup`, no other replica method.
         basebackup_only: bool,
     },
-    /// Clone over an existing data directory, which must have passed every check of S7.
+    /// Clone over an existing data directory, which must have passed every check of guarantee S7.
     Reinitialize {
         /// The server to clone.
         source: Upstream,
@@ -94,7 +94,8 @@ pub enum Job {
         /// The id of the operator's request, if there is one.
         wish: Option<u64>,
     },
-    /// Start without signal files: crash recovery on the same timeline. The guardian is armed first.
+    /// Start without signal files: crash recovery on the same timeline. The guardian process must
+    /// already have a deadline for killing PostgreSQL.
     StartPrimary {
         /// The time limit for the start.
         timeout: Duration,
@@ -106,7 +107,7 @@ pub enum Job {
         /// After this time the job ends, but PostgreSQL continues to start.
         timeout: Duration,
     },
-    /// Stop; ends when no process is left (S10).
+    /// Stop; ends when no process is left (guarantee S10).
     Stop {
         /// The shutdown mode.
         mode: StopMode,
@@ -121,7 +122,7 @@ pub enum Job {
     Promote {
         /// Our leadership number; zero while `/leader` is the lock.
         epoch: Epoch,
-        /// The new timeline must be higher: up to here every number is taken
+        /// The new timeline must be higher than this number, because all numbers up to it are taken
         /// ([`crate::core::judge::history::claim`]).
         above: Timeline,
     },
@@ -158,7 +159,8 @@ pub enum Job {
     },
     /// Single-user crash recovery, so that a rewind can read the end of WAL.
     CrashRecovery,
-    /// Remove the data directory, which must have passed every check of S7; the next decision clones.
+    /// Remove the data directory, which must have passed every check of guarantee S7; the next
+    /// decision clones.
     RemoveData,
     /// Stop a cluster that we bootstrapped but never published, and move its directory aside as after a failed
     /// bootstrap.
@@ -263,7 +265,7 @@ pub enum JobEnd {
         /// End of the shutdown checkpoint and its timeline.
         shutdown: Option<(Timeline, Lsn)>,
     },
-    /// PostgreSQL was launched, lives, but does not accept connections yet.
+    /// PostgreSQL is running, but does not accept connections yet.
     StillStarting,
     /// Cancelled before it changed anything that matters.
     Cancelled,
@@ -278,7 +280,8 @@ pub enum Failure {
     PrePromote(String),
     /// The source could not be reached or was no primary; nothing was changed.
     SourceUnavailable(String),
-    /// A rewind began and did not end: the data directory is not to be started (S18).
+    /// A rewind began but did not complete, so PostgreSQL must not be started on this data
+    /// directory (guarantee S18).
     HalfDone(String),
     /// The data directory cannot be used as it is, and only a person can change that.
     Place(String),

@@ -1,7 +1,7 @@
 //! What a member sees at one moment. Plain data: it can be recorded, sent, and decided upon again.
 //!
 //! Every fact says how old it is where that matters, and "unknown" is a value of its own, never the
-//! same as "none" (S11).
+//! same as "none" (guarantee S11).
 
 use super::{Finished, Health, Job, LocalPostgres, OperatorRequests};
 use crate::dcs::txn::TxnOutcome;
@@ -23,14 +23,14 @@ pub struct Observation {
     pub wall: WallTime,
     /// A new random number for every observation.
     pub dice: u64,
-    /// What etcd says.
+    /// The state of etcd as this member sees it.
     pub dcs: Dcs,
-    /// What the local PostgreSQL looks like.
+    /// The state of the local PostgreSQL.
     pub postgres: LocalPostgres,
-    /// Whether its disks and its postmaster work.
+    /// Whether PostgreSQL's disks and the postmaster work.
     #[serde(default)]
     pub health: Health,
-    /// What the guardian says.
+    /// The state of the guardian, the process that kills PostgreSQL when the lease expires.
     pub guardian: Guardian,
     /// The running job.
     pub job: Option<RunningJob>,
@@ -49,7 +49,8 @@ pub struct Observation {
     pub lineage: Option<Lineage>,
     /// What operators asked this member for.
     pub wishes: OperatorRequests,
-    /// The leader that last received a failsafe grant from this member.
+    /// The last leader from which this member agreed not to take over during an etcd outage (a
+    /// failsafe grant).
     pub failsafe_caller: Option<FailsafeCaller>,
     /// A watchdog is required and cannot be used.
     pub watchdog_failed: bool,
@@ -63,8 +64,8 @@ pub struct Observation {
 pub struct Dcs {
     /// The cluster's keys as last known; `None` before the first read and after etcd was replaced or restored.
     pub view: Option<ClusterView>,
-    /// Whether `view` is complete up to now as far as we can tell: the watch is alive and has shown a sign of life
-    /// lately. Without it the view may be outdated, and "no leader" in it means nothing.
+    /// Whether `view` is known to be up to date: the etcd watch is running and was verified
+    /// recently. If false, a missing leader in `view` does not mean that the lock is free.
     pub confirmed: bool,
     /// When `view` was last known to be up to date.
     pub confirmed_at: MonoTime,
@@ -74,15 +75,16 @@ pub struct Dcs {
     pub held: Option<HeldRecord>,
     /// The revision of the lease record, and since when we have seen it unchanged.
     pub record_seen: Option<RecordSeen>,
-    /// Since when the watch has run without interruption. A new member counts the takeover wait from here (S21).
+    /// Since when the watch has run without interruption. A new member counts the takeover wait
+    /// from here (guarantee S21).
     pub watching_since: Option<MonoTime>,
     /// A cluster of this name in etcd's v2 store.
     #[serde(default)]
     pub old_store: OldStore,
 }
 
-/// What etcd's v2 store holds of a cluster of this name. Patroni's section `etcd` keeps one there, where nobody who
-/// uses v3 sees it.
+/// What etcd's v2 store holds of a cluster of this name. Patroni's section `etcd` (unlike `etcd3`)
+/// uses that store, which v3 clients cannot see.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OldStore {
     /// There is no such cluster, or the configuration uses `etcd3`.
@@ -100,7 +102,7 @@ pub enum OldStore {
 /// The etcd lease of this process, for `/members/<me>` and `/leader`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Session {
-    /// Its id.
+    /// The etcd lease's id.
     pub id: LeaseId,
     /// The length that etcd granted, which may exceed the one asked for.
     pub ttl: Duration,
@@ -117,7 +119,7 @@ pub struct HeldRecord {
     pub sent_at: MonoTime,
     /// Length of the lease that this renewal wrote.
     pub length: Duration,
-    /// Revision of the record after that renewal.
+    /// Revision of the lease record after that renewal.
     pub modified: Revision,
     /// Counter of the last committed renewal.
     pub seq: u64,
@@ -126,20 +128,21 @@ pub struct HeldRecord {
 /// The revision of the lease record, and since when we have seen it unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordSeen {
-    /// The current revision of the record.
+    /// The current revision of the lease record.
     pub modified: Revision,
-    /// When we first received it.
+    /// When we first received this revision.
     pub since: MonoTime,
 }
 
-/// The guardian.
+/// The state of the guardian, the process that kills PostgreSQL when the lease expires.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Guardian {
     /// The guardian is connected and has responded recently.
     pub alive: bool,
     /// The guardian's self-test showed that it can kill processes in time. Otherwise this member must not lead.
     pub fit: bool,
-    /// The deadline that it confirmed: no process of PostgreSQL survives it. `None` while disarmed.
+    /// The deadline at which the guardian has confirmed that it will kill all PostgreSQL processes;
+    /// `None` if no deadline is set.
     pub armed: Option<Armed>,
     /// The random id of the guardian process, stored as `session` in the lease record.
     pub session: String,
@@ -151,12 +154,12 @@ pub struct Guardian {
     pub killing_since: Option<MonoTime>,
 }
 
-/// A deadline that the guardian confirmed.
+/// A deadline for killing PostgreSQL that the guardian process has confirmed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Armed {
     /// Our leadership number; zero while `/leader` is the lock.
     pub epoch: Epoch,
-    /// When the guardian fences PostgreSQL.
+    /// When the guardian kills PostgreSQL.
     pub deadline: MonoTime,
 }
 
@@ -237,7 +240,7 @@ pub enum Task {
     ClearMark,
     /// Querying the leader's system identifier and timeline history.
     Lineage,
-    /// Requesting failsafe grants from the members.
+    /// Asking the members not to take over while etcd is unreachable (`POST /failsafe`).
     AskFailsafe,
     /// Writing `/hold`, the list of paused poolers.
     ClientHold,
@@ -294,9 +297,9 @@ pub struct HeartbeatSeen {
 pub struct PeerAnswer {
     /// When the request was sent.
     pub asked_at: MonoTime,
-    /// The answer; `None` when there was none in time.
+    /// The response; `None` after a failure or timeout.
     pub status: Option<PeerStatus>,
-    /// Without an answer: what became of the connection.
+    /// The result of the connection attempt, if there was no response.
     #[serde(default)]
     pub host: Host,
 }
@@ -326,16 +329,16 @@ pub struct PeerStatus {
     pub lower_bound: bool,
     /// The peer's timeline.
     pub timeline: Option<Timeline>,
-    /// Its tags.
+    /// The peer's tags.
     pub tags: Map<String, Value>,
-    /// Its watchdog is required and unusable.
+    /// The peer's watchdog is required and unusable.
     pub watchdog_failed: bool,
-    /// It receives WAL from its primary right now.
+    /// The peer receives WAL from its primary right now.
     pub streaming: bool,
     /// The remaining time of the peer's lease. Only a garden-agent leader reports it.
     #[serde(default)]
     pub lease_left: Option<Duration>,
-    /// The agent answered, but its PostgreSQL did not: it cannot vote, but the node is not dead.
+    /// The agent answered, but its PostgreSQL did not: the member is alive, but cannot vote.
     pub agent_only: bool,
     /// The age of the position when it was reported. Zero for Patroni, which queries PostgreSQL for each request.
     #[serde(default)]
@@ -346,8 +349,8 @@ pub struct PeerStatus {
 }
 
 impl PeerAnswer {
-    /// Whether the position was sampled after `since`: a position from before the lock was free may lack what the old
-    /// primary acknowledged last (S3).
+    /// Whether the position was sampled after `since`: a position from before the lock was free may
+    /// lack what the old primary acknowledged last (guarantee S3).
     pub fn tells_since(&self, since: MonoTime) -> bool {
         let age = self.status.as_ref().map_or(Duration::ZERO, |s| s.age);
         self.asked_at >= since + age
@@ -361,15 +364,15 @@ pub struct Lineage {
     pub leader: MemberName,
     /// When the server was queried.
     pub at: MonoTime,
-    /// Out of recovery.
+    /// Whether the server is out of recovery.
     pub is_primary: bool,
     /// The system identifier.
     pub system_id: SystemId,
-    /// Its timeline and ancestors.
+    /// The leader's timeline and ancestors.
     pub history: TimelineHistory,
 }
 
-/// A primary that cannot reach etcd and has requested a failsafe grant from this member.
+/// A primary that cannot reach etcd and has asked this member not to take over (a failsafe grant).
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct FailsafeCaller {
     /// The name of the leader.
@@ -378,9 +381,9 @@ pub struct FailsafeCaller {
     pub at: MonoTime,
     /// The address of its PostgreSQL.
     pub conn_url: String,
-    /// Its REST URL.
+    /// The leader's REST URL.
     pub api_url: String,
-    /// Its slots.
+    /// The leader's slots.
     pub slots: BTreeMap<String, u64>,
     /// For how long the granting member must not take over; `None` means `ttl`.
     #[serde(default)]

@@ -1,4 +1,4 @@
-//! What the pooler driver is asked to do, and what it reports.
+//! The commands for the connection poolers, and their results.
 
 use crate::config::Pooler;
 use crate::time::MonoTime;
@@ -8,7 +8,8 @@ use std::time::Duration;
 /// How long open transactions may take to end after a `PAUSE`. All other clients already wait during that time.
 pub const DRAIN_LIMIT: Duration = Duration::from_millis(1500);
 
-/// One request to all poolers at once. The driver ends each within seconds, with a [`PoolerReport`].
+/// One request to all poolers at once. Each request finishes within seconds, with a
+/// [`PoolerReport`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PoolerOrder {
     /// Find out which databases can be paused. Changes nothing.
@@ -24,7 +25,8 @@ pub enum PoolerOrder {
     Resume {
         /// The poolers, each with its databases.
         poolers: Vec<Pooler>,
-        /// How long to wait first until each pooler's route leads to the primary alone.
+        /// How long to wait, before `RESUME`, for each pooler's connections to be routed only to
+        /// the primary.
         wait: Duration,
     },
 }
@@ -34,7 +36,7 @@ pub enum PoolerOrder {
 pub struct PoolerReport {
     /// After a `Survey` query, the databases that can be paused. After a resume, the poolers that were resumed.
     pub done: Vec<Pooler>,
-    /// What was left out or has failed, and is no reason to refuse a change.
+    /// Messages about steps that were skipped or failed, but do not block the planned change.
     pub skipped: Vec<String>,
     /// What prevents pausing the poolers, such as an open transaction.
     pub obstacles: Vec<String>,

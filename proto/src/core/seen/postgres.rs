@@ -18,7 +18,8 @@ pub enum DataDir {
     Empty,
     /// The directory exists but cannot be read; the text says why.
     Unreadable(String),
-    /// Left behind by work that did not end (a rewind, a clone): never to be started (S18).
+    /// Left by an interrupted operation, such as a rewind or clone. PostgreSQL must never be
+    /// started on it (guarantee S18).
     Unfinished(String),
     /// The directory holds a complete database cluster.
     Initialised,
@@ -72,7 +73,7 @@ pub enum Process {
     Orphans,
     /// Alive.
     Alive {
-        /// Its process id.
+        /// The postmaster's process id.
         pid: i32,
     },
 }
@@ -135,7 +136,8 @@ pub struct SqlSample {
     pub wal_senders: Vec<WalSender>,
     /// `pg_replication_slots`.
     pub slots: Vec<SlotRow>,
-    /// `recovery_target_timeline`, where it is a number: the server does not follow anybody to a newer timeline.
+    /// `recovery_target_timeline`, if it is a number. The server then does not follow its upstream
+    /// to a newer timeline.
     #[serde(default)]
     pub target_timeline: Option<Timeline>,
     /// Settings that wait for a restart: name, old and new value in human units.
@@ -147,7 +149,7 @@ pub struct SqlSample {
 pub struct Receiver {
     /// `streaming` and others.
     pub status: String,
-    /// Where it connects to: host and port.
+    /// The host and port of the upstream server.
     pub sender: Option<(String, u16)>,
     /// The slot that it uses.
     pub slot: Option<String>,
@@ -185,9 +187,9 @@ pub struct WalSender {
 /// A row of `pg_replication_slots`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SlotRow {
-    /// Its name.
+    /// The slot's name.
     pub name: String,
-    /// `physical` or `logical`.
+    /// Whether the slot is logical rather than physical.
     pub logical: bool,
     /// Database of a logical slot.
     pub database: Option<String>,
@@ -205,7 +207,7 @@ pub struct SlotRow {
     pub lost: bool,
     /// A failover slot of PostgreSQL 17 and later.
     pub failover: bool,
-    /// Kept up by PostgreSQL's own slot synchronisation.
+    /// Maintained by PostgreSQL's own slot synchronisation.
     pub synced: bool,
     /// The slot is dropped when its session ends.
     #[serde(default)]
@@ -283,14 +285,15 @@ pub struct LocalPostgres {
     pub conf: AppliedConf,
     /// `<timeline>.history` files that exist locally: the newest one, parsed, and its time as ISO text.
     pub history: Option<(TimelineHistory, String)>,
-    /// Stored on disk: this standby must not stream from the leader of this or an earlier epoch (S19).
+    /// Stored on disk: this standby must not stream from the leader of this or an earlier epoch
+    /// (guarantee S19).
     pub promised: Option<Epoch>,
     /// The epoch (leadership number) of the leader that wrote the newest received WAL, stored on disk.
     pub wal_epoch: Epoch,
     /// The last epoch (leadership number) in which this server was the primary, stored on disk.
     #[serde(default)]
     pub led: Option<Led>,
-    /// The last failsafe grant, stored on disk.
+    /// This member's last agreement not to take over (a failsafe grant), stored on disk.
     #[serde(default)]
     pub time_promised: TimePromised,
     /// A job has found commits that the leader lacks, and the operator has yet to allow that they are discarded.
@@ -311,7 +314,8 @@ pub struct Health {
     pub nearly_full_since: Option<MonoTime>,
 }
 
-/// The last failsafe grant according to the disk (S20).
+/// This member's last agreement not to take over (a failsafe grant), as stored on disk (guarantee
+/// S20).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TimePromised {
     /// Nothing is stored, or the grant predates the last reboot, so its age is unknown.
@@ -323,8 +327,9 @@ pub enum TimePromised {
     At(MonoTime),
 }
 
-/// A period in which this server was the leader. While `/record` is the lock, each epoch has one leader (S4). So after
-/// etcd has lost its data, this tells the last primary from a manually promoted standby (S23).
+/// A period in which this server was the leader. While `/record` is the lock, each epoch has one
+/// leader (guarantee S4). So after etcd has lost its data, this value distinguishes the last
+/// primary from a manually promoted standby (guarantee S23).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Led {
     /// The leadership number of that period.

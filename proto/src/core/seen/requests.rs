@@ -13,7 +13,7 @@ pub struct OperatorRequests {
     pub restart: Option<RequestedRestart>,
     /// Restart PostgreSQL at a scheduled time.
     pub scheduled_restart: Option<ScheduledRestart>,
-    /// Throw the data directory away and clone.
+    /// Replace the data directory with a new clone.
     pub reinitialize: Option<RequestedReinit>,
 }
 
@@ -24,7 +24,7 @@ pub struct RequestedRestart {
     pub id: u64,
     /// Limit in seconds; none means `primary_start_timeout`.
     pub timeout: Option<u64>,
-    /// The restart goes ahead even if clients cannot be held in the poolers.
+    /// Restart even if the poolers cannot be paused.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub now: bool,
 }
@@ -36,15 +36,16 @@ pub struct ScheduledRestart {
     pub schedule: String,
     /// The parsed time.
     pub at: WallTime,
-    /// Cancelled when PostgreSQL was restarted meanwhile.
+    /// The postmaster's start time when the restart was scheduled. If it has changed, the restart
+    /// is cancelled.
     pub postmaster_start_time: Option<String>,
-    /// Only in this role.
+    /// Restart only if the member has this role.
     pub role: Option<String>,
-    /// Only below this version, as a number.
+    /// Restart only if PostgreSQL's version number is below this value.
     pub below_version: Option<u32>,
     /// Limit in seconds.
     pub timeout: Option<u64>,
-    /// Only if a restart is pending.
+    /// Restart only if a changed setting requires a restart.
     pub restart_pending: bool,
     /// The request's own fields, for the member key.
     pub raw: Map<String, Value>,
@@ -55,6 +56,6 @@ pub struct ScheduledRestart {
 pub struct RequestedReinit {
     /// Increases with each request, so that the result can be matched to its caller.
     pub id: u64,
-    /// Copy from the leader, not from a `clonefrom` member.
+    /// Clone from the leader, not from a `clonefrom` member.
     pub from_leader: bool,
 }

@@ -1,23 +1,25 @@
 //! How the lease record is renewed. [`super::renewer`] chooses among the requests that are built here.
 //!
-//! Each renewal writes the next `seq`, under the condition that the record still has the revision that we know. What
-//! follows depends on the answer:
+//! Each renewal writes the next `seq`, under the condition that the lease record still has the
+//! revision that we know. What follows depends on the response:
 //!
-//! | answer | what follows |
+//! | response | what follows |
 //! |---|---|
 //! | committed | the new deadline is the time of the first attempt plus the length of the lease |
 //! | none | the same renewal is sent again, with the same `seq`; the time of the first attempt still counts |
 //! | the condition failed, and the record has our session and the `seq` that we sent | an earlier attempt was committed |
-//! | the same, right after this process took the record over | go on from there, with the old deadline |
-//! | the condition failed, and another member has challenged the record that we know | renew it, which answers the challenge |
-//! | the condition failed, and the record is another one | this member is not the leader any more |
+//! | the same, right after this process took the record over | continue from that record, with the old deadline |
+//! | the condition failed, and another member has requested a renewal (a challenge) | renew it, which answers the challenge |
+//! | the condition failed, and the record is not ours | this member is not the leader any more |
 //!
-//! If all members support challenges, the record is quiet: it is written only on demand. In between, a *check* extends
-//! the lease: a transaction that etcd commits, which writes nothing, and which fails if the record is not as we wrote
-//! it. A check that was not answered is forgotten, since nothing depends on it. For a while after a check, the other
-//! members may [vouch](crate::core::judge::vouching) in its place.
+//! If every member can request a renewal (a challenge), `/record` is *quiet*: it is written only on
+//! demand. In between, a *check* extends the lease: a transaction that etcd commits, which writes
+//! nothing, and which fails if `/record` is not as we wrote it. A check without a response is
+//! ignored, since nothing depends on it. For a while after a check, [confirmations from the other
+//! members](crate::core::judge::vouching) may replace further checks.
 //!
-//! Checks also continue while a renewal fails, as it does in a full etcd. They fail as soon as that renewal has arrived.
+//! Checks also continue while a renewal fails, as it does in a full etcd. Once etcd has committed
+//! that renewal, the checks fail, because the revision has changed.
 
 use super::millis;
 use crate::core::decision::LeaseGoal;
@@ -33,13 +35,13 @@ use std::time::Duration;
 pub struct Terms {
     /// The epoch in which this member leads.
     pub epoch: Epoch,
-    /// How long the lease counts after a renewal was sent.
+    /// How long the lease is valid after a renewal was sent.
     pub length: Duration,
-    /// How long other members must see the record unchanged before they take over.
+    /// How long other members must see the lease record unchanged before they take over.
     pub wait: Duration,
     /// The time between two renewals.
     pub every: Duration,
-    /// The members that the record lists.
+    /// The members that the lease record lists.
     pub members: Vec<MemberName>,
     /// Rewrite `/record` only on demand. Otherwise extend the lease by checking that the key is unchanged.
     pub quiet: bool,
@@ -52,9 +54,10 @@ pub struct Terms {
     pub vouched: Duration,
 }
 
-/// The takeover wait while `/record` is renewed only on request and no member has requested that: a week, in
-/// milliseconds. Only version 0.1.0, which cannot request a renewal, waits so long. The leader renews regularly while
-/// it sees such a member, so this affects only one that joined unnoticed.
+/// The takeover wait (a week, in milliseconds) that `/record` announces while the leader renews it
+/// only on request. Only version 0.1.0, which cannot request a renewal, waits so long before a
+/// takeover. The leader renews regularly while it sees a member of that version, so only a member
+/// that joined unnoticed is affected.
 const QUIET_WAIT_MS: u64 = 7 * 24 * 3600 * 1000;
 
 impl Terms {
@@ -95,38 +98,43 @@ pub struct Renewal {
     /// The last record that is known to be committed.
     base: LeaseRecord,
     held: HeldRecord,
-    /// The latest deadline of this epoch so far. The guardian may still have it.
+    /// The latest lease deadline so far in this leadership. The guardian process may still be set
+    /// to kill PostgreSQL only then.
     furthest: MonoTime,
     /// When the last successful write of `/record` was first sent. Other members may have seen it from then on.
     written_at: MonoTime,
-    /// When the last check or renewal was sent that etcd has committed.
+    /// The send time of the last lease check or renewal that etcd committed.
     checked_at: MonoTime,
     /// When the pending renewal was first sent. A later check that finds `/record` unchanged moves this time forward.
     first_send: Option<MonoTime>,
-    /// A check has succeeded since the last attempt, so the next attempt can wait.
+    /// A read-only check has extended the lease since the last attempt to write `/record`, so the
+    /// next attempt can wait.
     postponed: bool,
-    /// The pending renewal shortens the takeover wait, which would then not cover a lease extended by a mere check.
+    /// The pending renewal shortens the time that other members wait before a takeover. A read-only
+    /// check must not extend the lease meanwhile, because the lease could outlast that shorter
+    /// wait.
     shortens: bool,
     /// Whether this process has committed a renewal. Until then, a renewal that the previous agent sent may still
     /// arrive at etcd.
     settled: bool,
 }
 
-/// What the record shows after the condition of a renewal failed.
+/// What the lease record shows after the condition of a renewal failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Resolved {
     /// The renewal had been committed.
     Renewed(HeldRecord),
-    /// The record is ours, but not as we thought. Send the renewal again.
+    /// `/record` is still ours, but its revision is not the expected one. Send the renewal again.
     Again,
     /// Another member suspects this leader and has asked for a renewal. Renew `/record` at once.
     Challenged,
-    /// The record is not ours any more, with the reason.
+    /// The lease record is not ours any more, with the reason.
     Lost(String),
 }
 
 impl Renewal {
-    /// Starts from a record that this member has just won, or that the previous agent held.
+    /// Starts renewing a lease record that this member has just acquired, or held before the agent
+    /// was restarted.
     pub fn adopt(base: LeaseRecord, held: HeldRecord) -> Self {
         Self {
             base,
@@ -141,12 +149,12 @@ impl Renewal {
         }
     }
 
-    /// The epoch of the record.
+    /// The epoch of the lease record.
     pub fn epoch(&self) -> Epoch {
         self.held.epoch
     }
 
-    /// The member that holds the record.
+    /// The member that holds the lease record.
     pub fn owner(&self) -> &MemberName {
         &self.base.owner
     }
@@ -188,8 +196,9 @@ impl Renewal {
         self.check_counts(terms, now) && self.first_send.is_none() && as_written == self.base
     }
 
-    /// Notes the guardian's deadline, which failsafe mode may have moved beyond that of any renewal. The record
-    /// announces a shorter takeover wait only when that deadline is near.
+    /// Notes when the guardian process will kill PostgreSQL. Failsafe mode may have moved this
+    /// deadline beyond the end of the lease. The wait before a takeover, announced in `/record`, is
+    /// shortened only when this deadline is near.
     pub fn guarded_until(&mut self, deadline: Option<MonoTime>) {
         self.furthest = self.furthest.max(deadline.unwrap_or_default());
     }
@@ -205,7 +214,8 @@ impl Renewal {
     /// Extends the lease from `sent_at`, when a successful check of `/record` was sent.
     pub fn checked(&mut self, sent_at: MonoTime) -> HeldRecord {
         self.checked_at = self.checked_at.max(sent_at);
-        // A pending renewal can only be committed after this check, so others see it no earlier.
+        // A pending renewal can only be committed after this check, so its lease may count from the
+        // time of the check.
         self.first_send = self.first_send.map(|first| first.max(sent_at));
         self.postponed = true;
         self.extend(sent_at)
@@ -222,8 +232,8 @@ impl Renewal {
         self.held.sent_at + self.held.length
     }
 
-    /// Whether the lease may be extended at `now` by [`Self::others`] confirming the fingerprint `sight`, without a
-    /// request to etcd.
+    /// Whether the lease may be extended at `now` without a request to etcd, if [`Self::others`]
+    /// confirm that they see the same etcd keys (the fingerprint `sight`).
     pub fn may_ask_members(&self, terms: &Terms, now: MonoTime, sight: &Sight) -> bool {
         let vouched = Duration::from_millis(self.base.vouch_ms.unwrap_or(0));
         self.may_check(terms, now)
@@ -238,8 +248,9 @@ impl Renewal {
         now >= self.checked_at + vouched / 4 * 3
     }
 
-    /// Extends the lease from `asked_at` after all other members have confirmed it. An expired lease is not revived: a
-    /// member may have sent its takeover since, and not know of it after a restart.
+    /// Extends the lease from `asked_at` after all other members have confirmed it. An expired
+    /// lease is not revived: a member may have sent a takeover transaction since, and forgotten
+    /// that in a restart.
     pub fn vouched(&mut self, asked_at: MonoTime, now: MonoTime) -> Option<HeldRecord> {
         (now < self.deadline()).then(|| self.extend(asked_at))
     }
@@ -250,10 +261,11 @@ impl Renewal {
         self.held
     }
 
-    /// The record that the renewal writes.
+    /// The lease record that the renewal writes.
     fn next(&self, terms: &Terms, now: MonoTime) -> LeaseRecord {
-        // When the lease becomes shorter, the others must still wait for the longer one until its deadline is near. We
-        // may not learn that this renewal was committed, and then the guardian keeps the old deadline.
+        // When the lease is shortened, keep announcing the old, longer takeover wait until the old
+        // deadline is near. If the response to this renewal is lost, the guardian process still
+        // kills PostgreSQL only at the old deadline.
         let longer = self.furthest > now + terms.length;
         let before = if longer { self.base.wait_ms() } else { 0 };
         let wait = millis(terms.wait).max(before);
@@ -275,12 +287,14 @@ impl Renewal {
         }
     }
 
-    /// The record and the transaction of one attempt, sent at `now`. A repeated attempt writes the same record under
-    /// the same condition, except for lengths that were changed meanwhile.
+    /// The lease record and the transaction of one attempt, sent at `now`. A repeated attempt
+    /// writes the same record under the same condition, except for lengths that were changed
+    /// meanwhile.
     ///
-    /// The attempt also writes `/leader`, for those who read that key, under the condition `leader`. So it never
-    /// replaces the key of a member that took it by Patroni's rules. Without a session, or after that condition has
-    /// failed, `leader` is `None`, because the record must not wait for `/leader`.
+    /// The attempt also writes `/leader`, for tools that read it. The condition `leader` keeps it
+    /// from overwriting the key of a member that took it by Patroni's rules. `leader` is `None` if
+    /// we have no etcd lease or that condition has failed. Only `/record` is written then, so that
+    /// `/leader` cannot block the renewal.
     pub fn attempt(
         &mut self,
         terms: &Terms,
@@ -341,14 +355,15 @@ impl Renewal {
             return Resolved::Again;
         }
         if mine && self.settled && record.challenger.is_some() && record.seq == self.base.seq {
-            // A renewal that is still on its way can only fail now.
+            // Any renewal still in flight will fail, because the revision of `/record` has changed.
             self.held.modified = modified;
             (self.base, self.first_send) = (record, None);
             return Resolved::Challenged;
         }
         if mine && !self.settled {
-            // This is our attempt, or one that the previous agent sent before it ended. That one was sent earlier, so its
-            // deadline is earlier, too. We cannot tell the two apart, so the deadline stays as it is.
+            // The committed renewal is either ours or was sent before the agent was restarted,
+            // which would give an earlier deadline. The two are indistinguishable, so the deadline
+            // is not extended.
             (self.held.modified, self.held.seq) = (modified, record.seq);
             (self.base, self.first_send) = (record, None);
             return Resolved::Again;

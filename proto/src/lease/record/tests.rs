@@ -123,9 +123,9 @@ fn a_record_of_another_session_or_owner_means_that_we_lead_no_more() {
     assert!(matches!(renewal.resolve(None), Resolved::Lost(_)));
 }
 
-/// The first renewal with a shorter lease may be committed without an answer, or a guardian that hangs may not hear
-/// of it. The old primary then still has the later deadline, so another member must not take over earlier than
-/// that.
+/// The first renewal with a shorter lease may be committed without a response, or a hanging
+/// guardian process may miss the new deadline. The old primary then still has the later deadline,
+/// so another member must not take over earlier than that.
 #[test]
 fn the_takeover_wait_shrinks_only_when_the_longer_deadline_is_near() {
     let at = |seconds: u64| MonoTime(seconds * 1_000_000_000);
@@ -202,9 +202,9 @@ fn a_read_from_before_the_refusal_is_repeated() {
     );
 }
 
-/// An agent restarts twice. The renewal of the first new agent may arrive at etcd late, with the same `seq` that
-/// the second one has just sent. The second one must not mistake it for its own, because its deadline would then be
-/// too late.
+/// An agent restarts twice. The renewal of the first new agent may arrive at etcd late, with the
+/// same `seq` that the second agent has just sent. The second agent must not mistake that renewal
+/// for its own, because its deadline would then be too late.
 #[test]
 fn a_late_renewal_of_an_earlier_agent_extends_no_deadline() {
     let mut renewal = adopted();

@@ -1,6 +1,6 @@
-//! The loop that extends the leader's lease: it asks the members to confirm it, checks `/record` or writes it, as
-//! [`super::record`] allows. The driver calls [`Renewer::step`], performs the step, reports the result, and starts
-//! over.
+//! The loop that extends the leader's lease: it asks the members to confirm it, checks `/record` or
+//! writes it, as [`super::record`] allows. The renewal thread calls [`Renewer::step`], performs the
+//! step, reports the result, and starts over.
 
 use super::heartbeat::Plan;
 use super::record::{Renewal, Resolved, Terms};
@@ -13,33 +13,35 @@ use crate::ids::{Epoch, LeaseId, Revision};
 use crate::time::MonoTime;
 use std::time::Duration;
 
-/// What the driver has to do next.
+/// The I/O that the renewal thread must perform next.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// There is no record to renew. Wait for new orders.
+    /// There is no lease record to renew. Wait for new orders.
     Idle,
-    /// The member loop hangs. Wait until it resumes, at most for this long.
+    /// The HA loop hangs. Wait until it resumes, at most for this long.
     Stalled(Duration),
     /// Nothing is due for this long.
     Wait(Duration),
-    /// Ask the members to confirm this fingerprint, wait at most this long, and call [`Renewer::asked`].
+    /// Ask the members to confirm this fingerprint of the etcd keys, wait at most this long, and
+    /// call [`Renewer::asked`].
     Ask(Sight, Duration),
     /// Send this to etcd, and call [`Renewer::answered`]. Abandon it if the goal changes to another epoch.
     Send(Box<Request>),
 }
 
-/// A check or a renewal. If a condition fails, the same transaction must read the record.
+/// An etcd request that checks or renews `/record`. If a condition fails, the same transaction must
+/// read `/record`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Request {
-    /// The epoch of the record.
+    /// The epoch of the lease record.
     pub epoch: Epoch,
     /// The transaction.
     pub txn: Txn,
     /// The etcd lease to which the transaction attaches `/leader`.
     pub session: LeaseId,
-    /// The record that it writes; `None` for a check.
+    /// The lease record to write; `None` for a read-only check.
     pub written: Option<LeaseRecord>,
-    /// When it was ordered.
+    /// When the request was issued.
     pub sent_at: MonoTime,
     /// How long to wait for the response.
     pub limit: Limit,
@@ -70,7 +72,7 @@ pub enum Limit {
 /// The result of a [`Request`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
-    /// etcd has committed it at this revision.
+    /// etcd has committed the request at this revision.
     Committed(Revision),
     /// A condition failed. The value is the current `/record`, if it exists.
     Refused(Option<Entry>),
@@ -83,9 +85,9 @@ pub enum Reply {
 /// What a result means for the leadership.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum News {
-    /// The lease was extended. Tell the guardian first, then the member loop.
+    /// The lease was extended. Notify the guardian process first, then the HA loop.
     Earned(HeldRecord),
-    /// The record is not ours any more, with the reason.
+    /// The lease record is not ours any more, with the reason.
     Lost(String),
 }
 
@@ -95,14 +97,16 @@ pub struct Renewer {
     renewal: Option<Renewal>,
     /// The renewal parameters of the last step, if they were for the lease that we hold.
     terms: Option<Terms>,
-    /// An etcd lease that etcd did not know. `/leader` is not written again before there is a new one.
+    /// An etcd lease that etcd has reported as not found. `/leader` is not written again until we
+    /// have a new etcd lease.
     dead_session: LeaseId,
-    /// The last attempt was refused although the record is ours, so the next one does not write `/leader`.
+    /// The last renewal was refused although `/record` is ours, so `/leader` may have changed. The
+    /// next attempt does not write `/leader`.
     leader_moved: bool,
     /// How many attempts in a row had no response.
     silent: usize,
-    /// All members have confirmed the lease, and since then etcd has not responded to a check. They would agree to
-    /// failsafe mode.
+    /// etcd has not responded to a check since all members confirmed the lease. The members are
+    /// reachable, so failsafe mode could keep the primary running.
     backed: bool,
     /// Whether the members have confirmed the lease in this round; `None` if they were not asked. A check in etcd
     /// follows.
@@ -113,7 +117,8 @@ pub struct Renewer {
 }
 
 impl Renewer {
-    /// Takes over a record that this member has just won, or that it held before the agent was restarted.
+    /// Starts renewing a lease record that this member has just acquired, or held before the agent
+    /// was restarted.
     pub fn adopt(&mut self, record: LeaseRecord, held: HeldRecord) {
         (self.renewal, self.asked) = (Some(Renewal::adopt(record, held)), None);
     }
@@ -123,7 +128,7 @@ impl Renewer {
         Plan::of(self.terms.as_ref()?, self.renewal.as_ref()?, self.has_etcd)
     }
 
-    /// The next step. `session` is zero while there is none.
+    /// Chooses the next step. `session` is this agent's etcd lease, or zero if it has none.
     pub fn step(&mut self, facts: &Facts, session: LeaseId) -> Step {
         let (now, asked) = (facts.now, self.asked.take());
         let epoch = self.renewal.as_ref().map(Renewal::epoch);
@@ -153,8 +158,9 @@ impl Renewer {
                 .sight()
                 .filter(|_| asked.is_none() && self.silent == 0);
             if let Some(sight) = sight.filter(|s| renewal.may_ask_members(terms, now, s)) {
-                // If a member refuses, the check in etcd must end within half of the lease, or members suspect the
-                // leader.
+                // Wait only briefly for the members. If one refuses, the fallback check in etcd
+                // must finish within half of the lease, or the members suspect that the leader has
+                // failed.
                 return Step::Ask(sight, attempt_limit(terms.length) / 4);
             }
             self.has_etcd = asked == Some(true) || (self.silent == 0 && !self.backed);
@@ -176,7 +182,8 @@ impl Renewer {
         }))
     }
 
-    /// The members were asked at `asked_at`, and by `now` all have `agreed`, or not. Returns the extended lease.
+    /// Processes the result of asking the members, at `asked_at`, to confirm the lease. Returns the
+    /// extended lease if all have `agreed` before it expired.
     pub fn asked(&mut self, agreed: bool, asked_at: MonoTime, now: MonoTime) -> Option<HeldRecord> {
         let renewal = self.renewal.as_mut()?;
         let held = agreed.then(|| renewal.vouched(asked_at, now)).flatten();
@@ -188,7 +195,8 @@ impl Renewer {
         held
     }
 
-    /// Takes the result of a request. Returns what it means, and the pause before the next step.
+    /// Processes the result of a request. Returns what it means, and the pause before the next
+    /// step.
     pub fn answered(
         &mut self,
         request: &Request,
@@ -229,7 +237,8 @@ impl Renewer {
         }
     }
 
-    /// The next server is tried at once, with a pause after each round.
+    /// The delay after a failed request: the next etcd server is tried at once, with a pause after
+    /// all have been tried.
     fn failed(&mut self, request: &Request, servers: usize, lease_runs: bool) -> Pause {
         if request.vouched {
             self.backed = true;
@@ -248,7 +257,8 @@ impl Renewer {
 fn limit(terms: &Terms, vouched: bool, backed: bool, lease_runs: bool) -> Limit {
     let usual = attempt_limit(terms.length);
     match (vouched, backed) {
-        // Wait until the next round. After a timeout, all members would query an etcd that is already slow.
+        // Wait for the response until the next lease extension is due. An earlier timeout would
+        // make all members query an etcd that is already slow.
         (true, false) => Limit::Lenient(terms.every.max(usual)),
         (true, true) => Limit::Fixed(terms.every.max(usual)),
         (false, true) => Limit::Patient(terms.length / 2),

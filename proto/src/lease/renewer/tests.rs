@@ -39,7 +39,8 @@ impl Leader {
         self.renewer.step(&facts, LeaseId(0))
     }
 
-    /// Runs one request at second `at`. Returns the record that it writes, and the lease deadline after `reply`.
+    /// Runs one request at second `at`. Returns the lease record that it writes, and the lease
+    /// deadline after `reply`.
     fn exchange(&mut self, at: u64, reply: Reply) -> (Option<LeaseRecord>, Option<MonoTime>) {
         let Step::Send(request) = self.step(at) else {
             panic!("no request at second {at}")

@@ -1,7 +1,7 @@
 //! The session: the etcd lease of this process. `/members/<me>` is attached to it and, on a leader, `/leader`.
 //!
-//! It is kept alive, and replaced when etcd has lost it or when `ttl` has changed. The driver calls [`Sessions::step`],
-//! performs the step, reports the result, and starts over.
+//! It is kept alive, and replaced when etcd has lost it or when `ttl` has changed. The renewal
+//! thread calls [`Sessions::step`], performs the step, reports the result, and starts over.
 //!
 //! ```text
 //! grant ──▶ (guardian confirms a deadline within the new lease ──▶ /leader moves) ──▶ keepalive ──▶ (proof) ─┐
@@ -17,24 +17,26 @@ use crate::ids::{Epoch, LeaseId};
 use crate::time::MonoTime;
 use std::time::Duration;
 
-/// A keepalive is sent ten times within the length of the lease, but never more often or more rarely than this.
+/// A keepalive is sent ten times per lease length. These are the bounds of that interval.
 const BEAT_EVERY_MIN: Duration = Duration::from_millis(500);
 const BEAT_EVERY_MAX: Duration = Duration::from_secs(3);
 
 /// How often the guardian is asked for a shorter deadline. It confirms within a millisecond unless it is stalled.
 pub const SHORTEN_EVERY: Duration = Duration::from_millis(20);
 
-/// What the driver has to do next.
+/// The I/O that the renewal thread must perform next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
     /// Do nothing for this long.
     Wait(Duration),
     /// Ask etcd for a lease of this length. Report [`Reply::Granted`].
     Grant(Duration),
-    /// Give the guardian this earlier deadline, and wait for [`SHORTEN_EVERY`].
+    /// Send the guardian process this earlier deadline for killing PostgreSQL, and wait for
+    /// [`SHORTEN_EVERY`].
     Shorten(MonoTime),
-    /// Move `/leader` to the second lease if it is on the first, within this limit. The result does not matter: the member
-    /// loop moves a key that was left behind. The old lease expires by itself, because the member key may be on it.
+    /// Move `/leader` from the first etcd lease to the second, within this timeout. A failure is
+    /// harmless, because the HA loop then moves the key. The old lease is left to expire, because
+    /// the member key may still be attached to it.
     Move(LeaseId, LeaseId, Duration),
     /// Report this event to the HA loop, and take the next step.
     Tell(News),
@@ -42,7 +44,7 @@ pub enum Step {
     Beat {
         /// The lease.
         id: LeaseId,
-        /// The limit for one server.
+        /// The timeout for one etcd server.
         limit: Duration,
         /// If a keepalive stream to the server is open, wait until this time even if `limit` has passed.
         stay: Option<MonoTime>,
@@ -56,7 +58,8 @@ pub enum Step {
 /// The result of a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reply {
-    /// etcd has granted this lease. It raises a length that is too small for it.
+    /// etcd has granted this lease with this TTL. etcd raises a requested TTL that is below its
+    /// minimum.
     Granted(LeaseId, Duration),
     /// The lease lasts for its whole length from this moment.
     Alive(MonoTime),
@@ -68,13 +71,13 @@ pub enum Reply {
     Failed,
 }
 
-/// What the member loop has to know.
+/// What the HA loop has to know.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum News {
     /// The etcd lease was granted or kept alive. Transactions use it from now on.
     Session(Session),
-    /// The etcd lease was renewed, and `/leader` is attached to it. If that key is still our lock, this deadline goes
-    /// to the guardian first.
+    /// The etcd lease was renewed, and `/leader` is attached to it. If that key is still the leader
+    /// lock, first send this new kill deadline to the guardian process.
     Leading(Session, MonoTime),
     /// This etcd lease must not be used any more.
     Lost(LeaseId),
@@ -87,10 +90,12 @@ enum Phase {
     /// There is no lease.
     #[default]
     Missing,
-    /// The lease is new, and the member loop does not know it yet. `/leader` may be on the previous one.
+    /// The lease is new, and the HA loop does not know it yet. `/leader` may be attached to the
+    /// previous etcd lease.
     New(Option<LeaseId>),
     Kept,
-    /// A keepalive was answered, and counts only with a successful [`Step::Prove`].
+    /// etcd has responded to a keepalive, but [`Step::Prove`] must still verify that `/leader` is
+    /// attached to the lease.
     Unproven,
 }
 
@@ -107,7 +112,7 @@ pub struct Sessions {
     by_record: bool,
     /// This member should hold `/leader` as the leader lock, as in Patroni.
     leads: bool,
-    /// The member loop may believe that `/leader` is on this lease.
+    /// The HA loop may believe that `/leader` is on this lease.
     led: bool,
     /// Since when every check has found `/leader` missing from our lease.
     doubted_since: Option<MonoTime>,
@@ -120,8 +125,8 @@ impl Sessions {
         | LeaseGoal::Leader { ttl }
         | LeaseGoal::Record { ttl, .. }) = *facts.goal;
         self.leads = matches!(facts.goal, LeaseGoal::Leader { .. });
-        // The transaction that makes the record the lock also detaches `/leader` from our lease, and the watch may show
-        // that before the member loop has changed the goal.
+        // The transaction that makes the lease record the lock also detaches `/leader` from our
+        // lease, and the watch may show that before the HA loop has changed the goal.
         self.by_record =
             matches!(facts.goal, LeaseGoal::Record { .. }) || facts.watch.has_record_in_force();
         match (self.phase, self.lease) {
@@ -135,9 +140,10 @@ impl Sessions {
         }
     }
 
-    /// Once `/leader` is on a shorter lease, another member may lead when that lease ends. So the guardian must have
-    /// confirmed a deadline within it first (S2). Until then the member loop does not learn of the lease either, because it
-    /// would move the key itself.
+    /// Switches to a new etcd lease. Once `/leader` is attached to a shorter lease, another member
+    /// may lead when that lease expires. So the guardian process must first confirm that it kills
+    /// PostgreSQL before then (guarantee S2). Until it has, the new lease is hidden from the HA
+    /// loop, which would move the key itself.
     fn introduce(
         &mut self,
         facts: &Facts,
@@ -157,7 +163,8 @@ impl Sessions {
         if facts.now < session.sent_at + session.ttl / 2 {
             return Step::Shorten(latest);
         }
-        // Too little is left of the new lease. `/leader` is still on the previous one.
+        // Too little time is left of the new etcd lease, so request another. `/leader` is still
+        // attached to the previous lease.
         self.granting = Some((self.asked, facts.now));
         Step::Grant(self.asked)
     }
@@ -169,7 +176,8 @@ impl Sessions {
             return Step::Wait(RETRY_PAUSE);
         }
         let (limit, stay) = match self.by_record {
-            // This keepalive is not urgent, and thousands of members switching servers would overload a slow etcd.
+            // Wait longer for the same server: this keepalive is not urgent, and thousands of
+            // members switching servers would overload a slow etcd.
             true => (
                 attempt_limit(length).max(length / 10).max(slow),
                 Some(session.sent_at + length * 3 / 4),
@@ -179,7 +187,7 @@ impl Sessions {
         Step::Beat { id, limit, stay }
     }
 
-    /// Takes the result of a step. Returns what to report, and the pause before the next step.
+    /// Processes the result of a step. Returns what to report, and the pause before the next step.
     pub fn answered(&mut self, reply: Reply, now: MonoTime) -> (Option<News>, Pause) {
         if let Some((asked, sent_at)) = self.granting.take() {
             let Reply::Granted(id, ttl) = reply else {
@@ -209,8 +217,10 @@ impl Sessions {
         }
     }
 
-    /// A member that leads by `/leader` must prove that the key is still its own before its loop hears of the keepalive.
-    /// The loop's copy of the key may be out of date, and it could restart a primary that the guardian has stopped (S2).
+    /// Processes a successful keepalive. If `/leader` is the lock, the leader must verify that the
+    /// key is still its own before the HA loop is notified. Otherwise the loop could rely on an
+    /// outdated copy of the key, and restart a primary that the guardian process has stopped
+    /// (guarantee S2).
     fn alive(&mut self, session: Session, now: MonoTime) -> (Option<News>, Pause) {
         self.lease = Some(session);
         if self.led {
@@ -219,7 +229,8 @@ impl Sessions {
         }
         let third = session.ttl / 3;
         let pause = match self.by_record {
-            // After a late response a part of the lease is over already.
+            // Count from when the keepalive was sent, because a late response has used up part of
+            // the lease.
             true => now.until(session.sent_at + third).max(third / 3),
             false => beat_every(&session),
         };
@@ -250,7 +261,7 @@ impl Sessions {
     }
 }
 
-/// Until when `/leader` on this etcd lease lets PostgreSQL write.
+/// Until when PostgreSQL may accept writes if `/leader` is attached to this etcd lease.
 fn deadline(session: &Session) -> MonoTime {
     Tenure::compatible(session, Epoch(0)).deadline
 }

@@ -5,7 +5,7 @@ use super::*;
 const LONG: Duration = Duration::from_secs(120);
 const SHORT: Duration = Duration::from_secs(20);
 
-/// The step of a member that leads by `/leader`.
+/// The next step of a leader whose lock is `/leader`.
 fn step(sessions: &mut Sessions, ttl: Duration, at: u64, guardian: Option<u64>) -> Step {
     let facts = Facts {
         now: second(at),

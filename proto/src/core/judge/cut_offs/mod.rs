@@ -9,7 +9,8 @@ use crate::dcs::ClusterView;
 use crate::ids::{Epoch, MemberName};
 use crate::wal::{Lsn, Timeline};
 
-/// Why quorum failover does not apply. A failover then waits for the lease to expire.
+/// Why quorum failover (a fast takeover after enough synchronous standbys have disconnected from
+/// the leader) does not apply. A failover then waits for the lease to expire.
 pub fn not_applicable(view: &ClusterView, s: &Settings) -> Option<&'static str> {
     if !s.cluster.is_synchronous() || !view.sync.is_active() {
         return Some("commits are asynchronous");
@@ -35,8 +36,8 @@ pub fn impossible(view: &ClusterView, config: &ClusterConfig) -> Option<&'static
     (!all).then_some("a member does not take part in fenced failover")
 }
 
-/// Whether a leader created this timeline. A standby that was promoted manually has left the leader's history (S3,
-/// S18).
+/// Whether a leader created this timeline. A standby that was promoted manually has left the
+/// leader's history (guarantees S3, S18).
 pub fn of_a_leader(view: &ClusterView, timeline: Timeline) -> bool {
     crate::core::judge::election::claimed_timeline(view, &LastLocked::default())
         .is_none_or(|claimed| timeline <= claimed)
@@ -70,8 +71,8 @@ fn promised(view: &ClusterView, config: &ClusterConfig, epoch: Epoch) -> Vec<Pro
             }
         })
         .collect();
-    // Each new leader has a higher timeline (S4), so compare the timeline first, then the position. The name only
-    // breaks ties.
+    // Each new leader has a higher timeline (guarantee S4), so compare the timeline first, then the
+    // position. The name only breaks ties.
     let rank = |p: &Promiser| (p.end, p.barred.is_none(), p.preference);
     list.sort_by(|a, b| rank(b).cmp(&rank(a)).then_with(|| a.name.cmp(&b.name)));
     list
@@ -90,7 +91,7 @@ pub fn needed(view: &ClusterView) -> usize {
 /// set is a safe choice.
 ///
 /// # Errors
-/// The number of cut-offs, if there are too few.
+/// The number of disconnected standbys, if there are too few.
 pub fn takeover_set(
     view: &ClusterView,
     config: &ClusterConfig,
@@ -108,16 +109,17 @@ pub fn takeover_set(
     Ok(counted.into_iter().map(|promiser| promiser.name).collect())
 }
 
-/// S18: a standby counts in a quorum failover only if it has streamed from the current leader, on that leader's
-/// timeline.
+/// Guarantee S18: a standby counts in a quorum failover only if it has streamed from the current
+/// leader, on that leader's timeline.
 pub fn may_vote(view: &ClusterView, me: &MemberName, wal_epoch: Epoch) -> bool {
     view.record.as_ref().is_some_and(|entry| {
         view.sync.lists(me) && wal_epoch == entry.record.epoch && entry.record.members.contains(me)
     })
 }
 
-/// How long a leader with a lease of `lease_ms` may be unresponsive before its standbys disconnect from it. A lease
-/// that is longer than configured adds the difference, up to `patience`.
+/// How long a leader with a lease of `lease_ms` may be unresponsive before its standbys disconnect
+/// from it. This is `suspect_ms`, plus the amount by which the lease is longer than configured (at
+/// most `garden.patience`).
 pub fn silence_limit(lease_ms: u64, config: &ClusterConfig) -> std::time::Duration {
     let native = &config.native;
     let longer = lease_ms

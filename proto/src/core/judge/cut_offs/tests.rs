@@ -57,7 +57,7 @@ fn native(record_owner: &str, history: &str, published: u32) -> ClusterView {
     view(&keys)
 }
 
-/// `/history` says that timeline 1 has ended: the leader is on 2. A promotion by hand made a 3.
+/// According to `/history`, the leader is on timeline 2. A manual promotion has created timeline 3.
 #[test]
 fn an_unreserved_timeline_does_not_count_as_a_leaders_timeline() {
     let history = r#"[[1,100,"claimed for a promotion","2026-01-01T00:00:00+00:00","a"]]"#;
@@ -80,7 +80,8 @@ fn an_unreserved_timeline_does_not_count_as_a_leaders_timeline() {
     assert!(!of_a_leader(&view, Timeline(4)));
 }
 
-/// Patroni does not reserve timelines, so none is rejected if it may have led.
+/// Patroni does not reserve timeline numbers, so every timeline is accepted if a Patroni member may
+/// have been the leader.
 #[test]
 fn with_patroni_members_no_timeline_is_rejected() {
     let history = r#"[[1,100,"no recovery target specified","2026-01-01T00:00:00+00:00","a"]]"#;

@@ -45,7 +45,7 @@ pub enum Unfit {
     NotSynchronous,
     /// The member did not answer, or its PostgreSQL did not.
     Unreachable,
-    /// Its watchdog is required and unusable.
+    /// The member's watchdog is required and unusable.
     Watchdog,
     /// The member is behind by this many bytes.
     Behind(u64),
@@ -77,13 +77,13 @@ impl std::fmt::Display for Unfit {
 /// Whether a leader can hand over.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Successors {
-    /// Enough members are fit.
+    /// Enough members are eligible to take over.
     pub possible: bool,
-    /// How many fit members are required.
+    /// How many eligible members are required.
     pub needed: usize,
-    /// The fit members, sorted by name.
+    /// The eligible members, sorted by name.
     pub fit: Vec<MemberName>,
-    /// The unfit members, each with the reason.
+    /// The ineligible members, each with the reason.
     pub unfit: Vec<(MemberName, Unfit)>,
 }
 
@@ -98,14 +98,14 @@ impl Successors {
         }
     }
 
-    /// Whether a member is unfit only because it lags.
+    /// Whether a member is ineligible only because it lags.
     pub fn may_catch_up(&self) -> bool {
         let behind = |(_, why): &(MemberName, Unfit)| matches!(why, Unfit::Behind(_));
         self.unfit.iter().any(behind)
     }
 }
 
-/// Whether somebody can take over from a leader that steps down.
+/// Whether another member can take over from a leader that steps down.
 pub fn failover_possible(question: &Handover<'_>) -> Successors {
     let candidate = question.candidate.filter(|c| Some(*c) != question.excluded);
     let mut result = Successors {
@@ -176,8 +176,8 @@ fn unfit(question: &Handover<'_>, name: &MemberName) -> Option<Unfit> {
     old.then_some(Unfit::OldTimeline(status.timeline))
 }
 
-/// The successor that a leader prefers when nobody named one: the most advanced of those that are
-/// fit; then one that is in `/sync`; then as [`preference`] says; then the first name.
+/// The successor that a leader chooses if no candidate was named: the eligible member with the most
+/// WAL. Ties are broken by membership in `/sync`, then by [`preference`], then by name.
 pub fn best_candidate(question: &Handover<'_>) -> Option<MemberName> {
     let site = site_of(question.view, question.me);
     let rank = |name: &MemberName| {
@@ -191,7 +191,8 @@ pub fn best_candidate(question: &Handover<'_>) -> Option<MemberName> {
             preference(&tags, near),
         )
     };
-    // `fit` is sorted by name, and `rev` makes the first of equals the last, which `max_by_key` takes.
+    // `max_by_key` returns the last of equal elements, so reverse the sorted list to let the first
+    // name win a tie.
     failover_possible(question)
         .fit
         .into_iter()

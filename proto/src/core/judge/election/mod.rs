@@ -1,8 +1,9 @@
 //! Who takes over: the race for a free lock, and whether a leader may hand over.
 //!
-//! The rules are Patroni's, since Patroni and garden-agent members race for the same lock and must come to compatible
-//! answers. One rule is added between garden-agent members: a server on an older timeline never outranks one on a newer
-//! timeline, whatever the numbers say, because positions on different timelines have no order.
+//! The rules are Patroni's, since Patroni and garden-agent members race for the same lock and must
+//! come to compatible answers. One rule is added between garden-agent members: a server on an older
+//! timeline never outranks one on a newer timeline, whatever their LSNs are, because positions on
+//! different timelines have no order.
 
 mod handover;
 mod preference;
@@ -28,13 +29,13 @@ use std::time::Duration;
 pub struct Race<'a> {
     /// The local member.
     pub me: &'a MemberName,
-    /// Its tags.
+    /// The local member's tags.
     pub tags: &'a Tags,
-    /// Its position, [`lag::position`].
+    /// The local member's position, [`lag::position`].
     pub position: Lsn,
-    /// Its timeline.
+    /// The local member's timeline.
     pub timeline: Option<Timeline>,
-    /// The cluster now, without a request that is not [due](due_request).
+    /// The current etcd keys. A request in `/failover` is omitted unless it is [due](due_request).
     pub view: &'a ClusterView,
     /// The last leader and the members at that time. They are queried even if their keys have expired since.
     pub last: &'a LastLocked,
@@ -47,13 +48,14 @@ pub struct Race<'a> {
 /// Whether an election is automatic or was requested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Ballot {
-    /// Nobody asked for a change of leader.
+    /// No switchover or failover was requested.
     Automatic,
     /// `/failover` holds a request. The lag limit is ignored, and so is the position of the leader that it names.
     Requested,
 }
 
-/// Whether synchronous mode is asked for and in force: then only members of `/sync` count.
+/// Whether synchronous mode is configured and `/sync` is in use. Only members listed in `/sync`
+/// then count in an election.
 pub fn sync_active(view: &ClusterView, config: &ClusterConfig) -> bool {
     config.is_synchronous() && view.sync.is_active()
 }
@@ -168,8 +170,8 @@ impl Race<'_> {
     }
 }
 
-/// Whom to ask before [`stand`] or [`compare`] can be answered: name and REST URL. Members that are
-/// tagged `nofailover` are asked only if they are voters.
+/// The names and REST URLs of the members to query before calling [`stand`] or [`compare`]. Members
+/// that are tagged `nofailover` are asked only if they are voters.
 pub fn peers_to_ask(race: &Race<'_>) -> BTreeMap<MemberName, String> {
     let ballot = if race.view.failover.is_some() {
         Ballot::Requested
@@ -198,7 +200,8 @@ pub fn peers_to_ask(race: &Race<'_>) -> BTreeMap<MemberName, String> {
         .collect()
 }
 
-/// An answer of a member that could be promoted; `None` when there is no answer or the member cannot be promoted.
+/// The status of a member that could be promoted; `None` if it has not responded or cannot be
+/// promoted.
 fn unlimited(answer: Option<&PeerAnswer>) -> Option<&PeerStatus> {
     let status = answer?.status.as_ref()?;
     let barred = Tags(status.tags.clone()).nofailover();
@@ -320,14 +323,14 @@ pub fn compare(race: &Race<'_>, ballot: Ballot) -> Verdict {
         }
         let voter = voting && view.sync.lists(&peer);
         if let Some(blocking) = peer_is_better(race, &peer, status) {
-            // The former primary may hold WAL that nobody acknowledged; it need not come first.
+            // In synchronous mode, ignore the old primary's extra WAL: it may be unacknowledged.
             if !(active && is_former(&peer)) {
                 return blocking;
             }
             ahead = true;
         }
         if status.lower_bound {
-            // S3: the WAL that the peer has yet to replay may hold the last acknowledged commits.
+            // The peer's unreplayed WAL may hold the last acknowledged commits (guarantee S3).
             replays = replays.or(Some(peer));
             continue;
         }
@@ -378,9 +381,9 @@ fn keeps_what_was_acknowledged(race: &Race<'_>) -> bool {
     was_leader && !superseded || promoted_last
 }
 
-/// Decides between members on different timelines. A timeline that etcd does not record comes from a manual promotion:
-/// no guarantee covers its commits, and it lacks those acknowledged since. So a leader's timeline wins even with a
-/// lower number (S3).
+/// Decides between members on different timelines. A timeline that etcd does not record comes from
+/// a manual promotion. Commits on it are not guaranteed, and it lacks the commits that the leader
+/// has acknowledged since. So a leader's timeline wins even with a lower number (guarantee S3).
 fn newer_timeline(
     race: &Race<'_>,
     peer: &MemberName,
@@ -396,8 +399,8 @@ fn newer_timeline(
     }
 }
 
-/// Whether the peer's position can be compared with ours. A manually promoted peer left the leader's timeline at an
-/// unknown point, possibly beyond our position (S3).
+/// Whether the peer's position can be compared with ours. A manually promoted peer left the
+/// leader's timeline at an unknown point, possibly beyond our position (guarantee S3).
 fn comparable(race: &Race<'_>, status: &PeerStatus) -> bool {
     let claimed = claimed_timeline(race.view, race.last);
     let by_hand = |timeline: Option<Timeline>| claimed.is_some() && timeline > claimed;
@@ -407,8 +410,8 @@ fn comparable(race: &Race<'_>, status: &PeerStatus) -> bool {
 /// The highest timeline known to belong to a leader. garden-agent reserves each number before a promotion
 /// ([`super::history::claim`]). `None` if Patroni may have led since, because it writes `/history` only afterwards.
 ///
-/// Before the first promotion `/history` is empty, and the leader's own timeline counts. The member key no longer shows
-/// it once the server has stopped.
+/// Before the first promotion `/history` is empty, and the leader's own timeline is used. `last`
+/// remembers that timeline, because the member key no longer shows it once the server has stopped.
 pub fn claimed_timeline(view: &ClusterView, last: &LastLocked) -> Option<Timeline> {
     let record = &view.record.as_ref()?.record;
     let native = super::tenure::is_native(view)
@@ -424,7 +427,7 @@ pub fn claimed_timeline(view: &ClusterView, last: &LastLocked) -> Option<Timelin
         .flatten()
 }
 
-/// No member is a Patroni.
+/// Whether every member runs garden-agent rather than Patroni.
 pub fn all_ours(view: &ClusterView) -> bool {
     let mut members = view.members.values();
     members.all(|member| member.record.capabilities.is_some())

@@ -1,19 +1,20 @@
-//! The answer to the question whether a member may take the lock, with its facts.
+//! The result of an election for one member: whether it may take the leader lock, and why.
 
 use crate::ids::MemberName;
 use crate::wal::{Lsn, Timeline};
 use serde::{Deserialize, Serialize};
 
-/// May this member take the lock, and if not, why.
+/// Whether this member may take the leader lock, and why.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Verdict {
-    /// Yes: nobody that may be promoted is known to be better.
+    /// Yes: no member that may be promoted is known to be better.
     Best,
     /// Yes: the request names this member.
     Requested,
     /// The member's tags forbid its promotion.
     NoFailover,
-    /// The member is not named in `/failsafe`, so the last leader did not count on it.
+    /// The member is not named in `/failsafe`, so the last leader did not need its agreement to
+    /// continue without etcd.
     NotInFailsafe,
     /// The member is not named in `/sync`, so it may lack acknowledged commits.
     NotSynchronous,
@@ -26,7 +27,7 @@ pub enum Verdict {
         /// `maximum_lag_on_failover`, in bytes.
         limit: u64,
     },
-    /// `check_timeline`: it is on an older timeline than the cluster was.
+    /// `check_timeline`: the member is on an older timeline than the cluster was.
     OldTimeline {
         /// The local timeline.
         mine: Option<Timeline>,
@@ -69,7 +70,7 @@ pub enum Verdict {
     HigherPriority {
         /// The name of the peer.
         peer: MemberName,
-        /// Its `failover_priority`.
+        /// The peer's `failover_priority`.
         its: i64,
         /// The local `failover_priority`.
         mine: i64,
@@ -99,7 +100,7 @@ pub enum Verdict {
         /// The requested candidate.
         candidate: MemberName,
     },
-    /// The request wants this member to step down, and somebody can replace it.
+    /// The request asks this member to step down, and another member can replace it.
     SteppingDown {
         /// The members that can take over.
         replaced_by: Vec<MemberName>,

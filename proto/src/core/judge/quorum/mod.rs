@@ -7,13 +7,14 @@
 //!
 //! [`next_change`] finds the next single change from any state, so an interrupted sequence resumes. What it may rely on
 //! is what is *known* of the past:
-//! - the present key: every commit that it covers is on at least `#V - q` of its voters;
+//! - the current `/sync`: every commit that it covers is on at least `#V - q` of its voters;
 //! - proofs: a confirmed standby holds all that was acknowledged before the names last changed;
-//! - the names: what was acknowledged since is on `n` of `S`.
+//! - `synchronous_standby_names`: what was acknowledged since is on `n` of `S`.
 //!
-//! After a restart, Patroni assumes that as many standbys are confirmed as the key guarantees, even if it then removes
-//! the ones that hold the commits. Here each removed voter reduces that number, so the quorum falls only when a running
-//! standby has proved that it holds everything.
+//! After a restart, Patroni assumes that as many standbys are confirmed as the key guarantees, even
+//! if it then removes the ones that hold the commits. In this module, each removed voter reduces
+//! that number, so the quorum falls only when a running standby has proved that it holds
+//! everything.
 
 use super::standby_names::{Form, placeholder};
 use super::sync::{
@@ -96,8 +97,9 @@ impl QuorumState {
         Change::Key { quorum, voters }
     }
 
-    /// Removes lost voters from the key, unless no member could then be elected because no remaining voter has proved
-    /// that it holds all commits. Waiting for that proof delays no commit, and the lost voter may return meanwhile.
+    /// Removes lost standbys from `/sync`. Returns `None` if no member could then be elected,
+    /// because no remaining standby is known to have all commits yet. Waiting for one to catch up
+    /// delays no commit, and the lost standby may return meanwhile.
     fn key_without(&self, gone: &Names) -> Option<Change> {
         let change = self.key(&self.voters - gone, self.count);
         let nobody = |quorum: u32, voters: &Names| !voters.is_empty() && quorum >= size(voters);
@@ -159,8 +161,8 @@ fn fewer_names_than_voters(now: &QuorumState) -> Option<Change> {
 /// first standbys were configured.
 fn more_names_than_voters(now: &QuorumState) -> Option<Change> {
     if now.voters.is_empty() {
-        // Without voters the key guarantees nothing, so the names may change freely. The key is filled only after a
-        // standby has caught up.
+        // An empty `/sync` guarantees nothing, so `synchronous_standby_names` may change freely.
+        // The key is filled only after a standby has caught up.
         let listed = || Some(now.key(now.names.clone(), now.count));
         return now
             .take_all_active()
@@ -185,8 +187,8 @@ impl QuorumState {
         })
     }
 
-    /// Relaxes a state that is stricter than safety requires: PostgreSQL waits for too many, or an election asks for
-    /// more votes than it has to.
+    /// Relaxes a state that is stricter than safety requires: PostgreSQL waits for too many
+    /// standbys, or an election asks for more votes than it has to.
     fn too_strict(&self) -> Option<Change> {
         let proved = self.quorum.saturating_add(self.count.min(self.confirmed));
         if self.names.is_empty() || proved <= size(&self.names) {

@@ -1,6 +1,6 @@
-//! Decides how a member rejoins a leader: it streams, waits, compares timelines, is rewound, is reinitialized, or is
-//! left to the operator. Only [`remedy`] chooses. The rules carry the choice out, and the driver checks [`Allowed`]
-//! again before it removes files.
+//! Decides how a member rejoins a leader: it streams, waits, compares timelines, is rewound, is
+//! reinitialized, or is left to the operator. Only [`remedy`] chooses. The rules carry the choice
+//! out, and the job checks [`Allowed`] again before it removes files.
 
 pub mod divergence;
 
@@ -29,7 +29,7 @@ pub enum Remedy {
         /// What has diverged.
         why: String,
     },
-    /// The data directory is reinitialized, subject to the checks of S7.
+    /// The data directory is reinitialized, subject to the safety checks of guarantee S7.
     CopyAnew {
         /// The problem, and the setting that allows the removal.
         why: String,
@@ -114,8 +114,8 @@ fn diverged(s: &Settings, local: &LocalPostgres, why: String) -> Remedy {
     copy_or_keep(s, Trouble::Diverged, why)
 }
 
-/// If the directory may not be removed, retries `pg_rewind` after a delay. It has changed nothing, and the cause may
-/// have been temporary, such as an unavailable archive.
+/// If the directory may not be removed, retries `pg_rewind` after a delay. The failed attempt has
+/// changed nothing, and the cause may have been temporary, such as an unavailable archive.
 fn after_failure(facts: &RejoinFacts<'_>, rejoin: &mut Rejoin) -> Remedy {
     let why = "pg_rewind failed".to_owned();
     let found = copy_or_keep(facts.settings, Trouble::RewindFailed, why);
@@ -162,22 +162,23 @@ pub fn note_rewind(end: &JobEnd, now: MonoTime, rejoin: &mut Rejoin) {
     }
 }
 
-/// What is the matter with a data directory.
+/// What is wrong with a data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Trouble {
     /// A clone or bootstrap by this agent was interrupted. The directory holds nothing else.
     OwnWork,
     /// An incomplete data directory that the agent did not leave in this state.
     Damaged,
-    /// `pg_rewind` failed on it, or did not end.
+    /// `pg_rewind` failed on the directory, or was interrupted.
     RewindFailed,
-    /// Its WAL is on no timeline of the leader, and `pg_rewind` cannot be used.
+    /// The directory's WAL is on no timeline of the leader, and `pg_rewind` cannot be used.
     Diverged,
 }
 
 impl Trouble {
-    /// Classifies a directory by its state alone. A complete one counts as `RewindFailed`, for which either removal
-    /// setting suffices; the earlier decision has checked the specific one.
+    /// Classifies a data directory by its state alone. A complete directory counts as
+    /// `RewindFailed`, which either `remove_data_directory_*` setting allows to be removed. The
+    /// decision that ordered the removal has already checked the specific setting.
     pub fn of(dir: &DataDir) -> Self {
         match dir {
             DataDir::Unfinished(_) if dir.abandoned() => Self::OwnWork,

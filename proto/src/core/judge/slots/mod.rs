@@ -1,8 +1,9 @@
-//! Replication slots: which should exist on this member, how far they should be, and what has to be
-//! done about it.
+//! Replication slots: which should exist on this member, at which positions, and the operations
+//! that achieve this.
 //!
-//! Every member keeps a slot for every other one, so that whoever is promoted has kept the WAL that the others still
-//! need. Slots that nobody uses here are advanced to the positions that the leader publishes.
+//! Every member keeps a slot for every other member, so that any promoted member still has the WAL
+//! that the others need. Slots that are unused on this member are advanced to the positions that
+//! the leader publishes.
 
 mod owner;
 mod plan;
@@ -30,7 +31,7 @@ use std::collections::BTreeMap;
 pub struct SlotInput<'a> {
     /// The local member.
     pub me: &'a MemberName,
-    /// Its tags.
+    /// The local member's tags.
     pub tags: &'a Tags,
     /// The current view of etcd.
     pub view: &'a ClusterView,
@@ -57,11 +58,11 @@ pub enum SlotKind {
 /// Whether the slot is expected to be in use on this member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Use {
-    /// A standby streams through it, or will; it moves by itself.
+    /// A standby streams through the slot, or will, so PostgreSQL advances it.
     Active,
     /// Kept in case this member is promoted; the agent must advance it.
     Idle,
-    /// Kept for a member that has vanished; it must stay where it is.
+    /// Kept for a member whose key has disappeared. The slot must not be advanced.
     Retained,
 }
 
@@ -104,7 +105,7 @@ impl SlotInput<'_> {
             .tags_of(&at)
             .and_then(|t| cascade::source(self.view, &at, &t))
         {
-            // An unknown source means that the leader is followed.
+            // A member whose `replicatefrom` names an unknown member streams from the leader.
             if self.tags_of(&source).is_none() {
                 break;
             }
@@ -117,8 +118,9 @@ impl SlotInput<'_> {
         Some(chain)
     }
 
-    /// Whether the member can have logical slots: it may be promoted, and gets the stream that keeps
-    /// catalog rows from being vacuumed under them.
+    /// Whether the member can have logical slots. It must be eligible for promotion, and must
+    /// stream from the leader, directly or in a cascade, so that its feedback protects the slots'
+    /// catalog rows from vacuum.
     fn can_decode(&self, name: &MemberName) -> bool {
         if name == self.me && self.leads() {
             return self.config.standby_cluster.is_none();
@@ -132,8 +134,8 @@ impl SlotInput<'_> {
         !barred && streams && self.config.standby_cluster.is_none()
     }
 
-    /// Whether `hot_standby_feedback` must be on: this member has logical slots, or one that streams
-    /// through it has.
+    /// Whether `hot_standby_feedback` must be on: this member has logical slots, or a standby that
+    /// streams from it has.
     pub fn needs_feedback(&self) -> bool {
         let logical =
             |slot: &(String, PermanentSlot)| matches!(slot.1, PermanentSlot::Logical { .. });

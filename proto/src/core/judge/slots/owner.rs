@@ -9,13 +9,13 @@ use serde::Serialize;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Owner {
-    /// The agents: it belongs to a member, or is declared in `slots`.
+    /// The agents: the slot belongs to a member, or is declared in `slots`.
     Cluster,
-    /// The operator: it matches `ignore_slots`, or `use_slots` is off.
+    /// The operator: the slot matches `ignore_slots`, or `use_slots` is off.
     Operator,
     /// PostgreSQL, which creates, synchronizes or drops it by itself.
     Postgresql,
-    /// Nothing in the configuration mentions it, so it exists on this member only.
+    /// Nothing in the configuration mentions the slot, so it exists on this member only.
     Unknown,
 }
 

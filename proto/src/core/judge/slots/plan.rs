@@ -6,7 +6,7 @@ use crate::wal::Lsn;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The slots that should exist, and how far they should be.
+/// The slots to create, advance and drop.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SlotPlan {
     /// Create these physical slots, reserving WAL at once.
@@ -17,7 +17,8 @@ pub struct SlotPlan {
     pub advance: Vec<(String, Lsn)>,
     /// Advance these logical slots: name, database, position.
     pub advance_logical: Vec<(String, String, Lsn)>,
-    /// Drop these (S15: only ones that nobody uses and nobody asked to keep).
+    /// Drop these slots. Slots that are in use or configured to be kept are never listed (guarantee
+    /// S15).
     pub drop: Vec<String>,
 }
 
@@ -39,7 +40,7 @@ pub fn plan(input: &SlotInput<'_>) -> SlotPlan {
     let mut present: BTreeSet<&str> = BTreeSet::new();
     for row in &input.sample.slots {
         present.insert(&row.name);
-        // PostgreSQL's own slot synchronisation looks after these.
+        // Skip slots that PostgreSQL's own slot synchronization maintains.
         if row.synced {
             continue;
         }
@@ -62,8 +63,8 @@ pub fn plan(input: &SlotInput<'_>) -> SlotPlan {
     plan
 }
 
-/// Whether a slot that is not wanted may be dropped at once (S15). Unknown ones are left to
-/// [`SlotHistory::review`](crate::core::seen::SlotHistory::review).
+/// Whether a slot that is not wanted may be dropped at once (guarantee S15). Unknown ones are left
+/// to [`SlotHistory::review`](crate::core::seen::SlotHistory::review).
 fn may_go(input: &SlotInput<'_>, row: &SlotRow) -> bool {
     owner(input, row) == Owner::Cluster
         || (input.config.use_slots && blocks_synchronisation(input, row))
@@ -109,7 +110,8 @@ fn keep(input: &SlotInput<'_>, row: &SlotRow, want: &WantedSlot, plan: &mut Slot
     }
     let other_leads = input.view.leader_name().is_some_and(|l| l != input.me);
     let is_primary = !input.sample.in_recovery && input.view.leader.is_some();
-    // The slot's `xmin` is left from earlier use. It is no longer updated and holds back vacuum.
+    // Recreate the slot: its `xmin` is left from earlier use. It is no longer updated and holds
+    // back vacuum.
     if want.usage == Use::Idle && row.has_xmin && (other_leads || is_primary) {
         return true;
     }

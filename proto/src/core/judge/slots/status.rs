@@ -65,7 +65,8 @@ pub fn status_slots(input: &SlotInput<'_>) -> BTreeMap<String, u64> {
         .slots
         .iter()
         .filter(|row| keeps || permanent(&row.name))
-        // An invalidated slot may keep its position, and each standby would restart for a useless copy.
+        // Omit invalidated slots. They may still show a position, and each standby would restart to
+        // copy a useless slot.
         .filter(|row| !row.lost)
         .filter_map(|row| {
             let lsn = match ours.get(&row.name)?.kind {

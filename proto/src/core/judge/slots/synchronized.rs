@@ -8,8 +8,8 @@ use crate::dcs::{ClusterView, MemberRecord};
 use crate::ids::MemberName;
 use std::collections::BTreeSet;
 
-/// The slots of all members that may be promoted after `me`, sorted. PostgreSQL has no quorum for this setting, so it is
-/// all of them in every synchronous mode.
+/// The slots of all members that may be promoted after `me`, sorted. PostgreSQL has no quorum for
+/// this setting, so all of them are listed in every synchronous mode.
 ///
 /// The list follows the keys in etcd, not the connections: a standby that is cut off from the leader can still be
 /// promoted. A standby has the list too, where PostgreSQL ignores it, so that it is in force from the promotion on.
@@ -35,7 +35,7 @@ pub fn synchronized_standby_slots(
     let mut slots: BTreeSet<String> = names.map(|name| name.slot_name()).collect();
     slots.remove(&me.slot_name());
     if let Some(sample) = sample {
-        // A slot that does not exist would stop all consumers for good.
+        // List only existing slots: a missing slot would block all logical consumers indefinitely.
         slots.retain(|slot| {
             sample
                 .slots

@@ -1,5 +1,5 @@
-//! Replication slots that are in neither `slots` nor `ignore_slots` (S15). A consumer may disconnect at any time, so a
-//! slot that is unused at one moment may still be needed.
+//! Replication slots that are in neither `slots` nor `ignore_slots` (guarantee S15). A consumer may
+//! disconnect at any time, so a slot that is unused at one moment may still be needed.
 
 use super::{Owner, SlotInput, owner};
 use crate::core::seen::{SlotHistory, SlotRow, SlotUse};

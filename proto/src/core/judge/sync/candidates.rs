@@ -12,7 +12,7 @@ use std::cmp::Reverse;
 /// A standby that streams from us and may be synchronous.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Candidate {
-    /// Its name as its member key spells it.
+    /// The standby's name as its member key spells it.
     pub name: String,
     /// The WAL position that the standby has acknowledged, at the current level of `synchronous_commit`.
     pub lsn: Lsn,
@@ -79,8 +79,8 @@ pub(super) fn may_be_synchronous(member: &MemberRecord) -> bool {
     member.is_running() && !Tags(member.tags.clone()).nosync()
 }
 
-/// Whether the member is meant to stream from a standby that could acknowledge in its place. If it
-/// streams from us at the moment, then only until it has found its source.
+/// Whether the member is meant to stream from a standby that could acknowledge in its place. Such a
+/// member streams from us only temporarily, until it connects to that standby.
 fn cascades(
     view: &ClusterView,
     sample: &SqlSample,

@@ -53,7 +53,8 @@ impl SyncMemory {
         flush > self.names_set_lsn || (flush == self.names_set_lsn && self.settled(now))
     }
 
-    /// Whether commits wait for this standby, and it has every commit acknowledged before that.
+    /// Whether commits wait for this standby, and it has every commit acknowledged before they
+    /// began to wait for it.
     ///
     /// The WAL senders of the previous standbys must have reloaded too, or they still release commits by the old value.
     /// After an empty value, the checkpointer must enable waiting, which no session can observe, so that case always

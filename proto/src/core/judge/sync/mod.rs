@@ -1,9 +1,10 @@
 //! Synchronous mode `on`, and what both synchronous modes share.
 //!
-//! Two things must agree at every moment: `synchronous_standby_names`, which says for which standbys PostgreSQL waits
-//! before it acknowledges a commit, and `/sync`, which says who may be promoted without losing one. The rule is
-//! one-sided: *commits must wait for every standby in the key*. So PostgreSQL is tightened before the key grows, and
-//! the key shrinks before PostgreSQL is loosened.
+//! Two things must agree at every moment: `synchronous_standby_names`, which says for which
+//! standbys PostgreSQL waits before it acknowledges a commit, and `/sync`, which says who may be
+//! promoted without losing one. The rule is one-sided: *commits must wait for every standby in the
+//! key*. So a standby is added to `synchronous_standby_names` before `/sync`, and removed from
+//! `/sync` first.
 //!
 //! [`step_on`] reads both and returns one safe next step. It keeps no plan, so after a crash, a failed write or a
 //! change of candidates, the next call continues from the state that it finds.
@@ -29,16 +30,17 @@ use std::time::Duration;
 pub(crate) type Names = BTreeSet<String>;
 
 /// After this time every WAL sender is taken to have read the changed setting, even when no WAL was
-/// written since. PostgreSQL signals them before a new session sees the value, and each reads it the
-/// next time it turns to its standby, so milliseconds are normal.
+/// written since. PostgreSQL signals them before a new session sees the value, and each reads it
+/// the next time it serves its standby, so milliseconds are normal.
 pub const SETTLE_TIME: Duration = Duration::from_secs(2);
 
 /// How long PostgreSQL may show an outdated `synchronous_standby_names` before the setting is written again.
 pub const REWRITE_AFTER: Duration = Duration::from_secs(3);
 
-/// `synchronous_standby_names` for a standby, where it takes effect at a promotion. In synchronous mode it is never
-/// empty: commits wait only after the checkpointer has seen a nonempty value, which can take seconds, and a server
-/// promoted meanwhile would acknowledge unreplicated commits (S3).
+/// `synchronous_standby_names` for a standby, where it takes effect at a promotion. In synchronous
+/// mode it is never empty: commits wait only after the checkpointer has seen a nonempty value,
+/// which can take seconds, and a server promoted meanwhile would acknowledge unreplicated commits
+/// (guarantee S3).
 pub fn standby_names(config: &ClusterConfig) -> String {
     if config.is_synchronous() {
         placeholder()
@@ -55,7 +57,7 @@ pub fn commits_alone(config: &ClusterConfig, sample: &SqlSample) -> bool {
         && sample.synchronous_standby_names.trim().is_empty()
 }
 
-/// What a primary knows when it looks after synchronous replication.
+/// The input from which a primary manages synchronous replication.
 #[derive(Clone, Copy, Debug)]
 pub struct SyncInput<'a> {
     /// The current time.
@@ -79,8 +81,8 @@ pub struct SyncInput<'a> {
 /// The next step towards agreement of `/sync` and PostgreSQL.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SyncStep {
-    /// Write `/sync` with ourselves as its leader, by compare-and-set on the revision that was looked
-    /// at, and only while we hold the lock.
+    /// Write `/sync` with ourselves as its leader, by compare-and-set on the revision that was
+    /// read, and only while we hold the lock.
     WriteKey {
         /// The standbys to list in `/sync`.
         standbys: Vec<String>,
@@ -108,7 +110,7 @@ pub enum SyncWait {
     Proof(Vec<String>),
     /// Strict mode without a usable standby: commits wait for the standbys in `/sync`, or indefinitely.
     NoStandby,
-    /// No standby streams, and commits wait for these, which are not known to be down.
+    /// No standby streams, and commits wait for these standbys, which are not known to be down.
     Return(Vec<MemberName>),
 }
 
@@ -210,8 +212,8 @@ pub(crate) fn render(names: &Names, count: u32, form: Form) -> String {
     render_names(&list, count, form)
 }
 
-/// Strict mode without a usable standby: commits wait for the standbys in `/sync`, or for the placeholder. `None` if
-/// the mode is not strict.
+/// Strict mode without a usable standby: commits wait for the standbys in `/sync`, or for a
+/// placeholder name that matches no standby. `None` if the mode is not strict.
 pub(crate) fn hold_strictly(input: &SyncInput<'_>, in_force: &InForce) -> Option<SyncStep> {
     if !input.config.synchronous_mode_strict {
         return None;
@@ -219,7 +221,8 @@ pub(crate) fn hold_strictly(input: &SyncInput<'_>, in_force: &InForce) -> Option
     let key = key_names(input.view);
     let quorum = input.view.sync.quorum;
     if quorum == 0 && !key.iter().all(|name| in_force.waits_for(name)) {
-        // These standbys may lack an acknowledged commit, so they must not be promoted.
+        // Remove from `/sync` the standbys that commits do not wait for. They may lack an
+        // acknowledged commit, so they must not be promoted.
         let still = key
             .into_iter()
             .filter(|name| in_force.waits_for(name))
@@ -238,9 +241,9 @@ pub(crate) fn hold_strictly(input: &SyncInput<'_>, in_force: &InForce) -> Option
     Some(SyncStep::SetNames(names_of_key(&input.view.sync, true)))
 }
 
-/// Keeps `synchronous_standby_names` unchanged while the outcome of a write of `/sync` is unknown: a late commit could
-/// list standbys that PostgreSQL no longer waits for. The key is rewritten unchanged instead, after which the earlier
-/// write cannot succeed.
+/// Keeps `synchronous_standby_names` unchanged while the outcome of a write of `/sync` is unknown:
+/// if etcd applied that write late, the key could list standbys that PostgreSQL no longer waits
+/// for. The key is rewritten unchanged instead, after which the earlier write cannot succeed.
 pub fn unless_in_doubt(step: SyncStep, key: &SyncRecord, me: &MemberName, known: bool) -> SyncStep {
     if known || !keeps_key(key, me) || !matches!(step, SyncStep::SetNames(_)) {
         return step;
@@ -251,8 +254,8 @@ pub fn unless_in_doubt(step: SyncStep, key: &SyncRecord, me: &MemberName, known:
     }
 }
 
-/// The `synchronous_standby_names` that match `/sync`. A primary starts with them, so that the listed standbys get
-/// every acknowledged commit (S9). Never empty in strict mode.
+/// The `synchronous_standby_names` that match `/sync`. A primary starts with them, so that the
+/// listed standbys get every acknowledged commit (guarantee S9). Never empty in strict mode.
 pub fn names_of_key(sync: &SyncRecord, strict: bool) -> String {
     let count = u32::try_from(sync.standbys.len()).unwrap_or(u32::MAX);
     match (count, strict) {
@@ -302,8 +305,8 @@ pub fn pre_promotion(view: &ClusterView, me: &MemberName, strict: bool) -> PrePr
     }
 }
 
-/// The next step when synchronous mode was switched off: `/sync` is deleted first. Settled means that PostgreSQL may
-/// have the operator's own names.
+/// The next step when synchronous mode was switched off: `/sync` is deleted first. `Settled` means
+/// that the operator's own `synchronous_standby_names` may be applied.
 pub fn switch_off(sync: &SyncRecord) -> SyncStep {
     if sync.modified.is_some() {
         SyncStep::DeleteKey

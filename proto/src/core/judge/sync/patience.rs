@@ -1,7 +1,9 @@
-//! How long commits wait for a standby. One that stalls is replaced after `patience`, if another one keeps up. The last
-//! one is given up only when it is known to be down, or after `ttl`.
+//! How long commits wait for a synchronous standby. A stalled standby is replaced after
+//! `garden.patience` if another standby keeps up. The last standby is removed only when it is known
+//! to be down, or after `ttl`.
 //!
-//! The worst case: commits wait for `ttl` for a standby that never comes back, as they do with Patroni.
+//! The worst case: commits wait for `ttl` for a standby that never reconnects, as they do with
+//! Patroni.
 
 use super::candidates::{Candidate, candidates, has_reported, may_be_synchronous};
 use super::{InForce, SyncInput, SyncStep, SyncWait};
@@ -14,7 +16,7 @@ use std::time::Duration;
 const LOOKS_EVERY: Duration = Duration::from_secs(1);
 
 impl SyncMemory {
-    /// The standbys to count on, best first.
+    /// The standbys that may be synchronous now, best first.
     pub(crate) fn able(&mut self, input: &SyncInput<'_>) -> Vec<Candidate> {
         let mut able = candidates(input.view, input.me, input.sample, input.config);
         for candidate in &able {
@@ -67,8 +69,9 @@ impl SyncMemory {
         }
     }
 
-    /// While no standby streams: waits for the synchronous ones that may come back. A promoted primary does not wait for members
-    /// that have never streamed from it, such as the leader that it has replaced.
+    /// While no standby streams: waits for the synchronous standbys that may reconnect. A promoted
+    /// primary does not wait for members that have never streamed from it, such as the leader that
+    /// it has replaced.
     pub(crate) fn wait_for_return(&self, input: &SyncInput<'_>) -> Option<SyncStep> {
         let in_force = InForce::read(input);
         let since = self
@@ -87,7 +90,8 @@ impl SyncMemory {
                 && (self.key_taken_at.is_none() || self.served.contains_key(name.as_str()))
                 && may_be_synchronous(&entry.record)
                 && !Tags(entry.record.tags.clone()).nostream()
-                // Do not wait for a standby that streams: it has stalled for `ttl`, or a setting excludes it.
+                // Do not wait for a standby that already streams. It was rejected because it has
+                // stalled for `ttl`, or a setting excludes it.
                 && !has_reported(input.sample, name.as_str())
                 && !is_dead(name)
         });

@@ -9,8 +9,8 @@ use crate::ids::{LeaseId, Revision, STRICT_PLACEHOLDER};
 use crate::wal::Lsn;
 use serde_json::{Value, json};
 
-/// A primary `p`, its standbys, `/sync` and `synchronous_standby_names`, with PostgreSQL obeying at
-/// once. Time passes and WAL flows only when told.
+/// A primary `p`, its standbys, `/sync` and `synchronous_standby_names`, whose changes take effect
+/// at once. The test advances time and WAL explicitly.
 #[derive(Clone)]
 pub(crate) struct World {
     pub(crate) now: MonoTime,
@@ -26,7 +26,7 @@ pub(crate) struct World {
 
 type Rules = fn(&SyncInput<'_>, &mut SyncMemory) -> SyncStep;
 
-/// A world in mode `on`.
+/// A model cluster with `synchronous_mode: on`.
 pub(crate) fn world(config: Value, standbys: &[&str]) -> World {
     let config = config.as_object().cloned().unwrap_or_default();
     let mut world = World {
@@ -53,7 +53,7 @@ pub(crate) fn world(config: Value, standbys: &[&str]) -> World {
 }
 
 impl World {
-    /// The same world under the rules of another mode.
+    /// The same model cluster under the rules of another mode.
     pub(crate) fn ruled_by(self, rules: Rules) -> Self {
         Self { rules, ..self }
     }
@@ -141,7 +141,7 @@ impl World {
         self.now = self.now + time;
     }
 
-    /// WAL is written and reaches everybody.
+    /// WAL is written and reaches every standby.
     pub(crate) fn flow(&mut self) {
         self.sample.flush_lsn.0 += 100;
         for sender in &mut self.sample.wal_senders {

@@ -84,15 +84,16 @@ fn paused(cx: &mut Context) -> Reason {
     Reason::PausedDown
 }
 
-/// During a pause, starts a stopped PostgreSQL in its previous role if an operator requests it. A start as primary is
-/// refused if another member leads or is about to, because nothing would stop either primary before the pause ends (S2,
-/// S3).
+/// During a pause, starts a stopped PostgreSQL in its previous role if an operator requests it. A
+/// start as primary is refused if another member leads or is about to, because nothing would stop
+/// either primary before the pause ends (guarantees S2, S3).
 fn restart_wish(cx: &mut Context) -> Option<Reason> {
     let wish = cx.seen.wishes.restart.as_ref()?;
     if cx.memory.requests.restart_done == Some(wish.id) {
         return None;
     }
-    // The upstream is changed only after the server is running and its WAL has been compared with the leader's (S3).
+    // The upstream is changed only after the server is running and its WAL has been compared with
+    // the leader's (guarantee S3).
     let follow = cx.seen.postgres.conf.upstream.clone();
     let request = cx.view().and_then(|view| view.failover.as_ref());
     let promised = request.is_some_and(|request| request.scheduled_at.is_none());
@@ -135,7 +136,8 @@ fn leader_down(cx: &mut Context, tenure: Tenure) -> Reason {
     if let Some(reason) = handover::after_stop_or_crash(cx) {
         return reason;
     }
-    // A restore of etcd may give the lock back to a member that was just rewound, and cannot start without an upstream.
+    // Release the lock if we were just rewound, because PostgreSQL then cannot start without an
+    // upstream. A restore of etcd can give the lock back to such a member.
     let needs_source = cx.memory.rejoin.state == RewindState::Done
         && cx.settings.cluster.standby_cluster.is_none();
     if cx.memory.starts.failed >= STARTS_BEFORE_STEPPING_ASIDE || needs_source {
@@ -207,7 +209,8 @@ fn start_leader(cx: &mut Context, tenure: &Tenure) -> Reason {
         leads_no_more(cx);
         return release::begin(cx, None, Reason::ReleasedForWatchdog);
     }
-    // S2: the guardian must have a deadline before the server can accept writes again.
+    // Guarantee S2: the guardian process must know when to kill PostgreSQL before the server can
+    // accept writes again.
     if !guard::armed(cx, tenure) {
         return Reason::ArmFirst;
     }
@@ -256,7 +259,8 @@ fn rejoin(cx: &mut Context, leader: &MemberName) -> Reason {
     if let Some(reason) = too_early(cx) {
         return reason;
     }
-    // S3: if divergence cannot be ruled out yet, start without an upstream and compare first.
+    // Guarantee S3: if divergence cannot be ruled out yet, start without an upstream and compare
+    // first.
     let unsettled = cx.memory.rejoin.state == RewindState::Check
         && cx.settings.cluster.standby_cluster.is_none();
     let target = if unsettled { Upstream::None } else { target };
@@ -299,8 +303,9 @@ fn start_alone(cx: &mut Context) -> Reason {
     Reason::StartAlone
 }
 
-/// The `synchronous_standby_names` that a crashed or upgraded primary must have in force before it is started. An
-/// upgraded directory has none, and in strict mode it must not acknowledge commits alone (S9).
+/// The `synchronous_standby_names` that a crashed or upgraded primary must have in force before it
+/// is started. An upgraded directory has none, and in strict mode it must not acknowledge commits
+/// alone (guarantee S9).
 fn names_for_start(cx: &Context) -> Option<String> {
     let (cluster, conf) = (&cx.settings.cluster, &cx.seen.postgres.conf);
     (cluster.is_synchronous() && !conf.as_primary).then(|| {

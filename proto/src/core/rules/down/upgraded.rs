@@ -11,8 +11,8 @@ use crate::core::seen::ControlState;
 use crate::dcs::{Initialize, PgRole, RecordState};
 use crate::wal::Timeline;
 
-/// Claims the free lock while PostgreSQL is stopped. As always, it starts only after the guardian has confirmed a
-/// deadline (S2).
+/// Claims the free lock while PostgreSQL is stopped. As always, PostgreSQL starts only after the
+/// guardian process has confirmed the deadline for killing it (guarantee S2).
 pub fn claim_before_start(cx: &mut Context) -> Option<Reason> {
     if !is_first_start(cx)? || claim::held_back(cx).is_some() {
         return None;
@@ -24,8 +24,9 @@ pub fn claim_before_start(cx: &mut Context) -> Option<Reason> {
     })
 }
 
-/// Whether `/initialize` got our identifier after we had released the lock (`gardenctl adopt-upgrade`). No member has then
-/// led with this identifier, so no commit can be missing here (S3). The claim fails if the record changes.
+/// Whether `/initialize` got our identifier after we had released the lock
+/// (`gardenctl adopt-upgrade`). No member has then led with this identifier, so no commit can be
+/// missing here (guarantee S3). Taking the lock fails if `/record` changes meanwhile.
 fn is_first_start(cx: &Context) -> Option<bool> {
     let (view, control) = (cx.view()?, cx.seen.postgres.control.as_ref()?);
     let entry = view.record.as_ref()?;
@@ -33,7 +34,8 @@ fn is_first_start(cx: &Context) -> Option<bool> {
     let adopted = view.initialize == Some(Initialize::System(control.system_id))
         && view.initialize_modified? > entry.modified;
     let released = record.state == RecordState::Released && record.owner == cx.settings.me;
-    // S23: a backup of etcd may show this state again, but our disk then has a later epoch.
+    // Guarantee S23: a restored etcd may show the same keys again. The later epoch (leadership
+    // number) on our disk then shows that this is not the first start.
     let unused = control.state == ControlState::ShutDown
         && control.timeline == Timeline::FIRST
         && !cx.seen.postgres.signal_file

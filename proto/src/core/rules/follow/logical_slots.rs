@@ -1,6 +1,6 @@
-//! When a standby copies the leader's logical slots. PostgreSQL reads slots only
-//! when it starts, so each copy restarts the standby: one standby at a time, never while the cluster
-//! may need it, and not again and again.
+//! When a standby copies the leader's logical slots. PostgreSQL reads slots only when it starts, so
+//! each copy restarts the standby: one standby at a time, never while the cluster may need it, and
+//! with a growing delay between copies.
 
 use crate::core::judge::slots;
 use crate::core::reason::Reason;
@@ -11,11 +11,12 @@ use crate::ids::MemberName;
 use crate::time::MonoTime;
 use std::time::Duration;
 
-/// All standbys miss a new slot at the same time, and their keys show a restart only later. So each waits this long for
-/// every member whose name sorts before its own.
+/// Staggers the restarts: each standby waits this long for every member whose name sorts before its
+/// own. All standbys notice a new slot at the same time, and member keys show a restart too late to
+/// coordinate them.
 const TURN: Duration = Duration::from_secs(4);
 
-/// How long to wait for a standby that is down before copying the slot anyway.
+/// How long this standby postpones its restart for a slot copy while another standby is down.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// The delay between two copies on the same member. It doubles each time, up to half an hour, because an immediate

@@ -8,11 +8,12 @@
 //!                                                       one transaction: record, /sync, each cut-off
 //! ```
 //!
-//! Why it is safe: an acknowledged commit is flushed on at least `k` members of the synchronous set `S`. The set `F` of
-//! standbys with a cut-off has at least `|S| - k + 1` of them, so some member of `F` holds the commit. The most
-//! advanced member of `F` holds all such commits, because `S` received a single WAL history in this epoch: a member
-//! that has not streamed in this epoch has no vote. After the cut-offs, fewer than `k` of `S` can still acknowledge.
-//! Clocks play no part (S3).
+//! Why it is safe: an acknowledged commit is flushed on at least `k` members of the synchronous set
+//! `S`. The set `F` of standbys with a cut-off has at least `|S| - k + 1` of them, so some member
+//! of `F` holds the commit. The most advanced member of `F` holds all such commits, because `S`
+//! received a single WAL history in this epoch: a member that has not streamed in this epoch has no
+//! vote. After the cut-offs, fewer than `k` of `S` can still acknowledge. Clocks play no part
+//! (guarantee S3).
 
 use super::suspicion;
 use crate::core::decision::Action;
@@ -110,8 +111,8 @@ fn promised_state(
         .get(&cx.settings.me)
         .is_none_or(|f| f.promise.epoch != epoch)
     {
-        // Our `/fence` key is missing: the agent was restarted, or the write is in flight. The key includes our final
-        // WAL position, which is unknown while the server replays its local WAL (S3).
+        // Our `/fence` key is missing (the agent was restarted, or the write is in flight). It
+        // needs our final WAL position, which is unknown until local WAL is replayed (S3).
         if !sample.lower_bound && cx.may(Task::Promise) {
             cx.push(Action::Promise(epoch));
         }
@@ -154,7 +155,8 @@ fn promised_state(
     }
 }
 
-/// The leader's last sign of life: it has renewed its record, said that it leads, or asked for a failsafe grant.
+/// The leader's last sign of life: it has renewed its lease record, confirmed its leadership, or
+/// sent a failsafe request.
 fn heard_at(cx: &Context, entry: &RecordEntry, leader: &MemberName) -> Option<MonoTime> {
     let record = cx.seen.dcs.record_seen;
     let renewed = record.filter(|seen| seen.modified == entry.modified);

@@ -4,7 +4,7 @@
 //! | evidence | verdict |
 //! |---|---|
 //! | its agent answers, its kernel accepts connections, or WAL or heartbeats arrive | alive: only the end of its lease replaces it |
-//! | its machine refuses connections to the agent, and our stream goes on | alive: the agent is being restarted |
+//! | its machine refuses connections to the agent, and our stream continues | alive: the agent is being restarted |
 //! | its machine refuses connections to the agent, and our stream has ended | dead: at once |
 //! | nothing | silent: after `suspect_ms` without a sign of life |
 //!
@@ -53,7 +53,8 @@ pub fn suspect(
         Host::Refuses if !streams => "its machine refuses connections",
         Host::Silent if answer.status.is_none() && answer.asked_at >= due => "it does not respond",
         Host::Silent if answer.status.is_none() => {
-            // The decisive request, at `due`, must not be delayed by an earlier one.
+            // Send another request before `due` only if it can finish in time. It must not delay
+            // the request at `due`, which decides whether we disconnect.
             let fits = now + ask::ASK_LIMIT + ASK_PAUSE < due;
             let next = if fits {
                 answer.asked_at + ASK_PAUSE
@@ -88,7 +89,7 @@ fn ask_at(cx: &mut Context, leader: &MemberName, at: MonoTime) -> Option<Reason>
     None
 }
 
-/// The leader's last sign of life. `seen`: when we first saw this revision of the record.
+/// The leader's last sign of life. `seen`: when we first saw this revision of the lease record.
 fn last_sign(
     cx: &mut Context,
     entry: &RecordEntry,

@@ -1,5 +1,5 @@
-//! What standbys do while the leader stops for a switchover. Each step is a reload of PostgreSQL, which the first write
-//! on the new primary would otherwise wait for.
+//! What standbys do while the leader stops for a switchover. Each step needs a reload of
+//! PostgreSQL, and is done early so that it does not delay the first write on the new primary.
 
 use super::super::context::Context;
 use crate::config::SyncMode;
@@ -9,7 +9,7 @@ use crate::core::seen::{Job, SqlSample, Upstream};
 use crate::ids::MemberName;
 use std::time::Duration;
 
-/// The member that is to be promoted now, by a request.
+/// The candidate of a switchover or failover request that is to be carried out now.
 fn candidate<'a>(cx: &Context<'a>) -> Option<&'a MemberName> {
     let request = cx.view()?.failover.as_ref()?;
     let promotes = !cx.paused() && cx.settings.cluster.standby_cluster.is_none();
@@ -27,10 +27,11 @@ pub fn configure(cx: &mut Context) -> bool {
         (Some(view), SyncMode::Quorum) => {
             quorum::pre_promotion(view, me, cluster.synchronous_mode_strict)
         }
-        // In mode `on` the synchronous standbys depend on a write of `/sync`, which needs the lock.
+        // In mode `on` nothing can be prepared: the synchronous standbys depend on a write of
+        // `/sync`, which needs the leader lock.
         (Some(_), SyncMode::On) | (None, _) => String::new(),
     };
-    // In synchronous mode a standby's `synchronous_standby_names` is never empty (S3).
+    // In synchronous mode a standby's `synchronous_standby_names` is never empty (guarantee S3).
     match names.is_empty() {
         true => cx.configured(Some(sync::standby_names(cluster)), false),
         false => cx.configured(Some(names), true),

@@ -49,9 +49,10 @@ pub fn admissible(cx: &mut Context, record: &FailoverRecord) -> Admit {
     }
     let planned = is_planned(cx, record);
     if planned && cx.settings.cluster.is_synchronous() && lets_nobody_in(cx) {
-        // S3: before the promotion, the agent must log in to set the synchronous standbys. A password that was
-        // changed in SQL alone is wrong on every member, and then nobody could lead. A sample does not say
-        // whether the login or the query has failed.
+        // Guarantee S3: before the promotion, the agent must log in to set the synchronous
+        // standbys. A password that was changed in SQL alone is wrong on every member, and then no
+        // member could lead. The monitoring result does not show whether the login or the query has
+        // failed.
         return Admit::Clear(
             "the leader's agent cannot log in to PostgreSQL or its monitoring query has timed out, and with synchronous \
              commits the next leader's agent must be able to run queries: try again, fix the login, or use failover"

@@ -1,8 +1,8 @@
 //! A failover that needs nothing from the old primary: its processes are killed, and the lock is released.
 //!
-//! A killed process that waits for a disk stays in the kernel, but never runs again. So the lock may be released when
-//! the fencing time has passed since the guardian confirmed the order, for the same reason as after a deadline (S2,
-//! S10).
+//! A killed process that waits for a disk stays in the kernel, but never runs again. So the lock
+//! may be released once the guardian process has confirmed the kill request and the time allowed
+//! for killing has passed, just as after an expired lease (guarantees S2, S10).
 
 use crate::core::decision::{Action, LogLevel};
 use crate::core::judge::{health, transactions};
@@ -75,8 +75,9 @@ pub fn begin(cx: &mut Context) -> Reason {
     if !ask::asked_since(cx, ask::peers(cx), ended, ask::ASK_LIMIT) || !cx.seen.dcs.confirmed {
         return Reason::HandoverKill;
     }
-    // S3: a named candidate may take the lock without a comparison. If no member is known to have every commit, an
-    // election waits for one.
+    // Guarantee S3: a named candidate may take the lock without comparing WAL positions, so replace
+    // a candidate that may lack commits. If no member is known to have every commit, fall back to
+    // an election, which waits for such a member.
     let lacking = cx.request().filter(|request| {
         !(request.candidate.as_ref()).is_some_and(|name| has_everything(cx, name, ended))
     });
@@ -91,12 +92,14 @@ pub fn begin(cx: &mut Context) -> Reason {
         log_instead(cx, "the members hold an election");
     }
     if cx.memory.role == Some(PgRole::Primary) {
-        // The job may not end for a long time, and scripts must move the primary's address away.
+        // Run the callback now: the stop job may take a long time, and scripts may have to move the
+        // primary's IP address.
         cx.memory.role = Some(PgRole::Demoted);
         cx.callback("on_role_change", PgRole::Demoted);
     }
     cx.memory.handover = None;
-    // If the request disappeared while we still lead, the caller would take it as refused.
+    // Clear the request only together with the lock. If it disappeared while we still lead, the
+    // caller would take it as refused.
     cx.memory.stepping_down = Some(SteppingDown {
         election: lacking.is_some(),
         ..SteppingDown::at(now)
@@ -124,7 +127,7 @@ fn has_everything(cx: &Context, candidate: &MemberName, ended: MonoTime) -> bool
     let Some(sync) = cx.view().map(|view| &view.sync) else {
         return false;
     };
-    // Without a quorum every commit has waited for each synchronous standby.
+    // With `quorum` 0 in `/sync`, every commit has waited for every listed standby.
     if sync.quorum == 0 && sync.lists(candidate) {
         return true;
     }

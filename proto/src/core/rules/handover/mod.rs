@@ -30,8 +30,8 @@ use crate::time::MonoTime;
 use crate::wal::Lsn;
 use std::time::Duration;
 
-/// How long the stopped leader waits for the candidate to receive all WAL, before it starts again itself (L4: old
-/// primary back in 5 s).
+/// How long the stopped leader waits for the candidate to receive all WAL, before it starts again
+/// itself (guarantee L4: old primary back in 5 s).
 const END_OF_WAL_LIMIT: Duration = Duration::from_secs(2);
 
 /// Replaces [`END_OF_WAL_LIMIT`] while PostgreSQL is still sending the remaining WAL.
@@ -52,7 +52,8 @@ const CATCH_UP_LIMIT: Duration = Duration::from_millis(1500);
 /// A request that cannot be started within this time is refused, while the REST caller is still waiting.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// How long an old leader waits, stopped, for its successor to appear.
+/// How long the old leader keeps PostgreSQL stopped while it waits for its successor to take the
+/// lock.
 const SUCCESSOR_GRACE: Duration = Duration::from_secs(3);
 
 /// How long a stopped leader that is still archiving leaves the free lock to others. Then it terminates the archiver
@@ -352,8 +353,8 @@ pub fn end_the_rest(cx: &mut Context) -> Option<Reason> {
     })
 }
 
-/// PostgreSQL is down, and the lock is ours. A server that crashed before we stopped it recovers first, and the request
-/// can wait.
+/// Continues a handover when PostgreSQL is down and we hold the lock. If the server crashed before
+/// we stopped it, it recovers first, and the request waits.
 pub fn after_stop_or_crash(cx: &mut Context) -> Option<Reason> {
     let stopped = |handover: &Handover| handover.stop_ordered.is_some();
     if cx.memory.handover.as_ref().is_some_and(stopped) {

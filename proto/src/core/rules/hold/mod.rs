@@ -4,8 +4,9 @@
 //! CHECKPOINT ─▶ survey ─▶ write /hold ─▶ PAUSE ─▶ the change ─▶ RESUME ─▶ write the result to /hold
 //! ```
 //!
-//! No guarantee depends on a hold. Only the three planned changes call [`before`], so a failover or a demotion never
-//! waits for one. [`resume`] ends every hold, also one whose member has died.
+//! No guarantee depends on a hold. Only the three planned changes call [`before`], so a failover or
+//! a demotion never waits for one. [`resume`] always resumes the poolers, even if the member that
+//! paused them has died.
 
 mod resume;
 
@@ -20,7 +21,7 @@ use crate::core::seen::{
 use crate::dcs::{Compare, HoldRecord, Key, Op, PlannedChange, Txn};
 use std::time::Duration;
 
-/// After this time the change continues although its checkpoint still runs.
+/// After this time the planned change of the primary continues although its checkpoint still runs.
 const CHECKPOINT_LIMIT: Duration = Duration::from_secs(60);
 
 /// The checkpoint limit when the agent shuts down, which is shorter because a service manager is waiting.

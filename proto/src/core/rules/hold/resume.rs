@@ -3,8 +3,8 @@
 //! | member | resumes |
 //! |---|---|
 //! | the leader | as soon as it takes writes again |
-//! | the one that paused | at once if the change did not begin; after [`SUCCESSOR_GRACE`] if another member is the primary |
-//! | any | [`LIMIT`] after it first saw the record, also without etcd |
+//! | the member that paused | at once if the change did not begin; after [`SUCCESSOR_GRACE`] if another member is the primary |
+//! | any | [`LIMIT`] after it first saw `/hold`, even without etcd |
 
 use super::super::context::Context;
 use super::super::steps::standing;
@@ -18,8 +18,8 @@ use std::time::Duration;
 /// The longest time for which the poolers stay paused. After it, clients get errors if there is still no primary.
 pub const LIMIT: Duration = Duration::from_secs(9);
 
-/// How long the old primary leaves it to the new one to resume the poolers. The new one may run Patroni or an old
-/// version, or may not reach a pooler.
+/// How long the old primary waits for the new primary to resume the poolers, before it resumes them
+/// itself. The new primary may run Patroni or an old version, or may not reach a pooler.
 const SUCCESSOR_GRACE: Duration = Duration::from_secs(1);
 
 /// The pause after the first failed `RESUME`. It doubles up to [`RETRY_MAX`].
@@ -57,7 +57,8 @@ pub fn watch(cx: &mut Context) {
     cx.memory.hold.open = Some(open);
 }
 
-/// Whether the agent must delay its exit, because it may be the only one that can resume the poolers that it paused.
+/// Whether the agent must delay its exit, because it may be the only agent that can resume the
+/// poolers that it paused.
 pub fn delays_exit(cx: &mut Context) -> bool {
     let own = |open: &&OpenHold| open.record.by == cx.settings.me;
     let Some(open) = cx.memory.hold.open.as_ref().filter(own) else {
@@ -74,7 +75,8 @@ pub fn delays_exit(cx: &mut Context) -> bool {
 /// has disappeared.
 fn current(cx: &mut Context, stored: Option<&HoldRecord>) -> Option<OpenHold> {
     let is_replaced = |open: &OpenHold| {
-        // A finished pause in `/hold` may be an older one from a restored etcd, so it does not replace ours.
+        // A finished pause in `/hold` may be an older one from a restored etcd, so it does not
+        // replace the pause that we remember.
         let newer = |s: &HoldRecord| s.started_at != open.record.started_at && !s.is_over();
         stored.is_some_and(newer) && !open.resuming && (!open.unused || open.record.is_over())
     };
@@ -171,7 +173,8 @@ fn serves_clients(cx: &Context) -> bool {
         && !cx.actions.iter().any(ordered)
 }
 
-/// Whether this member has paused the poolers, and another one has been the primary for [`SUCCESSOR_GRACE`].
+/// Whether this member has paused the poolers, and another member has been the primary for
+/// [`SUCCESSOR_GRACE`].
 fn is_succeeded(cx: &mut Context, open: &mut OpenHold) -> bool {
     let Lock::Other(leader) = &cx.lock else {
         return false;

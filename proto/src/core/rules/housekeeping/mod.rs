@@ -19,7 +19,8 @@ use serde_json::Value;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Standbys copy a logical slot only when `/status` has it, so a new one does not wait for `loop_wait`.
+/// Standbys copy a logical slot only when `/status` has it, so a new slot is published after this
+/// delay instead of `loop_wait`.
 const NEW_SLOT_DELAY: Duration = Duration::from_secs(1);
 
 pub fn housekeeping(cx: &mut Context) {
@@ -133,7 +134,8 @@ fn switch_mode(cx: &mut Context) {
         );
     } else if let (Some(session), Some(tenure)) = (&shortest, cx.tenure())
         && tenure.ends_before(session, cx.settings)
-        // First record on disk that other members may lead in this epoch from now on.
+        // Switch only after our disk records that this epoch (leadership number) is no longer ours
+        // alone: with `/leader` as the lock, a new leader keeps the same epoch.
         && cx.seen.postgres.led.is_none_or(|led| !led.native || led.epoch != tenure.epoch)
         && let Some(txn) = transactions::go_compatible(view, cx.settings)
         && guard::within(cx, session)
@@ -187,7 +189,7 @@ fn restore_config(cx: &mut Context) {
     );
 }
 
-/// A rewind from us needs a checkpoint on our timeline.
+/// Orders a checkpoint on our current timeline, which `pg_rewind` needs on its source.
 fn checkpoint(cx: &mut Context, sample: &SqlSample) {
     if sample.in_recovery || cx.memory.checkpoint.done == sample.timeline {
         return;
@@ -284,8 +286,8 @@ fn write_history(cx: &mut Context, sample: &SqlSample) {
     }
 }
 
-/// Records on disk that all failsafe grants have expired, so that this member need not wait for one after a power
-/// failure.
+/// Records on disk that all our agreements not to take over (failsafe grants) have expired, so that
+/// this member need not wait for their expiry after a power failure.
 pub fn forget_what_is_over(cx: &mut Context) {
     let postgres = &cx.seen.postgres;
     let known = postgres.time_promised == TimePromised::Nothing;

@@ -12,10 +12,11 @@ use std::time::Duration;
 /// The longest interval between two failsafe requests.
 const PAUSE_MAX: Duration = Duration::from_secs(3);
 
-/// The number of requests within the duration of one grant.
+/// How many failsafe requests are sent within the time by which one request extends the lease.
 const PAUSE_PARTS: u32 = 8;
 
-/// S20: while etcd is unreachable, a failsafe grant from every member extends our deadline.
+/// Extends our lease while etcd is unreachable, if every member agrees not to take over (guarantee
+/// S20).
 pub fn go_on(cx: &mut Context, tenure: &Tenure) -> Option<Reason> {
     let view = cx.view()?;
     let peers = failsafe::members_to_ask(view, cx.settings)?;
@@ -26,7 +27,8 @@ pub fn go_on(cx: &mut Context, tenure: &Tenure) -> Option<Reason> {
         TaskResult::Failsafe { sent_at, .. } => cx.seen.now.since(sent_at),
         _ => cx.seen.now.since(outcome.at),
     });
-    // The lease may have grown since the request, and the members have granted only what they were asked for.
+    // Use the lease length that was in the request: it may have been increased since, but the
+    // members have agreed only to the requested length.
     let granted = cx.memory.leading.asked_for.unwrap_or(terms.length);
     let answered = outcome.filter(|_| !cx.seen.in_flight.contains(&Task::AskFailsafe));
     let granted_until = match answered.map(|outcome| &outcome.result) {

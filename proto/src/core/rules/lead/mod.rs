@@ -95,7 +95,8 @@ fn leading(cx: &mut Context, tenure: Tenure) -> Reason {
 
 fn paused(cx: &mut Context) -> Reason {
     if cx.seen.guardian.armed.is_some() {
-        // S13: the primary is not demoted during a pause, so the guardian must not fence it either.
+        // Guarantee S13: the primary is not demoted during a pause, so the guardian process must
+        // not kill it either.
         cx.push(Action::Disarm);
     }
     if !cx.is_primary() && cx.sample().is_some() && cx.settings.cluster.standby_cluster.is_none() {

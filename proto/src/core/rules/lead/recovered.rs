@@ -1,4 +1,5 @@
-//! S9: after crash recovery, the primary fails its health checks until a quorum of standbys has the recovered WAL.
+//! Guarantee S9: after crash recovery, the primary fails its health checks until a quorum of
+//! standbys has the recovered WAL.
 
 use crate::core::judge::standby_names::parse_names;
 use crate::core::rules::context::Context;
@@ -7,10 +8,10 @@ use crate::dcs::PgRole;
 use crate::wal::Lsn;
 use std::time::Duration;
 
-/// S9: recovery makes commits visible that may be on no standby, including those that were waiting when a restart
-/// terminated their sessions. PostgreSQL accepts connections before the start job ends, so clients are held back from
-/// the beginning of the job. The same applies when PostgreSQL restarts itself, and when a new agent finds a running
-/// primary.
+/// Guarantee S9: recovery makes commits visible that may be on no standby, including those that
+/// were waiting when a restart terminated their sessions. PostgreSQL accepts connections before the
+/// start job ends, so health checks fail from the beginning of the job. The same applies when
+/// PostgreSQL restarts itself, and when a new agent finds a running primary.
 pub fn hold_back_while_recovering(cx: &mut Context) {
     if cx.sample().is_some_and(|sample| sample.in_recovery) {
         cx.memory.recovered = Recovered::default();
@@ -43,11 +44,13 @@ pub fn hold_back_while_recovering(cx: &mut Context) {
     }
 }
 
-/// After a crash restart the standbys have this long to come back before the usual rules for lost standbys apply (L13).
+/// After a crash restart the standbys have this long to reconnect before the usual rules for lost
+/// standbys apply (guarantee L13).
 const RECONNECT_GRACE: Duration = Duration::from_millis(2500);
 
-/// S9: after a crash restart, keeps clients away until enough synchronous standbys have the recovered WAL. Otherwise
-/// clients could read commits that a failover might lose. Returns `true` while the primary waits for its standbys.
+/// Guarantee S9: after a crash restart, fails the primary's health checks until enough synchronous
+/// standbys have the recovered WAL. Otherwise clients could read commits that a failover might
+/// lose. Returns `true` while the primary waits for its standbys.
 pub fn hold_back_after_crash(cx: &mut Context, sample: &SqlSample) -> bool {
     let Some(target) = cx.memory.recovered.hold_until else {
         return false;

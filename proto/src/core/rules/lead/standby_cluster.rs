@@ -10,8 +10,8 @@ use crate::dcs::PgRole;
 
 pub fn decide(cx: &mut Context, sample: &SqlSample) -> Reason {
     if !sample.in_recovery {
-        // The lock is kept and renewed meanwhile. The remote side may follow by the archive alone, so the stop waits
-        // until all WAL is archived.
+        // Stop the primary to demote it; the lock is kept and renewed meanwhile. The remote cluster
+        // may receive WAL only through the archive, so the stop waits until all WAL is archived.
         cx.memory.rejoin.doubt();
         cx.start(Job::Stop {
             mode: StopMode::Fast,
@@ -54,8 +54,9 @@ pub fn decide(cx: &mut Context, sample: &SqlSample) -> Reason {
         return reason;
     }
     if sample.replay_paused {
-        // PostgreSQL pauses when the remote primary has raised a setting such as `max_connections`. Resuming stops the
-        // server, and its next start takes the new value from the control file.
+        // PostgreSQL pauses WAL replay when the remote primary has raised a setting such as
+        // `max_connections`. Resuming stops the server, and its next start takes the new value from
+        // the control file.
         cx.push(Action::ResumeReplay);
     }
     cx.configured(None, false);

@@ -11,7 +11,8 @@ use crate::core::seen::{SqlSample, Task};
 use crate::ids::STRICT_PLACEHOLDER;
 use std::time::Duration;
 
-/// After a switchover the standbys connect within this time, which deserves no warning.
+/// After a switchover the standbys connect within this time, so no warning is logged before it has
+/// passed.
 const RECONNECT_GRACE: Duration = Duration::from_secs(2);
 
 pub fn replicate_synchronously(cx: &mut Context, sample: &SqlSample) {
@@ -20,7 +21,7 @@ pub fn replicate_synchronously(cx: &mut Context, sample: &SqlSample) {
         return;
     }
     let Some(view) = cx.view() else { return };
-    // L8: commits wait until a lost standby is noticed.
+    // Guarantee L8: sample often, because commits block until a lost standby is detected.
     if cx.settings.cluster.is_synchronous() {
         cx.probe(Duration::from_millis(500));
     }
@@ -54,7 +55,8 @@ fn log_changes(cx: &mut Context, sample: &SqlSample) {
     }
     let alone = sync::commits_alone(config, sample);
     if alone && cx.memory.sync.logged.is_none() {
-        // A new primary is alone until its standbys have connected, also after a planned switchover.
+        // A new primary has no synchronous standby until its standbys have connected, also after a
+        // planned switchover.
         let since = cx.memory.sync.started_alone_at.unwrap_or(cx.seen.now);
         if cx.memory.sync.started_alone_at.replace(since).is_none() {
             let text = "commits do not wait until the first synchronous standby has connected";

@@ -84,8 +84,8 @@ fn in_mode_on_the_key_names_the_new_primary_before_its_names_are_set() {
     );
 }
 
-/// Without strict mode, a member that is promoted again starts without synchronous standbys. A standby left in `/sync`
-/// could take over without the acknowledged commits (S3).
+/// Without strict mode, a member that is promoted again starts without synchronous standbys. A
+/// standby left in `/sync` could take over without the acknowledged commits (guarantee S3).
 #[test]
 fn in_mode_on_stale_standbys_leave_our_sync_key_before_the_promotion() {
     let on = json!({"synchronous_mode": true});
@@ -318,7 +318,8 @@ fn the_next_timeline_is_above_every_number_that_is_known() {
     }
 }
 
-/// S4: `/record` was deleted and every former leader was restarted, but the epoch (leadership number) must still grow.
+/// Guarantee S4: `/record` was deleted and every former leader was restarted, but the epoch
+/// (leadership number) must still grow.
 #[test]
 fn a_known_epoch_is_never_reused() {
     let record = r#"{"v":1,"epoch":7,"owner":"b","session":"g","seq":1,"state":"released","l_ms":8000,"w_ms":9000,"members":["a","b","c"]}"#;

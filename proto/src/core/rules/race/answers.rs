@@ -12,7 +12,8 @@ use std::time::Duration;
 /// How soon a member that has lost the leader race queries the others again, since positions and members change.
 pub const ASK_AGAIN: Duration = Duration::from_millis(700);
 
-/// How often, and for how long, a member is queried again whose position predates the free lock.
+/// The interval and the time limit for querying a member again if its WAL position was sampled
+/// before the lock became free.
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
 
 const LOOK_LIMIT: Duration = Duration::from_millis(1500);
@@ -43,8 +44,9 @@ pub fn asked(
     None
 }
 
-/// S3: waits for positions sampled after the lock became free, ours and the other members'. Earlier samples may lack
-/// commits acknowledged just before the release. A member that delivers no new sample in time counts as unreachable.
+/// Guarantee S3: waits for positions sampled after the lock became free, ours and the other
+/// members'. Earlier samples may lack commits acknowledged just before the release. A member that
+/// delivers no new sample in time counts as unreachable.
 pub fn looks_too_old(cx: &mut Context, since: MonoTime, asked: MonoTime) -> Option<Reason> {
     if cx.seen.postgres.sql_at < since {
         cx.probe(Duration::from_millis(1));

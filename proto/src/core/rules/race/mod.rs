@@ -51,7 +51,8 @@ pub fn decide(cx: &mut Context) -> Reason {
         return unguarded(cx, since).unwrap_or_else(|| primary(cx, sample));
     }
     if cx.seen.guardian.armed.is_some() && stays_in_recovery(cx) {
-        // The guardian was armed for a promotion that will not happen, and a standby needs no fencing.
+        // Clear the guardian's deadline for killing PostgreSQL. It was set for a promotion that
+        // will not happen, and a standby need not be killed.
         cx.push(Action::Disarm);
     }
     if let Some(reason) = refuse_a_second_primary(cx, sample, since) {
@@ -78,7 +79,8 @@ pub fn decide(cx: &mut Context) -> Reason {
     contest(cx, sample, since)
 }
 
-/// Whether no promotion can be pending or imminent. PostgreSQL may complete one long after its job has ended.
+/// Whether PostgreSQL is certain to stay in recovery. It may complete a promotion long after the
+/// promotion job has ended.
 fn stays_in_recovery(cx: &Context) -> bool {
     let last = cx.seen.finished.as_ref().map(|job| (&job.job, &job.end));
     let ordered = match last {
@@ -96,7 +98,9 @@ fn blocked_primary(cx: &mut Context) -> Reason {
     stop::deposed(cx)
 }
 
-/// S2: after a pause, a primary has no deadline until it has the lock again. It may try for `retry_timeout`.
+/// Guarantee S2: after a pause, the guardian process has no deadline for killing a primary until
+/// this member holds the lock again. The primary is stopped if that takes longer than
+/// `retry_timeout`.
 fn unguarded(cx: &mut Context, since: MonoTime) -> Option<Reason> {
     if cx.paused() || cx.seen.guardian.armed.is_some() {
         return None;
@@ -126,8 +130,8 @@ fn primary(cx: &mut Context, sample: &SqlSample) -> Reason {
         (_, None) => true,
         (None, Some(_)) => false,
     };
-    // A server that was promoted manually outside a pause may lack acknowledged commits (S3), and may have given a
-    // failsafe grant (S20).
+    // A server that was promoted manually outside a pause may lack acknowledged commits (guarantee
+    // S3), and may have agreed not to take over from a leader in failsafe mode (guarantee S20).
     let by_hand = !epochs::led_last(cx);
     if same_cluster && ((up_to_date && !by_hand) || cx.paused()) {
         if let Some(reason) = unknown_etcd::led_on_elsewhere(cx) {
@@ -170,16 +174,18 @@ fn refuse_a_second_primary(
 
 fn paused(cx: &mut Context, sample: &SqlSample, since: MonoTime) -> Reason {
     if unknown_etcd::is_named(cx) && !cx.settings.tags.nofailover() {
-        // S20: a leader without etcd does not know of the pause.
+        // Guarantee S20: our agreement not to take over (a failsafe grant) also applies during a
+        // pause, because a leader without etcd does not know of the pause.
         if let Some(reason) = claim::promised_time(cx) {
             return reason;
         }
         cx.memory.leading.by_request = true;
-        // In a switchover, WAL positions are compared even during a pause: the request may have been changed after the
-        // leader had waited for another candidate (S3).
+        // In a switchover, WAL positions are compared even during a pause: the request may have
+        // been changed after the leader had waited for another candidate (guarantee S3).
         return contest(cx, sample, since);
     }
-    // Our claim clears the request, and the watch may show that before the claim's result arrives.
+    // Our transaction that takes the lock also clears `/failover`, and the watch may show that
+    // before the transaction's result arrives.
     if !cx.seen.in_flight.contains(&Task::Lock) {
         cx.memory.leading.by_request = false;
     }
@@ -225,8 +231,8 @@ fn contest(cx: &mut Context, sample: &SqlSample, since: MonoTime) -> Reason {
     };
     // The requested candidate need not compare its WAL position with the others.
     let request = view.failover.as_ref();
-    // S24: if the candidate still streams from the last leader, it first checks whether that primary runs without an
-    // agent.
+    // Guarantee S24: if the candidate still streams from the last leader, it first checks whether
+    // that primary runs without an agent.
     let held = (view.record.as_ref()).is_some_and(|entry| entry.record.state == RecordState::Held);
     let may_run = held && streams_from_last_leader(cx, sample).is_some();
     let is_free = |r: &FailoverRecord| r.old_primary_is_down || !may_run;
@@ -247,7 +253,7 @@ fn contest(cx: &mut Context, sample: &SqlSample, since: MonoTime) -> Reason {
         && let Some((_, epoch)) = unknown_etcd::later_epoch(cx, since)
     {
         outdated::remember(cx, epoch);
-        // S23: we were not the last primary after all.
+        // Guarantee S23: we were not the last primary after all.
         cx.memory.leading = Leading::default();
         return claim::not_allowed(cx, "others have led after us in the etcd that was lost");
     }
@@ -271,7 +277,8 @@ fn peers_to_ask(cx: &Context, race: &Race<'_>, sample: &SqlSample) -> BTreeMap<M
     let mut peers = election::peers_to_ask(race);
     let owner = view.record.as_ref().map(|entry| &entry.record.owner);
     if owner == Some(&cx.settings.me) && cx.is_native() {
-        // S23: if etcd was restored, its `/sync` does not name the members that know of a later leader.
+        // Guarantee S23: if etcd was restored, its `/sync` does not name the members that know of a
+        // later leader.
         peers.extend(ask::peers(cx));
     }
     if let Some(leader) = streams_from_last_leader(cx, sample).filter(|_| cx.is_native()) {

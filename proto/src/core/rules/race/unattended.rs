@@ -1,4 +1,5 @@
-//! Handling of a primary that keeps running without its agent, and without a deadline.
+//! Handling of a primary that keeps running without its agent, and without a deadline at which it
+//! would be killed.
 
 use crate::core::decision::Action;
 use crate::core::reason::Reason;
@@ -10,8 +11,8 @@ use std::time::Duration;
 
 const ASK_SERVER_EVERY: Duration = Duration::from_secs(2);
 
-/// S13: a primary whose agent exited during a pause keeps running after the pause. While it sends us WAL there is no
-/// failover, unless an operator forces one.
+/// Guarantee S13: a primary whose agent exited during a pause keeps running after the pause. While
+/// it sends us WAL there is no failover, unless an operator forces one.
 pub fn unattended(cx: &mut Context, sample: &SqlSample, since: MonoTime) -> Option<Reason> {
     let leader = unattended_primary(cx, sample, since).filter(|_| !cx.is_named())?;
     Some(Reason::Unattended { leader })
@@ -32,7 +33,8 @@ pub fn unattended_primary(
     if !in_pause && !has_no_agent(cx, &leader, since) {
         return None;
     }
-    // A firewall may refuse connections to the agent, too, and leave a stream that only looks alive.
+    // Also query the leader's PostgreSQL. The refused connections to its agent may come from a
+    // firewall, and our replication connection may only appear to be alive.
     let responds = server_responds(cx, &leader, since);
     // The last leader may have been restarted as a standby, which sends WAL as well.
     let lineage = cx.seen.lineage.as_ref();
@@ -47,7 +49,7 @@ fn has_no_agent(cx: &Context, leader: &MemberName, since: MonoTime) -> bool {
     cx.is_native() && cx.seen.peers.get(leader).is_some_and(refuses)
 }
 
-/// Asks the leader's PostgreSQL again and again. It counts as responding until a request has failed.
+/// Queries the leader's PostgreSQL repeatedly. It counts as responding until a request has failed.
 fn server_responds(cx: &mut Context, leader: &MemberName, since: MonoTime) -> bool {
     let last = cx.outcome(Task::Lineage).filter(|last| last.at >= since);
     if last.is_none_or(|last| cx.seen.now.since(last.at) >= ASK_SERVER_EVERY)

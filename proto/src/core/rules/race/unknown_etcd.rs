@@ -1,4 +1,5 @@
-//! S23: etcd was wiped, replaced or restored from a backup, and knows nothing of the present state of this cluster.
+//! Guarantee S23: etcd was wiped, replaced or restored from a backup, and knows nothing of the
+//! present state of this cluster.
 
 use super::answers;
 use crate::core::decision::LogLevel;
@@ -15,8 +16,9 @@ use std::time::Duration;
 /// Members that were running when etcd lost its data get this long to appear, before a new standby cluster begins.
 const SEED_WAIT: Duration = Duration::from_secs(3);
 
-/// S23: etcd was wiped or replaced, so it no longer says which members have all commits. Only the last primary, or a
-/// member that an operator names, may lead. It first waits until any lease from the lost etcd must have expired.
+/// Guarantee S23: etcd was wiped or replaced, so it no longer says which members have all commits.
+/// Only the last primary, or a member that an operator names, may lead. It first waits until any
+/// lease from the lost etcd must have expired.
 pub fn unknown_cluster(cx: &mut Context) -> Option<Reason> {
     let view = cx.view()?;
     if knows_cluster(cx) {
@@ -59,7 +61,7 @@ pub fn unknown_cluster(cx: &mut Context) -> Option<Reason> {
         return None;
     }
     cx.wake(until);
-    // Rounded up to 10 s, because each new sentence is logged.
+    // Round up to 10 s, because the message is logged again whenever its text changes.
     let left = cx.seen.now.until(until).as_millis().div_ceil(10_000) * 10;
     let why = format!("{what}: another member may still lead it; this wait ends within {left} s");
     Some(claim::not_allowed(cx, &why))
@@ -94,10 +96,11 @@ pub fn is_named(cx: &Context) -> bool {
     cx.is_named() && request(cx).is_some()
 }
 
-/// S23: checks for a newer leader before a running primary reclaims the lock in an empty etcd. While the primary was
-/// stalled, its standbys may have completed a quorum failover whose records are lost. So all known members are queried.
-/// One unreachable member cannot hide an acknowledged commit, which is on both the new primary and a standby. If more
-/// are unreachable, the lease expires and [`unknown_cluster`] applies.
+/// Guarantee S23: checks for a newer leader before a running primary reclaims the lock in an empty
+/// etcd. While the primary was stalled, its standbys may have completed a quorum failover whose
+/// records are lost. So all known members are queried. One unreachable member cannot hide an
+/// acknowledged commit, which is on both the new primary and a standby. If more are unreachable,
+/// the lease expires and [`unknown_cluster`] applies.
 pub fn led_on_elsewhere(cx: &mut Context) -> Option<Reason> {
     let native = &cx.settings.cluster.native;
     let fenced =
@@ -108,7 +111,7 @@ pub fn led_on_elsewhere(cx: &mut Context) -> Option<Reason> {
     let since = cx.memory.race.free_since?;
     let armed = cx.seen.guardian.armed.map(|armed| armed.deadline);
     let wait = Duration::from_millis(native.wait_ms);
-    // S2: PostgreSQL must not accept writes beyond our lease.
+    // Guarantee S2: PostgreSQL must not accept writes beyond our lease.
     let reserve = native.reserve(Duration::from_millis(native.lease_ms));
     let until = armed.unwrap_or(since + wait) - reserve;
     cx.wake(until);
@@ -149,8 +152,9 @@ pub fn later_epoch(cx: &Context, since: MonoTime) -> Option<(MemberName, Epoch)>
     (epoch > mine).then(|| (name.clone(), epoch))
 }
 
-/// S3, S23: after etcd or the lease record was lost, the leader of the last epoch has every acknowledged commit. A
-/// member on a newer timeline that knows no later epoch was promoted manually, so its timeline is ignored.
+/// Guarantees S3, S23: after etcd or the lease record was lost, the leader of the last epoch has
+/// every acknowledged commit. A member on a newer timeline that knows no later epoch was promoted
+/// manually, so its timeline is ignored.
 pub fn promoted_by_hand(cx: &Context, sample: &SqlSample, answer: &PeerAnswer) -> bool {
     let led = cx
         .memory

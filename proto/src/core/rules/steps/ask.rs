@@ -18,7 +18,8 @@ pub const ASK_LIMIT: Duration = Duration::from_millis(300);
 /// Older responses are fetched again.
 pub const ANSWERS_FRESH: Duration = Duration::from_millis(1500);
 
-/// How often the candidate is queried during a handover. It samples its position at the same rate (L10).
+/// How often the candidate is queried during a handover. It samples its position at the same rate
+/// (guarantee L10).
 pub const ASK_EVERY: Duration = Duration::from_millis(20);
 
 /// All other members that have a REST URL.
@@ -57,7 +58,7 @@ pub struct Request {
     pub written: Lsn,
 }
 
-/// The answer to "could somebody else lead?".
+/// Whether another member could take over.
 pub enum Takeover {
     /// The requests to the other members are in flight.
     Asking,

@@ -54,9 +54,11 @@ pub fn forbidden(cx: &mut Context, cause: Option<Cause>, why: &str) -> Reason {
     }
 }
 
-/// S20: forbids taking the lock while our failsafe grant runs. A released `/record` ends the grant: only its holder can
-/// have received one, and it releases only when PostgreSQL cannot write (S10). A missing `/leader` does not count,
-/// since it may have expired. Nor does a `/record` older than our WAL, which comes from a backup of etcd.
+/// Forbids taking the lock while we have agreed not to take over from a leader without etcd (a
+/// failsafe grant, guarantee S20). The grant ends early if `/record` is released: only its holder
+/// can have received a grant, and it releases the lock only when PostgreSQL cannot write (guarantee
+/// S10). A missing `/leader` does not end the grant, since the key may merely have expired. Nor
+/// does a released `/record` that is older than our WAL, because it comes from a backup of etcd.
 pub fn promised_time(cx: &mut Context) -> Option<Reason> {
     let record = cx.view()?.record.as_ref().map(|entry| &entry.record);
     let known = cx.seen.postgres.wal_epoch;
@@ -74,9 +76,10 @@ pub fn promised_time(cx: &mut Context) -> Option<Reason> {
     ))
 }
 
-/// When our last failsafe grant expires. If the disk does not show what was granted before the agent's restart, assume
-/// a grant at the restart, unless this server was the primary. If `failsafe_mode` is not set, grants need not be
-/// stored: see [`failsafe::terms`](crate::core::judge::failsafe::terms).
+/// When our last agreement not to take over (a failsafe grant) expires. If the disk does not show
+/// what was granted before the agent's restart, assume a grant at the restart, unless this server
+/// was the primary. If `failsafe_mode` is not set, grants need not be stored: see
+/// [`failsafe::terms`](crate::core::judge::failsafe::terms).
 pub fn promised_until(cx: &Context) -> Option<MonoTime> {
     let ttl = cx.settings.cluster.timing.ttl();
     let asked = cx.seen.failsafe_caller.as_ref();
@@ -103,7 +106,8 @@ pub fn claim(cx: &mut Context) {
     let mut txn = transactions::claim(view, &claimant);
     let strict = cx.settings.cluster.synchronous_mode_strict;
     let standbys = match cx.settings.cluster.synchronous_mode {
-        // S3: empty a restored `/sync`. Its standbys may lack commits, and would be trusted again in the new epoch.
+        // Guarantee S3: empty a restored `/sync`. Its standbys may lack commits, and would be
+        // trusted again in the new epoch.
         _ if view.sync.is_active() && outdated::is_outdated(cx) => Some(Vec::new()),
         // `/sync` must name us before the promotion anyway. Writing it with the lock saves a round trip, and the
         // transaction fails if the old leader has changed the key.

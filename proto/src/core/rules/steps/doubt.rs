@@ -38,8 +38,8 @@ pub fn watch_leader(cx: &mut Context) {
     }
     let seen = cx.seen.dcs.record_seen.map(|seen| seen.since);
     if entry.record.challenger.is_some() {
-        // The lock is free once the record has been unchanged for the takeover wait. Time during a pause does not
-        // count.
+        // The lock is free once the lease record has been unchanged for the takeover wait. Time
+        // during a pause does not count.
         let wait = entry.record.stands_ms(&cx.settings.me);
         let wait = wait.max(cx.settings.cluster.native.wait_ms);
         let since = seen.max(cx.memory.paused_at).unwrap_or(cx.seen.now);
@@ -85,7 +85,7 @@ pub fn watch_leader(cx: &mut Context) {
     }
 }
 
-/// When the leader has last told us that it leads, by a heartbeat or in an answer.
+/// When the leader last confirmed its leadership, in a heartbeat or a status response.
 pub fn told_at(cx: &Context, leader: &MemberName, record: &LeaseRecord) -> Option<MonoTime> {
     let leads = |answer: &&PeerAnswer| {
         let left = answer.status.as_ref().and_then(|status| status.lease_left);

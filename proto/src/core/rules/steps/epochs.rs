@@ -4,8 +4,9 @@ use crate::core::judge::{protocol, transactions};
 use crate::core::rules::context::Context;
 use crate::ids::{Epoch, MemberName};
 
-/// Remembers the highest epoch (leadership number), so that epochs grow even after `/record` is deleted (S4). Otherwise
-/// a standby's disconnection from an old primary could count against a later one.
+/// Remembers the highest epoch (leadership number), so that epochs grow even after `/record` is
+/// deleted (guarantee S4). Otherwise a standby's disconnection from an old primary could count
+/// against a later one.
 pub fn note_epoch(cx: &mut Context) {
     let Some(view) = cx.view() else { return };
     let record = view.record.iter().map(|entry| entry.record.epoch);
@@ -27,7 +28,7 @@ pub fn highest_epoch(cx: &Context) -> Epoch {
     known.into_iter().flatten().max().unwrap_or_default()
 }
 
-/// The highest epoch that a peer has told us of.
+/// The highest epoch (leadership number) that another member has reported.
 fn told_epoch(cx: &Context) -> Epoch {
     let told = cx.seen.peers.values();
     let told = told.filter_map(|answer| Some(answer.status.as_ref()?.epoch));
@@ -66,13 +67,14 @@ pub fn record_members(cx: &Context) -> Vec<MemberName> {
     names
 }
 
-/// This member's data for a claim of the leader lock.
+/// This member's data for the transaction that takes the leader lock.
 pub fn claimant<'a>(cx: &Context<'a>) -> transactions::Claimant<'a> {
     transactions::Claimant {
         s: cx.settings,
         session: &cx.seen.guardian.session,
         members: record_members(cx),
-        // Epochs reported by peers count at any age: they only grow, and may be the only trace of a deleted record.
+        // Use the epochs from peers' responses however old they are: epochs only grow, and a
+        // response may be the only trace of a deleted `/record`.
         highest: highest_epoch(cx).max(told_epoch(cx)),
     }
 }

@@ -1,4 +1,5 @@
-//! Arms the guardian with a deadline before PostgreSQL may accept writes.
+//! Gives the guardian process a deadline for killing PostgreSQL (*arms* it), before PostgreSQL may
+//! accept writes.
 
 use crate::core::decision::Action;
 use crate::core::judge::tenure::Tenure;
@@ -8,10 +9,12 @@ use crate::ids::Epoch;
 use crate::time::MonoTime;
 use std::time::Duration;
 
-/// The retry interval for arming. A working guardian confirms within a millisecond.
+/// The retry interval for sending the kill deadline to the guardian process. A working guardian
+/// confirms within a millisecond.
 const ARM_AGAIN: Duration = Duration::from_millis(20);
 
-/// Whether the guardian has confirmed the deadline at which it kills PostgreSQL. If not, sends it the deadline (S2).
+/// Whether the guardian has confirmed the deadline at which it kills PostgreSQL. If not, sends it
+/// the deadline (guarantee S2).
 pub fn armed(cx: &mut Context, tenure: &Tenure) -> bool {
     let confirmed = cx
         .seen
@@ -24,7 +27,8 @@ pub fn armed(cx: &mut Context, tenure: &Tenure) -> bool {
     confirmed
 }
 
-/// S13: a primary has no deadline in pause. It gets one afterwards, even while a job runs or the server does not answer.
+/// Sets the guardian's deadline for killing the primary again after a pause, during which there is
+/// none (guarantee S13). This happens even while a job runs or the server does not respond.
 pub fn after_pause(cx: &mut Context) {
     let is_created = cx.memory.bootstrap.making || cx.memory.bootstrap.made;
     let writes = cx.may_write() && cx.only_archives().is_none() && !is_created;
@@ -33,8 +37,8 @@ pub fn after_pause(cx: &mut Context) {
     }
 }
 
-/// The first deadline for the guardian. It allows for a lowered `ttl`, because the renewal thread may already be moving
-/// `/leader` to a shorter etcd lease.
+/// The first deadline at which the guardian process is to kill PostgreSQL. It allows for a lowered
+/// `ttl`, because the renewal thread may already be moving `/leader` to a shorter etcd lease.
 fn first_deadline(cx: &Context, tenure: &Tenure) -> MonoTime {
     let ttl = cx.settings.cluster.timing.ttl();
     let longer = cx.seen.dcs.session.filter(|session| session.ttl > ttl);
@@ -44,8 +48,9 @@ fn first_deadline(cx: &Context, tenure: &Tenure) -> MonoTime {
     }
 }
 
-/// Whether PostgreSQL would be killed before this etcd lease can expire, so that `/leader` on it may become the lock
-/// (S2). Orders a shorter deadline if the guardian still has that of a longer lease.
+/// Whether PostgreSQL would be killed before this etcd lease can expire, so that `/leader` on it
+/// may become the lock (guarantee S2). Orders a shorter deadline if the guardian still has that of
+/// a longer lease.
 pub fn within(cx: &mut Context, session: &Session) -> bool {
     let latest = Tenure::compatible(session, Epoch(0)).deadline;
     let Some(armed) = cx.seen.guardian.armed.filter(|a| a.deadline > latest) else {

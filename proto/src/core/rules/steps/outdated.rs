@@ -1,5 +1,5 @@
-//! S23: detects that etcd was restored from a backup. `/record` and `/sync` are then stale, and a member that they name
-//! may lack commits acknowledged since.
+//! Guarantee S23: detects that etcd was restored from a backup. `/record` and `/sync` are then
+//! stale, and a member that they name may lack commits acknowledged since.
 
 use super::epochs;
 use crate::core::judge::tenure;
@@ -8,7 +8,8 @@ use crate::dcs::ClusterView;
 use crate::ids::Epoch;
 use crate::wal::Timeline;
 
-/// Tracks the newest state seen in etcd, and remembers the record if etcd falls back to an older state.
+/// Tracks the newest state seen in etcd, and remembers the lease record if etcd falls back to an
+/// older state.
 pub fn take_note(cx: &mut Context) {
     let Some(view) = cx.view() else { return };
     let progress = &mut cx.memory.etcd;
@@ -20,7 +21,8 @@ pub fn take_note(cx: &mut Context) {
     // With asynchronous replication `/sync` is absent, which is no sign of a restore.
     let sync = view.sync.modified.unwrap_or(progress.newest.1);
     let went_back = (epoch, sync) < progress.newest;
-    // Once `/record` changes again, a running leader renews it, so etcd is current again.
+    // Any further change of `/record` shows that a running leader is renewing it, so etcd then
+    // counts as current again.
     if went_back && *progress.outdated.get_or_insert((epoch, seq)) == (epoch, seq) {
         return;
     }
@@ -46,8 +48,9 @@ pub fn is_outdated(cx: &Context) -> bool {
         || known.any(|(epoch, timeline)| is_later(view, epoch, timeline))
 }
 
-/// Whether this epoch and timeline show a leader that etcd does not know. Both must be newer: a timeline alone may come
-/// from a manual promotion, and an epoch alone from a cluster from whose backup this one was created.
+/// Whether this epoch and timeline show a leader that etcd does not know. Both must be newer: a
+/// timeline alone may come from a manual promotion, and an epoch (leadership number) alone from
+/// another cluster whose backup was restored here.
 fn is_later(view: &ClusterView, epoch: Epoch, timeline: Option<Timeline>) -> bool {
     let record = view.record.as_ref().filter(|_| tenure::is_native(view));
     record.is_some_and(|entry| entry.record.epoch < epoch)

@@ -45,14 +45,14 @@ pub fn step_down(cx: &mut Context) -> Reason {
         Process::Unknown | Process::Orphans => false,
     };
     if !harmless && cx.paused() {
-        // S10 and S13: the lock is not released while PostgreSQL may write, and PostgreSQL is not stopped during a
-        // pause.
+        // Guarantees S10 and S13: the lock is not released while PostgreSQL may write, and
+        // PostgreSQL is not stopped during a pause.
         cx.memory.stepping_down = None;
         cx.wake_in(Duration::from_millis(1));
         return Reason::Releasing;
     }
     if !harmless {
-        // S10: stop PostgreSQL before releasing the lock.
+        // Guarantee S10: stop PostgreSQL before releasing the lock.
         if cx.seen.job.is_none() && cx.alive() {
             let timeout = cx.tenure().map(|t| cx.seen.now.until(t.deadline));
             cx.start(Job::Stop {
@@ -68,9 +68,10 @@ pub fn step_down(cx: &mut Context) -> Reason {
     Reason::Releasing
 }
 
-/// Handles a system ID mismatch on the primary during a pause. The server keeps running, but `/leader` is deleted, so
-/// that no clients are routed here. The record stays held because the server may write (S10); other members must wait
-/// out the lease after the pause (S3, S13).
+/// Handles a system ID mismatch on the primary during a pause. The server keeps running, but
+/// `/leader` is deleted, so that no clients are routed here. The lease record stays held because
+/// the server may write (guarantee S10); other members must wait out the lease after the pause
+/// (guarantees S3, S13).
 pub fn stand_back(cx: &mut Context, reason: Reason) -> Reason {
     cx.keep_leading = false;
     let view = cx.view().filter(|_| cx.seen.dcs.confirmed);
@@ -81,8 +82,8 @@ pub fn stand_back(cx: &mut Context, reason: Reason) -> Reason {
     reason
 }
 
-/// Disarms the guardian after the lock is released, so that a server that only archives WAL is not killed at the
-/// deadline.
+/// Clears the guardian's kill deadline after the lock is released, so that a server that only
+/// archives WAL is not killed at the deadline.
 pub fn let_it_archive(cx: &mut Context) {
     let ours = matches!(cx.lock, Lock::Mine(_) | Lock::Inherited);
     if cx.only_archives().is_some() && !ours && cx.seen.guardian.armed.is_some() {
@@ -90,8 +91,9 @@ pub fn let_it_archive(cx: &mut Context) {
     }
 }
 
-/// The members with all our WAL, which `/sync` must list after an abandoned promotion so that one of them can lead
-/// (S3). Applies only if PostgreSQL never left recovery, and so wrote nothing.
+/// The members with all our WAL, which `/sync` must list after an abandoned promotion so that one
+/// of them can lead (guarantee S3). Applies only if PostgreSQL never left recovery, and so wrote
+/// nothing.
 fn heirs(cx: &Context) -> Vec<String> {
     let control = cx.seen.postgres.control.as_ref();
     let recovered = control.is_none_or(|control| {

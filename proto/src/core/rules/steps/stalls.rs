@@ -44,7 +44,8 @@ pub fn take_note(cx: &mut Context) {
     }
 }
 
-/// An overloaded machine stalls again and again, so only the first stall and a new longest one are logged.
+/// Records a stall. An overloaded machine stalls repeatedly, so only the first stall and a new
+/// longest one are logged.
 fn note(cx: &mut Context, length: Duration, what: &str, cause: &str) {
     let (stalls, config) = (&mut cx.memory.stalls, &cx.settings.cluster);
     let last = stalls.last_at.replace(cx.seen.now);

@@ -115,8 +115,9 @@ pub fn leader_until(cx: &Context) -> Option<MonoTime> {
     }
 }
 
-/// The newest timeline that a leader had, as far as is known; one that somebody has made by hand may have a higher
-/// number. The archive of a standby cluster is that of its remote primary, whose timelines nobody here knows.
+/// The newest timeline known to belong to a leader. A manual promotion may have created a higher
+/// number. `None` in a standby cluster, whose archive holds the remote primary's timelines, which
+/// its members do not know.
 pub fn leaders_timeline(cx: &Context) -> Option<Timeline> {
     if cx.settings.cluster.standby_cluster.is_some() {
         return None;

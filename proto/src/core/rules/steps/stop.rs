@@ -15,7 +15,7 @@ pub fn stop_for(cx: &mut Context, why: StopReason, mode: StopMode, reason: Reaso
         cx.wake_in(Duration::from_millis(100));
         return reason;
     }
-    // A guardian kills at the deadline; until then the stop may take its time.
+    // The stop may take until the lease expires, when the guardian process kills PostgreSQL.
     let timeout = cx
         .tenure()
         .map(|t| cx.seen.now.until(t.deadline))

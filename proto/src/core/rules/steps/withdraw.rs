@@ -17,8 +17,8 @@ pub fn withdraw_if_over(cx: &mut Context, entry: &RecordEntry) -> Option<Reason>
     Some(withdraw(cx, promised, why))
 }
 
-/// Withdraws our recorded disconnection from the leader. This is always safe: the transaction fails if a takeover has
-/// already relied on it.
+/// Withdraws our recorded disconnection from the leader. This is always safe: the transaction fails
+/// if a takeover has already relied on the disconnection.
 pub fn withdraw(cx: &mut Context, promised: Epoch, why: String) -> Reason {
     cx.memory.suspicion = Suspicion::default();
     if cx.may(Task::Promise) {

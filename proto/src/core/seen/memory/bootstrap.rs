@@ -3,11 +3,11 @@
 use crate::time::MonoTime;
 use serde::{Deserialize, Serialize};
 
-/// How far a bootstrap of this member is.
+/// The progress of a bootstrap on this member.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Bootstrap {
-    /// We have won `/initialize` and are making the cluster.
+    /// We hold `/initialize` and are creating the cluster.
     #[serde(rename = "bootstrapping")]
     pub making: bool,
     /// The new cluster is running, but its keys are not in etcd yet.

@@ -12,7 +12,7 @@ pub struct Handover {
     pub request: Revision,
     /// `true` for a switchover, `false` for a failover.
     pub switchover: bool,
-    /// Who shall take over; named by the request, or chosen by us.
+    /// The member that is to take over, named by the request or chosen by this leader.
     pub candidate: Option<MemberName>,
     /// When the handover began.
     pub since: MonoTime,

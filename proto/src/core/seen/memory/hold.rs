@@ -1,4 +1,4 @@
-//! Holding clients in the poolers during a planned change of the primary.
+//! Pausing the poolers during a planned change of the primary.
 
 use crate::dcs::{HoldRecord, PlannedChange};
 use crate::time::MonoTime;
@@ -47,7 +47,7 @@ pub struct HoldAttempt {
 pub enum HoldStep {
     /// `CHECKPOINT` runs while clients still work.
     Checkpoint,
-    /// The poolers are asked what can be paused.
+    /// The poolers are asked which databases can be paused.
     Survey,
     /// This record is written to `/hold`. Its first `own` poolers are paused next; the others remain from an earlier
     /// pause.
@@ -66,7 +66,7 @@ pub enum HoldStep {
 pub struct OpenHold {
     /// The value of `/hold`, without the poolers that have been resumed since.
     pub record: HoldRecord,
-    /// When this member first saw it. The time limit counts from here.
+    /// When this member first saw the pause. The time limit counts from here.
     pub since: MonoTime,
     /// This member has sent a `PAUSE`, but the planned change has not begun in time. It resumes the poolers whatever
     /// etcd says, because that `PAUSE` may have arrived after the `RESUME` of another member.

@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// What was written, ordered and logged last, so that it is not done again at once. It is kept over the whole life of
-/// the agent.
+/// What was written, ordered and logged last, so that it is not done again at once. It is kept
+/// until the agent exits.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Housekeeping {
@@ -25,11 +25,11 @@ pub struct Housekeeping {
     pub slot_history: SlotHistory,
     /// The revision of each unparsable etcd value that was already logged.
     pub logged_garbled: BTreeMap<String, Revision>,
-    /// The member list of `/failsafe` as last read, for an etcd that has lost it.
+    /// The member list of `/failsafe` as last read, to restore the key if etcd loses it.
     pub failsafe_members: Arc<BTreeMap<MemberName, String>>,
     /// When the expiry of all failsafe grants was last written to disk.
     pub time_forgotten: Option<MonoTime>,
-    /// When the guardian was last told a deadline by a decision.
+    /// When a decision last sent the guardian process a deadline for killing PostgreSQL.
     pub arm_ordered: Option<MonoTime>,
 }
 

@@ -10,11 +10,11 @@ use std::time::Duration;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Leading {
-    /// As far as we know nobody has led since our own PostgreSQL was the primary.
+    /// As far as we know no other member has led since our own PostgreSQL was the primary.
     pub last_primary: bool,
     /// The last epoch (leadership number) in which this member led.
     pub led: Option<Led>,
-    /// The failsafe grants of all members last until this time (S20).
+    /// In failsafe mode, all members have agreed not to take over until this time (guarantee S20).
     pub failsafe_until: Option<MonoTime>,
     /// The lease length in the last failsafe request.
     pub asked_for: Option<Duration>,
@@ -24,7 +24,8 @@ pub struct Leading {
     pub by_request: bool,
 }
 
-/// The wait after a crash restart in synchronous mode: health checks fail until a quorum has the recovered WAL (S9).
+/// The wait after a crash restart in synchronous mode: health checks fail until a quorum has the
+/// recovered WAL (guarantee S9).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Recovered {

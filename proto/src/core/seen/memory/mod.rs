@@ -56,7 +56,7 @@ use std::sync::Arc;
 pub struct Memory {
     /// When this agent took its first decision.
     pub began: Option<MonoTime>,
-    /// Reason of the last decision that was logged, to tell changes from repeats.
+    /// The rule of the last decision, to distinguish a change from a repetition.
     pub last_rule: Cow<'static, str>,
     /// The published role; `None` before the first check of PostgreSQL.
     pub role: Option<PgRole>,
@@ -85,7 +85,7 @@ pub struct Memory {
     #[serde(default)]
     pub trouble: Option<Trouble>,
 
-    /// Our PostgreSQL as a process.
+    /// The state of the local PostgreSQL processes.
     #[serde(flatten)]
     pub server: Server,
     /// Failed starts of PostgreSQL since it last ran.
@@ -101,7 +101,7 @@ pub struct Memory {
     /// Failed promotions, which keep this member out of elections for a time.
     #[serde(flatten)]
     pub candidacy: Candidacy,
-    /// The lock is ours, and PostgreSQL is in recovery still.
+    /// The progress of a promotion: we hold the lock, and PostgreSQL is still in recovery.
     #[serde(default)]
     pub promotion: Option<Promotion>,
     /// Our own leadership, until another member leads.
@@ -220,8 +220,8 @@ impl Memory {
         if let Some(last) = &self.last_locked
             && (last.leader.as_ref() != Some(leader) || before.is_some_and(|_| before != timeline))
         {
-            // Check for divergence again with each new leader (S18). If the same member leads on a new timeline,
-            // another one may have led in between.
+            // Check for divergence again with each new leader (guarantee S18). If the same member
+            // leads on a new timeline, another one may have led in between.
             self.rejoin.doubt();
         }
         let members = reachable

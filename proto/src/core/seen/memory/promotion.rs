@@ -4,7 +4,7 @@ use crate::time::MonoTime;
 use crate::wal::Lsn;
 use serde::{Deserialize, Serialize};
 
-/// How far a promotion is.
+/// The progress of a promotion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Promotion {
     /// Since when we have held the leader lock while PostgreSQL is still in recovery.

@@ -5,7 +5,7 @@ use crate::time::MonoTime;
 use crate::wal::Lsn;
 use serde::{Deserialize, Serialize};
 
-/// What is remembered of a race, until somebody leads.
+/// The state of a leader race, kept until a member takes the lock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Race {
@@ -25,8 +25,9 @@ pub struct Race {
 }
 
 impl Race {
-    /// S3: resets `free_since` for each new race, because only positions reported after it count. Another member may
-    /// have led in between, so briefly or unobserved that only the record's revision shows it.
+    /// Restarts `free_since` for each new leader race, because only WAL positions reported after
+    /// that time count (guarantee S3). A changed revision of `/record` also begins a new race:
+    /// another member may have led in between without our noticing.
     pub fn look(&mut self, free: bool, record: Option<Revision>) {
         if !free || self.free_of != record {
             self.free_since = None;

@@ -58,7 +58,8 @@ pub enum RewindState {
     NotNeeded,
     /// The rewind has succeeded, and PostgreSQL is started next.
     Done,
-    /// A rewind failed while the leader was healthy: the data directory is not to be started as it is (S18).
+    /// A rewind failed while the leader was healthy: the data directory is not to be started as it
+    /// is (guarantee S18).
     Failed,
 }
 

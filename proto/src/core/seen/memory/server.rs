@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Server {
-    /// PostgreSQL was seen running, and nobody has ordered it to stop since.
+    /// PostgreSQL was seen running, and no stop has been ordered since.
     pub was_running: bool,
     /// A callback has run in this process, so PostgreSQL is known to be ours.
     pub callback_called: bool,

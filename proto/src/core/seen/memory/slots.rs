@@ -21,8 +21,8 @@ pub struct LogicalSlots {
     pub no_copy_before: Option<MonoTime>,
 }
 
-/// When the leader last saw the members whose slots are to be retained. Kept over the whole life of the agent; a new
-/// leader starts with the slots in `/status` and restarts their timers.
+/// When the leader last saw the members whose slots are to be retained. Kept until the agent exits;
+/// a new leader starts with the slots in `/status` and restarts their timers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SlotMemory {
     /// The creation revision of the leader key that we held at the last update.
@@ -39,7 +39,7 @@ pub struct SlotHistory(pub(in crate::core) BTreeMap<String, SlotUse>);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SlotUse {
-    /// The agents managed this slot, and no consumer has used it since.
+    /// The agents managed this slot, and no consumer has used it since they stopped managing it.
     pub managed: bool,
     /// Since when the slot has been unused, and its position.
     pub unused: Option<(MonoTime, Lsn)>,

@@ -34,7 +34,7 @@ pub struct SyncMemory {
     pub(in crate::core) blocked: Option<(MonoTime, bool)>,
 }
 
-/// How a standby keeps up.
+/// The replication progress of a standby.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Progress {
     /// The position that the standby had acknowledged at the last sample.

@@ -1,4 +1,4 @@
-//! Who may lead, by the answers of the others.
+//! Which member may lead, given the status responses of the other members.
 
 mod sites;
 mod timelines;
@@ -10,7 +10,8 @@ use crate::ids::{LeaseId, Revision};
 use crate::time::MonoTime;
 use serde_json::{Map, Value, json};
 
-/// A cluster of A (the last leader), B, C and others, none of which answers unless told to.
+/// A cluster of A (the last leader), B, C and others. A member responds only if the test sets a
+/// response.
 struct Situation {
     view: ClusterView,
     config: ClusterConfig,

@@ -57,7 +57,8 @@ fn a_manually_created_timeline_does_not_outrank_a_leaders_timeline() {
             mine: Timeline(3)
         }
     );
-    // Patroni has led since: a number that is not in /history yet may be a leader's.
+    // A Patroni member has led since, so a timeline that `/history` does not list yet may still be
+    // a leader's.
     let newer = Verdict::PeerOnNewerTimeline {
         peer: "C".into(),
         its: Timeline(3),
@@ -149,7 +150,7 @@ fn the_leader_in_the_sync_key_needs_votes_after_another_promotion() {
     assert!(!followed.ask("A", 100).is_yes());
 }
 
-/// B was promoted by hand, from wherever it was on a timeline of a leader.
+/// B was promoted manually, at an unknown position on a leader's timeline.
 #[test]
 fn a_manually_promoted_member_gives_no_vote() {
     let by_hand = |timeline: u32| {

@@ -180,12 +180,14 @@ fn sequences_end_where_they_should_from_every_state() {
     }
 }
 
-/// A model of what is on which standby, to check the claim itself rather than the arithmetic.
+/// A model of which commits are on which standby. It checks directly that no acknowledged commit is
+/// lost, rather than the quorum arithmetic.
 ///
-/// A commit is a set of standbys that hold it. It is acknowledged once it is on any `n` of `S` that
-/// stream, and the worst case is that no other standby gets it. A standby proves itself by holding all
-/// commits from before the last change of the names. At every moment, whoever collects `q` votes
-/// besides its own must find every acknowledged commit among the voters; and who does, may take over.
+/// A commit is represented by the set of standbys that have it. It is acknowledged once it is on
+/// any `n` streaming standbys of `S`; in the worst case no other standby gets it. A standby is
+/// confirmed once it has all commits from before the last change of `synchronous_standby_names`. A
+/// candidate with `q` votes besides its own may take over, so at every moment each acknowledged
+/// commit must be on one of those voters.
 ///
 /// A set of nodes is a bit mask, and so is a set of such sets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

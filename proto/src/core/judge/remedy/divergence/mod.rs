@@ -7,7 +7,7 @@ use crate::dcs::{HistoryLine, HistoryRecord};
 use crate::wal::{Lsn, Timeline};
 use serde::{Deserialize, Serialize};
 
-/// Whether the local WAL is part of the leader's past.
+/// Whether the local WAL is part of the leader's timeline history.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Divergence {
     /// The local WAL has not diverged, so the server can stream.
@@ -109,7 +109,7 @@ impl std::fmt::Display for Diverged {
 pub enum Unclear {
     /// The leader is in recovery.
     LeaderNotPrimary,
-    /// The leader has another system identifier: nothing here can follow it.
+    /// The leader has another system identifier, so this data directory cannot follow it.
     OtherCluster,
     /// The local server runs as a primary.
     StillPrimary,
@@ -180,7 +180,8 @@ pub fn check(local: &LocalPostgres, lineage: &Lineage) -> Divergence {
 /// may not be written yet.
 pub fn noted(local: &LocalPostgres, history: &HistoryRecord) -> Option<Diverged> {
     let end = local_end(local).ok()?;
-    // A promotion may have skipped numbers, so the first line that is not older counts.
+    // A promotion may have skipped timeline numbers, so use the first line whose timeline is at
+    // least ours.
     let ended = |line: &&HistoryLine| line.reason != CLAIMED && line.timeline >= end.timeline();
     let line = history.lines.iter().find(ended)?;
     match beside(&end, line.lsn) {
@@ -211,8 +212,8 @@ fn compare(local: &LocalPostgres, lineage: &Lineage) -> Divergence {
             why: Diverged::NewerTimeline { mine, leader },
         };
     }
-    // Two members may have created the same timeline number independently (S4), so compare the ancestors, too. An empty
-    // history file only reserves its number.
+    // Two members may have created the same timeline number independently (guarantee S4), so
+    // compare the ancestors, too. An empty history file only reserves its number.
     let ours = local.history.as_ref().map(|(history, _)| history);
     let ours = ours.filter(|history| history.timeline == mine && !history.switches.is_empty());
     let theirs = points(&lineage.history).into_iter();
@@ -236,8 +237,9 @@ fn compare(local: &LocalPostgres, lineage: &Lineage) -> Divergence {
         Some(switch) => match (beside(&end, switch), &end, &local.sql) {
             (found, _, Sql::Sample(_)) => found,
             (found, ..) if ends_at_minimum(local) => found,
-            // S3: the control file of a standby shows only how far it must replay. It may have more WAL, and would
-            // report that position to the leader, which takes it for an acknowledgement.
+            // Guarantee S3: the control file of a standby shows only how far it must replay. It may
+            // have more WAL, and would report that position to the leader, which takes it for an
+            // acknowledgement.
             (Divergence::Same, LocalEnd::Standby { .. }, _) => unknown(Unclear::Replaying),
             (found, ..) => found,
         },
@@ -345,8 +347,8 @@ fn local_end(local: &LocalPostgres) -> Result<LocalEnd, Unclear> {
     }
 }
 
-/// A promotion writes its timeline and the end of recovery here at once, and a checkpoint only later
-/// (PostgreSQL source, `CreateEndOfRecoveryRecord`).
+/// A promotion writes its timeline and the end of recovery to the control file at once, and a
+/// checkpoint only later (PostgreSQL source, `CreateEndOfRecoveryRecord`).
 fn crashed(control: &ControlData) -> LocalEnd {
     if control.min_recovery_timeline > control.timeline {
         return LocalEnd::Crashed {

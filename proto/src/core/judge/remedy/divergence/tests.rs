@@ -275,7 +275,8 @@ fn requesting_a_check_keeps_a_known_divergence_or_failure() {
     }
 }
 
-/// Two members created timelines with the same number, and the leader descends from the other one.
+/// Two members created timelines with the same number, and the leader descends from the timeline
+/// that this member is not on.
 #[test]
 fn a_timeline_with_an_ancestors_number_may_be_a_different_branch() {
     let at = |history: &str| {
@@ -296,7 +297,8 @@ fn a_timeline_with_an_ancestors_number_may_be_a_different_branch() {
 
 #[test]
 fn the_history_key_reveals_diverged_wal() {
-    // The promotion after timeline 2 has skipped a number, and a number was only claimed.
+    // The promotion after timeline 2 has skipped a number. The middle line is only a reservation,
+    // not a promotion.
     let lines = r#"[[1,33554432,"why"],[2,1,"claimed for a promotion"],[3,50331648,"why"]]"#;
     let history = HistoryRecord::parse(lines).expect("well formed");
     let found = |local: &LocalPostgres| match noted(local, &history) {

@@ -73,7 +73,8 @@ pub fn watch(cx: &mut Context) {
 /// Steps down if the promotion has made no progress for `ttl` and another member can take over. WAL replay counts as
 /// progress, because the other members would have to replay the same WAL.
 ///
-/// PostgreSQL is stopped first, or it could finish the promotion while another member leads (S10).
+/// PostgreSQL is stopped first, or it could finish the promotion while another member leads
+/// (guarantee S10).
 pub fn hand_on(cx: &mut Context) -> Option<Reason> {
     let moved_at = cx.memory.promotion.as_ref()?.moved_at;
     let limit = cx.settings.cluster.timing.ttl();
@@ -179,7 +180,8 @@ pub fn promote(cx: &mut Context, tenure: Tenure, armed: bool) -> Reason {
         return release::begin(cx, None, Reason::ReleasedForPrePromote { why });
     }
     if cx.memory.candidacy.failed_promotions >= PROMOTIONS_BEFORE_STEPPING_ASIDE {
-        // Others may try; we do not take the lock back at once only to fail again (L10).
+        // Let other members try, instead of taking the lock back at once and failing again
+        // (guarantee L10).
         cx.memory.candidacy = Candidacy {
             not_before: Some(cx.seen.now + STEP_ASIDE),
             ..Candidacy::default()
@@ -232,8 +234,8 @@ pub fn highest_timeline(cx: &Context, mine: Timeline) -> Timeline {
         .fold(mine, Timeline::max)
 }
 
-/// Reserves the next timeline number in `/timeline` (S4). Once that is done, returns the number that the new timeline
-/// must exceed.
+/// Reserves the next timeline number in `/timeline` (guarantee S4). Once that is done, returns the
+/// number that the new timeline must exceed.
 fn claim_timeline(cx: &mut Context) -> Option<Timeline> {
     let view = cx.view()?;
     let sample = cx.sample()?;
@@ -255,8 +257,8 @@ fn claim_timeline(cx: &mut Context) -> Option<Timeline> {
     }
 }
 
-/// S9: sets `synchronous_standby_names` to match `/sync` before the promotion, so that the next election finds every
-/// acknowledged commit.
+/// Guarantee S9: sets `synchronous_standby_names` to match `/sync` before the promotion, so that
+/// the next election finds every acknowledged commit.
 fn prepare_sync(cx: &mut Context) -> Option<Reason> {
     let view = cx.view()?;
     let strict = cx.settings.cluster.synchronous_mode_strict;
@@ -270,8 +272,8 @@ fn prepare_sync(cx: &mut Context) -> Option<Reason> {
         }
         SyncMode::On => {
             let prepared = sync::pre_promotion(view, &cx.settings.me, strict);
-            // If we are promoted again, `/sync` already names us as leader. It must still be rewritten if it lists
-            // standbys that commits will no longer wait for (S3).
+            // If we are promoted again, `/sync` already names us as leader. It must still be
+            // rewritten if it lists standbys that commits will no longer wait for (guarantee S3).
             let named: BTreeSet<&String> = view.sync.standbys.iter().collect();
             let same = view.sync.leader.as_ref() == Some(&cx.settings.me)
                 && named == prepared.standbys.iter().collect();
