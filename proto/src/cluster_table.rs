@@ -136,7 +136,8 @@ pub fn footer(view: &ClusterView, config: &ClusterConfig) -> Vec<String> {
     lines
 }
 
-/// Ports are shown when one is not PostgreSQL's usual port, or when two members have the same host.
+/// Whether the table shows ports: a member uses a non-default port, or two members have the same
+/// host.
 fn ports_matter(view: &ClusterView) -> bool {
     let mut hosts = BTreeSet::new();
     view.members

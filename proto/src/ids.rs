@@ -1,16 +1,18 @@
-//! Names and numbers of the domain, parsed once and trusted afterwards.
+//! Types for names and identifiers. A value is validated once, when it is parsed.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// The name that strict synchronous mode writes when no standby may be counted. No member may bear it.
+/// The placeholder standby name that strict synchronous mode uses when no standby is eligible. No
+/// member may have this name.
 pub const STRICT_PLACEHOLDER: &str = "__patroni_strict_sync_replica_placeholder__";
 
 /// How many bytes of a name PostgreSQL keeps (`NAMEDATALEN`, PostgreSQL documentation, "application_name").
 const NAME_BYTES: usize = 63;
 
 /// The name of a member: `name` in the configuration, the last part of its key in etcd, and its
-/// `application_name` on replication connections, of which a server keeps [`MemberName::standby_name`].
+/// `application_name` on replication connections. PostgreSQL may alter that name; see
+/// [`MemberName::standby_name`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct MemberName(String);
@@ -27,13 +29,14 @@ impl MemberName {
     }
 
     /// Whether two names mean the same synchronous standby. PostgreSQL folds the case of unquoted
-    /// names, so the `sync` key is compared without regard to it.
+    /// names, so names in `/sync` are compared case-insensitively.
     pub fn same_standby(&self, other: &str) -> bool {
         self.0.eq_ignore_ascii_case(other)
     }
 
-    /// The replication slot that belongs to this member: lower case, `-` and `.`
-    /// become `_`, other characters `u` and their code point, at most 63 characters.
+    /// The name of this member's replication slot: the member name in lower case, truncated to 63
+    /// characters. `-` and `.` become `_`; any other invalid character becomes `u` and its code
+    /// point.
     pub fn slot_name(&self) -> String {
         let mut slot = String::with_capacity(self.0.len());
         for c in self.0.to_lowercase().chars() {
@@ -69,7 +72,8 @@ impl MemberName {
         name
     }
 
-    /// Whether `/sync` can list this member: it separates names by commas, and blanks around them do not count.
+    /// Whether this name can be stored in `/sync`, where commas separate the names and surrounding
+    /// spaces are ignored.
     pub fn fits_sync_key(&self) -> bool {
         !self.0.contains(',') && self.0.trim() == self.0
     }
@@ -112,8 +116,8 @@ impl From<&str> for MemberName {
 pub struct SystemId(pub u64);
 
 impl SystemId {
-    /// Parses the decimal form. At least ten digits, as every identifier of a real cluster has:
-    /// anything else in `/initialize` is not an identifier.
+    /// Parses a decimal system identifier. Fewer than ten digits give `None`, because every real
+    /// identifier has at least ten.
     pub fn parse(text: &str) -> Option<Self> {
         let all_digits = text.len() >= 10 && text.bytes().all(|b| b.is_ascii_digit());
         all_digits.then(|| text.parse().ok().map(Self)).flatten()
@@ -156,7 +160,8 @@ number!(
     Epoch(u64)
 );
 number!(
-    /// One job on the local PostgreSQL. Late results of an older job are recognised by it.
+    /// Identifies a job (a long operation on the local PostgreSQL), so that a late result of an
+    /// older job can be recognised.
     JobId(u64)
 );
 

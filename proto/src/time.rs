@@ -1,12 +1,13 @@
-//! Two kinds of time, never mixed: the boot clock that deadlines count on, and wall-clock time that
-//! people read and schedule by. Neither is read here; both are handed in.
+//! Two kinds of time that are never mixed: the boot clock for deadlines, and wall-clock time for
+//! display and schedules. This crate reads no clock; callers pass in the time.
 
 use serde::{Deserialize, Serialize};
 use std::ops::{Add, Sub};
 use std::time::Duration;
 
-/// Nanoseconds on one machine's boot clock (`CLOCK_BOOTTIME`). Never sent to another machine, and
-/// never compared with a value of one. Suspend counts, wall-clock jumps do not.
+/// Nanoseconds on one machine's boot clock (`CLOCK_BOOTTIME`). A value is never sent to another
+/// machine or compared with another machine's value. The clock advances during suspend, and is not
+/// affected by wall-clock jumps.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -45,7 +46,7 @@ impl Sub<Duration> for MonoTime {
     }
 }
 
-/// Milliseconds since 1970 in UTC. For schedules, histories and people; never for a deadline.
+/// Milliseconds since 1970 in UTC. For schedules, histories and display; never for a deadline.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -53,8 +54,8 @@ impl Sub<Duration> for MonoTime {
 pub struct WallTime(pub i64);
 
 impl WallTime {
-    /// Parses ISO 8601 with an offset or `Z`; `T` or a blank between date and time.
-    /// Text without a zone is not a moment, and gives `None`.
+    /// Parses ISO 8601 with an offset or `Z`; `T` or a blank between date and time. Text without a
+    /// zone is ambiguous, and gives `None`.
     pub fn parse(text: &str) -> Option<Self> {
         let stamp: jiff::Timestamp = text.trim().parse().ok()?;
         // Round down to milliseconds, also before 1970, which equals dropping digits from the text.

@@ -65,7 +65,7 @@ pub fn split_number(text: &str) -> Option<(f64, &str)> {
         }
         _ => return split_decimal(text),
     };
-    // An 8 or 9 belongs to an octal number and makes it invalid.
+    // Consume the digits 8 and 9 in an octal number too, so that the number is rejected.
     let unit = digits.trim_start_matches(|c: char| c.is_ascii_digit() || c.is_digit(radix));
     let number = i64::from_str_radix(digits.strip_suffix(unit)?, radix).ok()? as f64;
     let sign = if text.starts_with('-') { -1.0 } else { 1.0 };

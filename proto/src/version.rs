@@ -1,7 +1,7 @@
 //! The versions that the programs report.
 
-/// The release of Patroni whose behaviour this is compatible with; also the version published in the
-/// member key, since other members read it.
+/// The Patroni release with which garden-agent is compatible. The member key publishes this
+/// version, because other members read it.
 pub const PATRONI_VERSION: &str = "4.1.5";
 
 /// Our own version.

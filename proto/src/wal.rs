@@ -1,14 +1,15 @@
 //! Positions in the write-ahead log and the tree of timelines.
 //!
-//! Positions on different timelines have no order of their own: two servers at the same number may
-//! hold different bytes. [`TimelineHistory`] says where a timeline left its parent, and
-//! [`TimelineHistory::contains`] whether a position of an older timeline is part of it.
+//! Positions on different timelines cannot be compared directly: two servers at the same LSN may
+//! have different WAL. [`TimelineHistory`] says where a timeline left its parent, and
+//! [`TimelineHistory::contains`] whether a position of an older timeline is part of a timeline's
+//! history.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::str::FromStr;
 
-/// A byte position in the write-ahead log. `0/0` is "none" in PostgreSQL, and here.
+/// A byte position in the write-ahead log. As in PostgreSQL, `0/0` means no position.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -86,13 +87,13 @@ impl fmt::Display for Timeline {
 pub struct Switch {
     /// The timeline that ended.
     pub parent: Timeline,
-    /// The first byte that is no longer part of it.
+    /// The switch point: the first byte that is not part of the parent timeline.
     pub switch: Lsn,
-    /// The text that PostgreSQL wrote, for people.
+    /// The human-readable reason that PostgreSQL wrote.
     pub reason: String,
 }
 
-/// A timeline and all its ancestors, as a `.history` file tells it (PostgreSQL documentation,
+/// A timeline and all its ancestors, as listed in a `.history` file (PostgreSQL documentation,
 /// "Timelines", section 26.3.5).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TimelineHistory {
@@ -150,7 +151,7 @@ impl TimelineHistory {
         Ok(Self { timeline, switches })
     }
 
-    /// Where `parent` ended on the way to this timeline; `None` when it is no ancestor.
+    /// The LSN at which this history forks off `parent`; `None` if `parent` is not an ancestor.
     pub fn switch_point(&self, parent: Timeline) -> Option<Lsn> {
         self.switches
             .iter()
@@ -158,14 +159,14 @@ impl TimelineHistory {
             .map(|s| s.switch)
     }
 
-    /// Whether a server at `lsn` of `timeline` can go on to this timeline: it is this timeline, or an
-    /// ancestor that had not yet ended there.
+    /// Whether a server at `lsn` on `timeline` can follow this history. That requires `timeline` to
+    /// be the history's own timeline, or an ancestor whose switch point is not before `lsn`.
     pub fn contains(&self, timeline: Timeline, lsn: Lsn) -> bool {
         timeline == self.timeline || self.switch_point(timeline).is_some_and(|end| lsn <= end)
     }
 }
 
-/// Bytes as whole megabytes. Exactly half of one is rounded to the even number.
+/// Converts bytes to whole megabytes, rounding half to even.
 pub fn megabytes(bytes: u64) -> u64 {
     const MB: u64 = 1 << 20;
     let (whole, rest) = (bytes / MB, bytes % MB);

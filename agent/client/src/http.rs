@@ -86,8 +86,8 @@ pub enum HttpError {
     /// No complete response arrived within the timeout.
     #[error("no answer within {}", human(*.0))]
     Timeout(Duration),
-    /// A timeout although the server's host accepted a new connection. Only [`HttpClient::poll`] makes this
-    /// distinction.
+    /// The request timed out although the host accepted a new connection. Only [`HttpClient::poll`]
+    /// distinguishes this case from other timeouts.
     #[error("no answer within {}", human(*.0))]
     Stalled(Duration),
 }
@@ -122,7 +122,7 @@ impl HttpResponse {
 pub struct HttpClient {
     tls: ClientFiles,
     authorization: Option<HeaderValue>,
-    /// The connections of [`Self::poll`] by their URL, and when each has answered last.
+    /// The connections that [`Self::poll`] reuses, by URL, each with the time of its last response.
     kept: Arc<Mutex<BTreeMap<String, (Connection, MonoTime)>>>,
 }
 
@@ -149,7 +149,7 @@ impl HttpClient {
         })
     }
 
-    /// Sends one request and reads the answer; everything within `limit`.
+    /// Sends one request and reads the response. `limit` is the overall timeout.
     pub async fn request(
         &self,
         method: Method,
@@ -355,8 +355,8 @@ impl Target {
 struct Connection {
     sender: SendRequest<Full<Bytes>>,
     certificate_until: Option<u64>,
-    /// Performs the connection's I/O. It is polled only during a request, so that no task outlives a request, and never
-    /// completes.
+    /// The future that performs the connection's I/O; it never completes. It is polled only during
+    /// a request, so that no background task outlives the request.
     driver: Pin<Box<dyn Future<Output = Infallible> + Send>>,
 }
 

@@ -1,7 +1,8 @@
 //! The network clients that the agent and `gardenctl` share: [`etcd`], [`http`], [`postgres`], and [`tls`] below them.
 //!
-//! This crate sends requests and classifies their failures. It holds no lease, runs no server, and decides nothing
-//! about who leads. It is internal to garden-agent and has no stable interface.
+//! This crate sends requests and classifies their failures. It holds no lease, runs no server, and
+//! does not decide which member is the leader. It is internal to garden-agent and has no stable
+//! interface.
 
 pub mod disk;
 pub mod etcd;

@@ -4,8 +4,8 @@ use super::keys;
 use super::origins::Origins;
 use serde_json::{Map, Value};
 
-/// Known top-level keys that are not in [`keys::KEYS`]: tags, unsupported features that are rejected elsewhere, and a
-/// legacy key of patronictl.
+/// Top-level keys that cause no warning although they are not in [`keys::KEYS`]: tags, unsupported
+/// features that are rejected elsewhere, and a legacy key of patronictl.
 const OTHERS: &[&str] = &[
     "tags",
     "citus",

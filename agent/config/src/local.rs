@@ -17,8 +17,9 @@ pub struct LocalConfig {
     variables: GardenVariables,
     origins: Origins,
     notes: Vec<String>,
-    /// Messages about unquoted passwords that YAML has altered, such as `0123`. A member of an existing cluster runs
-    /// with them, as in Patroni. They prevent a bootstrap, which would set passwords that the operator does not know.
+    /// Messages about unquoted passwords that YAML has altered, such as `0123`. A member of an
+    /// existing cluster uses the altered passwords, as in Patroni. A bootstrap is refused, because
+    /// it would set passwords that the operator does not know.
     pub(super) changed_passwords: Vec<String>,
     /// The warnings about invisible and look-alike characters, which may be the cause of any configuration error.
     pub(super) odd_characters: Vec<String>,

@@ -1,8 +1,9 @@
 //! Validation of the `pg_hba` and `pg_ident` settings, which must be lists of lines.
 //!
-//! Any other value is refused at bootstrap and in a configuration change. A member of an existing cluster ignores such
-//! a value and reports it. A string is not split into lines: released versions ignored it, so applying it after an
-//! upgrade could lock everybody out.
+//! A value that is not a list of lines is refused at bootstrap and in a configuration change. A
+//! member of an existing cluster ignores such a value and reports it. A string is not split into
+//! lines: earlier releases ignored such a string, so applying its rules after an upgrade could lock
+//! out all clients.
 
 use super::dynamic::{self, Problem};
 use serde_json::{Map, Value};

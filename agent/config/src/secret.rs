@@ -12,7 +12,7 @@ impl Secret {
         Self(text.into())
     }
 
-    /// The password, for the one place that sends or writes it.
+    /// Returns the password in clear text. Call this only where the password is sent or written.
     pub fn reveal(&self) -> &str {
         &self.0
     }

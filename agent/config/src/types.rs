@@ -87,7 +87,7 @@ pub struct LogConfig {
     pub file_num: usize,
     /// Level per module.
     pub loggers: BTreeMap<String, String>,
-    /// Leave out repeated heartbeat lines.
+    /// Omit repetitions of the periodic status line from the log.
     pub deduplicate_heartbeat_logs: bool,
 }
 

@@ -1,4 +1,4 @@
-//! Reads the clocks of `proto::time`. The agent and the guardian read no other clock for a deadline.
+//! Reads the clocks of `proto::time`. All lease deadlines are based on these clocks only.
 
 use nix::time::{ClockId, clock_gettime};
 use proto::time::{MonoTime, WallTime};

@@ -8,12 +8,12 @@ use super::proc::{self, Process};
 use rustix::process::Signal;
 use std::time::Duration;
 
-/// Pause between two passes of listing and killing processes: long enough for a killed process to exit, and short
-/// compared with the fencing time limit.
+/// Pause between two passes of listing and killing processes: long enough for a killed process to
+/// exit, and short compared with the time allowed for killing PostgreSQL.
 pub const PASS_INTERVAL: Duration = Duration::from_millis(2);
 
-/// Entries reserved in the process list at startup, so that fencing allocates no memory unless there are more
-/// processes.
+/// Entries reserved in the process list at startup, so that killing PostgreSQL allocates no memory
+/// unless there are more processes.
 const ROOM: usize = 8192;
 
 /// Selects the processes that belong to the local PostgreSQL instance.
@@ -23,8 +23,9 @@ pub struct Scope<'a> {
     pub data_dir: Option<&'a [u8]>,
     /// The postmaster, and whatever descends from it.
     pub postmaster: Option<Process>,
-    /// Includes all descendants of this process, but not the process itself. The guardian is the parent of the
-    /// postmaster and, as subreaper, of its orphans.
+    /// Includes all descendants of this process, but not the process itself. Used with the
+    /// guardian's own pid: the guardian process is the parent of the postmaster and, as subreaper,
+    /// of orphaned backends.
     pub under: Option<i32>,
     /// Excludes these processes and their descendants.
     pub spared: &'a [i32],
@@ -39,7 +40,8 @@ pub struct Pass {
     pub blind: bool,
 }
 
-/// Finds and kills PostgreSQL processes. Its lists are reused, so that fencing need not allocate memory.
+/// Finds and kills PostgreSQL processes. Its lists are reused, so that killing need not allocate
+/// memory.
 #[derive(Debug)]
 pub struct Sweeper {
     list: Vec<Process>,
@@ -56,7 +58,7 @@ impl Default for Sweeper {
 }
 
 impl Sweeper {
-    /// Counts the living processes of the cluster.
+    /// Counts the running PostgreSQL processes in `scope`.
     pub fn count(&mut self, scope: &Scope<'_>) -> Pass {
         if proc::all(&mut self.list).is_err() {
             return Pass {
@@ -72,8 +74,9 @@ impl Sweeper {
         }
     }
 
-    /// Returns the postmaster in this directory, and whether any child of a postmaster runs there. A process whose
-    /// parent is also a server in the directory never counts as the postmaster.
+    /// Returns the postmaster in this data directory, and whether any child of a postmaster runs
+    /// there. A process whose parent is also a PostgreSQL process of that directory never counts as
+    /// the postmaster.
     pub fn servers(&mut self, data_dir: &[u8]) -> (Option<Process>, bool) {
         let mut found = (None, false);
         if proc::all(&mut self.list).is_err() {
@@ -160,8 +163,9 @@ impl Sweeper {
     }
 }
 
-/// Kills until no process is left or `limit` has passed. Returns the number found by the first pass, or `None` if some
-/// remain. Blocks, so the guardian's loop does not fence with it.
+/// Kills the processes in `scope` repeatedly, until none is left or `limit` has passed. Returns how
+/// many processes the first pass found, or `None` if some remain. This function blocks, so the
+/// guardian's main loop does not use it to kill PostgreSQL.
 pub fn sweep(scope: &Scope<'_>, limit: Duration) -> Option<u32> {
     let mut sweeper = Sweeper::default();
     let begin = crate::clock::now();

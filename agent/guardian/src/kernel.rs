@@ -1,4 +1,5 @@
-//! Checks in advance that the kernel provides the system calls that the guardian needs.
+//! Checks in advance that the kernel provides the system calls that the guardian process needs to
+//! kill PostgreSQL.
 #![expect(unsafe_code, reason = "system calls that have no safe wrapper")]
 
 use nix::errno::Errno;
@@ -6,7 +7,8 @@ use nix::libc;
 use rustix::process::{PidfdFlags, getpid, pidfd_open};
 use std::os::fd::{AsRawFd, OwnedFd};
 
-/// The kernel, or a seccomp filter, has refused a call without which PostgreSQL cannot be fenced.
+/// The kernel, or a seccomp filter, has refused a system call that is needed to kill PostgreSQL
+/// when the leader lease expires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the system call {call} failed ({errno}): the guardian needs Linux 5.3 or later, and SystemCallFilter= of \
@@ -17,7 +19,7 @@ pub struct Refused {
     errno: Errno,
 }
 
-/// A descriptor for this process.
+/// Opens a pidfd for this process.
 pub(crate) fn own_pidfd() -> nix::Result<OwnedFd> {
     pidfd_open(getpid(), PidfdFlags::empty()).map_err(|err| Errno::from_raw(err.raw_os_error()))
 }

@@ -16,8 +16,9 @@
 //! The guardian is not a cluster manager: it uses neither etcd nor SQL, and does not decide which member leads. The
 //! crate is internal to garden-agent, runs as `garden-agent guardian`, and has no stable Rust interface.
 //!
-//! The guardian has one thread and no async runtime. Fencing neither accesses a disk nor allocates memory. The rules
-//! for deadlines are in [`proto::fence::FenceClock`] and must not be duplicated here.
+//! The guardian has one thread and no async runtime. Killing PostgreSQL neither accesses a disk nor
+//! allocates memory. The rules for deadlines are in [`proto::fence::FenceClock`] and must not be
+//! duplicated here.
 //!
 //! Reading order: [`serve`] (the loop), [`fence`] and [`proc`] (killing processes), [`spawn`] and [`namespace`]
 //! (starting and adopting), [`timer`], [`witness`], [`selftest`], [`note`]; [`supervise`] is a container's first
@@ -48,7 +49,8 @@ use std::os::unix::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Why starting the guardian, or a request to it, failed.
+/// Why starting the guardian (the process that kills PostgreSQL when the lease expires), or a
+/// request to it, failed.
 #[derive(Debug, thiserror::Error)]
 pub enum GuardianError {
     /// The program could not be started.
@@ -62,7 +64,7 @@ pub enum GuardianError {
     /// The guardian did not respond in time.
     #[error("guardian of {data_dir} did not answer within {}", human(*.limit))]
     Silent {
-        /// The guardian's data directory.
+        /// The data directory of the PostgreSQL that the guardian process supervises.
         data_dir: PathBuf,
         /// The timeout.
         limit: Duration,
@@ -73,10 +75,10 @@ pub enum GuardianError {
         /// The pid of the other agent.
         pid: i32,
     },
-    /// The program that holds the socket belongs to another user.
+    /// The process that listens on the guardian's socket belongs to another operating system user.
     #[error("the guardian's socket belongs to another user ({uid})")]
     Impostor {
-        /// The id of that user.
+        /// The uid of the process that listens on the socket.
         uid: u32,
     },
     /// The agent is not connected to the guardian right now.
@@ -158,7 +160,8 @@ pub fn main(words: &[OsString], printer: Box<dyn note::Printer>) -> u8 {
     }
 }
 
-/// Runs the guardian until there is nothing left to guard. Returns the exit status of the process.
+/// Runs the guardian process until neither PostgreSQL nor an agent needs it. Returns the exit
+/// status.
 pub fn run(args: &Args) -> u8 {
     match serve::Guardian::start(args) {
         Ok(mut guardian) => guardian.run(),
@@ -199,9 +202,10 @@ pub fn canonical(data_dir: &Path) -> PathBuf {
     absolute
 }
 
-/// The abstract socket of this data directory's guardian. Only one process can bind it, and thereby gets the right to
-/// run this PostgreSQL. Containers may share a network namespace without sharing files, so the name includes the device
-/// of the nearest existing ancestor of the data directory.
+/// The abstract Unix socket on which the guardian (PostgreSQL's parent process) of this data
+/// directory listens. The socket also acts as a lock: only the process that has bound it may run
+/// this PostgreSQL. Containers may share a network namespace and use the same path for different
+/// directories, so the name includes the device of the data directory's nearest existing ancestor.
 ///
 /// # Errors
 /// Never in practice: the name is short enough.
@@ -216,7 +220,8 @@ pub fn socket_address(data_dir: &Path) -> std::io::Result<SocketAddr> {
     SocketAddr::from_abstract_name(format!("garden-guardian-{uid}-{:016x}", hash.0))
 }
 
-/// The FNV-1a hash for the socket name. It is the same in every build, so that a newer agent finds an older guardian.
+/// The FNV-1a hash for the socket name. It is the same in every build, so that an upgraded agent
+/// finds the guardian process that is still running the old version.
 struct Fnv(u64);
 
 impl Default for Fnv {

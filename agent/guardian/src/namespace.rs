@@ -1,16 +1,17 @@
-//! Strict fencing: runs PostgreSQL in its own PID namespace.
+//! Runs PostgreSQL in its own PID namespace, so that the kernel can kill all its processes at once.
 //!
 //! ```text
 //! guardian ── first process of the namespace ── postmaster ── backends …
 //!      └─ dies: SIGKILL (parent death) ─┘ dies: the kernel kills everything in the namespace
 //! ```
 //!
-//! Fencing then needs no user-space process to run: the guardian's kernel timer kills PostgreSQL even while every
-//! process of the machine is suspended. An unprivileged user creates the namespace through a user namespace that maps
-//! only that user, so files of other owners appear to belong to `nobody`.
+//! With the namespace, PostgreSQL is killed at the end of the lease even if every process of the
+//! machine is suspended: a kernel timer kills the guardian, and the namespace dies with the
+//! guardian. An unprivileged user creates the namespace through a user namespace that maps only
+//! that user, so files of other owners appear to belong to `nobody`.
 //!
-//! Pids inside differ from those outside, except the postmaster's: it is made to have the same on both
-//! sides, so that `postmaster.pid` and `pg_ctl` keep their meaning. Backends are numbered from within.
+//! Backends have different pids inside and outside the namespace. The postmaster is given the same
+//! pid on both sides if possible, so that `postmaster.pid` and `pg_ctl` still work.
 #![expect(
     unsafe_code,
     reason = "clone3, and wait in the form that gives the raw status"
@@ -33,8 +34,8 @@ use std::time::Duration;
 /// Timeout for each step of the namespace's init process.
 const STEP_LIMIT: Duration = Duration::from_secs(1);
 
-/// Attempts to get the same pid inside and outside the namespace. An attempt fails only if another process starts in
-/// between.
+/// The maximum number of attempts to give the postmaster the same pid inside and outside the
+/// namespace. An attempt fails only if another process starts in between.
 const TRIES: u32 = 30;
 
 /// Lets the kernel choose the pid.
@@ -186,8 +187,9 @@ fn clone3(flags: i32, pid: i32) -> nix::Result<i32> {
         arguments.set_tid = (&raw const pid) as u64;
         arguments.set_tid_size = 1;
     }
-    // SAFETY: without CLONE_VM this is fork: the child has a copy of everything. The guardian has one
-    // thread, so no lock is held in it, and the child of `is_possible` takes none. `pid` outlives the call.
+    // SAFETY: without CLONE_VM this is fork: the child has a copy of everything. The guardian has
+    // one thread, so the child inherits no held lock; the child of `is_possible` takes no locks.
+    // `pid` outlives the call.
     let result = unsafe {
         libc::syscall(
             libc::SYS_clone3,
@@ -202,10 +204,12 @@ fn clone3(flags: i32, pid: i32) -> nix::Result<i32> {
 #[derive(Clone, Copy)]
 struct Ids(nix::unistd::Uid, nix::unistd::Gid);
 
-/// Maps this user and group to themselves: the only ones that a user without privileges may map.
+/// Maps this uid and gid to themselves in the user namespace. An unprivileged user may map no other
+/// ids.
 fn map_ids(Ids(uid, gid): Ids) -> bool {
     use std::io::Write;
-    // Nothing is allocated: the agent also calls this, in a copy of a process that has other threads.
+    // Do not allocate: this code also runs in a fork of the multithreaded agent, where the
+    // allocator may be locked.
     let map = |file: &str, id: u32| {
         let mut text = [b' '; 32];
         write!(text.as_mut_slice(), "{id} {id} 1").is_ok()
@@ -216,15 +220,18 @@ fn map_ids(Ids(uid, gid): Ids) -> bool {
         && map("/proc/self/gid_map", gid.as_raw())
 }
 
-/// The first process of the namespace: starts the postmaster, waits for it, and ends with it.
+/// Runs as the init process of the namespace: starts the postmaster, and exits after the postmaster
+/// has exited.
 fn be_first(line: &OwnedFd, prepared: &Prepared<'_>, ids: Ids) -> ! {
-    // This signal comes from outside the namespace, so even an init process cannot ignore it.
+    // Request SIGKILL when the parent (the guardian) dies. Even an init process cannot ignore that
+    // signal, because it comes from outside the namespace.
     if prctl::set_pdeathsig(Signal::SIGKILL).is_err() || !map_ids(ids) {
         spawn::exit_now(1);
     }
     let _ = nix::unistd::setsid();
     let postmaster = loop {
-        // Nothing to read means that the guardian died before the death signal was set.
+        // End of file means that the parent (the guardian) died before the parent-death signal was
+        // set.
         let Some(wanted) = receive(line, MsgFlags::empty()) else {
             spawn::exit_now(1)
         };

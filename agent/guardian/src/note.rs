@@ -5,8 +5,9 @@
 //!            │ full: the line is lost
 //! ```
 //!
-//! The calling program supplies the formatter ([`Printer`]), and the agent sends the log settings, because the guardian
-//! outlives restarts and upgrades of the agent.
+//! The calling program supplies the formatter ([`Printer`]). The log settings arrive in a message
+//! from the agent, because the guardian process keeps running across restarts and upgrades of the
+//! agent.
 #![expect(unsafe_code, reason = "fork")]
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
@@ -38,7 +39,8 @@ const HEAD: usize = 1 + 1 + 4 + 8;
 const LINE: u8 = 0;
 const SETTINGS: u8 = 1;
 
-/// How long the log writer delays the first lines until it has the log settings, which the agent sends on connecting.
+/// The longest time for which the log writer delays the first lines while it waits for the log
+/// settings. The agent sends those settings when it connects.
 const PATIENCE: Duration = Duration::from_secs(1);
 
 /// A log line before formatting.

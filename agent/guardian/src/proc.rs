@@ -1,5 +1,5 @@
-//! Processes as `/proc` shows them, read without allocating: fencing must work on a machine that has
-//! no memory left.
+//! Processes as `/proc` shows them, read without allocating: killing PostgreSQL must work on a
+//! machine that has no memory left.
 #![expect(
     unsafe_code,
     reason = "getdents64 and readlink on buffers of our own: std's forms allocate"
@@ -21,7 +21,7 @@ const DELETED: &[u8] = b" (deleted)";
 /// A snapshot of a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Process {
-    /// Its pid.
+    /// The process ID.
     pub pid: i32,
     /// The pid of the parent.
     pub parent: i32,
@@ -37,7 +37,7 @@ impl Process {
         !matches!(self.state, b'Z' | b'X')
     }
 
-    /// Reads one process; `None` when it is gone.
+    /// Reads one process from `/proc`; `None` if the process no longer exists.
     pub fn read(pid: i32) -> Option<Self> {
         let mut buffer = [0u8; 1024];
         let file = open_proc(pid, "stat")?;
@@ -120,12 +120,13 @@ fn link<'a>(pid: i32, name: &str, buffer: &'a mut [u8; LINK_MAX]) -> Option<&'a 
     Some(text.strip_suffix(DELETED).unwrap_or(text))
 }
 
-/// Whether a process has `data_dir` as its working directory and is a PostgreSQL server program. Every server process
-/// enters its data directory at start and stays there (`ChangeToDataDir`), so this finds postmasters, their children,
-/// orphans and single-user servers alike, and neither a shell of an operator nor a server of another cluster.
+/// Whether a process has `data_dir` as its working directory and is a PostgreSQL server program.
+/// Every server process enters its data directory at start and stays there (`ChangeToDataDir`), so
+/// this finds postmasters, their children, orphans and single-user servers alike. It does not match
+/// an operator's shell or a server of another cluster.
 ///
-/// Some distributions give the program another name (`postgresql.bin_name.postgres`). Its children still call
-/// themselves `postgres: …`.
+/// Some distributions give the program another name (`postgresql.bin_name.postgres`). The
+/// postmaster's children then still have the process title `postgres: …`.
 pub fn is_server_in(pid: i32, data_dir: &[u8]) -> bool {
     if !works_in(pid, data_dir) {
         return false;
@@ -137,7 +138,7 @@ pub fn is_server_in(pid: i32, data_dir: &[u8]) -> bool {
         || Server::of(pid) == Some(Server::Child)
 }
 
-/// Whether this is the working directory of a process.
+/// Whether `directory` is the working directory of the process `pid`.
 pub fn works_in(pid: i32, directory: &[u8]) -> bool {
     let mut buffer = [0u8; LINK_MAX];
     link(pid, "cwd", &mut buffer) == Some(directory)

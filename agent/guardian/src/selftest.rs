@@ -1,4 +1,5 @@
-//! The self-test: kills dummy processes to measure whether this machine can fence within the time limit.
+//! The self-test: kills dummy processes to measure whether this machine can kill PostgreSQL quickly
+//! enough when the leader lease expires.
 #![expect(unsafe_code, reason = "fork")]
 
 use super::{fence, spawn};
@@ -13,7 +14,8 @@ const DUMMIES: usize = 20;
 pub struct Verdict {
     /// The time until the last dummy process was dead.
     pub took: Duration,
-    /// Whether the test passed within half of the limit. The other half is a reserve for higher load.
+    /// Whether all dummy processes were killed within half of the time allowed for killing
+    /// PostgreSQL. The other half is a margin for higher load.
     pub fit: bool,
 }
 

@@ -56,7 +56,8 @@ pub enum SpawnError {
     /// The process has already exited.
     #[error("process {0} is gone")]
     Gone(i32),
-    /// The kernel does not let us make a PID namespace, or its first process did not answer.
+    /// The kernel refused to create a PID namespace, or the namespace's init process did not
+    /// respond.
     #[error("start the postmaster in a PID namespace: {0}")]
     Namespace(&'static str),
     /// The process is not a PostgreSQL server in this data directory.
@@ -91,9 +92,10 @@ impl<'a> Prepared<'a> {
         let pair =
             |(name, value): &(Vec<u8>, Vec<u8>)| text(&[name.as_slice(), b"=", value].concat());
         let mut env: Vec<CString> = start.env.iter().map(pair).collect::<Result<_, _>>()?;
-        // Backends inherit the postmaster's OOM protection unless PostgreSQL is told to reset it. The kernel would then
-        // kill every other program before the query that uses up the memory (PostgreSQL manual, "Linux Memory
-        // Overcommit"). The value for backends is 0, or the operator's PG_OOM_ADJUST_VALUE.
+        // Make PostgreSQL reset the OOM score of backends. If they inherited the postmaster's
+        // protection, the kernel would kill every other program before the query that uses up the
+        // memory (PostgreSQL manual, "Linux Memory Overcommit"). The value for backends is 0, or
+        // the operator's PG_OOM_ADJUST_VALUE.
         if oom_score < 0
             && !start
                 .env
@@ -125,7 +127,8 @@ impl<'a> Prepared<'a> {
         let _ = setsid();
         if prctl::set_pdeathsig(Signal::SIGKILL).is_err() || parent.is_some_and(|p| getppid() != p)
         {
-            // Either the guardian has died already, or nothing would kill this server when the guardian dies.
+            // Do not start PostgreSQL: its parent (the guardian) has already died, or the
+            // parent-death signal could not be set.
             exit_now(NOT_EXECUTED);
         }
         let _ = pthread_sigmask(SigmaskHow::SIG_SETMASK, Some(&SigSet::empty()), None);
@@ -213,7 +216,8 @@ fn forget_the_dead(data_dir: &Path) {
             std::thread::sleep(REAP_LIMIT / 200);
             continue;
         }
-        // A zombie holds no resources, so its lock files can go, including that of its socket.
+        // A zombie holds no resources, so its lock files can be removed, including the socket's
+        // lock file.
         if let (Some(port), Some(dir)) = (lines.nth(2), lines.next()) {
             let _ = std::fs::remove_file(Path::new(dir).join(format!(".s.PGSQL.{port}.lock")));
         }

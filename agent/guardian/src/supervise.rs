@@ -1,7 +1,8 @@
 //! The init process of a container: runs the agent, restarts it after a crash, forwards signals, and reaps orphans.
 //!
-//! The guardian cannot do this itself: its last resort is a timer that kills it, and the kernel does not allow that for
-//! pid 1. Outside a container, systemd is the better supervisor.
+//! The guardian (PostgreSQL's parent process) cannot be the init process: a timer must be able to
+//! send it SIGKILL if it stalls, and the kernel ignores that signal for pid 1. Outside a container,
+//! use systemd as the supervisor.
 #![expect(unsafe_code, reason = "a hook between fork and exec")]
 
 use super::note::note;

@@ -38,7 +38,7 @@ impl Alarm {
     /// Sets the timer, whose descriptor becomes readable after `delay`. `None` disarms the timer.
     pub fn set(&self, delay: Option<Duration>) {
         let result = match delay {
-            // A timer set to zero would be off.
+            // Use at least 1 ns, because zero would disable the timer.
             Some(delay) => self.0.set(
                 Expiration::OneShot(TimeSpec::from(delay.max(Duration::from_nanos(1)))),
                 FdFlags::empty(),

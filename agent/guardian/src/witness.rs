@@ -1,8 +1,9 @@
-//! The witness: a child of the guardian that kills PostgreSQL if the guardian dies.
+//! The witness: a helper process that kills PostgreSQL if the guardian, which is the parent of
+//! both, dies.
 //!
-//! The parent-death signal kills only the postmaster; busy backends survive and can still commit. The witness kills
-//! those backends. So all of PostgreSQL dies when the kernel timer fires, or when guardian and agent are killed
-//! together.
+//! The parent-death signal kills only the postmaster; busy backends survive and can still commit.
+//! The witness kills those backends. So all of PostgreSQL dies when the kernel timer kills a
+//! stalled guardian, or when guardian and agent are killed together.
 #![expect(
     unsafe_code,
     reason = "fork, and one page shared between two processes"
@@ -22,11 +23,11 @@ use std::time::Duration;
 /// How long one round of killing processes may take before the next begins.
 const SWEEP_LIMIT: Duration = Duration::from_secs(5);
 
-/// What the witness must kill if the guardian dies.
+/// What the helper process (the witness) must kill if PostgreSQL's supervisor (the guardian) dies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u32)]
 pub enum Duty {
-    /// Nothing: no server runs, or the server was started externally and holds no lease.
+    /// Nothing: no server runs, or the server was started externally and has no lease deadline.
     Nothing = 0,
     /// Every process of the local PostgreSQL instance.
     Everything = 1,
@@ -40,7 +41,8 @@ pub struct Witness {
 }
 
 impl Witness {
-    /// Starts the witness. Call this while no descriptor is open that must close when the guardian exits.
+    /// Starts the witness, the helper process that kills PostgreSQL if this process dies. The
+    /// witness closes the descriptors that it inherits, so it does not keep our sockets open.
     ///
     /// # Errors
     /// Those of mmap(2), pidfd_open(2) and fork(2).
@@ -59,24 +61,26 @@ impl Witness {
         }
     }
 
-    /// The pid of the witness.
+    /// The pid of the helper process.
     pub fn pid(&self) -> i32 {
         self.pid.as_raw()
     }
 
-    /// Sets what to kill if the guardian dies. Set the duty before it is needed, and clear it only afterwards.
+    /// Sets what the helper process kills if this process dies. Set `Everything` before there is a
+    /// server to kill, and `Nothing` only after that need has ended.
     pub fn set(&self, duty: Duty) {
         self.duty.store(duty as u32, Ordering::SeqCst);
     }
 
-    /// Stops the witness before a normal exit of the guardian.
+    /// Stops the helper process before this process exits normally.
     pub fn dismiss(&self) {
         self.set(Duty::Nothing);
         let _ = kill(self.pid, Signal::SIGKILL);
     }
 }
 
-/// The witness process: waits until the guardian dies, then kills PostgreSQL if `duty` says so.
+/// The helper process (the witness): waits until its parent, the guardian, dies, and then kills
+/// PostgreSQL if `duty` requires it.
 fn watch(guardian: &impl AsFd, data_dir: &[u8], duty: &AtomicU32) -> ! {
     let _ = nix::unistd::setsid();
     spawn::close_others(&[guardian.as_fd().as_raw_fd()]);

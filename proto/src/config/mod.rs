@@ -1,5 +1,5 @@
-//! The settings that the rules read: the dynamic configuration kept in etcd, the member's tags, and
-//! the few local facts that a decision depends on.
+//! The settings that the decision rules read: the dynamic configuration kept in etcd, the member's
+//! tags, and the few local facts that a decision depends on.
 //!
 //! Parsing always gives a valid configuration. An invalid value is replaced by its default, and inconsistent timeouts
 //! are adjusted (see [`Timing`]).
@@ -32,27 +32,30 @@ pub enum SyncMode {
     Off,
     /// Named standbys acknowledge; only they may be promoted.
     On,
-    /// Any `n` of the voters acknowledge.
+    /// Quorum commit: any `n` of the listed standbys must acknowledge a commit.
     Quorum,
 }
 
-/// The dynamic configuration, as far as rules read it.
+/// The part of the dynamic configuration that the decision rules use.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ClusterConfig {
     /// `ttl`, `loop_wait` and `retry_timeout`.
     pub timing: Timing,
-    /// Bytes; candidates further behind are excluded.
+    /// A standby that lags by more than this many bytes is not a failover candidate.
     pub maximum_lag_on_failover: u64,
-    /// Bytes; a synchronous standby further behind is replaced. `None` when off.
+    /// A synchronous standby that lags by more than this many bytes is replaced. `None`: no limit.
     pub maximum_lag_on_syncnode: Option<u64>,
     /// Lines kept in `/history`; zero keeps all.
     pub max_timelines_history: usize,
-    /// How long a crashed primary may take to come back. Zero: fail over at once if possible.
+    /// How long a crashed primary may take to restart. Zero: fail over at once if possible.
     pub primary_start_timeout: Duration,
-    /// Whether `primary_start_timeout` is set explicitly. If it is not, a cluster of only garden-agent members with
-    /// synchronous replication fails over as soon as the primary crashes, which is faster than crash recovery.
+    /// Whether `primary_start_timeout` is set explicitly. If it is unset, a crash of the primary
+    /// causes an immediate failover, which is faster than crash recovery. That default requires
+    /// synchronous replication, and garden-agent on every member.
     pub primary_start_timeout_chosen: bool,
-    /// The timeout for stopping PostgreSQL in a switchover, manual failover or agent shutdown. Zero: no limit.
+    /// The timeout for stopping PostgreSQL in a switchover, manual failover or agent shutdown.
+    /// Zero: no limit, except that an unresponsive server gets a default timeout in a switchover or
+    /// manual failover.
     pub primary_stop_timeout: Duration,
     /// How long a standby waits before it joins the leader race, in case the old primary is still running.
     pub primary_race_backoff: Duration,
@@ -69,7 +72,8 @@ pub struct ClusterConfig {
     pub check_timeline: bool,
     /// Maintenance mode: automatic failover is disabled.
     pub pause: bool,
-    /// How long the slot of a vanished member is kept. Zero: dropped with its key.
+    /// How long a member's replication slot is kept after its key has disappeared from etcd. Zero:
+    /// the slot is dropped at once.
     pub member_slots_ttl: Duration,
     /// Permanent slots by name.
     pub slots: Vec<(String, PermanentSlot)>,
@@ -77,7 +81,7 @@ pub struct ClusterConfig {
     pub ignore_slots: Vec<SlotMatcher>,
     /// `postgresql.use_slots`.
     pub use_slots: bool,
-    /// The section, when it makes this a standby cluster.
+    /// The `standby_cluster` section; `None` if this is not a standby cluster.
     pub standby_cluster: Option<StandbyCluster>,
     /// The `garden` section: the lease and failover settings of a cluster in which every member runs garden-agent.
     pub native: NativeConfig,
@@ -192,7 +196,7 @@ impl ClusterConfig {
         }
     }
 
-    /// Whether synchronous replication is asked for, in either form.
+    /// Whether `synchronous_mode` is `on` or `quorum`.
     pub fn is_synchronous(&self) -> bool {
         self.synchronous_mode != SyncMode::Off
     }

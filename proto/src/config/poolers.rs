@@ -3,14 +3,15 @@
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-/// One PgBouncer, and the databases in it that lead to this cluster's primary.
+/// One PgBouncer, and the databases in it that point to this cluster's primary.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pooler {
     /// `HOST:PORT` of its admin console. Every member must reach the same PgBouncer at this address.
     pub console: String,
     /// Database names from PgBouncer's `[databases]` section.
     pub databases: Vec<String>,
-    /// `HOST:PORT` of the HAProxy or virtual address through which it connects to the primary.
+    /// `HOST:PORT` of the HAProxy or virtual address through which PgBouncer connects to the
+    /// primary.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub probe: Option<String>,
 }

@@ -1,4 +1,5 @@
-//! Replication slots that the dynamic configuration names: permanent ones, and those to leave alone.
+//! The replication slots in the dynamic configuration: permanent slots (`slots`) and unmanaged
+//! slots (`ignore_slots`).
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};

@@ -1,4 +1,4 @@
-//! `standby_cluster`: a whole cluster that follows another one.
+//! `standby_cluster`: a cluster that replicates from another cluster.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;

@@ -16,7 +16,7 @@ impl Tags {
             None | Some(Value::Null) => false,
             Some(Value::Bool(b)) => *b,
             Some(Value::Number(n)) => n.as_f64() != Some(0.0),
-            // Plain truthiness, as Patroni's: the text "false" is true.
+            // As in Patroni, any non-empty string is true, even "false".
             Some(Value::String(s)) => !s.is_empty(),
             Some(Value::Array(a)) => !a.is_empty(),
             Some(Value::Object(o)) => !o.is_empty(),
@@ -39,27 +39,27 @@ impl Tags {
         }
     }
 
-    /// Zero or less: never promoted.
+    /// The member's failover priority. With zero or less, the member is never promoted.
     pub fn failover_priority(&self) -> i64 {
         self.priority("nofailover", "failover_priority")
     }
 
-    /// Zero or less: never synchronous.
+    /// The member's priority as a synchronous standby. With zero or less, it is never chosen.
     pub fn sync_priority(&self) -> i64 {
         self.priority("nosync", "sync_priority")
     }
 
-    /// Never promoted, never a candidate.
+    /// Whether the member is excluded from promotion.
     pub fn nofailover(&self) -> bool {
         self.failover_priority() <= 0
     }
 
-    /// Never synchronous.
+    /// Whether the member must not be a synchronous standby.
     pub fn nosync(&self) -> bool {
         self.sync_priority() <= 0
     }
 
-    /// Replica health checks answer 503.
+    /// Whether the member's replica health checks return 503.
     pub fn noloadbalance(&self) -> bool {
         self.truthy("noloadbalance")
     }

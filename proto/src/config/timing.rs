@@ -75,12 +75,12 @@ impl Timing {
         Duration::from_secs(self.ttl)
     }
 
-    /// Time between two cycles in which nothing happens.
+    /// The interval between two cycles of the agent's main loop if no event occurs.
     pub fn loop_wait(&self) -> Duration {
         Duration::from_secs(self.loop_wait)
     }
 
-    /// Budget for retrying etcd and PostgreSQL.
+    /// How long failed requests to etcd and PostgreSQL are retried.
     pub fn retry_timeout(&self) -> Duration {
         Duration::from_secs(self.retry_timeout)
     }

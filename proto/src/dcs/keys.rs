@@ -15,7 +15,7 @@ pub enum Key {
     Initialize,
     /// The dynamic configuration.
     Config,
-    /// The leader's position, its slots, and the slots to retain.
+    /// The leader's WAL position, its replication slots, and the slots to retain.
     Status,
     /// The leader's WAL position alone, for Patroni before 2.1.
     LegacyOptime,
@@ -25,13 +25,14 @@ pub enum Key {
     Timeline,
     /// A switchover or failover that was asked for.
     Failover,
-    /// Who may be promoted without losing an acknowledged commit.
+    /// The members that may be promoted without losing an acknowledged commit.
     Sync,
     /// The members that the leader must reach while etcd is unavailable.
     Failsafe,
     /// Not in Patroni: the lease record, which is the leader lock if every member runs garden-agent.
     Record,
-    /// Not in Patroni: records that a standby has disconnected from the leader, for a quorum failover.
+    /// Not in Patroni: records that a standby has disconnected from the leader, so that a failover
+    /// with synchronous replication need not wait for the leader's lease to expire.
     Fence(MemberName),
     /// Not in Patroni: the poolers that are paused for a planned change of the primary.
     Hold,

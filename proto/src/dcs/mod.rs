@@ -1,8 +1,9 @@
 //! The keys in etcd, their values, and transactions on them.
 //!
-//! [`keys`] names every key once. [`records`] parses the values leniently. [`view`] is all of them at one revision,
-//! [`watched`] how it is kept up to date. [`txn`] holds every transaction as data, so that the real driver and the
-//! simulated store carry out the same definition.
+//! [`keys`] defines the keys, and [`records`] parses their values leniently. [`view`] holds all
+//! values at one revision, and [`watched`] keeps that view up to date. [`txn`] represents
+//! transactions as data, so that the real etcd client and the simulator execute the same
+//! transactions.
 
 pub mod keys;
 pub mod records;

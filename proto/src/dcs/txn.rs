@@ -1,5 +1,5 @@
-//! etcd transactions as plain data. Every write is one of these, so the real client and the simulator execute the same
-//! thing.
+//! etcd transactions as plain data. Every write is expressed this way, so the real client and the
+//! simulator execute the same transactions.
 
 use super::keys::Key;
 use crate::ids::{LeaseId, Revision};
@@ -23,11 +23,11 @@ pub enum Compare {
 /// Which etcd lease a written key is attached to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum LeaseRef {
-    /// None: the key stays until somebody deletes it.
+    /// No lease: the key stays until it is deleted.
     None,
-    /// The writer's own session lease, whatever it is when the transaction is sent.
+    /// The etcd lease that the writing member has when the transaction is sent.
     Session,
-    /// A lease that another member keeps: used to hand `/leader` over.
+    /// Another member's etcd lease, used to transfer `/leader` to that member.
     Other(LeaseId),
 }
 
@@ -48,7 +48,7 @@ pub enum Op {
 }
 
 impl Op {
-    /// A put that outlives every lease.
+    /// A put without an etcd lease, so the key does not expire.
     pub fn put(key: Key, value: impl Into<String>) -> Self {
         Self::Put {
             key,
@@ -57,7 +57,7 @@ impl Op {
         }
     }
 
-    /// A put on the writer's session lease.
+    /// A put that attaches the key to the writing member's etcd lease.
     pub fn put_leased(key: Key, value: impl Into<String>) -> Self {
         Self::Put {
             key,
@@ -74,7 +74,8 @@ impl Op {
     }
 }
 
-/// All compares must hold; then all writes happen at one revision, else none does.
+/// An etcd transaction. If all conditions are true, all writes are applied at one revision;
+/// otherwise nothing is written.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Txn {
     /// The conditions.
@@ -103,10 +104,11 @@ impl Txn {
 pub enum TxnOutcome {
     /// Committed at this revision.
     Committed(Revision),
-    /// A compare did not hold; nothing was written.
+    /// A condition of the transaction was false; nothing was written.
     Refused,
-    /// The session lease that a put named does not exist any more; nothing was written.
+    /// The etcd lease to which a key was to be attached no longer exists; nothing was written.
     LeaseGone,
-    /// There was no conclusive response: the transaction may have committed, or may still commit. Read before acting.
+    /// There was no conclusive response: the transaction may have committed, or may still commit.
+    /// Reread the keys before acting.
     Unknown(String),
 }

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 /// One key as etcd stores it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Entry {
-    /// The value; bytes that are not UTF-8 were replaced, which no parser will take for valid.
+    /// The value, with invalid UTF-8 bytes replaced by the Unicode replacement character.
     pub value: String,
     /// The lease to which the key is attached; zero for none.
     pub lease: LeaseId,
@@ -26,15 +26,15 @@ pub struct Entry {
 pub struct Snapshot {
     /// The etcd cluster that answered. A different id means that etcd was replaced (S23).
     pub cluster_id: u64,
-    /// The store's revision up to which this is complete.
+    /// The etcd revision up to which the snapshot contains all changes.
     pub revision: Revision,
     /// The entries, by their path below the prefix.
     pub entries: BTreeMap<String, Entry>,
 }
 
 impl Snapshot {
-    /// Applies one watch event. Events older than what is known are dropped: our own writes are applied at once, and
-    /// the watch delivers them a second time.
+    /// Applies one watch event. Events older than the cached entry are dropped: our own writes are
+    /// applied at once, and the watch delivers them a second time.
     pub fn apply_put(&mut self, suffix: &str, entry: Entry) {
         self.revision = self.revision.max(entry.modified);
         let newer = self
@@ -58,8 +58,8 @@ impl Snapshot {
         }
     }
 
-    /// Folds in a transaction of our own that committed at `revision`, so that the next decision
-    /// reads its own writes.
+    /// Applies a transaction of this member that committed at `revision`, so that the next decision
+    /// sees those writes without waiting for the watch.
     pub fn apply_own(&mut self, txn: &Txn, session: LeaseId, revision: Revision) {
         for op in &txn.then {
             let suffix = op.key().to_string();
@@ -90,7 +90,8 @@ impl Snapshot {
         }
     }
 
-    /// Whether a compare holds here. The simulated store uses it; etcd does the same.
+    /// Whether a transaction's condition is true in this snapshot. The simulator uses this function
+    /// to evaluate conditions as etcd does.
     pub fn holds(&self, compare: &Compare) -> bool {
         let entry = |key: &Key| self.entries.get(&key.to_string());
         match compare {
@@ -110,18 +111,18 @@ impl Snapshot {
 pub struct Garbled {
     /// Path below the prefix.
     pub key: String,
-    /// Revision at which it was written, so that each garbling is logged once.
+    /// The revision of the invalid value, so that each invalid value is logged only once.
     pub modified: Revision,
     /// The parse error.
     pub problem: String,
 }
 
-/// The records of the cluster at one revision.
+/// The parsed values of the cluster's etcd keys at one revision.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct ClusterView {
-    /// The etcd cluster.
+    /// The ID of the etcd cluster.
     pub cluster_id: u64,
-    /// The revision up to which it is complete.
+    /// The etcd revision up to which the view contains all changes.
     pub revision: Revision,
     /// `/leader`, when it exists with a name in it.
     pub leader: Option<LeaderRecord>,
@@ -138,33 +139,34 @@ pub struct ClusterView {
     pub status: StatusRecord,
     /// `/history`.
     pub history: HistoryRecord,
-    /// `/timeline`.
+    /// `/timeline`: the highest timeline number reserved for a promotion.
     #[serde(default)]
     pub timeline: Option<TimelineClaim>,
-    /// `/failover`, when it asks for something.
+    /// `/failover`, if it contains a request.
     pub failover: Option<FailoverRecord>,
-    /// Revision of `/failover`, also when it asks for nothing.
+    /// The revision of `/failover`, even if the key contains no request.
     pub failover_modified: Option<Revision>,
     /// `/sync`.
     pub sync: SyncRecord,
     /// `/failsafe`.
     pub failsafe: Option<FailsafeRecord>,
-    /// `/record`.
+    /// `/record`: the leader lock if every member runs garden-agent.
     pub record: Option<RecordEntry>,
-    /// `/record` cannot be parsed. No member may lead until an operator has intervened.
+    /// The leader lock `/record` cannot be parsed. No member may lead until an operator has
+    /// intervened.
     pub record_garbled: bool,
-    /// `/fence/*`.
+    /// `/fence/*`: the standbys that have disconnected from the leader before a failover.
     pub fences: BTreeMap<MemberName, FenceEntry>,
-    /// `/hold`.
+    /// `/hold`: the poolers that are paused for a planned change of the primary.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hold: Option<HoldEntry>,
-    /// What could not be read. Treated as absent where that is safe; `record_garbled`, [`ConfigRecord::Garbled`] and
-    /// [`Initialize::Invalid`] are the exceptions.
+    /// The keys whose values could not be parsed. They are treated as absent where that is safe;
+    /// `record_garbled`, [`ConfigRecord::Garbled`] and [`Initialize::Invalid`] are the exceptions.
     pub garbled: Vec<Garbled>,
 }
 
 impl ClusterView {
-    /// Reads all records of a snapshot.
+    /// Parses all keys of a snapshot.
     pub fn read(snapshot: &Snapshot) -> Self {
         let mut view = Self {
             cluster_id: snapshot.cluster_id,
@@ -272,7 +274,7 @@ impl ClusterView {
         self.leader.as_ref().map(|l| &l.name)
     }
 
-    /// The last timeline that a member of this cluster has reserved.
+    /// The last timeline that a member of this cluster has reserved for a promotion.
     pub fn claimed_timeline(&self) -> Option<&TimelineClaim> {
         let system = match &self.initialize {
             Some(Initialize::System(id)) => Some(id.to_string()),
@@ -282,8 +284,9 @@ impl ClusterView {
         self.timeline.as_ref().filter(ours)
     }
 
-    /// The timeline and member of the last promotion, successful or not. The reservation counts, because a new primary
-    /// may acknowledge commits before it writes `/history`.
+    /// The timeline and member of the last promotion, successful or not. A timeline that is only
+    /// reserved in `/timeline` counts too, because a new primary may acknowledge commits before it
+    /// writes `/history`.
     pub fn last_promotion(&self) -> Option<(Timeline, Option<&str>)> {
         let line = self.history.lines.last();
         let noted = line.map(|line| (line.timeline.next(), line.new_leader.as_deref()));
@@ -295,7 +298,7 @@ impl ClusterView {
         }
     }
 
-    /// The highest timeline that a leader may have used, whether or not `/history` knows of it.
+    /// The highest timeline that a leader may have used, even if it is not in `/history`.
     pub fn highest_timeline(&self) -> Option<Timeline> {
         let noted = self.history.lines.iter().map(|line| line.timeline.next());
         let claimed = self.claimed_timeline().map(|claim| claim.timeline);
@@ -305,7 +308,7 @@ impl ClusterView {
             .max(claimed)
     }
 
-    /// The record of a member; names are compared as they are written.
+    /// The value of a member's key in etcd. The name must match exactly.
     pub fn member(&self, name: &MemberName) -> Option<&MemberRecord> {
         self.members.get(name).map(|m| &m.record)
     }

@@ -5,12 +5,12 @@ use super::view::{Entry, Snapshot};
 use crate::ids::{LeaseId, Revision};
 use std::collections::VecDeque;
 
-/// How many of our commits are kept in case a concurrent read has missed them. This exceeds what a member has in
-/// flight.
+/// How many of this member's committed etcd transactions are kept, to be reapplied if a concurrent
+/// read has missed them. A member never has this many in flight.
 const OWN_COMMITS_MAX: usize = 32;
 
-/// The watched snapshot. Our own commits are in it before the watch brings them, so that the next decision
-/// reads its own writes.
+/// The cached etcd keys, kept current by a watch. This member's own transactions are applied before
+/// the watch delivers them, so that its next decision sees those writes.
 #[derive(Clone, Debug, Default)]
 pub struct Watched {
     snapshot: Snapshot,
@@ -29,7 +29,8 @@ impl Watched {
         if !same_world {
             self.own.clear();
         }
-        // Reapply only our commits that are newer than the read. An older one could undo other members' changes.
+        // Reapply only our etcd transactions that are newer than the read. An older transaction
+        // could undo other members' changes.
         let missed = self.own.iter().filter(|(_, _, at)| *at > self.upto);
         for (txn, session, revision) in missed {
             self.snapshot.apply_own(txn, *session, *revision);
@@ -57,8 +58,9 @@ impl Watched {
         news
     }
 
-    /// Applies our own commit, unless the watch has already passed its revision: that could undo later changes. Returns
-    /// whether the snapshot has changed.
+    /// Applies this member's committed etcd transaction to the snapshot, and returns whether the
+    /// snapshot has changed. Does nothing if the watch has already passed that revision, because
+    /// later changes could be undone.
     pub fn own(&mut self, txn: &Txn, session: LeaseId, revision: Revision) -> bool {
         if self.own.len() == OWN_COMMITS_MAX {
             self.own.pop_front();
@@ -81,7 +83,8 @@ impl Watched {
         self.live
     }
 
-    /// How far the watch has come; own commits do not count.
+    /// The revision that the watch has reached, not counting this member's directly applied
+    /// transactions.
     pub fn upto(&self) -> Revision {
         self.upto
     }
@@ -91,8 +94,9 @@ impl Watched {
         &self.snapshot
     }
 
-    /// Whether the watch has delivered every change, given a read at revision `at` with this `newest` revision and
-    /// number of `keys`. A read that is older than the watch proves nothing.
+    /// Whether the watch has delivered every change. The arguments come from a separate read of
+    /// etcd at revision `at`: the `newest` revision among the cluster's keys, and the number of
+    /// `keys`. Returns `false` if that read is older than the watch.
     pub fn reached(&self, newest: Revision, keys: i64, at: Revision) -> bool {
         let here = i64::try_from(self.snapshot.entries.len()).unwrap_or(i64::MAX);
         self.live && self.upto <= at && newest <= self.upto && keys == here

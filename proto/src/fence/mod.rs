@@ -8,9 +8,9 @@
 //!    └───────────────────────────────── emptied ───────────────┘
 //! ```
 //!
-//! Pure like the rest of the crate: it is told what time it is, on both clocks. It never moves its
-//! deadline by itself, and nothing here judges whether a lease is held: that is the agent's business.
-//! The messages between agent and guardian are in [`wire`].
+//! The state machine does no I/O: the caller passes in the time on both clocks. Only the agent
+//! moves the deadline, and only the agent decides whether it holds the lease. The messages between
+//! agent and guardian are in [`wire`].
 
 pub mod wire;
 
@@ -19,23 +19,25 @@ use crate::ids::Epoch;
 use crate::time::MonoTime;
 use std::time::Duration;
 
-/// Below this much time to the deadline the guardian checks its clocks every [`POLL_CLOSE`].
+/// When the lease deadline is closer than this, the clocks are checked every [`POLL_CLOSE`].
 pub const CLOSE: Duration = Duration::from_millis(500);
 
-/// The interval between clock checks near the deadline.
+/// The interval between clock checks near the lease deadline.
 pub const POLL_CLOSE: Duration = Duration::from_millis(20);
 
-/// The longest sleep while a deadline is set. It limits how outdated the kernel timer that kills a stalled guardian can
-/// be.
+/// The longest sleep of the guardian (the process that kills PostgreSQL at the lease deadline)
+/// while a deadline is set. After each sleep it recomputes the kernel timer that kills it if it
+/// stalls.
 pub const POLL_FAR: Duration = Duration::from_secs(5);
 
-/// Added to the kernel timer that kills a stalled guardian, so that a running guardian always acts first: twice
-/// [`POLL_CLOSE`]. It is part of the fencing time.
+/// A kernel timer kills the guardian (PostgreSQL's parent process) if it stalls at the lease
+/// deadline. This margin, twice [`POLL_CLOSE`], delays the timer so that a working guardian always
+/// acts first. The margin counts towards the time allowed for killing PostgreSQL.
 pub const BACKSTOP_SLACK: Duration = Duration::from_millis(40);
 
-/// A moment on the two clocks that deadlines count on. The boot clock counts suspend but is slewed by
-/// time synchronisation (chrony: up to 8.3 % by default); the raw clock is not slewed but misses
-/// suspend. The holder of a lease trusts whichever has seen more time pass.
+/// A moment on the two clocks that measure lease deadlines. The boot clock counts suspend but is
+/// slewed by time synchronisation (chrony: up to 8.3 % by default); the raw clock is not slewed but
+/// misses suspend. The holder of a lease uses the clock on which more time has passed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Moment {
     /// `CLOCK_BOOTTIME`.
@@ -44,53 +46,59 @@ pub struct Moment {
     pub raw: MonoTime,
 }
 
-/// What the agent knows about PostgreSQL when it asks the guardian to drop its deadline.
+/// What the agent knows about PostgreSQL when it asks the guardian process to cancel the deadline
+/// for killing PostgreSQL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Basis {
-    /// Nothing is known, so the guardian must verify that no postmaster is running.
+    /// The agent does not know PostgreSQL's state, so the kill deadline is cancelled only if no
+    /// postmaster is running.
     Unknown,
-    /// PostgreSQL is in recovery, and is not promoted before the guardian has confirmed a new deadline.
+    /// PostgreSQL is in recovery, and the agent will not promote it until the guardian process has
+    /// confirmed a new lease deadline.
     InRecovery,
-    /// The cluster is paused: leadership is the operator's business (S13).
+    /// The cluster is paused, so the operator is responsible for which server is the primary (S13).
     Paused,
 }
 
-/// Why a request was refused. The deadline is unchanged.
+/// Why the guardian process refused a request of the agent. The deadline for killing PostgreSQL is
+/// unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    /// A request from an older epoch (leadership number) must not move the deadline of a newer one.
+    /// A request from an older epoch (leadership number) must not move the lease deadline of a
+    /// newer epoch.
     #[error("epoch {asked} is below epoch {known}")]
     LowerEpoch {
-        /// The epoch in the request.
+        /// The leadership number in the request.
         asked: Epoch,
-        /// The highest epoch that was ever armed.
+        /// The highest leadership number for which a lease deadline was ever set.
         known: Epoch,
     },
-    /// The deadline had already passed when it arrived.
+    /// The lease deadline had already passed when the request arrived.
     #[error("the deadline has already passed")]
     Passed,
-    /// Fencing is in progress. Retry when it has finished.
+    /// PostgreSQL is being killed. Retry when no process is left.
     #[error("fencing is under way")]
     Fencing,
     /// A PostgreSQL that may be writable is running.
     #[error("a PostgreSQL that may be writable is running")]
     MayBeWritable,
-    /// The start requires a deadline, and the guardian is disarmed.
+    /// This start of PostgreSQL requires a lease deadline, and no deadline is set.
     #[error("the deadline under which the start was ordered is over")]
     NoDeadline,
 }
 
-/// What the guardian has to do now.
+/// The next action of the guardian, the process that kills PostgreSQL at the lease deadline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// Nothing is armed.
+    /// No lease deadline is set, so there is nothing to do.
     Idle,
-    /// Check the clocks again after `wake`; have the kernel kill the guardian after `backstop` if it has not done so by
-    /// then.
+    /// Check the lease deadline again after `wake`. Set a kernel timer that kills this process (the
+    /// guardian) after `backstop`, in case it stalls and misses that check.
     Wait {
         /// The longest time to sleep.
         wake: Duration,
-        /// The time until the kernel kills a stalled guardian; see `FenceClock::backstop`.
+        /// The time until the kernel kills a stalled guardian process, and PostgreSQL with it; see
+        /// `FenceClock::backstop`.
         backstop: Duration,
     },
     /// Kill PostgreSQL's processes until none is left.
@@ -104,7 +112,7 @@ enum State {
     Fencing,
 }
 
-/// The guardian's state; see the module.
+/// The state machine that decides when PostgreSQL must be killed; see the module documentation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FenceClock {
     highest: Epoch,
@@ -121,7 +129,7 @@ impl Default for FenceClock {
 }
 
 impl FenceClock {
-    /// The deadline that is armed, in the form in which it was asked for.
+    /// The current deadline for killing PostgreSQL, as the agent requested it.
     pub fn armed(&self) -> Option<Armed> {
         match self.state {
             State::Armed { epoch, at } => Some(Armed {
@@ -132,23 +140,23 @@ impl FenceClock {
         }
     }
 
-    /// The highest epoch that was ever armed.
+    /// The highest leadership number for which a lease deadline was ever set.
     pub fn highest(&self) -> Epoch {
         self.highest
     }
 
-    /// Whether fencing is in progress.
+    /// Whether PostgreSQL is being killed.
     pub fn is_fencing(&self) -> bool {
         self.state == State::Fencing
     }
 
-    /// Sets the deadline at which PostgreSQL is killed. The newest request counts, also when it is earlier than the one
-    /// before: a lease that was shortened must end sooner. Epoch zero means that `/leader` is the lock, and is not
-    /// compared.
+    /// Sets the deadline at which PostgreSQL is killed. The new deadline replaces the old deadline
+    /// even if it is earlier, because a lease can be shortened. `epoch`, the leadership number,
+    /// must not decrease. Zero is exempt, and means that `/leader` is the leader lock.
     ///
     /// # Errors
-    /// [`Refusal`]; a deadline in the past is refused when nothing is armed, and otherwise taken, so that
-    /// it fences at once.
+    /// [`Refusal`]. A deadline in the past is refused if no deadline is set. If a deadline is set,
+    /// the past deadline replaces it, and PostgreSQL is killed at once.
     pub fn arm(&mut self, now: Moment, epoch: Epoch, deadline: MonoTime) -> Result<Armed, Refusal> {
         if epoch != Epoch(0) && epoch < self.highest {
             return Err(Refusal::LowerEpoch {
@@ -170,7 +178,7 @@ impl FenceClock {
         Ok(Armed { epoch, deadline })
     }
 
-    /// Gives the deadline up.
+    /// Cancels the deadline for killing PostgreSQL.
     ///
     /// # Errors
     /// [`Refusal`], in particular if a postmaster is running and `basis` is unknown.
@@ -191,9 +199,10 @@ impl FenceClock {
         Ok(())
     }
 
-    /// Whether a server may be started. A start is `bounded` if the server may become writable and was ordered under a
-    /// deadline. It is refused once that deadline is gone, as after a stall of the agent, because nothing would fence
-    /// the server (S2).
+    /// Whether PostgreSQL may be started. `bounded` means that the server may become writable, and
+    /// that the agent decided on the start while it held the lease. Such a start is refused if the
+    /// lease deadline is no longer set, for example after a stall of the agent, because nothing
+    /// would kill the server (S2).
     ///
     /// # Errors
     /// [`Refusal`].
@@ -205,19 +214,19 @@ impl FenceClock {
         }
     }
 
-    /// Fences now, whatever the deadline.
+    /// Starts killing PostgreSQL now, regardless of the lease deadline.
     pub fn fence(&mut self) {
         self.state = State::Fencing;
     }
 
-    /// Notes that no PostgreSQL process is left, which ends the fencing.
+    /// Records that the killing is complete: no PostgreSQL process is left.
     pub fn emptied(&mut self) {
         if self.is_fencing() {
             self.state = State::Disarmed;
         }
     }
 
-    /// Time left until the deadline: the smaller of what the two clocks say.
+    /// The time until the lease deadline, by whichever of the two clocks leaves less.
     pub fn remaining(&self, now: Moment) -> Option<Duration> {
         match self.state {
             State::Armed { at, .. } => Some(now.boot.until(at.boot).min(now.raw.until(at.raw))),
@@ -225,7 +234,8 @@ impl FenceClock {
         }
     }
 
-    /// Checks the clocks against the deadline.
+    /// Compares the time with the lease deadline, and returns whether to wait or to kill
+    /// PostgreSQL.
     pub fn poll(&mut self, now: Moment) -> Verdict {
         match self.remaining(now) {
             None if self.is_fencing() => Verdict::Fence,
@@ -249,10 +259,11 @@ impl FenceClock {
         }
     }
 
-    /// After how much time on the boot clock the kernel shall kill a guardian that has stalled. 92 % of what is left
-    /// absorbs the strongest slew of that clock (0.92 × 1.083 < 1), so a suspended guardian is dead by the deadline
-    /// plus [`BACKSTOP_SLACK`]. A running guardian resets the timer at every check, and near the deadline the slack
-    /// keeps it behind the deadline itself.
+    /// The delay of the kernel timer that kills a stalled guardian process, and PostgreSQL with it.
+    /// The timer uses the boot clock, which time synchronisation may slow by 8.3 %. So the delay is
+    /// 92 % of the time `left` (0.92 × 1.083 < 1) plus [`BACKSTOP_SLACK`], and the timer fires at
+    /// most that slack after the lease deadline. A working guardian is never killed: it resets the
+    /// timer at every check, and near the deadline the slack puts the timer after the deadline.
     fn backstop(left: Duration) -> Duration {
         left * 23 / 25 + BACKSTOP_SLACK
     }

@@ -18,7 +18,8 @@ fn moment(millis: u64) -> Moment {
     }
 }
 
-/// S2: a start that was ordered under a deadline is refused after that deadline.
+/// S2: a start of PostgreSQL that the agent requested under a lease is refused after the lease has
+/// expired.
 #[test]
 fn a_bounded_start_needs_a_deadline() {
     let mut clock = FenceClock::default();
@@ -173,7 +174,7 @@ fn the_clock_that_saw_more_time_pass_decides() {
     );
 }
 
-/// One step in the life of a guardian.
+/// One randomly generated input to the state machine.
 #[derive(Clone, Debug)]
 enum Step {
     Arm { epoch: u64, ahead: u64 },
@@ -199,8 +200,8 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 }
 
 proptest! {
-    /// Whatever happens, an armed clock fences as soon as either clock has reached the deadline that
-    /// was last confirmed, and only an accepted request changes that deadline.
+    /// For any sequence of steps, PostgreSQL is killed as soon as either clock reaches the last
+    /// confirmed lease deadline. Only an accepted request changes that deadline.
     #[test]
     fn nothing_but_an_accepted_request_moves_the_deadline(steps in steps()) {
         let mut clock = FenceClock::default();
@@ -256,7 +257,7 @@ proptest! {
         }
     }
 
-    /// Nothing that arrives makes the decoder panic, and what it accepts it can write again.
+    /// No input makes the decoder panic, and every decoded message can be encoded again.
     #[test]
     fn any_bytes_are_a_message_or_malformed(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
         let mut out = Vec::new();

@@ -16,7 +16,7 @@ pub struct Stretch {
 /// The point at which two timeline histories diverge.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fork {
-    /// The last timeline that both have.
+    /// The last timeline that both histories contain.
     pub timeline: Timeline,
     /// The first position that the histories do not share.
     pub at: Lsn,

@@ -1,6 +1,6 @@
 //! WAL that a member has discarded, or is about to discard, because the leader does not have it.
 //!
-//! A [`Tail`] is the record of one such piece of WAL. [`waldump`] counts its transactions.
+//! A [`Tail`] is the report about one such piece of WAL. [`waldump`] counts its transactions.
 
 pub mod fork;
 pub mod waldump;
@@ -10,8 +10,9 @@ use crate::time::WallTime;
 use crate::wal::{Lsn, Timeline};
 use serde::{Deserialize, Serialize};
 
-/// The record of a member's WAL after the point where it diverges from the leader's. `timeline`, `fork` and
-/// `end_timeline` identify it. The same JSON is stored on disk and sent by the REST API.
+/// A report about a member's WAL after the point where it diverges from the leader's. `timeline`,
+/// `fork` and `end_timeline` identify the report. The same JSON is stored on disk and sent by the
+/// REST API.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Tail {
@@ -19,11 +20,11 @@ pub struct Tail {
     pub member: MemberName,
     /// The last timeline that the member shares with the leader.
     pub timeline: Timeline,
-    /// Where the leader's history leaves that timeline: the position of its line in `/history`.
+    /// The LSN at which the leader's history forks off `timeline`, as listed in `/history`.
     pub fork: Lsn,
     /// The timeline on which the WAL ends; later than `timeline` if the member has followed or made another promotion.
     pub end_timeline: Timeline,
-    /// Where the last record that was read begins.
+    /// The start LSN of the last WAL record that was read.
     pub end: Lsn,
     /// Committed transactions, including prepared ones. Subtransactions belong to their parent.
     pub commits: u64,
@@ -31,8 +32,8 @@ pub struct Tail {
     pub prepared: u64,
     /// How many of `commits` changed nothing but system catalogs, as `ANALYZE` and `GRANT` do.
     pub catalog_commits: u64,
-    /// How many of `commits` may have changed tables that `tables` lacks, because they began before the fork, removed files
-    /// or logged no rows.
+    /// How many of `commits` may have changed tables that are not listed in `tables`. These
+    /// transactions began before the timelines forked, removed files, or logged no row changes.
     pub commits_with_unknown_tables: u64,
     /// The earliest commit, by the clock of the primary that wrote it.
     pub first_commit: Option<WallTime>,
@@ -49,13 +50,14 @@ pub struct Tail {
     /// The directory with the saved segments, on the member's machine. `None` if there are none, and in unauthenticated
     /// responses.
     pub directory: Option<String>,
-    /// A shell command that prints the saved records. `None` whenever `directory` is.
+    /// A shell command that prints the saved WAL records. `None` whenever `directory` is.
     pub inspect: Option<String>,
     /// The size of the saved segments in bytes.
     pub saved_bytes: u64,
-    /// When the record was made.
+    /// When this report was created.
     pub recorded: WallTime,
-    /// When the record and the segments are removed, unless the member still awaits approval.
+    /// When this report and the saved WAL segments are removed. They are kept longer while the
+    /// member waits for an operator's approval to discard the WAL.
     pub expires: WallTime,
     /// The WAL is still in the data directory, and the member waits for approval to discard it.
     pub awaits_approval: bool,
@@ -63,8 +65,8 @@ pub struct Tail {
     pub approved: bool,
 }
 
-/// What the committed transactions of a [`Tail`] did to one table. Indexes are not listed, and TOAST tables only
-/// if their names are unknown.
+/// What the committed transactions in discarded WAL (a [`Tail`]) did to one table. Indexes are not
+/// listed, and TOAST tables only if their names are unknown.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Table {
@@ -83,14 +85,14 @@ pub struct Table {
 }
 
 impl Table {
-    /// The name, or else the file numbers.
+    /// The table's name if it is known, otherwise `tablespace/database/filenode`.
     pub fn label(&self) -> &str {
         self.name.as_deref().unwrap_or(&self.file)
     }
 }
 
 impl Tail {
-    /// The record without table names and paths, for routes that need no authentication.
+    /// A copy of this report without table names and paths, for routes that need no authentication.
     #[must_use]
     pub fn public(&self) -> Self {
         Self {

@@ -1,7 +1,7 @@
 //! Counts the transactions in the output of `pg_waldump`, one line at a time.
 //!
-//! The program must run with `LC_ALL=C` and `TZ=UTC0`. Its output should begin a little before the fork: the
-//! transaction IDs there show which transactions had begun already.
+//! The program must run with `LC_ALL=C` and `TZ=UTC0`. Its output should begin a little before the
+//! timelines fork: the transaction IDs there show which transactions had begun already.
 
 use super::{Table, Tail};
 use crate::time::WallTime;
@@ -73,7 +73,7 @@ impl<'a> Record<'a> {
         })
     }
 
-    /// The rows that a record of a heap changes.
+    /// The relation and the row counts that this heap WAL record changes.
     fn change(&self) -> Option<(RelationFile, Rows)> {
         let rows = match self.kind {
             "INSERT" => [1, 0, 0],
@@ -92,17 +92,18 @@ impl<'a> Record<'a> {
     }
 }
 
-/// The state between two lines. Its size is bounded, however long the output is.
+/// Accumulates the counts while `pg_waldump`'s output is read. Its size is bounded, however long
+/// the output is.
 #[derive(Debug, Default)]
 pub struct Counter {
     fork: Lsn,
-    /// The newest transaction that wrote before the fork.
+    /// The newest transaction ID in the WAL before the timelines fork.
     newest_before: Option<u32>,
     /// Changes of transactions and subtransactions that have not ended.
     open: BTreeMap<u32, BTreeMap<RelationFile, Rows>>,
     /// The number of commits and changed rows for each table.
     tables: BTreeMap<RelationFile, (u64, Rows)>,
-    /// Filenodes that were given out after the fork.
+    /// Filenodes that were allocated after the timelines forked.
     created: BTreeSet<u32>,
     overflowed: bool,
     /// Transactions that were prepared after the fork and have not ended.
@@ -155,7 +156,8 @@ impl Counter {
         true
     }
 
-    /// Transaction IDs wrap around, so they are compared as in PostgreSQL.
+    /// Whether the transaction began before the timelines forked. Transaction IDs wrap around, so
+    /// they are compared as in PostgreSQL.
     fn began_before(&self, xid: u32) -> bool {
         let newest = self.newest_before;
         newest.is_some_and(|newest| newest.wrapping_sub(xid) < 1 << 31)
@@ -173,7 +175,8 @@ impl Counter {
         }
     }
 
-    /// `details` is like `TIME; rels: FILES; subxacts: IDS`. It lists only subtransactions that were not rolled back.
+    /// Counts a commit or rollback. `details` has the form `TIME; rels: FILES; subxacts: IDS`. It
+    /// lists only subtransactions that were not rolled back.
     fn ended(&mut self, xid: u32, details: &str, committed: bool) {
         self.prepared.remove(&xid);
         let part = |name| details.split("; ").find_map(|part| part.strip_prefix(name));
@@ -208,7 +211,8 @@ impl Counter {
         }
     }
 
-    /// Whether the file existed at the fork. Otherwise the leader may have given its number to another table.
+    /// Whether the relation file existed before the timelines forked. A newer filenode may belong
+    /// to a different table on the leader.
     pub fn is_shared(&self, file: RelationFile) -> bool {
         !self.overflowed && !self.created.contains(&file.number)
     }
@@ -240,9 +244,10 @@ impl Counter {
 mod tests {
     use super::*;
 
-    /// Real output for the same statements. After two transactions that had written before: an insert into `a`; an update
-    /// and a delete in `a`; a rollback; into `b` two rows with savepoints (a third is rolled back), one row by
-    /// `COMMIT PREPARED`, one by `ROLLBACK PREPARED`, three by `COPY`; `ANALYZE`; `INSERT ... ON CONFLICT` into `a`;
+    /// The output of `pg_waldump` 14 to 18 for one workload. Two earlier transactions are followed
+    /// by: an insert into `a`; an update and a delete in `a`; a rollback; into `b` two rows with
+    /// savepoints (a third is rolled back), one row by `COMMIT PREPARED`, one by
+    /// `ROLLBACK PREPARED`, three by `COPY`; `ANALYZE`; `INSERT ... ON CONFLICT` into `a`;
     /// `TRUNCATE`; and a transaction that stays prepared.
     const OUTPUTS: [&str; 5] = [
         include_str!("../../tests/corpus/waldump/postgresql_14"),

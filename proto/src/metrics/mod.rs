@@ -15,7 +15,7 @@ use crate::rest::status::{
 use crate::time::MonoTime;
 use std::fmt::Display;
 
-/// The state names of the comment beside `patroni_postgres_state`, by number.
+/// The state names in the help text of `patroni_postgres_state`, indexed by the metric's value.
 const STATE_NAMES: [&str; 15] = [
     "initdb",
     "initdb_failed",
@@ -71,8 +71,9 @@ impl Page {
     }
 }
 
-/// The whole page. `failsafe_member`: this member is listed in the last `/failsafe` that was seen. `lost_commits`: the
-/// commits that it has discarded and that may have been acknowledged.
+/// The response to `GET /metrics`. `failsafe_member`: this member is listed in the last `/failsafe`
+/// that was seen. `lost_commits`: the commits that this member has discarded and that may have been
+/// acknowledged.
 pub fn page(
     published: &Published,
     failsafe_member: bool,
@@ -98,7 +99,7 @@ pub fn page(
     page.text
 }
 
-/// A label value. A quotation mark in a name must not break the page.
+/// Escapes a label value, so that a quotation mark in a name cannot break the metrics format.
 fn escape(text: &str) -> String {
     text.replace('\\', "\\\\")
         .replace('"', "\\\"")
@@ -216,8 +217,8 @@ fn standby_part(page: &mut Page, sample: Option<&SqlSample>) {
     }
 }
 
-/// Whether failsafe mode is enabled. Its default depends on the view of etcd, which expires in an outage, so an active
-/// failsafe mode also counts as enabled.
+/// Whether failsafe mode is enabled. The default is computed from the cached etcd keys, which
+/// expire during an etcd outage. So the mode also counts as enabled whenever it is active.
 fn failsafe_enabled(published: &Published) -> bool {
     let view = published.view.as_deref();
     published.failsafe_active || failsafe::is_on(&published.settings.cluster, view)

@@ -1,6 +1,8 @@
-//! The facts in a journal entry from which the lost commits and the downtime of a change of leader are computed later.
+//! The facts in an entry of the decision log (journal) from which the lost commits and the downtime
+//! of a change of leader are computed later.
 //!
-//! The journal is on disk, so they survive a restart of the agent. No rule reads them.
+//! The journal is on disk, so these facts survive a restart of the agent. They do not influence any
+//! decision.
 
 use crate::config::{Settings, SyncMode};
 use crate::core::judge::election;
@@ -12,14 +14,15 @@ use crate::wal::{Lsn, Timeline};
 use serde::{Deserialize, Serialize};
 use std::ops::Not;
 
-/// Rules by which a member requests the lock.
+/// The names of the decisions in which a member tries to take the leader lock.
 pub(super) const CLAIMS: &[&str] = &["race-claim", "race-candidate", "fenced-claim"];
 
 /// What a member knew when it made a decision. Times are by its own clock.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Evidence {
-    /// This is the first decision after a start of the agent, so it has not seen what happened to the data before.
+    /// This is the agent's first decision since it started. The data directory may have been
+    /// changed while no agent was running.
     #[serde(skip_serializing_if = "Not::not")]
     pub agent_started: bool,
     /// The timeline of the member's data.
@@ -43,7 +46,7 @@ pub struct Evidence {
     /// The last leader that the member knows of.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub leader: Option<MemberName>,
-    /// The last sign of life of that leader, if it is another member.
+    /// When the last known leader was last seen alive, if that leader is another member.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub leader_seen: Option<WallTime>,
     /// The member requests the lock, and has every commit that was acknowledged synchronously (S3).
@@ -55,7 +58,8 @@ pub struct Evidence {
 }
 
 impl Evidence {
-    /// The evidence of a decision. `memory` is the state from before the decision.
+    /// Collects the facts to log with a decision. `memory` is the agent's state before the
+    /// decision.
     pub fn of(seen: &Observation, memory: &Memory, settings: &Settings, made: &Decision) -> Self {
         let started = made.actions.iter().filter_map(|action| match action {
             Action::Start(job) => Some(job),
@@ -130,19 +134,21 @@ fn last_sign(seen: &Observation, memory: &Memory, leader: &MemberName) -> Option
         seen,
         heartbeat.max(memory.doubt.alive).max(memory.doubt.heard)?,
     );
-    // Under load, the last replayed commit dates the leader's failure more exactly. It is not enough by itself, because
-    // an idle primary commits nothing for hours.
+    // Also use the time of the last replayed commit, which under load is closer to the leader's
+    // failure. That time alone is not enough, because an idle primary may commit nothing for hours.
     let commit = sample(seen).and_then(|sample| sample.replayed_timestamp.as_deref());
     let commit = commit.and_then(WallTime::parse);
     Some(commit.map_or(agent, |commit| commit.max(agent).min(seen.wall)))
 }
 
-/// Whether this member, which may take the lock, is certain to have what the old primary has acknowledged.
+/// Whether this failover candidate is certain to have every commit that the old primary has
+/// acknowledged.
 fn is_covered(seen: &Observation, memory: &Memory, settings: &Settings) -> bool {
     let (Some(view), Some(sample)) = (&seen.dcs.view, sample(seen)) else {
         return false;
     };
-    // S23: the `/sync` of a restored etcd is stale. A restarted agent notices that by a timeline that etcd does not know.
+    // S23: `/sync` is stale if etcd was restored from a backup. Even a restarted agent can detect
+    // the restore: a member is on a newer timeline than etcd has recorded.
     let peers = seen
         .peers
         .values()
@@ -158,13 +164,14 @@ fn is_covered(seen: &Observation, memory: &Memory, settings: &Settings) -> bool 
         sample.synchronous_commit.as_str(),
         "off" | "local" | "remote_write"
     );
-    // An empty `/sync` means that commits were asynchronous. If it names us as leader, it says nothing about the old
-    // primary.
+    // `/sync` proves nothing if it lists no standby (commits were asynchronous), or if it already
+    // names this member as leader instead of the old primary.
     let kept = !key.standbys.is_empty() && key.leader.as_ref() != Some(me);
     if !(waits && kept && election::sync_active(view, config)) || config.pause {
         return false;
     }
-    // A manual failover skips the votes that make a quorum safe.
+    // A manual failover skips the comparison with the other quorum standbys, so it is lossless only
+    // if every commit waited for this member.
     let forced = (view.failover.as_ref())
         .is_some_and(|request| !request.is_switchover() && request.candidate.as_ref() == Some(me));
     match forced {

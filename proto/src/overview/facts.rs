@@ -1,4 +1,4 @@
-//! The input of an overview: the records in etcd, and what the members report.
+//! The input of an overview: the keys in etcd, and what the members report.
 
 use crate::config::ClusterConfig;
 use crate::dcs::{ClusterView, MemberRecord};
@@ -22,12 +22,12 @@ pub struct NoReport {
 /// The state of etcd, as seen by the program that collects the facts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum EtcdState {
-    /// The view is current.
+    /// etcd responds, so the view of the cluster's keys is current.
     #[default]
     Available,
     /// etcd has reached its quota, so no member can take the lock.
     Full,
-    /// etcd does not respond. The view is the last known one, and its leader is from
+    /// etcd does not respond. The last known keys are used, and the leader is inferred by
     /// [`name_leader`](crate::rest::live::name_leader).
     Unavailable,
 }
@@ -37,7 +37,8 @@ pub enum EtcdState {
 pub struct Facts {
     /// The name of the cluster.
     pub scope: String,
-    /// The cluster's keys in etcd, after [`refresh`](crate::rest::live::refresh).
+    /// The cluster's keys in etcd, updated with the agents' live status by
+    /// [`refresh`](crate::rest::live::refresh).
     pub view: ClusterView,
     /// The dynamic configuration.
     pub config: ClusterConfig,
@@ -45,7 +46,8 @@ pub struct Facts {
     pub config_problems: Vec<String>,
     /// The state of etcd.
     pub etcd: EtcdState,
-    /// The result of [`refresh`](crate::rest::live::refresh).
+    /// Facts from the agents' live status that etcd lacks; the result of
+    /// [`refresh`](crate::rest::live::refresh).
     pub heard: Heard,
     /// What the agents report about themselves. It may be empty.
     pub reports: Reports,
@@ -80,8 +82,8 @@ impl Facts {
         self.reports.get(name)?.as_ref().ok()
     }
 
-    /// Whether the member that has collected the facts may be the only one without etcd: another member reports a
-    /// current view of etcd, or no other member has reported.
+    /// Whether etcd may be unreachable only from the member that collected these facts. That is the
+    /// case if another member reports contact with etcd, or if no other member has responded.
     pub fn others_may_reach_etcd(&self) -> bool {
         let reports = || self.reports.values().flatten();
         let isolated = reports().count() == 1 && self.view.members.len() > 1;
@@ -89,7 +91,8 @@ impl Facts {
             && (isolated || reports().any(|report| report.get("view_revision").is_some()))
     }
 
-    /// Whether etcd has no record of a cluster whose members have data: etcd was wiped, or restored from an older backup.
+    /// Whether etcd has lost the keys of a cluster whose members have data: etcd was wiped, or
+    /// restored from an older backup.
     pub fn is_forgotten(&self) -> bool {
         self.etcd != EtcdState::Unavailable
             && self.view.initialize.is_none()

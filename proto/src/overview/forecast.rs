@@ -1,7 +1,7 @@
 //! Whether a member would take over if the leader were lost now.
 //!
-//! The election itself is [`election`]; this file applies it to the records. The members check more when the leader is
-//! lost, but an operator needs a forecast even while they do not respond.
+//! This module applies the rules of the leader race ([`election`]) to the keys in etcd. In a real
+//! failover the members check more, but the forecast must also work while they do not respond.
 
 use super::{EtcdState, Facts};
 use crate::config::Tags;
@@ -21,7 +21,8 @@ use std::time::Duration;
 pub enum Forecast {
     /// A member takes over.
     Ready {
-        /// The members that may take over, by name; never empty. The one with the most WAL at that moment wins.
+        /// The members that may take over, by name; never empty. The member with the most WAL at
+        /// that moment wins.
         successors: Vec<MemberName>,
         /// About how long the members wait before they replace a leader whose machine is lost.
         seconds: u64,
@@ -30,20 +31,22 @@ pub enum Forecast {
     },
     /// No member takes over.
     None(Blocker),
-    /// The facts do not decide it, for example because the only possible successor is starting.
+    /// The outcome cannot be predicted, for example because the only possible successor is
+    /// starting.
     Unknown,
 }
 
 /// What a failover would lose.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Loss {
-    /// Commits are synchronous.
+    /// No acknowledged commit is lost, because replication is synchronous.
     Nothing,
     /// Commits are asynchronous, so those that have not reached the successor are lost.
     LastCommits,
     /// `synchronous_commit` is `remote_write`, so commits that the successor has not flushed may be lost.
     Unflushed,
-    /// No successor has reached this timeline of the leader.
+    /// No possible successor has reached the leader's timeline, so the commits on that timeline
+    /// would be lost.
     Timeline(Timeline),
     /// A standby cluster has no commits of its own.
     NoCommits,
@@ -56,7 +59,7 @@ pub enum Blocker {
     EtcdUnavailable,
     /// etcd accepts no writes.
     EtcdFull,
-    /// `/record` is damaged.
+    /// The leader lock `/record` cannot be parsed.
     RecordUnreadable,
     /// Maintenance mode.
     Paused,
@@ -64,7 +67,7 @@ pub enum Blocker {
     Forgotten,
     /// There is no member but the leader.
     NoStandby,
-    /// Every standby has an [`obstacle`].
+    /// No standby is eligible for promotion; see [`obstacle`].
     NoCandidate,
 }
 
@@ -92,7 +95,8 @@ impl Forecast {
             return Self::None(blocker);
         }
         let (able, verdicts) = (candidates(facts), verdicts(facts));
-        // Candidates may all yield to a member that has more WAL and cannot lead.
+        // Require a winner of the leader race: all eligible standbys might defer to a member that
+        // has more WAL but cannot be promoted.
         let wins = |name: &&MemberName| verdicts.get(*name) == Some(&Verdict::Best);
         if able.iter().any(wins) {
             return Self::Ready {
@@ -101,7 +105,9 @@ impl Forecast {
                 successors: able.into_iter().cloned().collect(),
             };
         }
-        // A synchronous standby that may not be promoted has no vote in an election, but counts in a quorum failover.
+        // Too few votes in the leader race do not rule out a failover. The synchronous standbys can
+        // also replace the leader by disconnecting from it, and then even a standby that may not be
+        // promoted counts towards the quorum.
         let lacks_votes = |verdict: &Verdict| matches!(verdict, Verdict::NotEnoughVotes { .. });
         let by_cut_off = can_cut_off(facts) && verdicts.values().any(lacks_votes);
         let mut standbys = facts.standbys();
@@ -138,7 +144,7 @@ pub fn blocker(facts: &Facts) -> Option<Blocker> {
     blockers.find_map(|(applies, blocker)| applies.then_some(blocker))
 }
 
-/// The standbys without an [`obstacle`], by name.
+/// The names of the standbys that are eligible for promotion; see [`obstacle`].
 pub fn candidates(facts: &Facts) -> Vec<&MemberName> {
     facts
         .standbys()
@@ -168,7 +174,8 @@ pub fn obstacle(facts: &Facts, name: &MemberName, record: &MemberRecord) -> Opti
     }
     let verdict = verdicts(facts).remove(name)?;
     if matches!(verdict, Verdict::PeerAhead { .. }) && !is_counted_on(facts, name) {
-        // If the peer that is ahead were lost too, no voter could confirm that this standby has every commit.
+        // This standby is not in `/sync` and is behind another standby. If that standby failed too,
+        // no member could confirm that this standby has every commit.
         return barred(&Verdict::NotSynchronous);
     }
     barred(&verdict)
@@ -197,7 +204,8 @@ fn is_counted_on(facts: &Facts, name: &MemberName) -> bool {
     !election::sync_active(&facts.view, &facts.config) || facts.view.sync.involves(name)
 }
 
-/// Whether a standby lacks only a state or a position that it will have shortly, without an operator.
+/// Whether a standby is only temporarily ineligible for promotion: it will soon report the required
+/// state or WAL position without an operator's help.
 fn may_become_eligible(facts: &Facts, name: &MemberName, record: &MemberRecord) -> bool {
     let transient = match record.state.as_deref() {
         None | Some("starting" | "restarting" | "crashed" | "unknown") => true,
@@ -206,8 +214,10 @@ fn may_become_eligible(facts: &Facts, name: &MemberName, record: &MemberRecord) 
     transient && is_counted_on(facts, name) && !Tags(record.tags.clone()).nofailover()
 }
 
-/// The members take their samples up to a second apart, so under load a standby seems far behind the leader's sample.
-/// Lag is therefore measured from the position in `/status`, as in an election, to the newest known one of the standby.
+/// The predicted result of the leader race for each member. As in a real race, lag is measured from
+/// the leader's position in `/status` to the standby's newest known position. The leader's live
+/// position is not used: members read their positions up to a second apart, so under load a standby
+/// would seem far behind.
 fn verdicts(facts: &Facts) -> BTreeMap<MemberName, Verdict> {
     let mut view = facts.view.clone();
     view.status.optime = facts.heard.stored_optime.or(view.status.optime);
@@ -226,8 +236,8 @@ fn verdicts(facts: &Facts) -> BTreeMap<MemberName, Verdict> {
     forecast::without_leader(&view, &facts.config, &facts.heard.without_watchdog)
 }
 
-/// Why an election verdict disqualifies a member, as a clause. `None` if the member would win or only yield to a better
-/// one.
+/// Why a result of the leader race disqualifies a member, as a clause. `None` if the member would
+/// win or only defer to a better candidate.
 fn barred(verdict: &Verdict) -> Option<String> {
     Some(match verdict {
         Verdict::NotSynchronous => {
@@ -311,14 +321,14 @@ fn can_cut_off(facts: &Facts) -> bool {
         && voters.count() >= cut_offs::needed(view)
 }
 
-/// Seconds until a leader is replaced whose machine is lost.
+/// The seconds from the loss of the leader's machine until the leader is replaced.
 pub fn after_loss(facts: &Facts) -> u64 {
     let quick = patience_if_synchronous(facts).filter(|_| can_cut_off(facts));
     quick.map_or(patience(facts), |quick| quick.min(patience(facts)))
 }
 
-/// Seconds until the standbys replace a silent leader if commits are synchronous; `None` if they must wait for the end
-/// of its lease anyway.
+/// Seconds until the standbys replace an unresponsive leader if commits are synchronous; `None` if
+/// they must wait for the end of its lease anyway.
 pub fn patience_if_synchronous(facts: &Facts) -> Option<u64> {
     let possible = cut_offs::impossible(&facts.view, &facts.config).is_none();
     let record = facts.view.record.as_ref();
@@ -326,7 +336,8 @@ pub fn patience_if_synchronous(facts: &Facts) -> Option<u64> {
     possible.then(|| (limit + Duration::from_millis(999)).as_secs())
 }
 
-/// Seconds until a silent leader has lost the lock, counted from when a standby suspects it.
+/// The seconds until an unresponsive leader loses the leader lock, counted from when a standby
+/// notices the failure.
 pub fn patience(facts: &Facts) -> u64 {
     match &facts.view.record {
         Some(entry) if entry.record.state == RecordState::Held => {

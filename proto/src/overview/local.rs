@@ -1,4 +1,5 @@
-//! The forecast from what one agent already knows, without a request to any other: the source of `garden_failover_ready`.
+//! Predicts whether a failover would succeed, using only what this agent already knows. This is the
+//! source of the metric `garden_failover_ready`.
 
 use super::tree::upstream;
 use super::{Facts, Forecast};
@@ -9,13 +10,15 @@ use crate::rest::live::SILENT;
 use crate::rest::status::sample;
 use crate::time::MonoTime;
 
-/// Whether a member would take over from this agent; `None` if that is unknown.
+/// Whether another member would take over if this leader failed; `None` if that is unknown.
 ///
-/// Only a leader can know. The record of a member stays in etcd for up to `ttl` after its machine is lost, and its
-/// position is up to `loop_wait` old; the leader corrects both with `pg_stat_replication`. A leader without etcd cannot
-/// know whether the others reach it.
+/// Only the leader can compute the result. A member's key stays in etcd for up to `ttl` after its
+/// machine is lost, and the WAL position in the key is up to `loop_wait` old. The leader corrects
+/// both with `pg_stat_replication`. If the leader cannot reach etcd, the result is unknown, because
+/// the standbys may or may not reach etcd.
 ///
-/// The records show neither that a standby lacks a required watchdog nor that etcd is full, so both are ignored.
+/// The keys in etcd show neither that a standby lacks a required watchdog nor that etcd is full, so
+/// both are ignored.
 pub fn failover_ready(published: &Published, now: MonoTime) -> Option<bool> {
     let (view, settings) = (published.view.as_deref()?, &published.settings);
     let holds_lock = published.leader_until.is_some_and(|until| now < until);
@@ -48,7 +51,8 @@ pub fn failover_ready(published: &Published, now: MonoTime) -> Option<bool> {
             unconfirmed.push(name.clone());
         }
     }
-    // A standby that should be connected and is not may be running or lost. The forecast must hold in both cases.
+    // A standby that is missing from `pg_stat_replication` may be running or down. Return a result
+    // only if it is the same in both cases.
     let if_running = Forecast::of(&facts).is_ready();
     for name in &unconfirmed {
         facts.view.members.get_mut(name)?.record.state = Some(SILENT.to_owned());

@@ -1,4 +1,5 @@
-//! One judgement of a cluster, which the status page, `gardenctl list`, `explain`, `doctor` and the metrics share.
+//! The assessment of a cluster's health, which the status page, `gardenctl list`, `explain`,
+//! `doctor` and the metrics share.
 //!
 //! All texts are plain text, and may contain names and messages from outside. Commands in a sentence are in backticks.
 
@@ -25,7 +26,8 @@ pub use work::{Work, WorkKind};
 pub enum Severity {
     /// Nothing needs attention.
     Ok,
-    /// The cluster serves clients and could fail over, but something needs attention. Also a pause.
+    /// The cluster serves clients and could fail over, but something needs attention. A paused
+    /// cluster also has this severity.
     Warning,
     /// The cluster does not serve clients, or could not replace its leader.
     Critical,
@@ -49,7 +51,7 @@ pub struct Overview {
     pub headline: String,
     /// The failover forecast: "If it is lost, node3 takes over in about 5 s and nothing is lost."
     pub outlook: String,
-    /// The worst of the state, the forecast and the problems.
+    /// The highest severity among the cluster's state, the failover forecast and the problems.
     pub severity: Severity,
     /// Whether a member would take over.
     pub forecast: Forecast,
@@ -79,7 +81,7 @@ impl Overview {
         }
     }
 
-    /// The headline and the outlook.
+    /// The present state and the failover forecast, as one text.
     pub fn verdict(&self) -> String {
         format!("{} {}", self.headline, self.outlook)
     }

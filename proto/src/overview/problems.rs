@@ -1,4 +1,4 @@
-//! What needs an operator: the fact, the action, and a command to copy.
+//! The problems that need an operator, each with a description, advice, and a command to copy.
 
 use super::{EtcdState, Facts, NoReport, Severity, forecast, verdict};
 use crate::core::reason::{Cause, advice, with_advice};
@@ -8,7 +8,8 @@ use crate::rest::live::SILENT;
 use serde_json::Value;
 use std::fmt;
 
-/// Every member of a paused cluster reports one of these rules. The pause is one problem of the cluster.
+/// The decisions that members report in a paused cluster. The pause is shown once for the cluster,
+/// and not for each member.
 const PAUSED: [&str; 2] = ["paused-leading", "paused-following"];
 
 /// Something that needs an operator. `Display` gives the member and the text.
@@ -18,14 +19,16 @@ pub struct Problem {
     pub severity: Severity,
     /// The affected member; `None` if the problem concerns the whole cluster.
     pub member: Option<MemberName>,
-    /// The fact, then the action; without the name of the member and without a final full stop.
+    /// The description of the problem, followed by advice; without the name of the member and
+    /// without a final full stop.
     pub text: String,
-    /// The command that the action names, if a shell would read it literally.
+    /// The command that the advice recommends, if it is safe to paste into a shell.
     pub command: Option<String>,
 }
 
 impl Problem {
-    /// The fact may quote messages from outside, so the command comes from the action alone.
+    /// Builds a problem. The suggested command is taken only from `action`, because `fact` may
+    /// quote untrusted messages.
     fn new(fact: &str, action: Option<&str>) -> Self {
         Self {
             severity: Severity::Warning,
@@ -58,7 +61,8 @@ impl fmt::Display for Problem {
     }
 }
 
-/// The first `gardenctl` command in backticks. A name with characters that a shell interprets must not be pasted into one.
+/// The first `gardenctl` command in backticks. `None` if the command contains shell metacharacters,
+/// for example in a member name, because pasting it would be unsafe.
 fn command(action: &str) -> Option<String> {
     let mut quoted = action.split('`').skip(1).step_by(2);
     let command = quoted.find(|text| text.starts_with("gardenctl "))?;
@@ -159,7 +163,8 @@ fn of_cluster(facts: &Facts) -> Vec<Problem> {
     found
 }
 
-/// No commit returns: too few synchronous standbys are streaming, and `synchronous_mode_strict` requires them.
+/// Reports that all commits hang: too few synchronous standbys are streaming, and
+/// `synchronous_mode_strict` requires them.
 pub fn commits_blocked(facts: &Facts) -> Option<Problem> {
     let (sync, config) = (&facts.view.sync, &facts.config);
     let strict = config.synchronous_mode_strict && config.is_synchronous();
@@ -212,7 +217,8 @@ pub fn missing_members(facts: &Facts) -> Vec<Problem> {
     gone.map(problem).collect()
 }
 
-/// What is known without a report of the member: its agent is silent, or it lacks its watchdog.
+/// The problems that can be detected without the member's `GET /garden` response: its agent is
+/// unresponsive, or a required watchdog is missing.
 pub fn from_outside(facts: &Facts, name: &MemberName, record: &MemberRecord) -> Option<Problem> {
     if record.state.as_deref() == Some(SILENT) {
         let fact = match facts.heard.without_agent.contains(name) {
@@ -262,7 +268,8 @@ fn last_decision(facts: &Facts, name: &MemberName, report: &Value) -> Option<Pro
     if let Some(action) = action.filter(|_| !of_pause) {
         return Some(Problem::new(reason, Some(&action)));
     }
-    // A retry may start at once, so the last failure is reported while the job runs.
+    // Report the last failure even while the operation is running again, because a retry may start
+    // at once and would hide the failure.
     report.get("job")?;
     let failure = report.get("failure")?.as_str()?;
     let fact = format!("{reason}; before that, {failure}");
@@ -283,7 +290,8 @@ pub fn archive(report: &Value) -> Option<Problem> {
     Some(Problem::new(fact, Some(Cause::ArchiveBacklog.advice())))
 }
 
-/// A member could not reload its configuration files. Nothing else shows this until its agent fails to restart.
+/// Reports that a member could not reload its configuration files. The error would otherwise go
+/// unnoticed until the agent fails to restart.
 pub fn not_reloaded(scope: &str, name: &MemberName, report: &Value) -> Option<Problem> {
     let why = report.get("not_reloaded")?.as_str()?;
     let fact = format!(

@@ -1,4 +1,4 @@
-//! How far a clone or a rewind is: the field `progress` of `GET /garden`, and its text.
+//! The progress of a clone or rewind: the field `progress` of `GET /garden`, and its text.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -30,13 +30,15 @@ pub struct Progress {
     /// Estimated seconds until all bytes are copied. Unknown without a total, at first, and while nothing arrives.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub seconds_left: Option<u64>,
-    /// Why the work has failed. It is not running then; a new attempt has no failure.
+    /// The error, if the clone or rewind has failed and is no longer running. A new attempt clears
+    /// the error.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<String>,
 }
 
 impl Progress {
-    /// From a member's `GET /garden`. `None` if it reports none, or one that this version does not understand.
+    /// Reads the progress from a member's `GET /garden` response. `None` if the field is missing or
+    /// has an unknown format.
     pub fn of(document: &Value) -> Option<Self> {
         Self::deserialize(document.get("progress")?).ok()
     }
@@ -101,7 +103,7 @@ pub fn parse_line(line: &str) -> Option<(u64, u64)> {
 /// The rate is measured over this period, so that the estimate follows a network that becomes faster or slower.
 const WINDOW: Duration = Duration::from_secs(60);
 
-/// A shorter measurement gives no estimate.
+/// The remaining time is estimated only after the rate has been measured for this long.
 const SHORTEST: Duration = Duration::from_millis(1500);
 
 /// A copy that has not advanced for this long has no estimate.
@@ -110,7 +112,7 @@ const STALLED: Duration = Duration::from_secs(30);
 /// Estimates the time left from the recent rate. All times count from any one fixed moment.
 #[derive(Clone, Debug, Default)]
 pub struct Estimate {
-    /// When the count of bytes grew, and to what; oldest first.
+    /// The time and the new byte count of each increase, oldest first.
     samples: VecDeque<(Duration, u64)>,
 }
 

@@ -5,7 +5,8 @@ use crate::rest::live;
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-/// a leads, b and c stream. A change is merged into its key, and null deletes the key.
+/// A cluster with the leader `a` and the streaming standbys `b` and `c`. Each entry of `changes` is
+/// merged into the etcd key of that name; null deletes the key.
 fn cluster(changes: &Value) -> Facts {
     let standby = json!({"state": "running", "role": "replica", "timeline": 2,
         "replication_state": "streaming", "receive_lsn": 9_000_000, "replay_lsn": 8_999_000});
@@ -187,7 +188,8 @@ fn a_newer_sample_of_the_leader_does_not_make_standbys_lag() {
     facts.heard = live::refresh(&mut facts.view, &std::collections::BTreeMap::new());
     assert_eq!(Forecast::of(&facts).is_ready(), Some(true));
 
-    // Here `/status` is newer than the samples of the standbys, too.
+    // In this case even the leader's position in `/status` is newer than the positions that the
+    // standbys have reported.
     let mut facts = cluster(&json!({"status": {"optime": 90_000_000}}));
     for (flushed, ready) in [(90_000_000, true), (10_000_000, false)] {
         let mut leader = fixture::leader();

@@ -50,48 +50,49 @@ impl Role {
 /// One member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Node {
-    /// Its name.
+    /// The member's name.
     pub name: MemberName,
     /// The depth in the tree: 0 for the leader or, without a leader, for the topmost standbys.
     pub depth: usize,
-    /// The member from which it is configured to replicate.
+    /// The member from which this member is configured to replicate.
     pub upstream: Option<MemberName>,
-    /// Its role.
+    /// The member's role in replication.
     pub role: Role,
-    /// As in `gardenctl list`.
+    /// The member's state, as `gardenctl list` shows it.
     pub state: String,
     /// The severity of the member's worst problem.
     pub severity: Severity,
     /// The member is running, and receives WAL by streaming.
     pub streaming: bool,
-    /// As in `gardenctl list`.
+    /// The member's host, as `gardenctl list` shows it.
     pub host: String,
-    /// Its site, if one is configured.
+    /// The member's site, if one is configured.
     pub site: Option<String>,
-    /// The URL of its REST API, as it has published it.
+    /// The REST API URL that the member has published.
     pub api_url: Option<String>,
-    /// Its timeline, if known.
+    /// The member's timeline, if known.
     pub timeline: Option<u32>,
-    /// Bytes of the leader's WAL that it has not received; `None` for the leader, and if unknown.
+    /// Bytes of the leader's WAL that the member has not received; `None` for the leader, and if
+    /// unknown.
     pub receive_lag: Option<u64>,
     /// Bytes that the member has not replayed; `None` for the leader, and if unknown.
     pub replay_lag: Option<u64>,
     /// A changed parameter needs a restart.
     pub pending_restart: bool,
-    /// Its tags, with their values as text.
+    /// The member's tags, with their values as text.
     pub tags: Vec<(String, String)>,
-    /// See [`place`].
+    /// What the member does and whether it could take over, as text; see [`place`].
     pub place: String,
-    /// The reason for its last decision, if it has reported one.
+    /// The reason for the member's last decision, if reported.
     pub reason: Option<String>,
-    /// The rule of that decision.
+    /// The name of the rule behind the member's last decision.
     pub rule: Option<String>,
 }
 
 /// Every member, depth first.
 pub(super) fn of(facts: &Facts, problems: &[Problem]) -> Vec<Node> {
     let mut rows = cluster_table::tree(&facts.view, &facts.config);
-    // The table leaves out members that replicate from each other in a circle.
+    // Add the members that replicate from each other in a cycle, which the tree omits.
     for row in cluster_table::rows(&facts.view, &facts.config) {
         if rows.iter().all(|shown| shown.name != row.name) {
             rows.push(MemberRow { depth: 1, ..row });

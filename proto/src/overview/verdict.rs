@@ -1,4 +1,4 @@
-//! The verdict: the state of the cluster and its forecast, in words.
+//! Describes the state of the cluster and the failover forecast in sentences.
 
 use super::forecast::{self, Blocker, Forecast, Loss};
 use super::{Facts, Severity};
@@ -55,7 +55,7 @@ pub(super) fn severity(facts: &Facts, forecast: &Forecast) -> Severity {
     }
 }
 
-/// The sentences that follow the headline.
+/// The failover forecast as text, shown after the sentence about the cluster's present state.
 pub(super) fn outlook(facts: &Facts, forecast: &Forecast) -> String {
     let text = match facts.leader() {
         None => without_leader(facts, forecast),
@@ -123,7 +123,7 @@ fn blocked(facts: &Facts, blocker: Blocker) -> String {
     }
 }
 
-/// What an operator can do about a blocker.
+/// Advice for the operator on the condition that prevents a failover.
 fn remedy(facts: &Facts, blocker: Blocker) -> String {
     match blocker {
         Blocker::EtcdUnavailable => String::from("Restore etcd; PostgreSQL needs no action"),
@@ -209,7 +209,8 @@ pub fn no_leader_line(facts: &Facts) -> String {
     format!("{fact}. {}", remedy(facts, blocker))
 }
 
-/// Completes "a failover is …" if the blocker does not depend on the members.
+/// Completes "a failover is …" if the reason that prevents a failover does not depend on the
+/// members.
 fn impossible(facts: &Facts, forecast: &Forecast) -> Option<String> {
     let Forecast::None(blocker) = *forecast else {
         return None;
@@ -242,7 +243,8 @@ pub fn successor(facts: &Facts) -> String {
             "{who} takes over within about {seconds} s, unless {leader} recovers first"
         );
     };
-    // An agent that responds extends its lease, whatever its PostgreSQL does.
+    // Suggest a manual command, because the leader's agent responds and keeps renewing the lease
+    // even though its PostgreSQL is not working.
     let command = by_hand(facts, first);
     let limit = facts.config.native.primary_stall_timeout;
     match record.trouble.is_some_and(Trouble::is_outage) && limit.0 > 0 {
@@ -257,7 +259,8 @@ pub fn successor(facts: &Facts) -> String {
 
 fn without_leader(facts: &Facts, forecast: &Forecast) -> String {
     match forecast {
-        // The records may be older than what the members know, so no manual failover is suggested: it could lose commits.
+        // Do not suggest a manual failover: the keys in etcd may be outdated, so such a failover
+        // could lose commits.
         Forecast::Ready { successors, .. } => format!(
             "{} can take over; if no member does within {} s, `gardenctl explain` shows why",
             either(successors),
@@ -280,7 +283,8 @@ fn most_advanced<'f>(facts: &Facts, names: Vec<&'f MemberName>) -> Option<&'f Me
     })
 }
 
-/// The last leader, and the standbys for which commits waited.
+/// Names the members that may have all acknowledged commits: the last leader and its synchronous
+/// standbys.
 fn with_all_commits(facts: &Facts) -> String {
     let sync = &facts.view.sync;
     let owner = facts.view.record.as_ref().map(|entry| &entry.record.owner);

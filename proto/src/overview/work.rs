@@ -1,27 +1,27 @@
-//! What is running or scheduled.
+//! The running and scheduled operations of a cluster, such as switchovers, restarts and clones.
 
 use super::Facts;
 use super::progress::Progress;
 use crate::dcs::FailoverRecord;
 use crate::ids::MemberName;
 
-/// The kind of some work.
+/// The kind of a running or scheduled operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WorkKind {
     /// A requested switchover or failover is in progress.
     Switchover,
     /// A switchover or a restart is scheduled.
     Scheduled,
-    /// Clients are held in the poolers.
+    /// The connection poolers are paused, so clients wait.
     Hold,
     /// A member starts, stops, clones or rewinds its PostgreSQL.
     Job,
 }
 
-/// Something that is running or scheduled.
+/// A running or scheduled operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Work {
-    /// Its kind.
+    /// The kind of operation.
     pub kind: WorkKind,
     /// The member that does the work; `None` for a change of the leader.
     pub member: Option<MemberName>,
@@ -31,7 +31,8 @@ pub struct Work {
     pub progress: Option<Progress>,
 }
 
-/// The work of the cluster, then that of each member.
+/// The running and scheduled operations: first those of the whole cluster, then those of each
+/// member.
 pub(super) fn all(facts: &Facts) -> Vec<Work> {
     let work = |kind, member: &MemberName, text| Work {
         kind,

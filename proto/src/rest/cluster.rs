@@ -1,4 +1,5 @@
-//! `GET /cluster`: the members as the records in etcd describe them. The tables of `gardenctl` use the same functions.
+//! `GET /cluster`: the members as the keys in etcd describe them. The tables of `gardenctl` use the
+//! same functions.
 
 use crate::config::{ClusterConfig, SyncMode};
 use crate::dcs::{ClusterView, MemberRecord};

@@ -1,4 +1,5 @@
-//! Counts the failovers that made this member the leader. Timelines cannot tell a failover from a switchover.
+//! Counts the failovers that made this member the leader. The timeline number cannot serve as this
+//! count, because a switchover also increases it.
 
 use crate::core::Reason;
 use crate::core::judge::election::Verdict;
@@ -10,7 +11,8 @@ use serde::{Deserialize, Serialize};
 pub struct Failovers {
     /// How often this member became the leader without being the candidate of a manual request.
     pub count: u64,
-    /// This member last claimed the lock in such an automatic failover, and is not promoted yet.
+    /// This member's last attempt to take the leader lock was part of an automatic failover, and
+    /// the member is not promoted yet.
     claimed: bool,
 }
 

@@ -73,7 +73,7 @@ fn with_sample(published: &mut Published, sample: SqlSample) {
     });
 }
 
-/// Changes the sample of a fixture.
+/// Changes the PostgreSQL query results in a fixture.
 pub(crate) fn edit_sample(published: &mut Published, edit: impl FnOnce(&mut SqlSample)) {
     let mut postgres = LocalPostgres::clone(&published.postgres);
     if let Sql::Sample(sample) = &mut postgres.sql {
@@ -91,7 +91,7 @@ fn sample() -> SqlSample {
     }
 }
 
-/// Holds the lock and runs as a primary.
+/// A member that holds the leader lock and runs as a primary.
 pub(crate) fn leader() -> Published {
     let mut published = member(Value::Null, Value::Null);
     published.role = PgRole::Primary;
@@ -130,7 +130,7 @@ fn standby_sample() -> SqlSample {
     }
 }
 
-/// Streams from `gd-b`, with these settings, tags and `/sync`.
+/// A standby that streams from `gd-b`, with these settings, tags and `/sync`.
 pub(crate) fn standby(dynamic: Value, tags: Value, sync: &str) -> Published {
     let mut published = member(dynamic, tags);
     published.role = PgRole::Replica;

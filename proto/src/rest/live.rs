@@ -1,5 +1,5 @@
-//! Updates the member records with the current responses of the agents. The record of a dead member stays in etcd until
-//! it expires, and looks healthy.
+//! Updates the member data from etcd with the live status of the agents. This is needed because a
+//! dead member's key looks healthy until it expires.
 
 use super::Published;
 use super::status::sample;
@@ -23,19 +23,21 @@ pub enum Answer {
     Silent,
 }
 
-/// Facts from the responses of the agents that the records in etcd do not contain.
+/// Facts from the responses of the agents that the keys in etcd do not contain.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Heard {
     /// Members whose agent does not respond, but whose PostgreSQL replicates to or from another member.
     pub without_agent: BTreeSet<MemberName>,
     /// Members that require a watchdog and have none, and so cannot become the leader.
     pub without_watchdog: BTreeSet<MemberName>,
-    /// The position in `/status`, if [`refresh`] has replaced it with a newer position of the leader.
+    /// The original WAL position from `/status`, if [`refresh`] has replaced it in the view with
+    /// the leader's live position.
     pub stored_optime: Option<Lsn>,
 }
 
-/// Updates the records. A member whose agent does not respond gets the state [`SILENT`] even if its PostgreSQL runs,
-/// because that server cannot be promoted.
+/// Updates the member data in `view` with the agents' responses. A member whose agent does not
+/// respond gets the state [`SILENT`] even if its PostgreSQL runs, because that server cannot be
+/// promoted.
 pub fn refresh(view: &mut ClusterView, answers: &BTreeMap<MemberName, Answer>) -> Heard {
     let mut heard = Heard::default();
     let statuses = answers.values().filter_map(|answer| match answer {

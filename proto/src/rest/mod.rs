@@ -62,7 +62,8 @@ pub struct Published {
     pub role: PgRole,
     /// Until when this member holds the leader lock. Each response compares this time with the clock (S16).
     pub leader_until: Option<MonoTime>,
-    /// When this member's lease ends. It stays set during a switchover.
+    /// When this member's leader lease expires. Unlike `leader_until`, this time stays set during a
+    /// switchover.
     #[serde(default)]
     pub lease_until: Option<MonoTime>,
     /// PostgreSQL accepts writes: it is not in recovery and is not being stopped.
@@ -73,8 +74,8 @@ pub struct Published {
     pub hold_back: Option<String>,
     /// Maintenance mode.
     pub paused: bool,
-    /// Failsafe mode is keeping the primary in service: this member, or the primary that has requested its failsafe
-    /// grant.
+    /// Failsafe mode keeps the primary running without etcd. This member is that primary, or has
+    /// received its `POST /failsafe`.
     pub failsafe_active: bool,
     /// A watchdog is required and unusable.
     pub watchdog_failed: bool,
@@ -82,23 +83,23 @@ pub struct Published {
     pub epoch: Epoch,
     /// The pending requests of operators.
     pub wishes: OperatorRequests,
-    /// The name of the running job, as the REST API shows it.
+    /// The name of the running operation on PostgreSQL, as the REST API shows it.
     pub job: Option<String>,
     /// The last switchover or failover request that this member has refused, with the reason.
     #[serde(default)]
     pub refused: Option<Refusal>,
     /// The system identifier of the cluster.
     pub system_id: Option<SystemId>,
-    /// When the next cycle is due, for `/liveness`.
+    /// When the next cycle of the agent's main loop is due, for `/liveness`.
     pub next_run: MonoTime,
-    /// The rule of the last decision.
+    /// The name of the rule behind the agent's last decision, such as `leading`.
     pub rule: String,
     /// The log message of the last decision.
     pub reason: String,
     /// The cause of the failure that `reason` reports, if it is known.
     #[serde(default)]
     pub cause: Option<Cause>,
-    /// The leases that the last decision wants renewed.
+    /// The leases to renew, according to the agent's last decision.
     pub goal: Option<LeaseGoal>,
     /// Duration of the last cycle in microseconds.
     pub cycle_micros: u64,
@@ -164,9 +165,10 @@ impl Published {
         self.leader_until.is_some_and(|until| now < until)
     }
 
-    /// The part of the status that is still valid at `now`. A status older than `ttl` means that the main loop has
-    /// stalled. The view of etcd and the sample of PostgreSQL are then removed, so that the member does not look
-    /// healthy. The leader lock is kept, because it has its own deadline.
+    /// The part of the status that is still valid at `now`. A status older than `ttl` means that
+    /// the main loop has stalled. The cached etcd keys and PostgreSQL query results are then
+    /// removed, so that the member does not look healthy. The leader lock is kept, because it has
+    /// its own deadline.
     pub fn as_of(self: &Arc<Self>, now: MonoTime) -> Arc<Self> {
         if now.since(self.at) < self.settings.cluster.timing.ttl() {
             return self.clone();

@@ -1,4 +1,5 @@
-//! The problems that a member reports to `gardenctl doctor` before the first failover.
+//! The missing prerequisites that a member reports to `gardenctl doctor`, so that they can be fixed
+//! before a failover needs them.
 
 use serde::Deserialize;
 use serde::Serialize;
@@ -9,7 +10,7 @@ use serde::Serialize;
 pub enum Topic {
     /// A directory that the agent must write.
     Directory,
-    /// The decision journal. The member works without it.
+    /// The file in which the agent logs its decisions. The member works without this file.
     Journal,
     /// A program of PostgreSQL.
     Program,
@@ -19,11 +20,11 @@ pub enum Topic {
     RewindUser,
     /// Something else that `pg_rewind` needs.
     Rewind,
-    /// A socket in the data directory, which only some versions of `pg_rewind` cannot handle.
+    /// A Unix socket in the data directory, which makes some versions of `pg_rewind` fail.
     Socket,
     /// A password that was copied from an example configuration.
     Password,
-    /// A topic of a later version.
+    /// A topic that only a newer agent version knows.
     #[serde(other)]
     Other,
 }
@@ -33,7 +34,7 @@ pub enum Topic {
 pub struct Problem {
     /// The subject of the problem.
     pub topic: Topic,
-    /// The fact and what to do, without any secret.
+    /// The description of the problem and advice, without any secret.
     pub text: String,
 }
 

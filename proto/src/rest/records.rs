@@ -5,7 +5,8 @@ use crate::dcs::{ClusterView, Entry, FailoverRecord, Initialize, Key, Snapshot, 
 use crate::ids::{LeaseId, Revision};
 use serde_json::{Map, Value};
 
-/// The values by key. `/record` and `/fence/*` are omitted, because only members need them.
+/// The values by key. The failover protocol's keys `/record` and `/fence/*` are omitted, because
+/// only members need them.
 pub fn texts(view: &ClusterView) -> Map<String, Value> {
     let mut texts = Map::new();
     let mut put = |key: Key, value: String| {

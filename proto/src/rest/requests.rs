@@ -30,7 +30,8 @@ impl Reply {
         }
     }
 
-    /// The refusal while another job is running. `patronictl reinit` matches the end of this text.
+    /// The refusal while another operation on PostgreSQL is running. `patronictl reinit` matches
+    /// the end of this text.
     pub fn busy(action: &str) -> Self {
         Self::new(503, format!("{action} already in progress"))
     }
@@ -142,7 +143,7 @@ impl RestartBody {
         Ok(read)
     }
 
-    /// Whether this member fits the filters at the moment.
+    /// Whether this member currently meets the conditions of the restart request.
     pub fn applies(&self, published: &Published) -> bool {
         let role = shown_role(published);
         let role_fits = self
@@ -165,8 +166,8 @@ impl RestartBody {
             let taken = published.wishes.scheduled_restart.is_some();
             return taken.then(|| Reply::new(409, "Another restart is already scheduled"));
         }
-        // A standby that hangs during startup may be restarted despite the running job, because a restart is the
-        // remedy.
+        // A standby that hangs during startup may be restarted although its start is still in
+        // progress, because a restart is the remedy.
         let hangs = published.state == PgState::Starting && published.role != PgRole::Primary;
         if let Some(job) = published.job.as_ref().filter(|_| !hangs) {
             return Some(Reply::busy(job));
@@ -186,7 +187,7 @@ fn role_filter(value: &Value) -> Result<String, Reply> {
     }
 }
 
-/// `16.4` is 160004, `9.6.3` is 90603.
+/// Converts a version to the form of `server_version_num`: `16.4` is 160004, `9.6.3` is 90603.
 fn version_filter(value: &Value) -> Result<u32, Reply> {
     let shown = value
         .as_str()
@@ -213,7 +214,7 @@ fn version_filter(value: &Value) -> Result<u32, Reply> {
 /// A checked body of `POST /reinitialize`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ReinitBody {
-    /// Cancel the running job.
+    /// Cancel the operation that is running on PostgreSQL.
     pub force: bool,
     /// Clone from the leader.
     pub from_leader: bool,

@@ -1,5 +1,5 @@
-//! Sizes and durations as the interface accepts them: written as in PostgreSQL's settings, with units that are case
-//! sensitive.
+//! Sizes and durations as the REST API accepts them: written as in PostgreSQL's settings, with
+//! units that are case sensitive.
 
 use crate::config::SECONDS_MAX;
 use crate::units::{convert, convert_exact, round, split_number};

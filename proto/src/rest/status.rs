@@ -11,7 +11,8 @@ use serde_json::{Map, Value, json};
 /// `state` if PostgreSQL should be running but does not respond. It appears only in REST responses, never in etcd.
 pub const STATE_UNKNOWN: &str = "unknown";
 
-/// The last sample of PostgreSQL; `None` while the server is being stopped or created.
+/// The result of the last status query to PostgreSQL; `None` while the server is being stopped or
+/// created.
 pub fn sample(published: &Published) -> Option<&SqlSample> {
     match (&published.postgres.sql, published.state) {
         (Sql::Sample(sample), PgState::Running | PgState::Starting | PgState::Restarting) => {
@@ -29,7 +30,8 @@ pub fn shown_state(published: &Published) -> &'static str {
     }
 }
 
-/// The `role` in REST responses. The sample of PostgreSQL takes precedence over the role that the agent has recorded.
+/// The `role` in REST responses. The result of the last status query to PostgreSQL takes precedence
+/// over the role that the agent has recorded.
 pub fn shown_role(published: &Published) -> PgRole {
     match sample(published) {
         Some(sample) if !sample.in_recovery => PgRole::Primary,
@@ -192,7 +194,8 @@ pub fn pending_restart(published: &Published) -> Map<String, Value> {
         .collect()
 }
 
-/// The fields of the request. The start time of the postmaster is only in the member key.
+/// The fields of a scheduled restart for `GET /patroni`. `postmaster_start_time` is omitted; it
+/// appears only in the member's etcd key.
 fn scheduled_restart(scheduled: &ScheduledRestart) -> Map<String, Value> {
     let mut fields = Map::new();
     fields.insert("schedule".into(), json!(scheduled.schedule));

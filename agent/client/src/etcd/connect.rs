@@ -1,5 +1,6 @@
-//! The connection to one etcd server: TCP, TLS by the rules of [`crate::tls`], HTTP/2, and the token on every request.
-//! This also finds out why a connection fails, because gRPC says little more than "transport error".
+//! The connection to one etcd server: TCP, TLS by the rules of [`crate::tls`], HTTP/2, and the
+//! token on every request. This module also determines why a connection fails, because gRPC says
+//! little more than "transport error".
 
 use super::error::{Fault, classify};
 use super::login::Login;
@@ -26,18 +27,19 @@ use tonic::transport::Endpoint;
 use tower::util::BoxCloneSyncService;
 use tower::{BoxError, Service};
 
-/// An HTTP/2 ping is sent after this much silence on a connection, to detect a server that hangs or has disappeared.
-/// While the cluster is changing, our own checks detect that earlier. `PING_LIMIT`, the timeout of a ping, is longer
-/// than an etcd election; otherwise thousands of members would reread their keys and restart their watches after one.
+/// An HTTP/2 ping is sent after a connection has been idle for this long, to detect a dead or hung
+/// etcd server. While the cluster is changing, the agent's own checks detect such a server earlier.
+/// The ping timeout, `PING_LIMIT`, is longer than an etcd election, so that an election does not
+/// make thousands of members reread their keys and restart their watches.
 const PING_EVERY: Duration = Duration::from_secs(40);
 const PING_LIMIT: Duration = Duration::from_secs(15);
 
 /// The ping interval behind a proxy, which may close a connection that is idle for as little as 20 or 30 s.
 const PING_PROXY_EVERY: Duration = Duration::from_secs(16);
 
-/// The kernel closes a connection when the other host has not acknowledged our data for this many milliseconds. This
-/// distinguishes a broken network, after which an old connection would stay silent for long, from a server that is only
-/// slow.
+/// The kernel closes a connection when the other host has not acknowledged our data for this many
+/// milliseconds. So a connection does not hang after a network failure, but a connection to a
+/// server that is only slow stays open.
 const TCP_USER_TIMEOUT_MS: u32 = 3_000;
 
 /// Total timeout for the TCP connection attempts to all addresses of a host name.
@@ -116,7 +118,7 @@ impl Service<Request<Body>> for LoggedIn {
     }
 }
 
-/// Makes connections, and notes why one has failed.
+/// Opens connections to an etcd server, and records the reason if a connection fails.
 #[derive(Clone)]
 struct Connector {
     tls: Option<ClientFiles>,
@@ -177,8 +179,8 @@ fn late(what: &str, limit: Duration) -> io::Error {
     )
 }
 
-/// Connects to the first address of the host that answers. Each address gets its share of the time, so that a dead one
-/// does not use up all of it.
+/// Connects to the first address of the host that answers. Each address gets its share of the time,
+/// so that an unreachable address does not use up the whole timeout.
 async fn connect(host: &str, port: u16) -> io::Result<TcpStream> {
     let found = timeout(CONNECT_LIMIT, lookup_host((host, port))).await;
     let found = found.map_err(|_| late("no address of the host was found", CONNECT_LIMIT))??;

@@ -22,7 +22,7 @@ pub struct Directory {
     pub login: Arc<Login>,
     /// `None` if no configured endpoint uses TLS.
     pub tls: Option<ClientFiles>,
-    /// A key that we may read. It is used to see whether an endpoint answers.
+    /// A key that our etcd user may read. Reading it tests whether an endpoint responds.
     pub probe_key: String,
 }
 
@@ -197,8 +197,9 @@ fn is_address(url: &str) -> bool {
     authority.is_some_and(|authority| !authority.is_empty() && authority.chars().all(fits))
 }
 
-/// The TLS settings of the section. Without `cacert` the system's CAs are used. A `cert` without a `key` contains both.
-/// The files are read here so that a missing one is noticed at the start, not at the first failover.
+/// The TLS settings of the etcd section. Without `cacert` the system's CAs are used. Without `key`,
+/// the `cert` file must also contain the private key. The files are read here, so that a missing
+/// file is noticed at startup and not at the first failover.
 fn files(config: &EtcdConfig) -> Result<ClientFiles, EtcdError> {
     let certificate = match (&config.cert, &config.key) {
         (Some(certificate), key) => Some((certificate.clone(), key.clone())),

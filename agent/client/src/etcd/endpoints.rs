@@ -1,10 +1,11 @@
 //! Chooses the etcd server for each request.
 //!
-//! The client library can distribute requests over several endpoints, but then a part of all requests fails if one of
-//! them is dead (etcdv3/etcd-client issues 12 and 39). So each endpoint has a client of its own. We stay with one that
-//! works, and go to the next one after an error or if there is no answer. Requests that may be repeated are repeated
-//! there, within a limit. A transaction is sent once, and only to an endpoint that has answered a moment ago: otherwise
-//! a dead endpoint would leave us with an unknown outcome.
+//! The client library can balance requests over several endpoints, but then some requests fail
+//! whenever one endpoint is down (etcdv3/etcd-client issues 12 and 39). So each endpoint has its
+//! own client. We use one endpoint until an error or a timeout, and then switch to the next
+//! endpoint. Idempotent requests are retried there, within a time limit. A transaction is sent only
+//! once, and only to an endpoint that has just responded, because its outcome would be unknown if
+//! the endpoint were down.
 
 use super::connect::{self, Finding};
 use super::directory::Directory;
@@ -25,13 +26,13 @@ use tokio::time::timeout;
 /// slow.
 const PROVEN_FOR: Duration = Duration::from_secs(2);
 
-/// Connections that were opened while searching for a working endpoint use memory in etcd. They are closed once another
-/// endpoint responds and they have been idle for this long.
+/// Spare connections, opened during the search for a working endpoint, are closed after this idle
+/// time if another endpoint responds. They would otherwise waste memory in etcd.
 const SPARE_FOR: Duration = Duration::from_secs(60);
 
 /// A response from etcd. Its header identifies the etcd cluster.
 pub trait Answer {
-    /// The header, when there is one.
+    /// The response header, if any.
     fn head(&self) -> Option<&ResponseHeader>;
 }
 
@@ -154,9 +155,10 @@ impl Endpoints {
             .map(f)
     }
 
-    /// Switches from `url` to the next endpoint. The old connection stays open: reconnecting costs a busy etcd more
-    /// than a request, and [`connect`] closes dead connections. A connection to a proxy is dropped, because a new
-    /// connection may reach a better server. A single known address may also be a proxy.
+    /// Switches from `url` to the next endpoint. The old connection stays open: reconnecting costs
+    /// a busy etcd more than a request, and [`connect`] closes dead connections. A connection to a
+    /// proxy is dropped, because a new connection may reach a better server. If only one address is
+    /// known, it is treated as a proxy.
     pub fn leave(&self, url: &str) {
         let mut slots = self.slots();
         let count = slots.list.len();
@@ -279,8 +281,8 @@ impl Endpoints {
         }
     }
 
-    /// The timeout for one attempt: `limit`, or longer while all servers are slow ([`Patience`]). For requests that
-    /// every member retries until they succeed.
+    /// The timeout for one attempt: `limit`, or longer while all servers are slow ([`Patience`]).
+    /// Use this timeout for requests that every member retries until they succeed.
     pub fn patient(&self, limit: Duration) -> Duration {
         self.slots().patience.stretch(limit, clock::now())
     }
@@ -373,9 +375,9 @@ impl Endpoints {
         }
     }
 
-    /// Sends a request that must not be repeated blindly. First it looks for an endpoint that answers, with a harmless
-    /// read. Then it sends the request once, which may take the rest of `limit`. `Err((true, _))` means that the
-    /// request was sent, so it may have been carried out.
+    /// Sends a request that is not safe to retry. A read first finds a responsive endpoint. The
+    /// request is then sent once, with the rest of `limit` as its timeout. `Err((true, _))` means
+    /// that the request was sent, so etcd may have executed it.
     pub async fn once<T, F, Fut>(&self, limit: Duration, request: F) -> Result<T, (bool, Fault)>
     where
         T: Answer,
@@ -413,8 +415,8 @@ impl Endpoints {
         proven.is_some_and(|at| clock::now().since(at) <= self.patient(PROVEN_FOR))
     }
 
-    /// Which etcd cluster each endpoint belongs to; `None` if it does not answer within [`ATTEMPT_LIMIT`]. This shows
-    /// whether another cluster has replaced ours.
+    /// The etcd cluster ID of each endpoint; `None` for an endpoint that does not respond within
+    /// [`ATTEMPT_LIMIT`]. The IDs show whether the etcd cluster has been replaced.
     pub async fn survey(&self) -> Vec<(Arc<str>, Option<u64>)> {
         let mut found = Vec::new();
         let probe = probe(&self.directory.probe_key);

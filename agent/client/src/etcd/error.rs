@@ -20,7 +20,7 @@ pub enum EtcdError {
     /// The TLS files cannot be used.
     #[error("use cacert, cert and key of section etcd3")]
     Tls(#[from] TlsError),
-    /// A client certificate without its key, or the other way round.
+    /// A client certificate is configured without its key, or a key without a certificate.
     #[error("use TLS for etcd: etcd3.key is set without etcd3.cert")]
     KeyWithoutCert,
     /// The thread that renews the leases could not be started.
@@ -34,7 +34,7 @@ pub enum EtcdError {
         "use etcd: {0}; the role of the user in etcd3.username needs to read and write the keys of the cluster"
     )]
     Denied(String),
-    /// No endpoint gave an answer in time.
+    /// No etcd endpoint responded in time.
     #[error("reach etcd within {}: {last}", human(*.limit))]
     Unreachable {
         /// For how long we tried.
@@ -55,17 +55,17 @@ pub enum EtcdError {
 /// Why one attempt on one endpoint failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// "Requested lease not found". This is definite, and nothing was done.
+    /// etcd responded "requested lease not found". The request has definitely not been executed.
     LeaseGone,
-    /// The token is missing, expired or refused. Nothing was done; log in and repeat the request.
+    /// The token is missing, expired or refused. The request was not executed; log in and retry it.
     Login(String),
-    /// Authentication is switched off in etcd. Nothing was done.
+    /// Authentication is switched off in etcd. The request was not executed.
     AuthOff,
-    /// User name and password were refused. Nothing was done.
+    /// User name and password were refused. The request was not executed.
     Credentials(String),
-    /// The user lacks a permission. Nothing was done.
+    /// The user lacks a permission. The request was not executed.
     Denied(String),
-    /// etcd has removed the revision that we asked for.
+    /// etcd has compacted the requested revision.
     Compacted,
     /// A login was not answered in time.
     Busy(String),

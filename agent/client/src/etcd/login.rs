@@ -1,8 +1,9 @@
 //! The login to an etcd with authentication.
 //!
-//! Each login costs etcd about a tenth of a second of CPU time, even if the client has disconnected meanwhile, and
-//! after a restart of etcd all agents log in at the same time. So this process logs in once for all of its connections,
-//! gives a busy etcd enough time to answer, and waits longer and longer after each refusal.
+//! Each login costs etcd about a tenth of a second of CPU time, even if the client has disconnected
+//! meanwhile, and after a restart of etcd all agents log in at the same time. So this process logs
+//! in once for all of its connections, gives a busy etcd enough time to answer, and increases its
+//! backoff after each refused login.
 
 use super::error::{Fault, classify};
 use etcd_client::Client;
@@ -17,7 +18,8 @@ use tokio::time::timeout;
 /// How long a server may take for a login.
 const LOGIN_LIMIT: Duration = Duration::from_secs(20);
 
-/// If a login takes longer than this, the server may hang, and another one is asked as well.
+/// If a login takes longer than this, the etcd server may be hung, so the login is also sent to
+/// another server.
 const SLOW: Duration = Duration::from_secs(2);
 
 /// The initial and the maximum backoff after etcd has refused a login.
@@ -33,7 +35,8 @@ pub struct Login {
 
 #[derive(Default)]
 struct State {
-    /// The sequence number of the current token. An error that concerns an older token does not invalidate this one.
+    /// The sequence number of the current token. An error that concerns an older token does not
+    /// invalidate the current token.
     generation: u64,
     token: Token,
     /// Servers with a login in progress, and when each login began.
@@ -162,7 +165,7 @@ impl Login {
                     return Err(refused.map_or_else(lost, |refusal| refusal.fault.clone()));
                 }
             }
-            // This cannot fail, because `self` has the sender.
+            // Waiting cannot fail, because `self` keeps the channel's sender alive.
             let _ = changes.changed().await;
         }
     }
@@ -173,7 +176,8 @@ impl Login {
         state.asked.iter().any(|(asked, _)| asked == url)
     }
 
-    /// Whether the login at this server takes so long that another server should be asked.
+    /// Whether the login at this server takes so long that the login should also be sent to another
+    /// server.
     pub fn is_slow(&self, url: &Arc<str>) -> bool {
         let now = clock::now();
         let slow = |(asked, at): &(Arc<str>, MonoTime)| asked == url && now.since(*at) >= SLOW;

@@ -92,7 +92,7 @@ impl EtcdClient {
     /// Removes every key of the cluster (`patronictl remove`).
     ///
     /// # Errors
-    /// No endpoint confirmed it in time. The keys may have been removed all the same.
+    /// No endpoint confirmed the deletion in time. The keys may still have been deleted.
     pub async fn delete_all(&self) -> Result<(), EtcdError> {
         let Self {
             endpoints,

@@ -1,8 +1,9 @@
 //! etcd's v2 store, where Patroni keeps a cluster that is configured in the section `etcd`.
 //!
-//! etcd 3.4 and 3.5 have this store if they are started with `--enable-v2`; 3.6 has removed it. No key in it can be
-//! seen through the v3 interface that this agent uses. So the agent must notice a cluster of Patroni there, or it would
-//! create a second one with the same name. `gardenctl copy-keys` moves the cluster.
+//! etcd 3.4 and 3.5 have this store if they are started with `--enable-v2`; 3.6 has removed it. Its
+//! keys are invisible to the v3 API, which this agent uses. The agent must therefore check the v2
+//! store for a Patroni cluster, or it would bootstrap a second cluster with the same name.
+//! `gardenctl copy-keys` copies the keys to the v3 store.
 
 use super::directory::Directory;
 use super::error::EtcdError;
@@ -49,7 +50,7 @@ pub enum OldStoreError {
     /// The DNS lookup of the etcd servers failed.
     #[error("{0}")]
     Dns(String),
-    /// No endpoint answered; the error of the last one.
+    /// No endpoint responded. Contains the error of the last endpoint.
     #[error("no etcd answers; last {endpoint}")]
     Silent {
         /// The endpoint that was asked last.
@@ -73,7 +74,7 @@ impl OldStore {
     /// Reads the TLS files that the section names. No connection is made.
     ///
     /// # Errors
-    /// No endpoint, or a file that cannot be used.
+    /// No endpoint is configured, or a TLS file cannot be used.
     pub fn new(config: &EtcdConfig, keyspace: Keyspace) -> Result<Self, OldStoreError> {
         let servers = Arc::new(Directory::new(config, String::new())?);
         let tls = ClientTls {
@@ -100,7 +101,7 @@ impl OldStore {
     /// Reads all keys of the cluster with a quorum read. Each endpoint has `limit` to answer.
     ///
     /// # Errors
-    /// No endpoint answered, or etcd refused, for example the login.
+    /// No endpoint responded, or etcd refused the request, for example because the login failed.
     pub async fn read(&self, limit: Duration) -> Result<Found, OldStoreError> {
         let directory = escaped(self.keyspace.prefix().trim_end_matches('/'));
         let path = format!("v2/keys{directory}?recursive=true&quorum=true");
@@ -113,7 +114,7 @@ impl OldStore {
                 Ok(Found::Keys(keys))
             }
             404 if document["errorCode"] == KEY_NOT_FOUND => Ok(Found::Keys(BTreeMap::new())),
-            // The server does not know this path at all.
+            // This etcd server does not serve the v2 API.
             404 => Ok(Found::NotServed),
             _ => Err(refused(endpoint, &answer)),
         }
@@ -122,7 +123,7 @@ impl OldStore {
     /// Sets a key that does not expire.
     ///
     /// # Errors
-    /// As [`Self::read`]. Without an answer the key may have been set all the same.
+    /// As [`Self::read`]. If no response arrived, the key may still have been set.
     pub async fn write(
         &self,
         key: &Key,
@@ -142,7 +143,7 @@ impl OldStore {
         }
     }
 
-    /// Asks one endpoint after the other until one answers.
+    /// Sends the request to each endpoint in turn, until an endpoint responds.
     async fn ask(
         &self,
         method: Method,

@@ -26,10 +26,10 @@ const SERVICES: [Service; 6] = [
     Service::new("etcd-server", "http", true),
 ];
 
-/// How long DNS or a server may take for one answer.
+/// The timeout of one request to DNS or to an etcd server.
 const QUESTION_LIMIT: Duration = Duration::from_secs(2);
 
-/// While no server answers, the records are looked up again after this time.
+/// While no etcd server responds, the SRV lookup is repeated at this interval.
 const AGAIN: Duration = Duration::from_secs(5);
 
 struct Service {

@@ -1,4 +1,4 @@
-//! Translates our reads and transactions into those of etcd, and the answers back.
+//! Converts our reads and transactions to etcd requests, and etcd's responses to our types.
 
 use super::endpoints::Endpoints;
 use super::error::Fault;
@@ -204,10 +204,12 @@ fn newest_key() -> GetOptions {
         .with_sort(SortTarget::Mod, SortOrder::Descend)
 }
 
-/// The transaction that extends the leader's lease. A renewal rewrites the lease record (`/record`). A check only
-/// verifies that key through a majority commit, and reads the newest revision and the key count ([`Milestone`]).
+/// The transaction that extends the leader's lease. There are two kinds. A *renewal* rewrites the
+/// leader lock, `/record`. A *check* only has a majority of etcd verify that key, and reads the
+/// newest revision and the key count ([`Milestone`]).
 ///
-/// If a condition fails, both kinds read `/record`, which saves a second request when etcd is slow.
+/// If a condition of the transaction fails, both a renewal and a check read `/record`, which saves
+/// a second request when etcd is slow.
 pub fn extension(request: &Request, keyspace: &Keyspace) -> etcd_client::Txn {
     let txn = match request.written {
         Some(_) => to_etcd(&request.txn, keyspace, request.session),
@@ -237,7 +239,8 @@ pub fn record_found(response: &TxnResponse, keyspace: &Keyspace) -> Option<Optio
     Some(found.map(|(_, entry)| entry))
 }
 
-/// The newest revision and the key count from a lease check that was sent at `sent_at`; `None` if its condition failed.
+/// Extracts the newest revision and the key count from the response to the leader's check of
+/// `/record`, sent at `sent_at`. `None` if the transaction's condition failed.
 pub fn reading(response: &TxnResponse, sent_at: MonoTime) -> Option<Reading> {
     let found = last_read(response).filter(|_| response.succeeded())?;
     read_milestone(response.header(), &found, sent_at)
@@ -261,7 +264,7 @@ pub fn read_milestone(
     })
 }
 
-/// Removes everything below the prefix. Repeating it does no harm.
+/// Deletes all keys below the cluster's prefix. Safe to retry.
 pub async fn delete_all(
     endpoints: &Endpoints,
     keyspace: &Keyspace,

@@ -1,4 +1,5 @@
-//! The state of etcd itself, for operators: its servers, the size of their databases, and whether anybody compacts them.
+//! The state of etcd itself, for operators: its servers, the size of their databases, and whether
+//! those databases are being compacted.
 
 use super::endpoints::Endpoints;
 use super::error::Fault;
@@ -26,11 +27,11 @@ pub enum NoStatus {
 /// A server of etcd.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EtcdMember {
-    /// Its name; empty when only root may see the list of servers.
+    /// The server's name; empty if etcd shows its member list only to root.
     pub name: String,
     /// The server's client URLs.
     pub urls: Vec<String>,
-    /// Its state, or why that is unknown.
+    /// The server's status, or the reason why the status is unknown.
     pub status: Result<EtcdStatus, NoStatus>,
 }
 
@@ -45,7 +46,7 @@ pub struct EtcdStatus {
     pub used_bytes: u64,
     /// The size in bytes at which etcd refuses writes. Reported by etcd 3.6 and later.
     pub quota_bytes: Option<u64>,
-    /// Whether it is etcd's leader.
+    /// Whether this server is etcd's raft leader.
     pub leads: bool,
     /// The index of the last raft entry that the server has applied.
     pub applied: u64,
@@ -73,7 +74,8 @@ impl EtcdClient {
         status.is_ok_and(|status| status.is_full())
     }
 
-    /// Asks each server of etcd for its state. If only root may see the list of servers, the configured ones are asked.
+    /// Requests the status of each etcd server. If etcd shows its member list only to root, the
+    /// configured endpoints are queried instead.
     ///
     /// # Errors
     /// No server answered within `limit`.

@@ -41,7 +41,7 @@ pub enum ConnectError {
     /// Any other connection error.
     #[error("connect: {0}")]
     Other(String),
-    /// There is nowhere to connect to.
+    /// No address is available to connect to.
     #[error("no address to connect to: {0}")]
     NoAddress(String),
 }
@@ -89,7 +89,8 @@ pub async fn direct(
     first_of(&addresses, &session).await
 }
 
-/// A session through a proxy or with a pooler's console. A name that does not resolve gives [`ConnectError::NoAddress`].
+/// Opens a session through a proxy or with a pooler's console. A name that does not resolve gives
+/// [`ConnectError::NoAddress`].
 pub async fn plain(
     (host, port): (&str, u16),
     database: &str,

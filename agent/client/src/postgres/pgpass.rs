@@ -8,7 +8,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::path::PathBuf;
 
-/// The password that the user of this process keeps for libpq, in `PGPASSWORD`, `PGPASSFILE` or `~/.pgpass`.
+/// The password that libpq would find for this session in `PGPASSWORD`, `PGPASSFILE` or
+/// `~/.pgpass`.
 pub async fn kept_for_libpq(address: &Address, session: &Session<'_>) -> Option<String> {
     if let Ok(password) = std::env::var("PGPASSWORD") {
         return Some(password);

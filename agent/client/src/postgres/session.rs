@@ -122,8 +122,9 @@ async fn open(
             let socket = reach(host, *port)
                 .await
                 .map_err(|err| match unreachable(&err) {
-                    // The host name of a stopped container does not resolve. Only for a pooler or proxy is that
-                    // reported as a missing address: a failed lookup does not prove that a PostgreSQL server is down.
+                    // A failed lookup, as for a stopped container, is reported as a missing address
+                    // only for a pooler or proxy. For PostgreSQL, it does not prove that the server
+                    // is down.
                     ConnectError::Other(why) if session.kind == SessionKind::Proxied => {
                         ConnectError::NoAddress(format!("{host}: {why}"))
                     }
@@ -202,7 +203,7 @@ fn unreachable(err: &io::Error) -> ConnectError {
         // A Unix socket with a full backlog.
         io::ErrorKind::WouldBlock
         | io::ErrorKind::TimedOut
-        // The whole machine may be gone.
+        // The server's machine may be down.
         | io::ErrorKind::HostUnreachable
         | io::ErrorKind::NetworkUnreachable
         | io::ErrorKind::AddrNotAvailable => ConnectError::Silent(err.to_string()),
@@ -217,7 +218,7 @@ pub fn classify(err: &tokio_postgres::Error) -> ConnectError {
         let text = source.map_or_else(|| err.to_string(), |source| format!("{err}: {source}"));
         // A server that closes the connection has crashed or is out of memory, but may still be running.
         let io_error = std::error::Error::source(err).and_then(|e| e.downcast_ref::<io::Error>());
-        // The library tells a failed handshake from other errors of I/O only by its message.
+        // Only the message distinguishes a failed TLS handshake from other I/O errors.
         let hung_up = err.is_closed() || (io_error.is_some() && !text.contains("TLS"));
         return if io_error.is_some_and(causes::is_bad_certificate) {
             ConnectError::Denied(Cause::Certificate, text)

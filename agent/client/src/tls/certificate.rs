@@ -203,7 +203,7 @@ pub(super) fn public_key(der: &[u8]) -> Result<SubjectPublicKeyInfoDer<'_>> {
     Ok(reader.tlv_bytes()?.into())
 }
 
-/// `notBefore` and `notAfter` in seconds since 1970; `None` when the bytes are no certificate.
+/// `notBefore` and `notAfter` in seconds since 1970; `None` when the bytes are not a certificate.
 pub fn validity(der: &[u8]) -> Option<(u64, u64)> {
     Some(Certificate::read(der).ok()?.validity())
 }

@@ -6,14 +6,15 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
-/// How long a new connection waits for the check of the files. After that it uses the cached configuration.
+/// How long a new connection waits for the check whether the TLS files have changed. After this
+/// timeout, the connection uses the cached TLS configuration.
 const LOOK_LIMIT: Duration = Duration::from_millis(500);
 
 /// The modification time and length of a file; `None` if they cannot be read.
 type Version = Option<(SystemTime, u64)>;
 
-/// A client's TLS configuration that follows its files: after a change, the next connection uses the new files. Cheap
-/// to clone.
+/// A client's TLS configuration that is reloaded automatically: after a change, the next connection
+/// uses the new files. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct ClientFiles(Arc<Inner>);
 
@@ -43,7 +44,8 @@ impl ClientFiles {
         tls: ClientTls,
         protocols: Vec<Vec<u8>>,
     ) -> Result<Self, TlsError> {
-        // Take the versions first, so that a change during the read is detected later.
+        // Record the files' modification times and sizes before reading, so that a change during
+        // the read is detected later.
         let versions = versions(&tls);
         let config = build(&tls, &protocols)?;
         let known = Mutex::new(Known { versions, config });

@@ -1,8 +1,9 @@
 //! TLS for everything that this program serves and talks to: the REST API, other members, etcd and PostgreSQL.
 //!
-//! Users migrate from Patroni with their existing certificates. What OpenSSL and libpq accept in a mode is accepted in
-//! the same mode, also where `rustls` alone would not: X.509 version 1, one self-signed certificate for everything, the
-//! host in the common name only, keys on P-521, encrypted keys.
+//! Users migrate from Patroni with their existing certificates. So each verification mode accepts
+//! what OpenSSL and libpq accept in that mode, even if `rustls` alone would reject it: X.509
+//! version 1, one self-signed certificate for everything, the host in the common name only, keys on
+//! P-521, encrypted keys.
 //!
 //! `keys` reads files, `provider` has the cryptography, `verify` verifies the peer with the help of `chain`, `names`,
 //! `revocation` and `certificate`, `explain` says why a handshake failed, and `files` notices that files have changed.
@@ -83,7 +84,8 @@ pub struct ClientTls {
     pub trust: Trust,
     /// Accept a trusted certificate for any host name (`sslmode=verify-ca`; calls between agents).
     pub any_host_name: bool,
-    /// Client certificate file and key file; without the latter the key is in the former.
+    /// The client's certificate file and key file. Without a key file, the certificate file must
+    /// contain the key.
     pub certificate: Option<(PathBuf, Option<PathBuf>)>,
     /// Password of the key.
     pub key_password: Option<Secret>,
@@ -120,8 +122,9 @@ impl ClientTls {
     }
 }
 
-/// The client certificate and key files. A certificate without a key is skipped with a warning instead of an error,
-/// because only members with `restapi.verify_client` require one.
+/// The client certificate and key files. A certificate without a key is skipped with a warning
+/// instead of an error, because only members with `restapi.verify_client` require a client
+/// certificate.
 fn client_certificate(ctl: &CtlConfig) -> Option<(PathBuf, Option<PathBuf>)> {
     let certificate = ctl.certfile.clone()?;
     if ctl.keyfile.is_none() && certificate.exists() && !keys::holds_key(&certificate) {

@@ -1,4 +1,5 @@
-//! The cryptography that TLS uses: `ring`, and for keys on the curve P-521, which it does not know, the crate `p521`.
+//! The cryptography for TLS. It comes from `ring`, except for the curve P-521, which `ring` lacks
+//! and the crate `p521` provides.
 
 use p521::SecretKey;
 use p521::ecdsa::signature::Signer as _;
@@ -64,7 +65,7 @@ fn with_p521(known: &WebPkiSupportedAlgorithms) -> WebPkiSupportedAlgorithms {
     }
 }
 
-/// `rustls` wants these lists to last as long as the process.
+/// Leaks a list, because `rustls` requires a `'static` lifetime.
 fn leak<T>(list: Vec<T>) -> &'static [T] {
     Vec::leak(list)
 }

@@ -1,6 +1,6 @@
-//! The certificate verifiers of both sides. They accept what OpenSSL accepts: beside what `rustls` accepts by itself,
-//! certificates of X.509 version 1, one self-signed certificate for everything ([`super::chain`]), and the host in the
-//! common name only ([`super::names`]).
+//! The certificate verifiers of client and server. Like OpenSSL, and unlike plain `rustls`, they
+//! also accept certificates of X.509 version 1, one self-signed certificate for everything
+//! ([`super::chain`]), and the host in the common name only ([`super::names`]).
 
 use super::certificate::{Certificate, Purpose, public_key};
 use super::chain::Trusted;
@@ -46,8 +46,8 @@ fn key_of<'c>(certificate: &'c CertificateDer<'_>) -> Result<SubjectPublicKeyInf
     public_key(certificate).map_err(|_| CertificateError::BadEncoding.into())
 }
 
-/// Checks that the peer owns the key of its certificate. `rustls` has a function for this that reads the whole
-/// certificate, and so refuses those of version 1.
+/// Checks that the peer owns the key of its certificate. The equivalent function of `rustls` cannot
+/// be used, because it parses the whole certificate and rejects X.509 version 1.
 fn verify_tls12_signature(
     message: &[u8],
     certificate: &CertificateDer<'_>,

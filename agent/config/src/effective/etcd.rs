@@ -46,8 +46,9 @@ pub(super) fn build(top: &Section<'_>) -> Result<EtcdConfig, ConfigError> {
 /// The stores other than etcd, in Patroni's order. Patroni uses the first store that is configured.
 const OTHERS: [&str; 5] = ["consul", "exhibitor", "kubernetes", "raft", "zookeeper"];
 
-/// Patroni uses the alphabetically first configured store. If that store sorts before etcd, the cluster may already
-/// exist there, and using etcd would create a second cluster. A store that sorts after etcd is ignored, as in Patroni.
+/// Selects the DCS section. Patroni uses the alphabetically first configured DCS. A DCS that sorts
+/// before etcd is therefore an error: the cluster may already exist there, and using etcd would
+/// create a second cluster. A DCS that sorts after etcd is ignored, as in Patroni.
 fn choose(top: &Section<'_>) -> Result<EtcdSection, ConfigError> {
     let has = |key: &str| top.map.contains_key(key);
     let has_etcd = has("etcd") || has("etcd3");

@@ -46,7 +46,7 @@ pub(super) fn build(
     variables: &GardenVariables,
 ) -> Result<(GardenConfig, Credentials), ConfigError> {
     let mut login = section.sub(LOGIN)?;
-    // Warns if the password in the file lacks its quotes.
+    // The value is not used here. Reading it warns of a password that needs quotes.
     login.secret("password")?;
     let mut settings = Settings::default();
     let mut merged = Figment::from(Serialized::defaults(GardenConfig::default()));

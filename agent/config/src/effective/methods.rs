@@ -132,7 +132,7 @@ fn unquote(value: &str) -> String {
     shell_words(value).map_or_else(|| value.to_owned(), |words| words.join(" "))
 }
 
-/// The custom bootstrap method, unless it is `initdb`, or has no section or no command.
+/// The custom bootstrap method; `None` if the method is `initdb`, or lacks a section or a command.
 pub(super) fn bootstrap_method(
     bootstrap: &Section<'_>,
     problems: &mut Vec<String>,

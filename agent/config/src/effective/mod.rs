@@ -133,8 +133,8 @@ fn namespace(top: &Section<'_>) -> Result<String, ConfigError> {
     Ok(namespace.map_or_else(|| NAMESPACE.to_owned(), |n| n.trim_matches('/').to_owned()))
 }
 
-/// A `citus` section with a group and a database changes the cluster's key paths in etcd, so it must not be ignored.
-/// Patroni ignores an incomplete section.
+/// Rejects a `citus` section with a group and a database. Such a section changes the cluster's key
+/// paths in etcd, so ignoring it is not safe. An incomplete section is ignored, as in Patroni.
 fn refuse_citus(top: &Section<'_>) -> Result<(), ConfigError> {
     let Some(citus) = top.get("citus").and_then(Value::as_object) else {
         return Ok(());

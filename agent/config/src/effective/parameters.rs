@@ -82,8 +82,8 @@ pub(super) fn is_controlled(name: &str) -> bool {
         .any(|(controlled, _, _)| *controlled == name)
 }
 
-/// The effective parameters without `listen_addresses`, `port` and `cluster_name`, and the recovery
-/// settings that were found among them.
+/// Returns the effective parameters, except `listen_addresses`, `port` and `cluster_name`. Also
+/// returns the recovery settings that were listed under `parameters`.
 pub(super) fn effective(
     postgresql: &Section<'_>,
     local: &Map<String, Value>,

@@ -22,7 +22,8 @@ pub(super) fn warnings(pg: &PostgresConfig) -> Vec<String> {
     notes
 }
 
-/// PostgreSQL resolves a relative socket directory against its data directory.
+/// Finds a socket directory inside the data directory. PostgreSQL resolves a relative socket
+/// directory against the data directory.
 fn socket_dir_in_data_dir(pg: &PostgresConfig) -> Option<&str> {
     let all = std::iter::once(&pg.parameters).chain(pg.parameters_by_role.values());
     all.filter_map(|parameters| parameters.get("unix_socket_directories")?.as_str())

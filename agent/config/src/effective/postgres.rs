@@ -188,7 +188,8 @@ fn address(section: &Section<'_>, key: &str, port: u16) -> Result<Option<String>
         .ok_or_else(|| section.wrong(key, "host:port"))
 }
 
-/// The default is `~/pgpass`, without a dot, so that the user's own `~/.pgpass` is not overwritten.
+/// The path of the password file. The default is `~/pgpass`, without a dot, so that the user's own
+/// `~/.pgpass` is not overwritten.
 fn pgpass(section: &Section<'_>) -> Result<PathBuf, ConfigError> {
     let path = match section.path("pgpass")? {
         Some(path) => path,
@@ -225,7 +226,8 @@ fn options(section: &Section<'_>, key: &str, tool: &str, forbidden: &[&str]) -> 
     arguments
 }
 
-/// An invalid value means 60 s; null or zero means no wait. The result is capped at `SECONDS_MAX`.
+/// Reads `pg_ctl_timeout`. An invalid value means 60 s; null or zero means no wait. The result is
+/// capped at `SECONDS_MAX`.
 fn pg_ctl_timeout(section: &Section<'_>) -> Duration {
     let seconds = match section.map.get("pg_ctl_timeout") {
         None => PG_CTL_TIMEOUT,

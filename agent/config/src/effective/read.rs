@@ -206,8 +206,9 @@ impl<'a> Section<'a> {
             .transpose()
     }
 
-    /// Like [`Self::lines`], but an invalid value is only a warning, because the member may have run with it for years.
-    /// A list with an invalid item counts as empty, so that no other rules are written in its place.
+    /// Like [`Self::lines`], but an invalid value is only a warning, because the member may have
+    /// run with it for years. A list with an invalid item counts as empty, so that the agent does
+    /// not write other access rules instead.
     pub(super) fn readable_lines(&self, key: &str) -> Option<Vec<String>> {
         self.lines(key).unwrap_or_else(|_| {
             self.unread_rule(key, EXPECTED_RULES, "these access rules are NOT in force");
@@ -215,8 +216,9 @@ impl<'a> Section<'a> {
         })
     }
 
-    /// Reads the REST API credentials from `authentication`, or from `auth` as `user:password`. Templates often leave
-    /// both values empty. As in Patroni, unsafe requests must then send an empty user name and password.
+    /// Reads the REST API credentials from `authentication`, or from `auth` as `user:password`.
+    /// Templates often leave both values empty. As in Patroni, unsafe (modifying) requests must
+    /// then send an empty user name and password.
     pub(super) fn authentication(&self) -> Result<Option<(String, Secret)>, ConfigError> {
         let section = self.sub("authentication")?;
         if section.map.is_empty() {

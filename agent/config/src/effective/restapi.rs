@@ -30,8 +30,8 @@ pub(super) fn restapi(section: &Section<'_>) -> Result<RestApiConfig, ConfigErro
         connect_address,
         authentication: section.authentication()?,
         tls: server_tls(section)?,
-        // An invalid allowlist must not open the API to all hosts. Members remain allowed, because a primary stops
-        // during an etcd outage if they reject its failsafe requests.
+        // With an invalid allowlist, allow only the members, not all hosts. Members need access,
+        // because a primary stops in an etcd outage if its `POST /failsafe` is rejected.
         allowlist_include_members: allowlist.is_none() || section.flag("allowlist_include_members"),
         allowlist: allowlist.unwrap_or_default(),
         http_extra_headers: section.texts("http_extra_headers"),
@@ -73,7 +73,8 @@ fn server_tls(section: &Section<'_>) -> Result<Option<ServerTls>, ConfigError> {
     }))
 }
 
-/// An unknown value is an error, so that a typo does not disable client verification.
+/// Reads `verify_client`. An unknown value is an error, so that a typo does not disable client
+/// verification.
 fn verify_client(section: &Section<'_>) -> Result<VerifyClient, ConfigError> {
     let value = section.get("verify_client");
     let value = value.map(|value| python_text(value).to_lowercase());

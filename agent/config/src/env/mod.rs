@@ -1,8 +1,8 @@
 //! The `PATRONI_*` and `GARDEN_*` environment variables, which are captured once at startup.
 //!
 //! Patroni deletes the variables that it has read, so that callbacks and PostgreSQL do not see
-//! passwords. Changing the environment of a running process is unsound with threads, so here every
-//! child gets an environment of its own instead, without them.
+//! passwords. Changing the environment of a running process is unsound with threads, so here each
+//! child process gets a copy of the environment without those variables.
 
 use super::forms::Form;
 use super::secret::Secret;
@@ -47,8 +47,8 @@ pub fn child_env() -> Vec<(OsString, OsString)> {
         .collect()
 }
 
-/// The environment for the postmaster: also without any other `PATRONI_*` and `KUBERNETES_*` variable;
-/// `PG_MALLOC_ARENA_MAX` becomes `MALLOC_ARENA_MAX`.
+/// The environment for the postmaster: like that for scripts, but without any remaining `PATRONI_*`
+/// and `KUBERNETES_*` variable; `PG_MALLOC_ARENA_MAX` becomes `MALLOC_ARENA_MAX`.
 pub fn postmaster_env() -> Vec<(OsString, OsString)> {
     let hidden = |name: &str| name.starts_with("PATRONI_") || name.starts_with("KUBERNETES_");
     let mut env: Vec<(OsString, OsString)> = child_env()
@@ -98,7 +98,7 @@ pub(super) fn layer(captured: &Captured) -> (Map<String, Value>, Vec<String>) {
         .iter()
         .map(|(n, v)| (n.as_str(), v.as_str()))
         .collect();
-    // Legacy names first, so that the new ones win.
+    // Apply legacy variable names first, so that the current names override them.
     names.sort_by_key(|(name, _)| (current_name(name).is_none(), *name));
     for (name, text) in names {
         let Some(target) = target(name) else { continue };
@@ -205,7 +205,8 @@ fn is_setting(name: &str) -> bool {
     name == "PATRONI_CONFIGURATION" || keys::by_variable(name).is_some() || target(name).is_some()
 }
 
-/// etcd credentials are used only if another variable of the same section is set.
+/// Whether this variable is an etcd credential and must be ignored. Credentials are used only if
+/// another variable of the same section is set.
 fn is_credential_alone(name: &str, captured: &Captured) -> bool {
     let section = ["PATRONI_ETCD3_", "PATRONI_ETCD_"]
         .into_iter()

@@ -114,8 +114,8 @@ proptest! {
     fn a_patch_applied_twice_changes_nothing_more(old in any_doc(), new in any_doc()) {
         let (once, changed) = patched(old.clone(), new.clone());
         prop_assert_eq!(changed, once != old);
-        // Applying a patch twice differs from once if it has nulls: a new mapping is first stored with them, then loses
-        // them.
+        // A patch with nulls is stable only after a second application: the first stores a new
+        // mapping with its nulls, and the second removes them.
         let settled = if new.to_string().contains("null") { patched(once, new.clone()).0 } else { once };
         prop_assert_eq!(patched(settled.clone(), new), (settled, false));
     }

@@ -91,7 +91,8 @@ impl Loader {
                 }
                 _ => ConfigError::NoFile(path.clone()),
             }),
-            // For an empty file, later checks report each missing key.
+            // An empty configuration file is not rejected here, because later checks report each
+            // missing key.
             None if matches!(self.source, Source::File(_) | Source::Directory(_)) => Ok(local),
             None => Err(ConfigError::Empty),
         }

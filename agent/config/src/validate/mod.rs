@@ -119,7 +119,8 @@ pub fn findings(local: &LocalConfig, options: ValidateOptions) -> Findings {
             let is_new = !config.postgresql.data_dir.join("PG_VERSION").exists();
             let problems = config.bootstrap.map(|section| section.problems);
             let problems = problems.unwrap_or_default();
-            // A member of an existing cluster does not use the bootstrap section.
+            // Problems in `bootstrap` are only warnings if the data directory is initialized,
+            // because that section is then unused.
             if is_new && found.problems.is_empty() && !options.startable {
                 found.problems = problems;
             } else {
@@ -171,8 +172,9 @@ impl Checker<'_> {
         self.object(format!("{path}  is not defined."));
     }
 
-    /// Records a finding that fails Patroni's validation but would not keep the agent from starting. With `startable`,
-    /// it is only a warning.
+    /// Records a finding that fails Patroni's validation but would not keep the agent from
+    /// starting. The finding is only a warning if the option `startable` (check only that the agent
+    /// can start) is set.
     fn object(&mut self, line: String) {
         match self.world.options.startable {
             true => self.found.remarks.push(line),
@@ -293,7 +295,8 @@ impl Checker<'_> {
             return;
         }
         let message = format!("didn't pass validation: {message}");
-        // A problem with etcd, the data directory or the programs is always an error, even with `startable`.
+        // The agent cannot start without etcd, the data directory or PostgreSQL's programs, so
+        // these problems are never reduced to warnings.
         let needed = ["etcd", "postgresql.data_dir", "postgresql.bin_name"];
         if needed.iter().any(|prefix| path.starts_with(prefix)) {
             let line = format!("{path} {} {message}", python_text(value));

@@ -122,7 +122,8 @@ pub(super) const BEFORE: &[Field] = &[
     must("name", Shape::Text),
     must("scope", Shape::Text),
     declared("thread_pool_size"),
-    // Patroni requires a multiple of 65535 here, which rejects every sensible value. Only the minimum is checked.
+    // Patroni requires a multiple of 65535 here, which rejects every sensible value. This agent
+    // checks only the minimum.
     may("thread_stack_size", at_least(65_536)),
     may("log", Shape::Section(LOG)),
     may("ctl", Shape::Section(CTL)),

@@ -161,7 +161,8 @@ postgresql: {authentication: {rewind: {username: w, password: }}}";
 
 #[test]
 fn the_check_for_an_upgrade_refuses_only_what_cannot_start() {
-    // Problems in `bootstrap` are errors only if nothing else is wrong, so `sh` stands in for PostgreSQL's programs.
+    // Use `sh` as a dummy for PostgreSQL's programs, because problems in `bootstrap` are errors
+    // only if all other checks pass.
     let bootstrap = "bootstrap: {dcs: {ttl: 30}, pg_hba: 5}
 postgresql:
   bin_name: {pg_ctl: sh, initdb: sh, pg_controldata: sh, pg_basebackup: sh, postgres: sh, pg_isready: sh}";

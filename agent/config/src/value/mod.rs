@@ -76,7 +76,8 @@ fn repr_text(text: &str) -> String {
     out
 }
 
-/// A number as Python prints it: the shortest digits, an exponent from 1e+16 and below 1e-04.
+/// Formats a number as Python does: with the fewest digits needed, and with an exponent if the
+/// number is at least 1e+16 or below 1e-04.
 pub fn python_number(number: &Number) -> String {
     match number.as_f64() {
         Some(float) if number.is_f64() => python_float(float),

@@ -6,12 +6,13 @@
 use libyaml_safer::{Encoding, EventData, ScalarStyle, Scanner, TokenData};
 use std::io::Cursor;
 
-/// Appended to input without a final newline, because the parser panics if the input ends inside a block scalar or after
-/// a backslash in double quotes. The parser keeps this kind of line break unchanged, so it can be removed from the value.
+/// Appended to input without a final newline, because the parser panics if the input ends inside a
+/// block scalar or after a backslash in double quotes. The parser does not normalize this Unicode
+/// line separator, so it can be recognized and removed from the parsed value.
 const FINAL_BREAK: char = '\u{2028}';
 
-/// The bracket depth at which the scan for tags stops. The parser rejects a document as too deep before it gets this
-/// far, even with its lookahead.
+/// The nesting depth at which the scan for YAML tags stops. Deeper tags cannot cause a panic,
+/// because the document is rejected as too deep before the parser or its lookahead reaches them.
 const SCAN_DEPTH_LIMIT: usize = 1200;
 
 /// Line and column of an event, counted from one.
@@ -136,8 +137,9 @@ impl Parser {
     }
 }
 
-/// The parser panics if a comma directly follows a tag, as in `{password: !abc, username: x}`. To find such a tag, a copy
-/// is scanned with `^` before each comma that might follow one: `^` is harmless in a scalar, and an error after a tag.
+/// Rejects a YAML tag directly followed by a comma, as in `{password: !abc, username: x}`, because
+/// the parser would panic. To find such a tag, a copy of the text is scanned with `^` inserted
+/// before each suspect comma: `^` is harmless in a scalar, but a syntax error after a tag.
 fn reject_tag_before_comma(text: &str) -> Result<(), ParseError> {
     let mut copy = String::with_capacity(text.len());
     let mut may_be_tag = false;
@@ -156,7 +158,7 @@ fn reject_tag_before_comma(text: &str) -> Result<(), ParseError> {
     scanner.set_input(copy.as_bytes());
     scanner.set_encoding(Encoding::Utf8);
     let mut depth = 0_usize;
-    // The scanner's time grows with the square of the depth.
+    // Limit the depth, because scanning time grows with its square.
     while depth < SCAN_DEPTH_LIMIT {
         match Scanner::scan(&mut scanner)?.data {
             TokenData::FlowSequenceStart | TokenData::FlowMappingStart => depth += 1,

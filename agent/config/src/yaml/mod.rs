@@ -6,7 +6,7 @@
 //!                                └─ resolve: the 1.1 types of plain scalars
 //! ```
 //!
-//! Mappings keep their order, since the order of tags and of script arguments is visible outside.
+//! Mappings keep their order, since the order of tags and of script arguments is visible to users.
 
 mod emit;
 mod events;
@@ -82,8 +82,8 @@ pub fn read(text: &str) -> Result<Document, YamlError> {
     compose(text).map_err(|error| blame_character(text, error))
 }
 
-/// Attributes an error to an invisible or look-alike character if replacing such characters fixes it. The parser itself
-/// often reports a later line.
+/// Attributes an error to an invisible or look-alike character if replacing such characters fixes
+/// the error. The parser itself often reports a later line.
 fn blame_character(text: &str, error: YamlError) -> YamlError {
     let before = characters::in_text(text).take_while(|found| found.line <= error.line);
     let Some(found) = before.last() else {
@@ -311,7 +311,8 @@ fn standard_tag(properties: &Properties, names: &[&str], mark: Mark) -> Result<(
     }
 }
 
-/// The message omits the tag, which may be an unquoted password that begins with `!`.
+/// The error for an unknown YAML tag. The message omits the tag, which may be an unquoted password
+/// that begins with `!`.
 fn unknown_tag(mark: Mark) -> YamlError {
     let problem =
         "could not determine a constructor for the tag: a value that begins with ! needs quotes";

@@ -55,7 +55,7 @@ fn plain_scalars_are_yaml_1_1() {
     }
 }
 
-/// People paste passwords without quotes.
+/// Users often paste passwords into YAML without quotes.
 #[test]
 fn unquoted_passwords_that_yaml_misreads_are_reported() {
     for (password, advice) in [

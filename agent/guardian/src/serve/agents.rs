@@ -1,6 +1,6 @@
-//! The connections of agents to the guardian. At most one agent is served, and a new agent replaces an unresponsive
-//! one. While the current agent is responsive, a second agent is refused, because both would manage the same
-//! PostgreSQL.
+//! The connections of agents to the guardian (PostgreSQL's parent process). At most one agent is
+//! served, and a new agent replaces an unresponsive agent. While the current agent is responsive, a
+//! second agent is refused, because both would manage the same PostgreSQL.
 #![expect(unsafe_code, reason = "poll with absent descriptors")]
 
 use crate::{GuardianError, socket_address};
@@ -198,7 +198,8 @@ impl Agents {
             // An agent that has exited may have left requests in the socket, in particular `Leave`. Keep the connection
             // until they are read.
             Ok(()) | Err(nix::Error::EPIPE | nix::Error::ECONNRESET) => {}
-            // The agent is stalled. It will reconnect, and get the full state from the response to its `Hello`.
+            // The agent is stalled, so disconnect it. When it reconnects, the response to its
+            // `Hello` contains the full state.
             Err(_) => self.current = None,
         }
     }
@@ -222,11 +223,13 @@ fn read(fd: &OwnedFd, buffer: &mut [u8]) -> Read {
             Ok(0) => Read::End,
             Ok(n) => match buffer.get(..n).map(Request::decode) {
                 Some(Ok((id, request))) => Read::Request(id, request),
-                // Ignore unknown requests. A newer agent knows this guardian's protocol version.
+                // Ignore unknown requests. A newer agent knows from the protocol version which
+                // requests this process supports.
                 _ => continue,
             },
             Err(nix::Error::EAGAIN) => Read::Nothing,
-            // ECONNRESET is reported once if the agent exited with unread messages. Its own requests can still be read.
+            // Retry: ECONNRESET is reported once if the agent exited with unread messages, and the
+            // requests that the agent had sent can still be read.
             Err(nix::Error::EINTR | nix::Error::ECONNRESET) => continue,
             Err(_) => Read::End,
         };

@@ -1,5 +1,6 @@
-//! Runs the fencing self-test, which a member must pass to become leader. A machine that was too busy at the start, as
-//! after a boot, is measured again.
+//! Runs the self-test, which measures whether PostgreSQL could be killed in time. A member must
+//! pass it to become leader. A failed test is repeated, because the machine may only have been
+//! busy, as after a boot.
 
 use super::Guardian;
 use crate::note::note;
@@ -45,8 +46,9 @@ pub(super) fn test(spared: &[i32], bound: Duration, namespace: bool) -> Verdict 
 }
 
 impl Guardian {
-    /// Repeats a failed self-test when that is due, and returns whether the test ran. The test blocks for up to the
-    /// fencing time limit, so it is skipped while a deadline is armed.
+    /// Repeats a failed self-test when that is due, and returns whether the test ran. The test
+    /// blocks for up to the time allowed for killing PostgreSQL, so it is skipped while a lease
+    /// deadline must be enforced.
     pub(super) fn measure_again(&mut self) -> bool {
         let guards =
             self.clock.armed().is_some() || self.clock.is_fencing() || self.sweep.is_some();

@@ -1,7 +1,8 @@
-//! The guardian's loop: agents, postmaster, clocks.
+//! The main loop of the guardian process: serves the agent, monitors the postmaster, and kills
+//! PostgreSQL when the leader lease expires.
 //!
-//! Each iteration checks the deadline, kills processes if that is due, sleeps until the next event or timer, and
-//! handles the events. Nothing else in the loop blocks.
+//! Each iteration checks the lease deadline, kills PostgreSQL's processes if necessary, sleeps
+//! until the next event or timer, and handles the events. Nothing else in the loop blocks.
 
 mod agents;
 mod fitness;
@@ -30,11 +31,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 use sweep::{Cause, Sweep};
 
-/// Without PostgreSQL and without an agent, the guardian exits after this long. A restarted agent reconnects sooner.
+/// The guardian process exits when it has had neither a PostgreSQL nor a connected agent for this
+/// long. That is enough time for a restarted agent to reconnect.
 const LINGER: Duration = Duration::from_secs(15);
 
-/// The timeout of the kernel timer that kills the guardian if it stalls during fencing. The guardian's helper process
-/// (the witness) then kills the rest of PostgreSQL.
+/// If this process (the guardian) stalls for this long while it is killing PostgreSQL, a kernel
+/// timer kills it. Its helper process, the witness, then kills the rest of PostgreSQL.
 const BACKSTOP_FENCING: Duration = Duration::from_millis(100);
 
 /// Makes the OOM killer choose almost any other process first.
@@ -62,7 +64,7 @@ pub struct Guardian {
     writer: i32,
     /// The file of `--log` and the agent's log settings, needed to restart the log writer.
     log: (Option<PathBuf>, Vec<u8>),
-    /// The guardian's own helper processes, which fencing must not kill.
+    /// The guardian's own helper processes, which must not be killed together with PostgreSQL.
     spared: Vec<i32>,
     bound: Duration,
     verdict: selftest::Verdict,
@@ -161,7 +163,7 @@ impl Guardian {
         }
     }
 
-    /// Checks the deadline and fences if it has passed. Returns the time until the next check.
+    /// Kills PostgreSQL if the lease deadline has passed. Returns the time until the next check.
     fn tick(&mut self) -> Option<Duration> {
         let now = moment();
         let armed = self.clock.armed();
@@ -188,7 +190,7 @@ impl Guardian {
         }
     }
 
-    /// Tells the helper process (the witness) whether to kill PostgreSQL if the guardian dies now.
+    /// Sets whether the helper process (the witness) must kill PostgreSQL if this process dies now.
     fn tell_witness(&self) {
         let own_child = self.postmaster.as_ref().is_some_and(|p| p.is_child);
         let busy = self.clock.armed().is_some() || self.sweep.is_some() || own_child;
@@ -199,8 +201,9 @@ impl Guardian {
         });
     }
 
-    /// Whether the guardian is idle and may exit. Once the agent has left and PostgreSQL has exited, the fencing
-    /// deadline is ignored: it must not kill a server that another manager starts later in this data directory.
+    /// Whether this process (the guardian) is idle and may exit. If the agent has allowed the exit
+    /// and PostgreSQL has stopped, a remaining lease deadline is ignored. Enforcing it could kill a
+    /// server that another cluster manager starts later in this data directory.
     fn is_done(&mut self, now: MonoTime) -> bool {
         let armed = self.clock.armed().is_some() && !self.may_leave;
         let busy = self.postmaster.is_some()
@@ -218,7 +221,7 @@ impl Guardian {
 
     /// Sleeps until something happens.
     fn wait(&mut self, wake: Option<Duration>) {
-        // An idle guardian still has to notice that it may exit.
+        // Set a timer even when idle, so that this process exits after the idle timeout.
         let wake = wake.or_else(|| self.idle_since.map(|_| LINGER));
         self.alarm.set(wake);
         let postmaster = self.postmaster.as_ref().map_or(-1, |p| p.pidfd.as_raw_fd());
@@ -321,8 +324,8 @@ impl Guardian {
         }
     }
 
-    /// Starts fencing, unless it is in progress. `deadline` is the expired deadline; `None` if the agent requested the
-    /// fencing.
+    /// Starts killing PostgreSQL (fencing), unless that is already in progress. `deadline` is the
+    /// expired lease deadline; `None` if the agent requested the killing.
     fn begin_fencing(&mut self, deadline: Option<MonoTime>, now: Moment) {
         if self
             .sweep
@@ -339,7 +342,8 @@ impl Guardian {
         }
         let since = deadline.map_or(now.boot, |deadline| deadline.min(now.boot));
         let mut sweep = Sweep::new(Cause::Fence, since, Duration::ZERO);
-        // Count the postmaster now, because it may die with its namespace before the first pass.
+        // Count the postmaster now, because it may die with its PID namespace before the processes
+        // are first listed.
         sweep.found = u32::from(self.postmaster.is_some());
         self.sweep = Some(sweep);
     }
@@ -348,12 +352,13 @@ impl Guardian {
     fn sweep_once(&mut self) -> Option<Duration> {
         let sweep = self.sweep.as_mut()?;
         if let Some(init) = self.postmaster.as_ref().and_then(|p| p.init.as_ref()) {
-            // Killing the init process kills the whole namespace. The passes below confirm that.
+            // Killing the init process kills the whole namespace. The process scan below verifies
+            // that no process is left.
             init.kill();
         }
-        // With no agent and no deadline, Patroni may have taken over the data directory, and its server must not be
-        // killed. Orphans of the guardian's own postmaster are still killed, because they are now the guardian's
-        // children.
+        // With no agent and no lease deadline, Patroni may now manage the data directory, and its
+        // server must not be killed. Kill only the orphans of our own postmaster, which have become
+        // children of this process.
         let handed_over = sweep.cause == Cause::Orphans
             && self.clock.armed().is_none()
             && !self.agents.is_connected();
@@ -375,8 +380,8 @@ impl Guardian {
             }
         }
         if !over {
-            // Processes that remain this long are blocked on a disk, perhaps for hours. Poll less often, because the
-            // guardian has real-time priority.
+            // Processes that survive SIGKILL this long are blocked on a disk, perhaps for hours.
+            // Poll less often, so as not to waste CPU at real-time priority.
             let stuck = took > 2 * self.bound;
             return Some(if stuck {
                 BACKSTOP_FENCING / 4

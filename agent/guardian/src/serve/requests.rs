@@ -16,7 +16,8 @@ use rustix::process::{Signal, pidfd_send_signal};
 use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
 
-/// Maximum number of requests per iteration, so that the deadline is checked in between.
+/// Maximum number of requests per iteration, so that many requests cannot delay the check of the
+/// lease deadline.
 const BATCH: usize = 32;
 
 impl Guardian {
@@ -54,8 +55,8 @@ impl Guardian {
                 note!("INFO", "killing PostgreSQL at the agent's request");
                 self.clock.fence();
                 self.begin_fencing(None, moment());
-                // The agent relies on this response. Set the kernel timer first, so that PostgreSQL is killed even if
-                // the guardian stalls now.
+                // After this response the agent relies on PostgreSQL being killed. Set the kernel
+                // timer first, which ensures the kill even if this process stalls.
                 self.backstop.set(Some(super::BACKSTOP_FENCING));
                 Message::Done
             }
@@ -206,7 +207,8 @@ impl Guardian {
                 if first {
                     note!("INFO", "armed, epoch {}", armed.epoch);
                 }
-                // Confirm only after the timers are set, because the agent may then let PostgreSQL accept writes.
+                // Set the timers before confirming the lease deadline, because after the
+                // confirmation the agent may let PostgreSQL accept writes.
                 let _ = self.tick();
                 Message::Armed(armed)
             }
@@ -221,7 +223,7 @@ impl Guardian {
 
     fn disarm(&mut self, epoch: Epoch, basis: Basis) -> Message {
         let alive = self.postmaster.is_some() || self.sweep.is_some();
-        // The agent repeats the request until it gets the response. Log only the first.
+        // The agent repeats the request until it gets the response. Log only the first request.
         let first = self.clock.armed().is_some();
         match self.clock.disarm(epoch, basis, alive) {
             Ok(()) => {

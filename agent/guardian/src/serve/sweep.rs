@@ -1,4 +1,5 @@
-//! Kills processes one pass at a time, so that the guardian's loop keeps running.
+//! Kills PostgreSQL in short passes (list the processes, signal them), so that the main loop keeps
+//! running between the passes.
 
 use crate::fence::{Pass, Scope, Sweeper};
 use proto::time::MonoTime;
@@ -10,9 +11,9 @@ pub(super) const LOGGER_GRACE: Duration = Duration::from_millis(200);
 /// Why processes are killed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Cause {
-    /// The deadline has passed, or the agent has requested fencing.
+    /// The leader lease has expired, or the agent has requested that PostgreSQL be killed.
     Fence,
-    /// The postmaster is gone.
+    /// The postmaster has exited, and may have left child processes.
     Orphans,
 }
 
@@ -41,7 +42,8 @@ impl Sweep {
         }
     }
 
-    /// Runs one pass. Only the first pass that kills processes returns their number.
+    /// Lists and kills PostgreSQL's processes once. Returns their number only the first time that
+    /// processes are killed.
     pub fn pass(&mut self, sweeper: &mut Sweeper, scope: &Scope<'_>, now: MonoTime) -> Option<u32> {
         let Pass { alive, blind } = if now < self.spare_until {
             sweeper.count(scope)
@@ -57,7 +59,7 @@ impl Sweep {
         Some(alive)
     }
 
-    /// The time since the sweep began.
+    /// The time since the killing of PostgreSQL's processes began.
     pub fn took(&self, now: MonoTime) -> Duration {
         now.since(self.since)
     }

@@ -127,8 +127,9 @@ fn read<T: Readable>(
     })
 }
 
-/// Declares a section. Each setting has exactly one line of documentation, which appears on the reference page. A
-/// setting that is missing from an older version's journal gets its default.
+/// Declares a section. Each setting has exactly one line of documentation, which appears on the
+/// reference page. When a decision log (journal) of an older version is read, a missing setting
+/// gets its default.
 macro_rules! settings {
     ($(#[$about:meta])* $name:ident {
         $(#[doc = $meaning:literal] $field:ident: $kind:ty = $default:expr $(=> $shown:literal)?,)+
@@ -216,7 +217,7 @@ pub const PROFILES: &[&str] = &["safe", "fast", "tuned", "ttl"];
 /// Milliseconds within which members notice an unresponsive leader; see [`NativeConfig::doubt`].
 const DOUBT_MS: u64 = 1_500;
 
-/// The shortest time that is left for an orderly stop before the end of a lease.
+/// The minimum time reserved for a clean shutdown of PostgreSQL before the leader lease expires.
 pub const RESERVE_MIN: Duration = Duration::from_millis(500);
 
 fn patience(section: &Map<String, Value>, notes: &mut Vec<String>) -> Millis {
@@ -232,8 +233,9 @@ fn patience(section: &Map<String, Value>, notes: &mut Vec<String>) -> Millis {
 }
 
 impl NativeConfig {
-    /// Reads the section. Inconsistent times fall back to the `safe` profile with a warning, because a `wait_ms` that
-    /// is too short could allow two primaries. `failsafe` is whether a primary may continue without etcd.
+    /// Reads the dynamic `garden` section. Inconsistent times fall back to the `safe` profile with
+    /// a warning, because too short a wait before a takeover (`wait_ms`) could allow two primaries.
+    /// `failsafe` is whether a primary may continue without etcd.
     pub(super) fn parse(
         section: Option<&Value>,
         (ttl, failsafe): (Duration, bool),
@@ -282,9 +284,10 @@ impl NativeConfig {
         }
     }
 
-    /// The lease timeouts that apply if no profile is set. A primary that may not continue without etcd gets a longer
-    /// lease, so that an etcd election does not stop it. If one timeout is set and `patience` is not, the others
-    /// default to those of the `safe` profile.
+    /// The default lease timeouts if `garden.profile` is not set. They are derived from
+    /// `garden.patience`, the tolerated stall of the leader. Without failsafe mode the lease is
+    /// longer, so that an etcd election does not stop the primary. Exception: if a timeout is
+    /// configured but `patience` is not, the defaults are those of the `safe` profile.
     fn unchosen(map: &Map<String, Value>, patience: Millis, failsafe: bool) -> Self {
         let times = ["lease_ms", "fence_ms", "wait_ms", "renew_ms", "suspect_ms"];
         let adaptive = !times.iter().any(|name| map.contains_key(*name));
@@ -297,7 +300,8 @@ impl NativeConfig {
         Self {
             lease_ms,
             wait_ms: default.wait_for(lease_ms),
-            // A stall may begin just before the next heartbeat, so allow for one heartbeat interval more.
+            // Add one heartbeat interval to the tolerated stall, because the stall may begin just
+            // before the leader's next heartbeat.
             suspect_ms: patience.0 + DOUBT_MS * 5 / 12,
             adaptive,
             ..default
@@ -309,8 +313,10 @@ impl NativeConfig {
         ((lease_ms + self.fence_ms) * 1003 / 1000 + 80).next_multiple_of(100)
     }
 
-    /// The time within which members notice an unresponsive leader and challenge it (ask it through etcd to renew its
-    /// lease). A challenge is harmless and starts the takeover wait, so it is not delayed by `patience`.
+    /// The time within which members notice an unresponsive leader and demand, through etcd, that
+    /// it renews its lease. The demand does not harm a working leader, and the wait before a
+    /// takeover starts only with the demand. So this time does not grow with `garden.patience`, the
+    /// tolerated stall of the leader.
     pub fn doubt(&self) -> Duration {
         Duration::from_millis(match self.adaptive {
             true => DOUBT_MS,
@@ -326,8 +332,9 @@ impl NativeConfig {
         }
     }
 
-    /// The interval between lease extensions when the leader does not write its record to etcd (`quiet_lease`). The
-    /// lease minus `patience` and the shutdown reserve is divided between this interval and the recovery from a stall.
+    /// The interval at which the leader extends its lease if it does not write each renewal to etcd
+    /// (`quiet_lease`). The lease must cover this interval, a tolerated stall (`patience`), the
+    /// recovery from that stall, and a clean shutdown.
     pub fn extend_every(&self) -> Duration {
         let length = Duration::from_millis(self.lease_ms);
         let every = match self.adaptive {
@@ -373,8 +380,9 @@ impl NativeConfig {
         })
     }
 
-    /// Describes the condition that these times violate, if any. All times then fall back to the `safe` profile, so a
-    /// condition on a new setting must hold for every cluster that has not set it.
+    /// Describes the constraint that the lease timeouts violate, if any. A violation resets all
+    /// timeouts to the `safe` profile. So when adding a setting, make sure that its default meets
+    /// the constraints in every existing cluster.
     fn problem(&self) -> Option<String> {
         let bound = self
             .lease_ms

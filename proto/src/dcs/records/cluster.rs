@@ -14,7 +14,7 @@ pub enum Initialize {
     Bootstrapping(LeaseId),
     /// The system identifier.
     System(SystemId),
-    /// Anything else.
+    /// The value is neither empty nor a system identifier.
     Invalid(String),
 }
 
@@ -28,7 +28,7 @@ impl Initialize {
         }
     }
 
-    /// The identifier, when it is one.
+    /// The system identifier, if `/initialize` contains a valid identifier.
     pub fn system(&self) -> Option<SystemId> {
         match self {
             Self::System(id) => Some(*id),
@@ -50,7 +50,7 @@ pub enum ConfigRecord {
         /// The key's revision, for compare-and-set.
         modified: Revision,
     },
-    /// Not an object: the last good document stays in force (S12).
+    /// The value is not a JSON object. The last valid configuration stays in force (S12).
     Garbled {
         /// The parse error.
         problem: String,
@@ -68,7 +68,7 @@ impl ConfigRecord {
         }
     }
 
-    /// The document, when there is a usable one with content.
+    /// The dynamic configuration; `None` if it is missing, invalid or empty.
     pub fn document(&self) -> Option<&Map<String, Value>> {
         match self {
             Self::Document { document, .. } if !document.is_empty() => Some(document),
@@ -90,11 +90,11 @@ impl ConfigRecord {
 pub struct StatusRecord {
     /// Whether the key exists.
     pub present: bool,
-    /// Last position of the lock's owner.
+    /// The last WAL position that the leader has published.
     pub optime: Option<Lsn>,
-    /// Slot and its position on the leader.
+    /// The WAL position of each replication slot on the leader.
     pub slots: BTreeMap<String, u64>,
-    /// Member slots that must survive their member.
+    /// The replication slots of members that are kept even if the member's key has expired.
     pub retain_slots: Vec<String>,
 }
 

@@ -1,4 +1,5 @@
-//! `/history` and `/timeline`: which timelines there were, and which numbers are taken.
+//! `/history` and `/timeline`: the past timelines, and the timeline numbers reserved for
+//! promotions.
 
 use super::problem;
 use crate::ids::{MemberName, Revision};
@@ -6,18 +7,18 @@ use crate::wal::{Lsn, Timeline};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-/// One line of `/history`: at least timeline, position and reason; time and new leader may lack.
+/// One line of `/history`. Timeline, LSN and reason are required; time and new leader are optional.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct HistoryLine {
     /// The timeline that ended.
     pub timeline: Timeline,
-    /// Where it ended.
+    /// The LSN at which the timeline ended.
     pub lsn: Lsn,
     /// The text of PostgreSQL's history file.
     pub reason: String,
-    /// ISO 8601.
+    /// The time of the timeline switch, in ISO 8601.
     pub timestamp: Option<String>,
-    /// Who created the next timeline.
+    /// The member whose promotion created the next timeline.
     pub new_leader: Option<String>,
 }
 
@@ -31,9 +32,10 @@ pub struct TimelineClaim {
     pub member: MemberName,
     /// The member's WAL position before the promotion.
     pub lsn: Lsn,
-    /// ISO 8601.
+    /// The time of the reservation, in ISO 8601.
     pub time: String,
-    /// The cluster's identifier: another cluster under the same name begins with 1 again.
+    /// The system identifier of the cluster that reserved the timeline. A new cluster with the same
+    /// name starts at timeline 1 again.
     pub system: Option<String>,
     /// The key's revision, for compare-and-set.
     #[serde(default)]
@@ -57,8 +59,8 @@ impl TimelineClaim {
     }
 }
 
-/// The reason in a `/history` line with which the first version reserved a timeline number. Such a line is not a
-/// failover.
+/// The first version of garden-agent reserved a timeline number by writing a `/history` line with
+/// this reason. Such a line is not a failover.
 pub const CLAIMED: &str = "claimed for a promotion";
 
 /// `/history`.
@@ -74,7 +76,7 @@ pub struct HistoryRecord {
 }
 
 impl HistoryRecord {
-    /// Reads a value. Its revision is the caller's to fill in.
+    /// Parses the value of `/history`. The caller must set the revision.
     pub fn parse(value: &str) -> Result<Self, String> {
         let rows: Vec<Vec<Value>> = serde_json::from_str(value)
             .map_err(|err| problem("expected a JSON array of arrays", err))?;
@@ -119,8 +121,9 @@ impl HistoryRecord {
         Value::Array(rows).to_string()
     }
 
-    /// The cluster's timeline according to `/history`: that of the last line plus one, or 1 for an empty list. `None`
-    /// without the key. Lines that only reserve a number are ignored.
+    /// The cluster's timeline according to `/history`: that of the last line plus one, or 1 for an
+    /// empty list. `None` without the key. Lines that only reserve a timeline number for a
+    /// promotion are ignored.
     pub fn cluster_timeline(&self) -> Option<Timeline> {
         let mut led = self.lines.iter().filter(|line| line.reason != CLAIMED);
         match led.next_back() {

@@ -1,4 +1,5 @@
-//! `/hold`: which poolers are paused for a planned change of the primary, and afterwards what clients noticed.
+//! The etcd key `/hold`: the connection poolers that are paused for a planned change of the primary
+//! and, afterwards, how the pause affected clients.
 
 use super::problem;
 use crate::config::Pooler;
@@ -18,7 +19,8 @@ pub enum PlannedChange {
     Stop,
 }
 
-/// The value of `/hold`. It is written before the first `PAUSE`, so that any member can resume the poolers.
+/// The value of the etcd key `/hold`, which lists the paused poolers. It is written before the
+/// first `PAUSE` is sent to PgBouncer, so that any member can resume the poolers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HoldRecord {
     /// The member that pauses the poolers.
@@ -29,13 +31,15 @@ pub struct HoldRecord {
     pub started_at: String,
     /// The databases that may be paused at the moment.
     pub paused: Vec<Pooler>,
-    /// Milliseconds from this record to the last `RESUME`, as the resuming member saw them.
+    /// How long the poolers were paused: milliseconds from the write of `/hold` to the last
+    /// `RESUME`, as measured by the resuming member.
     #[serde(default)]
     pub held_ms: u64,
     /// How many clients were waiting at the `RESUME`.
     #[serde(default)]
     pub clients: u64,
-    /// One sentence for each pooler, database or transaction whose clients were not held.
+    /// One sentence for each pooler, database or transaction whose clients were not protected by
+    /// the pause.
     #[serde(default)]
     pub not_covered: Vec<String>,
 }
@@ -70,10 +74,10 @@ impl fmt::Display for HoldRecord {
     }
 }
 
-/// `/hold` as it was read.
+/// The etcd key `/hold`, which lists the paused poolers, with its revision.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HoldEntry {
-    /// Its value.
+    /// The parsed value of the key.
     pub record: HoldRecord,
     /// The key's revision, for compare-and-set.
     pub modified: Revision,

@@ -9,17 +9,17 @@ use serde_json::json;
 /// `/leader`: the leader's name, and the etcd lease to which the key is attached.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaderRecord {
-    /// The member.
+    /// The name of the leader.
     pub name: MemberName,
     /// The lease of the key.
     pub lease: LeaseId,
-    /// When the key was created.
+    /// The revision at which the key was created.
     pub created: Revision,
     /// The revision of the key's last change.
     pub modified: Revision,
 }
 
-/// The state of the lease record.
+/// The state of the leader lock in the etcd key `/record`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum RecordState {
@@ -27,17 +27,20 @@ pub enum RecordState {
     Held,
     /// The owner has released the lock, and its PostgreSQL can no longer write (S10).
     Released,
-    /// `/leader` is the lock, since a member is Patroni. The record only keeps the epoch, so that epochs go on
-    /// increasing when `/record` is the lock again (S4).
+    /// `/leader` is the leader lock, because a member runs Patroni. `/record` only stores the
+    /// leadership number (epoch), so that the number keeps increasing when `/record` becomes the
+    /// lock again (S4).
     Compatible,
 }
 
-/// `/record`: the leader lock of a cluster of only garden-agent members. It is not attached to an etcd lease; its owner
-/// renews it by compare-and-set, and another may take it only after seeing it unchanged for the takeover wait.
+/// `/record`: the leader lock of a cluster of only garden-agent members. It is not attached to an
+/// etcd lease. The leader renews the key by compare-and-set. Another member may take the lock only
+/// after seeing the key unchanged for longer than the leader's lease (the takeover wait).
 ///
-/// With `challenge_ms` it is *quiet*: its owner writes it only on demand, and checks meanwhile that it is unchanged. A
-/// member that suspects the owner challenges it: it writes the same record with its own name and the shorter wait. The
-/// owner answers by renewing the record.
+/// If `challenge_ms` is set, the key is *quiet*: the leader rewrites it only on demand, and
+/// otherwise just checks that it is unchanged. A member that suspects a leader failure *challenges*
+/// the leader: it adds its own name and a shorter wait to the value. The leader must then renew the
+/// key to keep the lock.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaseRecord {
     /// The format version.
@@ -46,33 +49,38 @@ pub struct LeaseRecord {
     pub epoch: Epoch,
     /// The name of the leader.
     pub owner: MemberName,
-    /// The id of the owner's guardian process, so that a rebooted machine counts as a different owner.
+    /// The random id of the leader's guardian (PostgreSQL's parent process). It changes at a
+    /// reboot, so a rebooted machine counts as a different owner of the lock.
     pub session: String,
-    /// The REST URL of the owner, which tells a restarted machine from a copy of it. Older versions do not write it.
+    /// The REST URL of the leader, which distinguishes its restarted machine from a clone with the
+    /// same member name. Older versions do not write it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub api_url: Option<String>,
     /// Counts renewals, so that each one changes the key.
     pub seq: u64,
-    /// Held or released.
+    /// Whether the leader lock is held or released.
     pub state: RecordState,
     /// The owner's lease length in milliseconds.
     pub l_ms: u64,
-    /// The takeover wait: how long a candidate must see the record unchanged, in milliseconds.
-    pub w_ms: u64,
-    /// Set if the leader renews only on request (a challenge): how long a candidate waits for that renewal, in
+    /// How long a candidate must see `/record` unchanged before it may take the leader lock, in
     /// milliseconds.
+    pub w_ms: u64,
+    /// How long a candidate waits for the leader to renew `/record` after a member has demanded a
+    /// renewal, in milliseconds. Set only if the leader renews on demand instead of periodically.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub challenge_ms: Option<u64>,
-    /// For how long after a check in etcd a confirmation from all `members` may extend the leader's lease, in
-    /// milliseconds. Only with `challenge_ms`.
+    /// The leader may extend its lease without etcd if all `members` confirm that they have seen no
+    /// demand for a renewal. This is allowed for this many milliseconds after the leader last
+    /// checked `/record` in etcd. Set only together with `challenge_ms`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub vouch_ms: Option<u64>,
-    /// The member that suspects the leader and has asked it to renew this record. The renewal clears the field.
+    /// The member that suspects a leader failure and has demanded that the leader renews `/record`.
+    /// The renewal clears the field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub challenger: Option<MemberName>,
-    /// Who may take over: all members that speak this protocol.
+    /// The members that may take over: all that support `/record` as the leader lock.
     pub members: Vec<MemberName>,
-    /// Timeline and end of WAL of the epoch that is over, after a clean shutdown.
+    /// The timeline and end of WAL of the previous leader, if it shut down cleanly.
     #[serde(rename = "final", default, skip_serializing_if = "Option::is_none")]
     pub final_position: Option<(Timeline, Lsn)>,
 }
@@ -82,15 +90,17 @@ pub struct LeaseRecord {
 pub struct RecordEntry {
     /// The value.
     pub record: LeaseRecord,
-    /// The revision, which must remain unchanged during the takeover wait.
+    /// The key's revision. A candidate may take over only if it stays unchanged for the whole wait.
     pub modified: Revision,
 }
 
-/// The form of [`LeaseRecord`] and [`FencePromise`] that this version writes and understands.
+/// The format version of [`LeaseRecord`] and [`FencePromise`] that this version writes and
+/// understands.
 pub const RECORD_VERSION: u32 = 1;
 
 impl RecordEntry {
-    /// Parses a value. An unknown format version is an error and must not be treated as a missing record.
+    /// Parses a value. An unknown format version is an error and must not be treated as a missing
+    /// leader lock.
     pub fn parse(value: &str, modified: Revision) -> Result<Self, String> {
         let record: LeaseRecord =
             serde_json::from_str(value).map_err(|err| problem("expected a lease record", err))?;
@@ -105,12 +115,14 @@ impl RecordEntry {
 }
 
 impl LeaseRecord {
-    /// The value that member `by` writes to make the leader renew its lease (a challenge). `None` if the leader renews
-    /// regularly anyway, is already challenged, or no longer holds the lock.
+    /// The `/record` value that member `by` writes to make the leader renew its lease (a
+    /// challenge). `None` if the leader renews regularly anyway, is already challenged, or no
+    /// longer holds the lock.
     ///
-    /// Its `w_ms` applies to candidates outside `members`, and is longer: the listed members may miss the challenge,
-    /// and keep confirming the lease until the leader's next check in etcd. A quarter more allows for a slewed clock on
-    /// the leader.
+    /// The wait in the new value, `w_ms`, applies to candidates that are not in `members`. It
+    /// includes `vouch_ms`, because the listed members may miss the challenge and keep confirming
+    /// the leader's lease for that long. `vouch_ms` is increased by 25 % in case the leader's clock
+    /// runs slow.
     pub fn challenged(&self, by: &MemberName) -> Option<Self> {
         let vouched = self.vouch_ms.unwrap_or(0).saturating_mul(5) / 4;
         let wait = self.challenge_ms?.saturating_add(vouched);
@@ -121,8 +133,10 @@ impl LeaseRecord {
         })
     }
 
-    /// How long `member` must see this revision unchanged before it takes over, in milliseconds. A member that the
-    /// record lists waits less, because it stopped confirming the leader's lease when it saw `challenger` set.
+    /// How long `member` must see `/record` unchanged before it takes over, in milliseconds. Once a
+    /// renewal has been demanded (`challenger`), a member listed in `members` waits less: the
+    /// leader needs that member's confirmation to extend its lease without etcd, and no longer gets
+    /// it.
     pub fn stands_ms(&self, member: &MemberName) -> u64 {
         let vouches = self.challenger.is_some() && self.members.contains(member);
         match self.vouch_ms {
@@ -142,15 +156,17 @@ impl LeaseRecord {
     }
 }
 
-/// `/fence/<member>`: a cut-off. The member has stored on disk that it no longer follows the leader of `epoch`, and has
-/// stopped streaming, so its WAL position is final.
+/// The value of `/fence/<member>`, which a standby writes before a failover. The standby has
+/// stopped streaming from the leader with the leadership number `epoch`, and has recorded that
+/// decision on disk. Its WAL position is therefore final.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FencePromise {
     /// The format version.
     pub v: u32,
-    /// The epoch whose primary gets no further acknowledgement from this member.
+    /// The leadership number of the primary whose commits this standby no longer acknowledges.
     pub epoch: Epoch,
-    /// The newest epoch whose WAL this member holds. Positions order by it first.
+    /// The number of the newest leadership from which this standby has WAL. Standbys are compared
+    /// by this number first, and then by WAL position.
     pub wal_epoch: Epoch,
     /// The timeline of `lsn`.
     pub timeline: Timeline,
@@ -158,12 +174,12 @@ pub struct FencePromise {
     pub lsn: Lsn,
 }
 
-/// [`FencePromise`] with its etcd metadata.
+/// A standby's `/fence/<member>` key ([`FencePromise`]) with its etcd metadata.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FenceEntry {
     /// The value.
     pub promise: FencePromise,
-    /// Its revision, which the takeover compares.
+    /// The key's revision. The transaction that takes the leader lock requires it to be unchanged.
     pub modified: Revision,
 }
 

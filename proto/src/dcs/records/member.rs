@@ -10,7 +10,7 @@ use serde_json::{Map, Value, json};
 /// `/members/<name>` with its etcd metadata.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct MemberEntry {
-    /// What the member says of itself.
+    /// The state that the member has published.
     pub record: MemberRecord,
     /// The member's etcd lease, to which the key is attached.
     pub lease: LeaseId,
@@ -25,9 +25,11 @@ pub struct Capabilities {
     pub protocol: u32,
     /// Supports `/record` as the leader lock.
     pub record: bool,
-    /// Takes part in quorum failover.
+    /// Supports quorum failover: synchronous standbys disconnect from an unresponsive leader, and
+    /// replace it before its lease expires.
     pub fence: bool,
-    /// Asks a suspected leader to renew `/record`, so that the leader need not rewrite it periodically.
+    /// Can demand a renewal of the leader lock (`/record`) when the leader seems to have failed, so
+    /// that the leader need not rewrite that key periodically.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub challenge: bool,
 }
@@ -36,13 +38,13 @@ pub struct Capabilities {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Trouble {
-    /// Writes to its disk hang or fail.
+    /// Writes to the member's disk hang or fail.
     CannotWrite,
-    /// Its postmaster is suspended or hangs.
+    /// The member's postmaster is suspended or hangs.
     NoSessions,
-    /// Its disk has no room for a WAL segment.
+    /// The member's disk has no room for a WAL segment.
     DiskFull,
-    /// Its disk has little room left. Everything still works.
+    /// The member's disk has little room left. Everything still works.
     DiskNearlyFull,
 }
 
@@ -87,9 +89,9 @@ pub struct MemberRecord {
     pub conn_url: Option<String>,
     /// `http(s)://host:port/patroni`.
     pub api_url: Option<String>,
-    /// State of its PostgreSQL, as text: other versions may know more states.
+    /// State of the member's PostgreSQL, as text: other versions may know more states.
     pub state: Option<String>,
-    /// Role of its PostgreSQL, as text.
+    /// Role of the member's PostgreSQL, as text.
     pub role: Option<String>,
     /// Dotted version of the agent.
     pub version: Option<String>,
@@ -103,9 +105,10 @@ pub struct MemberRecord {
     pub tags: Map<String, Value>,
     /// A restart is pending.
     pub pending_restart: bool,
-    /// Parameter, and its old and new value.
+    /// The parameters that need a restart, each with its old and new value.
     pub pending_restart_reason: Option<Value>,
-    /// Primary: flushed; standby: received or replayed, whichever is larger.
+    /// The flushed WAL position on a primary. On a standby, the greater of the received and the
+    /// replayed position.
     pub xlog_location: Option<Lsn>,
     /// The replayed WAL position; standbys only.
     pub replay_lsn: Option<Lsn>,
@@ -113,9 +116,9 @@ pub struct MemberRecord {
     pub receive_lsn: Option<Lsn>,
     /// `streaming` or `in archive recovery`.
     pub replication_state: Option<String>,
-    /// Its timeline.
+    /// The member's timeline.
     pub timeline: Option<Timeline>,
-    /// A restart that somebody scheduled.
+    /// The member's scheduled restart, if any.
     pub scheduled_restart: Option<Value>,
     /// The agent sees the cluster paused.
     pub pause: bool,
@@ -229,7 +232,7 @@ impl MemberRecord {
         Value::Object(map).to_string()
     }
 
-    /// The position with which it would stand for election.
+    /// The member's WAL position for the leader race: the highest position that it has published.
     pub fn position(&self) -> Option<Lsn> {
         self.xlog_location
             .max(self.receive_lsn)

@@ -84,7 +84,8 @@ macro_rules! wire_words {
 }
 
 wire_words! {
-    /// `state` in the member key and in REST. The order is the Prometheus number.
+    /// `state` in the member key and in REST. The order of the variants determines their numbers in
+    /// the Prometheus metrics.
     PgState {
         /// `initdb` is running.
         Initdb = "initializing new cluster",
@@ -98,7 +99,7 @@ wire_words! {
         CreatingReplica = "creating replica",
         /// Accepts connections.
         Running = "running",
-        /// The postmaster lives but does not accept connections yet.
+        /// The postmaster is running but does not accept connections yet.
         Starting = "starting",
         /// Starting for the first time after a custom bootstrap.
         BootstrapStarting = "starting after custom bootstrap",
@@ -112,9 +113,9 @@ wire_words! {
         Stopping = "stopping",
         /// Stopped on purpose.
         Stopped = "stopped",
-        /// A stop did not end.
+        /// Stopping PostgreSQL did not complete.
         StopFailed = "stop failed",
-        /// Was running, found dead.
+        /// PostgreSQL exited unexpectedly.
         Crashed = "crashed",
     }
 }
@@ -122,7 +123,7 @@ wire_words! {
 wire_words! {
     /// `role` in the member key and in REST. `master` of older members is read as `primary`.
     PgRole {
-        /// Out of recovery, or about to be kept there.
+        /// PostgreSQL runs as a primary, or is about to.
         Primary = "primary",
         /// In recovery.
         Replica = "replica",
@@ -132,7 +133,7 @@ wire_words! {
         Demoted = "demoted",
         /// No data directory.
         Uninitialized = "uninitialized",
-        /// Told to promote, not yet out of recovery.
+        /// Promotion was requested, but PostgreSQL is still in recovery.
         Promoted = "promoted",
     }
 }

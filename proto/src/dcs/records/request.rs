@@ -1,4 +1,4 @@
-//! `/failover`: what an operator has asked for.
+//! `/failover`: an operator's request for a switchover or failover.
 
 use super::{object, text};
 use crate::ids::{MemberName, Revision};
@@ -15,16 +15,17 @@ const NOW: &str = "now";
 /// `/failover`: a switchover when it names a leader, else a failover.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FailoverRecord {
-    /// Who shall step down.
+    /// The leader that is to step down.
     pub leader: Option<MemberName>,
-    /// Who shall take over. Stored as `member`, called `candidate` in REST.
+    /// The member that is to take over. Stored as `member`, called `candidate` in REST.
     pub candidate: Option<MemberName>,
     /// The scheduled time; switchovers only.
     pub scheduled_at: Option<Schedule>,
-    /// The operator has made sure that the last leader takes no writes, where the members cannot know that.
+    /// The operator has confirmed that the last leader accepts no writes. Needed if the members
+    /// cannot verify that themselves.
     #[serde(default)]
     pub old_primary_is_down: bool,
-    /// The switchover goes ahead even if clients cannot be held in the poolers.
+    /// The switchover proceeds even if the connection poolers cannot be paused.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub now: bool,
     /// The key's revision, for compare-and-set.
@@ -41,7 +42,8 @@ pub struct Schedule {
 }
 
 impl FailoverRecord {
-    /// Reads a value; `None` when it asks for nothing. `leader:candidate` is the legacy form.
+    /// Parses the value of `/failover`; `None` if it contains no request. `leader:candidate` is the
+    /// legacy form.
     pub fn parse(value: &str, modified: Revision) -> Result<Option<Self>, String> {
         let name = |n: Option<String>| n.filter(|n| !n.is_empty()).map(MemberName::new);
         let fields = object(value);
@@ -118,7 +120,7 @@ impl FailoverRecord {
         json!({"member": candidate, OVERRIDE: true}).to_string()
     }
 
-    /// Whether it names the leader that shall step down.
+    /// Whether the request is a switchover, that is, names the leader that is to step down.
     pub fn is_switchover(&self) -> bool {
         self.leader.is_some()
     }

@@ -1,4 +1,5 @@
-//! `/sync` and `/failsafe`: who may be promoted, and who has to agree while etcd is unavailable.
+//! `/sync` and `/failsafe`: the members that may be promoted, and the members that the leader must
+//! reach while etcd is unavailable.
 
 use super::{number, object, text};
 use crate::ids::{MemberName, Revision};
@@ -9,11 +10,13 @@ use std::collections::BTreeMap;
 /// `/sync`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SyncRecord {
-    /// The primary that keeps the key; `None` means that synchronous mode is not active.
+    /// The primary that maintains `/sync`; `None` means that synchronous mode is not active.
     pub leader: Option<MemberName>,
-    /// Who may be promoted, sorted. In quorum mode: the voters.
+    /// The synchronous standbys, which may be promoted, sorted by name. In quorum mode, the
+    /// standbys that count towards the quorum (the voters).
     pub standbys: Vec<String>,
-    /// In quorum mode: how many other votes a voter needs.
+    /// In quorum mode: how many other listed standbys must confirm that they are not ahead before a
+    /// listed standby may be promoted.
     pub quorum: u32,
     /// For compare-and-set; `None` when the key does not exist.
     pub modified: Option<Revision>,
@@ -43,7 +46,8 @@ impl SyncRecord {
         })
     }
 
-    /// The value to write: names sorted, no blanks, `null` when there is none.
+    /// The value to write to `/sync`. Standby names are sorted and joined without spaces; an empty
+    /// list is `null`.
     pub fn value(leader: &MemberName, standbys: &[String], quorum: u32) -> String {
         let mut names: Vec<&str> = standbys.iter().map(String::as_str).collect();
         names.sort_unstable();

@@ -1,8 +1,10 @@
-//! Messages between the agent and its guardian: one datagram each, at most [`MAX_MESSAGE`] bytes.
+//! Messages between the agent and its guardian (PostgreSQL's parent process): one datagram each, at
+//! most [`MAX_MESSAGE`] bytes.
 //!
-//! `tag: u8, id: u32, fields…`, little-endian; texts and lists carry their length as `u32`. An agent
-//! may be newer than the guardian that it finds (an upgrade restarts only the agent), so both sides
-//! open with their version, and fields are only ever appended: a reader ignores what follows.
+//! `tag: u8, id: u32, fields…`, little-endian; texts and lists carry their length as `u32`. An
+//! agent may be newer than the guardian that it finds (an upgrade restarts only the agent), so both
+//! sides first send their version, and fields are only ever appended: a reader ignores unknown
+//! trailing fields.
 
 mod fields;
 
@@ -14,7 +16,8 @@ use std::time::Duration;
 /// Version of the messages. A reader of version `n` understands all from 1 to `n`.
 pub const VERSION: u16 = 1;
 
-/// Longest message: an argument list and an environment fit, and a socket buffer holds it.
+/// The maximum message size: large enough for an argument list and an environment, and small enough
+/// for a socket buffer.
 pub const MAX_MESSAGE: usize = 64 * 1024;
 
 /// A message could not be encoded or decoded.
@@ -33,21 +36,23 @@ pub struct Start {
     pub cwd: Vec<u8>,
     /// File that both output streams are appended to; empty: the guardian's own streams.
     pub log: Vec<u8>,
-    /// Start only while a deadline is armed: see [`super::FenceClock::may_start`]. False for older agents, which omit
-    /// the field.
+    /// Start PostgreSQL only if a lease deadline for killing it is set: see
+    /// [`super::FenceClock::may_start`]. False for older agents, which omit the field.
     pub bounded: bool,
 }
 
-/// State that the guardian keeps across a restart of the agent.
+/// State that the agent stores in the guardian process, which survives a restart of the agent.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Kept {
     /// The agent's session.
     pub session: String,
-    /// Whatever the agent needs to go on: epoch, sequence number, revision, in its own form.
+    /// What a restarted agent needs to resume its lease: leadership number, sequence number and
+    /// revision. Only the agent interprets these bytes.
     pub blob: Vec<u8>,
 }
 
-/// A request from the agent to the guardian.
+/// A request from the agent to the guardian, the process that starts PostgreSQL and kills it when
+/// the lease expires.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Request {
     /// First message of a connection.
@@ -55,13 +60,13 @@ pub enum Request {
         /// [`VERSION`] of the agent.
         version: u16,
     },
-    /// Sign of life.
+    /// Shows that the agent is still responsive.
     Heartbeat,
     /// Start the postmaster.
     Start(Start),
-    /// Guard a postmaster that somebody else started.
+    /// Supervise a running postmaster that another program has started.
     Adopt {
-        /// Its pid.
+        /// The postmaster's pid.
         pid: i32,
     },
     /// Send a signal to the postmaster.
@@ -69,9 +74,9 @@ pub enum Request {
         /// The signal number.
         signal: i32,
     },
-    /// See [`super::FenceClock::arm`].
+    /// Set the deadline for killing PostgreSQL; see [`super::FenceClock::arm`].
     Arm(Armed),
-    /// See [`super::FenceClock::disarm`].
+    /// Cancel the deadline for killing PostgreSQL; see [`super::FenceClock::disarm`].
     Disarm {
         /// The leadership number to which the deadline belongs.
         epoch: Epoch,
@@ -82,7 +87,7 @@ pub enum Request {
     Fence,
     /// Store this state, and return it to the agent after its next restart.
     Keep(Kept),
-    /// Exit, unless there is still a server to guard.
+    /// Exit, unless PostgreSQL is still running.
     Leave,
     /// The agent's serialized `log` settings, for the guardian's own log lines. An older guardian keeps its default
     /// format.
@@ -94,23 +99,23 @@ pub enum Request {
 pub struct Greeting {
     /// [`VERSION`] of the guardian.
     pub version: u16,
-    /// Its pid.
+    /// The pid of the guardian process.
     pub pid: i32,
-    /// The random id of the guardian process, stored as `session` in the lease record.
+    /// The random id of the guardian process, stored as `session` in the leader lock (`/record`).
     pub session: String,
-    /// The postmaster, if there is one.
+    /// The pid of the running postmaster, if any.
     pub postmaster: Option<i32>,
-    /// Whether the guardian is its parent, and so gets its exit status.
+    /// Whether the guardian process is the postmaster's parent, and so receives its exit status.
     pub is_parent: bool,
-    /// The deadline.
+    /// The deadline for killing PostgreSQL, if set.
     pub armed: Option<Armed>,
     /// The guardian's self-test showed that it can kill processes in time. Otherwise this member must not lead.
     pub fit: bool,
-    /// The fencing time that the self-test measured.
+    /// How long killing dummy processes took in the guardian's self-test.
     pub measured: Duration,
-    /// How processes are killed, for display: `scan`, `cgroup`, `namespace`.
+    /// How processes are killed, for display: `scan` or `namespace`.
     pub method: String,
-    /// State that the guardian keeps across a restart of the agent.
+    /// State that the agent stored in the guardian process before the agent was restarted.
     pub kept: Option<Kept>,
 }
 
@@ -123,25 +128,25 @@ pub enum Message {
     Heartbeat,
     /// The postmaster was started or adopted.
     Postmaster {
-        /// Its pid.
+        /// The postmaster's pid.
         pid: i32,
     },
-    /// A request was carried out that has no other answer.
+    /// The request succeeded and has no result to return.
     Done,
     /// A request was refused.
     Refused {
         /// The reason, for the log.
         why: String,
     },
-    /// This deadline is now in force.
+    /// Confirms the new deadline for killing PostgreSQL.
     Armed(Armed),
-    /// No deadline is in force.
+    /// Confirms that no deadline for killing PostgreSQL is set.
     Disarmed,
-    /// The postmaster ended.
+    /// The postmaster has exited.
     Exited {
-        /// Its pid.
+        /// The postmaster's pid.
         pid: i32,
-        /// The status from `wait`; `None` when the guardian was not its parent.
+        /// The status from `wait`; `None` when the guardian was not the postmaster's parent.
         status: Option<i32>,
     },
     /// Child processes have outlived the postmaster and are being killed.
@@ -149,20 +154,21 @@ pub enum Message {
         /// The number of processes.
         count: u32,
     },
-    /// No process of the cluster is left.
+    /// No process of the local PostgreSQL is left.
     Empty,
-    /// Fencing is over; no process is left.
+    /// PostgreSQL has been killed; no process is left.
     Fenced {
-        /// From the deadline or the order to the end of the last process.
+        /// The time from the lease deadline, or from the agent's kill request, until the last
+        /// process exited.
         took: Duration,
         /// The number of killed processes.
         count: u32,
     },
-    /// Another agent has taken over this connection.
+    /// Another agent has connected and replaces the agent that receives this message.
     Replaced,
     /// Another running agent is connected to the guardian.
     Busy {
-        /// Its pid.
+        /// The pid of the other agent.
         pid: i32,
     },
 }

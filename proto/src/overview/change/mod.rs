@@ -1,6 +1,7 @@
-//! The last change of leader, put together from the journals of several members.
+//! The last change of leader, reconstructed from the decision logs (journals) of several members.
 //!
-//! Entries of other versions may have fewer fields or more, and rules that are not known here.
+//! Journal entries from other agent versions may have missing or extra fields, and unknown rule
+//! names.
 
 use super::evidence::{CLAIMS, Evidence};
 use crate::wal::Timeline;
@@ -15,11 +16,11 @@ pub struct Entry {
     pub wall_ms: i64,
     /// The member that decided.
     pub member: String,
-    /// The rule's id.
+    /// The name of the rule that made the decision, such as `race-not-best`.
     pub rule: String,
     /// The log message of the decision.
     pub reason: String,
-    /// What the member knew then; `None` from older versions.
+    /// What the member knew at the time of the decision; `None` in entries from older versions.
     pub evidence: Option<Evidence>,
 }
 
@@ -39,7 +40,7 @@ pub enum Step {
 }
 
 impl Step {
-    /// Its name.
+    /// The name of the step.
     pub fn name(self) -> &'static str {
         match self {
             Self::Detected => "detected",
@@ -54,13 +55,13 @@ impl Step {
 /// A change of leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
-    /// The old leader, if the journals show it.
+    /// The old leader, if the members' decision logs name it.
     pub from: Option<String>,
     /// The new leader.
     pub to: String,
-    /// The steps that the journals show, in chronological order.
+    /// The steps that the members' decision logs show, in chronological order.
     pub steps: Vec<(Step, Entry)>,
-    /// All decisions of all members in that time.
+    /// All decisions of all members during the change of leader.
     pub entries: Vec<Entry>,
     /// The last evidence that the old primary worked, in milliseconds since 1970.
     pub worked_ms: Option<i64>,
@@ -73,14 +74,15 @@ impl Change {
         at(self.steps.last()).saturating_sub(at(self.steps.first()))
     }
 
-    /// About how many milliseconds clients could not write: from the last evidence that the old primary worked until the
-    /// new one passed its health check. `None` without such evidence, and while the promotion lasts.
+    /// About how many milliseconds clients could not write: from the last evidence that the old
+    /// primary worked until the new primary passed its health check. `None` without such evidence,
+    /// and until the promotion has finished.
     pub fn waited_ms(&self) -> Option<i64> {
         let (_, routed) = self.steps.iter().find(|(step, _)| *step == Step::Routed)?;
         Some(routed.wall_ms.saturating_sub(self.worked_ms?)).filter(|waited| *waited >= 0)
     }
 
-    /// [`Self::waited_ms`] as a sentence, rounded to what the evidence supports.
+    /// The write downtime ([`Self::waited_ms`]) as a sentence, rounded because it is an estimate.
     pub fn waited(&self) -> Option<String> {
         let ms = self.waited_ms()?;
         let tenths = (ms.saturating_add(50) / 100).max(1);
@@ -90,7 +92,7 @@ impl Change {
         })
     }
 
-    /// The new timeline, if the journal names it.
+    /// The new timeline, if the decision log names it.
     pub fn timeline(&self) -> Option<Timeline> {
         let (_, entry) = self
             .steps
@@ -99,8 +101,8 @@ impl Change {
         entry.evidence.as_ref()?.promotes_to
     }
 
-    /// If the new leader had to wait before taking the free lock: the wait in milliseconds, and its first such
-    /// decision.
+    /// How many milliseconds the new leader had to wait before it could take the free leader lock,
+    /// and its first decision to wait. `None` if it did not have to wait.
     pub fn held_back(&self) -> Option<(i64, &Entry)> {
         let held = |entry: &Entry| HELD_BACK.contains(&entry.rule.as_str());
         let mut own = self.entries.iter().filter(|entry| entry.member == self.to);
@@ -110,7 +112,7 @@ impl Change {
     }
 }
 
-/// Rules by which a member keeps its role.
+/// The names of the decisions in which a member keeps its role.
 const STEADY: &[&str] = &[
     "leading",
     "standby-leading",
@@ -122,13 +124,13 @@ const STEADY: &[&str] = &[
     "handover-refused",
 ];
 
-/// Rules by which a member follows another.
+/// The names of the decisions in which a member follows another member.
 const FOLLOWING: &[&str] = &["following", "paused-following"];
 
-/// Rules by which a member leads.
+/// The names of the decisions in which a member remains the leader.
 const LEADING: &[&str] = &["leading", "standby-leading", "paused-leading"];
 
-/// Rules that only a leader or a former leader has.
+/// The names of the decisions that only a leader or a former leader makes.
 const LED: &[&str] = &[
     "leading",
     "standby-leading",
@@ -201,10 +203,12 @@ const FENCED: &[&str] = &[
     "race-ask",
 ];
 
-/// Rules by which a member must not take a free lock, whatever the other members do.
+/// The names of the decisions in which a member must not take a free leader lock, whatever the
+/// other members do.
 const HELD_BACK: &[&str] = &["race-not-allowed", "race-backoff"];
 
-/// Rules of a primary that may be partitioned from the other members and from its clients.
+/// The names of the decisions of a primary that may be partitioned from the other members and from
+/// its clients.
 const ISOLATED: &[&str] = &["leading-blind", "lease-spent", "lost-lock", "no-lock"];
 const ELECTED: &[&str] = CLAIMS;
 
@@ -235,7 +239,8 @@ fn parse_line(line: &str, asked: &str) -> Option<Entry> {
     })
 }
 
-/// When the old primary is last known to have worked. `story` has the decisions of the change before the promotion.
+/// When the old primary is last known to have worked. `story` contains the members' decisions from
+/// the start of the leader change until the promotion.
 fn worked_ms(story: &[&Entry], old: Option<&str>) -> Option<i64> {
     let known = (story.iter()).filter_map(|entry| Some((*entry, entry.evidence.as_ref()?)));
     let own = known
@@ -251,14 +256,16 @@ fn worked_ms(story: &[&Entry], old: Option<&str>) -> Option<i64> {
         else {
             return Some(entry.wall_ms);
         };
-        // A partitioned primary runs until its lease ends, but it served only while the other members heard from it.
+        // A partitioned primary runs until its lease expires, but counts as working only until its
+        // last contact with another member.
         let others = known.filter(|(other, _)| other.member != entry.member);
         let heard = others
             .filter_map(|(_, evidence)| Some(evidence.leader_seen?.0))
             .max();
         return Some(heard.unwrap_or(isolated.wall_ms).min(entry.wall_ms));
     }
-    // The agent of the old leader may outlive its PostgreSQL, so its signs of life count only until a member reacted.
+    // Contact with the old leader's agent counts only until a member detected the failure, because
+    // the agent may outlive its PostgreSQL.
     let signs = known.filter_map(|(_, evidence)| evidence.leader_seen.map(|at| at.0));
     let noticed = story
         .iter()
@@ -267,11 +274,13 @@ fn worked_ms(story: &[&Entry], old: Option<&str>) -> Option<i64> {
     Some(noticed.map_or(sign, |entry| sign.min(entry.wall_ms)))
 }
 
-/// The steps of a change. `after` begins with the promotion.
+/// The steps of a change of leader. `story` contains the decisions before the promotion, and
+/// `after` begins with the promotion.
 fn steps_of(story: &[&Entry], after: &[Entry], from: Option<&str>, to: &str) -> Vec<(Step, Entry)> {
     let is = |entry: &Entry, rules: &[&str]| rules.contains(&entry.rule.as_str());
     let own = |entry: &Entry, rules: &[&str]| entry.member == to && is(entry, rules);
-    // Another standby may notice the free lock only after the election.
+    // Only the old and the new leader count for the step `Fenced`, because another standby may
+    // notice the free leader lock only after the election.
     let involved = |entry: &Entry| entry.member == to || Some(entry.member.as_str()) == from;
     let before = || story.iter().copied();
     let found = [
@@ -292,7 +301,8 @@ fn steps_of(story: &[&Entry], after: &[Entry], from: Option<&str>, to: &str) -> 
     steps
 }
 
-/// The last change of leader in these journals. The entries of each member must be in their order.
+/// The last change of leader in these decision logs. The entries of each member must be in
+/// chronological order.
 pub fn last_change(mut entries: Vec<Entry>) -> Option<Change> {
     // A stable sort keeps the order of decisions within a millisecond.
     entries.sort_by_key(|entry| entry.wall_ms);
@@ -312,7 +322,8 @@ pub fn last_change(mut entries: Vec<Entry>) -> Option<Change> {
         if is(entry, LED) && entry.member != to {
             led = Some(&entry.member);
         }
-        // This member was an earlier leader. The journal of the last leader is missing.
+        // This former leader has since become a standby, so it was not the last leader, whose
+        // decision log is missing.
         if is(entry, FOLLOWING) && led == Some(&*entry.member) {
             led = None;
         }

@@ -1,4 +1,4 @@
-//! Journals of typical changes of leader.
+//! Tests with the decision logs (journals) of typical changes of leader.
 
 use super::*;
 use crate::core::Reason;
@@ -66,7 +66,7 @@ fn a_failover_by_cut_off_is_reconstructed_from_the_standbys_journals() {
     );
 }
 
-/// The machine of the last leader is lost, and so is its journal.
+/// The machine of the last leader is lost, and so is its decision log.
 #[test]
 fn an_earlier_leader_is_not_mistaken_for_the_last_leader() {
     let (from, to, _) = told(&[
@@ -93,7 +93,7 @@ fn a_switchover_begins_with_the_old_leader() {
         (260, "a", "handover-wait"),
         (270, "a", "releasing"),
         (275, "b", "race-candidate"),
-        // An uninvolved standby must not supply the step `fenced`.
+        // A decision of the uninvolved standby `c` must not be reported as the step `fenced`.
         (277, "c", "race-ask"),
         (280, "b", "promote"),
         (340, "b", "leading"),

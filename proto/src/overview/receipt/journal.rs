@@ -1,17 +1,19 @@
-//! What the journals prove about one line of `/history`.
+//! What the members' decision logs (journals) prove about one timeline switch in `/history`.
 
 use crate::dcs::HistoryLine;
 use crate::overview::change::Entry;
 use crate::overview::evidence::{CLAIMS, Evidence};
 use crate::wal::Timeline;
 
-/// A new timeline begins where the shutdown checkpoint ends, except for alignment and the header of a page. A checkpoint
-/// further back is that of an earlier shutdown.
+/// The maximum gap in bytes between the old leader's shutdown checkpoint and the start of the new
+/// timeline, allowing for alignment and a page header. A larger gap means that the checkpoint
+/// belongs to an earlier shutdown.
 const PADDING_MAX: u64 = 64;
 
-/// Rules that show that the member has WAL which the leader lacks.
+/// The names of the decisions that show that the member has WAL which the leader lacks.
 const DIVERGED: &[&str] = &["diverged", "wait-checkpoint"];
-/// Rules under which an operator may replace the data without a journal entry.
+/// The names of the decisions after which an operator may replace the data directory without a
+/// trace in the decision log.
 const UNMANAGED: &[&str] = &[
     "paused-down",
     "paused-following",
@@ -19,7 +21,7 @@ const UNMANAGED: &[&str] = &[
     "left-alone",
 ];
 
-/// What became of the old leader's WAL, according to its own journal.
+/// What became of the old leader's WAL, according to its own decision log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fate {
     /// The WAL ends with a clean shutdown at the fork of the timelines.
@@ -32,7 +34,7 @@ pub(super) enum Fate {
     Diverged,
     /// The member was rewound or reinitialized, by its agent or by an operator.
     Discarded,
-    /// The journal is missing, too short, or has a gap.
+    /// The old leader's decision log is missing, too short, or has a gap.
     NotCovered,
 }
 
@@ -63,7 +65,8 @@ pub(super) fn primary_of(entries: &[Entry], timeline: Timeline) -> Option<String
         .map(|entry| entry.member.clone())
 }
 
-/// Follows the journal of the old leader from its last decision as the primary of the timeline that ended.
+/// Determines what happened to the old leader's WAL. Reads that member's decision log, starting at
+/// its last decision as the primary of the old timeline.
 pub(super) fn fate(entries: &[Entry], old: &str, line: &HistoryLine) -> Fate {
     let own: Vec<&Entry> = entries.iter().filter(|entry| entry.member == old).collect();
     let Some(led) = own
@@ -72,10 +75,11 @@ pub(super) fn fate(entries: &[Entry], old: &str, line: &HistoryLine) -> Fate {
     else {
         return Fate::NotCovered;
     };
-    // While no agent ran, a person may have rewound the data. That is ruled out if the data is still on the old
-    // timeline.
+    // Set after an agent restart, because an operator may have rewound the data meanwhile. Cleared
+    // if the data is then still on the old timeline.
     let mut unwatched = false;
-    // These two are never reset, because a restored backup is on the old timeline, too.
+    // These two flags stay set even if the data is later seen on the old timeline, because that
+    // data could be a restored backup.
     let (mut diverged, mut unmanaged) = (false, false);
     for entry in own.iter().skip(led) {
         let Some(evidence) = &entry.evidence else {
@@ -111,8 +115,8 @@ pub(super) fn fate(entries: &[Entry], old: &str, line: &HistoryLine) -> Fate {
     }
 }
 
-/// Whether the member started as the primary of the old timeline after this entry. It may then have committed, and died
-/// before its next entry.
+/// Whether the member started as the primary of the old timeline after the log entry `stopped`. If
+/// so, the member may have committed transactions and crashed before logging another decision.
 fn started_again(own: &[&Entry], stopped: &Entry, line: &HistoryLine) -> bool {
     let on_old = |entry: &Entry| {
         (entry.evidence.as_ref()).is_none_or(|evidence| evidence.timeline <= Some(line.timeline))

@@ -1,7 +1,8 @@
-//! Which commits each change of leader has lost, from `/history`, the journals and the records of discarded WAL.
+//! Which commits each change of leader has lost, from `/history`, the members' decision logs
+//! (journals) and their reports of discarded WAL.
 //!
-//! "Nothing lost" needs positive evidence. A member without a record of discarded WAL proves nothing: it may be Patroni,
-//! have a new disk, or have let the record expire.
+//! "Nothing lost" needs positive evidence. The absence of a report of discarded WAL proves nothing:
+//! the member may run Patroni or have a new disk, or the report may have expired.
 
 mod journal;
 #[cfg(test)]
@@ -22,9 +23,9 @@ use std::collections::BTreeMap;
 /// The input for the reports of lost commits (receipts).
 #[derive(Clone, Copy, Debug)]
 pub struct Sources<'a> {
-    /// The records of etcd.
+    /// The cluster's keys in etcd.
     pub view: &'a ClusterView,
-    /// The journals that could be read. The entries of each member are in their order.
+    /// The entries of all decision logs that could be read, in chronological order for each member.
     pub entries: &'a [Entry],
     /// `GET /garden` of each member that responded.
     pub documents: &'a BTreeMap<MemberName, Value>,
@@ -36,7 +37,7 @@ pub struct Sources<'a> {
 pub enum State {
     /// No acknowledged commit was lost.
     NothingLost,
-    /// The evidence is missing.
+    /// There is not enough evidence to determine whether commits were lost.
     Unknown,
     /// Commits were lost that may have been acknowledged.
     Lost,
@@ -46,23 +47,23 @@ pub enum State {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Basis {
-    /// The old leader shut down cleanly, and the new one had all its WAL.
+    /// The old leader shut down cleanly, and the new leader had all its WAL.
     CleanShutdown,
     /// The old leader has rejoined without discarding anything.
     Rejoined,
-    /// The WAL of the old leader after the fork was read to its end.
+    /// The old leader's diverged WAL was read to its end, and the commits in it were counted.
     Counted,
     /// The new leader had every commit that was acknowledged synchronously.
     Synchronous,
-    /// The old leader does not respond, or has not been compared with the new one yet.
+    /// The old leader does not respond, or its WAL has not been compared with the new leader's yet.
     NotBack,
     /// The old leader has WAL that the new leader lacks, and has not counted the commits in that WAL.
     Diverged,
     /// The WAL of the old leader could not be read to its end.
     Unreadable,
-    /// The old leader has discarded its data, and has no record of it.
+    /// The old leader has discarded its data, and has no report of what was discarded.
     NoRecord,
-    /// The journal of the old leader does not cover the change.
+    /// The old leader's decision log does not cover the time of the leader change.
     NoJournal,
     /// The old leader is Patroni or an older agent.
     OtherSoftware,
@@ -83,7 +84,7 @@ pub struct Receipt {
     pub from: Option<String>,
     /// The new leader.
     pub to: Option<String>,
-    /// The best evidence, or what is missing.
+    /// The best evidence for whether commits were lost, or the reason why that is unknown.
     pub basis: Basis,
     /// The WAL that each member has discarded, most commits first. Entries overlap: a standby has part of the old
     /// leader's WAL.
@@ -94,7 +95,8 @@ impl Receipt {
     /// Whether commits were lost.
     pub fn state(&self) -> State {
         match self.state_of_commits() {
-            // Only the transaction manager knows whether it had decided to commit the prepared transactions.
+            // Discarded prepared transactions make the loss unknown: only the transaction manager
+            // knows whether it had decided to commit them.
             State::NothingLost if self.prepared() > 0 => State::Unknown,
             state => state,
         }
@@ -109,7 +111,7 @@ impl Receipt {
             .unwrap_or(0)
     }
 
-    /// The state without regard to prepared transactions.
+    /// Whether commits were lost, ignoring prepared transactions.
     fn state_of_commits(&self) -> State {
         match self.basis {
             Basis::Synchronous => State::NothingLost,
@@ -135,7 +137,8 @@ impl Receipt {
 
     /// Whether [`Self::lost`] is the whole loss, and not a lower bound.
     pub fn is_exact(&self) -> bool {
-        // The WAL of two abandoned timelines may overlap or not.
+        // The count is exact only if all discarded commits end on one timeline, because the WAL of
+        // two abandoned timelines may overlap.
         let mut ends = (self.tails.iter().filter(|tail| tail.commits > 0)).map(|t| t.end_timeline);
         let first = ends.next();
         match self.state() {
@@ -149,14 +152,15 @@ impl Receipt {
 /// The last change of leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LastChange {
-    /// The phases of the change; `None` if no journal has them.
+    /// The phases of the change; `None` if no member's decision log has them.
     pub change: Option<Change>,
     /// Which commits the change has lost; `None` until the new leader has written `/history`.
     pub receipt: Option<Receipt>,
 }
 
-/// The last change of leader with its report of lost commits; `None` if there has been none. If the journals only have
-/// an earlier change than `/history`, its phases are left out.
+/// The last change of leader with its report of lost commits; `None` if there has been none. The
+/// phases are omitted if the decision logs cover only an earlier change than the last line of
+/// `/history`.
 pub fn last(sources: &Sources<'_>) -> Option<LastChange> {
     let change = change::last_change(sources.entries.to_vec());
     let receipt = all(sources).into_iter().rfind(|r| r.timeline.is_some());
@@ -172,7 +176,8 @@ pub fn last(sources: &Sources<'_>) -> Option<LastChange> {
 }
 
 impl Receipt {
-    /// Whether this report describes that change. The journals of older agents do not name the timeline.
+    /// Whether this report of lost commits belongs to `change`. The timeline cannot always be
+    /// compared, because older agents do not log it.
     pub fn is_of(&self, change: &Change) -> bool {
         self.to.as_ref() == Some(&change.to)
             && change
@@ -181,8 +186,8 @@ impl Receipt {
     }
 }
 
-/// A report of lost commits for each line of `/history`, oldest first. Discarded WAL that belongs to no line comes
-/// before them.
+/// A report of lost commits for each line of `/history`, oldest first. Discarded WAL that belongs
+/// to no line is reported first.
 pub fn all(sources: &Sources<'_>) -> Vec<Receipt> {
     let listed = sources
         .documents
@@ -219,12 +224,14 @@ pub fn line_of<'v>(view: &'v ClusterView, tail: &Tail) -> Option<&'v HistoryLine
     view.history.lines.iter().find(|line| belongs(tail, line))
 }
 
-/// Whether the journal of the new leader shows that the change in this line was covered by synchronous commits.
+/// Whether the new leader's decision log shows that it had every synchronously acknowledged commit
+/// at the promotion in this `/history` line.
 pub fn was_synchronous(entries: &[Entry], line: &HistoryLine) -> bool {
     journal::claim(entries, line).is_some_and(|claim| claim.synchronous)
 }
 
-/// A promotion that has skipped timeline numbers has a line with a higher number than the timeline that it left.
+/// Whether this discarded WAL forks off at this `/history` line. The line's timeline may be higher
+/// than that of the WAL, because a promotion can skip timeline numbers.
 fn belongs(tail: &Tail, line: &HistoryLine) -> bool {
     tail.fork == line.lsn && tail.timeline <= line.timeline
 }
@@ -241,7 +248,8 @@ fn of_line(
         .or_else(|| journal::primary_of(sources.entries, line.timeline))
         .or_else(|| Some(claim?.leader.as_ref()?.to_string()));
     let basis = match &from {
-        // Another member may have led in between, on a timeline that was abandoned.
+        // If timeline numbers were skipped, the old leader is unknown: another member may have been
+        // the leader on an abandoned timeline.
         Some(old) if !skipped => old_leader(sources, line, old, &tails),
         _ => Basis::OldLeaderUnknown,
     };
@@ -262,7 +270,8 @@ fn of_line(
     receipt
 }
 
-/// The evidence from the old leader's records and journal.
+/// The evidence about lost commits from the old leader's reports of discarded WAL and from its
+/// decision log.
 fn old_leader(sources: &Sources<'_>, line: &HistoryLine, old: &str, tails: &[Tail]) -> Basis {
     if let Some(own) = tails.iter().find(|tail| tail.member.as_str() == old) {
         return match own.complete {

@@ -1,4 +1,4 @@
-//! `a` led on timeline 1, and `b` took over at position 1000.
+//! In these tests, member `a` was the leader on timeline 1, and `b` took over at LSN 1000.
 
 use super::*;
 use crate::dcs::HistoryRecord;

@@ -15,7 +15,7 @@ impl State {
 }
 
 impl Receipt {
-    /// The state and its reason, as plain text. Times are in UTC.
+    /// Whether commits were lost and how that is known, as plain text. Times are in UTC.
     pub fn sentence(&self) -> String {
         let prepared = match self.prepared() {
             0 => return self.about_commits(),

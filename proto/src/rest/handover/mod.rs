@@ -64,7 +64,7 @@ pub struct HandoverRequest {
     pub scheduled_at: Option<String>,
     /// For a failover: the operator has confirmed that the last leader accepts no writes.
     pub old_primary_is_down: bool,
-    /// The switchover goes ahead even if clients cannot be held in the poolers.
+    /// The switchover proceeds even if the connection poolers cannot be paused.
     pub now: bool,
 }
 
@@ -139,8 +139,8 @@ impl HandoverRequest {
         )
     }
 
-    /// The refusal of a failover that could leave two primaries. It does not apply if the leader responds, because the
-    /// leader then steps down first.
+    /// The refusal of a failover that could leave two primaries. Callers need this check only if
+    /// the leader is unresponsive, because a responsive leader steps down first.
     pub fn second_primary(&self, view: &ClusterView, config: &ClusterConfig) -> Option<Reply> {
         let checked = self.kind == HandoverKind::Failover && !self.old_primary_is_down;
         let candidate = self.candidate.as_ref().filter(|_| checked)?;
@@ -158,7 +158,8 @@ impl HandoverRequest {
         ))
     }
 
-    /// The members that could take over, with their REST API URLs. The error shows why there is no leader.
+    /// The members that could take over, with their REST API URLs. The error is the response that
+    /// refuses the request.
     pub fn candidates(
         &self,
         view: &ClusterView,
@@ -241,8 +242,8 @@ impl HandoverRequest {
         match leader.filter(|leader| Some(*leader) != before) {
             Some(leader) if awaits_promotion(view, leader) => None,
             Some(leader) => Some(self.succeeded(leader)),
-            // If the request is gone and the lock was released, the next leader is about to take the lock, so this is
-            // no failure.
+            // Report a failure if the request was removed and the leader is unchanged. If the old
+            // leader has released the lock, keep waiting for its successor.
             None if view.failover.is_none() && (leader.is_some() || before.is_none()) => {
                 Some(Reply::new(503, format!("{} failed", self.kind.title())))
             }
@@ -261,12 +262,13 @@ impl HandoverRequest {
         Reply::new(200, text)
     }
 
-    /// How long to wait for the result.
+    /// How long to wait for the result of a switchover or failover.
     pub fn patience(config: &ClusterConfig) -> Duration {
         config.timing.loop_wait().max(Duration::from_secs(10)) * 2
     }
 
-    /// The response if there is no result within [`Self::patience`].
+    /// The response if the switchover or failover has no result within the timeout,
+    /// [`Self::patience`].
     pub fn undecided(&self, waited: Duration) -> Reply {
         let (title, seconds) = (self.kind.title(), waited.as_secs());
         let text = format!(

@@ -154,8 +154,9 @@ fn check_of(path: &str) -> Option<&'static Check> {
     CHECKS.iter().find(|check| check.is_meant_by(path))
 }
 
-/// Whether this path checks for the leader, and this standby is about to become the leader: a switchover names it, or
-/// it already holds the lock. Never true for a primary, whose 503 must not be delayed.
+/// Whether `path` is a health check for the leader that this standby will soon pass, because it is
+/// the switchover candidate or already holds the leader lock. The response may then be delayed.
+/// Always false on a primary, which must return its 503 at once.
 pub fn passes_soon(published: &Published, path: &str, now: MonoTime) -> bool {
     let for_leader = check_of(path).is_some_and(|c| ["/primary", "/leader"].contains(&c.path));
     let standby = matches!(published.role, PgRole::Replica | PgRole::Promoted);
@@ -185,8 +186,8 @@ struct Member {
     /// promotion.
     primary: bool,
     standby_leader: bool,
-    /// Runs as a standby that takes its share of reads: without the tag `noloadbalance`, and with the lag and the
-    /// replication state that the request asks for.
+    /// The member is a standby that may receive reads: it has no `noloadbalance` tag, and has the
+    /// lag and the replication state that the request asks for.
     replica: bool,
     running: bool,
     /// The standby's role in synchronous replication; `None` while the keys in etcd are unknown.
@@ -209,8 +210,8 @@ impl Member {
         } else {
             (true, published.writable, false)
         };
-        // S9: WAL recovered after a crash must reach a quorum of standbys before clients write, or read commits that
-        // could still be lost.
+        // S9: after a crash, keep clients away until a quorum of standbys has the recovered WAL.
+        // Otherwise clients could read or build on commits that a failover would lose.
         let open = published.hold_back.is_none();
         Self {
             leader: leader && open,
@@ -244,7 +245,8 @@ impl Member {
 }
 
 fn replica_ok(published: &Published, role: PgRole, query: &Query) -> bool {
-    // Readers would see commits that the cluster has lost.
+    // This member has diverged WAL and awaits approval to discard it. Readers would see commits
+    // that the cluster has lost.
     if published.postgres.awaits_approval {
         return false;
     }
@@ -259,7 +261,8 @@ fn replica_ok(published: &Published, role: PgRole, query: &Query) -> bool {
     !published.settings.tags.noloadbalance() && in_state && !limit.is_some_and(behind)
 }
 
-/// Bytes from `position` to the leader's last known WAL position. If that position is unknown, every lag limit is met.
+/// Bytes from `position` to the leader's last known WAL position. If the leader's position is
+/// unknown, every lag limit is met.
 fn lag_from(published: &Published, position: Lsn) -> i128 {
     match leader_position(published) {
         Some(leader) => i128::from(leader.0) - i128::from(position.0),

@@ -126,7 +126,8 @@ fn the_leader_lock_expires_without_a_status_update() {
     assert!(!path(NOW + Duration::from_secs(20)));
 }
 
-/// An unresponsive PostgreSQL is evaluated before the status is published: see `standing::writable`.
+/// The check uses only the published `writable` flag. For an unresponsive PostgreSQL,
+/// `standing::writable` determines that flag.
 #[test]
 fn the_primary_check_passes_only_on_a_writable_leader() {
     for state in [PgState::Starting, PgState::Stopping, PgState::Running] {

@@ -105,8 +105,9 @@ impl Stamp {
     }
 }
 
-/// What PostgreSQL prints for a `timestamptz`, in the form of the status document: with a blank before the time, six
-/// digits of fraction or none, and minutes in the offset. Other text stays as it is.
+/// Converts PostgreSQL's output for a `timestamptz` to the format of `GET /patroni`: with a blank
+/// before the time, six digits of fraction or none, and minutes in the offset. Other text stays as
+/// it is.
 pub fn status_form(text: &str) -> String {
     Stamp::parse(text).map_or_else(|| text.to_owned(), |stamp| stamp.render(' '))
 }

@@ -34,7 +34,7 @@ fn other_stores_are_refused_by_name() {
             .to_string();
         assert!(error.contains(word), "{more}: {error}");
     }
-    // Patroni would take etcd3 as well.
+    // Patroni also prefers `etcd3` to `kubernetes`.
     let notes = warnings(&local("kubernetes: {labels: {}}", &[]), json!({}));
     assert!(
         notes.iter().any(|n| n.contains("kubernetes is ignored")),

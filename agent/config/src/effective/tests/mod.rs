@@ -349,7 +349,8 @@ fn recovery_settings_among_the_parameters_become_recovery_conf() {
     assert!(!config.postgresql.parameters.contains_key("restore_command"));
 }
 
-/// `--validate-config`, the start and a change of the dynamic configuration all print these notes.
+/// `--validate-config`, agent startup and a change of the dynamic configuration all print these
+/// warnings.
 #[test]
 fn a_misspelt_recovery_setting_is_reported_with_a_suggestion() {
     let typo = "recovery_conf: {restore_comand: x, Recovery_End_Command: y}";
