@@ -1,7 +1,8 @@
 //! A timer with few wakeups, for long-running loops.
 //!
-//! tokio's timers wake their thread two or three times for one long sleep, and once more for a sleep that another thread
-//! has given up. In an idle agent these wakeups would cost more than its work.
+//! tokio's timers wake their thread two or three times for one long sleep, and once more for a
+//! sleep that another thread has cancelled. In an idle agent these wakeups would cost more than its
+//! work.
 #![expect(
     unsafe_code,
     reason = "tokio waits for a descriptor that it does not own"
@@ -51,12 +52,12 @@ impl Timer {
         let end = clock::now() + pause;
         self.timer.set(Some(pause));
         loop {
-            // An error means that the runtime is ending.
+            // An error means that the runtime is shutting down.
             let Ok(mut rang) = self.rings.readable().await else {
                 return std::future::pending().await;
             };
             rang.clear_ready();
-            // An earlier wakeup belongs to a cancelled sleep.
+            // Ignore a wakeup before `end`: it belongs to an earlier, cancelled sleep.
             if clock::now() >= end {
                 return;
             }

@@ -44,7 +44,8 @@ pub fn process(stat: &[u8]) -> Option<Process> {
     Process::parse(stat)
 }
 
-/// As the PostgreSQL driver reads `/proc/<pid>/stat`: the parent's pid, and whether the process is dead.
+/// Parses `/proc/<pid>/stat` with the parser of the `postgres` module. Returns the parent's pid,
+/// and whether the process is dead.
 pub fn parent_of(stat: &str) -> Option<(i32, bool)> {
     pgdata::ProcessStat::parse(stat).map(|stat| (stat.parent, stat.dead))
 }

@@ -1,5 +1,5 @@
-//! Catches SIGHUP until the member loop handles it. By default the signal would terminate the process, and
-//! configuration management sends it after each change of the file.
+//! Catches SIGHUP until the HA loop handles it. By default the signal would terminate the process,
+//! and configuration management sends it after each change of the file.
 #![expect(unsafe_code, reason = "a signal handler")]
 
 use nix::sys::signal::{SaFlags, SigAction, SigHandler, SigSet, Signal, sigaction};

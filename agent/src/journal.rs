@@ -46,10 +46,12 @@ pub struct Shown {
     pub reason: String,
     /// The names of the actions.
     pub actions: Vec<String>,
-    /// Entries before this one that were left out, since the writer was behind.
+    /// The number of preceding entries that were dropped because the writer thread had fallen
+    /// behind.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub left_out: u64,
-    /// The facts for the report on a leader change (the receipt); `None` in entries of older versions.
+    /// The facts for the report on the commits that a leader change has lost; `None` in entries of
+    /// older versions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub evidence: Option<Evidence>,
 }
@@ -158,8 +160,8 @@ impl Journal {
                 let (sender, receiver) = sync_channel(WAITING_MAX);
                 let thread = std::thread::Builder::new().name(String::from("journal"));
                 let (reader, files) = (reader.clone(), [older(&path), path.clone()]);
-                // Read the old entries in the thread, because a leader's restarted agent must be up before the lease
-                // expires.
+                // Read the old entries in the writer thread, so that startup is not delayed: a
+                // leader's restarted agent must be running before the lease expires.
                 let work = move || {
                     reader.restore(&files);
                     file.run(&receiver);
@@ -297,7 +299,7 @@ impl FileWriter {
     }
 }
 
-/// How a recorded decision compares with what the rules say today.
+/// How a recorded decision compares with the decision that this version makes from the same inputs.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Replayed {
     /// The same decision.
@@ -305,7 +307,8 @@ pub enum Replayed {
         /// The rule's id and message.
         reason: String,
     },
-    /// The same rule, with other details. That is usual for an entry of another version.
+    /// The replay chose the same rule, but details differ. This is normal for an entry written by
+    /// another version.
     SameRule {
         /// The rule's id and message, followed by the actions if their names have changed.
         reason: String,

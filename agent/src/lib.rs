@@ -4,7 +4,7 @@
 //! ```text
 //!  etcd ─────┐                                         ┌─▶ etcd transaction
 //!  guardian ─┤                                         ├─▶ postgres job
-//!  postgres ─┼─▶ member loop ─▶ proto::core::decide ───┼─▶ guardian deadline
+//!  postgres ─┼─▶   HA loop   ─▶ proto::core::decide ───┼─▶ guardian deadline
 //!  peers ────┤                                         ├─▶ published snapshot ─▶ REST
 //!  REST ─────┘                                         └─▶ journal
 //! ```
@@ -14,8 +14,8 @@
 //! `garden-ctl`. The crate is not a library for other programs: its items are public for its own tests and have no
 //! stable interface.
 //!
-//! Start reading at [`member`], the main loop. Its drivers are [`lease`], [`guardian`], [`postgres`], [`pooler`] and
-//! [`rest`]. [`cli`] has the entry point.
+//! Start reading at [`member`], the HA loop. The modules that perform its I/O are [`lease`],
+//! [`guardian`], [`postgres`], [`pooler`] and [`rest`]. [`cli`] has the entry point.
 
 pub mod member;
 
@@ -35,5 +35,5 @@ pub mod log;
 pub mod systemd;
 pub mod watchdog;
 
-/// The clocks, which the agent and the guardian must read alike.
+/// The clocks. The agent and its guardian process must use the same clocks.
 pub use garden_guardian::clock;

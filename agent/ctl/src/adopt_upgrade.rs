@@ -75,8 +75,8 @@ pub async fn adopt_upgrade(session: &Session, args: AdoptUpgrade) -> CtlResult<(
     Ok(())
 }
 
-/// The system identifier and the lease record of a cluster that was shut down cleanly. The error is a reason and
-/// advice.
+/// The system identifier and the leader's lease record (`/record` in etcd) of a cluster that was
+/// shut down cleanly. The error contains the reason for the refusal, and advice.
 fn stopped(
     view: &ClusterView,
     paused: bool,
@@ -90,7 +90,7 @@ fn stopped(
             "check the name of the cluster. If its keys were removed, start the upgraded member: it leads after ttl",
         ));
     };
-    // The key of a member stays for a while after its agent has stopped.
+    // A member's key stays in etcd for a while after its agent has stopped.
     let running = view.members.iter().find(|(_, m)| m.record.is_running());
     if let Some(name) = view.leader_name().or(running.map(|(name, _)| name)) {
         return Err((format!("the agent of {name} still runs"), STOP));

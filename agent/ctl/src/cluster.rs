@@ -20,7 +20,7 @@ pub const ETCD_LIMIT: Duration = Duration::from_secs(10);
 pub struct Cluster {
     /// The name of the cluster.
     pub scope: String,
-    /// Citus group, when one was asked for.
+    /// The Citus group, if the operator specified a group.
     pub group: Option<i64>,
     /// The cluster's etcd keys with their raw values.
     pub snapshot: Snapshot,

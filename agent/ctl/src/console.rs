@@ -56,7 +56,7 @@ pub fn write(text: &str) {
     }
 }
 
-/// Clears the terminal, if standard output is one.
+/// Clears the screen if standard output is a terminal.
 pub fn clear() {
     if io::stdout().is_terminal() {
         write_bytes(b"\x1b[2J\x1b[H");

@@ -13,11 +13,11 @@ use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// How long each etcd server has to answer.
+/// How long each etcd server has to respond.
 const LIMIT: Duration = Duration::from_secs(5);
 
-/// The persistent state: system identifier, configuration, timeline history and synchronous standbys. The leader key
-/// and the member keys are not copied, because the agents write them.
+/// The keys that are copied: system identifier, configuration, timeline history and synchronous
+/// standbys. The leader key and the member keys are not copied, because the agents write them.
 const COPIED: [Key; 4] = [Key::Initialize, Key::Config, Key::History, Key::Sync];
 
 type Keys = BTreeMap<Key, String>;
@@ -80,8 +80,8 @@ fn copied_from(cluster: &Cluster) -> Keys {
     COPIED.into_iter().filter_map(value).collect()
 }
 
-/// The keys to write. Fails if the source has no such cluster or is not paused, or if the target has a different
-/// cluster.
+/// The keys to write. Fails if the source has no such cluster or the cluster is not paused, or if
+/// the target has a different cluster.
 fn plan(scope: &str, from: &Keys, to: &Keys) -> CtlResult<Keys> {
     let system = from
         .get(&Key::Initialize)
@@ -114,7 +114,8 @@ fn plan(scope: &str, from: &Keys, to: &Keys) -> CtlResult<Keys> {
         .collect())
 }
 
-/// Writes the keys to the v3 store in one transaction, which fails if they or the leader key have changed.
+/// Writes the keys to the v3 store in one transaction, which fails if any of them or the leader key
+/// has changed since it was read.
 async fn commit(cluster: &Cluster, copy: &Keys) -> CtlResult<()> {
     let unchanged = |key: &Key| match cluster.snapshot.entries.get(&key.to_string()) {
         Some(entry) => Compare::Unchanged(key.clone(), entry.modified),

@@ -41,7 +41,7 @@ pub enum CtlError {
     /// The TLS files of the REST client cannot be loaded.
     #[error("failed to {}", chain(.0))]
     Tls(TlsError),
-    /// The agent of a member does not answer.
+    /// The agent of a member does not respond.
     #[error("member {member} is not accessible")]
     Member {
         /// The name of the member.
@@ -59,7 +59,8 @@ pub enum CtlError {
     },
 }
 
-// `#[from]` would make these errors sources, and `chain` would print them twice.
+// Written out, because `#[from]` would make the inner error the `source`, and `chain` would then
+// print it twice.
 impl From<EtcdError> for CtlError {
     fn from(err: EtcdError) -> Self {
         Self::Etcd(err)

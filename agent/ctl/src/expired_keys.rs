@@ -39,7 +39,7 @@ pub async fn complete(session: &Session, scope: &str, view: &mut ClusterView) {
 /// Waits until the members have written their keys again, because a switchover or failover needs the keys in etcd.
 ///
 /// # Errors
-/// When the leader still has its lease after [`RETURN_LIMIT`], and no keys.
+/// When the keys are still missing after [`RETURN_LIMIT`], although the leader's lease is valid.
 pub async fn wait_for_keys(session: &Session, mut cluster: Cluster) -> CtlResult<Cluster> {
     let Some(owner) = leader(session, &cluster.scope, &cluster.view).await else {
         return Ok(cluster);
@@ -103,8 +103,8 @@ async fn has_lease(session: &Session, scope: &str, name: &MemberName, url: &str)
     left.is_some_and(|ms| ms > 0)
 }
 
-/// A substitute for an expired member key, from the API URL alone. The member must run garden-agent, because `/record`
-/// is the leader lock only in clusters without Patroni members.
+/// A substitute for an expired member key, from the API URL alone. The member is known to run
+/// garden-agent, because `/record` is the leader lock only in clusters without Patroni members.
 fn member_at(api_url: String) -> MemberEntry {
     MemberEntry {
         record: MemberRecord {

@@ -8,7 +8,7 @@ use super::session::Session;
 use proto::core::judge::failsafe;
 use proto::ids::MemberName;
 
-/// How often the transaction is tried while the leader keeps changing the same keys.
+/// How many times the transaction is tried while the leader keeps changing the same keys.
 const ATTEMPTS: usize = 3;
 
 /// Removes a permanently lost member from the cluster's list of members, and releases its replication slot.

@@ -122,8 +122,8 @@ pub async fn failover(session: &Session, args: Failover) -> CtlResult<()> {
     go(session, &cluster, wish, force).await
 }
 
-/// Refuses a failover without the leader's cooperation if it could leave two primaries. The candidate checks that, too,
-/// unless it runs Patroni or an older agent.
+/// Refuses a failover without the leader's cooperation if it could leave two primaries. The
+/// candidate's agent makes the same check, unless the candidate runs Patroni or an older agent.
 fn refuse_second_primary(cluster: &Cluster, wish: &OperatorRequest) -> CtlResult<()> {
     let checked = wish.kind == Kind::Failover && !wish.old_primary_is_down;
     let candidate = wish.candidate.as_deref().filter(|_| checked);
@@ -167,7 +167,8 @@ fn switchover_leader(cluster: &Cluster, named: Option<String>, force: bool) -> C
     )
 }
 
-/// The synchronous standby of a site, else the one with the most WAL.
+/// Chooses the candidate in a site: a synchronous standby if possible, and then the standby with
+/// the most WAL.
 fn best_of_site(cluster: &Cluster, site: &str) -> CtlResult<String> {
     let able = |record: &MemberRecord| {
         record.site.as_deref() == Some(site)
@@ -317,7 +318,7 @@ async fn go(
     Ok(())
 }
 
-/// The old leader, while its PostgreSQL does not stream from the new one yet.
+/// Returns the old leader if its PostgreSQL is not yet streaming from the new leader.
 fn coming_back<'c>(before: &'c Cluster, now: &Cluster) -> Option<&'c MemberName> {
     let old = before.leader().filter(|old| now.leader() != Some(*old))?;
     let (_, record) = now.member(old.as_str())?;

@@ -1,9 +1,10 @@
 //! The commands of `gardenctl`: those of `patronictl` with the same output, and additional ones such as `explain`,
 //! `doctor`, `timeline`, `lost` and `roll`.
 //!
-//! This crate is a client of etcd, of the members' REST API and of PostgreSQL. It is not a separate program: the
-//! `garden-agent` executable calls [`main`]. It takes no part in elections, and it does not judge the cluster itself:
-//! forecasts and receipts come from [`proto::overview`]. The command line and the output are stable; the Rust API is not.
+//! This crate is a client of etcd, of the members' REST API and of PostgreSQL. It is not a separate
+//! program: the `garden-agent` executable calls [`main`]. It takes no part in elections, and it
+//! does not judge the cluster itself: failover forecasts and reports on lost commits come from
+//! [`proto::overview`]. The command line and the output are stable; the Rust API is not.
 //!
 //! | modules | purpose |
 //! |---|---|
@@ -78,7 +79,7 @@ macro_rules! sayn {
 }
 use {say, sayn};
 
-/// Worker threads beside the one that runs the command.
+/// The number of tokio worker threads, in addition to the thread that runs the command.
 const WORKERS: usize = 1;
 
 /// The definition of the command line.

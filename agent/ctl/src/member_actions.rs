@@ -18,8 +18,8 @@ use proto::rest::json::to_text;
 use proto::rest::stamp::Stamp;
 use serde_json::{Map, json};
 
-/// An agent's response if its restart is no longer pending, or if the leader must restart first (as when
-/// `max_connections` is lowered).
+/// An agent's response when it refuses a restart, because no restart is pending any more or because
+/// the leader must restart first (as when `max_connections` is lowered).
 const NOT_NOW: &str = "restart conditions are not satisfied";
 
 /// `restart`.
@@ -268,7 +268,8 @@ pub async fn reinit(session: &Session, args: Reinit) -> CtlResult<()> {
     Ok(())
 }
 
-/// Whether the request was accepted, perhaps after the operator has agreed to cancel what the member is doing.
+/// Requests the reinitialization of one member, and returns whether it was accepted. If the member
+/// is busy, the operator may agree to cancel its running job.
 async fn reinit_one(
     session: &Session,
     (name, record): Chosen<'_>,

@@ -18,7 +18,7 @@ use proto::rest::live::SILENT;
 use serde_json::Value;
 use std::time::Duration;
 
-/// A longer reason for a pending restart is left out of a table.
+/// The reason for a pending restart is omitted from a table if it has more characters than this.
 const REASON_CHARS_MAX: usize = 50;
 
 /// The interval of `-W`.

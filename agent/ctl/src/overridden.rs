@@ -1,4 +1,5 @@
-//! After `edit-config`: the changed settings that have no effect on a member, because its own file has them.
+//! After `edit-config`: the changed settings that have no effect on a member, because the member's
+//! local configuration file overrides them.
 
 use super::cluster::Cluster;
 use super::console::note;

@@ -96,8 +96,9 @@ fn lost_leader(cluster: &Cluster) -> Option<&MemberName> {
     (is_held && cluster.view.member(&record.owner).is_none()).then_some(&record.owner)
 }
 
-/// Waits until all member keys show the wanted pause state. After the timeout, returns a message that names the members
-/// which lag. Members that have not updated their key are considered dead and are not named.
+/// Waits until all member keys show the wanted pause state. After the timeout, returns a message
+/// that names the members that still show the old state. Members that have not updated their key
+/// are considered dead and are not named.
 async fn wait(cluster: &Cluster, wanted: bool, verb: &str) -> CtlResult<Option<String>> {
     say!("'{verb}' request sent, waiting until it is recognized by all nodes");
     let revisions = |cluster: &Cluster| -> BTreeMap<MemberName, Revision> {
@@ -258,8 +259,8 @@ async fn change_cluster(
     Ok(())
 }
 
-/// Shows the progress until the leader runs in the target role. There is no limit, because a demotion depends on the other
-/// cluster.
+/// Shows the progress until the leader runs in the target role. There is no timeout, because a
+/// demotion depends on the other cluster.
 async fn follow_change(cluster: &Cluster, old_leader: &MemberName, target: &str) -> CtlResult<()> {
     loop {
         tokio::time::sleep(POLL).await;

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 /// How often the line changes.
 const STEP: Duration = Duration::from_secs(1);
 
-/// A member that does not answer within this time is shown without an activity.
+/// A member that does not respond within this time is shown without an activity.
 const LOOK_LIMIT: Duration = Duration::from_millis(800);
 
 /// Maximum length of the line, so that it does not wrap on a terminal.

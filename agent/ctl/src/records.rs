@@ -19,8 +19,8 @@ pub struct Records {
 }
 
 impl Records {
-    /// Sends all requests at once, and waits for [`ASK_LIMIT`] at most. `limit` is the number of entries for each journal.
-    /// A warning names each member that gives no journal.
+    /// Sends all requests at once, and waits for [`ASK_LIMIT`] at most. `limit` is the number of
+    /// entries for each journal. A warning names each member that returns no journal.
     pub async fn fetch(session: &Session, cluster: &Cluster, limit: u32) -> Self {
         let (scope, urls) = (&cluster.scope, cluster.contacts());
         let journal = format!("garden/journal?limit={limit}");

@@ -22,8 +22,8 @@ const REINIT_LOOKS: u32 = 15;
 /// Without a terminal, the progress is printed once in this many requests.
 const PRINT_EVERY: u32 = 5;
 
-/// Waits until each member runs with its new data. The state alone would not do: for a moment after the request
-/// PostgreSQL still runs with the old data.
+/// Waits until each member runs with its new data. The state alone is not sufficient: for a moment
+/// after the request PostgreSQL still runs with the old data.
 pub async fn wait_for_copies(session: &Session, mut waiting: Vec<Chosen<'_>>) -> CtlResult<()> {
     let progress = Progress::start(String::from("copying"));
     let (mut idle, mut round, mut failures) = (0, 0_u32, BTreeMap::new());
@@ -87,7 +87,7 @@ enum Copy {
     Idle(String),
 }
 
-/// Why the last attempt has failed, also if the next one has begun already.
+/// Why the last attempt has failed, even if the next attempt has already begun.
 fn failed_attempt(document: &Value) -> Option<String> {
     let copying = Copying::of(document)?;
     match copying.failure {

@@ -96,8 +96,8 @@ impl Session {
         let answers = judged(self.ask_all(scope, &urls, None, ASK_LIMIT).await.iter())?;
         cluster.heard = live::refresh(&mut cluster.view, &answers);
         live::name_leader(&mut cluster.view);
-        // For some seconds, members confirm each other's cached keys without contacting etcd, so the last actual read
-        // may be older than reported.
+        // Word the age as a lower bound. For some seconds, members confirm each other's cached keys
+        // without contacting etcd, so their last read of etcd may be older than they report.
         let age = match newest {
             None => String::new(),
             Some((0, _)) => String::from(". They last read etcd some seconds ago"),
@@ -167,8 +167,8 @@ fn from_member(
     }
 }
 
-/// Classifies the responses. `None` if no member was reachable: a firewall may block this machine, so their state is
-/// unknown.
+/// Classifies the responses. `None` if no member was reachable: a firewall may block this machine,
+/// so the members' state is unknown.
 fn judged<'a>(
     answers: impl Iterator<Item = (&'a MemberName, &'a Result<HttpResponse, HttpError>)> + Clone,
 ) -> Option<BTreeMap<MemberName, Answer>> {

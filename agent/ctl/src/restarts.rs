@@ -23,7 +23,7 @@ const POLL: Duration = Duration::from_millis(200);
 pub async fn update_pending(session: &Session, cluster: &mut Cluster) {
     let mut asked = false;
     for member in cluster.members().filter(|(_, record)| record.is_running()) {
-        // The restart itself reports an agent that does not respond.
+        // Ignore errors here. If an agent does not respond, the restart request reports that later.
         let report = survey::of_member(session, cluster, member).await;
         asked |= matches!(report, Ok(Some(_)));
     }
@@ -76,7 +76,7 @@ pub async fn stop(
 /// Waits until the standbys that the restart of `restarted` has disconnected stream again.
 ///
 /// # Errors
-/// When one of them does not within five minutes.
+/// When a standby is not streaming within five minutes.
 pub async fn until_streaming(
     session: &Session,
     before: &Cluster,

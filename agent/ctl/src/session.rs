@@ -214,7 +214,8 @@ impl Session {
         )?)
     }
 
-    /// The keys of a cluster. Those of a Citus group are below those of its cluster.
+    /// The etcd key prefix of a cluster. The prefix of a Citus group is below the prefix of its
+    /// cluster.
     fn keyspace(&self, scope: &str, group: Option<i64>) -> Keyspace {
         match group {
             Some(group) => Keyspace::new(&self.config.namespace, &format!("{scope}/{group}")),

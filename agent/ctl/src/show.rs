@@ -94,7 +94,7 @@ fn all_hosts(cluster: &Cluster, role: Role) -> Option<String> {
         .map(|(host, port)| (host, port.to_string()))
         .unzip();
     let wanted = match role {
-        // libpq cannot tell the leader of a standby cluster from the other members.
+        // libpq cannot distinguish the leader of a standby cluster from the other members.
         _ if cluster.config.standby_cluster.is_some() => "any",
         Role::Leader | Role::Primary => "read-write",
         Role::Replica | Role::Standby | Role::StandbyLeader => "standby",

@@ -1,5 +1,5 @@
-//! The terminal that standard output goes to, if it is one: how wide it is, and whether it shows colours. In a pipe there
-//! is neither a width nor a colour, and tables are exactly those of `patronictl`.
+//! The width and colour support of the terminal on standard output. In a pipe there is neither a
+//! width nor a colour, and tables are exactly those of `patronictl`.
 
 use std::io::{self, IsTerminal};
 use std::os::fd::AsRawFd;

@@ -6,7 +6,7 @@
 //! garden-agent --generate-sample-config [FILE]               write an example
 //! garden-agent --generate-config [--dsn DSN] [FILE]          write the configuration of a server
 //! garden-agent guardian …                                    the postmaster's parent (internal)
-//! garden-agent replay FILE                                   a recorded moment, decided again
+//! garden-agent replay FILE                                   repeat the decisions of a journal
 //! garden-agent --print-schema                                a JSON schema of the file, for editors
 //! garden-agent completion SHELL, garden-agent man DIR        for the shell, for man
 //! ```
@@ -70,7 +70,7 @@ pub enum Invocation {
     disable_version_flag = true,
     args_conflicts_with_subcommands = true,
     subcommand_precedence_over_arg = true,
-    // As with Patroni: wrappers repeat options, and people shorten them.
+    // As in Patroni, options may be repeated (wrapper scripts do that) and abbreviated.
     args_override_self = true,
     infer_long_args = true
 )]

@@ -22,7 +22,8 @@ pub fn problems(config: &AgentConfig) -> Vec<String> {
         .collect()
 }
 
-/// Without permission for the configured PID namespace, the guardian would refuse to start PostgreSQL.
+/// Without permission for the configured PID namespace, the guardian (PostgreSQL's parent process)
+/// would refuse to start PostgreSQL.
 fn pid_namespace(wanted: bool) -> Option<String> {
     (wanted && !namespace::is_possible()).then(|| {
         String::from(

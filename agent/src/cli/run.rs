@@ -17,9 +17,9 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
 
-/// The number of tokio worker threads for the etcd watch, the REST API and PostgreSQL jobs, which need little CPU. The
-/// main loop, lease renewal and blocking work have their own threads. A second worker would be woken whenever the first
-/// is.
+/// The number of tokio worker threads for the etcd watch, the REST API and PostgreSQL jobs, which
+/// need little CPU. The main loop, lease renewal and blocking work have their own threads. A second
+/// worker would only add wakeups, because it is woken together with the first.
 const WORKERS: usize = 1;
 
 /// Does what the command line asks for.
@@ -155,7 +155,8 @@ fn agent(path: Option<&Path>) -> ExitCode {
         Err(err) => return failure(&err),
     };
     let ended = runtime.block_on(crate::member::run(loader, local, Arc::clone(&telemetry)));
-    // Background work that hangs, on a disk perhaps, must not keep the process alive.
+    // Do not wait for background tasks: a task that hangs, for example on a disk, must not block
+    // the exit.
     runtime.shutdown_background();
     let code = match ended {
         Ok(code) => code,

@@ -1,4 +1,5 @@
-//! The thread between the member loop and the guardian.
+//! The thread that passes messages from the guardian (the process that kills PostgreSQL when the
+//! lease expires) to the HA loop.
 
 use super::{GuardianEvent, Hello, Shared, words};
 use garden_guardian::{GuardianError, called, fence, proc, socket_address};
@@ -21,18 +22,20 @@ use tokio::sync::mpsc;
 /// Interval of the heartbeats to the guardian.
 const HEARTBEAT: Duration = Duration::from_secs(1);
 
-/// How much the next heartbeat is postponed when the guardian confirms a deadline, which already shows that both sides
-/// are alive. With the default lease, a leader then needs no heartbeats to its guardian.
+/// How long the next heartbeat to the guardian process is postponed when the guardian confirms a
+/// fencing deadline. The confirmation already shows that both processes are alive. With the default
+/// lease, a leader therefore sends its guardian no heartbeats.
 const PUT_OFF: Duration = Duration::from_millis(500);
 
 /// After this many unanswered heartbeats, the guardian counts as unresponsive.
 const SILENCE: u32 = 3;
 
-/// After this many unanswered heartbeats, the guardian is killed and replaced, because it accepts no new fencing
-/// deadline. With any usual lease length, an armed deadline has passed long before.
+/// After this many unanswered heartbeats, the guardian (the process that kills PostgreSQL when the
+/// lease expires) is killed and replaced, because a hung guardian accepts no new deadline. With any
+/// usual lease length, its last deadline has passed long before.
 const HOPELESS: u32 = 30;
 
-/// How long a started guardian may take to answer: it runs its self-test first.
+/// How long a newly started guardian process may take to respond. It runs its self-test first.
 const START_LIMIT: Duration = Duration::from_secs(5);
 
 /// How long to wait while the guardian still holds the connection of a dead agent.
@@ -44,7 +47,8 @@ const RETRY: Duration = Duration::from_millis(10);
 /// How long after its socket closed a dying guardian may still show as alive.
 const DYING: Duration = Duration::from_millis(200);
 
-/// How long the agent may take to kill PostgreSQL for a dead guardian, before it logs an error and tries again.
+/// How long the agent may take to kill PostgreSQL after the guardian process has died, before the
+/// agent logs an error and tries again.
 const SWEEP_LIMIT: Duration = Duration::from_secs(5);
 
 /// The connection to the guardian, and the channel for its events.
@@ -58,7 +62,8 @@ pub(super) struct Link {
     /// Heartbeats sent since the last received message. A count instead of a time, so that a stall of the agent is not
     /// blamed on the guardian.
     unanswered: u32,
-    /// The guardian's last refusal of a request that was forwarded to the member loop, and when.
+    /// The last refusal from the guardian process that was forwarded to the HA loop, and the time
+    /// of forwarding.
     refused: Option<(String, MonoTime)>,
 }
 
@@ -156,7 +161,8 @@ impl Link {
                         let message = buffer
                             .get(..n)
                             .and_then(|bytes| Message::decode(bytes).ok());
-                        // Skip unknown messages of a newer guardian. The known messages carry its state.
+                        // Skip unknown messages from a guardian process of a newer version. The
+                        // known messages are enough to track its state.
                         let Some((id, message)) = message else {
                             continue;
                         };
@@ -209,7 +215,8 @@ impl Link {
         }
     }
 
-    /// Updates the cached state, and delivers the message to the waiting caller or else to the member loop.
+    /// Updates the cached state, and delivers the message to the waiting caller or else to the HA
+    /// loop.
     fn pass(&mut self, shared: &Shared, id: u32, message: Message) {
         let mut state = shared.lock();
         state.killing_since = match message {
@@ -242,8 +249,8 @@ impl Link {
         let event = match message {
             Message::Armed(armed) if extended == Some(armed) => return,
             Message::Armed(armed) => {
-                // Do not block for this event: the cached state has the deadline, and another confirmation follows
-                // soon.
+                // Drop this event if the channel is full: the cached state already has the
+                // deadline, and the guardian process confirms the next deadline soon.
                 let _ = self.events.try_send(GuardianEvent::Armed(armed));
                 return;
             }
@@ -264,8 +271,8 @@ impl Link {
         let _ = self.events.blocking_send(event);
     }
 
-    /// Whether to forward this refusal. Each event makes the member loop repeat its request, so forwarding every
-    /// refusal would cause a busy loop.
+    /// Whether to forward this refusal from the guardian process to the HA loop. Each event makes
+    /// the HA loop repeat its request, so forwarding every refusal would cause a busy loop.
     fn is_news(&mut self, why: &str) -> bool {
         let now = crate::clock::now();
         let same = |(last, at): &(String, MonoTime)| last == why && now.since(*at) < HEARTBEAT;
@@ -296,8 +303,8 @@ impl Link {
         becomes_readable(guardian.as_fd(), DYING)
     }
 
-    /// Kills the remaining PostgreSQL processes after the guardian has died. A postmaster that was not the guardian's
-    /// child has survived, and may keep running if no deadline was armed.
+    /// Kills the remaining PostgreSQL processes after the guardian process has died. Exception: a
+    /// postmaster that was not the guardian's child keeps running if no fencing deadline was set.
     fn stand_in(&self, before: Option<&Hello>) {
         let _ = self.events.blocking_send(GuardianEvent::Lost);
         let Some(hello) = before else { return };
@@ -370,7 +377,8 @@ fn meet(shared: &Shared) -> Result<(OwnedFd, Hello), GuardianError> {
         let busy = match try_connect(shared) {
             Ok(Some(met)) => return Ok(met),
             Ok(None) => {
-                // No guardian listens. Start one, and retry if it does not come up.
+                // No guardian process is listening. Start a guardian, and retry if it does not
+                // begin to listen.
                 if started.is_none_or(|at| now.since(at) >= START_LIMIT / 4) {
                     spawn(shared)?;
                     started = Some(now);
@@ -456,7 +464,8 @@ fn spawn(shared: &Shared) -> Result<(), GuardianError> {
         .current_dir("/")
         .env_clear();
     for name in ["PATH", "LANG", "TZ"] {
-        // With an empty PATH a shell finds no program, whereas without PATH it uses a default.
+        // Omit empty variables. With an empty PATH a shell finds no program, whereas without PATH
+        // it uses a default.
         let value = std::env::var_os(name).filter(|value| !value.is_empty());
         command.envs(value.map(|value| (name, value)));
     }

@@ -1,4 +1,4 @@
-//! The agent's side of the guardian.
+//! The agent's client for the guardian (the process that kills PostgreSQL when the lease expires).
 //!
 //! [`GuardianClient`] only writes messages to a socket and never blocks. The link thread reads the guardian's messages,
 //! and starts a guardian if none runs. If the guardian dies, the link thread kills the remaining PostgreSQL processes
@@ -29,7 +29,8 @@ pub use proto::fence::{Armed, Basis};
 /// The timeout for the guardian's response. Starting or adopting a postmaster is quick once the guardian gets CPU time.
 const ANSWER_LIMIT: Duration = Duration::from_secs(5);
 
-/// Capacity of the event channel. It fills only if the member loop hangs, and then the link thread blocks.
+/// Capacity of the event channel. It fills only if the HA loop hangs, and then the link thread
+/// blocks.
 const EVENTS_MAX: usize = 1024;
 
 /// How to reach or start the guardian.
@@ -41,7 +42,8 @@ pub struct AttachOptions {
     pub log: Option<PathBuf>,
     /// The guardian's log settings ([`crate::log::for_guardian`]).
     pub log_form: Vec<u8>,
-    /// The fencing time limit for the guardian's self-test.
+    /// The time allowed for killing all PostgreSQL processes, which the guardian process checks in
+    /// its self-test.
     pub fence_bound: Duration,
     /// PostgreSQL runs in a PID namespace of its own. A guardian that is already running keeps its setting.
     pub namespace: bool,
@@ -59,16 +61,16 @@ impl Default for AttachOptions {
     }
 }
 
-/// An event from the guardian.
+/// An event from the guardian (the process that kills PostgreSQL when the lease expires).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum GuardianEvent {
     /// The guardian has confirmed this deadline, at which it will kill PostgreSQL.
     Armed(Armed),
     /// The guardian has no deadline for killing PostgreSQL any more.
     Disarmed,
-    /// A postmaster that was started externally is guarded now.
+    /// The guardian process now supervises a postmaster that was started externally.
     PostmasterFound(i32),
-    /// The postmaster ended.
+    /// The postmaster has exited.
     PostmasterExited {
         /// Its pid.
         pid: i32,
@@ -79,31 +81,32 @@ pub enum GuardianEvent {
     Orphans(u32),
     /// No process of the local PostgreSQL is left.
     Empty,
-    /// Fencing is complete, and no process is left.
+    /// Fencing is complete: all PostgreSQL processes are dead.
     Fenced {
         /// The time from the deadline, or the request, until the last process was dead.
         took: Duration,
         /// The number of killed processes; zero if PostgreSQL was stopped in time.
         count: u32,
     },
-    /// The guardian refused a request that no caller waits for, such as arming or disarming. A repeated refusal is
-    /// reported once a second.
+    /// The guardian refused a request that no caller waits for, such as setting or clearing the
+    /// fencing deadline. A repeated refusal is reported once a second.
     Refused(String),
-    /// The guardian has not responded for a while: it is suspended or gets no CPU time. Its deadline still kills
-    /// PostgreSQL.
+    /// The guardian process has not responded for a while: it is suspended or gets no CPU time.
+    /// PostgreSQL is still killed at the fencing deadline.
     Silent,
     /// The guardian responds again.
     Back,
     /// The guardian has died, and its postmaster with it. The agent kills the remaining processes, reports `Empty`, and
     /// starts a new guardian.
     Lost,
-    /// Connected again: to the same guardian or to another one.
+    /// The agent has reconnected, to the same guardian process or to a new guardian.
     Attached(Hello),
     /// Another agent took the guardian over. This agent must exit, and must not touch PostgreSQL.
     Replaced,
 }
 
-/// The agent's handle to the guardian. All methods return at once, from any thread, except those that are `async`.
+/// The agent's handle to the guardian (the process that kills PostgreSQL when the lease expires).
+/// All methods return at once, from any thread, except those that are `async`.
 #[derive(Clone, Debug)]
 pub struct GuardianClient(Arc<Shared>);
 
@@ -126,18 +129,19 @@ struct State {
     log_form: Vec<u8>,
     /// The guardian has responded recently.
     responsive: bool,
-    /// The last deadline of [`GuardianClient::extend`].
+    /// The last fencing deadline that was sent with [`GuardianClient::extend`].
     extended: Option<Armed>,
     /// The request id of the last [`GuardianClient::fence`].
     fence_id: Option<u32>,
-    /// When the guardian confirmed the fencing request. Cleared when no process is left.
+    /// When the guardian process confirmed the request to kill PostgreSQL. Cleared when no
+    /// PostgreSQL process is left.
     killing_since: Option<MonoTime>,
     waiting: HashMap<u32, oneshot::Sender<Result<Message, GuardianError>>>,
 }
 
 impl Shared {
     fn lock(&self) -> MutexGuard<'_, State> {
-        // Nothing panics while the lock is held, and the fields are valid whatever happened.
+        // Ignore poisoning: nothing panics while the lock is held, and the fields are always valid.
         self.state
             .lock()
             .unwrap_or_else(std::sync::PoisonError::into_inner)
@@ -170,12 +174,12 @@ impl Drop for Shared {
 }
 
 impl GuardianClient {
-    /// Connects to the guardian of this data directory, and starts one when there is none. Waits for its
-    /// first answer, at most a few seconds.
+    /// Connects to the guardian of this data directory, and starts one when there is none. Waits
+    /// for its first response, at most a few seconds.
     ///
     /// # Errors
-    /// [`GuardianError::Busy`] when another living agent works on this data directory; others when no
-    /// guardian can be started.
+    /// [`GuardianError::Busy`] when another running agent manages this data directory; other errors
+    /// when no guardian can be started.
     pub fn attach(
         data_dir: &Path,
         options: AttachOptions,
@@ -206,7 +210,8 @@ impl GuardianClient {
         state.socket.is_some() && state.responsive
     }
 
-    /// Whether the guardian has passed its fencing self-test.
+    /// Whether the guardian process has passed its self-test, which checks that it can kill
+    /// processes in time.
     pub fn is_fit(&self) -> bool {
         self.0.lock().hello.fit
     }
@@ -221,10 +226,11 @@ impl GuardianClient {
         self.0.lock().hello.armed
     }
 
-    /// Starts the postmaster and returns its pid. `command` begins with an absolute path; `env` is the whole
-    /// environment; both streams are appended to `log`, or go where the guardian's own go. That the program cannot be
-    /// executed shows as [`GuardianEvent::PostmasterExited`] with status 127. A start that is `bounded` is allowed only
-    /// while a deadline is in force ([`proto::fence::FenceClock::may_start`]).
+    /// Starts the postmaster and returns its pid. `command` begins with an absolute path; `env` is
+    /// the whole environment; stdout and stderr are appended to `log`, or else inherited from the
+    /// guardian process. A program that cannot be executed is reported as
+    /// [`GuardianEvent::PostmasterExited`] with status 127. A start that is `bounded` is allowed
+    /// only while a fencing deadline is set ([`proto::fence::FenceClock::may_start`]).
     ///
     /// # Errors
     /// Refused while a postmaster is running, during fencing, or after the deadline.
@@ -253,7 +259,8 @@ impl GuardianClient {
     /// Makes the guardian adopt a postmaster that was started externally.
     ///
     /// # Errors
-    /// Refused when that process is not a server in this data directory, or another one is guarded.
+    /// Refused when that process is not a server in this data directory, or the guardian already
+    /// supervises another postmaster.
     pub async fn adopt(&self, pid: i32) -> Result<i32, GuardianError> {
         self.postmaster_from(Request::Adopt { pid }).await
     }
@@ -289,8 +296,8 @@ impl GuardianClient {
         self.tell(&Request::Arm(Armed { epoch, deadline }))
     }
 
-    /// Like [`Self::arm`], when a deadline is already in force. No event follows; only [`Self::armed`] shows the
-    /// confirmation.
+    /// Moves an existing deadline for killing PostgreSQL. Unlike after [`Self::arm`], no event
+    /// follows; only [`Self::armed`] shows the confirmation.
     ///
     /// # Errors
     /// As [`Self::arm`].
@@ -299,7 +306,8 @@ impl GuardianClient {
         self.arm(epoch, deadline)
     }
 
-    /// Clears the deadline; refused while a postmaster is running. See [`Self::disarm_because`].
+    /// Clears the deadline for killing PostgreSQL. The guardian process refuses this while a
+    /// postmaster is running. See [`Self::disarm_because`].
     ///
     /// # Errors
     /// The request could not be sent. The previous deadline stays in force.
@@ -307,8 +315,8 @@ impl GuardianClient {
         self.disarm_because(epoch, Basis::Unknown)
     }
 
-    /// Clears the deadline, because the agent asserts that PostgreSQL cannot be writable or that the cluster is paused.
-    /// [`GuardianEvent::Disarmed`] confirms it.
+    /// Clears the deadline for killing PostgreSQL, because the agent asserts that PostgreSQL cannot
+    /// be writable or that the cluster is paused. [`GuardianEvent::Disarmed`] confirms it.
     ///
     /// # Errors
     /// The request could not be sent. The previous deadline stays in force.
@@ -327,12 +335,14 @@ impl GuardianClient {
         self.0.send(&state, id, &Request::Fence)
     }
 
-    /// When the guardian confirmed [`Self::fence`]; `None` before that, and once no process is left.
+    /// When the guardian process confirmed the request to kill PostgreSQL ([`Self::fence`]). `None`
+    /// before the confirmation, and after all processes have exited.
     pub fn killing_since(&self) -> Option<MonoTime> {
         self.0.lock().killing_since
     }
 
-    /// Stores data in the guardian for the next agent ([`Hello::kept`]).
+    /// Stores data in the guardian process, where it survives a restart of the agent
+    /// ([`Hello::kept`]).
     ///
     /// # Errors
     /// The request could not be sent.

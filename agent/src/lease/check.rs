@@ -1,4 +1,4 @@
-//! Checks whether the watch is up to date and its server still responds.
+//! Checks whether the etcd watch is up to date and its server still responds.
 
 use super::EtcdEvent;
 use super::watch::Watcher;
@@ -17,9 +17,10 @@ use std::time::Duration;
 pub(super) enum Checked {
     /// The endpoint has reported the revision that the watch should have reached.
     Reached(Reading),
-    /// The endpoint does not answer, but another one does.
+    /// The watch's etcd endpoint does not respond, but another endpoint does.
     EndpointDead(String),
-    /// No endpoint answers, because of an election or a network failure. The watch may survive that.
+    /// No etcd endpoint responds, because of an etcd election or a network failure. The watch may
+    /// survive the outage.
     NobodyAnswers(String),
 }
 
@@ -48,8 +49,9 @@ impl Watcher {
         Checked::NobodyAnswers(among(silent, others.len() + 1))
     }
 
-    /// The timeout for a check of the watch. Sleeps for `limit`, and up to `WAIT_MAX` while the leader sees the same
-    /// etcd keys as this member or cannot reach etcd either. Returns the time waited.
+    /// Implements the timeout for a check of the etcd watch, and returns the time waited. Sleeps
+    /// for `limit`. The wait is then extended, up to about `WAIT_MAX`, while the cluster's leader
+    /// either sees the same etcd keys as this member or also cannot reach etcd.
     async fn wait_for(&self, url: &str, limit: Duration) -> Duration {
         tokio::time::sleep(limit).await;
         let (mut waited, mut told, most) = (limit, false, spread(WAIT_MAX, fastrand::u64(..)));

@@ -1,4 +1,4 @@
-//! Compacts an etcd that is about to fill up, if nobody else does.
+//! Compacts an etcd that is about to fill up, if nothing else compacts it.
 //!
 //! etcd keeps every revision of every key until it is compacted, and by default it does not do that by itself. Once its
 //! database is full, no cluster that uses it can fail over. But compaction removes the history of all keys, also those of
@@ -25,10 +25,11 @@ const CHECK_EVERY: Duration = Duration::from_secs(3600);
 /// If the oldest revision is unchanged for this long, automatic compaction is off: it would run at least once an hour.
 const NEGLECTED: Duration = Duration::from_secs(2 * 3600);
 
-/// After this time without a compaction, an unknown size or quota is worth a warning. A daily compaction causes none.
+/// Warn if etcd has not been compacted for this long and its size or quota is unknown. The period
+/// is long enough that daily compaction causes no warning.
 const LONG_NEGLECTED: Duration = Duration::from_secs(48 * 3600);
 
-/// Limit for each request.
+/// Timeout for each request.
 const LIMIT: Duration = Duration::from_secs(5);
 
 /// The task that compacts etcd.
@@ -38,8 +39,9 @@ pub(super) struct Compactor {
     /// The oldest revision of an etcd that may fill up, and since when it has been the oldest. The compaction point is
     /// never derived from this value, so a stale value does no harm after etcd was replaced.
     oldest: Option<(i64, MonoTime)>,
-    /// The size of the database in bytes when `NOSPACE` was first seen. It is forgotten with the alarm, because the
-    /// operator may have raised the quota.
+    /// The size of the database in bytes when `NOSPACE` was first seen. It serves as the quota if
+    /// etcd reports none. It is reset when the alarm is cleared, because the operator may have
+    /// raised the quota.
     full_at: Option<u64>,
 }
 
@@ -75,7 +77,7 @@ impl Compactor {
                     );
                     warned = true;
                 }
-                // An etcd that does not answer is reported by the watch.
+                // An etcd that does not respond is reported by the watch.
                 Err(fault) => tracing::debug!(error = fault.text(), "etcd was not compacted"),
             }
         }

@@ -1,8 +1,9 @@
-//! The keeper renews the leases. It has a thread, a runtime and connections of its own, so that a lease does not expire
-//! because another part of the agent is busy.
+//! The keeper is the thread that renews the leases. It has a runtime and connections of its own, so
+//! that a lease does not expire because another part of the agent is busy.
 //!
-//! The member loop says *what* to hold ([`LeaseGoal`]), and the keeper renews it when it is due. It renews the
-//! leadership only while the member loop makes progress, because an agent that hangs must not stay the leader.
+//! The HA loop sets *which* leases to hold ([`LeaseGoal`]), and the keeper renews them when due.
+//! The keeper renews the leader lease only while the HA loop makes progress, because an agent that
+//! hangs must not stay the leader.
 //!
 //! Three independent loops renew the session (the etcd lease of this process), renew the lease record (the leader's
 //! lease as an etcd key) and send heartbeats, so that a lost session does not delay the record, and a slow etcd delays
@@ -36,17 +37,19 @@ use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
-/// What the lease renewal thread needs from the guardian besides [`OnRenewed`]. The methods run on that thread and must
-/// not block.
+/// What the lease renewal thread needs from the guardian (the process that kills PostgreSQL when
+/// the lease expires) besides [`OnRenewed`]. The methods run on that thread and must not block.
 pub trait Guardian: Send + Sync {
-    /// The deadline that the guardian has confirmed; `None` while it is disarmed.
+    /// The deadline for killing PostgreSQL that the guardian process has confirmed; `None` if no
+    /// deadline is set.
     fn deadline(&self) -> Option<MonoTime>;
 
-    /// Asks the guardian to move its fencing deadline to this earlier time.
+    /// Asks the guardian process to move its deadline for killing PostgreSQL to this earlier time.
     fn shorten(&self, deadline: MonoTime);
 }
 
-/// Called after each successful renewal, with the epoch (zero if `/leader` is the lock) and the new deadline.
+/// Called after each successful lease renewal, with the epoch (the number of the leadership; zero
+/// if `/leader` is the leader lock) and the new fencing deadline.
 pub type OnRenewed = dyn Fn(Epoch, MonoTime) + Send + Sync;
 
 /// The handle of the keeper, the thread that renews the leases. Its methods never block, and any thread may call them.
@@ -59,9 +62,9 @@ pub(crate) struct Shared {
     orders: Mutex<Orders>,
     /// Changes whenever the renewal loops should read `orders` again.
     changes: watch::Sender<u64>,
-    /// When the member loop last made progress, as a [`MonoTime`].
+    /// When the HA loop last made progress, as a [`MonoTime`].
     progress: AtomicU64,
-    /// Notified when the member loop makes progress after a stall of [`PROGRESS_LIMIT_MIN`].
+    /// Notified when the HA loop makes progress after a stall of [`PROGRESS_LIMIT_MIN`].
     pub(crate) resumed: Notify,
     /// The id of this agent's etcd lease, or zero if there is none.
     session: AtomicI64,
@@ -117,8 +120,8 @@ impl Keeper {
         Ok(Self { shared })
     }
 
-    /// Sets which leases to renew. A renewal in progress for another goal is abandoned at once, and cannot extend the
-    /// guardian's deadline any more.
+    /// Sets which leases to renew. A renewal in progress for the previous goal is abandoned at
+    /// once, and cannot extend the fencing deadline any more.
     pub fn set(&self, goal: LeaseGoal) {
         let mut orders = self.shared.orders();
         if orders.goal != goal {
@@ -128,7 +131,8 @@ impl Keeper {
         }
     }
 
-    /// Notes that the member loop is alive. It calls this about once a second; see [`PROGRESS_LIMIT_MIN`].
+    /// Records that the HA loop is making progress. The loop calls this about once a second.
+    /// Without these calls the leader lease is no longer renewed ([`PROGRESS_LIMIT_MIN`]).
     pub fn progress(&self) {
         let now = clock::now();
         let before = MonoTime(self.shared.progress.swap(now.0, Ordering::AcqRel));
@@ -142,21 +146,23 @@ impl Keeper {
         self.shared.orders().on_renewed = Some(Arc::from(hook));
     }
 
-    /// Registers the guardian. `/leader` moves to another etcd lease only if that lease outlasts the guardian's
-    /// deadline.
+    /// Registers the guardian (the process that kills PostgreSQL at a deadline). `/leader` is moved
+    /// to another etcd lease only if that lease expires after the deadline.
     pub fn guarded_by(&self, guardian: Arc<dyn Guardian>) {
         self.shared.orders().guardian = Some(guardian);
     }
 
-    /// Sets how the leader reaches the other members. Until this is set, the leader sends no heartbeats, and no member
-    /// can confirm its lease. Connections that are open are replaced.
+    /// Sets how the leader reaches the other members. Until this is set, the leader sends no
+    /// heartbeats, and no member can confirm the leader's lease. Connections that are open are
+    /// replaced.
     pub fn reach_members(&self, dial: Box<Dial>) {
         self.shared.orders().dial = Some(Arc::from(dial));
         self.nudge();
     }
 
-    /// Hands over a lease record (the leader's lease as an etcd key), which is then renewed while the goal has the same
-    /// epoch. The member loop has just written the record, or the agent held it before a restart.
+    /// Gives the renewal thread the leader's lease record (`/record` in etcd). The thread renews it
+    /// while the [`LeaseGoal`] names the same epoch (leadership). Either the HA loop has just
+    /// written the record, or the agent held it before a restart.
     pub fn adopt_record(&self, record: LeaseRecord, held: HeldRecord) {
         self.shared.orders().adopted = Some((record, held));
         self.nudge();
@@ -210,7 +216,8 @@ impl Shared {
         self.orders().goal.clone()
     }
 
-    /// Returns which leases to renew, and any lease record that the member loop has handed over since the last call.
+    /// Returns which leases to renew, and any lease record (`/record` in etcd) that the HA loop has
+    /// handed over since the last call.
     pub(crate) fn take_orders(&self) -> (LeaseGoal, Option<(LeaseRecord, HeldRecord)>) {
         let mut orders = self.orders();
         (orders.goal.clone(), orders.adopted.take())
@@ -306,7 +313,7 @@ impl Tools {
         })
     }
 
-    /// Sends an event to the member loop.
+    /// Sends an event to the HA loop.
     pub(crate) fn tell(&self, event: LeaseEvent) {
         self.outbox.send(EtcdEvent::Lease(event));
     }

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!                    ┌──────────── Etcd (cheap clone) ───────────┐
-//!   member loop ───▶ │ commit(Txn)   watched()   client()        │
+//!     HA loop   ───▶ │ commit(Txn)   watched()   client()        │
 //!        ▲           └──────┬────────────────────────┬───────────┘
 //!        │                  │ own commits            │ keeper(): goals, progress
 //!   EtcdEvent               ▼                        ▼
@@ -14,12 +14,13 @@
 //! |---|---|
 //! | `watch`, `check`, `view` | an up-to-date copy of the cluster's keys |
 //! | [`keeper`], `session`, `renewals` | renewing the leases |
-//! | `outbox` | events for the member loop |
+//! | `outbox` | events for the HA loop |
 //! | `compact` | compaction of a nearly full etcd |
 //! | [`heartbeats`], [`peers`] | requests to the other members |
 //!
-//! [`proto::lease`] decides when a lease is extended and what confirms a view; this module chooses the server. It never
-//! makes the keeper wait, and never repeats a transaction of the member loop whose outcome is unknown.
+//! [`proto::lease`] decides when a lease is extended and what proves that the cached keys are
+//! current; this module chooses the etcd server. It never blocks the keeper (the lease renewal
+//! thread), and never repeats a transaction of the HA loop whose outcome is unknown.
 
 mod check;
 mod compact;
@@ -53,27 +54,29 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use view::View;
 use watch::Watcher;
 
-/// The list of etcd's servers is read again after this many times `ttl`.
+/// The list of etcd's servers is read again after this multiple of `ttl`.
 const REFRESH_TTLS: u32 = 10;
 
-/// What the etcd watch and the lease renewal thread report to the member loop.
+/// What the etcd watch and the lease renewal thread report to the HA loop.
 #[derive(Clone, Debug)]
 pub enum EtcdEvent {
-    /// All keys of the cluster, after a read, a change, or a commit of our own. The first one after a [`Self::Gap`]
-    /// comes from a linearizable read. Later ones may be out of date if this process was suspended for a while;
-    /// [`Self::Alive`] confirms them.
+    /// All keys of the cluster, after a read, a change, or a commit of our own. The first snapshot
+    /// after a [`Self::Gap`] comes from a linearizable read. Later snapshots may be out of date if
+    /// this process was suspended for a while; [`Self::Alive`] confirms that they are current.
     Snapshot(Arc<Snapshot>),
     /// The watch was interrupted. The last snapshot may be out of date until the next [`Self::Snapshot`].
     Gap,
-    /// The last snapshot was complete at most a second ago. A linearizable read confirms that, our own or the leader's
-    /// ([`Reading`]), or the leader and other members see the same keys. Sent every 0.4 to 1.8 s.
+    /// The last snapshot was up to date at most a second ago. The evidence is either a linearizable
+    /// read by this member or by the leader ([`Reading`]), or that the leader and other members see
+    /// the same keys. Sent every 0.4 to 1.8 s.
     Alive,
     /// Like [`Self::Alive`], but the confirming read took this long, which is more than a second.
     Slow(Duration),
-    /// No endpoint answers, with the reason. Repeated while that lasts.
+    /// No etcd endpoint responds; the text is the reason. Repeated during the outage.
     Unreachable(String),
-    /// The endpoints belong to another etcd cluster (S23). If both numbers are equal, it is the same cluster, restored
-    /// from a backup, with a lower revision than before. The next snapshot shows the keys there.
+    /// The endpoints belong to another etcd cluster (S23). If both ids are equal, it is the same
+    /// cluster, restored from a backup, with a lower revision than before. The next snapshot shows
+    /// the keys of the etcd that responds now.
     OtherCluster {
         /// The id of the previous etcd cluster.
         was: u64,
@@ -96,9 +99,9 @@ pub enum LeaseEvent {
     /// The leader's lease record in etcd belongs to another member or was deleted, so this member is not the leader any
     /// more.
     RecordLost {
-        /// The epoch in which this member was the leader.
+        /// The epoch (leadership number) in which this member was the leader.
         epoch: Epoch,
-        /// What is in etcd instead.
+        /// A description of what etcd contains instead of this member's lease record.
         why: String,
     },
     /// This member should hold `/leader`, but the key is not on our etcd lease. Repeated while that lasts.
@@ -121,8 +124,9 @@ struct Inner {
 }
 
 impl Etcd {
-    /// Starts the watch on the caller's runtime, and the lease renewal thread, which first requests an etcd lease of
-    /// length `timing.ttl()`. Returns at once; events tell whether etcd answers.
+    /// Starts the watch on the caller's runtime, and the lease renewal thread, which first requests
+    /// an etcd lease of length `timing.ttl()`. Returns at once; later events report whether etcd
+    /// responds.
     ///
     /// # Errors
     /// Settings that cannot work, such as a missing endpoint or a file that cannot be read.
@@ -176,7 +180,8 @@ impl Etcd {
     /// Sends a transaction once and waits up to `limit` for the outcome. If it was committed, the watched snapshot
     /// contains it when this returns.
     ///
-    /// After [`TxnOutcome::Unknown`] it may have been committed, unless the text begins with "not sent".
+    /// After [`TxnOutcome::Unknown`] the transaction may have been committed, unless the text
+    /// begins with "not sent".
     pub async fn commit(&self, txn: &Txn, limit: Duration) -> TxnOutcome {
         let Inner {
             client,
@@ -204,8 +209,9 @@ impl Etcd {
         self.inner.view.own_reading()
     }
 
-    /// Tells the watch what the leader last saw in etcd, which can confirm that the watch is up to date. With `None`
-    /// (the leader did not report that), the watch queries etcd immediately.
+    /// Passes to the etcd watch what the leader last read from etcd, which can confirm that the
+    /// watch is up to date. With `None` (the leader reported nothing), the watch queries etcd
+    /// immediately.
     pub fn heard(&self, reading: Option<Reading>) {
         self.inner.view.heard(reading);
     }

@@ -1,7 +1,8 @@
-//! Sends events to the member loop without ever making the sender wait.
+//! Sends events to the HA loop without ever making the sender wait.
 //!
-//! Lease renewal must continue even if the member loop does not read its events. When the channel is full, only the
-//! newest event of each kind is kept. That is enough, because each event describes the current state.
+//! Lease renewal must continue even if the HA loop does not read its events. When the channel is
+//! full, only the newest event of each kind is kept. That is enough, because each event describes
+//! the current state.
 
 use super::{EtcdEvent, LeaseEvent};
 use std::collections::VecDeque;
@@ -9,7 +10,7 @@ use std::mem::{Discriminant, discriminant};
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::mpsc;
 
-/// How many events may wait for the member loop before newer ones replace older ones.
+/// How many events may wait for the HA loop before newer ones replace older ones.
 pub(crate) const CHANNEL_EVENTS_MAX: usize = 256;
 
 /// A cheap clone of the sending side.
@@ -66,7 +67,7 @@ fn drain(sender: &mpsc::Sender<EtcdEvent>, overflow: &mut VecDeque<EtcdEvent>) {
                 overflow.push_front(event);
                 return;
             }
-            // The receiver is gone: the agent is ending.
+            // The receiver was dropped, because the agent is exiting.
             Err(mpsc::error::TrySendError::Closed(_)) => overflow.clear(),
         }
     }

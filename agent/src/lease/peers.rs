@@ -1,6 +1,7 @@
-//! Requests to the agents of the other members: how much WAL they have, and whether this member may continue without
-//! etcd. Requests run in parallel, so that an unresponsive member does not delay the others. A response from another
-//! member or cluster than the one that was meant counts as none ([`Cluster::is_member`]).
+//! Requests to the agents of the other members: how much WAL they have, and whether this member may
+//! continue without etcd. Requests run in parallel, so that an unresponsive member does not delay
+//! the others. A response from the wrong member or cluster counts as no response
+//! ([`Cluster::is_member`]).
 
 use super::heartbeats::{Dial, NoLine};
 use crate::clock;
@@ -30,7 +31,7 @@ pub const FAILSAFE_LIMIT: Duration = Duration::from_secs(2);
 /// Timeout of the check whether another member with the same name is running.
 pub const LIVENESS_LIMIT: Duration = Duration::from_secs(3);
 
-/// Limit for opening the connection of heartbeats.
+/// Timeout for opening the connection of heartbeats.
 const DIAL_LIMIT: Duration = Duration::from_secs(2);
 
 /// The protocol of the heartbeat connection, for the header `Upgrade`.
@@ -52,16 +53,17 @@ pub enum Position {
     Fresh,
 }
 
-/// What a primary that cannot reach etcd tells the others about itself.
+/// The body of `POST /failsafe`, which a primary sends to the other members when it cannot reach
+/// etcd.
 #[derive(Clone, Debug, PartialEq)]
 pub struct FailsafeMessage {
     /// The name of the primary.
     pub name: MemberName,
-    /// Its `conn_url`.
+    /// The primary's `conn_url`.
     pub conn_url: String,
-    /// Its `api_url`.
+    /// The primary's `api_url`.
     pub api_url: String,
-    /// Its slots and their positions.
+    /// The primary's replication slots and their positions.
     pub slots: BTreeMap<String, u64>,
     /// For how long no other member may become leader; `None`: for `ttl`.
     pub hold: Option<Duration>,
@@ -89,8 +91,8 @@ impl Peers {
         })
     }
 
-    /// Uses a changed configuration, and reads the certificates again. The old ones stay in use when the new ones cannot be
-    /// read.
+    /// Uses a changed configuration, and reads the certificates again. If they cannot be read, the
+    /// old certificates stay in use.
     pub fn reload(&self, ctl: &CtlConfig) -> Result<(), TlsError> {
         let client = HttpClient::new(&HttpOptions::between_agents(ctl))?;
         *self
@@ -232,8 +234,9 @@ impl Peers {
                 let url = sibling_url(&api_url, "garden/heartbeats").map_err(no_line)?;
                 let opened = client.upgrade(&url, HEARTBEATS, DIAL_LIMIT).await;
                 if let Err(HttpError::NotUpgraded(StatusCode::FORBIDDEN)) = opened {
-                    // A proxy such as Envoy refuses only the upgrade. To a plain request, an agent that admits us
-                    // responds with 426.
+                    // Find out whether the 403 came from a proxy such as Envoy, which refuses only
+                    // the upgrade. Repeat the request without an upgrade: an agent that accepts our
+                    // credentials responds with 426.
                     let plain = client.request(Method::GET, &url, None, DIAL_LIMIT).await;
                     if plain.is_ok_and(|plain| plain.status == StatusCode::UPGRADE_REQUIRED) {
                         let why = "a proxy in front of its REST API refuses to upgrade the connection (403)";
@@ -266,7 +269,8 @@ impl Peers {
         status.is_ok_and(|status| cluster.is_stranger(name, &identity(&status)))
     }
 
-    /// Whether anything answers at this `api_url`: then a member of this name is already running.
+    /// Whether any server responds at `api_url`, which means that a member with this name is
+    /// already running.
     pub async fn answers(&self, api_url: &str) -> bool {
         let Ok(url) = sibling_url(api_url, "liveness") else {
             return false;
@@ -293,7 +297,8 @@ pub const LEASE_LEFT: &str = "garden-lease-ms";
 /// The header of `GET /patroni` with the leader's last [`Reading`] of etcd.
 pub const READING: &str = "garden-etcd";
 
-/// The header with which a response to `POST /failsafe` says that the request has reached the member that it names in `to`.
+/// The response header of `POST /failsafe` that confirms that the responder is the member named in
+/// the request's field `to`.
 pub const ADDRESSEE: &str = "garden-addressee";
 
 fn host(err: &HttpError) -> Host {
@@ -397,7 +402,8 @@ pub(crate) fn parse_status(response: &HttpResponse) -> PeerStatus {
     }
 }
 
-/// Reads a status document for an election. Without `xlog` only the agent has answered, and not PostgreSQL.
+/// Parses a member's status document for an election. If `xlog` is missing, the agent has responded
+/// but its PostgreSQL has not.
 pub fn peer_status(doc: &Map<String, Value>) -> PeerStatus {
     let tags = doc
         .get("tags")

@@ -23,7 +23,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-/// The longest sleep of the renewal loop. A request from the member loop wakes it earlier.
+/// The longest sleep of the renewal loop. A request from the HA loop wakes it earlier.
 const IDLE: Duration = Duration::from_secs(60);
 
 /// The response to a request, or the fault of each server that was tried.
@@ -108,8 +108,8 @@ impl<'a> RecordLoop<'a> {
         let mut changes = self.tools.shared.changes();
         let sent = tokio::select! {
             sent = self.send(request) => sent,
-            // The lease is no longer wanted, so abandon the request. As after a timeout, the next attempt learns its
-            // outcome.
+            // The lease is no longer wanted, so abandon the request. As after a timeout, the next
+            // attempt finds out whether etcd committed the request.
             () = goal_left(&self.tools.shared, &mut changes, request.epoch) => return Duration::ZERO,
         };
         let reply = match sent {
@@ -210,8 +210,9 @@ impl<'a> RecordLoop<'a> {
         }
         if !request.vouched {
             self.tools.view.checked(None);
-            // While the leader cannot reach etcd, each member's watch stays on its one server. So only the leader,
-            // which tries them all, can report that all servers are down.
+            // Report etcd as unreachable once all its servers have failed. Only the leader can
+            // detect this, because it tries every server. While the leader cannot reach etcd, each
+            // member's watch stays on a single server.
             if self.failures.tried() >= servers.max(2) {
                 let why = std::mem::take(&mut self.failures).fault().text();
                 self.tools.outbox.send(EtcdEvent::Unreachable(why));
@@ -220,7 +221,8 @@ impl<'a> RecordLoop<'a> {
         Reply::Failed(servers)
     }
 
-    /// Passes an extended lease first to the guardian, and then to the member loop.
+    /// Reports the extended lease first to the guardian (the process that kills PostgreSQL when the
+    /// lease expires), and then to the HA loop.
     fn earned(&self, held: HeldRecord) {
         let wanted = |goal: &LeaseGoal| is_for(goal, held.epoch);
         let deadline = held.sent_at + held.length;
@@ -233,7 +235,7 @@ fn is_for(goal: &LeaseGoal, epoch: Epoch) -> bool {
     Terms::of(goal).is_some_and(|terms| terms.epoch == epoch)
 }
 
-/// Returns when the member loop no longer wants the leader lease of this epoch to be renewed.
+/// Returns when the HA loop no longer wants the leader lease of this epoch to be renewed.
 async fn goal_left(shared: &Shared, changes: &mut watch::Receiver<u64>, epoch: Epoch) {
     while is_for(&shared.goal(), epoch) && changes.changed().await.is_ok() {}
 }

@@ -18,11 +18,11 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-/// Limit for asking all endpoints for a new lease.
+/// The timeout for requesting a new etcd lease, over all endpoints.
 const GRANT_LIMIT: Duration = Duration::from_secs(3);
 
-/// After "lease not found" we wait this long and ask once more. An etcd server that has just become the leader may not
-/// know of the lease yet, and we would give up our leadership without need.
+/// The pause before the single retry after "lease not found". A newly elected etcd leader may not
+/// know the lease yet, so without the retry this member could give up the leader lock needlessly.
 const GONE_AGAIN: Duration = Duration::from_millis(50);
 
 /// An open keepalive stream.
@@ -269,10 +269,10 @@ impl SessionLoop {
         })
     }
 
-    /// Asks how long the lease still lasts, when a keepalive was not answered in time. `etcd grpc-proxy` answers a
-    /// keepalive only when it sends its own one, which it does three times within the length of the lease. So a late
-    /// answer does not say until when the lease lasts. A server that hangs does not answer this request either, and we
-    /// switch to another server.
+    /// Requests the remaining TTL of the etcd lease after a keepalive has timed out.
+    /// `etcd grpc-proxy` responds to a keepalive only when it sends its own keepalive, three times
+    /// per TTL, so a late response does not show when the lease expires. If the server hangs, this
+    /// request times out too, and the agent switches to another server.
     async fn remaining(
         &mut self,
         url: &Arc<str>,

@@ -1,4 +1,5 @@
-//! Shares the [`Watch`] between the threads, and reports to the member loop what it concludes.
+//! Shares the state of the etcd watch ([`Watch`]) between threads, and reports its results to the
+//! HA loop.
 
 use super::heartbeats::Receiver;
 use super::outbox::Outbox;
@@ -52,7 +53,8 @@ impl View {
         self.watch.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Runs `judge` on the watch state. If that confirms that the watched keys are up to date, tells the member loop.
+    /// Runs `judge` on the watch state. If the result confirms that the watched keys are up to
+    /// date, notifies the HA loop.
     fn evidence(&self, judge: impl FnOnce(&mut Watch, MonoTime) -> bool) {
         let mut watch = self.lock();
         let before = watch.next_check();
@@ -64,7 +66,8 @@ impl View {
         }
     }
 
-    /// Notes what a check of our own lease has read; `None` if it has failed.
+    /// Records what this leader read from etcd when it checked its lease; `None` if the check
+    /// failed.
     pub(crate) fn checked(&self, reading: Option<Reading>) {
         *self.own.lock().unwrap_or_else(PoisonError::into_inner) = reading;
         self.heard(reading);

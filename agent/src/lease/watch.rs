@@ -6,7 +6,8 @@
 //!    └─────────────────────────────────────────────────┘
 //! ```
 //!
-//! [`proto::lease::watch`] decides when to check, and what confirms the view ([`EtcdEvent::Alive`]).
+//! [`proto::lease::watch`] decides when to check, and what proves that the watched keys are current
+//! ([`EtcdEvent::Alive`]).
 
 use super::EtcdEvent;
 use super::check::Checked;
@@ -29,10 +30,10 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-/// After this long without a first read, etcd counts as unreachable.
+/// etcd counts as unreachable if the initial read of all keys takes longer than this.
 const LIST_LIMIT: Duration = Duration::from_secs(3);
 
-/// Pause after a failed first read.
+/// The pause after the initial read of all keys has failed.
 const LIST_PAUSE: Duration = Duration::from_millis(200);
 
 /// Pause after the list of etcd's servers could not be read for the first time.
@@ -74,7 +75,8 @@ impl Watcher {
         }
     }
 
-    /// Reads the list of etcd's servers now and then. Without an answer the list stays as it is.
+    /// Refreshes the list of etcd's servers periodically. If etcd does not respond, the list is
+    /// unchanged.
     async fn discover(&self) {
         if self.endpoints.directory.use_proxies {
             return std::future::pending().await;

@@ -1,5 +1,6 @@
-//! Formats the guardian's log lines like the agent's. The guardian outlives the agent, so it writes its lines itself.
-//! The agent sends the section `log` when it connects and after each reload.
+//! Formats the log lines of the guardian (PostgreSQL's parent process) like the agent's. The
+//! guardian outlives the agent, so it writes its lines itself. The agent sends the section `log`
+//! when it connects and after each reload.
 
 use super::FILE;
 use super::format::Formatter;

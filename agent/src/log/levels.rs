@@ -1,4 +1,4 @@
-//! Which events are logged: a level for all, and one per module (`log.level`, `log.loggers`).
+//! Which events are logged: a global level, and a level per module (`log.level`, `log.loggers`).
 
 use super::names;
 use garden_config::LogConfig;
@@ -81,7 +81,8 @@ impl Levels {
         if metadata.is_span() {
             return metadata.name() == "job";
         }
-        // Let errors pass as CRITICAL, because their field `critical` is not visible here. The writer filters again.
+        // Treat every error as CRITICAL here, because this filter cannot see the event's field
+        // `critical`. The writer thread filters again by the real level.
         let most = match *metadata.level() {
             Level::ERROR => CRITICAL,
             level => of(level),

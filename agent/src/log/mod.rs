@@ -44,10 +44,10 @@ const FILE: &str = "patroni.log";
 /// How long shutdown waits for the last records to be written.
 const SHUTDOWN_LIMIT: Duration = Duration::from_secs(3);
 
-/// The polling interval of that wait.
+/// The polling interval while shutdown waits for the log to be written.
 const SHUTDOWN_STEP: Duration = Duration::from_millis(5);
 
-/// Why logging cannot be set up, or ended badly.
+/// Why logging cannot be set up, or could not be flushed at exit.
 #[derive(Debug, thiserror::Error)]
 pub enum TelemetryError {
     /// The log file cannot be opened.
@@ -124,7 +124,8 @@ pub(crate) fn line(config: &LogConfig, message: &str) -> (String, Vec<String>) {
     (formatter.format(&record), notes)
 }
 
-/// Everything that the writer needs; opens the file, so that a wrong directory is an error here.
+/// Builds the log writer's settings. Opens the log file, so that a wrong directory is reported at
+/// once.
 fn settings(config: &LogConfig) -> Result<(Settings, Vec<String>), TelemetryError> {
     let output = match &config.dir {
         None => Output::Stderr,
@@ -163,7 +164,7 @@ impl TelemetryGuard {
         Ok(())
     }
 
-    /// Writes what is queued and ends logging. An error when records were lost on the way: the process
+    /// Writes the queued log records and stops logging. Fails if records were lost: the process
     /// should then exit with [`crate::cli::exit::Exit::LogLost`].
     pub fn shutdown(mut self) -> Result<(), TelemetryError> {
         self.stop()

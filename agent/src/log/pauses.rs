@@ -45,8 +45,8 @@ impl Pauses {
         true
     }
 
-    /// Whether to log this problem now: when it is new, and then after pauses that double. A problem counts as new
-    /// again when it has not occurred for twice its pause.
+    /// Whether to log this problem now: when it is new, and then after pauses that double. A
+    /// problem counts as new again when it has been absent for twice its current pause.
     pub fn problem(&mut self, sentence: &str, now: MonoTime, first: Duration) -> bool {
         self.told
             .retain(|_, told| now.since(told.wanted) < told.pause * 2);

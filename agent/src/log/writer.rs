@@ -1,4 +1,4 @@
-//! The writer thread: formats, leaves out heartbeat noise, rotates the file.
+//! The log writer thread: formats lines, omits repeated HA loop status lines, and rotates the file.
 
 use super::format::Formatter;
 use super::levels::{self, Levels};
@@ -168,7 +168,8 @@ impl RotatingFile {
         let length = line.len() as u64 + 1;
         // As in Python, the log is never rotated if `file_num` or `file_size` is zero.
         if self.limit > 0 && self.keep > 0 {
-            // Others may have emptied the file meanwhile, as logrotate does with `copytruncate`.
+            // Read the size again: another program may have truncated the file meanwhile, as
+            // logrotate does with `copytruncate`.
             let size = self.file.metadata()?.len();
             if size > 0 && size.saturating_add(length) > self.limit {
                 self.rotate()?;

@@ -1,5 +1,5 @@
-//! The first contact with etcd. Until etcd has answered once, a member decides nothing, but it answers a leader that
-//! asks whether it may continue without etcd.
+//! The first contact with etcd. Until etcd has responded once, a member makes no decisions, but it
+//! does respond to the leader's `POST /failsafe`.
 
 use super::start::StartError;
 use crate::lease::peers::Peers;
@@ -24,7 +24,8 @@ const WAITING_EVERY: Duration = Duration::from_secs(5);
 /// Timeout of the read that checks whether etcd refuses the password.
 const ASK_LIMIT: Duration = Duration::from_secs(2);
 
-/// How many events may wait for the member loop until the contact is made.
+/// The capacity of the etcd event queue to the HA loop, if the agent starts before etcd has
+/// responded.
 const EVENTS_MAX: usize = 16;
 
 /// A future that completes with an error if the member, although already started, must exit.
@@ -61,7 +62,7 @@ impl Contact {
         }
     }
 
-    /// The first snapshot, or `None` if etcd does not answer at once.
+    /// The first snapshot, or `None` if etcd does not respond at once.
     ///
     /// # Errors
     /// etcd refuses our password, so waiting does not help; or another member with our name is running.
@@ -72,7 +73,8 @@ impl Contact {
                 return Ok(Some(snapshot));
             }
         }
-        // Our own REST API is not served yet, so whoever answers there is another member with our configuration.
+        // This agent does not serve its REST API yet, so a response at its `api_url` comes from
+        // another agent with the same configuration.
         if self.peers.answers(&self.api_url).await {
             return Err(StartError::NameTaken(self.me.clone()));
         }
@@ -82,7 +84,8 @@ impl Contact {
         Ok(None)
     }
 
-    /// Returns the etcd events for the member loop, and a future that completes only if this member must exit.
+    /// Returns the etcd events for the HA loop, and a future that completes only if this member
+    /// must exit.
     pub(super) fn events(self, met: bool) -> (mpsc::Receiver<EtcdEvent>, Refusal) {
         if met {
             return (self.events, Box::pin(std::future::pending()));
@@ -91,7 +94,8 @@ impl Contact {
         (events, Box::pin(self.hand_on(to)))
     }
 
-    /// Forwards events to the member loop. The first snapshot is forwarded only if no other member has our name.
+    /// Forwards events to the HA loop. The first snapshot is forwarded only if no other member has
+    /// our name.
     async fn hand_on(mut self, to: mpsc::Sender<EtcdEvent>) -> StartError {
         self.serving = true;
         let mut met = false;
@@ -115,7 +119,7 @@ impl Contact {
                 break;
             }
         }
-        // The member loop notices that no events come any more, and ends.
+        // Closing the channel makes the HA loop exit.
         drop(to);
         std::future::pending().await
     }

@@ -1,5 +1,5 @@
-//! Carries out a decision: hands its actions to the drivers. Nothing is decided here; the core has filled in every
-//! parameter.
+//! Carries out a decision: passes its actions to the modules that perform the I/O. Nothing is
+//! decided here; `proto::core` has filled in every parameter.
 
 use super::{Done, Member, job_id, label};
 use crate::clock;
@@ -18,10 +18,11 @@ use proto::lease::peer::Cluster;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// After this long without an answer, the outcome of a transaction counts as unknown. A slow etcd gets more time.
+/// After this long without a response, the outcome of a transaction counts as unknown. A slow etcd
+/// gets more time.
 const COMMIT_LIMIT: Duration = Duration::from_secs(2);
 
-/// Limit of the read that follows when a transaction was not committed, or may not have been.
+/// The timeout for reading etcd again after a transaction that failed or has an unknown outcome.
 const READ_LIMIT: Duration = Duration::from_secs(2);
 
 impl Member {
@@ -182,7 +183,7 @@ impl Member {
                 tracing::debug!("{label}: etcd cannot be read after that: {err}");
             }
             let result = TaskResult::Txn(outcome);
-            // This fails only when the agent ends.
+            // Sending fails only while the agent is exiting.
             let _ = done
                 .send(Done {
                     record,
@@ -197,7 +198,7 @@ impl Member {
         let (context, done) = (self.context.clone(), self.done.clone());
         tokio::spawn(async move {
             let result = TaskResult::Poolers(crate::pooler::run(&context, order).await);
-            // This fails only when the agent ends.
+            // Sending fails only while the agent is exiting.
             let _ = done.send(Done::plain(Task::Poolers, result)).await;
         });
     }
@@ -267,8 +268,9 @@ impl Member {
         });
     }
 
-    /// Withdraws a cut-off (this standby's recorded disconnection from the old leader). Deletes its etcd key first, and
-    /// removes it from disk only after etcd has confirmed that (S19).
+    /// Withdraws a cut-off (this standby's recorded disconnection from the old leader). Deletes its
+    /// etcd key first, and removes the cut-off from disk only after etcd has confirmed the deletion
+    /// (S19).
     fn withdraw(&mut self, epoch: Epoch) {
         let Some(view) = &self.observation.dcs.view else {
             return;
@@ -278,7 +280,7 @@ impl Member {
         let (etcd, done, postgres) = (self.etcd.clone(), self.done.clone(), self.postgres.clone());
         tokio::spawn(async move {
             match etcd.commit(&txn, etcd.client().patient(COMMIT_LIMIT)).await {
-                // The driver reports the end of the task.
+                // The `postgres` module reports when this task has finished.
                 TxnOutcome::Committed(_) => postgres.withdraw(epoch),
                 other => {
                     let report = Done::plain(Task::Promise, TaskResult::Txn(other));
@@ -290,7 +292,7 @@ impl Member {
 
     fn answer(&mut self, wish: OperatorRequest, outcome: RequestOutcome) {
         let (code, text) = match outcome {
-            // `Started` is the outcome of a scheduled restart, and nobody waits for the answer to that.
+            // `Started` occurs only for a scheduled restart, for which no client is waiting.
             RequestOutcome::Done | RequestOutcome::Started => {
                 (200, "restarted successfully".into())
             }
@@ -309,8 +311,9 @@ impl Member {
         }
     }
 
-    /// Responds to the client that requested a reinitialization. The job first checks that it can clone and remove the
-    /// old data. If not, PostgreSQL still runs, and the client gets the reason as an error.
+    /// Responds to the client that requested a reinitialization. The job first checks that it can
+    /// clone and remove the old data. If that check fails, PostgreSQL keeps running, and the client
+    /// gets the reason as an error.
     pub(super) fn answer_for_copy(&mut self, id: JobId, failed: Option<&Failure>) {
         let running = self.observation.job.as_ref().filter(|job| job.id == id);
         if let Some(Job::Reinitialize { wish, .. }) = running.map(|running| &running.job)

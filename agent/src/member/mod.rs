@@ -1,4 +1,4 @@
-//! The member loop: the one task that owns the state.
+//! The HA loop (or member loop): the only task that owns the member's state.
 //!
 //! ```text
 //!  etcd, guardian, postgres, peers, REST, signals, timer
@@ -8,8 +8,9 @@
 //!                                      └─▶ published snapshot, journal, log
 //! ```
 //!
-//! The loop waits for nothing but its inputs. Whatever takes time runs as a task that reports back, so one round takes
-//! well under a millisecond (L9), and the lease renewal thread can tell from the rounds that the loop is alive.
+//! The loop waits for nothing but its inputs. Whatever takes time runs as a task that reports back,
+//! so one cycle takes well under a millisecond (L9), and the lease renewal thread can detect from
+//! the cycles that the loop is alive.
 
 mod contact;
 mod dispatch;
@@ -62,18 +63,18 @@ const DONE_MAX: usize = 64;
 /// than the renewal interval of the default lease, since each renewal wakes the loop anyway.
 const ROUND_EVERY: Duration = Duration::from_millis(1300);
 
-/// How long the agent waits for open REST requests before it ends.
+/// How long the agent waits for open REST requests before it exits.
 const REST_STOP_LIMIT: Duration = Duration::from_secs(2);
 
-/// What a task reports when it ends.
+/// The result of a background task.
 struct Done {
     task: Task,
     result: TaskResult,
-    /// What the other members answered, if this task asked them.
+    /// The responses of the other members, if this task sent them requests.
     peers: Option<BTreeMap<MemberName, PeerAnswer>>,
-    /// The lease record that this transaction wrote.
+    /// The leader's lease record (`/record` in etcd) that this transaction wrote.
     record: Option<Claim>,
-    /// WAL positions that members reported while etcd did not answer.
+    /// WAL positions that members reported while etcd did not respond.
     positions: BTreeMap<MemberName, Lsn>,
     /// Warnings to log, with a rate limit.
     problems: Vec<String>,
@@ -105,7 +106,7 @@ struct Inputs {
     alarm: Alarm,
 }
 
-/// An event that wakes the member loop.
+/// An event that wakes the HA loop.
 enum Event {
     Etcd(EtcdEvent),
     Guardian(GuardianEvent),
@@ -131,7 +132,7 @@ impl Event {
 
 impl Inputs {
     /// The next input, or [`Event::Tick`] when `wait` has passed. All branches are cancel-safe:
-    /// channels and signals keep what was not taken. `None` when a driver is gone.
+    /// channels and signals keep unread events. `None` when an event source has closed its channel.
     async fn next(&mut self, wait: Duration) -> Option<Event> {
         tokio::select! {
             biased;
@@ -183,20 +184,21 @@ struct Member {
     grant: Grant,
     /// REST clients that wait for the end of a restart or of a reinitialization, by the number of their request.
     replies: BTreeMap<u64, ReplyTo>,
-    /// Why the last reload has left the old configuration in force.
+    /// Why the last reload failed and left the old configuration in force.
     not_reloaded: watch::Sender<Option<String>>,
     /// The dynamic configuration whose problems were logged last.
     refused_dynamic: Option<Map<String, Value>>,
     /// Remarks about the configuration that were logged already.
     noted: BTreeSet<String>,
     state_log: state_log::StateLog,
-    /// For queries to PostgreSQL outside the driver, such as diagnostics for the log.
+    /// For queries to PostgreSQL that bypass the task that manages PostgreSQL, such as diagnostics
+    /// for the log.
     context: PgContext,
     /// What a PostgreSQL that is starting waits for.
     waiting: Option<Waiting>,
     /// Failures that were logged, and when each may be logged again.
     problems: Pauses,
-    /// Set when the agent must end: its exit status, and the reason for the log.
+    /// Set when the agent must exit: its exit status, and the reason for the log.
     exit: Option<(u8, String)>,
 }
 
@@ -265,8 +267,8 @@ impl Member {
         decision
     }
 
-    /// Writes each change of the deciding rule to the journal and to the log. While a rule stays the same, the log
-    /// repeats it now and then.
+    /// Writes a decision to the journal and the log when its rule (the named reason for the
+    /// decision) changes. An unchanged decision is logged again periodically.
     fn record(&mut self, decision: &Decision) {
         if decision.reason.rule() != self.memory.last_rule {
             self.journal
@@ -327,7 +329,7 @@ fn signals() -> std::io::Result<(Signal, Signal, Signal)> {
     ))
 }
 
-/// What log lines call a task.
+/// The name of a task in log lines.
 fn label(task: Task) -> &'static str {
     match task {
         Task::Lock => "leader lock",

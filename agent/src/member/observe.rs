@@ -30,8 +30,8 @@ impl Member {
             EtcdEvent::Alive => self.confirmed(now, Duration::ZERO),
             EtcdEvent::Slow(took) => self.confirmed(now, took),
             EtcdEvent::Gap => self.trust.interrupted(&mut self.observation.dcs),
-            // The agent itself has just stalled, so do not blame etcd. If etcd is really unavailable, the event is
-            // repeated.
+            // The agent itself has just stalled, which may have caused the timeout, so ignore the
+            // event. If etcd is really unavailable, the event is repeated.
             EtcdEvent::Unreachable(_) if self.memory.stalls.has_just_ended(now) => {}
             EtcdEvent::Unreachable(why) => {
                 let text = format!("Error communicating with DCS: {why}");
@@ -103,8 +103,8 @@ impl Member {
                 tracing::error!("{clash}");
             }
         }
-        // Restore a scheduled restart only from the first snapshot. Later, the member key may still show a cancelled
-        // one.
+        // Restore a scheduled restart only from the first snapshot. Later, the member key may still
+        // show a restart that was cancelled.
         if self.last_seen == proto::time::WallTime::default() {
             self.inherit_scheduled_restart(&view);
         }
@@ -223,8 +223,8 @@ impl Member {
             mut problems,
         } = done;
         for (name, position) in positions {
-            // WAL positions from failsafe responses are newer than the positions in the member keys, which nobody can
-            // update without etcd.
+            // WAL positions from failsafe responses are newer than the positions in the member
+            // keys, which no member can update without etcd.
             let view = self.observation.dcs.view.as_mut();
             if let Some(member) = view.and_then(|view| view.members.get_mut(&name)) {
                 member.record.xlog_location = Some(position);
@@ -241,7 +241,8 @@ impl Member {
         if let TaskResult::Failed(why) | TaskResult::Refused(why) = &result {
             problems.push(format!("{}: {why}", label(task)));
         }
-        // A server that one of our own jobs stops or starts rejects connections (`cannot_connect_now`).
+        // While one of the agent's jobs stops or starts PostgreSQL, rejected connections
+        // (`cannot_connect_now`) are expected, and are logged only at DEBUG.
         let own_job = self.observation.job.is_some();
         for text in problems {
             if own_job && text.contains("(57P03)") {
@@ -251,8 +252,8 @@ impl Member {
             }
         }
         if let TaskResult::Promised(promise) = &result {
-            // This standby has disconnected from the leader and recorded that on disk. Only now may it publish this
-            // cut-off in etcd (S19).
+            // This standby has disconnected from the leader and recorded that on disk. Only now may
+            // it publish the disconnection (its cut-off) in etcd (S19).
             if let Some(view) = &self.observation.dcs.view {
                 let txn = transactions::promise(view, &self.settings, promise);
                 return self.commit(Task::Promise, txn);
@@ -293,7 +294,7 @@ impl Member {
     }
 }
 
-/// Warns unless PostgreSQL has ended in an orderly way.
+/// Warns unless PostgreSQL has exited cleanly.
 fn postgres_ended(pid: i32, status: Option<i32>) {
     let how = match status {
         // The status is unknown if PostgreSQL was started externally, because then the guardian is not its parent.

@@ -1,5 +1,6 @@
-//! Polls etcd's v2 store every few seconds, if the configuration has Patroni's section `etcd`: a cluster may still be
-//! there that must be moved first. `proto` decides what follows from that.
+//! Polls etcd's v2 store every few seconds, if the configuration has Patroni's section `etcd`. The
+//! v2 store may still contain this cluster's keys, which must be moved to v3 first. `proto` decides
+//! how the agent reacts.
 
 use crate::log::Pauses;
 use garden_client::etcd::old_store::{Found, OldStore as Store, OldStoreError};
@@ -9,9 +10,10 @@ use proto::dcs::{Key, Keyspace};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// How long each etcd server may take to answer.
+/// How long each etcd server may take to respond.
 const LIMIT: Duration = Duration::from_secs(2);
-/// The polling interval. The leader key there expires only `ttl` after the last renewal, so this is often enough.
+/// The polling interval. The leader key in the v2 store expires only `ttl` after the last renewal,
+/// so this is often enough.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
 /// The pause between the first two log lines about the same failure; it doubles each time.
 const COMPLAIN_AFTER: Duration = Duration::from_secs(10);

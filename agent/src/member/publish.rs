@@ -1,4 +1,4 @@
-//! What the REST server gets from the member loop.
+//! What the REST server gets from the HA loop.
 
 use super::Member;
 use crate::clock;
@@ -25,7 +25,8 @@ impl Member {
         }
     }
 
-    /// The message of a rule, extended by what PostgreSQL waits for or what has failed, which the rules do not know.
+    /// The message for a decision, extended by what PostgreSQL is waiting for or what has failed.
+    /// The decision rules do not have these details.
     pub(super) fn sentence(&self, reason: &Reason) -> Diagnosis {
         let now = self.observation.now;
         let waiting = self.waiting.as_ref();

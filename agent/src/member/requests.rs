@@ -1,5 +1,6 @@
-//! What operators ask for by REST: a restart, a reinitialization, a reload. The REST server has already refused what it
-//! can refuse by itself. Here a request is answered, or passed on to the rules as a part of the observation.
+//! Handles operators' REST requests: restart, reinitialize and reload. The REST server has already
+//! made the checks that it can make alone. Here a request either gets its response, or becomes an
+//! input of the decision rules.
 
 use super::{Member, moment};
 use crate::rest::{ReplyTo, RestRequest};
@@ -47,7 +48,8 @@ impl Member {
         else {
             return;
         };
-        // With this time, the rules drop the restart if PostgreSQL has been restarted meanwhile.
+        // The decision rules use the postmaster's start time to cancel the scheduled restart if
+        // PostgreSQL has been restarted meanwhile.
         let started = fields.shift_remove("postmaster_start_time");
         let started = started.and_then(|time| time.as_str().map(str::to_owned));
         let body = RestartBody::parse(&fields, false, crate::clock::wall()).ok();
@@ -64,7 +66,8 @@ impl Member {
 
     fn busy(&self) -> Option<(u16, String)> {
         let job = self.observation.job.as_ref()?;
-        // This job only waits until the standby has started. If that hangs, a restart must be possible.
+        // Allow the request during `StartStandby`. That job only waits for the standby to start,
+        // and an operator must be able to restart a standby whose start hangs.
         if matches!(job.job, Job::StartStandby { .. }) {
             return None;
         }
@@ -95,9 +98,9 @@ impl Member {
         self.replies.insert(id, reply);
     }
 
-    /// Restarts a standby that is still starting when `restore_command` has changed. It may wait for ever for a file
-    /// that the old command cannot fetch, and it accepts no connection to reload its configuration. The standby has no
-    /// clients yet.
+    /// Restarts a standby that is still starting when `restore_command` has changed. The standby
+    /// could otherwise wait forever for a file that the old command cannot fetch, and it accepts no
+    /// connection to reload its configuration. The standby has no clients yet.
     pub(super) fn start_with_new_archive(&mut self) {
         let postgres = &self.observation.postgres;
         let starts = matches!(postgres.process, Process::Alive { .. })

@@ -128,8 +128,9 @@ impl Member {
         }
     }
 
-    /// Stores `/config` in a data directory that was just started. A clone may contain no stored configuration, or that
-    /// of another cluster, and an agent that finds none uses `bootstrap.dcs`.
+    /// Stores `/config` in the data directory after PostgreSQL was started. A clone may contain no
+    /// stored configuration, or that of another cluster, and an agent that finds none uses
+    /// `bootstrap.dcs`.
     pub(super) fn store_dynamic_after(&self, finished: &Finished) {
         let view = self.observation.dcs.view.as_ref();
         let started = matches!(
@@ -185,7 +186,8 @@ impl Member {
                     "the new log settings cannot be used, the old ones stay in force: {err}"
                 );
             }
-            // An unreachable guardian is replaced, and the new guardian gets these settings.
+            // Ignore errors: an unreachable guardian process is replaced, and the new guardian gets
+            // these settings.
             let _ = self.guardian.log_as(crate::log::for_guardian(&config.log));
             self.etcd.client().use_login(&config.etcd);
             if let Err(err) = self.peers.reload(&config.ctl) {

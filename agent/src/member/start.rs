@@ -1,4 +1,4 @@
-//! Starts the agent: connects to etcd and the guardian, starts the REST API, and runs the member loop.
+//! Starts the agent: connects to etcd and the guardian, starts the REST API, and runs the HA loop.
 
 use super::contact::Contact;
 use super::settings::{Meaning, meaning};
@@ -33,7 +33,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 
-/// How many REST requests may wait for the member loop.
+/// How many REST requests may wait for the HA loop.
 const REQUESTS_MAX: usize = 256;
 
 /// Why the agent could not start, as one line for the log. Nothing has been changed when such an error occurs.
@@ -71,7 +71,7 @@ pub enum StartError {
     Signals(#[from] std::io::Error),
 }
 
-/// Runs the member until it ends, and returns the exit status.
+/// Runs the member until the agent exits, and returns the exit status.
 ///
 /// # Errors
 /// See `StartError`; nothing was changed then.
@@ -185,7 +185,8 @@ async fn check_postgres(config: &Arc<AgentConfig>) -> Result<(), StartError> {
     }
 }
 
-/// Connects to the guardian of this data directory, and starts it if there is none.
+/// Connects to the guardian (the process that kills PostgreSQL when the lease expires) of this data
+/// directory, and starts a guardian if none is running.
 async fn attach(
     config: &AgentConfig,
     fence_bound: Duration,
@@ -201,7 +202,8 @@ async fn attach(
     Ok(attached)
 }
 
-/// Makes the guardian adopt a running PostgreSQL that Patroni or an operator has started.
+/// Makes the guardian (the process that kills PostgreSQL when the lease expires) supervise a
+/// running PostgreSQL that Patroni or an operator has started.
 async fn adopt_postmaster(
     guardian: &GuardianClient,
     config: &AgentConfig,

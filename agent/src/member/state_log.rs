@@ -1,6 +1,6 @@
-//! Logs the state of this member, in the words that Patroni uses: when it changes, and once in each `loop_wait` as a
-//! sign of life. Nothing else is logged from here, because `log.deduplicate_heartbeat_logs` looks for these lines next
-//! to each other.
+//! Logs the state of this member, in the words that Patroni uses: when it changes, and once in each
+//! `loop_wait` as a sign of life. Nothing else is logged from here, because
+//! `log.deduplicate_heartbeat_logs` works only if these lines are consecutive.
 
 use crate::log::Pauses;
 use proto::core::reason::{Diagnosis, advice, with_advice};
@@ -11,8 +11,8 @@ use proto::time::MonoTime;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// A standby often reconnects, for example after a new leader was elected. Only if it does not stream for longer than
-/// this do we look for the reason.
+/// How long a standby may go without streaming before the agent investigates why. Short
+/// interruptions are normal, for example after a new leader was elected.
 const PATIENCE: Duration = Duration::from_secs(3);
 
 /// Advice is appended to the first line about a state, and again at this interval, so that it is near the end of the
@@ -25,7 +25,7 @@ pub(super) type Answer = oneshot::Receiver<Diagnosis>;
 /// How long a WAL receiver must exist to count as streaming. A receiver that the upstream refuses also exists briefly.
 const SETTLED: Duration = Duration::from_secs(1);
 
-/// What was logged, and what we know of a replication connection that does not work.
+/// Tracks which states were logged, and what is known about a broken replication connection.
 #[derive(Default)]
 pub(super) struct StateLog {
     told: Pauses,
@@ -35,7 +35,7 @@ pub(super) struct StateLog {
     broken_since: Option<MonoTime>,
     /// Since when this standby streams again.
     back_since: Option<MonoTime>,
-    /// Why this standby does not stream, if the other server said so.
+    /// Why this standby does not stream, if querying the upstream server revealed the reason.
     why: Option<Diagnosis>,
     answer: Option<Answer>,
     asked_at: MonoTime,
@@ -73,7 +73,8 @@ impl StateLog {
         if let Some(view) = view.filter(|_| observation.dcs.confirmed) {
             let owner = view.leader_name().map_or("None", MemberName::as_str);
             let line = format!("Lock owner: {owner}; I am {me}");
-            // Before "no action" the logger may drop this line (`log.deduplicate_heartbeat_logs`).
+            // Always emit this line before "no action": the log writer may drop it there
+            // (`log.deduplicate_heartbeat_logs`).
             if is_idle(reason) || self.told.state(&line, now, every) {
                 tracing::info!("{line}");
             }
@@ -131,7 +132,7 @@ impl StateLog {
     }
 }
 
-/// The rules whose sentence is Patroni's "no action".
+/// Whether this decision is logged with Patroni's message "no action".
 fn is_idle(reason: &Reason) -> bool {
     matches!(
         reason,
@@ -144,7 +145,7 @@ fn is_idle(reason: &Reason) -> bool {
     )
 }
 
-/// Whether this standby receives WAL by streaming; `None` if it is not meant to, or not yet.
+/// Whether this standby receives WAL by streaming; `None` if it is not expected to stream now.
 fn streams(reason: &Reason, observation: &Observation) -> Option<bool> {
     let settled = matches!(
         reason,

@@ -1,4 +1,5 @@
-//! Passes the deadlines of the leader lease to the guardian, from the member loop ([`Holder`]) and the renewal thread.
+//! Passes the deadlines of the leader lease to the guardian (the process that kills PostgreSQL when
+//! the lease expires), from the HA loop ([`Holder`]) and the renewal thread.
 
 use super::Member;
 use crate::guardian::{Armed, GuardianClient, Hello};
@@ -12,16 +13,19 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::watch;
 
-/// Lets the lease renewal thread move the guardian's deadline directly, so that a busy member loop delays nothing.
+/// Lets the lease renewal thread extend the fencing deadline directly in the guardian process, so
+/// that a busy HA loop cannot delay the extension.
 pub(super) struct Deadlines {
     guardian: GuardianClient,
     cluster: watch::Receiver<Arc<ClusterConfig>>,
-    /// The epoch (leadership term) for which the member loop last gave the guardian a deadline.
+    /// The epoch (leadership term) for which the HA loop last gave the guardian process a deadline
+    /// for killing PostgreSQL.
     epoch: AtomicU64,
 }
 
 impl Deadlines {
-    /// Makes each later lease renewal extend the guardian's fencing deadline.
+    /// Makes each later lease renewal extend the deadline at which the guardian process kills
+    /// PostgreSQL.
     pub fn connect(
         etcd: &Etcd,
         guardian: &GuardianClient,
@@ -39,13 +43,15 @@ impl Deadlines {
         this
     }
 
-    /// Records that the member loop has given the guardian a deadline for this epoch (leadership term).
+    /// Records that the HA loop has given the guardian process a deadline for killing PostgreSQL in
+    /// this epoch (leadership term).
     pub fn armed(&self, epoch: Epoch) {
         self.epoch.store(epoch.0, Ordering::Release);
     }
 
     fn extend(&self, epoch: Epoch, deadline: MonoTime) {
-        // With `/leader` as the lock, renewals report epoch zero, so use the epoch from the member loop.
+        // With `/leader` as the leader lock, renewals report zero as the epoch (leadership number),
+        // so use the epoch from the HA loop.
         let epoch = match epoch {
             Epoch(0) => Epoch(self.epoch.load(Ordering::Acquire)),
             known => known,
@@ -76,7 +82,8 @@ impl Guardian for Deadlines {
 }
 
 impl Member {
-    /// Restores the state that the agent stored in the guardian before it was restarted.
+    /// Restores the state that the agent stored in its guardian process before the agent was
+    /// restarted.
     pub(super) fn inherit(&mut self, hello: Hello) {
         let kept = hello.kept.map(|kept| kept.blob).unwrap_or_default();
         self.holder = Holder::inherit(&mut self.observation, hello.session, hello.armed, &kept);

@@ -86,7 +86,7 @@ impl Console {
         Ok(counts.fold(0, u64::saturating_add))
     }
 
-    /// Those of these databases that are paused.
+    /// The databases in `names` that are paused.
     pub async fn paused(&self, names: &[String]) -> Result<Vec<String>, ConsoleError> {
         let databases = self.query("SHOW DATABASES").await?;
         let paused = databases.iter().filter(|row| row.get("paused") == "1");
@@ -141,7 +141,7 @@ impl State {
         let Some(database) = self.databases.iter().find(|row| row.get("name") == name) else {
             return Some("is unknown to this PgBouncer");
         };
-        // A user's own mode overrides that of the database, and shows only in the pools.
+        // A user's `pool_mode` overrides the database's, and is visible only in `SHOW POOLS`.
         let pools = self.pools.iter().filter(|row| row.get("database") == name);
         let mut modes: Vec<&str> = pools.map(|pool| pool.get("pool_mode")).collect();
         if modes.is_empty() {

@@ -1,8 +1,9 @@
-//! The driver for PgBouncer: surveys, pauses and resumes databases through the admin console. When to do so is decided
-//! in `proto::core`.
+//! Controls PgBouncer: checks, pauses and resumes databases through the admin console. When to do
+//! so is decided in `proto::core`.
 //!
-//! Databases are paused one by one (`PAUSE db`). Unlike a general pause, that is visible in every version of PgBouncer,
-//! and it leaves session pools, other clusters and an operator's own pause alone.
+//! Databases are paused one by one (`PAUSE db`). Unlike a global `PAUSE`, a paused database is
+//! visible in every version of PgBouncer, and it leaves session pools, other clusters and an
+//! operator's own pause alone.
 
 mod advice;
 mod console;
@@ -21,13 +22,15 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-/// How long a `PAUSE` is put off while a server login is in progress.
+/// How long a `PAUSE` is postponed while a server login is in progress.
 const LOGIN_LIMIT: Duration = Duration::from_millis(500);
 
-/// How long a `PAUSE` may take once [`DRAIN_LIMIT`] has passed.
+/// The minimum timeout of a `PAUSE`. It applies when the time for open transactions to finish
+/// ([`DRAIN_LIMIT`]) is used up.
 const LATE_PAUSE_LIMIT: Duration = Duration::from_millis(50);
 
-/// Carries out the order on all its poolers at the same time. Failures are part of the report.
+/// Carries out the request on all poolers that it names, concurrently. Failures are part of the
+/// report.
 pub async fn run(ctx: &PgContext, order: PoolerOrder) -> PoolerReport {
     let (PoolerOrder::Survey(poolers)
     | PoolerOrder::Pause { poolers, .. }
@@ -81,8 +84,8 @@ async fn survey(ctx: &PgContext, pooler: &Pooler) -> Result<PoolerReport, Consol
         report.skipped.extend(sentence);
         why.is_none()
     });
-    // A transaction older than the drain limit is unlikely to end soon, and the other clients would wait for it in
-    // vain.
+    // Report transactions older than `DRAIN_LIMIT` as obstacles. They are unlikely to finish soon,
+    // so a `PAUSE` would block the other clients in vain.
     report.obstacles = transactions::open(ctx, &console, &usable, DRAIN_LIMIT).await?;
     if !usable.databases.is_empty() {
         report.done.push(usable);
@@ -99,7 +102,8 @@ async fn pause(
     let drained = Instant::now() + DRAIN_LIMIT;
     let mut blocked = false;
     for name in &pooler.databases {
-        // PgBouncer counts a login that a pause interrupts as failed, and then waits for `server_login_retry`.
+        // Let server logins finish first. PgBouncer counts a login that a pause interrupts as
+        // failed, and then waits for `server_login_retry`.
         let until = drained.min(Instant::now() + LOGIN_LIMIT);
         while console.count(name, "sv_login").await? > 0 && Instant::now() < until {
             sleep(Duration::from_millis(5)).await;
@@ -130,7 +134,8 @@ async fn resume(
     let (console, ()) = tokio::join!(Console::open(ctx, pooler), route::wait(ctx, pooler, wait));
     let console = console?;
     let mut report = PoolerReport::default();
-    // `RESUME` fails for a database that is not paused: another member was first, or PgBouncer was restarted.
+    // Resume only paused databases, because `RESUME` fails for the others. Another member may have
+    // resumed them already, or PgBouncer may have been restarted.
     for name in console.paused(&pooler.databases).await? {
         let waiting = console.count(&name, "cl_waiting").await?;
         report.clients = report.clients.saturating_add(waiting);

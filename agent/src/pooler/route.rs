@@ -11,7 +11,7 @@ use tokio::time::{sleep, timeout};
 /// The fixed wait if the agent cannot test which server PgBouncer's connections reach.
 const UNPROBED: Duration = Duration::from_secs(1);
 
-/// A connection to a server that has just gone away may hang.
+/// The timeout of a test connection, which may hang if the server has just become unavailable.
 const PROBE_LIMIT: Duration = Duration::from_secs(2);
 
 const PROBE_EVERY: Duration = Duration::from_millis(20);

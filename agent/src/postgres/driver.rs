@@ -1,4 +1,5 @@
-//! The driver task: it receives requests from the member loop, runs jobs and short tasks, and reports their results.
+//! The driver: the task that manages the local PostgreSQL. It receives requests from the HA loop,
+//! runs jobs and short tasks, and reports their results.
 
 use super::context::backoff::Backoff;
 use super::context::chain;
@@ -20,8 +21,8 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 
-/// Whether a job changes the state of the running server, so that frequent samples are useful. A clone may take hours,
-/// during which samples show nothing new.
+/// Whether a job changes the state of the running server, so that frequent monitoring samples are
+/// useful. A clone may take hours, during which samples show nothing new.
 fn shows_in_samples(job: &Job) -> bool {
     match job {
         Job::StartPrimary { .. }
@@ -128,7 +129,8 @@ impl Driver {
             return;
         }
         if let Some(advancing) = self.advancing.take() {
-            // A consumer that connects after a promotion must not find its slot in use.
+            // Stop advancing logical slots. A consumer that connects after a promotion must not
+            // find its slot in use.
             advancing.stop.cancel();
         }
         let cancel = CancellationToken::new();
@@ -219,7 +221,8 @@ impl Driver {
             Order::EndReceiver(limit) => self.aside("terminate the WAL receiver", move |shared| {
                 tasks::end_receiver(shared, limit)
             }),
-            // No backoff here: the member loop requests each save only once, so a skipped one would be lost.
+            // No backoff here: the HA loop requests each save only once, so a skipped save would be
+            // lost.
             Order::SaveDynamic(dynamic) => {
                 tokio::spawn(tasks::save_dynamic(self.shared.clone(), dynamic));
             }
@@ -238,8 +241,9 @@ impl Driver {
         }
     }
 
-    /// Advances the copies of logical slots in the background. Decoding can take long after an outage, so a running
-    /// advance is not restarted; a later plan covers the rest. No job waits for it.
+    /// Advances the copies of logical slots in the background. Decoding can take long after an
+    /// outage, so a running advance is not restarted; a later request advances the slots further.
+    /// No job waits for the advance.
     fn advance_copies(&mut self, plan: &SlotPlan) {
         let busy = self
             .advancing
@@ -255,7 +259,8 @@ impl Driver {
         self.advancing = Some(Advancing { stop, ended });
     }
 
-    /// Runs a short task, waits for a new sample, and reports the task's result.
+    /// Runs a short task, waits for a new sample of PostgreSQL's state, and reports the task's
+    /// result.
     fn task<F>(&self, task: Task, work: impl FnOnce(Arc<Shared>) -> F + Send + 'static)
     where
         F: Future<Output = TaskResult> + Send + 'static,
@@ -268,7 +273,7 @@ impl Driver {
                 Err(panic) => TaskResult::Failed(chain(&panic)),
             };
             if let TaskResult::Failed(error) | TaskResult::Refused(error) = &result {
-                // The member loop logs the failure, with a rate limit.
+                // The HA loop logs the failure, with a rate limit.
                 tracing::debug!(?task, error, "task failed");
             }
             pace.fresh().await;
@@ -276,7 +281,8 @@ impl Driver {
         });
     }
 
-    /// Runs work whose result is not reported. The member loop repeats the request until the samples show its effect.
+    /// Runs work whose result is not reported. The HA loop repeats the request until the monitoring
+    /// samples show its effect.
     fn aside<F>(&self, what: &'static str, work: impl FnOnce(Arc<Shared>) -> F + Send + 'static)
     where
         F: Future<Output = Result<(), String>> + Send + 'static,

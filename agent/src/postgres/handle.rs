@@ -1,4 +1,5 @@
-//! The interface through which the member loop sends requests to the driver.
+//! The interface through which the HA loop sends requests to the driver (the task that manages
+//! PostgreSQL).
 
 use super::context::PgContext;
 use super::driver::Driver;
@@ -24,7 +25,8 @@ use std::time::Duration;
 use tokio::sync::{Mutex, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-/// The capacity of the request queue. The driver only spawns work, so a full queue means that the driver has died.
+/// The capacity of the request queue. The receiving task only spawns work, so a full queue means
+/// that the task has died.
 const ORDERS_MAX: usize = 1024;
 
 /// The capacity of the event queue. Senders wait while it is full.
@@ -49,8 +51,9 @@ pub(super) enum Order {
     SaveDynamic(Map<String, Value>),
 }
 
-/// The member loop's handle to the driver. Its synchronous methods return at once. When the last clone is dropped, the
-/// driver cancels its job and exits, and PostgreSQL keeps running.
+/// The HA loop's handle to the driver (the task that manages PostgreSQL). The handle's synchronous
+/// methods return at once. When the last clone is dropped, the driver cancels its job and exits,
+/// and PostgreSQL keeps running.
 #[derive(Clone)]
 pub struct Postgres {
     orders: mpsc::Sender<Order>,
@@ -59,8 +62,8 @@ pub struct Postgres {
 }
 
 impl Postgres {
-    /// Starts the driver. `guardian` must be attached; its events are to be handed to
-    /// [`Self::guardian_event`].
+    /// Starts the task that manages PostgreSQL. `guardian` must be connected, and the caller must
+    /// pass its events to [`Self::guardian_event`].
     pub fn spawn(ctx: PgContext, guardian: GuardianClient) -> (Self, mpsc::Receiver<PgEvent>) {
         let (events, receiver) = mpsc::channel(EVENTS_MAX);
         let (orders, inbox) = mpsc::channel(ORDERS_MAX);
@@ -104,8 +107,9 @@ impl Postgres {
         )
     }
 
-    /// Starts a job, whose result is reported as [`PgEvent::JobEnded`]. The job fails at once if another is running.
-    /// With `bounded`, the job starts a primary only if the guardian still has a fencing deadline.
+    /// Starts a job, whose result is reported as [`PgEvent::JobEnded`]. The job fails at once if
+    /// another job is running. With `bounded`, the job starts a primary only if the guardian
+    /// process still has a deadline for killing PostgreSQL.
     pub fn run(&self, id: JobId, job: Job, bounded: bool) {
         self.order(Order::Run { id, job, bounded });
     }
@@ -131,8 +135,8 @@ impl Postgres {
         self.order(Order::Checkpoint);
     }
 
-    /// Creates, advances and drops slots; `Task::Slots`. Advancing copies of logical slots continues in the
-    /// background, at most until the next job begins.
+    /// Creates, advances and drops slots. Reports `Task::Slots`. Advancing copies of logical slots
+    /// continues in the background, at most until the next job begins.
     pub fn slots(&self, plan: SlotPlan) {
         self.order(Order::Slots(plan));
     }
@@ -142,8 +146,9 @@ impl Postgres {
         self.order(Order::Lineage(leader, upstream));
     }
 
-    /// Cuts this standby off from the leader of `epoch`: records that on disk, stops replication and reads the final
-    /// WAL position. Reports `Task::Promise` with `TaskResult::Promised`.
+    /// Disconnects this standby from the leader of `epoch` before a failover: records the
+    /// disconnection on disk, stops replication and reads the final WAL position. Reports
+    /// `Task::Promise` with `TaskResult::Promised`.
     pub fn promise(&self, epoch: Epoch) {
         self.order(Order::Promise(epoch));
     }
@@ -154,12 +159,14 @@ impl Postgres {
         self.order(Order::Withdraw(epoch));
     }
 
-    /// Stores the epoch (leadership term) of the received WAL on disk. Later samples contain it.
+    /// Stores the epoch (leadership term) of the received WAL on disk. Later monitoring samples
+    /// contain it.
     pub fn note_wal_epoch(&self, epoch: Epoch) {
         self.order(Order::NoteWalEpoch(epoch));
     }
 
-    /// Stores on disk the epoch (leadership term) in which this server is the leader. Later samples contain it.
+    /// Stores on disk the epoch (leadership term) in which this server is the leader. Later
+    /// monitoring samples contain it.
     pub fn note_led(&self, led: Led) {
         self.order(Order::NoteLed(led));
     }
@@ -173,8 +180,8 @@ impl Postgres {
         cut_off::promise_time(&self.shared, at).await
     }
 
-    /// Removes the failsafe grant (an accepted `POST /failsafe`) from disk, unless it was given after `before`. Later
-    /// samples show the result.
+    /// Removes from disk the time at which this member last accepted `POST /failsafe`, unless that
+    /// time is later than `before`. Later monitoring samples show the result.
     pub fn forget_time_promised(&self, before: MonoTime) {
         self.order(Order::ForgetTimePromised(before));
     }
@@ -184,7 +191,7 @@ impl Postgres {
         self.order(Order::ClearMark);
     }
 
-    /// Resumes replay that is paused. The effect shows in the samples.
+    /// Resumes replay that is paused. The effect shows in the monitoring samples.
     pub fn resume_replay(&self) {
         self.order(Order::ResumeReplay);
     }
@@ -194,7 +201,8 @@ impl Postgres {
         self.order(Order::EndReceiver(limit));
     }
 
-    /// Runs a callback script, except during a bootstrap. The driver runs `on_reload` by itself.
+    /// Runs a callback script, except during a bootstrap. `on_reload` needs no call: it runs
+    /// automatically after a reload.
     pub fn callback(&self, event: impl Into<String>, role: impl Into<String>) {
         self.order(Order::Callback(event.into(), role.into()));
     }
@@ -217,7 +225,8 @@ impl Postgres {
         self.pace.ask();
     }
 
-    /// Records the newest timeline that a leader has had, so that a standby does not recover to a newer one.
+    /// Records the newest timeline that a leader has had, so that a standby does not recover to a
+    /// higher timeline.
     pub fn leaders_timeline(&self, timeline: Option<Timeline>) {
         self.shared.led.send_replace(timeline);
     }
@@ -227,10 +236,12 @@ impl Postgres {
         self.pace.set(interval);
     }
 
-    /// Handles a report of the guardian about processes, and wakes the jobs that wait for it.
+    /// Handles a report from the guardian (the postmaster's parent) about PostgreSQL's processes,
+    /// and wakes the jobs that wait for it.
     pub fn guardian_event(&self, event: &GuardianEvent) {
         let next = match event {
-            // Processes may be left until the guardian reports that there are none.
+            // PostgreSQL processes may still be running until the guardian (the postmaster's
+            // parent) reports that all have exited.
             GuardianEvent::PostmasterExited { .. }
             | GuardianEvent::Orphans(_)
             | GuardianEvent::Lost => ProcessSet::Orphans,

@@ -1,14 +1,15 @@
 //! The PostgreSQL driver: it observes the local server, writes its configuration, and runs jobs on it.
 //!
 //! ```text
-//!  member loop ──Order──▶ driver task ──▶ one job at a time, cancellable ──┐
+//!    HA loop   ──Order──▶ driver task ──▶ one job at a time, cancellable ──┐
 //!       ▲                     │──▶ short tasks beside it ──────────────────┤
 //!       │                     └──▶ sampler: periodic samples ──────────────┤
 //!       └────────────────────────── PgEvent ◀──────────────────────────────┘
 //! ```
 //!
-//! [`Postgres`] is the member loop's handle. The driver carries out requests and reports results; the decisions are
-//! made in `proto`. The loop owns the guardian's event stream, and forwards each event to [`Postgres::guardian_event`].
+//! [`Postgres`] is the HA loop's handle. The driver carries out requests and reports results; the
+//! decisions are made in `proto`. The loop owns the guardian's event stream, and forwards each
+//! event to [`Postgres::guardian_event`].
 //!
 //! Each layer uses only the layers listed before it:
 //!
@@ -19,7 +20,7 @@
 //! 5. `shared`: the state that jobs and tasks share, events, and running external programs.
 //! 6. [`slots`] and [`observe`]: replication slots; samples and health checks.
 //! 7. [`jobs`]: bootstrap, clone, start, stop, promotion and rewind.
-//! 8. `tasks`, `driver` and `handle`: the dispatch of the member loop's requests.
+//! 8. `tasks`, `driver` and `handle`: the dispatch of the HA loop's requests.
 
 pub mod conf;
 pub mod connect;

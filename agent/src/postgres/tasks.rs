@@ -1,4 +1,4 @@
-//! Short tasks that the member loop requests. They can run concurrently with a job.
+//! Short tasks that the HA loop requests. They can run concurrently with a job.
 
 use super::connect::{self, lineage};
 use super::context::chain;
@@ -117,7 +117,8 @@ pub(super) async fn lineage(shared: Arc<Shared>, leader: MemberName, from: Upstr
     }
 }
 
-/// Disconnects this standby from the leader of `epoch`, and records that (a cut-off).
+/// Disconnects this standby from the leader of `epoch` before a failover, and records the
+/// disconnection on disk.
 pub(super) async fn promise(shared: Arc<Shared>, epoch: Epoch) -> TaskResult {
     cut_off::give(&shared, epoch)
         .await
@@ -129,7 +130,7 @@ pub(super) async fn withdraw(shared: Arc<Shared>, epoch: Epoch) -> TaskResult {
     done(cut_off::withdraw(&shared, epoch).await)
 }
 
-/// Removes the marker file of a bootstrap.
+/// Removes the file that marks a bootstrap as unfinished.
 pub(super) async fn clear_mark(shared: Arc<Shared>) -> TaskResult {
     done(bootstrap::clear_mark(&shared.ctx).await)
 }

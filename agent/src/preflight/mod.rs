@@ -18,8 +18,8 @@ use std::time::Duration;
 /// Timeout of each check that queries the server, including the login.
 const LIMIT: Duration = Duration::from_secs(5);
 
-/// Runs all checks. What cannot be checked, because the server or the disk does not answer, is left out: other checks of
-/// `doctor` report that.
+/// Runs all checks. What cannot be checked, because the server or the disk does not respond, is
+/// left out: other checks of `doctor` report that.
 pub async fn problems(ctx: &PgContext) -> Vec<Problem> {
     let on_disk = ctx.clone();
     let (files, rewind, libraries) = tokio::join!(

@@ -1,5 +1,5 @@
-//! Whether `pg_rewind` could use this member's server, as its source or as its target. Roles and their rights are
-//! replicated, so a standby knows them, too.
+//! Whether `pg_rewind` could use this member's server, as its source or as its target. Roles and
+//! their rights are replicated, so they can also be checked on a standby.
 
 use super::LIMIT;
 use crate::postgres::connect::{self, user_of};
@@ -10,7 +10,7 @@ use proto::rest::preflight::{Problem, Topic};
 use std::path::Path;
 use tokio_postgres::{Client, Error};
 
-/// Returns no problems without `use_pg_rewind`, or if the server does not answer.
+/// Returns no problems without `use_pg_rewind`, or if the server does not respond.
 pub(super) async fn problems(ctx: &PgContext) -> Vec<Problem> {
     let config = ctx.config();
     let pg = &config.postgresql;
@@ -51,8 +51,8 @@ async fn settings(client: &Client, pg: &PostgresConfig) -> Result<Vec<Problem>, 
     Ok(found)
 }
 
-/// Finds a socket directory inside the data directory, against which PostgreSQL resolves relative paths. Abstract
-/// sockets (`@`) are not files.
+/// Finds a socket directory that is inside the data directory. PostgreSQL resolves relative paths
+/// against the data directory. Abstract sockets (`@`) are skipped, because they are not files.
 fn socket_inside<'d>(directories: &'d str, data_dir: &Path) -> Option<&'d str> {
     let mut each = directories
         .split(',')

@@ -19,7 +19,7 @@ use std::time::Duration;
 /// Who may call a route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Access {
-    /// Everybody.
+    /// Any caller.
     Open,
     /// Callers that pass the allowlist, client certificate and password checks.
     Checked,
@@ -101,8 +101,9 @@ impl Network {
 }
 
 impl Allowlist {
-    /// Reads the entries. What is neither an address nor a name is logged and left out. When nothing is left, all
-    /// unsafe requests are refused, whereas Patroni would allow them all.
+    /// Resolves the allowlist. An entry that is neither an address nor a host name is logged and
+    /// skipped. If all entries are skipped, all unsafe requests are refused, whereas Patroni would
+    /// allow them all.
     pub(super) async fn resolve(config: &RestApiConfig) -> Self {
         let (mut networks, mut unresolved) = (Vec::new(), Vec::new());
         for entry in &config.allowlist {

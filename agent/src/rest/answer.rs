@@ -1,4 +1,4 @@
-//! Answers, and how they become HTTP responses.
+//! The results of request handlers, and their conversion to HTTP responses.
 
 use super::shared::{Caller, Shared};
 use axum::body::Body;
@@ -13,7 +13,7 @@ use garden_config::RestApiConfig;
 use proto::rest::requests::Reply;
 use std::sync::Arc;
 
-/// What a request is answered with.
+/// The response to a request.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Answer {
     code: u16,
@@ -31,9 +31,11 @@ enum Shape {
     Plain(String),
     /// Plain text with the type `text/html`, as Patroni sends it.
     Text(String),
-    /// An error page with this message and explanation. The connection ends with it.
+    /// An error page with this message and explanation. The connection is closed after the
+    /// response.
     Page(String, Option<String>),
-    /// The connection is closed without an answer, so that `patronictl` writes its request to etcd itself.
+    /// The connection is closed without a response, so that `patronictl` writes its request to etcd
+    /// itself.
     Nothing,
 }
 
@@ -100,7 +102,7 @@ impl Answer {
         answer
     }
 
-    /// The connection is closed without an answer.
+    /// The connection is closed without a response.
     pub(super) fn nothing() -> Self {
         Self {
             code: 503,
@@ -131,7 +133,7 @@ fn server_token(config: &RestApiConfig, version: &str) -> String {
     }
 }
 
-/// The explanation on the error page of a code. `patronictl` looks for the one of 501.
+/// The explanation on the error page of a code. `patronictl` matches the text for status 501.
 fn explanation(code: u16) -> &'static str {
     match code {
         400 => "the request is malformed",

@@ -16,8 +16,8 @@ use tokio_util::sync::CancellationToken;
 /// How often the files are checked for changes.
 const POLL: Duration = Duration::from_secs(5);
 
-/// Loads the TLS configuration, and returns the modification time and size of its files. Those are taken first, so that
-/// a file that changes meanwhile is read again.
+/// Loads the TLS configuration, and returns the modification time and size of its files. These
+/// values are read before the files, so that a file that changes meanwhile is read again.
 pub(super) async fn load(config: &RestApiConfig) -> (Vec<Version>, Loaded) {
     let files = versions(config).await;
     let Some(tls) = config.tls.clone() else {

@@ -19,7 +19,8 @@ fn stored(document: &Map<String, Value>) -> Op {
     Op::put(Key::Config, Value::Object(document.clone()).to_string())
 }
 
-/// Merges into the document that is in etcd, and stores the result unless somebody else has changed it meanwhile.
+/// Merges the changes into the dynamic configuration in etcd. The result is stored only if the
+/// configuration was not changed concurrently.
 pub(super) async fn patch(State(shared): State<Arc<Shared>>, Body(changes): Body) -> Answer {
     let limit = shared.etcd_limit();
     let Some(snapshot) = shared.state.etcd.read(limit).await else {

@@ -1,7 +1,8 @@
 //! The open connections, and which one is closed when there are too many.
 //!
-//! A health check must be answered however many idle connections there are: a proxy that gets no answer sends no more
-//! clients to the primary. So at the limit the oldest connection without a request is closed to make room.
+//! A health check must get a response regardless of the number of idle connections: a proxy that
+//! gets no response sends no more clients to the primary. So at the limit the oldest connection
+//! without a request is closed to make room.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};

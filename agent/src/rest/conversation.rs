@@ -86,7 +86,7 @@ async fn accept(door: Door, listener: TcpListener) {
     }
 }
 
-/// The connection is to be closed without an answer.
+/// The connection is to be closed without a response.
 #[derive(Debug, thiserror::Error)]
 #[error("closed without an answer, on purpose")]
 struct NoAnswer;
@@ -131,8 +131,9 @@ async fn answer(
     Ok(response)
 }
 
-/// Whether the connection ends after the answer. As with Patroni it does, unless the client asks to keep it: simple
-/// clients (`nc`, `/dev/tcp`, small monitoring agents) read until it is closed, also when they speak HTTP/1.1.
+/// Whether the connection is closed after the response. As in Patroni, it is closed unless the
+/// client requests keep-alive: simple clients (`nc`, `/dev/tcp`, small monitoring agents) read
+/// until the connection closes, even with HTTP/1.1.
 fn is_last(request: &Request<Incoming>) -> bool {
     request.version() == Version::HTTP_11 && !request.headers().contains_key(header::CONNECTION)
 }

@@ -104,14 +104,14 @@ impl FromRequest<Arc<Shared>> for MaybeBody {
     }
 }
 
-/// Whether a body follows. axum's `Json` does not fit here: Patroni ignores `Content-Type`, and a missing length is an
-/// error of its own.
+/// Whether a body follows. axum's `Json` is not used: Patroni ignores `Content-Type`, and a missing
+/// `Content-Length` needs a separate error.
 fn announced(request: &Request) -> bool {
     let headers = request.headers();
     headers.contains_key(CONTENT_LENGTH) || headers.contains_key(TRANSFER_ENCODING)
 }
 
-/// Reads the body. The router tells axum that it may have [`BODY_BYTES_MAX`].
+/// Reads the body. The router limits its size to [`BODY_BYTES_MAX`].
 async fn collect(request: Request, shared: &Arc<Shared>) -> Result<Bytes, Answer> {
     match tokio::time::timeout(BODY_LIMIT, Bytes::from_request(request, shared)).await {
         Ok(Ok(bytes)) => Ok(bytes),

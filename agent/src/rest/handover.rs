@@ -17,7 +17,7 @@ use serde_json::{Map, Value};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a candidate may take to answer whether it could lead.
+/// How long a candidate may take to report whether it can become the leader.
 const CANDIDATE_LIMIT: Duration = Duration::from_secs(2);
 
 /// `POST /switchover`.
@@ -38,8 +38,8 @@ pub(super) async fn failover(
     request(&shared, &published, HandoverKind::Failover, &body).await
 }
 
-/// Handles a switchover or failover request. When etcd does not answer, the connection is closed without an answer:
-/// `patronictl` then tries to write the request to etcd itself.
+/// Handles a switchover or failover request. When etcd does not respond, the connection is closed
+/// without a response: `patronictl` then tries to write the request to etcd itself.
 async fn request(
     shared: &Shared,
     published: &Published,
@@ -168,8 +168,9 @@ async fn outcome_of(
     }
 }
 
-/// Waits for the promotion, because the client may write as soon as it gets the response. Returns whether the new
-/// leader has left recovery, rather than given up the lock; `None` when the agent ends first.
+/// Waits for the promotion, because the client may write as soon as it gets the response. Returns
+/// `true` if the new leader has left recovery, `false` if it has lost the leader lock, and `None`
+/// if this agent exits first.
 async fn until_promoted(shared: &Shared) -> Option<bool> {
     let mut published = shared.state.published.clone();
     let first = published.borrow_and_update().view.clone();
@@ -211,7 +212,8 @@ async fn with_reason(
     }
 }
 
-/// Watches the cluster's etcd keys until they show the result of the request; `None` when the agent ends first.
+/// Watches the cluster's etcd keys until they show the result of the request; `None` if the agent
+/// exits first.
 async fn follow(
     shared: &Shared,
     request: &HandoverRequest,
@@ -228,7 +230,7 @@ async fn follow(
     }
 }
 
-/// `DELETE /switchover`: removes a scheduled switchover, unless somebody else changes it at the same moment.
+/// `DELETE /switchover`: removes a scheduled switchover, unless it is changed concurrently.
 pub(super) async fn cancel(State(shared): State<Arc<Shared>>) -> Answer {
     let limit = shared.etcd_limit();
     let Some(snapshot) = shared.state.etcd.read(limit).await else {

@@ -1,5 +1,5 @@
-//! Requests that the member loop carries out: restart, reinitialize, reload, failsafe. A request that the member's
-//! current status rules out is refused here.
+//! Requests that the HA loop carries out: restart, reinitialize, reload, failsafe. A request that
+//! the member's current status rules out is refused here.
 
 use super::answer::Answer;
 use super::extract::{Body, InFailsafeMode, MaybeBody, Now};
@@ -16,20 +16,21 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// How long the loop may take for an answer that needs no work.
+/// The timeout for a request to which the HA loop can respond without running a job.
 const LOOP_LIMIT: Duration = Duration::from_secs(10);
 
-/// Callers of `/failsafe` wait for two seconds; a later answer would help nobody.
+/// The timeout for the HA loop's response to `/failsafe`. The caller waits only two seconds, so a
+/// later response would be useless.
 const FAILSAFE_REPLY_LIMIT: Duration = Duration::from_millis(1800);
 
 /// Added to the start timeout of a restart request. It covers waiting for the leader to remove this standby from the
 /// synchronous standbys, and the shutdown, which has no timeout.
 const RESTART_EXTRA: Duration = Duration::from_secs(600);
 
-/// The answer when the loop does not take or answer a request in time.
+/// The response when the HA loop does not accept or complete a request in time.
 const BUSY: &str = "the agent is busy: try again in a few seconds";
 
-/// Hands a request to the loop and waits for its answer; `None` when it does not come in time.
+/// Sends a request to the HA loop and waits for the response; `None` after a timeout.
 async fn ask_loop(
     shared: &Shared,
     request: impl FnOnce(ReplyTo) -> RestRequest,

@@ -38,7 +38,7 @@ pub enum RestError {
     Tls(#[from] TlsError),
 }
 
-/// The running server. Ends when this is dropped.
+/// The running server. It stops when this handle is dropped.
 #[derive(Debug)]
 #[must_use = "the server stops when its handle is dropped"]
 pub struct RestHandle {

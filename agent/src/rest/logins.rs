@@ -1,6 +1,6 @@
-//! `GET /garden/logins`: whether this member can log in wherever a failover needs it, and what else it would lack. Each
-//! request opens sessions on every member, so it needs the same authorization as unsafe requests, and only one runs at
-//! a time.
+//! `GET /garden/logins`: whether this member can log in wherever a failover needs it, and which
+//! other prerequisites of a failover it lacks. Each request opens sessions on every member, so it
+//! needs the same authorization as unsafe requests, and only one request runs at a time.
 
 use super::answer::Answer;
 use super::shared::{Shared, Tried};

@@ -20,7 +20,7 @@ pub(super) async fn approve(State(shared): State<Arc<Shared>>) -> Answer {
     if approved.is_empty() {
         return Answer::text(409, "this member does not wait for an approval");
     }
-    // If the queue is full, the next regular sample will do.
+    // If the queue is full, the next regular sample of PostgreSQL's state is sufficient.
     let _ = shared.state.requests.try_send(RestRequest::Sample);
     Answer::json(200, to_text(&json!(approved)))
 }

@@ -1,7 +1,8 @@
 //! The value of `garden_lost_commits`.
 //!
-//! Only the promoted member knows whether a failover was covered by synchronous commits. Its journal is requested once
-//! for each range of discarded WAL that contains commits, during a scrape. Without such WAL nothing is requested.
+//! Only the promoted member knows whether a failover was protected by synchronous replication. That
+//! member's journal of decisions is requested once for each range of discarded WAL that contains
+//! commits, during a scrape. Without such WAL nothing is requested.
 
 use super::shared::Shared;
 use crate::clock;
@@ -20,7 +21,8 @@ const REQUEST_LIMIT: Duration = Duration::from_secs(1);
 /// The pause after a failed request doubles between these limits.
 const PAUSES: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(600));
 
-/// Whether synchronous replication protected one failover, or when the request to find that out failed.
+/// Whether synchronous replication protected one failover or, if that is unknown, when the last
+/// request for this information failed.
 #[derive(Clone, Copy)]
 enum Cover {
     Synchronous(bool),
@@ -31,7 +33,8 @@ enum Cover {
 #[derive(Default)]
 pub(super) struct Covers(Mutex<BTreeMap<(Timeline, Lsn), Cover>>);
 
-/// Counts the commits in this member's discarded WAL that may have been acknowledged, including uncertain ones.
+/// Counts the commits in this member's discarded WAL that may have been acknowledged, including
+/// commits for which that is unknown.
 pub(super) async fn count(shared: &Shared, view: Option<&ClusterView>) -> u64 {
     let mut tails = shared.state.postgres.lost.public();
     tails.retain(|tail| tail.commits > 0);

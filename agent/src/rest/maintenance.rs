@@ -25,7 +25,7 @@ const APPLY_LIMIT: Duration = Duration::from_secs(3);
 /// Timeout for reading the installed version. `gardenctl list` waits only one second for an agent.
 const VERSION_LIMIT: Duration = Duration::from_millis(300);
 
-/// Limit for counting the transactions.
+/// Timeout for counting the transactions.
 const COUNT_LIMIT: Duration = Duration::from_secs(2);
 
 /// The longest time that a request may take a standby out of load balancing. For longer periods, use the tag
@@ -45,8 +45,8 @@ pub(super) struct Maintenance {
 }
 
 impl Maintenance {
-    /// Adds the tag `noloadbalance` to the REST status of a standby during `/garden/drain`. The decision rules never
-    /// see it.
+    /// Adds the tag `noloadbalance` to the REST status of a standby during `/garden/drain`. The
+    /// decision rules never see this tag.
     pub(super) fn apply(&self, mut published: Arc<Published>, now: MonoTime) -> Arc<Published> {
         if now < *self.drained_until.borrow() && published.role == PgRole::Replica {
             let settings = Arc::make_mut(&mut Arc::make_mut(&mut published).settings);
@@ -114,13 +114,14 @@ async fn applied(shared: &Shared, revision: i64) -> Option<()> {
     };
     published.wait_for(loaded).await.ok()?;
     let since = clock::now();
-    // If the queue is full, the next regular sample will do.
+    // If the queue is full, the next regular sample of PostgreSQL's state is sufficient.
     let _ = shared.state.requests.try_send(RestRequest::Sample);
     let sampled = published.wait_for(|now| now.postgres.sql_at >= since);
     sampled.await.ok().map(|_| ())
 }
 
-/// `POST /garden/drain`: takes a standby out of load balancing. That expires after `seconds`, in case the caller dies.
+/// `POST /garden/drain`: takes a standby out of load balancing. The drain expires after `seconds`,
+/// in case the caller dies.
 pub(super) async fn drain(State(shared): State<Arc<Shared>>, Body(body): Body) -> Answer {
     let seconds = body.get("seconds").and_then(Value::as_u64);
     let Some(seconds) = seconds.filter(|seconds| *seconds <= DRAIN_SECONDS_MAX) else {

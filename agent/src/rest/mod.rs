@@ -6,12 +6,13 @@
 //!            lenient_http    router    caller?
 //! ```
 //!
-//! The server decides nothing. Health checks read [`Published`] and the clock and wait for nothing, so neither a
-//! PostgreSQL that hangs nor a lost etcd can delay them. Only requests of operators wait: for etcd, for other members,
-//! for the member loop, or for logins to PostgreSQL, each within a limit.
+//! The server decides nothing. Health checks read [`Published`] and the clock and wait for nothing,
+//! so neither a PostgreSQL that hangs nor a lost etcd can delay them. Only requests of operators
+//! wait: for etcd, for other members, for the HA loop, or for logins to PostgreSQL, each within a
+//! limit.
 //!
-//! hyper serves the connections and axum routes the requests: `axum::serve` has no limits for slow and idle clients,
-//! and cannot close a connection without an answer.
+//! hyper serves the connections and axum routes the requests: `axum::serve` has no limits for slow
+//! and idle clients, and cannot close a connection without a response.
 
 pub(crate) mod access;
 mod answer;
@@ -53,7 +54,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 pub struct RestState {
     /// The member's status, from which responses are built.
     pub published: watch::Receiver<Arc<Published>>,
-    /// The queue of requests to the member loop. A request is refused if the queue is full.
+    /// The queue of requests to the HA loop. A request is refused if the queue is full.
     pub requests: mpsc::Sender<RestRequest>,
     /// Access to etcd, for operators' requests such as a switchover.
     pub etcd: Arc<dyn Store>,
@@ -69,11 +70,11 @@ pub struct RestState {
     pub postgres: PgContext,
 }
 
-/// Where the member loop sends the status code and the text of its answer.
+/// Where the HA loop sends the status code and the text of its answer.
 pub type ReplyTo = oneshot::Sender<(u16, String)>;
 
-/// A REST request that the member loop must carry out. The server has checked it against the published status, and the
-/// loop checks again what may have changed since.
+/// A REST request that the HA loop must carry out. The server has checked it against the published
+/// status, and the loop checks again what may have changed since.
 #[derive(Debug)]
 pub enum RestRequest {
     /// Read the configuration again.
@@ -82,7 +83,7 @@ pub enum RestRequest {
     Restart {
         /// The parameters of the request.
         body: RestartBody,
-        /// Answered when it is done (200), scheduled (202), or refused.
+        /// Receives the response when the restart is done (200), scheduled (202), or refused.
         reply: ReplyTo,
     },
     /// Cancel the scheduled restart.

@@ -39,8 +39,9 @@ const PROMOTION_WAIT: Duration = Duration::from_millis(700);
 /// candidate allows 300 ms, including the network.
 const SAMPLE_WAIT: Duration = Duration::from_millis(40);
 
-/// Holds back the 503 of a standby that is about to be promoted. HAProxy then hears of the new primary at once instead
-/// of at its next check. If it gives up earlier, that counts as the 503 that it would have got.
+/// Delays the 503 response of a standby that is about to be promoted. HAProxy then detects the new
+/// primary at once instead of at its next check. If HAProxy times out first, the check fails, as it
+/// would have with the 503.
 pub(super) async fn until_promoted(shared: &Shared, path: &str, query: &Query) {
     if !passes_soon(&shared.published(), path, clock::now()) {
         return;
@@ -93,7 +94,8 @@ pub(super) async fn status(State(shared): State<Arc<Shared>>, headers: HeaderMap
         .as_nanos()
         .div_ceil(1_000_000);
     let age = u64::try_from(age).unwrap_or(u64::MAX);
-    // The epoch (leadership term) tells a primary that finds etcd empty whether another member has led since (S23).
+    // The epoch (leadership term) lets a primary that finds etcd empty detect whether another
+    // member has been the leader since (S23).
     let epoch = published.epoch.0;
     let answer = Answer::json(200, to_text(&status_document(&published)))
         .with(POSITION_AGE, age)
@@ -181,7 +183,8 @@ pub(super) async fn metrics(State(shared): State<Arc<Shared>>, Now(published): N
     Answer::plain(metrics_of::page(&published, listed, lost, clock::now()))
 }
 
-/// `GET /garden`: what `gardenctl list` and `explain` show, with the status document, so that they ask once.
+/// `GET /garden`: what `gardenctl list` and `explain` show, with the status document, so that one
+/// request is enough.
 pub(super) async fn garden(State(shared): State<Arc<Shared>>, Now(published): Now) -> Answer {
     Answer::json(200, to_text(&garden_document(&shared, &published).await))
 }
@@ -244,14 +247,15 @@ pub(super) async fn garden_document(shared: &Shared, published: &Published) -> V
     without_nulls(doc)
 }
 
-/// `GET /garden/records`: the last known etcd keys, which `gardenctl` shows when etcd does not answer.
+/// `GET /garden/records`: the last known etcd keys, which `gardenctl` shows when etcd does not
+/// respond.
 pub(super) async fn records(State(shared): State<Arc<Shared>>) -> Answer {
     let Some(seen) = shared.last_seen() else {
         let why = "this agent has not reached etcd since it was started";
         return Answer::page_because(503, why);
     };
-    // Measured from the last contact with etcd, because the cached keys are still published for a while after etcd has
-    // stopped responding.
+    // The age is measured from the last contact with etcd, because the cached keys are still
+    // published for a while after etcd has stopped responding.
     let age = clock::wall().0 - shared.published().dcs_last_seen.0;
     let age = age.max(0) / 1000;
     let doc = json!({"age_seconds": age, "records": records_of::texts(&seen)});

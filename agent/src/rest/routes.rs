@@ -172,8 +172,9 @@ async fn anything_else(
     State(shared): State<Arc<Shared>>,
     Parameters(query): Parameters,
 ) -> Answer {
-    // Wait for a promotion only with OPTIONS, which HAProxy uses. A script that queries the members in turn could
-    // otherwise see two primaries.
+    // Wait for a promotion only with OPTIONS, which HAProxy uses. If GET waited too, a script that
+    // queries the members in turn could see first the old primary and then the new primary, and
+    // report two primaries.
     if method == Method::OPTIONS {
         read::until_promoted(&shared, uri.path(), &query).await;
     }

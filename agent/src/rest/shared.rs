@@ -14,7 +14,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Semaphore, watch};
 
-/// Who sent a request, as far as the connection tells. An extension of every request.
+/// What the connection reveals about the sender of a request. Attached to every request as an
+/// extension.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Caller {
     /// The source address. An IPv4-mapped IPv6 address is converted to IPv4.
@@ -84,7 +85,7 @@ impl Shared {
             .retry_timeout()
     }
 
-    /// Wakes the member loop. If its queue is full, the loop is about to run anyway.
+    /// Wakes the HA loop. If its queue is full, the loop is about to run anyway.
     pub(super) fn wake(&self) {
         let _ = self.state.requests.try_send(RestRequest::Wake);
     }

@@ -7,9 +7,9 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpSocket};
 
-/// The minimum listen backlog, which equals Linux's own limit. The configured default is small, and with a full backlog
-/// the kernel drops the next client, which retries after a second. That must not hit a health check when thousands of
-/// clients reconnect at once.
+/// The minimum listen backlog, which equals Linux's own limit. The configured default is small, and
+/// with a full backlog the kernel drops the next client, which retries after a second. That delay
+/// must not affect a health check when thousands of clients reconnect at once.
 const BACKLOG_MIN: u32 = 4096;
 
 /// Retries for an address that stays in use briefly after its previous listener has closed.
@@ -62,8 +62,8 @@ pub(super) async fn bind(config: &RestApiConfig) -> Result<Vec<TcpListener>, Res
     for address in found {
         match listen(address, backlog) {
             Ok(listener) => listeners.push(listener),
-            // A name may stand for addresses that this host does not have. An address that another program
-            // has taken is an error.
+            // A host name may resolve to addresses that this host does not have, which are skipped.
+            // An address that another program has taken is an error.
             Err(err) if err.kind() == io::ErrorKind::AddrInUse => return Err(failed(err)),
             Err(err) => problem = err,
         }

@@ -17,7 +17,7 @@ pub trait Store: Send + Sync {
     /// Commits an etcd transaction, with the timeout `limit`.
     fn commit<'a>(&'a self, txn: &'a Txn, limit: Duration) -> StoreFuture<'a, TxnOutcome>;
 
-    /// Reads everything, linearizably, within `limit`. `None`: etcd did not answer.
+    /// Reads everything, linearizably, within `limit`. `None`: etcd did not respond.
     fn read(&self, limit: Duration) -> StoreFuture<'_, Option<Snapshot>>;
 
     /// What this leader last saw in etcd. Other members use it to confirm that their watches are up to date.

@@ -1,11 +1,13 @@
-//! `/dev/watchdog`: resets the machine as a last resort, in addition to the guardian.
+//! `/dev/watchdog`: resets the machine as a last resort, in addition to the guardian (the process
+//! that kills PostgreSQL when the lease expires).
 //!
-//! A watchdog that is not pinged in time resets the machine. The member loop pings it after each decision as the leader
-//! and never from another thread, so that a suspended agent stops pinging. Options and rules are Patroni's: `required`
-//! means no leadership without it, `automatic` means continue without it and log that.
+//! A watchdog that is not pinged in time resets the machine. The HA loop pings it after each
+//! decision as the leader and never from another thread, so that a suspended agent stops pinging.
+//! Options and rules are Patroni's: `required` means that a member without a working watchdog
+//! cannot be the leader, and `automatic` that it logs the problem and continues.
 //!
-//! The driver `testing` writes to a FIFO what the real one tells the device: `Ctimeout=N` and a newline,
-//! `1` for a ping, `V` before closing.
+//! The driver `testing` writes to a FIFO what the real driver sends to the device: `Ctimeout=N` and
+//! a newline, `1` for a ping, `V` before closing.
 #![expect(
     unsafe_code,
     reason = "the three ioctls of the kernel's watchdog interface"
@@ -35,8 +37,9 @@ const WDIOF_MAGICCLOSE: u32 = 0x0100;
 /// The device's timeout can be set.
 const WDIOF_SETTIMEOUT: u32 = 0x0080;
 
-/// The first and the longest pause before a required device that has failed is tried again. A member cannot know
-/// whether the device works without taking the lock, so each attempt can delay a failover by a moment.
+/// The first and the longest pause before a required device that has failed is tried again. A
+/// member cannot know whether the device works without taking the leader lock, so each attempt can
+/// delay a failover by a moment.
 const RETRY_MIN: Duration = Duration::from_secs(30);
 const RETRY_MAX: Duration = Duration::from_secs(300);
 
@@ -105,7 +108,7 @@ impl Timing {
     }
 }
 
-/// The watchdog of this member. One owner: the member loop.
+/// The watchdog of this member. One owner: the HA loop.
 #[derive(Debug)]
 pub struct Watchdog {
     config: WatchdogConfig,
@@ -137,8 +140,9 @@ impl Watchdog {
         }
     }
 
-    /// Takes a changed configuration. `off` takes effect at once, the rest with the next activation. A device that has
-    /// failed gets another chance, because the operator may have repaired it.
+    /// Applies a changed configuration. `off` takes effect at once, the rest with the next
+    /// activation. A device that has failed is tried again, because the operator may have repaired
+    /// it.
     pub fn reconfigure(&mut self, config: WatchdogConfig) {
         self.failure = None;
         if config == self.config {
@@ -155,8 +159,9 @@ impl Watchdog {
     /// Starts the watchdog before this member becomes leader, and adjusts it when the timings have changed. Idempotent.
     ///
     /// # Errors
-    /// Only in mode `required`: then this member must not lead, and [`Self::is_healthy`] is false until the next
-    /// attempt is due. Calls before that do nothing. In other modes, leadership goes on with the guardian alone.
+    /// Only in mode `required`: then this member must not lead, and [`Self::is_healthy`] is false
+    /// until the next attempt is due. Calls before that do nothing. In other modes, the member
+    /// remains the leader, and only the guardian process fences PostgreSQL.
     pub fn activate(&mut self, ttl: Duration, loop_wait: Duration) -> Result<(), WatchdogError> {
         let timing = Timing::new(&self.config, ttl, loop_wait);
         let unchanged = self.timing == Some(timing);
@@ -222,9 +227,10 @@ impl Watchdog {
         result
     }
 
-    /// Returns a warning, once, if the watchdog timeout exceeds `takeover`, the time from the last renewal until
-    /// another member may become leader. The timeout stays Patroni's: one of a few seconds would reset the machine
-    /// whenever the agent is replaced or stalls briefly.
+    /// Returns a warning, once, if the watchdog timeout exceeds `takeover`, the time from the last
+    /// renewal until another member may become leader. The timeout is still computed as in Patroni,
+    /// because a timeout of a few seconds would reset the machine whenever the agent is replaced or
+    /// stalls briefly.
     pub fn too_late_for(&mut self, takeover: Duration) -> Option<String> {
         let timeout = self.timing?.timeout;
         if self.warned_late || !self.is_active() || timeout <= takeover {
@@ -248,8 +254,9 @@ impl Watchdog {
         }
     }
 
-    /// Stops the watchdog, in pause or when PostgreSQL is known not to accept writes. A device that cannot be stopped
-    /// stays armed and is pinged once more, so that as much time as possible is left.
+    /// Stops the watchdog, when the cluster is paused or when PostgreSQL is known not to accept
+    /// writes. A device that cannot be stopped stays armed and is pinged once more, to postpone the
+    /// reset as long as possible.
     pub fn disable(&mut self) {
         if let Some(device) = self.device.take() {
             device.close();
@@ -312,7 +319,7 @@ impl Device {
             "testing" => false,
             other => return Err(WatchdogError::NoDriver(other.to_owned())),
         };
-        // Non-blocking: a FIFO that nobody reads must not stop the loop.
+        // Non-blocking: a FIFO without a reader must not block the HA loop.
         let flags = OFlag::O_WRONLY | OFlag::O_NONBLOCK | OFlag::O_CLOEXEC;
         let fd = open(&config.device, flags, Mode::empty())
             .map_err(|error| WatchdogError::Open(config.device.clone(), error))?;

@@ -72,7 +72,7 @@ pub fn of_files(config: &ControlConfig) -> Vec<Certificate> {
     let read = |(key, path): (&str, &Option<PathBuf>)| {
         let path = path.as_ref()?;
         let certificates = CertificateDer::pem_file_iter(path).ok()?;
-        // In a CA bundle, the earliest expiry counts.
+        // A file may contain several certificates (a CA bundle). Use the earliest expiry.
         let ends = certificates.flatten().filter_map(|cert| validity(&cert));
         Some(Certificate {
             of: format!("{key} ({})", path.display()),

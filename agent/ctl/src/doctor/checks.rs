@@ -1,4 +1,4 @@
-//! The list of checks. A check that passes reports that, too, for `--all`.
+//! The list of checks. A check that passes also adds a finding, which `--all` shows.
 
 use super::notes::Notes;
 use super::{

@@ -148,7 +148,8 @@ async fn measure(client: &Client, standbys: &[MemberName], needed: u32) -> Resul
             done.map_err(|err| chain(&err))?;
         }
         let end = end_of_wal(client).await?;
-        // Without new WAL, `flush_lag` keeps its previous value, which must not be counted again.
+        // Measure only if new WAL was written. Otherwise `flush_lag` keeps its previous value,
+        // which would be counted twice.
         if end != before {
             values.extend(waited(client, standbys, needed, &end).await?);
         }

@@ -28,7 +28,8 @@ pub fn check(patient: &Patient<'_>, notes: &mut Notes) {
     let mut nobody = true;
     for (from, refused) in tried {
         nobody = false;
-        // Logins to a stopped server always fail, and other checks report that server.
+        // Ignore failed logins to a stopped server: they always fail, and other checks report the
+        // server.
         let runs = |name: &str| {
             patient
                 .cluster
@@ -41,7 +42,8 @@ pub fn check(patient: &Patient<'_>, notes: &mut Notes) {
                 .into_iter()
                 .flatten()
                 .filter_map(problem);
-            // An agent that cannot log in to its own server cannot report that server as running.
+            // Keep a rejected login of an agent to its own PostgreSQL: the server may be running,
+            // although that agent cannot report it as running.
             let locked_out = |cause: Option<&str>| from == to.as_str() && cause.is_some();
             for problem in problems.filter(|(.., cause)| runs(to) || locked_out(*cause)) {
                 found
@@ -51,7 +53,8 @@ pub fn check(patient: &Patient<'_>, notes: &mut Notes) {
             }
         }
     }
-    // PostgreSQL reports a missing user as a wrong password, which would lead to the wrong advice.
+    // If the rewind user is known to be missing, omit its failed logins. PostgreSQL reports a
+    // missing user as a wrong password, which would lead to the wrong advice.
     found.retain(|(_, purpose, ..), _| *purpose != "pg_rewind" || !lacks_rewind_user(patient));
     for (problem, pairs) in found {
         // An agent that cannot log in to its own PostgreSQL can neither monitor nor promote it.

@@ -24,7 +24,8 @@ pub fn health(patient: &Patient<'_>, notes: &mut Notes) {
     );
 }
 
-/// Checks that the stall tolerated without a failover (`garden.patience`) is well above the longest measured stall.
+/// Checks that `garden.patience` (how long the leader may stall without causing a failover) is well
+/// above the longest measured stall.
 pub fn stalls(patient: &Patient<'_>, notes: &mut Notes) {
     const CHECK: &str = "patience";
     let (scope, native) = (&patient.cluster.scope, &patient.cluster.config.native);
@@ -51,8 +52,9 @@ pub fn stalls(patient: &Patient<'_>, notes: &mut Notes) {
     notes.else_ok(CHECK, "no stall so far requires a higher garden.patience");
 }
 
-/// The recommended `garden.patience` in seconds: 1.5 times the stall, if that exceeds `patience_ms`. Stalls above 20 s
-/// are ignored, because a failover is better than waiting that long.
+/// The recommended `garden.patience` (the stall tolerated without a failover) in seconds: 1.5 times
+/// the stall, if the result exceeds `patience_ms`. Stalls above 20 s are ignored, because a
+/// failover is better than waiting that long.
 fn recommended(stall_ms: u64, patience_ms: u64) -> Option<u64> {
     let wanted_ms = stall_ms.saturating_add(stall_ms / 2);
     (wanted_ms > patience_ms && stall_ms <= 20_000).then(|| wanted_ms.div_ceil(1000))

@@ -13,11 +13,12 @@ use proto::rest::live::SILENT;
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-/// The largest clock difference, in seconds, that is not reported. More confuses operators and scheduled actions, but
-/// does not affect leases. The HTTP `Date` header has a resolution of one second.
+/// The largest clock difference, in seconds, that is not reported. A larger difference confuses
+/// operators and scheduled actions, but does not affect leases. The HTTP `Date` header has a
+/// resolution of one second.
 const CLOCK_SECONDS_MAX: i64 = 2;
 
-/// Whether there is a leader, and only one.
+/// Checks that the cluster has exactly one leader.
 pub fn leader(patient: &Patient<'_>, notes: &mut Notes) {
     const CHECK: &str = "leader";
     let cluster = patient.cluster;
@@ -112,8 +113,9 @@ pub fn lease(patient: &Patient<'_>, notes: &mut Notes) {
             format!("{owner} holds the lease record, but the leader key names {leader}. If this lasts, see their logs"),
         );
     }
-    // A cut-off (a standby's recorded disconnection from a leader) stays in etcd after the failover, so ignore those
-    // from earlier leadership terms (epochs).
+    // Before a failover, a standby records in etcd that it has disconnected from the leader (a
+    // cut-off). That key stays after the failover, so ignore cut-offs from earlier leaderships
+    // (epochs).
     let epoch = record.map_or(Epoch(0), |entry| entry.record.epoch);
     let fences = cluster.view.fences.iter();
     for (name, _) in fences.filter(|(_, fence)| fence.promise.epoch >= epoch) {
@@ -132,14 +134,15 @@ fn extends(patient: &Patient<'_>, entry: &RecordEntry) -> bool {
     entry.record.challenge_ms.is_some() && left.and_then(Value::as_u64).is_some_and(|ms| ms > 0)
 }
 
-/// Whether the state of the lease is unknown: the leader does not respond, and `/record` is quiet, which means that
-/// even a healthy leader does not rewrite it.
+/// Whether the state of the leader's lease is unknown. That is the case if the leader does not
+/// respond and its lease record in etcd is in quiet mode, in which even a healthy leader does not
+/// rewrite the record.
 fn is_unknown(patient: &Patient<'_>, entry: &RecordEntry) -> bool {
     let owner = patient.agents.get(&entry.record.owner);
     entry.record.challenge_ms.is_some() && matches!(owner, Some(Agent::Silent(..)))
 }
 
-/// Whether the agents answer, and agree about the time and their version.
+/// Checks that the agents respond, and that their clocks and versions match.
 pub fn agents(patient: &Patient<'_>, notes: &mut Notes) {
     const CHECK: &str = "agents";
     let mut versions: BTreeMap<String, Vec<&str>> = BTreeMap::new();
@@ -217,7 +220,7 @@ fn version(garden: &Value, status: &Value) -> String {
     }
 }
 
-/// Whether the standbys run.
+/// Checks that PostgreSQL is running on the standbys.
 pub fn servers(patient: &Patient<'_>, notes: &mut Notes) {
     const CHECK: &str = "standbys";
     let cluster = patient.cluster;
@@ -293,8 +296,8 @@ pub fn candidates(patient: &Patient<'_>, notes: &mut Notes) {
     }
 }
 
-/// The severity of the finding that standbys could take over, and a ", but …" clause if a failover may still not
-/// happen, or would lose a whole timeline.
+/// The severity and the suffix of the finding "standbys could take over". The suffix (", but …") is
+/// added if something may prevent the failover, or if the failover would lose a whole timeline.
 fn reservation(forecast: &Forecast) -> (Level, String) {
     match forecast {
         Forecast::Ready {
@@ -317,7 +320,8 @@ fn reservation(forecast: &Forecast) -> (Level, String) {
 /// The part of the advice for pending restarts that follows the command.
 const ROLLS: &str = "restarts them one after the other";
 
-/// Adds the failures of the check `next start`. They replace the advice to run `roll`, which would be refused.
+/// Adds the failures of the check `next start` (PostgreSQL would not start again). If there are
+/// any, removes the advice to run `gardenctl roll`, which would refuse to run.
 pub fn add_start_failures(findings: &mut Vec<Finding>, failures: Vec<Finding>) {
     if !failures.is_empty() {
         findings.retain(|finding| !finding.text.contains(ROLLS));

@@ -159,7 +159,8 @@ pub async fn doctor(session: &Session, args: Doctor) -> CtlResult<()> {
     let look = || session.look_or(args.cluster_name.as_deref(), args.group);
     let mut cluster = look().await?;
     let mut findings = examine(session, &cluster).await?;
-    // If a member does not respond, the checks take long enough for a failover to complete, so they may need repeating.
+    // Repeat the checks if the leader changed while they ran. An unresponsive member delays them
+    // long enough for a failover to complete.
     if has_another_leader(&cluster).await {
         cluster = look().await?;
         findings = examine(session, &cluster).await?;
@@ -334,8 +335,8 @@ fn ahead(date: &str, asked: jiff::Timestamp, answered: jiff::Timestamp) -> Optio
     Some(theirs - theirs.max(asked.as_second()).min(answered.as_second()))
 }
 
-/// Polls `/record` until the leader renews its lease there. A quiet record, which even a healthy leader does not
-/// rewrite, is not polled.
+/// Polls the etcd key `/record` until the leader renews its lease there. Does not poll if the key
+/// is in quiet mode, in which even a healthy leader does not rewrite it.
 async fn watch_record(cluster: &Cluster) -> CtlResult<Option<bool>> {
     let record = cluster.view.record.as_ref();
     let Some(before) = record.filter(|r| r.record.state == RecordState::Held) else {

@@ -27,7 +27,8 @@ pub fn installed(patient: &Patient<'_>, notes: &mut Notes) {
     );
 }
 
-/// Reports the members with a pending restart whose PostgreSQL would not start again, also after a crash or a reboot.
+/// Reports the members with a pending restart whose PostgreSQL would not start again. A start after
+/// a crash or a reboot would fail too.
 pub async fn next_start(session: &Session, cluster: &Cluster) -> Vec<Finding> {
     let mut urls = cluster.contacts();
     urls.retain(|name, _| {

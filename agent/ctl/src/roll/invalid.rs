@@ -10,7 +10,8 @@ use std::collections::BTreeSet;
 /// Warns of each invalid parameter.
 ///
 /// # Errors
-/// When a restart is pending for one of them: a typing error would replace a good value with the default.
+/// When a restart is pending for an invalid parameter: a typing error would replace a good value
+/// with the default.
 pub fn check(cluster: &Cluster) -> CtlResult<()> {
     let document = cluster.view.config.document();
     let controlled = document.map(invalid_controlled).unwrap_or_default();

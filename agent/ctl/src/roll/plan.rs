@@ -14,7 +14,7 @@ use std::fmt;
 pub enum Way {
     /// A standby is drained (it fails the health check `/replica`) and restarted.
     Standby,
-    /// The leader hands over, and starts again as a standby.
+    /// The leader performs a switchover, and starts again as a standby.
     Switchover,
     /// The leader is restarted and remains the leader, for this reason.
     InPlace(&'static str),
@@ -147,9 +147,10 @@ fn steps(leader: &Facts, standbys: &[Facts]) -> Vec<Step> {
         chosen.map(|standby| standby.step(Way::Standby))
     };
     if leader.lowered > 0 {
-        // A standby keeps a parameter's higher value until its primary runs with the lower one, even if it is promoted,
-        // so a switchover would not help. Other changes still go to the standbys first, because they may raise a value
-        // or prevent the start.
+        // A parameter such as `max_connections` is lowered, so restart the leader in place. A
+        // switchover would not help: a standby keeps the higher value, even after promotion, until
+        // its primary has run with the lower value. Standbys with other changes are also restarted
+        // before the leader, because those changes may raise a value or prevent the start.
         let mut steps: Vec<Step> = restart(|s| s.changes.len() > s.lowered).collect();
         steps.push(leader.step(Way::InPlace(
             "a parameter must be lowered on the primary first",

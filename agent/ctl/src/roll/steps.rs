@@ -95,7 +95,8 @@ impl Run<'_> {
         record: &MemberRecord,
     ) -> CtlResult<Cluster> {
         if order::lowered(record) > 0 {
-            // The standby accepts the lower value only after it has replayed the primary's change.
+            // Wait for replay first. A standby accepts a lower value of a parameter such as
+            // `max_connections` only after it has replayed the primary's change.
             self.caught_up(cluster, name, |record| record.replay_lsn)
                 .await?;
         }
@@ -103,7 +104,8 @@ impl Run<'_> {
             self.wait_for_readers(record).await;
         }
         let work = async {
-            // While its clients were drained, this standby may have been promoted, or another one may have failed.
+            // Check the cluster again: while clients were being drained, this standby may have been
+            // promoted, or another standby may have failed.
             let (now, record) = self.checked(cluster, name).await?;
             let now = self.restart(&now, name, &record).await?;
             self.caught_up(&now, name, |record| record.xlog_location)
@@ -162,7 +164,8 @@ impl Run<'_> {
             .and_then(|(_, leader)| leader.xlog_location);
         let behind = |now: &Cluster| {
             let (_, record) = now.member(name.as_str())?;
-            // A standby that only reads the archive is always a part of a segment behind.
+            // Do not wait for a standby that only reads the archive: it always lags by part of a
+            // WAL segment.
             let streams = record.replication_state.as_deref() == Some("streaming");
             (streams && position(record) < target)
                 .then(|| format!("{name} has not caught up with the leader"))
@@ -184,7 +187,8 @@ impl Run<'_> {
         // `role` makes the agent refuse the restart if the member has been promoted since the last check.
         let mut body = json!({ "timeout": self.args.timeout, "role": "replica" });
         if cluster.leader() == Some(name) {
-            // No timeout is sent: a leader that exceeds it loses its role, so `primary_start_timeout` should apply.
+            // Send no timeout for the leader, so that `primary_start_timeout` applies. A leader
+            // whose start exceeds the timeout loses the leader lock.
             body = json!({});
         }
         self.request(cluster, (name, record), "restart", body)
@@ -205,13 +209,15 @@ impl Run<'_> {
         self.restarted(cluster, name).await
     }
 
-    /// Waits until the cluster is healthy, and the member has another postmaster than in `before`.
+    /// Waits until the cluster is healthy, and the member runs a different postmaster than in
+    /// `before`.
     async fn restarted(&self, before: &Cluster, name: &MemberName) -> CtlResult<Cluster> {
         let started =
             |cluster: &Cluster| wait::status(cluster, name, "postmaster_start_time").cloned();
         let old = started(before);
         let same = |now: &Cluster| {
-            // While an agent is being replaced, its old member key can stay in etcd and look healthy.
+            // Also require a response from the agent. While an agent is being replaced, its old
+            // member key can stay in etcd and look healthy.
             let absent = !now.words.get(name).is_some_and(Result::is_ok);
             (old.is_some() && (absent || started(now) == old))
                 .then(|| format!("{name} has not restarted"))

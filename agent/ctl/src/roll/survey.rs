@@ -69,8 +69,8 @@ pub async fn when_applied(session: &Session, cluster: &Cluster) -> CtlResult<Rep
         reports.insert(name.clone(), report);
     }
     if reports.len() < cluster.members().count() {
-        // Patroni and older agents do not report when they have loaded the configuration, so wait for one of their
-        // cycles.
+        // Patroni and older agents do not report when they have loaded the configuration, so wait
+        // for one HA cycle (`loop_wait`).
         tokio::time::sleep(cluster.config.timing.loop_wait() + Duration::from_secs(2)).await;
     }
     Ok(reports)

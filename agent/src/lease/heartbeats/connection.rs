@@ -1,4 +1,5 @@
-//! The connection that carries heartbeats, one JSON document a line, and the member's end of it.
+//! The connection that carries the leader's heartbeats, one JSON document per line, and the
+//! receiving member's side of it.
 
 use crate::clock;
 use garden_client::http::Stream;
@@ -42,7 +43,8 @@ impl Line {
         timeout(SEND_LIMIT, sent).await.ok()?.ok()
     }
 
-    /// The next message. `None` at the end of the connection, and for anything else than a `T`. Cancel-safe.
+    /// The next message. `None` at the end of the connection, or if the message is not a `T`.
+    /// Cancel-safe.
     pub(super) async fn receive<T: DeserializeOwned>(&mut self) -> Option<T> {
         loop {
             if let Some(end) = self.unread.iter().position(|byte| *byte == b'\n') {

@@ -1,5 +1,6 @@
-//! The connections for [heartbeats](proto::lease::heartbeat): one from the leader to each other member listed in its
-//! lease record in etcd. This file is the leader's end, and `connection` has the member's.
+//! The connections for [heartbeats](proto::lease::heartbeat): one from the leader to each other
+//! member listed in its lease record in etcd. This file is the leader's side, and `connection` is
+//! the receiver's side.
 
 mod connection;
 
@@ -44,14 +45,16 @@ const UNANSWERED_MAX: u32 = 3;
 
 /// What the heartbeat sender needs from the leader's lease renewal thread.
 pub(crate) trait Leader: Send + Sync {
-    /// How to reach the members. Connections are replaced when this changes.
+    /// The function that connects to a member. Open connections are replaced when the function
+    /// changes.
     fn dial(&self) -> Option<Arc<Dial>>;
 
     /// Where this member's REST API is.
     fn api_url(&self, member: &MemberName) -> Option<String>;
 
-    /// The heartbeat to send now, if any. With `question`, it asks the members to confirm that they see the same etcd
-    /// keys. Otherwise it only reports which keys the leader sees.
+    /// The heartbeat to send now, if any. With `question`, the heartbeat asks the members to
+    /// confirm that they see the same etcd keys as the leader. Otherwise it only reports which keys
+    /// the leader sees.
     fn heartbeat(&self, plan: &Plan, question: Option<(u64, Sight)>) -> Option<Heartbeat>;
 
     /// Stores why the member refuses heartbeats (`None`: it does not). Returns the previous reason.

@@ -20,8 +20,9 @@ use std::io::{self, Write as _};
 /// These parameters are set on the command line and never written to the file.
 const NEVER_WRITTEN: [&str; 2] = ["config_file", "data_directory"];
 
-/// Parameters that change the format of error messages, with the value that [`Complaint`] can parse. On the command
-/// line, the configured value is followed by this one, so the configured value is validated but has no effect.
+/// Parameters that change the format of error messages, with the value that [`Complaint`] can
+/// parse. On the command line, the configured value is followed by the value listed here, so the
+/// configured value is validated but has no effect.
 const SPEECH: [(&str, &str); 5] = [
     ("lc_messages", "C"),
     ("log_destination", "stderr"),
@@ -232,7 +233,8 @@ impl Checked {
         | Complaint::NotBoolean(name)
         | Complaint::Invalid(name)
         | Complaint::OutOfRange { name, .. }) = complaint;
-        // The program names settings by their canonical case (`TimeZone`); ours are in lower case.
+        // `postgres` prints names in their canonical case (`TimeZone`); the agent's names are in
+        // lower case.
         let key = self
             .settings
             .keys()

@@ -51,8 +51,8 @@ pub struct ConfState {
     /// `recovery_target_timeline` as a number; `None`: `latest`. A promoted standby keeps the value that it was started
     /// with.
     pub timeline: Option<Timeline>,
-    /// For a custom bootstrap: `pg_hba.conf` trusts this machine's superuser and admits nobody else.
-    /// The next write without it puts the real file back.
+    /// For a custom bootstrap: `pg_hba.conf` trusts this machine's superuser and rejects other
+    /// clients. The next write without this flag restores the real file.
     pub bootstrap_trust: bool,
     /// A custom bootstrap's `recovery_conf`: written instead of the standby's settings, with
     /// `recovery.signal` unless it asks for standby mode.
@@ -97,7 +97,7 @@ pub enum ConfError {
         /// The underlying error.
         source: io::Error,
     },
-    /// The disk did not answer.
+    /// The disk did not respond within this time.
     #[error("could not write the configuration files: the disk did not respond within {}", proto::time::human(*.0))]
     Hung(Duration),
     /// A PostgreSQL program failed.
@@ -228,7 +228,8 @@ fn write_files(
             let mut server = server.clone();
             server.insert("synchronous_standby_names".into(), String::new());
             let path = escape(&path.to_string_lossy());
-            // Included last, so that it overrides the empty value above.
+            // Include the standby's file last, so that it overrides the empty
+            // `synchronous_standby_names` in the main file.
             render(pg, &server, recovery) + &format!("\ninclude_if_exists '{path}'\n")
         }
         None => render(pg, server, recovery),
@@ -256,7 +257,7 @@ fn create_directories(pg: &PostgresConfig, server: &Settings) {
         .map(|dir| dir.trim().trim_matches('"'))
         .filter(|dir| !dir.is_empty())
     {
-        // An abstract socket is no directory.
+        // An abstract socket needs no directory.
         if dir.starts_with('@') {
             continue;
         }
@@ -312,7 +313,7 @@ fn write_names_of_standby(
     Ok((changed, Some(found)))
 }
 
-/// Writes a file when its content differs; `true` when it did.
+/// Writes a file if its content differs. Returns whether the file was written.
 fn replace(pg: &PostgresConfig, path: &Path, text: &str) -> Result<bool, ConfError> {
     let old = read_small(path).map_err(at("read", path))?;
     if old.as_deref() == Some(text.as_bytes()) {
@@ -382,7 +383,8 @@ fn clean_auto_conf(pg: &PostgresConfig) -> Result<bool, ConfError> {
         return Ok(false);
     }
     let removed = old.lines().filter_map(recovery_setting);
-    // No warning for these two, because the agent always chooses the upstream itself.
+    // Do not warn about removing `primary_conninfo` and `primary_slot_name`, because the agent
+    // always chooses the upstream itself.
     let ours = |name: &String| name != "primary_conninfo" && name != "primary_slot_name";
     let removed: Vec<String> = removed.filter(ours).collect();
     if !removed.is_empty() {
@@ -416,7 +418,8 @@ fn write_signal_files(pg: &PostgresConfig, state: &ConfState) -> Result<bool, Co
         None => state.standby.then_some("standby.signal"),
     };
     let mut changed = false;
-    // The required signal file is created before the other is removed, so that a standby always has one.
+    // Create the required signal file before removing the obsolete signal file, so that a standby
+    // is never without a signal file.
     if let Some(name) = wanted {
         let path = pg.data_dir.join(name);
         if !path.exists() {

@@ -59,8 +59,9 @@ pub fn text_of(value: &Value) -> Option<String> {
     }
 }
 
-/// How soon a standby connects again if the operator has not set it. With PostgreSQL's five seconds, synchronous commits would
-/// wait that long after a restart of the primary. A primary keeps the default, which also paces its logical subscriptions.
+/// The agent's default for how soon a standby reconnects. With PostgreSQL's five seconds,
+/// synchronous commits would wait that long after a restart of the primary. A primary keeps
+/// PostgreSQL's default, which also paces its logical subscriptions.
 const RECONNECT: (&str, &str) = ("wal_retrieve_retry_interval", "250ms");
 
 fn is_protected(name: &str) -> bool {
@@ -147,10 +148,15 @@ pub fn server_settings(
     settings
 }
 
-/// Whether the standby gets WAL only from the archive. It then keeps PostgreSQL's `wal_retrieve_retry_interval`. With
-/// [`RECONNECT`], a slow `restore_command` would leave the startup process no pause, and if `pg_waldump` cannot read
-/// the WAL, only that pause proves that all local WAL is replayed. A reload or a promotion interrupts the pause. While
-/// the standby is cut off from the old leader, `restore_command` is empty.
+/// Whether the standby gets WAL only from the archive. Such a standby keeps PostgreSQL's default
+/// `wal_retrieve_retry_interval` instead of the shorter [`RECONNECT`].
+///
+/// If `pg_waldump` cannot read the WAL, the startup process's pause between retries is the only
+/// proof that all local WAL is replayed. With the shorter interval, a slow `restore_command` would
+/// use up that pause. A reload or a promotion interrupts the pause.
+///
+/// Returns `false` while the standby must stay disconnected from the old leader, because
+/// `restore_command` is then empty.
 fn uses_only_the_archive(
     config: &AgentConfig,
     cluster: &ClusterConfig,
@@ -198,8 +204,8 @@ fn decodes_on_standbys(config: &AgentConfig, cluster: &ClusterConfig) -> bool {
         && cluster.slots.iter().any(|(_, slot)| logical(slot))
 }
 
-/// Whether a custom bootstrap ends its recovery by itself. It then runs without hot standby, which would stop replay
-/// when the WAL raises a setting such as `max_connections`.
+/// Whether a custom bootstrap ends its recovery by itself. PostgreSQL then runs with `hot_standby`
+/// off, because a hot standby stops replay when the WAL raises a setting such as `max_connections`.
 fn recovers_by_itself(state: &ConfState) -> bool {
     let promotes = |recovery: &serde_json::Map<String, Value>| {
         recovery
@@ -258,8 +264,8 @@ fn known_recovery(section: &serde_json::Map<String, Value>) -> Settings {
         .collect()
 }
 
-/// The recovery block of `postgresql.conf`. `primary_conninfo` is handed in, since building it writes
-/// the passfile.
+/// The recovery block of `postgresql.conf`. `primary_conninfo` is passed in, since building it
+/// writes the passfile.
 pub fn recovery_settings(
     config: &AgentConfig,
     cluster: &ClusterConfig,
@@ -374,7 +380,7 @@ pub fn wants_standby_mode(custom: &serde_json::Map<String, Value>) -> bool {
         .unwrap_or(false)
 }
 
-/// The part of the settings that goes on the postmaster's command line, in order.
+/// The settings that are passed on the postmaster's command line, in order.
 pub fn enforced(settings: &Settings) -> Vec<(&str, &str)> {
     let first = ["listen_addresses", "port", "cluster_name"];
     first

@@ -81,8 +81,9 @@ pub(super) fn render(pg: &PostgresConfig, server: &Settings, recovery: &Settings
     for (name, value) in last.iter().filter_map(|name| server.get_key_value(*name)) {
         line(name, value);
     }
-    // Override `data_directory`, because the included file may come from a member with another path. Skip that if the
-    // configuration is inside the data directory, because a copy would then point to the original.
+    // Override `data_directory`, because the included file may come from a member with another
+    // path. Skip that if the configuration is inside the data directory, because a copy of the
+    // directory would then point to the original.
     if pg.config_dir != pg.data_dir {
         line("data_directory", &pg.data_dir.to_string_lossy());
     }

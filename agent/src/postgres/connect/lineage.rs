@@ -89,7 +89,7 @@ impl LineageError {
     }
 }
 
-/// A session of the rewind user, or of the superuser where there is no such user yet.
+/// A session of the rewind user, or of the superuser if the rewind user does not exist yet.
 pub(crate) async fn session(ctx: &PgContext, upstream: &Upstream) -> Result<Client, ConnectError> {
     match connect::remote(ctx, upstream, Role::Rewind).await {
         Err(ConnectError::Other(_) | ConnectError::Denied(..))

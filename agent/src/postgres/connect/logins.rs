@@ -24,7 +24,7 @@ pub struct Refusal {
     pub user: String,
     /// What the login is for.
     pub purpose: &'static str,
-    /// What PostgreSQL said, with its error code, or why it could not be reached.
+    /// PostgreSQL's error message with its SQLSTATE, or why the server could not be reached.
     pub reason: String,
     /// Why the server refused the login; `None` for other failures, such as a server that is down.
     pub cause: Option<Cause>,

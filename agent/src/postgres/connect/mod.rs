@@ -1,4 +1,5 @@
-//! Connections to the local PostgreSQL and to other servers, and the queries that the driver sends to other servers.
+//! Connections to the local PostgreSQL and to other servers, and the queries that the agent sends
+//! to other servers.
 //!
 //! The agent does not use libpq. This module chooses the address and the user, and `garden_client::postgres` connects.
 //! For programs that use libpq, [`conninfo`] builds the connection string and [`environment`] the environment.

@@ -284,9 +284,9 @@ pub(crate) fn services(pg: &PostgresConfig) -> Option<String> {
     Some(text).filter(|text| !text.is_empty())
 }
 
-/// TCP keepalive options that detect a dead peer within seconds (PostgreSQL documentation, "Parameter Key Words"). They
-/// are not added to `primary_conninfo`: it would differ from Patroni's, so every standby would reconnect during a
-/// migration.
+/// TCP keepalive options that detect a dead peer within seconds (PostgreSQL documentation,
+/// "Parameter Key Words"). They are not added to `primary_conninfo`: the value would differ from
+/// Patroni's, so every standby would reconnect during a migration.
 fn impatience() -> [(&'static str, String); 4] {
     let (idle, interval, count) = KEEPALIVE;
     [

@@ -1,5 +1,6 @@
-//! Exponential backoff for failed work, which every decision requests again. Without it the agent could try to write to
-//! a read-only directory, and log the error, a thousand times a second.
+//! Exponential backoff for failed work, which the HA loop requests again in every cycle. Without
+//! the backoff the agent could try to write to a read-only directory, and log the error, a thousand
+//! times a second.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};

@@ -19,8 +19,9 @@ pub struct Control {
     pub wal_segment: u64,
 }
 
-/// The cached control file. When a primary has stopped, several parts of the driver need it at once while clients
-/// cannot write. The lock is held while `pg_controldata` runs, so that all callers share one run.
+/// The cached control file. When a primary has stopped, several callers need the file at the same
+/// time, and any delay prolongs the write outage. The lock is held while `pg_controldata` runs, so
+/// that all callers share one run.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Known(pub(crate) Arc<Mutex<Option<Reading>>>);
 

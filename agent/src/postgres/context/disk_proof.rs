@@ -17,8 +17,9 @@ const PAUSE_MAX: Duration = Duration::from_secs(60);
 /// 1970.
 pub(crate) type Life = (i32, Option<i64>);
 
-/// The cached result of checking `pg_wal` for unreplayed WAL. Monitoring shares it with the cut-off (disconnecting from
-/// the old leader), which then need not wait for its own check.
+/// The cached result of checking `pg_wal` for unreplayed WAL. When a standby disconnects from the
+/// old leader before a failover, it reuses the result from monitoring instead of waiting for a new
+/// check.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct DiskProof(Arc<Mutex<Option<Stall>>>);
 

@@ -1,11 +1,12 @@
-//! The open monitoring session with the local PostgreSQL. Other parts of the driver use it when PostgreSQL rejects new
-//! logins.
+//! The open monitoring session with the local PostgreSQL. Other parts of the agent use it when
+//! PostgreSQL rejects new logins.
 //!
-//! After `ALTER USER postgres PASSWORD` without a change of the agent's configuration, open sessions work and new ones
-//! fail. A standby must still be promotable, and a promotion must know that PostgreSQL has loaded
-//! `synchronous_standby_names` (S3). The monitoring session shows that as reliably as a new one: the postmaster reloads
-//! and signals its children before it accepts the connection that is then rejected, and a session handles that signal
-//! before its next statement.
+//! After `ALTER USER postgres PASSWORD` without a change of the agent's configuration, open
+//! sessions work and new ones fail. A standby must still be promotable, and a promotion must know
+//! that PostgreSQL has loaded `synchronous_standby_names` (S3). The monitoring session shows the
+//! loaded value as reliably as a new session: the postmaster reloads and signals its children
+//! before it accepts the connection that is then rejected, and a session handles that signal before
+//! its next statement.
 
 use crate::clock;
 use crate::log::Pauses;
@@ -22,8 +23,8 @@ pub(crate) struct MonitorConnection(Arc<Mutex<State>>);
 
 #[derive(Debug, Default)]
 struct State {
-    /// The probe owns the session, and closes it when PostgreSQL shuts down, because a shutdown waits for open
-    /// sessions.
+    /// A weak reference: the monitoring code owns the session, and closes it when PostgreSQL shuts
+    /// down, because a shutdown waits for open sessions.
     client: Weak<Client>,
     told: Pauses,
     confirmed: Option<Loaded>,
@@ -52,14 +53,15 @@ impl MonitorConnection {
         client.filter(|client| !client.is_closed())
     }
 
-    /// Records that a new session has seen the same `synchronous_standby_names`. The value is then known to be the
-    /// postmaster's, until the monitoring session reloads again.
+    /// Records that a new session has seen the same `synchronous_standby_names` as the monitoring
+    /// session. The value is then known to be the postmaster's, until the monitoring session
+    /// reloads again.
     pub fn confirm(&self, loaded: Loaded) {
         let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         state.confirmed = Some(loaded);
     }
 
-    /// Whether this is what was [confirmed](Self::confirm) last.
+    /// Whether `loaded` is the configuration that a new session last [confirmed](Self::confirm).
     pub fn is_confirmed(&self, loaded: &Loaded) -> bool {
         let state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         state.confirmed.as_ref() == Some(loaded)

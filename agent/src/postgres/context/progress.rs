@@ -9,11 +9,12 @@ use tokio::time::Instant;
 /// The interval between two progress messages in the log.
 const LOG_PAUSE: Duration = Duration::from_secs(60);
 
-/// How long a failure is shown. A member whose `reinit` was refused keeps running, and no later job would clear it.
+/// How long a failure is shown. A member whose `reinit` was refused keeps running, and no later job
+/// would clear the failure.
 const FAILURE_SHOWN: Duration = Duration::from_secs(600);
 
-/// The progress of the running clone or rewind, or of the last one if it has failed. The job writes it and the REST API
-/// reads it; a clone of this value shares the state.
+/// The progress of the running clone or rewind, or of the last attempt if that failed. The job
+/// writes it and the REST API reads it; a clone of this value shares the state.
 #[derive(Clone, Debug, Default)]
 pub struct Meter(Arc<Mutex<Option<Measured>>>);
 
@@ -152,8 +153,8 @@ impl Meter {
 /// The maximum length of a progress line in bytes.
 const LINE_MAX: usize = 4096;
 
-/// The option that makes `pg_basebackup` report its progress. It refuses that together with `--no-estimate-size`, which
-/// may be abbreviated.
+/// The option that makes `pg_basebackup` report its progress. `pg_basebackup` rejects this option
+/// together with `--no-estimate-size`, which may be abbreviated.
 pub(crate) fn basebackup_option(own_options: &[String]) -> Option<&'static str> {
     let no_estimate = own_options
         .iter()

@@ -1,7 +1,8 @@
 //! Pauses between attempts at a reload that keeps failing.
 //!
-//! The rules repeat their request until PostgreSQL is known to have loaded the configuration, and each attempt sends
-//! SIGHUP. Only an identical request with unchanged files is delayed, so a promotion or a corrected setting is not.
+//! The HA rules repeat their request until PostgreSQL is known to have loaded the configuration,
+//! and each attempt sends SIGHUP. Only an identical request with unchanged files is delayed, so a
+//! promotion or a corrected setting is not.
 
 use proto::core::decision::WantedConf;
 use proto::core::reason::Diagnosis;
@@ -15,7 +16,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(10);
 /// A failure is shown to operators when it has lasted this long.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// The reload that has failed last, until one succeeds. Clones share it.
+/// The last failed reload, kept until a reload succeeds. Clones of this value share the state.
 #[derive(Clone, Debug, Default)]
 pub struct Reloads(Arc<Mutex<Option<Failing>>>);
 

@@ -1,5 +1,6 @@
-//! Archives the WAL that PostgreSQL had not archived yet when it was stopped. That is done before a rewind removes it,
-//! because a recovery to a point in time on the old timeline needs it, and before a primary follows another cluster.
+//! Archives the WAL that PostgreSQL had not archived yet when it was stopped. This runs before a
+//! rewind, which removes WAL that point-in-time recovery on the old timeline needs. It also runs
+//! before a primary becomes a standby of another cluster.
 
 use crate::postgres::conf;
 use crate::postgres::context::chain;
@@ -67,8 +68,9 @@ async fn command(job: &JobCx) -> Option<String> {
     (!command.is_empty() && command != "(disabled)").then_some(command)
 }
 
-/// Runs `archive_command` for every file that waits, as the archiver would, until one fails. PostgreSQL is down. A
-/// failure does not stop the rewind: the cluster needs the member more than the WAL of its old timeline.
+/// Runs `archive_command` forevery file that waits, as the archiver would, until one fails.
+/// PostgreSQL is down. A failure does not stop the rewind: the cluster needs the member more than
+/// the WAL of its old timeline.
 pub(crate) async fn flush(job: &JobCx) -> Result<(), JobError> {
     let dir = job.ctx().data_dir();
     let names = job.blocking(move || Ok(waiting(&dir))).await?;
@@ -94,8 +96,9 @@ pub(crate) async fn flush(job: &JobCx) -> Result<(), JobError> {
     Ok(())
 }
 
-/// Archives the segment with the shutdown checkpoint, which PostgreSQL leaves unarchived. A standby that uses only the
-/// archive then has the whole timeline, and can be promoted without diverging from us.
+/// Archives the segment with the shutdown checkpoint, which PostgreSQL leaves unarchived. A standby
+/// that uses only the archive then has the whole timeline, and can be promoted without diverging
+/// from this server.
 pub(crate) async fn last_segment(job: &JobCx) -> Result<(), JobError> {
     flush(job).await?;
     let control = controldata::read_all(job.ctx()).await?;

@@ -71,9 +71,10 @@ fn keep_own_file(dir: &Path, conf_dir: &Path, base_name: &str) -> io::Result<()>
     std::fs::rename(&own, own.with_extension("conf.old"))
 }
 
-/// Adapts the base configuration of another member to this one. Creates the directories that `include_dir` names,
-/// without which PostgreSQL does not start. Inside the data directory it also removes `data_directory`, which names the
-/// source's path; elsewhere the agent's file overrides that setting.
+/// Adapts the base configuration of another member to this member. Creates the directories that
+/// `include_dir` names, without which PostgreSQL does not start. If the configuration is inside the
+/// data directory, also removes `data_directory`, which names the source's path; elsewhere the
+/// agent's file overrides that setting.
 fn fit_in(dir: &Path, conf_dir: &Path, base: &Path) -> io::Result<()> {
     let Some(text) = disk::read_small(base)? else {
         return Ok(());

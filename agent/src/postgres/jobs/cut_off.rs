@@ -1,5 +1,6 @@
-//! The cut-off of a standby from the old leader (S19). The standby records the cut-off on disk, disconnects, and then
-//! reads where its WAL ends. The other updates of the state file are here too.
+//! The cut-off: a standby's deliberate disconnection from the old leader before a failover (S19).
+//! The standby records the cut-off on disk, disconnects, and then reads where its WAL ends. The
+//! other updates of the state file are here too.
 //!
 //! A failed step undoes nothing: a stored cut-off is in force until it is withdrawn, and the standby does not replicate
 //! meanwhile ([`Shared::conf_state`]).
@@ -32,11 +33,12 @@ const LIMIT: Duration = Duration::from_secs(10);
 /// when it needs more WAL, which is not the case while it replays a backlog.
 const LINGER: Duration = Duration::from_millis(200);
 
-/// How long one attempt waits for replay to reach the end of the local WAL. If a restarted standby needs longer, the
-/// rules retry.
+/// How long one attempt waits for replay to reach the end of the local WAL. If a restarted standby
+/// needs longer, the HA rules retry.
 const BACKLOG_LIMIT: Duration = Duration::from_secs(5);
 
-/// The number of consecutive checks that must find no WAL receiver. A single check can miss one that is starting.
+/// The number of consecutive checks that must find no WAL receiver. A single check can miss a
+/// receiver that is starting.
 const ABSENT_LOOKS: u32 = 3;
 
 /// Records on disk that this standby must not follow the leader of `epoch`, and stops replication. Returns the value
@@ -101,7 +103,8 @@ pub(crate) async fn note_wal_epoch(shared: Arc<Shared>, epoch: Epoch) -> Result<
     .map(drop)
 }
 
-/// Stores the epoch in which this member is the leader, which is also the epoch of its WAL.
+/// Stores the epoch (leadership number) in which this member is the leader, which is also the epoch
+/// of its WAL.
 pub(crate) async fn note_led(shared: Arc<Shared>, led: Led) -> Result<(), String> {
     change(&shared, move |state, _| {
         state.wal_epoch = state.wal_epoch.max(led.epoch);
@@ -122,8 +125,9 @@ pub(crate) async fn promise_time(shared: &Shared, at: MonoTime) -> Result<(), St
         .map(drop)
 }
 
-/// Removes the stored failsafe grant (an accepted `POST /failsafe`), unless it was given after `before`: a new grant
-/// may have overtaken this request.
+/// Removes from disk the time at which this member last accepted `POST /failsafe`. A time later
+/// than `before` is kept, because a new failsafe request may have been accepted since the removal
+/// was requested.
 pub(crate) async fn forget_time_promised(
     shared: Arc<Shared>,
     before: MonoTime,
@@ -234,8 +238,8 @@ async fn position(shared: &Shared, client: &Client) -> Result<(Timeline, Lsn), S
     }
 }
 
-/// The end of this standby's WAL. After a restart, replay may be far behind it, and reporting too low a position in a
-/// failover would hide acknowledged commits (S3).
+/// The end of this standby's WAL. After a restart, replay may be far behind that position, and
+/// reporting too low a position in a failover would hide acknowledged commits (S3).
 async fn end_of_wal(shared: &Shared, client: &Client) -> Result<Lsn, String> {
     let query = format!(
         "SELECT pg_catalog.pg_last_wal_receive_lsn()::text, pg_catalog.pg_last_wal_replay_lsn()::text, {STARTUP}"

@@ -5,8 +5,8 @@
 //! ([`history::occupy`]); the restore would then end before that failover, without an error. PostgreSQL archives only
 //! files that it has made itself, so the agent of the primary archives a file for each number that was skipped.
 //!
-//! It does so only after the history of the primary's own timeline is in the archive: were a skipped number the highest
-//! one there, no restore would work.
+//! The agent archives these files only after the history of the primary's own timeline is in the
+//! archive: if a skipped number were the highest in the archive, no restore would work.
 
 use super::archive;
 use crate::postgres::connect;
@@ -29,8 +29,9 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// The longest pause between attempts.
 const PAUSE_MAX: Duration = Duration::from_secs(600);
 
-/// Most archive commands reject a file that is already archived, and without a `restore_command` the agent cannot check
-/// for that. After this many attempts it assumes that the file is in the archive.
+/// Most archive commands reject a file that is already archived, and without a `restore_command`
+/// the agent cannot check whether the file is archived. After this many attempts it assumes that
+/// the file is in the archive.
 const TRIES_MAX: u32 = 10;
 
 /// The primary's timeline and archive settings.

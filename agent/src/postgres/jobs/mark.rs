@@ -37,7 +37,8 @@ pub(crate) async fn during_script<T>(
         return during_program(dir, what, work).await;
     }
     if let Err(err) = outside::write(dir, what) {
-        // The parent directory is not writable, so the script cannot remove the data directory either.
+        // Fall back to a marker file inside the data directory. The parent directory is not
+        // writable, so the script cannot remove the data directory.
         tracing::warn!(
             %err,
             "cannot write to the parent of the data directory; the marker file {} is kept in the data directory while the script runs",

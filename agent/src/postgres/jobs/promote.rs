@@ -53,8 +53,8 @@ WHERE a.backend_type = 'client backend' AND a.pid <> pg_catalog.pg_backend_pid()
 /// The longest interval between two reports about a slow promotion.
 const TELL_MAX: Duration = Duration::from_secs(300);
 
-/// [`proto::core::seen::Job::Promote`]. The job has no timeout. The rules, which know the other members, cancel it if
-/// it takes too long (`core/rules/lead/promotion/mod.rs`).
+/// [`proto::core::seen::Job::Promote`]. The job has no timeout. The HA rules, which know the state
+/// of the other members, cancel the job if it takes too long (`core/rules/lead/promotion/mod.rs`).
 pub(crate) async fn run(job: &JobCx, above: Timeline) -> Result<JobEnd, JobError> {
     pre_promote(job).await?;
     job.check()?;
@@ -64,7 +64,8 @@ pub(crate) async fn run(job: &JobCx, above: Timeline) -> Result<JobEnd, JobError
     let dir = job.ctx().data_dir();
     job.blocking(move || history::occupy(&dir, above)).await?;
     for slot in job.shared.unproved.borrow().iter() {
-        // An unverified slot does not prevent the promotion, because availability comes first.
+        // A copy of a logical slot that is not yet verified as usable does not prevent the
+        // promotion, because availability comes first.
         tracing::warn!(
             slot,
             "this copy of a logical slot may not be usable: its consumer may have to start again"
@@ -145,7 +146,8 @@ async fn order(job: &JobCx) -> Result<Option<Arc<Client>>, JobError> {
             if !in_recovery(&client).await? {
                 return Ok(Some(client));
             }
-            // `pg_promote` does not wait, because `wait_out_of_recovery` also notices a crash and a cancelled job.
+            // Call `pg_promote` without waiting. `wait_out_of_recovery` waits instead, because it
+            // also detects a crash and a cancelled job.
             client
                 .query_one("SELECT pg_catalog.pg_promote(false)", &[])
                 .await?;

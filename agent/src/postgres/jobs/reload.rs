@@ -45,8 +45,9 @@ pub(crate) async fn reload(shared: &Shared, state: &ConfState) -> Result<(), Con
     done
 }
 
-/// Reloads a standby whose upstream has changed. Stopping replication is verified with a new session, as in [`reload`].
-/// The start of replication is visible in the samples, so it needs no login.
+/// Reloads a standby whose upstream has changed. Stopping replication is verified with a new
+/// session, as in [`reload`]. Starting replication needs no new session, because the monitoring
+/// samples show whether it worked.
 pub(crate) async fn for_source(shared: &Shared, state: &ConfState) -> Result<(), ConnectError> {
     let proved = !shared.names_unproved.load(Ordering::Relaxed);
     if state.upstream.streams() && proved && load_with_same_names(shared, state).await.is_some() {
@@ -97,8 +98,9 @@ async fn load_with_one_login(shared: &Shared, state: &ConfState) -> Option<()> {
     let kept = &shared.ctx.kept;
     let session = kept.session()?;
     let look_over_kept = async || timeout(KEPT_LIMIT, loaded(&session)).await.ok()?.ok();
-    // After a SIGHUP from elsewhere, the session may already have loaded the new files, and would not show the previous
-    // value.
+    // Use the monitoring session's value only if a new session has confirmed it. After an external
+    // SIGHUP, the monitoring session may already have loaded the new files, and would not show the
+    // previous value.
     let before = look_over_kept()
         .await
         .filter(|seen| kept.is_confirmed(seen))?;
@@ -110,7 +112,8 @@ async fn load_with_one_login(shared: &Shared, state: &ConfState) -> Option<()> {
     (after.at != before.at && after.names == new.names).then(|| kept.confirm(after))
 }
 
-/// Records that a standby's `synchronous_standby_names` becomes non-empty, which [`prove_names`] must verify.
+/// Records that a standby's `synchronous_standby_names` becomes non-empty. [`prove_names`] must
+/// then verify that the checkpointer has loaded the value.
 fn note_first_names(shared: &Shared, state: &ConfState, before: &Loaded) {
     let names = state.sync_names.as_deref().unwrap_or_default();
     if state.standby && before.names.is_empty() && !names.is_empty() {
@@ -118,10 +121,11 @@ fn note_first_names(shared: &Shared, state: &ConfState, before: &Loaded) {
     }
 }
 
-/// Waits until the checkpointer has loaded `synchronous_standby_names`. Commits wait for standbys only after the
-/// checkpointer has set a shared flag, which can take seconds when it is busy. A server promoted earlier would
-/// acknowledge unreplicated commits (S3). The checkpointer reloads before each checkpoint. Two are requested, because
-/// the first may have begun before the signal; on a standby the second costs nothing.
+/// Waits until the checkpointer has loaded `synchronous_standby_names`. Commits wait for standbys
+/// only after the checkpointer has set a shared flag, which can take seconds when it is busy. A
+/// server promoted earlier would acknowledge unreplicated commits (S3). The checkpointer reloads
+/// before each checkpoint. Two checkpoints are requested, because the first may have begun before
+/// the signal; on a standby the second costs nothing.
 async fn prove_names(shared: &Shared) -> Result<(), ConnectError> {
     if !shared.names_unproved.load(Ordering::Relaxed) {
         return Ok(());

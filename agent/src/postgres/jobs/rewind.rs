@@ -27,8 +27,8 @@ use std::path::Path;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long to wait for the source's first checkpoint on its new timeline. Its agent requests one right after the
-/// promotion.
+/// How long to wait for the source's first checkpoint on its new timeline. The source's agent
+/// requests that checkpoint right after the promotion.
 const SOURCE_CHECKPOINT_LIMIT: Duration = Duration::from_secs(30);
 
 /// How often the source is polled for that checkpoint.
@@ -111,8 +111,9 @@ async fn source_is_ready(job: &JobCx, source: &Upstream) -> Result<(), JobError>
     }
 }
 
-/// From PostgreSQL 15 on, `pg_rewind` tries to read a socket in the source's data directory as a file, and fails when it
-/// has already changed ours. If the source cannot be asked, `pg_rewind` reports that.
+/// Fails if the source's data directory contains a socket. From PostgreSQL 15 on, `pg_rewind` tries
+/// to read the socket as a file, and fails after it has already changed the local data directory.
+/// An unreachable source is left for `pg_rewind` to report.
 async fn refuse_sockets(job: &JobCx, source: &Upstream) -> Result<(), JobError> {
     let query = "SELECT name FROM pg_catalog.pg_ls_dir('.', true, false) AS name \
         WHERE name ~ '^[.]s[.]PGSQL[.][0-9]+$' LIMIT 1";
@@ -149,8 +150,9 @@ async fn rewind(job: &JobCx, source: &Upstream) -> Result<(), JobError> {
         .await
         .map_err(|err| JobError::source(&err))?;
     let version = job.ctx().major_version().await?;
-    // `pg_rewind` reads `restore_command` from the configuration files, where it was cleared if this standby was cut
-    // off from the old leader (S19). The next start rewrites the files.
+    // Write the configuration, because `pg_rewind` reads `restore_command` from it. The setting was
+    // cleared if this standby disconnected from the old leader for a failover (S19). The next start
+    // rewrites the files.
     let state = job.shared.conf_state(false, &Upstream::None);
     job.shared.write_conf(&state).await?;
     let archive = archive::setting(job, "restore_command").await;
@@ -325,7 +327,7 @@ pub(crate) async fn crash_recovery(job: &JobCx) -> Result<(), JobError> {
     let program = words
         .next()
         .ok_or_else(|| JobError::other("no command to start PostgreSQL"))?;
-    // A failing `archive_command` prevents segments from being recycled before they are archived.
+    // `archive_command=false` fails on purpose, so that unarchived segments are not recycled.
     let args = std::iter::once(OsString::from("--single"))
         .chain(words)
         .chain(

@@ -1,7 +1,9 @@
 //! Terminates WAL senders that block a shutdown.
 //!
-//! A stop waits until each client has confirmed all WAL: logical clients before the shutdown checkpoint, physical ones after
-//! it. A client that answers keepalives and confirms nothing holds it up for ever. Its slot keeps what it has not received.
+//! A stop waits until each client has confirmed all WAL: logical clients before the shutdown
+//! checkpoint, physical ones after it. A client that answers keepalives and confirms nothing blocks
+//! the shutdown forever. After the sender is terminated, the client's slot retains the WAL that the
+//! client has not received.
 
 use crate::postgres::pgdata::controldata;
 use crate::postgres::shared::{JobCx, ProcessSet};
@@ -14,8 +16,9 @@ use std::time::Duration;
 /// How long a replication client may take to confirm its WAL during a shutdown.
 const GRACE: Duration = Duration::from_secs(5);
 
-/// Terminates WAL senders during a shutdown, each only in the phase that it can block, and not while it is sending
-/// physical WAL. A member may be the next leader, so its sender must first be idle for all of [`GRACE`].
+/// Terminates the WAL senders that block a shutdown: logical senders before the shutdown
+/// checkpoint, and senders that make no progress after it. A cluster member may be the next leader,
+/// so its sender is terminated only after being idle for all of [`GRACE`].
 pub(crate) async fn end_those_that_block(job: &JobCx) -> Infallible {
     let mut senders = job.shared.senders.borrow().clone();
     let (mut seen, mut before) = (BTreeMap::<i32, Process>::new(), None);

@@ -1,5 +1,5 @@
-//! Starting PostgreSQL: write its configuration, have the guardian launch it, wait until it accepts
-//! connections.
+//! Starting PostgreSQL: write its configuration, have the guardian (the process that kills
+//! PostgreSQL when the lease expires) launch it, wait until it accepts connections.
 
 use super::gaps;
 use super::start_errors;
@@ -82,7 +82,8 @@ async fn start_postmaster(
     let command = conf::command_line(job.ctx(), state).await?;
     job.check()?;
     let env = postmaster_environment(job);
-    // S2: the agent may have been frozen since it requested this job, so the guardian's deadline may have passed.
+    // Have the guardian process check its fencing deadline before it starts a primary (S2). The
+    // agent may have been frozen since it requested this job, so the deadline may have passed.
     let bounded = job.bounded && !state.standby;
     let pid = job
         .shared
@@ -166,9 +167,9 @@ const OF_CLIENTS: [&str; 5] = [
     "PGTARGETSESSIONATTRS",
 ];
 
-/// The environment of the postmaster. A stale `postmaster.pid` whose number meanwhile belongs to
-/// another process, as happens in containers, would keep PostgreSQL from starting; it ignores the one
-/// named by `PG_GRANDPARENT_PID` (PostgreSQL source, `CreateLockFile`).
+/// The environment of the postmaster. A stale `postmaster.pid` whose PID now belongs to another
+/// process, as happens in containers, would keep PostgreSQL from starting; PostgreSQL ignores the
+/// PID named by `PG_GRANDPARENT_PID` (PostgreSQL source, `CreateLockFile`).
 fn postmaster_environment(job: &JobCx) -> Vec<(OsString, OsString)> {
     let mut env = env::postmaster_env();
     // Without a configured password, replication may rely on these variables, so they are kept.

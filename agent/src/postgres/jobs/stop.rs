@@ -1,5 +1,5 @@
-//! Stops PostgreSQL. The job ends when the guardian reports that no process is left (S10), not when only the postmaster
-//! has ended.
+//! Stops PostgreSQL. The job ends when the guardian (the postmaster's parent) reports that no
+//! process is left (S10), not when only the postmaster has exited.
 //!
 //! In a clean shutdown, a primary terminates its sessions and then writes the shutdown checkpoint. From then on
 //! `pg_control` says `shut down`, and no process can write WAL. The archiver and the WAL senders may run much longer,
@@ -45,7 +45,8 @@ pub(crate) struct Stop {
     pub checkpoint_first: bool,
     /// After this time the shutdown becomes an immediate one. `None` means no timeout.
     pub timeout: Option<Duration>,
-    /// Report the end of the WAL to the member loop, which can then act before the last process has exited.
+    /// Report the end of the WAL to the HA loop, which can then act before the last process has
+    /// exited.
     pub tells_end: bool,
 }
 
@@ -85,7 +86,8 @@ pub(crate) async fn run(job: &JobCx, stop: &Stop, why: StopReason) -> Result<Job
 pub(crate) async fn halt(job: &JobCx, stop: &Stop) -> Result<(), JobError> {
     match job.shared.process_set() {
         ProcessSet::Empty | ProcessSet::Unknown => return Ok(()),
-        // Without a postmaster, only fencing can stop the remaining processes.
+        // There is no postmaster to signal, so the guardian process must kill the remaining
+        // processes.
         ProcessSet::Orphans => return fence(job).await,
         ProcessSet::Alive(pid) => adopt(job, pid).await?,
     }

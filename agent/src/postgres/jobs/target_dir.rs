@@ -38,8 +38,9 @@ pub(crate) fn prepare(dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// As [`prepare`], but a directory that is not there is left for the operator's script to make, as with Patroni.
-/// `cp -r` and `mv` would put a backup one level too deep into one that exists.
+/// As [`prepare`], but a directory that does not exist is left for the operator's script to create,
+/// as with Patroni. If the directory existed, `cp -r` and `mv` would put the backup into a
+/// subdirectory.
 pub(crate) fn prepare_for_script(dir: &Path) -> io::Result<()> {
     match dir.parent().filter(|_| !dir.exists()) {
         Some(parent) => fs::create_dir_all(parent)

@@ -5,8 +5,9 @@
 //! starts later then either fails ("requested timeline 2 is not a child of this server's history") or replays WAL that
 //! no leader had. In that case the agent sets the number of the leader's timeline instead.
 //!
-//! A standby with a numeric target does not follow the next promotion, and the setting needs a restart. The rules
-//! request that restart when the leader has a newer timeline (`core/rules/follow/mod.rs`).
+//! A standby with a numeric target does not follow the next promotion, and the setting needs a
+//! restart. The HA rules request that restart when the leader has a newer timeline
+//! (`core/rules/follow/mod.rs`).
 
 use super::archive;
 use crate::postgres::observe::waits;
@@ -31,8 +32,8 @@ pub(crate) async fn for_start(job: &JobCx) -> Result<Option<Timeline>, JobError>
     let control = controldata::read(job.ctx()).await?;
     let own = control.timeline.max(control.min_recovery_timeline);
     if own > led {
-        // This server is already beyond the leader's timeline. It must start there to report its position before a
-        // rewind.
+        // This server is already beyond the leader's timeline. It must start on its own timeline to
+        // report its position before a rewind.
         return Ok(None);
     }
     for target in [led, own] {

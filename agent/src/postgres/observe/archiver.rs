@@ -33,7 +33,7 @@ struct Backlog {
     age: Duration,
 }
 
-/// Checks archiving periodically until the driver exits.
+/// Checks archiving periodically until the agent stops monitoring PostgreSQL.
 pub(crate) async fn watch(shared: Arc<Shared>, stop: CancellationToken) {
     let (mut told, archiving) = (Pauses::default(), &shared.ctx.archiving);
     let looks = async {

@@ -1,10 +1,11 @@
 //! Whether a standby has replayed all WAL on its own disk.
 //!
-//! After a restart PostgreSQL accepts connections as soon as it is consistent, while it may have minutes of local WAL
-//! to replay. Until then `pg_last_wal_replay_lsn()` says far less than the server holds, and
-//! `pg_last_wal_receive_lsn()` is null: no WAL receiver is started before the end of the local WAL (seen on 14 to 18,
-//! `agent/tests/drivers/real_postgres/position.rs`). What is on the disk may have been acknowledged, so a position
-//! counts only when that end is reached (S3).
+//! After a restart PostgreSQL accepts connections as soon as it is consistent, while it may have
+//! minutes of local WAL to replay. During that replay `pg_last_wal_replay_lsn()` is far behind the
+//! end of the local WAL, and `pg_last_wal_receive_lsn()` is null: no WAL receiver is started before
+//! the end of the local WAL (seen on 14 to 18, `agent/tests/drivers/real_postgres/position.rs`).
+//! The local WAL may contain acknowledged commits, so the standby's position is valid only when
+//! replay has reached the end (S3).
 //!
 //! Without a WAL receiver, the end is detected in two ways. First, the startup process pauses there for
 //! `wal_retrieve_retry_interval` minus the time spent in `restore_command`. Second, because that pause may be zero, the

@@ -1,5 +1,5 @@
-//! Checks what the monitoring query cannot see: that the disks take writes and have room, and that the postmaster accepts
-//! connections. Nothing here writes WAL or logs in.
+//! Checks what the monitoring query cannot see: that the disks are writable and have free space,
+//! and that the postmaster accepts connections. Nothing here writes WAL or logs in.
 
 use crate::clock;
 use crate::postgres::connect::target;
@@ -23,7 +23,8 @@ use tokio_util::sync::CancellationToken;
 /// The pause between two checks.
 const EVERY: Duration = Duration::from_secs(2);
 
-/// A check that takes longer is reported while it is still running. The rules decide what delay requires action.
+/// A check that takes longer is reported while it is still running. The HA rules decide what delay
+/// requires action.
 const SLOW: Duration = Duration::from_millis(500);
 
 /// The interval between test connections to a postmaster that seems healthy. Each costs a process, and a log line with
@@ -36,7 +37,7 @@ const FULL_BYTES: u64 = 16 << 20;
 /// A disk is nearly full if its free space is below both this many bytes and 2 % of its size.
 const NEARLY_FULL_BYTES: u64 = 10 << 30;
 
-/// Runs the health checks until the driver exits.
+/// Runs the health checks until the agent stops monitoring PostgreSQL.
 pub(crate) async fn watch(shared: Arc<Shared>, stop: CancellationToken) {
     let health = watch::Sender::new(Health::default());
     let mut changes = health.subscribe();
@@ -192,7 +193,8 @@ async fn postmaster(shared: &Shared, health: &watch::Sender<Health>) {
         };
         tried = clock::now();
         let is_slow = || note(health, |h| &mut h.no_session_since, Some(tried));
-        // A refused connection is ignored: the server is starting or stopping, which the samples show.
+        // A refused connection is ignored: the server is starting or stopping, which the monitoring
+        // samples show.
         let _ = timed(connect(address), is_slow).await;
         note(health, |h| &mut h.no_session_since, None);
     }

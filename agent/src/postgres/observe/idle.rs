@@ -1,8 +1,9 @@
 //! Skips the monitoring query while a primary is idle.
 //!
-//! Every change that matters to the rules can be detected without a query. The postmaster wakes up for each connection,
-//! disconnection and reload. A commit modifies the WAL file. A new slot, `ALTER SYSTEM` and the agent's files modify a
-//! directory. While none of that happens, the last sample is still valid.
+//! Every change that matters to the HA rules can be detected without a query. The postmaster wakes
+//! up for each connection, disconnection and reload. A commit modifies the WAL file. A new slot,
+//! `ALTER SYSTEM` and the agent's files modify a directory. While none of that happens, the last
+//! sample is still valid.
 
 use crate::clock;
 use proto::core::seen::{AppliedConf, DataDir, LocalPostgres, Process, Sql};
@@ -18,7 +19,8 @@ const ASK_EVERY: Duration = Duration::from_secs(5);
 #[derive(Default)]
 pub(crate) struct Idle {
     last: Option<Arc<LocalPostgres>>,
-    /// The postmaster and its WAL file, if the last two samples showed the same primary with nothing to send.
+    /// The postmaster and its WAL file, if the last two samples showed the same idle primary with
+    /// no WAL to send.
     resting: Option<(i32, String)>,
     /// The postmaster's wakeup count and the file modification times from before the last sample.
     traces: Option<Traces>,
@@ -54,7 +56,7 @@ impl Traces {
 }
 
 impl Idle {
-    /// Notes a sample, and the file into which a primary writes its next WAL.
+    /// Records a monitoring sample, and the file into which a primary writes its next WAL.
     pub(crate) fn note(&mut self, now: &Arc<LocalPostgres>, wal_file: Option<&str>) {
         let before = self.last.replace(Arc::clone(now));
         let same = before.is_some_and(|before| before.sql == now.sql);

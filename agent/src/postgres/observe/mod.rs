@@ -1,8 +1,9 @@
-//! Observes the local PostgreSQL for the member loop.
+//! Observes the local PostgreSQL for the HA loop.
 //!
-//! `sampler` schedules the samples, [`probe`] takes one, and `monitor` holds its query. `health` checks the disks and
-//! the postmaster, and `archiver` checks WAL archiving. The other modules each handle one detail of a sample, except
-//! `receiver`, which finds and terminates the WAL receiver.
+//! `sampler` schedules the monitoring samples, [`probe`] takes one, and `monitor` holds its query.
+//! `health` checks the disks and the postmaster, and `archiver` checks WAL archiving. The other
+//! modules each handle one detail of a sample, except `receiver`, which finds and terminates the
+//! WAL receiver.
 
 pub(crate) mod archiver;
 pub(crate) mod backlog;

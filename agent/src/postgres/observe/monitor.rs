@@ -37,7 +37,7 @@ impl MonitorError {
     }
 }
 
-/// The parts of the result that only the driver needs.
+/// The parts of the result that are not passed to the HA loop.
 pub(crate) struct Details {
     /// The startup process of a standby that has received nothing yet.
     pub startup: Option<Startup>,
@@ -97,8 +97,8 @@ SELECT recovering, \
  pg_catalog.pg_conf_load_time()::text \
 FROM role";
 
-/// Columns of `pg_replication_slots` that came later: `wal_status` with 13, `conflicting` with 16,
-/// `failover`, `synced` and `invalidation_reason` with 17.
+/// Columns of `pg_replication_slots` that depend on the PostgreSQL version: `wal_status` with 13,
+/// `conflicting` with 16, `failover`, `synced` and `invalidation_reason` with 17.
 fn slot_columns(version: u32) -> &'static str {
     match version / 10_000 {
         ..=15 => "COALESCE(wal_status = 'lost', false) AS lost, false AS failover, false AS synced",

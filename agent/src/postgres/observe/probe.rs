@@ -32,12 +32,12 @@ use tokio::task::JoinHandle;
 /// The timeout for connecting and querying together.
 pub const SQL_LIMIT: Duration = Duration::from_secs(2);
 
-/// How old the control file's content may be while PostgreSQL runs: reading it costs a process, and
-/// nothing urgent is in it then.
+/// The maximum age of the cached control file while PostgreSQL runs. Each read starts
+/// `pg_controldata`, and no field is needed urgently while the server runs.
 const CONTROL_AGE_MAX: Duration = Duration::from_secs(10);
 
-/// The maximum age while the file's modification time is unchanged. On some file systems that time is too coarse to
-/// rely on indefinitely.
+/// The maximum age of the cached control file while the file's modification time is unchanged. On
+/// some file systems that time is too coarse to rely on indefinitely.
 const UNCHANGED_CONTROL_AGE_MAX: Duration = Duration::from_secs(60);
 
 /// The maximum age of the cached timeline history while no new timeline appears. A refresh lists all of `pg_wal`.
@@ -54,7 +54,7 @@ pub struct ProbeState {
     pub conf: AppliedConf,
     /// This sample was explicitly requested, so the backoff after rejected logins is ignored.
     pub asked_for: bool,
-    /// The member loop has requested frequent samples, because it is waiting for a state change.
+    /// The HA loop has requested frequent samples, because it is waiting for a state change.
     pub hurried: bool,
     /// Where a primary writes its WAL, according to the last sample.
     pub(crate) wal_file: Option<String>,
@@ -184,8 +184,8 @@ const NOTHING_KNOWN: DurableState = DurableState {
 };
 
 impl ProbeState {
-    /// Reads the data directory. Returns `None` while the disk does not respond. A hung read is reused, so at most one
-    /// thread blocks.
+    /// Reads the data directory. Returns `None` while the disk does not respond. If an earlier read
+    /// still hangs, no new read is started, so at most one thread blocks.
     async fn look_at_disk(&mut self, dir: &Path) -> Option<DiskFacts> {
         let mut job = self
             .disk
@@ -246,7 +246,7 @@ impl ProbeState {
     }
 
     fn process(&self, disk: Option<&DiskFacts>) -> Process {
-        // `/proc` answers even when the disk does not.
+        // Check the process in `/proc`, which is readable even when the disk hangs.
         let known = self.postmaster.filter(|pid| pgdata::is_alive(*pid));
         match (known.or_else(|| disk.and_then(|d| d.running)), disk) {
             (Some(pid), _) => Process::Alive { pid },
@@ -288,7 +288,7 @@ impl ProbeState {
             }
             Err(_) => Sql::Silent,
         };
-        // Whatever went wrong, the session's state is unknown.
+        // Drop the session after any error, because its state is unknown.
         self.session = None;
         (sql, started)
     }
@@ -429,7 +429,8 @@ impl ProbeState {
             }
             failed => {
                 tracing::debug!(result = ?failed, "could not read the control file");
-                // While PostgreSQL runs, the cached fields that the rules use remain valid.
+                // After a read error, discard the cached control file only if PostgreSQL is down.
+                // While it runs, the cached fields that the HA rules use remain valid.
                 if !running {
                     self.control = None;
                 }

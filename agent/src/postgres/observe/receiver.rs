@@ -7,8 +7,8 @@ use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use std::time::Duration;
 use tokio_postgres::Client;
 
-/// The WAL receiver. Before PostgreSQL 19 `pg_stat_wal_receiver` hides one that is still connecting;
-/// `pg_stat_activity` shows it.
+/// Selects the WAL receiver. Before PostgreSQL 19 `pg_stat_wal_receiver` hides a receiver that is
+/// still connecting; `pg_stat_activity` shows it.
 const PRESENT: &str = "SELECT pid FROM pg_catalog.pg_stat_activity WHERE backend_type = 'walreceiver' \
     UNION SELECT pid FROM pg_catalog.pg_stat_wal_receiver WHERE pid IS NOT NULL LIMIT 1";
 

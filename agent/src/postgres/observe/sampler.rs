@@ -1,4 +1,4 @@
-//! Samples the local PostgreSQL periodically, and sends the samples to the member loop.
+//! Samples the local PostgreSQL periodically, and sends the monitoring samples to the HA loop.
 
 use super::idle::Idle;
 use super::probe::{self, ProbeState};
@@ -11,14 +11,15 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-/// Time between two samples, unless the loop asks for another.
+/// The default interval between two samples of PostgreSQL's state. The HA loop can request another
+/// interval.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The interval while a job changes the server's state, so that the member loop can react quickly.
+/// The interval while a job changes the server's state, so that the HA loop can react quickly.
 const SAMPLE_INTERVAL_JOB: Duration = Duration::from_millis(50);
 
-/// A shorter requested interval means that the member loop is waiting for a change. An idle primary is then sampled
-/// too.
+/// If the HA loop requests a sampling interval below this value, it is waiting for a state change.
+/// Even an idle primary is then queried.
 const ROUTINE_INTERVAL_MIN: Duration = Duration::from_millis(500);
 
 /// How long the result of a job or task waits for a new sample. An unresponsive server must not delay it further.
@@ -26,9 +27,9 @@ const FRESH_LIMIT: Duration = Duration::from_secs(1);
 
 /// Controls when samples are taken.
 pub(crate) struct Pace {
-    /// The interval that the member loop has requested.
+    /// The interval that the HA loop has requested.
     wanted: watch::Sender<Duration>,
-    /// A job runs whose progress shows in the samples.
+    /// A job runs whose progress shows in the monitoring samples.
     job: watch::Sender<bool>,
     /// The number of explicit requests for a sample.
     asked: watch::Sender<u64>,
@@ -61,7 +62,7 @@ impl Pace {
             .send_if_modified(|now| std::mem::replace(now, interval) != interval);
     }
 
-    /// Whether a job runs whose progress shows in the samples.
+    /// Whether a job runs whose progress shows in the monitoring samples.
     pub fn follow_job(&self, shows: bool) {
         self.job.send_replace(shows);
     }
@@ -82,7 +83,7 @@ impl Pace {
     }
 }
 
-/// Takes and reports samples until the driver exits.
+/// Takes and reports samples until the agent stops monitoring PostgreSQL.
 pub(crate) async fn sampler(shared: Arc<Shared>, pace: Arc<Pace>, stop: CancellationToken) {
     let mut state = ProbeState::default();
     let (mut wanted, mut job) = (pace.wanted.subscribe(), pace.job.subscribe());

@@ -16,7 +16,7 @@ pub enum ControlError {
     /// The program failed.
     #[error(transparent)]
     Program(#[from] ProgramError),
-    /// A line that must be there is missing or broken.
+    /// A required line of the output is missing or malformed.
     #[error("pg_controldata printed no usable {0:?}")]
     Missing(&'static str),
 }
@@ -77,9 +77,10 @@ async fn current(ctx: &PgContext, last: Option<Reading>) -> Result<Reading, Cont
     })
 }
 
-/// The end position of the last checkpoint record. `pg_waldump` reports its length and checks its CRC, and the page
-/// headers that the record spans are added (PostgreSQL source, `XLogBytePosToEndRecPtr`). The next record's error
-/// message names the same position, but in words that differ between versions.
+/// The end position of the last checkpoint record. `pg_waldump` reports its length and checks its
+/// CRC, and the page headers that the record spans are added (PostgreSQL source,
+/// `XLogBytePosToEndRecPtr`). `pg_waldump` also prints this position in its error about the next
+/// record, but that wording differs between versions.
 async fn record_end(ctx: &PgContext, control: &Control) -> Option<Lsn> {
     let start = control.data.checkpoint.some()?;
     let wal = ctx.data_dir().join("pg_wal");
@@ -136,7 +137,7 @@ pub(crate) fn parse_record_length(text: &str) -> Option<u64> {
 }
 
 /// Where a record of `length` bytes that starts at `start` ends, counting the page headers that it
-/// spans and the alignment behind it.
+/// spans and the alignment padding after it.
 pub(crate) fn end_of_record(start: Lsn, length: u64, page: u64, segment: u64) -> Option<Lsn> {
     const SHORT_HEADER: u64 = 24;
     const LONG_HEADER: u64 = 40;

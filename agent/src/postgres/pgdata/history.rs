@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
 /// The newest history file in `pg_wal`, parsed, and its modification time as ISO text. `None` when
-/// there is none, or the newest cannot be read or understood: an older one would be a wrong answer.
+/// there is none, or the newest cannot be read or understood: an older file would give the wrong
+/// timeline.
 pub fn newest(data_dir: &Path) -> Option<(TimelineHistory, String)> {
     let timeline = timelines(data_dir).ok()?.into_iter().max()?;
     let path = file(data_dir, timeline);
@@ -34,9 +35,10 @@ fn iso(stamp: jiff::Timestamp) -> String {
 /// timeline.
 const TAKEN: &[u8] = b"# This number is taken by another member.\n";
 
-/// The history file that is archived for a skipped timeline number. Barman and pg_probackup treat a history file
-/// without a switch point as corrupt, so it has one before all WAL, which no recovery can reach. With the real switch
-/// points of the next timeline, a standby could get stuck on the skipped one.
+/// The history file that is archived for a skipped timeline number. Barman and pg_probackup treat a
+/// history file without a switch point as corrupt, so this file has a switch point before all WAL,
+/// which no recovery can reach. With the real switch points of the next timeline, a standby could
+/// get stuck on the skipped timeline.
 const SKIPPED: &[u8] = b"1\t0/1\tthe number of this timeline was skipped\n";
 
 /// Writes placeholder history files for all timelines up to `above`, so that a promotion chooses a higher number (S4).

@@ -78,8 +78,9 @@ pub fn look(dir: &Path) -> DataDir {
     if fs::symlink_metadata(dir.join(REWINDING_FIFO)).is_ok() {
         return DataDir::Unfinished(REWIND_MARK.into());
     }
-    // The outside marker is read first, because at the end of a script the inside marker is written before the outside
-    // one is removed.
+    // Read the "unfinished" marker outside the data directory before the marker inside it. When a
+    // script finishes, the inside marker is written before the outside marker is removed, so this
+    // order cannot miss both.
     let script = match outside::read(dir) {
         Ok(script) => script,
         Err(err) => {
@@ -187,7 +188,7 @@ pub fn read_dynamic(dir: &Path) -> Option<Map<String, Value>> {
     serde_json::from_slice(&text).ok()
 }
 
-/// Stores the dynamic configuration, atomically; nothing when it is unchanged.
+/// Stores the dynamic configuration, atomically; writes nothing if it is unchanged.
 pub fn save_dynamic(dir: &Path, dynamic: &Map<String, Value>) -> io::Result<()> {
     if read_dynamic(dir).as_ref() == Some(dynamic) {
         return Ok(());
@@ -221,7 +222,7 @@ pub(crate) fn refused(dir: &Path, what: &str, err: &io::Error) -> String {
         what => dir.join(what),
     };
     let text = format!("{}: {err}", path.display());
-    // Access is denied by the deepest path whose metadata can still be read.
+    // Find the deepest path whose metadata is readable: its permissions are what denies the access.
     let nearest = |path: &Path| Some((path.to_owned(), fs::metadata(path).ok()?));
     let Some((at, meta)) = path.ancestors().find_map(nearest) else {
         return text;

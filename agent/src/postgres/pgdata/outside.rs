@@ -1,4 +1,4 @@
-//! The marker file for a data directory that an operator's script is filling (S18).
+//! The file that marks a data directory as unfinished while an operator's script fills it (S18).
 //!
 //! A script may recreate the directory or require it to be empty, so the marker is kept in `DATA_DIR.garden` until the
 //! script has finished. Unlike a marker inside, it survives if an operator replaces the data after a crash. It

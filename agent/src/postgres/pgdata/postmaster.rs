@@ -72,9 +72,8 @@ pub fn is_starting(dir: &Path) -> bool {
     file.is_some_and(|file| file.status.as_deref() == Some("starting"))
 }
 
-/// The process id of the postmaster that runs on this directory: the one that
-/// `postmaster.pid` names, unless another process has got its number since. A single-user server does
-/// not count.
+/// The process id of the postmaster that runs on this directory: the one that `postmaster.pid`
+/// names, unless another process has reused that PID. A single-user server does not count.
 pub fn running_postmaster(dir: &Path) -> Option<i32> {
     let file = read_postmaster_pid(dir).ok()??;
     (!file.single_user && is_postmaster(&file, dir)).then_some(file.pid)
@@ -152,7 +151,7 @@ impl ProcessStat {
         Self::read(pid).map_or(0, |stat| stat.parent)
     }
 
-    /// Fields are counted from behind the last `)`, since the program's name may contain anything.
+    /// Fields are counted from after the last `)`, since the program's name may contain anything.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         // USER_HZ, in which Linux shows times to programs; 100 on every platform that we build for.
         const TICKS_PER_SECOND: i64 = 100;

@@ -16,11 +16,12 @@ pub const STATE_FILE: &str = "garden.state";
 /// The state that must survive a restart of the agent (S19).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DurableState {
-    /// The cut-off: this member must not follow a leader of this epoch or an earlier one.
+    /// The cut-off (a standby's disconnection before a failover): this member must not replicate
+    /// from a leader whose epoch (leadership number) is this value or lower.
     pub promised: Option<Epoch>,
     /// The epoch (leadership term) of the newest WAL that was received.
     pub wal_epoch: Epoch,
-    /// The last epoch in which this server was the primary.
+    /// The last epoch (leadership number) in which this server was the primary.
     #[serde(default)]
     pub led: Option<Led>,
     /// When this member last accepted a primary's failsafe request; `None` if this field was never written.
@@ -64,9 +65,10 @@ pub enum FoundState {
 }
 
 impl FoundState {
-    /// The state to act on. With an unreadable file the member follows no leader, because forgetting a cut-off from an
-    /// old leader can lose an acknowledged commit. The WAL epoch counts as the lowest, which gives no advantage in an
-    /// election.
+    /// The state to act on. If the file is unreadable, the member follows no leader: the file may
+    /// have recorded that this standby must stay disconnected from an old leader, and reconnecting
+    /// could lose an acknowledged commit. The epoch (leadership number) of its WAL then counts as
+    /// the lowest, which gives no advantage in an election.
     pub fn or_strictest(self) -> DurableState {
         match self {
             Self::Known(state) => state,

@@ -1,6 +1,7 @@
-//! Whether `pg_wal` of a running standby holds a record that replay has not reached.
+//! Whether `pg_wal` of a running standby holds a WAL record that replay has not reached.
 //!
-//! Every timeline counts, also one that replay will never take: a wrong "no" could hide acknowledged commits (S3).
+//! Every timeline counts, even a timeline that replay will never follow: a wrong "no" could hide
+//! acknowledged commits (S3).
 
 use super::{controldata, wal_end};
 use crate::postgres::context::chain;
@@ -26,8 +27,8 @@ struct Written {
     size: u64,
 }
 
-/// Whether a complete record follows `replayed`. An error means that this is unknown. The check runs several programs
-/// and can block on a hung disk, so a sample must not wait for it.
+/// Whether a complete WAL record follows `replayed`. An error means that this is unknown. The check
+/// runs several programs and can block on a hung disk, so a sample must not wait for it.
 pub(crate) async fn exists(ctx: &PgContext, replayed: Lsn) -> Result<bool, String> {
     let control = controldata::read_all(ctx).await;
     let size = control.map_err(|err| chain(&err))?.wal_segment;
@@ -46,7 +47,8 @@ pub(crate) async fn exists(ctx: &PgContext, replayed: Lsn) -> Result<bool, Strin
     if let Some(doubt) = written.doubt(replayed) {
         return Err(doubt.into());
     }
-    // Verify that `pg_waldump` can read replayed WAL. It also finds no record in unreadable WAL, such as encrypted WAL.
+    // Before trusting "no further record", verify that `pg_waldump` can read WAL that was already
+    // replayed. It also finds no record in WAL that it cannot read, such as encrypted WAL.
     let behind = written.segments.iter().filter(|s| s.start < replayed);
     for segment in behind.rev().take(REPLAYED_SEGMENTS_MAX) {
         if written.has_record(ctx, *segment, segment.start).await? {
@@ -59,7 +61,8 @@ pub(crate) async fn exists(ctx: &PgContext, replayed: Lsn) -> Result<bool, Strin
 impl Written {
     /// Reads the first page header of each segment; `None` if a file is unreadable. Does blocking I/O.
     fn read(wal: &Path, size: u64) -> Option<Self> {
-        /// Where `xlp_pageaddr` is in a page header. PostgreSQL reads no segment that has a wrong one in its first page.
+        /// Where `xlp_pageaddr` is in a page header. PostgreSQL reads no segment that has a wrong
+        /// address in its first page.
         const PAGE_ADDRESS: u64 = 8;
         let mut segments = Vec::new();
         for name in wal_end::segments(wal)? {

@@ -93,7 +93,7 @@ async fn lane(ctx: PgContext, mut calls: mpsc::Receiver<Call>) {
     }
 }
 
-/// Waits for the running child; for ever when there is none.
+/// Waits for the running child; forever when there is none.
 async fn ended(running: &mut Option<(String, Child)>) {
     let Some((event, child)) = running else {
         return std::future::pending().await;

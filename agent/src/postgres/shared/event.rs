@@ -1,4 +1,4 @@
-//! What the driver reports to the member loop.
+//! What the task that manages PostgreSQL reports to the HA loop.
 
 use proto::core::seen::Finished;
 use proto::core::seen::Health;
@@ -12,7 +12,7 @@ use proto::wal::Lsn;
 use proto::wal::Timeline;
 use std::sync::Arc;
 
-/// What the driver reports.
+/// An event from the task that manages PostgreSQL.
 #[derive(Clone, Debug)]
 pub enum PgEvent {
     /// A sample of the local PostgreSQL. Unchanged samples are reported too, because they show that the state is

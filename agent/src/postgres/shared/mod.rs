@@ -1,7 +1,7 @@
-//! The state that the driver's jobs and tasks share, the context of a job, and job errors.
+//! The state that the PostgreSQL jobs and tasks share, the context of a job, and job errors.
 //!
-//! `event` defines the reports to the member loop, `tool` runs external programs, and `callbacks` runs the operator's
-//! callbacks.
+//! `event` defines the reports to the HA loop, `tool` runs external programs, and `callbacks` runs
+//! the operator's callbacks.
 
 pub(crate) mod callbacks;
 pub mod event;
@@ -35,10 +35,11 @@ use tool::{Tool, ToolError};
 /// ms.
 pub(super) const POLL: Duration = Duration::from_millis(20);
 
-/// The state of the local PostgreSQL processes, as the guardian reports it.
+/// The state of the local PostgreSQL processes, as the guardian (the postmaster's parent) reports
+/// it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum ProcessSet {
-    /// The guardian has not reported yet, so `postmaster.pid` is used.
+    /// The guardian (the postmaster's parent) has not reported yet, so `postmaster.pid` is used.
     #[default]
     Unknown,
     /// No process is running.
@@ -63,7 +64,7 @@ pub(crate) struct Shared {
     pub applied: watch::Sender<AppliedConf>,
     /// The version number of the settings in `ctx` ([`proto::config::Settings::conf_generation`]).
     pub generation: AtomicU64,
-    /// The configuration that was last asked for.
+    /// The configuration that the HA loop last requested.
     pub wanted: watch::Sender<Option<WantedConf>>,
     /// The leader that last responded to a request for its timeline history.
     pub last_leader: watch::Sender<Upstream>,
@@ -77,13 +78,13 @@ pub(crate) struct Shared {
     pub reload_untold: AtomicBool,
     /// History files for skipped timeline numbers are being archived.
     pub filling: Arc<AtomicBool>,
-    /// The newest timeline that a leader had, as far as the rules know.
+    /// The newest timeline that a leader had, as far as the HA rules know.
     pub led: watch::Sender<Option<Timeline>>,
     /// The `recovery_target_timeline` of the running server; `None` means `latest`.
     pub course: watch::Sender<Option<Timeline>>,
     /// The WAL senders of the last sample, and whether each serves a member.
     pub senders: watch::Sender<Vec<(proto::core::seen::WalSender, bool)>>,
-    /// Reports to the member loop.
+    /// Reports to the HA loop.
     pub events: mpsc::Sender<PgEvent>,
     /// Serializes writes to the configuration files and the state file, which a job and a short task may attempt at the
     /// same time. It is held during the whole update.
@@ -114,7 +115,7 @@ impl Shared {
         self.conf_of(wanted, standby, follow)
     }
 
-    /// The configuration that results from a request of the rules.
+    /// The configuration that results from a request of the HA rules.
     pub fn conf_ordered(&self, order: WantedConf, standby: bool, follow: &Upstream) -> ConfState {
         let with =
             WantedConf::at_start(Some(&order), order.generation, &self.ctx.cluster(), standby);
@@ -135,7 +136,8 @@ impl Shared {
         }
     }
 
-    /// Whether a cut-off (a disconnection from an old leader) is stored. An unreadable state file counts as a cut-off.
+    /// Whether the state file records that this standby must stay disconnected from an old leader
+    /// (a cut-off). Also `true` if the file is unreadable.
     pub fn promised(&self) -> bool {
         pgdata::read_state(&self.ctx.data_dir())
             .or_strictest()
@@ -161,7 +163,7 @@ impl Shared {
         });
     }
 
-    /// Calls `on_reload` if [`Self::reload_untold`] says that it is due.
+    /// Runs the `on_reload` callback if it is pending ([`Self::reload_untold`]).
     pub fn tell_reload(&self, standby: bool, upstream: &Upstream) {
         if !self.reload_untold.swap(false, Ordering::Relaxed) {
             return;
@@ -174,14 +176,14 @@ impl Shared {
         self.callbacks.call("on_reload", role);
     }
 
-    /// Reports a leader's timeline history to the member loop.
+    /// Reports a leader's timeline history to the HA loop.
     pub async fn tell_lineage(&self, lineage: Lineage) {
         // Sending fails only while the agent is exiting.
         let _ = self.events.send(PgEvent::Lineage(lineage)).await;
     }
 
-    /// Records that the files were written but not loaded. Any later reload would apply them unnoticed, so the rules
-    /// must repeat their request until it succeeds.
+    /// Records that the configuration files were written but not loaded. Any later reload would
+    /// apply them unnoticed, so the HA rules must repeat their reload request until it succeeds.
     pub fn unread(&self) {
         self.applied.send_modify(|applied| applied.generation = 0);
     }
@@ -190,12 +192,12 @@ impl Shared {
 /// The context in which one job runs.
 #[derive(Clone)]
 pub(crate) struct JobCx {
-    /// The driver's shared state.
+    /// The state that all PostgreSQL jobs and tasks share.
     pub shared: Arc<Shared>,
     /// The job's id.
     pub id: JobId,
-    /// The guardian had a fencing deadline when this job was requested. The job may start a primary only if it still
-    /// has one.
+    /// The guardian process had a deadline for killing PostgreSQL when this job was requested. If
+    /// so, the job may start a primary only while a deadline is still in force.
     pub bounded: bool,
     /// Signals that the job was cancelled.
     pub cancel: CancellationToken,
@@ -292,7 +294,8 @@ pub(crate) enum JobError {
     /// The job failed.
     #[error("{0}")]
     Failed(Failure),
-    /// The job failed for a known cause. The rules get only the failure; the cause selects the advice for operators.
+    /// The job failed for a known cause. The HA rules get only the failure; the cause selects the
+    /// advice for operators.
     #[error("{0}")]
     Diagnosed(Failure, Cause),
 }
@@ -385,6 +388,7 @@ other_failures!(
     tokio_postgres::Error
 );
 
-/// How long non-urgent work is delayed after a promotion, so that it does not slow down the first commits. Meanwhile
-/// clients log in, and a synchronous standby receives the current WAL segment again.
+/// How long non-urgent work is delayed after a promotion, so that it does not slow down the first
+/// commits. During this time clients log in, and a synchronous standby receives the current WAL
+/// segment again.
 pub(crate) const FIRST_COMMITS: Duration = Duration::from_millis(200);

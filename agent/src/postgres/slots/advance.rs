@@ -16,9 +16,10 @@ const DROP_COPY: &str = "SELECT pg_catalog.pg_drop_replication_slot(slot_name) \
     FROM pg_catalog.pg_replication_slots \
     WHERE slot_name = $1 AND NOT active AND pg_catalog.pg_is_in_recovery()";
 
-/// Advances the slots in `targets` (name, database, position) until done or until `stop` is cancelled. There is no
-/// timeout, because a slot that is far behind must decode much WAL and would never catch up. A slot that can no longer
-/// be advanced is dropped, so that it is copied again.
+/// Advances the slots in `targets` (name, database, position) until done or until `stop` is
+/// cancelled. There is no timeout, because a slot that is far behind must decode much WAL and would
+/// never catch up if it were interrupted. A slot that can no longer be advanced is dropped, so that
+/// it is copied again.
 pub async fn advance_copies(
     ctx: &PgContext,
     targets: &[(String, String, Lsn)],
@@ -74,7 +75,8 @@ async fn advance(
     Err(failed(err))
 }
 
-/// Whether this copy can never be advanced: its WAL is gone, or it was invalidated.
+/// Whether this copy of a logical slot can never be advanced: its WAL is gone, or it was
+/// invalidated.
 fn is_useless(err: &tokio_postgres::Error) -> bool {
     let code = err.code();
     code == Some(&SqlState::UNDEFINED_FILE)
@@ -92,7 +94,8 @@ async fn drop_copy(client: &Client, name: &str) -> Result<(), ConnectError> {
     }
 }
 
-/// Terminates the backend that is advancing a slot. It would continue if the client only disconnected.
+/// Terminates the backend that is advancing a slot. The backend would continue if the client only
+/// disconnected.
 async fn end(ctx: &PgContext, pid: i32) -> Result<(), ConnectError> {
     let client = connect::superuser(ctx).await?;
     let sql = "SELECT pg_catalog.pg_terminate_backend($1)";

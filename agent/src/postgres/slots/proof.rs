@@ -77,7 +77,8 @@ async fn look(
     Ok(shared.unproved.borrow().iter().all(others))
 }
 
-/// The leader's physical slot that carries this standby's feedback: its own, or in a cascade that of its upstream.
+/// The leader's physical slot that carries this standby's feedback: the standby's own slot or, with
+/// cascading replication, the slot of its upstream.
 fn branch_slot(me: &MemberName, leader: &Upstream, follow: &Upstream) -> String {
     match follow {
         Upstream::Member { name, .. } if follow != leader => name.slot_name(),

@@ -1,4 +1,5 @@
-//! The last change of leader as the page shows it: a bar for each phase, and the summary report (the receipt).
+//! The last change of leader as the page shows it: a bar for each phase, and the report on lost
+//! commits.
 
 use proto::overview::Severity;
 use proto::overview::change::{Change, Step};

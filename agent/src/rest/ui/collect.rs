@@ -1,7 +1,8 @@
 //! Collects the facts for the page from this member's last known etcd keys and the unauthenticated routes of the other
 //! members.
 //!
-//! Nothing is sent to etcd: anybody may open the page, and the lease depends on the same connections.
+//! Nothing is sent to etcd: the page needs no authentication, and must not load the connections on
+//! which the leader lease depends.
 
 use crate::lease::peers::chain;
 use crate::rest::read;
@@ -26,7 +27,7 @@ use tokio::task::JoinSet;
 /// Timeout of each request. `gardenctl` uses the same, so both report the same members as unresponsive.
 const ASK_LIMIT: Duration = Duration::from_secs(1);
 
-/// While etcd responds, the view is confirmed at least this often.
+/// While etcd responds, the cached etcd keys are confirmed as current at least this often.
 const CONFIRMED_WITHIN_MS: i64 = 2000;
 
 /// Queries all members in parallel for the status page, for [`ASK_LIMIT`] at most.
@@ -54,7 +55,8 @@ pub(super) async fn facts(shared: &Shared, published: &Published) -> Facts {
         answers.insert(name, answer);
     }
     let heard = live::refresh(&mut view, &answers);
-    // The agent keeps its view for `ttl`, but the page must not announce a takeover for that long without etcd.
+    // The agent keeps its cached etcd keys for `ttl`. Detect an etcd outage sooner, so that the
+    // page does not predict a failover that is impossible without etcd.
     let age_ms = published.dcs_last_seen.millis_until(crate::clock::wall());
     let has_lost_etcd = published.failsafe_active && age_ms > CONFIRMED_WITHIN_MS;
     let etcd = match published.view {
@@ -95,7 +97,8 @@ async fn ask(client: &HttpClient, record: &MemberRecord) -> Result<Value, HttpEr
             _ => return Ok(Value::Null),
         }
     }
-    // Patroni and version 0.1.0 report their status only at `api_url`. Avoid `poll`, whose connection elections need.
+    // Patroni and version 0.1.0 report their status only at `api_url`. Do not use `poll`: its
+    // connection must stay free for leader elections.
     if !document.get("status").is_some_and(Value::is_object) {
         let response = client
             .request(Method::GET, api_url, None, ASK_LIMIT)
@@ -144,16 +147,18 @@ fn understand(
     (Answer::Other, failed(why.to_owned(), false))
 }
 
-/// The journals as they were last read. That of a member which has stopped responding is kept.
+/// The members' journals of decisions, as last read. A journal is kept when its member stops
+/// responding.
 #[derive(Default)]
 pub(super) struct Journals(BTreeMap<MemberName, (Stage, Vec<Entry>)>);
 
-/// How far a member has got with a change of leader. Its journal is read again when this changes.
+/// A member's progress in a change of leader. The member's journal is read again when this changes.
 #[derive(PartialEq)]
 struct Stage {
     leader: Option<MemberName>,
     timeline: Option<Timeline>,
-    /// Whether the member has finished the change. Its last journal entries follow the change of leader and timeline.
+    /// Whether the member is leading or following again. It writes its last journal entries after
+    /// the leader and timeline have changed, so those two fields are not enough.
     settled: bool,
 }
 

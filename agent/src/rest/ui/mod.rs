@@ -18,7 +18,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Mutex;
 
-/// How long collected responses are cached. It counts from the last response, so that waiting viewers share them.
+/// How long collected responses are cached. The time counts from the last response, so that viewers
+/// who waited during the collection reuse the result.
 const REUSE_FOR: Duration = Duration::from_secs(1);
 
 /// The cache that all viewers share. The request that collects holds the lock.
@@ -59,7 +60,8 @@ async fn current(shared: Arc<Shared>, cache: Cache) -> Option<Collection> {
     if let Some(last) = cached.last.as_ref().filter(is_fresh) {
         return Some(last.clone());
     }
-    // In a task of its own: otherwise a viewer that disconnects would cancel the requests, and the next would repeat them.
+    // Collect in a separate task: otherwise a viewer that disconnects would cancel the requests,
+    // and the next viewer would repeat them.
     let collecting = tokio::spawn(async move {
         let began = clock::now();
         let published = shared.published();
@@ -75,8 +77,9 @@ async fn current(shared: Arc<Shared>, cache: Cache) -> Option<Collection> {
     collecting.await.ok()
 }
 
-/// Redirects a browser from `/` to the status page. `/` is the health check for the primary, and some load balancers
-/// also accept `text/html`, so the status code and the body must stay. Only browsers act on `Refresh`.
+/// Redirects a browser from `/` to the status page. `/` is the health check for the primary, and
+/// some load balancers also accept `text/html`, so the status code and the body must not change.
+/// Only browsers act on `Refresh`.
 pub(super) fn point(check: Answer, method: &Method, uri: &Uri, headers: &HeaderMap) -> Answer {
     let accept = headers.get(header::ACCEPT).and_then(|v| v.to_str().ok());
     let wants_html = accept.is_some_and(|types| types.contains("text/html"));

@@ -17,7 +17,8 @@ use std::time::Duration;
 const STYLE: &str = include_str!("style.css");
 const SCRIPT: &str = include_str!("script.js");
 
-/// The Content-Security-Policy. It names hashes and not `'self'`, because other routes return text from outside.
+/// The Content-Security-Policy. It names hashes and not `'self'`, because other routes return
+/// untrusted text.
 pub(super) static POLICY: LazyLock<String> = LazyLock::new(|| {
     let hash = |text: &str| base64::engine::general_purpose::STANDARD.encode(Sha256::digest(text));
     format!(

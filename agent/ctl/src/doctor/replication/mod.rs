@@ -44,7 +44,8 @@ pub fn streams(patient: &Patient<'_>, notes: &mut Notes) {
         let lag = record
             .position()
             .map_or(0, |position| written.bytes_ahead_of(position));
-        // A standby that is not streaming was reported above, which explains its lag.
+        // Report lag only for streaming standbys. The others were already reported above as not
+        // streaming.
         let streams = record.replication_state.as_deref() == Some("streaming");
         if streams && lag > cluster.config.maximum_lag_on_failover {
             notes.warn(
@@ -110,8 +111,8 @@ pub fn synchronous(patient: &Patient<'_>, notes: &mut Notes) {
     );
 }
 
-/// Reports a timeline in the WAL archive that no leader has created. Standbys avoid it with an explicit target
-/// timeline.
+/// Reports a timeline in the WAL archive that no leader has created. Standbys avoid that timeline
+/// by setting `recovery_target_timeline` to a number.
 pub fn timeline_in_archive(patient: &Patient<'_>, notes: &mut Notes) {
     const CHECK: &str = "WAL archive";
     let bound = patient.agents.iter().find_map(|(member, agent)| {

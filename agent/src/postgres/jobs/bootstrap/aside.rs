@@ -1,5 +1,6 @@
-//! Renames the data directory of a failed or superseded bootstrap to `DATA_DIR.failed`, for inspection. Only the last
-//! one is kept, because a service manager may restart the agent repeatedly.
+//! Renames the data directory of a failed or superseded bootstrap to `DATA_DIR.failed`, for
+//! inspection. Only the latest such directory is kept, because a service manager may restart the
+//! agent repeatedly.
 
 use crate::postgres::jobs::stop::{self, Stop};
 use crate::postgres::jobs::wipe;
@@ -30,8 +31,8 @@ fn move_aside(dir: &Path) -> io::Result<Option<PathBuf>> {
     if pgdata::look(dir) == DataDir::Empty {
         return Ok(None);
     }
-    // Write the marker file first, so that PostgreSQL is not started here even if the rename fails, as on a mount
-    // point.
+    // Write the "unfinished" marker file first, so that PostgreSQL is not started here even if the
+    // rename fails, as on a mount point.
     pgdata::mark_unfinished(dir, &format!("{BOOTSTRAP_MARK} that failed"))?;
     pgdata::outside::remove(dir)?;
     let aside = failed(dir);

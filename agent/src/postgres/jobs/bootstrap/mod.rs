@@ -65,7 +65,8 @@ pub(crate) async fn run(job: &JobCx) -> Result<JobEnd, JobError> {
     }
 }
 
-/// Removes the marker file of the bootstrap, just before the cluster's keys are written to etcd.
+/// Removes the file that marks the bootstrap as unfinished, just before the cluster's keys are
+/// written to etcd.
 pub(crate) async fn clear_mark(ctx: &PgContext) -> Result<(), String> {
     let dir = ctx.data_dir();
     let work = move || match pgdata::look(&dir) {
@@ -134,8 +135,8 @@ async fn create(
         Some(method) => during_script(&dir, &what, custom(job, config, method)).await??,
     }
     add_access_rules(job, config, bootstrap).await?;
-    // The marker file stays until the cluster is registered in etcd. If the agent is killed before that, roles may be
-    // missing, so the bootstrap is repeated.
+    // The "unfinished" marker file stays until the cluster is registered in etcd. If the agent is
+    // killed before that, roles may be missing, so the bootstrap is repeated.
     let method = bootstrap.method.as_ref();
     let state = ConfState {
         as_primary: true,
@@ -207,7 +208,8 @@ async fn initdb(
     Ok(())
 }
 
-/// Adds the lines of `bootstrap.pg_hba` to the file that the server will read, where no other list replaces it.
+/// Adds the lines of `bootstrap.pg_hba` to the file that the server will read, unless another
+/// configured `pg_hba` list replaces that file.
 async fn add_access_rules(
     job: &JobCx,
     config: &AgentConfig,

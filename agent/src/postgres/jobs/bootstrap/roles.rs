@@ -26,8 +26,9 @@ pub(super) async fn after_start(
         role(&client, &pg.superuser, "SUPERUSER LOGIN").await?;
     }
     if let Some(words) = &bootstrap.post_bootstrap {
-        // S7: a backup that the script takes must not contain the marker file, or the agent would treat a restore of it
-        // as an unfinished bootstrap and delete it.
+        // Remove the "unfinished" marker file while the script runs. If a backup taken by the
+        // script contained the marker, the agent would treat a restore of that backup as an
+        // unfinished bootstrap and delete it (S7).
         let (dir, what) = (pg.data_dir.clone(), mark(config));
         let unmarked = dir.clone();
         job.blocking(move || pgdata::clear_unfinished(&unmarked))
@@ -63,8 +64,8 @@ async fn session(job: &JobCx, pg: &PostgresConfig) -> Result<Arc<Client>, JobErr
     })
 }
 
-/// Settings for the session that sets passwords: none of them may reach a log, and nothing waits for a
-/// standby that does not exist yet.
+/// Settings for the session that sets passwords: no password may be logged, and no commit may wait
+/// for a standby that does not exist yet.
 async fn quiet(client: &Client) -> Result<(), tokio_postgres::Error> {
     client
         .batch_execute(

@@ -13,8 +13,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-/// The bounds in bytes of the space that saving WAL leaves free, normally 5 % of the file system. That is more than the
-/// health check requires, so that saved WAL never makes a member unfit to lead.
+/// Saving WAL leaves 5 % of the file system free, clamped to these bounds in bytes. That is more
+/// than the health check requires, so that saved WAL never makes a member ineligible as leader.
 const RESERVE: (u64, u64) = (256 << 20, 20 << 30);
 
 const TOO_SLOW: &str = "saving it took longer than garden.lost_wal_timeout";
@@ -46,7 +46,7 @@ struct Copying {
     stop: CancellationToken,
 }
 
-/// Saves the oldest segments that fit. Returns at `until` at the latest, also if the disk hangs.
+/// Saves the oldest segments that fit. Returns at `until` at the latest, even if the disk hangs.
 pub(super) async fn run(job: &JobCx, wal: &Diverged, to: &Path, until: Instant) -> Saved {
     let megabytes = job.ctx().cluster().native.lost_wal_max_mb;
     let (done, stop) = (Arc::new(AtomicU64::new(0)), job.cancel.child_token());
@@ -105,7 +105,8 @@ impl Copying {
             let mut target = options.open(&partial)?;
             io::copy(&mut File::open(self.from.join(name))?, &mut target)?;
             target.sync_all()?;
-            // The job has stopped waiting for this copy, so pg_rewind may have changed the segment meanwhile.
+            // Discard the copy if the job has stopped waiting for it, because pg_rewind may have
+            // changed the segment meanwhile.
             if self.stop.is_cancelled() {
                 return Err(io::ErrorKind::TimedOut.into());
             }

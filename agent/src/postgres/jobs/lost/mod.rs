@@ -33,8 +33,9 @@ const QUERY_LIMIT: Duration = Duration::from_secs(2);
 /// `stop` says. Any other server keeps running, so that table names can be looked up.
 ///
 /// # Errors
-/// [`JobError::Cancelled`] also if the operator has to approve first; the samples then report that. An unreadable data
-/// directory or an unreachable leader is always an error. Other failures are errors only if approval is required.
+/// [`JobError::Cancelled`] also if the operator must first approve discarding the WAL; the
+/// monitoring samples then report the pending approval. An unreadable data directory or an
+/// unreachable leader is always an error. Other failures are errors only if approval is required.
 pub(crate) async fn keep(
     job: &JobCx,
     leader: &Upstream,
@@ -46,7 +47,8 @@ pub(crate) async fn keep(
     ctx.lost.load(ctx).await;
     match pgdata::inspect(ctx).await {
         DataDir::Initialised => {}
-        // The disk may only be slow. The rules retry this kind of failure, and do not count it as a failed rewind.
+        // The disk may only be slow. The HA rules retry this kind of failure, and do not count it
+        // as a failed rewind.
         DataDir::Unreadable(why) => {
             let why = format!("cannot check the local data directory for diverged WAL: {why}");
             return Err(JobError::Failed(Failure::SourceUnavailable(why)));
@@ -138,7 +140,8 @@ async fn save_again(
     mut tail: Tail,
     until: Instant,
 ) -> Tail {
-    // Repeating a partial save delays every retry of a rewind, so that is done only for an operator's approval.
+    // Save again if nothing was saved. Repeat a partial save only if an operator's approval is
+    // pending or given, because repeating it would delay every retry of a rewind.
     let is_useful = tail.saved_bytes == 0 || (wal.whole && (tail.approved || tail.awaits_approval));
     if is_useful && tail.not_kept.is_some() && tail.may_hold_commits() {
         let dir = store::root(job.ctx()).join(name);

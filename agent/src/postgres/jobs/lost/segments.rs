@@ -112,8 +112,9 @@ fn own_history(
     })
 }
 
-/// Merges WAL ranges that begin in the same segment into the later timeline. Its first segment also contains the
-/// parent's WAL, whereas the parent's segment may have been renamed to `.partial`.
+/// Merges WAL ranges that begin in the same segment into the later timeline. The later timeline's
+/// first segment also contains the parent's WAL, whereas the parent's segment may have been renamed
+/// to `.partial`.
 fn merged(stretches: &[Stretch], size: u64) -> Vec<Stretch> {
     let mut merged: Vec<Stretch> = Vec::new();
     for stretch in stretches {

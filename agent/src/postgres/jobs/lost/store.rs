@@ -1,5 +1,5 @@
-//! Keeps one report on each range of discarded WAL: in memory, and in `DATA_DIR.garden/lost` as far as that can be
-//! written.
+//! Keeps one report on each range of discarded WAL: in memory, and in `DATA_DIR.garden/lost` if
+//! that directory is writable.
 
 use crate::postgres::context::lost_records::Lost;
 use crate::postgres::{PgContext, pgdata};
@@ -165,7 +165,7 @@ fn read_all(root: &Path, days: u64) -> Vec<Tail> {
         match tail {
             Some(tail) if name_of(&tail) == found => tails.push(tail),
             _ if ours && age().is_some_and(|age| age.as_secs() / 86_400 >= days.max(1)) => {
-                // The next start tries again.
+                // Ignore errors: the removal is tried again when the agent next starts.
                 let _ = fs::remove_dir_all(entry.path());
             }
             _ => {}

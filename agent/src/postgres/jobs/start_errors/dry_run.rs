@@ -1,7 +1,9 @@
-//! Repeats the first steps of a start that has failed, to read the message that went to the guardian's standard error.
+//! Repeats the first steps of a start that has failed, to read the message that went to the
+//! standard error of the guardian (the postmaster's parent).
 //!
-//! `postgres -C shared_memory_size` reads the configuration, loads the libraries and the certificate, prints a number and
-//! ends. It allocates no shared memory and starts no recovery. PostgreSQL 14 only reads the configuration.
+//! `postgres -C shared_memory_size` reads the configuration, loads the libraries and the
+//! certificate, prints a number and exits. It allocates no shared memory and starts no recovery.
+//! PostgreSQL 14 only reads the configuration.
 
 use super::last_fatal;
 use crate::postgres::context::PgContext;

@@ -1,5 +1,6 @@
-//! Finds out why PostgreSQL exited during startup. The agent can read a log file, but not the guardian's standard
-//! error, which receives all messages before the logging collector starts. `dry_run` reproduces those.
+//! Finds out why PostgreSQL exited during startup. The agent can read a log file, but not the
+//! standard error of the guardian (the postmaster's parent), which receives all messages before the
+//! logging collector starts. `dry_run` reproduces those messages.
 
 mod dry_run;
 

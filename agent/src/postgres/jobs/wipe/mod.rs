@@ -1,4 +1,4 @@
-//! Deleting a data directory: the last resort, after every check of S7.
+//! Deleting a data directory: the last resort, after all the checks that guarantee S7 requires.
 //!
 //! A deletion cannot be undone, so it is refused if a PostgreSQL process is running, if the path is not clearly a data
 //! directory, if the configuration does not allow it ([`proto::core::judge::remedy`]), or if no other primary with the
@@ -74,8 +74,8 @@ pub(crate) enum By {
     Agent,
 }
 
-/// Empties the data directory after every check. `leader` is asked to prove that it is another live
-/// primary of this cluster.
+/// Empties the data directory if all safety checks pass. `leader` is queried to verify that it is
+/// another running primary of this cluster.
 pub(crate) async fn data_dir(job: &JobCx, leader: &Upstream, by: By) -> Result<(), JobError> {
     let dir = job.ctx().data_dir();
     if job.shared.process_set() != ProcessSet::Empty || uses_it(&dir) {
