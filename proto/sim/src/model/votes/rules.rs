@@ -346,6 +346,7 @@ fn take_key(model: &Votes, state: &State, n: u8) -> Option<Step> {
         me: &s.me,
         view: &view,
         sample: &sample,
+        sampled_at: MonoTime(1),
         written: &shown,
         in_flight: &BTreeSet::new(),
         config: &s.cluster,

@@ -68,6 +68,8 @@ pub struct SyncInput<'a> {
     pub view: &'a ClusterView,
     /// The latest sample of the local PostgreSQL.
     pub sample: &'a SqlSample,
+    /// When `sample` was taken.
+    pub sampled_at: MonoTime,
     /// The `synchronous_standby_names` that were written last, [`crate::core::seen::AppliedConf::sync_names`].
     pub written: &'a str,
     /// The running tasks.
@@ -112,6 +114,8 @@ pub enum SyncWait {
     NoStandby,
     /// No standby streams, and commits wait for these standbys, which are not known to be down.
     Return(Vec<MemberName>),
+    /// The last usable standby is gone, but another may have connected since the latest sample.
+    NewSample,
 }
 
 /// A name as its member key spells it; names are compared without regard to case in PostgreSQL and in

@@ -97,6 +97,13 @@ impl SyncMemory {
         });
         let awaited: Vec<MemberName> = members.map(|(name, _)| name.clone()).collect();
         let wanted = input.config.synchronous_node_count > 0;
-        (wanted && !awaited.is_empty()).then_some(SyncStep::Wait(SyncWait::Return(awaited)))
+        let wait = if awaited.is_empty() {
+            // Guarantee L13: commits stop waiting only if a sample from after the loss shows no standby.
+            let outdated = input.sampled_at < since && !in_force.names.is_empty();
+            outdated.then_some(SyncWait::NewSample)?
+        } else {
+            SyncWait::Return(awaited)
+        };
+        wanted.then_some(SyncStep::Wait(wait))
     }
 }

@@ -85,6 +85,20 @@ fn a_lost_standby_is_replaced_by_another() {
 }
 
 #[test]
+fn commits_stop_waiting_only_after_a_new_sample_shows_no_other_standby() {
+    let mut w = world(ON(), &["a"]);
+    w.member("b", json!({}));
+    w.run();
+    w.member("a", json!({"nosync": true}));
+    w.sample_age = Duration::from_millis(200);
+    assert_eq!(w.step(), SyncStep::Wait(SyncWait::NewSample));
+    w.sample_age = Duration::ZERO;
+    assert_eq!(w.clone().run(), [key(&[]), names("")]);
+    w.connect("b");
+    assert_eq!(w.run(), [key(&[]), names("b"), key(&["b"])]);
+}
+
+#[test]
 fn strict_mode_goes_on_waiting_for_a_lost_standby() {
     let mut w = world(STRICT(), &["a"]);
     w.run();

@@ -16,6 +16,7 @@ pub(crate) struct World {
     pub(crate) now: MonoTime,
     pub(crate) view: ClusterView,
     pub(crate) sample: SqlSample,
+    pub(crate) sample_age: Duration,
     pub(crate) written: String,
     pub(crate) in_flight: BTreeSet<Task>,
     pub(crate) config: ClusterConfig,
@@ -36,6 +37,7 @@ pub(crate) fn world(config: Value, standbys: &[&str]) -> World {
             flush_lsn: Lsn(1000),
             ..SqlSample::default()
         },
+        sample_age: Duration::ZERO,
         written: String::new(),
         in_flight: BTreeSet::new(),
         config: ClusterConfig::parse(&config),
@@ -160,6 +162,7 @@ impl World {
                 me: &me,
                 view: &self.view,
                 sample: &self.sample,
+                sampled_at: self.now - self.sample_age,
                 written: &self.written,
                 in_flight: &self.in_flight,
                 config: &self.config,

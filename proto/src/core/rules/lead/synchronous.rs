@@ -30,6 +30,7 @@ pub fn replicate_synchronously(cx: &mut Context, sample: &SqlSample) {
         me: &cx.settings.me,
         view,
         sample,
+        sampled_at: cx.seen.postgres.sql_at,
         written: &cx.seen.postgres.conf.sync_names,
         in_flight: &cx.seen.in_flight,
         peers: &cx.seen.peers,
