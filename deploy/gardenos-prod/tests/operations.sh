@@ -128,8 +128,10 @@ replace_node() {
 }
 
 rotate_secrets() {
-    local old
+    local old old_developer
     old=$(secret POSTGRES_PASSWORD)
+    "$stack/scripts/developer-settings" >/dev/null
+    old_developer=$(dsn 5000 gardenos_developer DEVELOPER_PASSWORD)
     # An existing session must survive the rotation.
     start_writer
     sleep 1
@@ -140,6 +142,8 @@ rotate_secrets() {
     [ "$old" != "$(secret POSTGRES_PASSWORD)" ] || die "the password is the same"
     ! PGPASSWORD=$old psql -XAtqw "host=localhost port=5000 user=postgres dbname=postgres sslmode=require" -c 'select 1' 2>/dev/null ||
         die "the old password is still valid"
+    ! psql -XAtqw "$old_developer" -c 'select 1' 2>/dev/null || die "the developers' old password is still valid"
+    psql -XAtq "$(dsn 5000 gardenos_developer DEVELOPER_PASSWORD)" -c 'select 1' >/dev/null
     sql 5000 'select 1' >/dev/null
     psql -XAtq "$(dsn 5000 authenticator AUTHENTICATOR_PASSWORD)" -c 'select 1' >/dev/null
     curl -fsS -o /dev/null -u "admin:$(secret STATISTICS_PASSWORD)" http://localhost:7000/stats || die "the statistics do not know the new password"
