@@ -64,9 +64,9 @@ long_containers() {
     docker info >/dev/null 2>&1 || skip "there is no Docker engine" || return
     local status=0
     release_programs || return
+    # This includes deploy/systemd/test.
     as_root ./deploy/gardenos-prod/test || status=1
     ./deploy/package --programs target/release || return
-    as_root ./deploy/systemd/test || status=1
     as_root ./deploy/packaging/test || status=1
     as_root ./deploy/packaging/test-pages || status=1
     as_root ./deploy/packaging/test-debian || status=1
