@@ -105,7 +105,8 @@ pub async fn failover(session: &Session, args: Failover) -> CtlResult<()> {
     }
     if cluster.view.sync.quorum > 0 && cluster.leader().is_none() {
         tracing::warn!(
-            "the last commits may be on another standby than {name}; an automatic failover would lose no commits"
+            "this failover may lose the last commits, because another standby may have WAL that {name} lacks; an automatic \
+             failover would lose no commits"
         );
     }
     let wish = OperatorRequest {

@@ -34,7 +34,9 @@ impl Records {
                 Ok(answer) if answer.status.is_success() => {
                     entries.extend(change::parse(&answer.text(), name.as_str()));
                 }
-                Ok(_) => tracing::warn!("{name} runs Patroni and keeps no journal"),
+                Ok(_) => tracing::warn!(
+                    "{name} returned no journal: it runs Patroni, or the request failed"
+                ),
                 Err(err) => tracing::warn!("the journal of {name} cannot be read: {}", chain(&err)),
             }
         }

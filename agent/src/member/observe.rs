@@ -90,7 +90,9 @@ impl Member {
                 self.observation.heartbeats.remove(&leader);
             }
             LeaseEvent::Refused(why) => {
-                tracing::warn!("the leader key belongs to another member: {why}");
+                tracing::warn!(
+                    "cannot renew the leader key, which is missing or was replaced: {why}"
+                );
             }
         }
     }
@@ -137,7 +139,10 @@ impl Member {
                 tracing::info!("the guardian found no process of PostgreSQL left to kill");
             }
             GuardianEvent::Fenced { took, .. } => {
-                tracing::error!("the guardian killed PostgreSQL, which took {}", human(took));
+                tracing::error!(
+                    "the guardian killed PostgreSQL; all its processes had exited after {}",
+                    human(took)
+                );
             }
             GuardianEvent::Refused(why) => tracing::warn!("the guardian refused a request: {why}"),
             GuardianEvent::Silent => {
@@ -298,10 +303,12 @@ impl Member {
 fn postgres_ended(pid: i32, status: Option<i32>) {
     let how = match status {
         // The status is unknown if PostgreSQL was started externally, because then the guardian is not its parent.
-        Some(0) | None => return tracing::info!("PostgreSQL (process {pid}) has ended"),
+        Some(0) | None => return tracing::info!("PostgreSQL (process {pid}) has exited"),
         // The status has the format of wait(2).
-        Some(status) if status & 0x7f == 0 => format!("with exit status {}", status >> 8 & 0xff),
-        Some(status) => format!("by signal {}", status & 0x7f),
+        Some(status) if status & 0x7f == 0 => {
+            format!("has exited with status {}", status >> 8 & 0xff)
+        }
+        Some(status) => format!("was terminated by signal {}", status & 0x7f),
     };
-    tracing::warn!("PostgreSQL (process {pid}) has ended {how}");
+    tracing::warn!("PostgreSQL (process {pid}) {how}");
 }

@@ -97,7 +97,9 @@ impl Member {
                 Order::Keep(blob) => {
                     let session = self.observation.guardian.session.clone();
                     if let Err(err) = self.guardian.keep(session, blob) {
-                        tracing::warn!("could not update the saved lease in the guardian: {err}");
+                        tracing::warn!(
+                            "could not update the lease that the guardian keeps for a restart of the agent: {err}"
+                        );
                     }
                 }
             }

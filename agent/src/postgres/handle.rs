@@ -269,7 +269,7 @@ impl Postgres {
     fn order(&self, order: Order) {
         if self.orders.try_send(order).is_err() {
             tracing::error!(
-                "a request to the agent's PostgreSQL driver was dropped, because the driver is stuck or has exited"
+                "an internal request was dropped, because the agent's task that manages PostgreSQL is stuck or has exited"
             );
         }
     }

@@ -116,7 +116,7 @@ impl Allowlist {
                     let found = resolve(entry).await;
                     if found.is_empty() {
                         tracing::warn!(
-                            "restapi.allowlist: the host {entry} has no address yet; it is looked up again with the next request"
+                            "restapi.allowlist: the host {entry} cannot be resolved; it is looked up again with the next request"
                         );
                         unresolved.push(entry.clone());
                     }

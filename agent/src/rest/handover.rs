@@ -60,7 +60,7 @@ async fn request(
     };
     if kind == HandoverKind::Failover && request.kind == HandoverKind::Switchover {
         tracing::warn!(
-            "received a failover request with a leader in it, treating it as a switchover"
+            "received a failover request that names a leader: treating it as a switchover"
         );
     }
     match carry_out(shared, &request, &view, config).await {

@@ -125,7 +125,7 @@ async fn supervise(
             () = door.stop.cancelled() => break,
             changed = changes.changed() => if changed.is_err() { break },
             () = certificates::change(&current, &files) => {
-                tracing::info!("the REST API uses its new certificate");
+                tracing::info!("the TLS files of the REST API have changed: reloading them");
             }
         }
         let wanted = changes.borrow_and_update().restapi.clone();

@@ -351,7 +351,7 @@ impl Device {
         }
         if actual > timing.timeout {
             tracing::warn!(
-                "the watchdog fires {} after the last ping, but the lease ends after {}",
+                "the watchdog may reset this machine too late: its timeout is {}, but ttl and safety_margin require at most {}",
                 human(actual),
                 human(timing.timeout)
             );

@@ -286,8 +286,9 @@ pub enum LeaseGoal {
         /// Time between two heartbeats to the other members; zero for none.
         #[serde(default)]
         heartbeat: Duration,
-        /// For how long after a check in etcd the confirmation of all members may replace further checks. Zero disables
-        /// this.
+        /// For how long the leader may extend its lease without etcd, after it last wrote `/record`
+        /// or found it unchanged. For each such extension, all other members must confirm that they
+        /// see the same etcd keys, and so no challenge. Zero: every extension needs etcd.
         #[serde(default)]
         vouched: Duration,
     },

@@ -89,7 +89,7 @@ impl Inner {
                 );
             }
             Err(err) => tracing::warn!(
-                "{section}: the TLS files have changed and cannot be used, the earlier ones stay in use: {err}"
+                "{section}: the TLS files have changed and cannot be used, so the previous certificates and keys stay in use: {err}"
             ),
         }
     }

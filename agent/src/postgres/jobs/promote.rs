@@ -68,7 +68,7 @@ pub(crate) async fn run(job: &JobCx, above: Timeline) -> Result<JobEnd, JobError
         // promotion, because availability comes first.
         tracing::warn!(
             slot,
-            "this copy of a logical slot may not be usable: its consumer may have to start again"
+            "this copy of a logical slot may not be usable: its consumer may have to be resynchronized after this promotion"
         );
     }
     job.phase(PROMOTING).await;

@@ -271,7 +271,7 @@ async fn load_without_includes(
     }
     tracing::warn!(
         "PostgreSQL refuses {complaint}. The agent's settings are applied without that file, whose old settings stay in \
-         force. Correct the line: PostgreSQL would not start with it"
+         force. Correct that line, or the next start of PostgreSQL will fail"
     );
     Ok(())
 }

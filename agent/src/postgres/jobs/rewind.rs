@@ -273,7 +273,7 @@ fn lacks_wal(said: &str) -> Option<String> {
 fn half_done(why: String) -> JobError {
     tracing::error!(
         why,
-        "pg_rewind was interrupted, so PostgreSQL must not be started on this data directory"
+        "pg_rewind did not finish, so PostgreSQL must not be started on this data directory"
     );
     let cause = causes::of_output(&why);
     JobError::caused(Failure::HalfDone(why), cause)

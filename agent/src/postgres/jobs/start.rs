@@ -218,7 +218,7 @@ async fn wait_accepting(
             Err(ConnectError::Other(text) | ConnectError::Denied(_, text)) => {
                 tracing::warn!(
                     error = text,
-                    "PostgreSQL has started but refuses the login of the superuser"
+                    "PostgreSQL has started, but the agent cannot log in as the superuser"
                 );
                 return Ok(JobEnd::Done);
             }

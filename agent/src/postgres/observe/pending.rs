@@ -57,8 +57,8 @@ impl PendingRestart {
         for (name, value) in found {
             if self.last.without_effect.get(name) != Some(value) {
                 tracing::warn!(
-                    "ALTER SYSTEM SET {name} = '{value}' has no effect, since the agent starts PostgreSQL with a value of its \
-                     own: use gardenctl edit-config, and ALTER SYSTEM RESET {name}"
+                    "ALTER SYSTEM SET {name} = '{value}' has no effect, since the agent sets this parameter on PostgreSQL's \
+                     command line: use gardenctl edit-config instead, and run ALTER SYSTEM RESET {name}"
                 );
             }
         }

@@ -210,8 +210,8 @@ impl ProbeState {
                 {
                     tracing::error!(
                         file = %dir.join(pgdata::STATE_FILE).display(),
-                        "the state file cannot be read and may record a cut-off (a disconnection from an old leader), so this member does not replicate until the \
-                         cut-off is withdrawn or the file is removed"
+                        "the state file cannot be read. It may record that this member disconnected from an old leader for a failover, so this \
+                         member does not replicate until the agent has cancelled that disconnection or the file is removed"
                     );
                 }
                 self.last_disk = Some(facts.clone());

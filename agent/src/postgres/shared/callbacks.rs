@@ -115,7 +115,7 @@ fn script(ctx: &PgContext, call: &Call) -> Option<Tool> {
         tracing::error!(
             event = call.event,
             command,
-            "a quotation mark is missing in the command of the callback"
+            "the callback is skipped: its command has an unclosed quotation mark or ends with a backslash"
         );
         return None;
     };

@@ -190,9 +190,10 @@ pub fn leader_beside_record(seen: Option<&str>, owner: &MemberName) -> Option<Co
     }
 }
 
-/// Gives leadership up. Only ordered when no process of our PostgreSQL is left, or none was
-/// writable (guarantee S10); `shutdown` is the end of WAL after a clean shutdown. A delayed commit
-/// cannot release a lock that we have taken again, and never deletes another member's `/leader`.
+/// Releases the leader lock. Only ordered when our PostgreSQL cannot accept writes (guarantee S10):
+/// it is stopped, killed or in recovery, or has written its shutdown checkpoint. `shutdown` is the
+/// end of WAL after a clean shutdown. If this transaction reaches etcd late, it cannot release a
+/// lock that we have taken again, and never deletes another member's `/leader`.
 pub fn release(view: &ClusterView, s: &Settings, shutdown: Option<(Timeline, Lsn)>) -> Txn {
     let (mut when, mut then) = (Vec::new(), Vec::new());
     if view.leader_name().is_none_or(|name| *name == s.me) {

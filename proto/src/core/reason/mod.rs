@@ -110,8 +110,8 @@ reasons! {
     // Preconditions.
     /// The agent has just started, or the state of PostgreSQL is not known yet.
     NotLookedYet = "wait-first-look", "waiting for the first check of PostgreSQL";
-    /// The guardian's process has not started or hangs. The log has lines with `guardian:`.
-    GuardianLost = "wait-guardian", "the guardian process does not respond: PostgreSQL is not started or promoted without it";
+    /// The guardian's process has not started, hangs, or would be unable to kill PostgreSQL in time when the lease expires. The log has lines with `guardian:`.
+    GuardianLost = "wait-guardian", "the guardian process does not respond, or would be unable to kill PostgreSQL in time: not starting or promoting PostgreSQL";
     /// A job is running, such as a promotion, a stop or a base backup.
     JobRunning { job: String, phase: String } = "job-running", "{job} in progress ({phase})";
     /// A job is cancelled, because the situation has changed since it began.
@@ -121,17 +121,17 @@ reasons! {
     /// Permissions, a missing mount or a broken disk. The sentence names the path and what is wrong.
     DataUnreadable { why: String } = "data-unreadable", "the data directory cannot be used: {why}";
     /// This member was the leader, and its data directory is lost. Another member can take over.
-    ReleasedForData = "release-no-data", "released the leader key voluntarily: the data directory is empty or unreadable";
+    ReleasedForData = "release-no-data", "released leader key voluntarily: the data directory is empty, unreadable or incomplete";
     /// The data directory belongs to another cluster: a wrong `scope`, or a wrong directory.
     ForeignSystem { ours: String, cluster: String } = "foreign-system",
         "system ID mismatch, this node has {ours} but the cluster is {cluster}: not touching either";
     /// etcd has not responded since the agent started.
     EtcdNeverRead = "wait-etcd", "waiting for etcd: no action is taken before its first response";
     /// `/service/…` is empty in version 3 of etcd's API, and version 2, where an old Patroni keeps its keys, has not responded yet.
-    OldStoreUnread = "wait-v2", "waiting for etcd's v2 store: it may hold a cluster of this name";
+    OldStoreUnread = "wait-v2", "waiting for etcd's v2 store, to check whether Patroni keeps this cluster's keys there";
     /// The cluster's keys are in version 2 of etcd's API, where an old Patroni leads it. This member leaves it alone.
     LivesInOldStore { leader: String } = "lives-in-v2",
-        "the cluster lives in etcd's v2 store, where {leader} leads: nothing is done here until migrate-node has moved it";
+        "the cluster's keys are in etcd's v2 store, where {leader} leads: this member takes no action until migrate-node has moved the cluster to v3";
     /// `/record` was edited manually, or a newer version wrote it.
     RecordGarbled = "stop-record", "the lease record in etcd cannot be read: no member can become the leader until an operator has deleted it";
 
@@ -140,8 +140,8 @@ reasons! {
     WaitBootstrap = "wait-bootstrap", "waiting for the cluster to be initialised by another member";
     /// The data directory is empty, and there is no leader to clone from.
     WaitLeader = "wait-leader", "waiting for leader to bootstrap";
-    /// This member has released the lock in a switchover, and the new leader has not taken it yet.
-    WaitSuccessor = "wait-successor", "handed over: waiting for the candidate to take the leader lock";
+    /// This member has released the lock in a switchover, and the new leader has not taken it yet. Or the agent delays its exit, so that it can resume the poolers that it has paused.
+    WaitSuccessor = "wait-successor", "waiting for another member to take over as the leader";
     /// After `pg_rewind` the data needs more WAL, and there is no leader that could send it.
     WaitSource = "wait-source", "rewound: waiting for a leader to stream the missing WAL from";
     /// There is no cluster yet. The first member that writes `/initialize` creates it.
@@ -156,8 +156,8 @@ reasons! {
     Clone { source: String } = "clone", "trying to bootstrap from {source}";
     /// A clone or a rewind was interrupted, and the settings allow reinitializing the member.
     Recopy { why: String } = "recopy", "the data directory was left unfinished ({why}): reinitializing";
-    /// A clone or a rewind was interrupted, and there is no primary to clone from.
-    WaitRecopy { why: String } = "wait-recopy", "the data directory was left unfinished ({why}) and there is no primary to clone from: not starting PostgreSQL";
+    /// A clone or a rewind did not finish. A new clone waits for a running primary, for the local PostgreSQL to stop, or for the delay after a failed attempt.
+    WaitRecopy { why: String } = "wait-recopy", "the data directory was left unfinished ({why}) and cannot be reinitialized yet: not starting PostgreSQL";
     /// A rewind was interrupted, or files are missing, and the settings do not allow removing the data directory. An operator must decide.
     LeftAlone { why: String } = "left-alone", "PostgreSQL is not started, and its data directory is kept: {why}";
 
@@ -178,8 +178,8 @@ reasons! {
     StartBackoff { failed: u32 } = "wait-start", "PostgreSQL failed to start {failed} times: waiting before the next attempt";
     /// This member has no data, and the agent's log shows why cloning fails. The next attempt follows after a delay, which `gardenctl reinit --force` skips.
     CopyBackoff { failed: u32 } = "wait-copy", "cloning has failed {failed} times: waiting before the next attempt";
-    /// The leader's PostgreSQL does not start, so another member can take over.
-    ReleasedForStart = "release-start", "released the leader key voluntarily: PostgreSQL does not start";
+    /// The leader's PostgreSQL has repeatedly failed to start or to be promoted, or was just rewound and needs WAL from another member. Another member can take over.
+    ReleasedForStart = "release-start", "released leader key voluntarily: PostgreSQL could not be started or promoted";
     /// PostgreSQL recovers, or waits for its `restore_command`. Its own log shows the progress.
     Starting = "starting", "PostgreSQL is still starting up";
     /// The leader's PostgreSQL has been recovering for longer than `primary_start_timeout`, and another member can take over.
@@ -203,9 +203,9 @@ reasons! {
     /// PostgreSQL does not finish its promotion, mostly because of a `restore_command` that hangs. Another member takes over.
     PromotionStuck { stood: Duration, candidate: MemberName } = "promotion-stuck", "the promotion has made no progress for {stood}: releasing the leader key, {candidate} can take over";
     /// The script `pre_promote` ended with an error, so another member can take over.
-    ReleasedForPrePromote { why: String } = "release-pre-promote", "released the leader key voluntarily: the pre_promote script failed: {why}";
+    ReleasedForPrePromote { why: String } = "release-pre-promote", "released leader key voluntarily: the pre_promote script failed: {why}";
     /// `watchdog.mode` is `required`, and the device does not work.
-    ReleasedForWatchdog = "release-watchdog", "released the leader key voluntarily: the watchdog is required and cannot be used";
+    ReleasedForWatchdog = "release-watchdog", "released leader key voluntarily: the watchdog is required and cannot be used";
     /// The lock is given up, so that another member can take over.
     Releasing = "releasing", "giving up the leader key";
     /// The cluster is paused, and the leader's PostgreSQL was stopped or demoted by hand.
@@ -220,10 +220,10 @@ reasons! {
     HandoverStop { candidate: String, #[serde(default)] trigger: Trigger } = "handover-stop", "{trigger} failover: demoting myself, {candidate} takes over";
     /// PostgreSQL is down, and the candidate must receive the last WAL before the lock is released.
     HandoverWait { candidate: String, lsn: Lsn } = "handover-wait", "waiting until {candidate} has received all WAL up to {lsn}";
-    /// The candidate lacks the last WAL, so the old leader starts again. Nothing is lost.
-    HandoverBack { candidate: String } = "handover-back", "{candidate} did not receive the end of WAL in time: this member remains the primary, so that no commit is lost";
+    /// The candidate has not confirmed the last WAL in time, or PostgreSQL did not shut down cleanly, so the old leader starts again. Nothing is lost.
+    HandoverBack { candidate: String } = "handover-back", "{candidate} is not known to have received all WAL: this member remains the primary, so that no commit is lost";
     /// The primary has been unable to write or to accept sessions for `garden.primary_stall_timeout`, and a healthy standby can take over.
-    StepAside { trouble: String, lasted: Duration, candidate: MemberName } = "step-aside", "{trouble}, for {lasted}: requesting a failover to {candidate}";
+    StepAside { trouble: String, lasted: Duration, candidate: MemberName } = "step-aside", "{trouble} (this has lasted {lasted}): requesting a failover to {candidate}";
     /// PostgreSQL cannot shut down cleanly for a failover, so it is killed. The member with the most WAL takes over.
     HandoverKill = "handover-kill", "PostgreSQL does not shut down cleanly: killing it and releasing the leader lock";
     /// etcd could not be reached for nearly the whole lease, so the leader stops before another member can lead.
@@ -256,7 +256,7 @@ reasons! {
     RaceBackoff = "race-backoff", "wal position moved since last heart beat loop: the old primary may be alive, waiting";
     /// The agent of the last leader exited during a pause, and its PostgreSQL still runs. A promotion would create a second primary.
     Unattended { leader: MemberName } = "race-unattended",
-        "no failover, because PostgreSQL of {leader} still runs as the primary and its agent does not run";
+        "no failover, because PostgreSQL of {leader} still runs as the primary, without its agent";
     /// The cluster is paused and has no leader. Use `gardenctl resume` or `gardenctl failover --candidate …`.
     PausedFree = "paused-free", "PAUSE: no action. No leader, and no member is promoted while the cluster is paused";
 
@@ -266,7 +266,7 @@ reasons! {
     /// etcd is unavailable. A standby continues unchanged.
     FollowingBlind = "following-blind", "DCS is not accessible: PostgreSQL keeps its role";
     /// The standby is reconfigured to stream from another member.
-    ChangeUpstream { leader: String } = "change-upstream", "following a new source: {leader}";
+    ChangeUpstream { leader: String } = "change-upstream", "changing the replication source, to follow {leader}";
     /// The standby was started with a fixed `recovery_target_timeline`, because the archive holds a timeline that no leader created. The leader is now on a newer timeline.
     RestartForTimeline { leader: MemberName } = "restart-timeline", "restarting to follow {leader} to its new timeline";
     /// The standby restarts to load logical slots that it has copied from the leader.
@@ -306,9 +306,9 @@ reasons! {
     /// More standbys must disconnect from the old leader and record that in etcd. Otherwise the failover waits until the lease has expired.
     WaitPromises { have: u32, need: u32 } = "wait-promises", "{have} of {need} required standbys have disconnected from the old leader";
     /// Enough standbys have cut off the old leader, which can no longer acknowledge commits. This member has the most WAL of them and takes over.
-    FencedClaim { epoch: Epoch } = "fenced-claim", "enough standbys have disconnected from the old leader, and this member has the most WAL of them: taking over in epoch {epoch}";
+    FencedClaim { epoch: Epoch } = "fenced-claim", "enough standbys have disconnected from the old leader, and this member has the most WAL among them: taking over in epoch {epoch}";
     /// Another standby has more WAL, or a higher priority, and takes over.
     LeaveToPromised { best: MemberName } = "leave-to-promised", "waiting for {best} to take over: it has disconnected from the old leader too, and has more WAL or is preferred";
     /// The old leader responds again, or there is a new leader, so this standby, which had disconnected for a failover, may stream again.
-    Withdraw { why: String } = "withdraw", "allowing replication again after disconnecting from the leader: {why}";
+    Withdraw { why: String } = "withdraw", "this standby had disconnected from the leader for a failover, and now allows replication again: {why}";
 }

@@ -214,8 +214,8 @@ impl Renewal {
     /// Extends the lease from `sent_at`, when a successful check of `/record` was sent.
     pub fn checked(&mut self, sent_at: MonoTime) -> HeldRecord {
         self.checked_at = self.checked_at.max(sent_at);
-        // A pending renewal can only be committed after this check, so its lease may count from the
-        // time of the check.
+        // The check found `/record` unchanged, so etcd had not yet committed a pending renewal. If
+        // etcd commits that renewal later, its lease may therefore count from `sent_at`.
         self.first_send = self.first_send.map(|first| first.max(sent_at));
         self.postponed = true;
         self.extend(sent_at)

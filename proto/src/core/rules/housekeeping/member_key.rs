@@ -13,7 +13,9 @@ use serde_json::{Value, json};
 /// `loop_wait`, unless a Patroni member may read it.
 const PRIMARY_POSITION_LOOPS: u32 = 6;
 
-/// Updates our member key: once per `loop_wait` if only WAL positions have changed, otherwise at once.
+/// Updates our member key: at once if more than WAL positions have changed, otherwise once per
+/// `loop_wait`. A primary in native mode (the leader lock is `/record`) waits
+/// [`PRIMARY_POSITION_LOOPS`] times as long.
 pub fn own_member_key(cx: &mut Context) {
     let Some(view) = cx.view() else { return };
     let Some(session) = cx.seen.dcs.session else {
