@@ -69,7 +69,7 @@ pub fn as_postgres_on_a_mount(name: &str, body: impl Future<Output = ()>) {
     let prepare = |options: &str| {
         format!(
             "root=${{TMPDIR:-/tmp}}/garden-jobs-$$-{name}; mkdir -p $root/data && \
-             mount -t tmpfs -o mode=0700{options} tmpfs $root/data"
+             mount -t tmpfs -o mode=0700,size=256m{options} tmpfs $root/data"
         )
     };
     let exe = std::env::current_exe().expect("the path of this program");

@@ -54,6 +54,24 @@ fn an_interrupted_clone_is_repeated() {
     assert!(matches!(job, Some(Job::Reinitialize { wish: None, .. })));
 }
 
+/// The restore may have failed before it changed anything, so the directory may be the last copy.
+#[test]
+fn a_failed_delta_restore_is_repeated_only_while_a_leader_runs() {
+    let delta = "clone over existing data by pgbackrest";
+    assert_eq!(found(delta).job().0, "recopy");
+    let alone = |what| {
+        let scene = found(what).key("leader", None);
+        scene
+            .with(|scene| scene.s.can_clone_without_leader = true)
+            .job()
+    };
+    assert_eq!(alone(delta), ("wait-recopy".into(), None));
+    assert!(matches!(
+        alone("clone by pgbackrest").1,
+        Some(Job::Clone { .. })
+    ));
+}
+
 /// If a lost control file were mistaken for an interrupted clone, a bootstrap could replace the data after etcd is
 /// emptied.
 #[test]

@@ -19,7 +19,7 @@ use crate::postgres::pgdata::{self, DurableState};
 use crate::postgres::shared::tool::Tool;
 use crate::postgres::shared::{JobCx, JobError};
 use garden_config::{CustomMethod, PostgresConfig, ReplicaMethod};
-use proto::core::seen::{DataDir, Failure, JobEnd, Upstream};
+use proto::core::seen::{DataDir, Failure, JobEnd, OVERWRITE_MARK, Upstream};
 use proto::ids::MemberName;
 use proto::overview::progress::Kind;
 use std::ffi::OsString;
@@ -95,8 +95,6 @@ pub(crate) async fn again(
     check_source(job, source).await?;
     wipe::permitted(job, leader, by).await?;
     stop::halt(job, &Stop::immediate()).await?;
-    // The same holds for `before_stop`, and a method with `keep_data` overwrites the files without another check.
-    wipe::permitted(job, leader, by).await?;
     // Nothing is deleted here: each replica creation method empties the directory or reuses its files.
     fill(job, Some(source), follow, leader, basebackup_only, by).await
 }
@@ -138,14 +136,12 @@ async fn fill(
     let source = source.filter(|source| source.streams());
     let methods = methods(job, &config.postgresql, source, basebackup_only);
     let for_scripts = methods.iter().any(makes_directory);
-    let may_be_intact = methods.iter().any(keeps_data);
     for method in methods {
-        if !keeps_data(&method) {
+        if keeps_data(&method) {
+            // Guarantee S7: overwriting the files needs the same checks as removing them.
+            wipe::permitted(job, witness, by).await?;
+        } else {
             let had_data = pgdata::inspect(job.ctx()).await != DataDir::Empty;
-            // A failed `keep_data` method leaves the directory marked as disposable, even if it changed nothing.
-            if let Some(source) = source.filter(|_| had_data && may_be_intact) {
-                check_source(job, source).await?;
-            }
             wipe::data_dir(job, witness, by).await?;
             if had_data && makes_directory(&method) {
                 target_dir::vacate(job).await?;
@@ -334,7 +330,9 @@ async fn by_command(
     method: &CustomMethod,
     conninfo: &str,
 ) -> Result<(), JobError> {
-    let what = format!("{MARK} by {}", method.name);
+    let overwrites = method.keep_data && pgdata::inspect(job.ctx()).await.may_be_last_copy();
+    let prefix = if overwrites { OVERWRITE_MARK } else { MARK };
+    let what = format!("{prefix} by {}", method.name);
     if method.keep_data {
         // Mark the directory as unfinished, because it is about to hold a mix of old and new files (S18).
         let dir = config.data_dir.clone();
@@ -408,6 +406,8 @@ async fn settle(job: &JobCx, promise: Option<proto::ids::Epoch>) -> Result<(), J
         for leftover in ["recovery.signal", "postmaster.pid", "promote"] {
             pgdata::remove_durably(&dir.join(leftover))?;
         }
+        // A `keep_data` method may have left the marker of an interrupted rewind in place.
+        pgdata::clear_rewinding(&dir)?;
         pgdata::clear_unfinished(&dir)
     })
     .await

@@ -279,9 +279,11 @@ fn a_delta_restore_does_not_overwrite_the_last_copy() {
 }
 
 #[test]
-fn the_method_after_a_failed_delta_restore_does_not_remove_the_last_copy() {
+fn the_last_copy_is_not_removed_after_a_failed_delta_restore() {
     as_postgres(async {
-        let (standby, ran) = delta_restore_without_leader(23422, false).await;
+        let (mut standby, ran) = delta_restore_without_leader(23422, false).await;
+        let end = standby.job(Job::RemoveData).await;
+        assert!(matches!(end, JobEnd::Failed(_)), "{end:?}");
         assert!(ran && standby.data().join("global/pg_control").exists());
     });
 }

@@ -9,6 +9,7 @@ mod owner;
 mod position;
 mod progress;
 mod promotion;
+mod reinit;
 mod reloads;
 mod requests;
 mod rows;

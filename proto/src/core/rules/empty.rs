@@ -263,9 +263,9 @@ pub fn unfinished(cx: &mut Context, why: String) -> Reason {
         _ => None,
     };
     let Lock::Other(leader) = cx.lock.clone() else {
-        // The agent was killed during a bootstrap, so the data is not needed. The member that claims `/initialize` next
-        // bootstraps again.
-        let again = cx.lock == Lock::Free && cx.seen.postgres.data_dir.abandoned() && !cx.paused();
+        // Without a leader, a bootstrap or clone is repeated only if it began in an empty directory.
+        let again =
+            cx.lock == Lock::Free && !cx.seen.postgres.data_dir.may_be_last_copy() && !cx.paused();
         if again && cx.seen.postgres.process == Process::Gone {
             return nobody_leads(cx);
         }

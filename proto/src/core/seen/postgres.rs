@@ -26,11 +26,21 @@ pub enum DataDir {
 }
 
 impl DataDir {
-    /// Whether the directory is left from our own interrupted bootstrap or clone, and so holds no unique data. After an
-    /// interrupted rewind or the loss of the control file, it may be the last copy.
+    /// Whether the directory is left from this member's interrupted bootstrap or clone, which is repeated without a
+    /// `remove_data_directory_*` setting.
     pub fn abandoned(&self) -> bool {
         matches!(self, Self::Unfinished(what) if what != NO_CONTROL_FILE && !what.starts_with(CHANGED_MARK))
             && !self.half_rewound()
+    }
+
+    /// Whether the directory may hold data that no other member has, so that it is removed or overwritten only while
+    /// another primary is running (guarantee S7).
+    pub fn may_be_last_copy(&self) -> bool {
+        match self {
+            Self::Empty => false,
+            Self::Unfinished(what) => !self.abandoned() || what.starts_with(OVERWRITE_MARK),
+            Self::Unknown | Self::Unreadable(_) | Self::Initialised => true,
+        }
     }
 
     /// Whether a rewind was interrupted.
@@ -57,6 +67,10 @@ pub const NO_CONTROL_FILE: &str = "no global/pg_control";
 /// The prefix of the `Unfinished` text for a data directory that has changed since an operator's script was interrupted
 /// while filling it. It may be incomplete, or an operator may have restored it.
 pub const CHANGED_MARK: &str = "changed after an interrupted";
+
+/// The prefix of the `Unfinished` text for a replica method that reuses the member's data (`keep_data`). If the method
+/// has failed early, that data is still intact.
+pub const OVERWRITE_MARK: &str = "clone over existing data";
 
 /// The prefix of the `Unfinished` text for a bootstrap, until its cluster is published in etcd.
 pub const BOOTSTRAP_MARK: &str = "bootstrap";

@@ -2,8 +2,8 @@
 //!
 //! A deletion cannot be undone, so it is refused if a PostgreSQL process is running, if the path is not clearly a data
 //! directory, if the configuration does not allow it ([`proto::core::judge::remedy`]), or if no other primary with the
-//! same system identifier is running. An unfinished clone or bootstrap holds no unique data, and is exempt from the
-//! last check.
+//! same system identifier is running. An unfinished clone or bootstrap that began in an empty directory is exempt from
+//! the last check.
 
 mod plan;
 
@@ -11,8 +11,9 @@ pub(crate) use plan::unescape;
 pub use plan::{Plan, empty, plan};
 
 use crate::postgres::connect::lineage;
+use crate::postgres::context::ProgramError;
 use crate::postgres::pgdata;
-use crate::postgres::pgdata::controldata;
+use crate::postgres::pgdata::controldata::{self, ControlError};
 use crate::postgres::shared::{JobCx, JobError, ProcessSet};
 use proto::core::judge::remedy::{Allowed, Trouble};
 use proto::core::seen::{DataDir, Lineage, Upstream};
@@ -123,8 +124,8 @@ pub(crate) async fn permitted(
     let marked = found != DataDir::Initialised;
     let mut plan = job.blocking(move || Ok(plan(&dir, marked))).await??;
     plan.why = why;
-    if trouble != Trouble::OwnWork {
-        witness(job, leader, trouble).await?;
+    if found.may_be_last_copy() {
+        witness(job, leader, system_id(job, trouble, by).await?).await?;
     }
     Ok(Some(plan))
 }
@@ -147,13 +148,25 @@ fn uses_it(dir: &Path) -> bool {
             .is_some_and(|file| file.single_user && pgdata::is_alive(file.pid))
 }
 
+/// The local system identifier. `None` if the directory is so damaged that the identifier is unknown.
+async fn system_id(job: &JobCx, trouble: Trouble, by: By) -> Result<Option<SystemId>, JobError> {
+    if trouble == Trouble::Damaged {
+        return Ok(None);
+    }
+    match controldata::read(job.ctx()).await {
+        Ok(control) => Ok(Some(control.system_id)),
+        // A broken control file is a reason for `reinit`, and a delta restore removes that file first.
+        Err(ControlError::Program(ProgramError::Status { .. }) | ControlError::Missing(_))
+            if by == By::Operator || trouble == Trouble::OwnWork =>
+        {
+            Ok(None)
+        }
+        Err(err) => Err(err.into()),
+    }
+}
+
 /// Checks that another primary with the same system identifier is running now, so that this is not the last copy.
-async fn witness(job: &JobCx, leader: &Upstream, trouble: Trouble) -> Result<(), JobError> {
-    let mine = match trouble {
-        // Without a control file, the system identifier is unknown.
-        Trouble::Damaged => None,
-        _ => Some(controldata::read(job.ctx()).await?.system_id),
-    };
+async fn witness(job: &JobCx, leader: &Upstream, mine: Option<SystemId>) -> Result<(), JobError> {
     let me = job.ctx().config().name.clone();
     let standby_cluster = job.ctx().cluster().standby_cluster.is_some();
     let check = |response: Result<Lineage, JobError>| -> Result<(), JobError> {

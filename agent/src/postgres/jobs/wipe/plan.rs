@@ -221,7 +221,9 @@ fn tablespaces(dir: &Path) -> Result<(Vec<PathBuf>, Vec<PathBuf>), Refused> {
 /// first and removed last, so that a partly removed directory is never started.
 pub fn empty(plan: &Plan) -> io::Result<()> {
     if !plan.dir.join(pgdata::UNFINISHED_FILE).exists() {
-        pgdata::mark_unfinished(&plan.dir, "removal of the data directory")?;
+        // A full disk still has room for an empty marker file.
+        pgdata::mark_unfinished(&plan.dir, "removal of the data directory")
+            .or_else(|_| pgdata::mark_unfinished(&plan.dir, ""))?;
     }
     // Remove the rewind marker first. Otherwise an interrupted removal would look like a failed rewind, which may need
     // an operator.
