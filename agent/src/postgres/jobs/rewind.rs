@@ -9,7 +9,6 @@ use super::lost;
 use super::start::remove_signal_files;
 use super::stop::{self, Stop};
 use super::wipe::By;
-use crate::clock;
 use crate::postgres::conf;
 use crate::postgres::connect::lineage;
 use crate::postgres::connect::{self, ConninfoKind, Role};
@@ -176,40 +175,58 @@ async fn rewind(job: &JobCx, source: &Upstream) -> Result<(), JobError> {
     })
     .await?;
     job.phase("pg_rewind").await;
-    let started = clock::now();
     let outcome = tokio::select! {
-        outcome = tool::run_until(tool, &job.cancel) => outcome,
+        outcome = tool::run_or_kill(tool, &job.cancel) => outcome,
         () = tell_of_a_silent_archive(&dir, archive.is_some()) => std::future::pending().await,
     };
-    let took = clock::now().since(started);
+    conclude(job, outcome, promise).await
+}
+
+/// Removes the rewind marker if `pg_rewind` has succeeded or has changed nothing.
+async fn conclude(
+    job: &JobCx,
+    outcome: Result<tool::Output, tool::ToolError>,
+    promise: Option<proto::ids::Epoch>,
+) -> Result<(), JobError> {
+    let dir = job.ctx().data_dir();
     match outcome {
         Ok(output) if output.status.success() => {
             tracing::info!(
-                took = proto::time::human(took),
+                took = proto::time::human(output.took),
                 result = output.last_words(),
                 "pg_rewind done"
             );
             job.blocking(move || {
                 super::clone::own_state(&dir, promise)?;
-                // A rewound server is consistent only after replaying the source's WAL, so it must start as a standby.
-                std::fs::write(dir.join("standby.signal"), "")?;
-                pgdata::clear_rewinding(&dir)
+                unmark(&dir)
             })
             .await
         }
         Ok(output) if untouched(&output.stderr) => {
-            job.blocking(move || pgdata::clear_rewinding(&dir)).await?;
+            job.blocking(move || unmark(&dir)).await?;
+            job.check()?;
             let said = output.last_words();
             tracing::error!(
-                took = proto::time::human(took),
+                took = proto::time::human(output.took),
                 said,
                 "pg_rewind failed before it changed anything"
             );
             Err(before_any_change(said))
         }
+        Err(err @ tool::ToolError::Start { .. }) => {
+            job.blocking(move || unmark(&dir)).await?;
+            Err(err.into())
+        }
         Ok(output) => Err(half_done(output.last_words())),
         Err(err) => Err(half_done(chain(&err))),
     }
+}
+
+/// Allows PostgreSQL to start again, as a standby: its data is either still diverged, or consistent only after it has
+/// replayed the source's WAL.
+fn unmark(dir: &Path) -> std::io::Result<()> {
+    std::fs::write(dir.join("standby.signal"), "")?;
+    pgdata::clear_rewinding(dir)
 }
 
 /// Warns while `pg_rewind` waits for `restore_command`, which it does silently and without a timeout. The command is
@@ -282,7 +299,8 @@ fn half_done(why: String) -> JobError {
 /// Whether `pg_rewind` has changed no file yet. With `--progress`, it says how much it is about to copy right before it
 /// changes the first file (PostgreSQL source, `pg_rewind.c`, `main`).
 fn untouched(stderr: &[u8]) -> bool {
-    !String::from_utf8_lossy(stderr).contains("need to copy")
+    // Longer output, as with `--debug`, may have lost its beginning.
+    stderr.len() < tool::OUTPUT_LIMIT && !String::from_utf8_lossy(stderr).contains("need to copy")
 }
 
 fn target(dir: &Path) -> OsString {
@@ -403,6 +421,7 @@ mod tests {
         assert!(untouched(
             b"pg_rewind: error: connection to server at \"a\" failed"
         ));
+        assert!(!untouched(&vec![b'x'; tool::OUTPUT_LIMIT]));
         assert!(!untouched(
             b"pg_rewind: need to copy 52 MB (total source ...)\npg_rewind: fatal"
         ));

@@ -137,16 +137,55 @@ fn a_socket_in_the_source_is_named_before_a_rewind_changes_anything() {
     });
 }
 
+fn remove_wal(node: &Node) {
+    let wal = std::fs::read_dir(node.data().join("pg_wal")).expect("listed");
+    for entry in wal.flatten().filter(|entry| entry.file_name().len() == 24) {
+        std::fs::remove_file(entry.path()).expect("remove");
+    }
+}
+
+#[test]
+fn a_rewind_that_cannot_start_leaves_the_data_usable() {
+    as_postgres(async {
+        let absent = "postgresql: {bin_name: {pg_rewind: absent}}";
+        let (mut a, b) = diverged(24330, absent, "").await;
+        let why = failure(&mut a, rewind(&b)).await.text;
+        assert!(why.contains("absent"), "{why}");
+        assert_eq!(pgdata::look(&a.data()), DataDir::Initialised);
+    });
+}
+
+#[test]
+fn a_rewind_that_is_cancelled_before_its_first_change_leaves_the_data_usable() {
+    as_postgres(async {
+        let dir = tempfile::tempdir().expect("a directory");
+        let waiting = dir.path().join("waiting");
+        let setting = format!(
+            "{{restore_command: 'touch {}; sleep 600'}}",
+            waiting.display()
+        );
+        let archive = format!("postgresql: {{parameters: {setting}, recovery_conf: {setting}}}");
+        let (mut a, b) = diverged(24332, &archive, "").await;
+        remove_wal(&a);
+        let id = a.start(rewind(&b));
+        a.phase_of(id, "pg_rewind").await;
+        while !waiting.exists() {
+            tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+        }
+        a.driver.cancel(id);
+        assert_eq!(a.end_of(id).await, JobEnd::Cancelled);
+        assert!(pgdata::has_signal_file(&a.data()));
+        assert_eq!(pgdata::look(&a.data()), DataDir::Initialised);
+    });
+}
+
 #[test]
 fn a_rewind_that_lacks_wal_does_not_show_the_restore_command() {
     as_postgres(async {
         let archive = "postgresql: {parameters: {restore_command: 'ACCESS_KEY=planted /bin/false %f'}, \
                        recovery_conf: {restore_command: 'ACCESS_KEY=planted /bin/false %f'}}";
         let (mut a, b) = diverged(24308, archive, "").await;
-        let wal = std::fs::read_dir(a.data().join("pg_wal")).expect("listed");
-        for entry in wal.flatten().filter(|entry| entry.file_name().len() == 24) {
-            std::fs::remove_file(entry.path()).expect("remove");
-        }
+        remove_wal(&a);
         let why = failure(&mut a, rewind(&b)).await.text;
         assert!(
             why.contains("restore_command") && !why.contains("planted"),

@@ -27,6 +27,9 @@ pub const OUTPUT_LIMIT: usize = 1 << 20;
 /// indefinitely.
 const DRAIN: Duration = Duration::from_millis(200);
 
+/// How long to wait for a killed program, which cannot exit while its disk hangs.
+const KILL_LIMIT: Duration = Duration::from_secs(2);
+
 /// How many characters from the end of the output go into an error message.
 const LAST_WORDS: usize = 1000;
 
@@ -251,6 +254,11 @@ pub enum ToolError {
 
 /// Runs a program until it exits. A nonzero exit status is not an error. Dropping the future kills the process group.
 pub async fn run(tool: Tool) -> Result<Output, ToolError> {
+    run_or_kill(tool, &CancellationToken::new()).await
+}
+
+/// Like [`run`], but kills the process group when `kill` fires, and still returns the program's output.
+pub async fn run_or_kill(tool: Tool, kill: &CancellationToken) -> Result<Output, ToolError> {
     let args = tool.args.join(std::ffi::OsStr::new(" "));
     let tool = tool.hiding(&args.to_string_lossy());
     let program = tool.name();
@@ -266,7 +274,7 @@ pub async fn run(tool: Tool) -> Result<Output, ToolError> {
         program: program.clone(),
         hidden: tool.hidden.clone(),
     });
-    let work = group.capture(teller.as_ref(), tool.meter.as_ref());
+    let work = group.capture(teller.as_ref(), tool.meter.as_ref(), kill);
     let ended = match tool.limit {
         None => Ok(work.await),
         Some(limit) => tokio::time::timeout(limit, work).await.map_err(|_| limit),
@@ -319,6 +327,7 @@ impl Group {
         &mut self,
         teller: Option<&Teller>,
         meter: Option<&Meter>,
+        kill: &CancellationToken,
     ) -> io::Result<(ExitStatus, Vec<u8>, Vec<u8>)> {
         let Some(child) = self.0.as_mut() else {
             return Err(io::Error::other("the child is gone"));
@@ -333,10 +342,16 @@ impl Group {
                 )
             };
             tokio::pin!(reading);
-            // Both branches are cancel safe: what was read is in `out` and `err` already.
+            // All branches are cancel safe: what was read is in `out` and `err` already.
             let early = tokio::select! {
                 status = child.wait() => Some(status?),
                 _ = &mut reading => None,
+                () = kill.cancelled() => {
+                    kill_group(child);
+                    let ended = async { tokio::join!(child.wait(), &mut reading).0 };
+                    tokio::time::timeout(KILL_LIMIT, ended).await??;
+                    None
+                }
             };
             match early {
                 Some(status) => {
