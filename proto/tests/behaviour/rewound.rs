@@ -54,6 +54,32 @@ fn a_standby_is_compared_again_when_the_same_leader_has_a_new_timeline() {
     assert_eq!(state(&promoted_again), RewindState::Check);
 }
 
+/// The new leader may have all the WAL that the previous one lacked.
+#[test]
+fn a_diverged_standby_is_compared_again_with_the_next_leader() {
+    let waits = scene("node2", json!({}), json!({})).doubts().with(|scene| {
+        scene.m.rejoin.state = RewindState::Need;
+        scene.o.postgres.awaits_approval = true;
+    });
+    let asks_and_state = |scene: Fixture| {
+        let (decision, memory) = scene.decide();
+        let asks = |action: &Action| matches!(action, Action::AskLineage { .. });
+        (decision.actions.iter().any(asks), memory.rejoin.state)
+    };
+    let from_previous = waits.clone().diverged_from("node3");
+    assert_eq!(asks_and_state(from_previous), (true, RewindState::Need));
+    let from_current = waits.diverged_from("node1");
+    assert_eq!(
+        asks_and_state(from_current.clone()),
+        (false, RewindState::Need)
+    );
+    let has_our_wal = from_current.with(|scene| {
+        let history = TimelineHistory::parse(Timeline(2), "1\tF/0\tno recovery target\n");
+        scene.o.lineage.as_mut().expect("a lineage").history = history.expect("a history");
+    });
+    assert_eq!(asks_and_state(has_our_wal), (false, RewindState::NotNeeded));
+}
+
 #[test]
 fn a_cut_off_that_blocks_a_start_is_withdrawn_first() {
     let starting = rewound(true).with(|scene| {

@@ -80,3 +80,13 @@ fn a_standby_leader_resumes_a_paused_replay() {
     leader.s.cluster.pause = true;
     assert!(!resumes(&leader));
 }
+
+#[test]
+fn a_standby_leader_whose_rewind_failed_keeps_its_data() {
+    let leader = scene("node1", far(), json!({})).doubts();
+    let leader = leader.diverged_from("remote member").with(|scene| {
+        scene.s.wipe_on_rewind_failure = true;
+        scene.m.rejoin.state = RewindState::Failed;
+    });
+    assert_eq!(leader.job(), ("diverged".into(), None));
+}

@@ -114,6 +114,7 @@ pub fn remedy(cx: &mut Context, lineage: Option<&Lineage>) -> Remedy {
         settings: cx.settings,
         local: &cx.seen.postgres,
         lineage,
+        leads: matches!(cx.lock, Lock::Mine(_)),
     };
     remedy::remedy(&facts, &mut cx.memory.rejoin)
 }
@@ -130,6 +131,13 @@ pub fn on_the_right_branch(cx: &mut Context, leader: &MemberName) -> Option<Reas
     let found = remedy(cx, lineage);
     if let Some(again) = again.filter(|_| !matches!(found, Remedy::CopyAnew { .. })) {
         cx.wake(again);
+    }
+    // A divergence may have been found under a previous leader.
+    if cx.memory.rejoin.state == RewindState::Need
+        && last_lineage(cx, leader).is_none()
+        && runs_as_primary(cx, leader)
+    {
+        ask_lineage(cx, leader);
     }
     match found {
         Remedy::Ask => ask_first(cx, leader),
@@ -259,8 +267,9 @@ pub fn may_be_ahead(
     if matches!(
         cx.memory.rejoin.state,
         RewindState::Need | RewindState::Failed
-    ) {
-        return on_the_right_branch(cx, leader);
+    ) && let Some(reason) = on_the_right_branch(cx, leader)
+    {
+        return Some(reason);
     }
     let wait = Some(Reason::CheckLineage {
         leader: leader.clone(),
@@ -329,21 +338,24 @@ fn runs_as_primary(cx: &Context, member: &MemberName) -> bool {
     }
 }
 
+/// [`last_lineage`], if it is recent.
+fn lineage<'a>(cx: &Context<'a>, leader: &MemberName) -> Option<&'a Lineage> {
+    last_lineage(cx, leader).filter(|l| cx.seen.now.since(l.at) < LINEAGE_FRESH)
+}
+
 /// The leader's timeline history, if it was fetched since that member last took the lock. An older history would make
 /// us appear diverged.
-fn lineage<'a>(cx: &Context<'a>, leader: &MemberName) -> Option<&'a Lineage> {
+fn last_lineage<'a>(cx: &Context<'a>, leader: &MemberName) -> Option<&'a Lineage> {
     let since = cx
         .memory
         .last_locked
         .as_ref()
         .map_or(cx.seen.now, |last| last.since);
     let (asked, _) = upstream::trunk(cx, leader)?;
-    cx.seen.lineage.as_ref().filter(|l| {
-        l.leader == asked
-            && l.is_primary
-            && l.at >= since
-            && cx.seen.now.since(l.at) < LINEAGE_FRESH
-    })
+    cx.seen
+        .lineage
+        .as_ref()
+        .filter(|l| l.leader == asked && l.is_primary && l.at >= since)
 }
 
 fn ask_lineage(cx: &mut Context, leader: &MemberName) {

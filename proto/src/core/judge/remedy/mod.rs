@@ -53,6 +53,8 @@ pub struct RejoinFacts<'a> {
     pub local: &'a LocalPostgres,
     /// The leader's timelines, as far as they are known.
     pub lineage: Option<&'a Lineage>,
+    /// This member is the leader of a standby cluster, and `lineage` is that of the remote primary.
+    pub leads: bool,
 }
 
 /// Chooses how this member rejoins the leader. The result of the timeline comparison is cached in `rejoin`.
@@ -74,6 +76,15 @@ pub fn remedy(facts: &RejoinFacts<'_>, rejoin: &mut Rejoin) -> Remedy {
     match rejoin.state {
         RewindState::Initial | RewindState::NotNeeded | RewindState::Done => Remedy::Stream,
         RewindState::Check => compared(facts, rejoin),
+        // A new leader may have the WAL that the previous one lacked.
+        RewindState::Need
+            if facts
+                .lineage
+                .is_some_and(|lineage| divergence::check(local, lineage) == Divergence::Same) =>
+        {
+            rejoin.state = RewindState::NotNeeded;
+            Remedy::Stream
+        }
         RewindState::Need => diverged(settings, local, "diverged".into()),
         RewindState::Failed => after_failure(facts, rejoin),
     }
@@ -118,7 +129,14 @@ fn diverged(s: &Settings, local: &LocalPostgres, why: String) -> Remedy {
 /// changed nothing, and the cause may have been temporary, such as an unavailable archive.
 fn after_failure(facts: &RejoinFacts<'_>, rejoin: &mut Rejoin) -> Remedy {
     let why = "pg_rewind failed".to_owned();
-    let found = copy_or_keep(facts.settings, Trouble::RewindFailed, why);
+    let found = match copy_or_keep(facts.settings, Trouble::RewindFailed, why) {
+        // If the clone failed, each successor would remove its data in turn, and the site would lose all its copies.
+        Remedy::CopyAnew { .. } if facts.leads => Remedy::LeaveAlone {
+            why: "pg_rewind failed; the data of a standby leader is never removed automatically"
+                .into(),
+        },
+        found => found,
+    };
     let due = rejoin.rewind_again.is_some_and(|at| facts.now >= at);
     if due && matches!(found, Remedy::LeaveAlone { .. }) {
         rejoin.state = RewindState::Check;

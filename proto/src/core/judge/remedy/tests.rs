@@ -66,6 +66,7 @@ fn of(
         settings: s,
         local,
         lineage,
+        leads: false,
     };
     let mut rejoin = Rejoin {
         state,
@@ -172,6 +173,7 @@ fn comparisons_and_failed_rewinds_are_remembered() {
         settings: &s,
         local: &local,
         lineage: None,
+        leads: false,
     };
     let mut rejoin = Rejoin::default();
     rejoin.doubt();
