@@ -53,6 +53,20 @@ const MEMBER_LIST: &str =
 const RULES: &[Rule] = &[
     Rule {
         request: "GET /failsafe",
+        field: " keys",
+        theirs: "-",
+        why: MEMBER_LIST,
+        ..ANY
+    },
+    Rule {
+        request: "GET /failsafe",
+        field: ".node*",
+        theirs: "-",
+        why: MEMBER_LIST,
+        ..ANY
+    },
+    Rule {
+        request: "GET /failsafe",
         field: "status",
         theirs: "502",
         why: MEMBER_LIST,

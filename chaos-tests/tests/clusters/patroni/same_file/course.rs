@@ -191,6 +191,8 @@ impl Cluster<'_> {
         self.until(START_LIMIT, complete);
         self.until(SYNC_LIMIT, synchronous_standby_is_named);
         self.until(CYCLE, timelines_are_told);
+        // A new standby creates its slots after it has begun to stream, and etcd does not show that.
+        self.until(CYCLE, |_| false);
         self.look("copied", &[said]);
         Ok(())
     }

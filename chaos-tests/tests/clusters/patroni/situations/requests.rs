@@ -281,6 +281,8 @@ async fn leader_in_recovery(stage: &Stage, before: &Settled, seen: &mut Seen) ->
         .cluster
         .patch(json!({"primary_start_timeout": 300}))
         .await?;
+    // Only a server that starts as a standby runs the `restore_command` that hangs.
+    stage.lay(&leader.data_dir().join("standby.signal"))?;
     stage.lay(&leader.data_dir().join("stuck"))?;
     Fault::KillPostmaster(before.leader).inject(&stage.cluster)?;
     let starting = |found: &Value| found.get("state") == Some(&json!("starting"));
