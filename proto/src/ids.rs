@@ -159,6 +159,18 @@ number!(
     /// The number of one period of leadership, stored in `/record`. Strictly increasing (S4).
     Epoch(u64)
 );
+
+impl Epoch {
+    /// Stands for a recorded disconnection from a leader that cannot be read from disk, and so may apply to any leader.
+    /// It must never become a leader's epoch, because no epoch could follow it.
+    pub const UNKNOWN: Self = Self(u64::MAX);
+
+    /// `None` for [`Self::UNKNOWN`].
+    pub fn known(self) -> Option<Self> {
+        (self != Self::UNKNOWN).then_some(self)
+    }
+}
+
 number!(
     /// Identifies a job (a long operation on the local PostgreSQL), so that a late result of an
     /// older job can be recognised.

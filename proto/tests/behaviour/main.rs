@@ -28,4 +28,5 @@ mod slots;
 mod standby_cluster;
 mod timelines;
 mod unattended;
+mod unreadable_state;
 mod upgraded;

@@ -177,7 +177,7 @@ pub async fn sample(ctx: &PgContext, state: &mut ProbeState) -> LocalPostgres {
 /// The content of the agent's state file that is assumed until the disk has responded; see
 /// [`FoundState::or_strictest`].
 const NOTHING_KNOWN: DurableState = DurableState {
-    promised: Some(Epoch(u64::MAX)),
+    promised: Some(Epoch::UNKNOWN),
     wal_epoch: Epoch(0),
     led: None,
     time_promised: None,

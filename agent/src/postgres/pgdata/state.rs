@@ -74,7 +74,7 @@ impl FoundState {
             Self::Known(state) => state,
             Self::Never => DurableState::default(),
             Self::Unknown => DurableState {
-                promised: Some(Epoch(u64::MAX)),
+                promised: Some(Epoch::UNKNOWN),
                 wal_epoch: Epoch(0),
                 led: None,
                 time_promised: None,
@@ -130,7 +130,7 @@ mod tests {
             assert_eq!(read_state(dir.path()), FoundState::Unknown, "cut at {cut}");
         }
         let strict = read_state(dir.path()).or_strictest();
-        assert_eq!(strict.promised, Some(Epoch(u64::MAX)));
+        assert_eq!(strict.promised, Some(Epoch::UNKNOWN));
     }
 
     #[test]

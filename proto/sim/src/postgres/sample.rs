@@ -8,7 +8,7 @@ use proto::core::judge::standby_names::Form;
 use proto::core::seen::{
     ControlData, ControlState, DataDir, LocalPostgres, Process, Receiver, Sql, SqlSample, WalSender,
 };
-use proto::ids::SystemId;
+use proto::ids::{Epoch, SystemId};
 use proto::wal::{Lsn, Timeline};
 
 impl World {
@@ -66,7 +66,10 @@ impl World {
                     "2026-01-01T00:00:00+00:00".to_owned(),
                 )
             }),
-            promised: disk.promised,
+            promised: match node.hidden {
+                0 => disk.promised,
+                _ => Some(Epoch::UNKNOWN),
+            },
             wal_epoch: disk.wal_epoch,
             led: disk.led,
             time_promised: disk.time_promised,

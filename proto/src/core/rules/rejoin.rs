@@ -93,7 +93,8 @@ pub fn start_needs_another_source(cx: &mut Context, since: MonoTime) -> Option<R
     if let Some(promised) = postgres.promised {
         // PostgreSQL starts without an upstream until its recorded disconnection from the old leader is withdrawn.
         let epoch = cx.view()?.record.as_ref()?.record.epoch;
-        let is_current = cx.seen.dcs.confirmed && !outdated::is_outdated(cx) && promised <= epoch;
+        let is_current =
+            cx.seen.dcs.confirmed && !outdated::is_outdated(cx) && promised.known() <= Some(epoch);
         let why = format!("the start of PostgreSQL needs WAL from {leader}");
         return is_current.then(|| withdraw::withdraw(cx, promised, why));
     }

@@ -29,6 +29,14 @@ pub fn impossible(view: &ClusterView, config: &ClusterConfig) -> Option<&'static
     if !tenure::is_native(view) {
         return Some("the cluster leads by /leader, since a member is not of our kind");
     }
+    // Version 0.1.0 could reach this epoch. A disconnection from one leader would then count against the next.
+    if view
+        .record
+        .as_ref()
+        .is_some_and(|entry| entry.record.epoch == Epoch::UNKNOWN)
+    {
+        return Some("the epoch in /record has reached its maximum; see docs/upgrading.md");
+    }
     let all = view
         .members
         .values()

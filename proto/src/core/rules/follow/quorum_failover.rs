@@ -46,6 +46,11 @@ pub fn consider(cx: &mut Context, leader: &MemberName, sample: &SqlSample) -> Op
         cx.memory.suspicion = Suspicion::default();
         return None;
     }
+    if cx.seen.postgres.promised == Some(Epoch::UNKNOWN) {
+        // The withdrawal fails if the leader has changed meanwhile, so it is safe whatever the file recorded.
+        let why = "the file garden.state was unreadable".to_owned();
+        return Some(withdraw::withdraw(cx, Epoch::UNKNOWN, why));
+    }
     let promised = cx.seen.postgres.promised == Some(entry.record.epoch);
     let paused = cx.paused().then_some("the cluster is paused");
     if let Some(why) = not_applicable(view, cx.settings).or(paused) {

@@ -20,7 +20,7 @@ pub fn highest_epoch(cx: &Context) -> Epoch {
     let known = [
         Some(cx.memory.epoch_seen),
         Some(cx.seen.postgres.wal_epoch),
-        cx.seen.postgres.promised,
+        cx.seen.postgres.promised.and_then(Epoch::known),
         cx.seen.dcs.held.map(|held| held.epoch),
         cx.seen.guardian.armed.map(|armed| armed.epoch),
         Some(cx.seen.guardian.epoch),
@@ -28,10 +28,11 @@ pub fn highest_epoch(cx: &Context) -> Epoch {
     known.into_iter().flatten().max().unwrap_or_default()
 }
 
-/// The highest epoch (leadership number) that another member has reported.
+/// The highest epoch (leadership number) that another member has reported. Version 0.1.0 may report
+/// [`Epoch::UNKNOWN`].
 fn told_epoch(cx: &Context) -> Epoch {
     let told = cx.seen.peers.values();
-    let told = told.filter_map(|answer| Some(answer.status.as_ref()?.epoch));
+    let told = told.filter_map(|answer| answer.status.as_ref()?.epoch.known());
     told.max().unwrap_or_default()
 }
 
