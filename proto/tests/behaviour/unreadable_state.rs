@@ -30,6 +30,19 @@ fn a_standby_with_an_unreadable_state_file_reconnects_only_through_etcd() {
 }
 
 #[test]
+fn a_leader_and_a_member_without_a_lease_record_also_repair_the_file() {
+    for (me, dynamic) in [("node1", json!({})), ("node1", far()), ("node2", json!({}))] {
+        let mut member = scene(me, dynamic, json!({}));
+        member.o.postgres.promised = Some(Epoch::UNKNOWN);
+        let actions = member.decide().0.actions;
+        assert!(
+            actions.contains(&Action::Withdraw(Epoch::UNKNOWN)),
+            "{me}: {actions:?}"
+        );
+    }
+}
+
+#[test]
 fn there_is_no_quorum_failover_in_the_highest_epoch() {
     let is_ruled_out = |epoch| {
         let standby = standby(epoch);

@@ -417,6 +417,8 @@ async fn settle(job: &JobCx, promise: Option<proto::ids::Epoch>) -> Result<(), J
 /// the same. The source's own leadership and its cut-off from an old leader do not apply to this member.
 pub(crate) fn own_state(dir: &Path, promised: Option<proto::ids::Epoch>) -> io::Result<()> {
     let wal_epoch = pgdata::read_state(dir).or_strictest().wal_epoch;
+    // A backup from before the cluster's epoch was reset must not raise it again.
+    let wal_epoch = wal_epoch.known().unwrap_or_default();
     pgdata::save_state(
         dir,
         &DurableState {

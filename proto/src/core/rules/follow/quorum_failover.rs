@@ -37,19 +37,14 @@ const QUORUM_GRACE: Duration = Duration::from_secs(3);
 /// Takes the next step of a quorum failover, if one is needed, on a standby of `leader`.
 pub fn consider(cx: &mut Context, leader: &MemberName, sample: &SqlSample) -> Option<Reason> {
     let view = cx.view()?;
-    let entry = view.record.as_ref()?;
-    if let Some(reason) = withdraw::withdraw_if_over(cx, entry) {
+    if let Some(reason) = withdraw::withdraw_if_over(cx) {
         return Some(reason);
     }
+    let entry = view.record.as_ref()?;
     note_epoch(cx, entry, leader, sample);
     if !cx.seen.dcs.confirmed || outdated::is_outdated(cx) {
         cx.memory.suspicion = Suspicion::default();
         return None;
-    }
-    if cx.seen.postgres.promised == Some(Epoch::UNKNOWN) {
-        // The withdrawal fails if the leader has changed meanwhile, so it is safe whatever the file recorded.
-        let why = "the file garden.state was unreadable".to_owned();
-        return Some(withdraw::withdraw(cx, Epoch::UNKNOWN, why));
     }
     let promised = cx.seen.postgres.promised == Some(entry.record.epoch);
     let paused = cx.paused().then_some("the cluster is paused");

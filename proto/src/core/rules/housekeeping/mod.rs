@@ -66,9 +66,7 @@ fn leader_keys(cx: &mut Context) {
     if sample.in_recovery && cx.settings.cluster.standby_cluster.is_none() {
         return;
     }
-    if let Some(entry) = cx.view().and_then(|v| v.record.as_ref()) {
-        let _ = withdraw::withdraw_if_over(cx, entry);
-    }
+    let _ = withdraw::withdraw_if_over(cx);
     checkpoint(cx, sample);
     status(cx, sample);
     if !sample.in_recovery {

@@ -147,7 +147,7 @@ pub fn led_on_elsewhere(cx: &mut Context) -> Option<Reason> {
 pub fn later_epoch(cx: &Context, since: MonoTime) -> Option<(MemberName, Epoch)> {
     let mine = epochs::highest_epoch(cx);
     let told = cx.seen.peers.iter().filter(|(_, a)| a.asked_at >= since);
-    let epochs = told.filter_map(|(name, a)| Some((a.status.as_ref()?.epoch.known()?, name)));
+    let epochs = told.filter_map(|(name, a)| Some((a.status.as_ref()?.epoch, name)));
     let (epoch, name) = epochs.max()?;
     (epoch > mine).then(|| (name.clone(), epoch))
 }

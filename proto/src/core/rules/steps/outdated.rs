@@ -31,7 +31,7 @@ pub fn take_note(cx: &mut Context) {
 
 /// After a restore of etcd, remembers the later epoch that a peer has reported, because the peer may not respond again.
 pub fn remember(cx: &mut Context, epoch: Epoch) {
-    if is_outdated(cx) {
+    if epoch != Epoch::UNKNOWN && is_outdated(cx) {
         cx.memory.epoch_seen = cx.memory.epoch_seen.max(epoch);
         cx.memory.etcd.newest = cx.memory.etcd.newest.max((epoch, Default::default()));
     }
@@ -43,8 +43,10 @@ pub fn is_outdated(cx: &Context) -> bool {
     let own = cx.sample().and_then(|sample| sample.timeline);
     let peers = cx.seen.peers.values().filter_map(|a| a.status.as_ref());
     let mut known = peers.map(|status| (status.epoch, status.timeline));
+    // An unreadable state file may have recorded any epoch.
+    let on_disk = cx.seen.postgres.promised.unwrap_or_default();
     cx.memory.etcd.outdated.is_some()
-        || is_later(view, epochs::highest_epoch(cx), own)
+        || is_later(view, epochs::highest_epoch(cx).max(on_disk), own)
         || known.any(|(epoch, timeline)| is_later(view, epoch, timeline))
 }
 

@@ -1,15 +1,23 @@
 //! Withdraws a standby's recorded disconnection from the leader (its cut-off), so that it may stream again.
 
+use super::outdated;
 use crate::core::decision::Action;
 use crate::core::reason::Reason;
 use crate::core::rules::context::Context;
-use crate::core::seen::{Suspicion, Task};
-use crate::dcs::RecordEntry;
+use crate::core::seen::{DataDir, Suspicion, Task};
 use crate::ids::Epoch;
 
 /// Allows streaming again once a new leader has taken over: withdraws the recorded disconnection in etcd, then on disk.
-pub fn withdraw_if_over(cx: &mut Context, entry: &RecordEntry) -> Option<Reason> {
+pub fn withdraw_if_over(cx: &mut Context) -> Option<Reason> {
     let promised = cx.seen.postgres.promised?;
+    if promised == Epoch::UNKNOWN {
+        // The withdrawal fails if the leader has changed meanwhile, so it is safe whatever the file recorded.
+        let can_store = cx.seen.postgres.data_dir == DataDir::Initialised;
+        let is_current = cx.seen.dcs.confirmed && !outdated::is_outdated(cx);
+        let why = "the file garden.state was unreadable";
+        return (can_store && is_current).then(|| withdraw(cx, promised, why.into()));
+    }
+    let entry = cx.view()?.record.as_ref()?;
     if promised >= entry.record.epoch {
         return None;
     }
