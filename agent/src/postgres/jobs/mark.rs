@@ -41,7 +41,7 @@ pub(crate) async fn during_script<T>(
         // writable, so the script cannot remove the data directory.
         tracing::warn!(
             %err,
-            "cannot write to the parent of the data directory; the marker file {} is kept in the data directory while the script runs",
+            "cannot write to the parent of the data directory: the file {}, which marks the data as incomplete, is kept inside the data directory while the bootstrap or clone script runs",
             pgdata::UNFINISHED_FILE
         );
         return during_program(dir, what, work).await;

@@ -89,7 +89,7 @@ causes! {
         "Start another member. Or remove the tag from the configuration file of this member, and run `gardenctl reload {scope} {member}`";
     WatchdogUnusable = "watchdog-unusable", "There is no leader, and the required watchdog does not work.",
         "Repair watchdog.device, or set watchdog.mode to automatic, then run `gardenctl reload {scope} {member}`";
-    GuardianUnfit = "guardian-unfit", "There is no leader, and the guardian would be unable to kill PostgreSQL in time.",
+    GuardianUnfit = "guardian-unfit", "There is no leader, and this member cannot take over: its guardian process would be unable to kill PostgreSQL when the leader lease expires.",
         "See the lines with `guardian:` in the log of this agent, then restart the agent";
     NotLastPrimary = "not-last-primary", "The keys in etcd were lost, and this member was not the last primary.",
         "Start the last primary. If it is lost, run `gardenctl failover {scope}` and name the member with the most WAL";

@@ -120,7 +120,7 @@ pub enum Job {
     },
     /// `pre_promote`, then promotion; ends when PostgreSQL is out of recovery.
     Promote {
-        /// Our leadership number; zero while `/leader` is the lock.
+        /// Our leadership number from `/record`; zero while the cluster uses Patroni's `/leader` key as the lock.
         epoch: Epoch,
         /// The new timeline must be higher than this number, because all numbers up to it are taken
         /// ([`crate::core::judge::history::claim`]).
