@@ -42,6 +42,9 @@ pub(super) struct Contact {
     peers: Peers,
     /// Whether this agent already serves its REST API at `api_url`.
     serving: bool,
+    /// The events of our etcd lease that [`Self::at_once`] has received. Without them, the HA loop could not take the
+    /// leader lock until the next keepalive.
+    pub(super) lease_events: Vec<EtcdEvent>,
 }
 
 impl Contact {
@@ -59,6 +62,7 @@ impl Contact {
             api_url: settings.api_url.clone(),
             peers: peers.clone(),
             serving: false,
+            lease_events: Vec::new(),
         }
     }
 
@@ -68,7 +72,9 @@ impl Contact {
     /// etcd refuses our password, so waiting does not help; or another member with our name is running.
     pub(super) async fn at_once(&mut self) -> Result<Option<Arc<Snapshot>>, StartError> {
         let end = tokio::time::Instant::now() + PATIENCE;
-        while let Ok(Some(event)) = tokio::time::timeout_at(end, self.events.recv()).await {
+        while let Ok(Some(event)) =
+            tokio::time::timeout_at(end, next_event(&mut self.events, &mut self.lease_events)).await
+        {
             if let Some(snapshot) = self.judge(&event).await? {
                 return Ok(Some(snapshot));
             }
@@ -158,5 +164,38 @@ impl Contact {
             }
             _ => Ok(()),
         }
+    }
+}
+
+/// Returns the next event that is not about our etcd lease, and appends the others to `lease_events`. Cancel-safe.
+async fn next_event(
+    events: &mut mpsc::Receiver<EtcdEvent>,
+    lease_events: &mut Vec<EtcdEvent>,
+) -> Option<EtcdEvent> {
+    loop {
+        match events.recv().await? {
+            event @ EtcdEvent::Lease(_) => lease_events.push(event),
+            event => return Some(event),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::lease::LeaseEvent;
+    use proto::ids::LeaseId;
+
+    #[tokio::test]
+    async fn a_lease_event_before_the_first_snapshot_is_kept() {
+        let (sender, mut events) = mpsc::channel(2);
+        let lease = EtcdEvent::Lease(LeaseEvent::SessionLost(LeaseId(1)));
+        for event in [lease, EtcdEvent::Snapshot(Arc::default())] {
+            sender.try_send(event).expect("room");
+        }
+        let mut kept = Vec::new();
+        let next = next_event(&mut events, &mut kept).await;
+        assert!(matches!(next, Some(EtcdEvent::Snapshot(_))));
+        assert!(matches!(kept[..], [EtcdEvent::Lease(_)]));
     }
 }

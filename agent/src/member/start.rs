@@ -116,9 +116,10 @@ pub async fn run(
     member.observation.no_stored_config =
         pgdata::read_dynamic(&config.postgresql.data_dir).is_none();
     member.inherit(hello);
+    let early = std::mem::take(&mut contact.lease_events);
     let (etcd_events, refused) = contact.events(snapshot.is_some());
-    if let Some(snapshot) = snapshot {
-        member.etcd_event(EtcdEvent::Snapshot(snapshot));
+    for event in early.into_iter().chain(snapshot.map(EtcdEvent::Snapshot)) {
+        member.etcd_event(event);
     }
     let state = member.rest_state(channels.requests);
     member.rest = Some(crate::rest::serve(state).await?);
