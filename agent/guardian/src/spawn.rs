@@ -259,7 +259,7 @@ fn lock_file_names(pid: i32, data_dir: &[u8]) -> bool {
         == Some(pid)
 }
 
-/// Closes every descriptor above the standard streams except these (at most a few).
+/// Closes every descriptor above the standard streams except those in `keep` (at most three).
 pub fn close_others(keep: &[RawFd]) {
     let mut first: u32 = 3;
     let mut sorted: [u32; 4] = [u32::MAX; 4];

@@ -12,7 +12,7 @@ use jiff::Timestamp;
 use serde_json::{Map, Value, json};
 use std::path::PathBuf;
 
-/// The logger of these lines: `patroni.guardian` in the configuration.
+/// The logger name of the guardian's log lines. In `log.loggers`, `patroni.guardian` names the same logger.
 const LOGGER: &str = "garden_agent.guardian";
 
 /// Encodes the log settings for the guardian. The guardian may be of another version, so a field must never change its

@@ -156,6 +156,9 @@ pub(super) async fn save_dynamic(shared: Arc<Shared>, dynamic: Map<String, Value
     // A missing data directory is not an error: the clone will contain the source's file.
     let missing = |error: &std::io::Error| error.kind() == std::io::ErrorKind::NotFound;
     if let Some(Err(error)) = saved.filter(|saved| !saved.as_ref().is_err_and(missing)) {
-        tracing::warn!(error = chain(&error), "failed to save configuration");
+        tracing::warn!(
+            error = chain(&error),
+            "failed to save the dynamic configuration to patroni.dynamic.json"
+        );
     }
 }

@@ -91,7 +91,10 @@ pub(super) async fn rebind(wanted: &RestApiConfig, before: &RestApiConfig) -> Ve
         for config in [wanted, before] {
             match bind(config).await {
                 Ok(listeners) => return listeners,
-                Err(err) => tracing::error!("failed to {err} (attempt {attempt})"),
+                Err(err) => tracing::error!(
+                    "REST API: failed to {} (attempt {attempt} of {REBIND_ATTEMPTS})",
+                    garden_guardian::note::chain(&err)
+                ),
             }
         }
         tokio::time::sleep(REBIND_PAUSE).await;

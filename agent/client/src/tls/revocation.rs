@@ -32,7 +32,7 @@ impl RevocationFiles {
             Some(file) => of_file(file)?,
             None => self.directory.as_ref().map(|_| Vec::new())?,
         };
-        // An unreadable list counts as missing, so the certificate is refused.
+        // Skip unreadable lists in the directory. A certificate whose issuer then has no list is refused.
         let entries = self.directory.iter().flat_map(std::fs::read_dir).flatten();
         let paths = entries.flatten().map(|entry| entry.path());
         for path in paths.filter(|path| is_hashed(path)) {

@@ -203,7 +203,7 @@ impl Caller {
                 Some(NoLine::Failed(why)) if pause == DIAL_PAUSE_MAX && !told => {
                     let member = &self.member;
                     tracing::info!(
-                        "{member} does not accept heartbeats, so this leader queries etcd more often: {why}"
+                        "cannot send heartbeats to {member}, so this leader queries etcd more often: {why}"
                     );
                     told = true;
                 }

@@ -8,7 +8,8 @@ use crate::dcs::{ClusterView, HistoryLine, HistoryRecord, TimelineClaim};
 use crate::ids::{MemberName, Revision, SystemId};
 use crate::wal::{Lsn, Switch, Timeline, TimelineHistory};
 
-/// The reason in an extra `/history` line that the first version wrote when a promotion skipped a timeline number.
+/// Earlier versions of garden-agent wrote an extra `/history` line with this reason when a promotion skipped a timeline
+/// number. Such a line does not count as a failover.
 const SKIPPED: &str = "the number is taken by another promotion";
 
 /// A number for the next timeline that no member has used (guarantee S4).
