@@ -162,11 +162,16 @@ impl Renewal {
     /// When the next renewal or check is due: at once if a renewal is unanswered, or another member has requested one.
     pub fn due(&self, terms: &Terms) -> MonoTime {
         let challenged = self.base.challenger.is_some() || terms.challenged > self.held.modified;
+        // The interval of a longer lease may exceed the lease that is still in force.
+        let every = match terms.length > self.held.length {
+            true => terms.every.min(self.held.length / 4),
+            false => terms.every,
+        };
         match self.first_send {
-            Some(at) if self.postponed && !challenged => at + terms.every,
+            Some(at) if self.postponed && !challenged => at + every,
             Some(at) => at,
             None if challenged => self.held.sent_at,
-            None => self.held.sent_at + terms.every,
+            None => self.held.sent_at + every,
         }
     }
 

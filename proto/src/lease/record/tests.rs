@@ -65,6 +65,22 @@ fn settled() -> Renewal {
     renewal
 }
 
+/// As after a change to `garden.profile: ttl`.
+#[test]
+fn a_longer_lease_is_written_well_before_the_current_one_ends() {
+    let mut renewal = settled();
+    let longer = Terms {
+        length: 8 * L,
+        every: 2 * L,
+        ..terms()
+    };
+    let due = renewal.due(&longer);
+    assert!(due + L / 2 < renewal.deadline());
+    let (written, _) = renewal.attempt(&longer, due, None);
+    renewal.committed(written, Revision(12));
+    assert_eq!(renewal.due(&longer), due + longer.every);
+}
+
 #[test]
 fn repeated_attempts_keep_seq_revision_and_first_send() {
     let mut renewal = settled();
