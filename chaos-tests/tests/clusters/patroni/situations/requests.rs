@@ -8,6 +8,9 @@ use chaos_tests::patroni_parity::stage::{Stage, Taken, remove, said, seconds};
 use chaos_tests::{Fault, Member, Settled, session, wait};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
+use std::fs::File;
+use std::io::Write;
+use std::os::unix::fs::PermissionsExt;
 use std::time::{Duration, Instant};
 
 pub const SITUATIONS: &[Situation] = &[
@@ -281,9 +284,13 @@ async fn leader_in_recovery(stage: &Stage, before: &Settled, seen: &mut Seen) ->
         .cluster
         .patch(json!({"primary_start_timeout": 300}))
         .await?;
-    // Only a server that starts as a standby runs the `restore_command` that hangs.
-    stage.lay(&leader.data_dir().join("standby.signal"))?;
-    stage.lay(&leader.data_dir().join("stuck"))?;
+    // Crash recovery reads this optional file, and hangs if it is a FIFO without data.
+    let path = leader.data_dir().join("pg_logical/replorigin_checkpoint");
+    let content = std::fs::read(&path)?;
+    std::fs::remove_file(&path)?;
+    nix::unistd::mkfifo(&path, nix::sys::stat::Mode::S_IRWXU)?;
+    std::fs::set_permissions(&path, PermissionsExt::from_mode(0o666))?;
+    let mut fifo = File::options().read(true).write(true).open(&path)?;
     Fault::KillPostmaster(before.leader).inject(&stage.cluster)?;
     let starting = |found: &Value| found.get("state") == Some(&json!("starting"));
     leader
@@ -295,6 +302,8 @@ async fn leader_in_recovery(stage: &Stage, before: &Settled, seen: &mut Seen) ->
         stage.ask(a, "/failover", body),
         stage.taken_over(before.leader, from, REPAIRED)
     );
+    remove(&path);
+    fifo.write_all(&content)?;
     seen.tell("the answer", answer);
     let after = taken.map_or("never".to_owned(), |taken| seconds(taken.after));
     seen.tell("the candidate leads after", after);
