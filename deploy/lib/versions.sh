@@ -233,7 +233,7 @@ released_commits=(6a737b5 27c19b9)
 # released_agent COMMIT: prints the directory of its programs. They are built once, from the repository's own history. All
 # versions share one build directory, so that common dependencies are compiled once.
 released_agent() {
-    local released_commit=$1 dir=$project/target/cache/garden-agent-$1 build=$project/target/cache/released-build
+    local released_commit=$1 dir=$project/target/cache/garden-agent-$1 shared=$project/target/cache/released-build
     if [ ! -e "$dir/.complete" ]; then
         git -C "$project" cat-file -e "$released_commit^{commit}" ||
             die "commit $released_commit is not in this clone: git fetch --unshallow"
@@ -242,8 +242,8 @@ released_agent() {
         # With the commit's date on the files, Cargo would reuse the crates of another version.
         git -C "$project" archive "$released_commit" | tar -x --touch -C "$dir/source" || return
         cargo build --release --locked --package garden-agent --manifest-path "$dir/source/Cargo.toml" \
-            --target-dir "$build" >&2 || return
-        cp "$build/release/garden-agent" "$build/release/gardenctl" "$dir" || return
+            --target-dir "$shared" >&2 || return
+        cp "$shared/release/garden-agent" "$shared/release/gardenctl" "$dir" || return
         rm -rf "$dir/source"
         touch "$dir/.complete"
     fi
