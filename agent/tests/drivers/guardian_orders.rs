@@ -179,7 +179,7 @@ fn a_guardian_whose_agent_has_left_does_not_wait_for_the_deadline() {
         let cluster = Cluster::new("left-armed", 27032);
         let mut agent = cluster.agent();
         cluster.start(&agent);
-        agent.arm(1, Duration::from_mins(1));
+        agent.arm(1, Duration::from_secs(60));
         cluster.stop_by_hand("fast");
         agent.wait_for(|event| *event == GuardianEvent::Empty);
         agent.client.leave().expect("leave");
