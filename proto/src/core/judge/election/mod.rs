@@ -279,6 +279,9 @@ pub fn stand_on_request(race: &Race<'_>, request: &FailoverRecord) -> Verdict {
             Verdict::SteppingDown {
                 replaced_by: handover.fit,
             }
+        } else if needs_votes(view, config) && !keeps_what_was_acknowledged(race) {
+            // Guarantee S3: an outdated request may name a member that has not led last.
+            compare(race, Ballot::Requested)
         } else {
             Verdict::Best
         };

@@ -332,6 +332,16 @@ fn a_stepping_down_leader_takes_the_lock_back_only_if_nobody_else_can() {
         }
     );
     assert_eq!(asked().ask("A", 10), Verdict::Best);
+    let quorum = || asked().with(|s| s.config.synchronous_mode = SyncMode::Quorum);
+    assert_eq!(
+        quorum().sync("A", &["B", "C"], 1).ask("A", 10),
+        Verdict::Best
+    );
+    assert_eq!(
+        quorum().sync("B", &["A", "C"], 1).ask("A", 10),
+        Verdict::NotEnoughVotes { have: 0, need: 1 },
+        "the request is outdated, and C may have commits that A lacks"
+    );
     assert_eq!(
         asked().with(|s| s.config.pause = true).ask("B", 10),
         Verdict::Paused
