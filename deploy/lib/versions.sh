@@ -234,6 +234,9 @@ released_commits=(6a737b5 27c19b9)
 # versions share one build directory, so that common dependencies are compiled once.
 released_agent() {
     local released_commit=$1 dir=$project/target/cache/garden-agent-$1 shared=$project/target/cache/released-build
+    # The tests need their behaviour, not their speed, so only the hashing of passwords is optimised.
+    local profile=(debug=false opt-level=0 'package."*".debug-assertions=false'
+        package.{'"*"',garden-agent,garden-config,garden-guardian}.opt-level=0 package.{postgres-protocol,sha2}.opt-level=3)
     if [ ! -e "$dir/.complete" ]; then
         git -C "$project" cat-file -e "$released_commit^{commit}" ||
             die "commit $released_commit is not in this clone: git fetch --unshallow"
@@ -242,7 +245,7 @@ released_agent() {
         # With the commit's date on the files, Cargo would reuse the crates of another version.
         git -C "$project" archive "$released_commit" | tar -x --touch -C "$dir/source" || return
         cargo build --release --locked --package garden-agent --manifest-path "$dir/source/Cargo.toml" \
-            --target-dir "$shared" >&2 || return
+            --target-dir "$shared" "${profile[@]/#/--config=profile.release.}" >&2 || return
         cp "$shared/release/garden-agent" "$shared/release/gardenctl" "$dir" || return
         rm -rf "$dir/source"
         touch "$dir/.complete"
