@@ -50,7 +50,8 @@ pub struct Race<'a> {
 pub enum Ballot {
     /// No switchover or failover was requested.
     Automatic,
-    /// `/failover` holds a request. The lag limit is ignored, and so is the position of the leader that it names.
+    /// `/failover` holds a request. The lag limit is ignored, and so is the position of the leader that it names,
+    /// unless that member is a voter in quorum mode.
     Requested,
 }
 
@@ -146,7 +147,9 @@ impl Race<'_> {
             }
             Ballot::Requested => {
                 let leaving = self.view.failover.as_ref().and_then(|f| f.leader.as_ref());
-                names.retain(|n| Some(n) != leaving);
+                // An outdated request may name a standby as the leader, and the election may need its vote.
+                let voting = needs_votes(self.view, self.config);
+                names.retain(|n| voting || Some(n) != leaving);
                 names.retain(|n| !active || self.view.sync.lists(n));
             }
         }
@@ -320,17 +323,22 @@ pub fn compare(race: &Race<'_>, ballot: Ballot) -> Verdict {
         if status.is_primary {
             return Verdict::PeerIsPrimary { peer };
         }
-        if !active && failsafe::may_continue_without(view, config, &peer) {
-            // This peer may not lead, so waiting for it would leave the cluster without a leader.
+        // Deferring to a peer that must not lead would leave the cluster without a leader.
+        let may_lead = !failsafe::may_continue_without(view, config, &peer);
+        if !active && !may_lead {
             continue;
         }
         let voter = voting && view.sync.lists(&peer);
         if let Some(blocking) = peer_is_better(race, &peer, status) {
             // In synchronous mode, ignore the old primary's extra WAL: it may be unacknowledged.
-            if !(active && is_former(&peer)) {
+            if active && is_former(&peer) {
+                ahead = true;
+            } else if may_lead {
                 return blocking;
+            } else {
+                // Guarantee S3: like an unreachable peer, it gives no vote.
+                continue;
             }
-            ahead = true;
         }
         if status.lower_bound {
             // The peer's unreplayed WAL may hold the last acknowledged commits (guarantee S3).
@@ -340,7 +348,7 @@ pub fn compare(race: &Race<'_>, ballot: Ballot) -> Verdict {
         if status.position == Lsn::NONE {
             continue;
         }
-        let may_block = !is_former(&peer) && (voter || !voting);
+        let may_block = may_lead && !is_former(&peer) && (voter || !voting);
         match preference::preferred(race, &peer, status).filter(|_| may_block) {
             Some(near @ Verdict::PeerInLeadersSite { .. }) => nearer = nearer.or(Some(near)),
             Some(blocking) => return blocking,

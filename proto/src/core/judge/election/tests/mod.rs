@@ -366,6 +366,48 @@ fn a_switchover_needs_a_synchronous_member() {
 }
 
 #[test]
+fn a_standby_that_an_outdated_request_names_as_leader_still_votes() {
+    let outdated = || {
+        let quorum = situation(json!({"synchronous_mode": "quorum"}));
+        quorum.sync("B", &["A", "C"], 1).with(|s| {
+            s.view.failover = Some(FailoverRecord {
+                old_primary_is_down: false,
+                now: false,
+                leader: Some("A".into()),
+                candidate: None,
+                scheduled_at: None,
+                modified: Revision(1),
+            });
+        })
+    };
+    let behind = outdated().answer("C", 20).ask("A", 10);
+    assert!(matches!(behind, Verdict::PeerAhead { .. }), "{behind:?}");
+    assert_eq!(outdated().answer("A", 10).ask("C", 20), Verdict::Best);
+}
+
+#[test]
+fn a_synchronous_standby_that_is_not_in_failsafe_votes_but_does_not_block() {
+    let without_c = |mode: &str, quorum| {
+        let config = json!({"failsafe_mode": true, "synchronous_mode": mode});
+        situation(config).sync("A", &["B", "C"], quorum).with(|s| {
+            let members = ["A", "B"].map(|name| (name.into(), format!("http://{name}")));
+            s.view.failsafe = Some(FailsafeRecord {
+                members: members.into(),
+                ..FailsafeRecord::default()
+            });
+        })
+    };
+    let verdict = |mode, quorum, c_at| without_c(mode, quorum).answer("C", c_at).ask("B", 10);
+    assert_eq!(verdict("on", 0, 20), Verdict::Best);
+    assert_eq!(verdict("quorum", 1, 10), Verdict::Best);
+    assert_eq!(
+        verdict("quorum", 1, 20),
+        Verdict::NotEnoughVotes { have: 0, need: 1 },
+        "C may have acknowledged commits that B lacks"
+    );
+}
+
+#[test]
 fn members_that_must_not_lead_say_why() {
     let barred = situation(json!({})).with(|s| s.tags = Tags(tags(json!({"nofailover": true}))));
     assert_eq!(barred.ask("B", 10), Verdict::NoFailover);
