@@ -321,10 +321,12 @@ fn is_on_the_leaders_timeline(cx: &Context, leader: &MemberName, receiver: &Rece
         && runs_as_primary(cx, leader)
 }
 
-/// Whether the leader has ever reported a position that is at or beyond the end of our WAL.
-/// Positions on one timeline only grow.
+/// Whether the leader has just reported a position that is at or beyond the end of our WAL. An old
+/// response does not count, because that member may have been rewound since.
 fn has_told_as_much(cx: &Context, leader: &MemberName, sample: &SqlSample) -> bool {
-    let told = cx.seen.peers.get(leader).and_then(|a| a.status.as_ref());
+    let since = cx.seen.now - ask::ANSWERS_FRESH;
+    let answer = cx.seen.peers.get(leader).filter(|a| a.tells_since(since));
+    let told = answer.and_then(|a| a.status.as_ref());
     told.is_some_and(|status| {
         let same = status.timeline.is_some() && status.timeline == sample.timeline;
         // While we replay local WAL, our position is only a lower bound.
@@ -437,4 +439,36 @@ pub fn throw_away(cx: &mut Context, leader: &MemberName, source: Upstream, why: 
         basebackup_only: false,
         wish: None,
     });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::core::rules::fixture::{NOW, candidate, settings};
+    use crate::core::seen::{PeerAnswer, PeerStatus};
+    use crate::wal::{Lsn, Timeline};
+    use serde_json::json;
+
+    #[test]
+    fn an_old_position_of_the_leader_does_not_replace_the_comparison() {
+        let connects = |age: u64| {
+            let mut scene = candidate(json!({}));
+            scene.settings = settings("b", json!({}));
+            scene.seen.guardian.armed = None;
+            scene.seen.postgres.conf.as_primary = false;
+            let status = PeerStatus {
+                timeline: Some(Timeline(1)),
+                position: Lsn(200),
+                ..PeerStatus::default()
+            };
+            let answer = PeerAnswer {
+                asked_at: NOW - Duration::from_secs(age),
+                status: Some(status),
+                ..PeerAnswer::default()
+            };
+            scene.seen.peers.insert("a".into(), answer);
+            matches!(scene.decide().0.reason, Reason::ChangeUpstream { .. })
+        };
+        assert_eq!([0, 60].map(connects), [true, false]);
+    }
 }
