@@ -363,4 +363,13 @@ const CLUSTERS: &[Row] = &[
         (Kind::PgCrash, 2_301_829_962, 5_790, 0, 1, 3_481_800_739, true),
         (Kind::SwitchoverTo, 2_078_082_034, 8_268, 0, 1, 3_150_904_667, false),
     ]),
+    ("a primary that restarts just after synchronous mode was switched off still waits for the standbys in /sync", 1_798_442_867_068_369, Shape { strict: false, start_timeout: 0, quiet: true, ..TUNED }, &[
+        (Kind::SyncMode, 60_000_000_000, 288, 0, 2, 3_589_782_079, true),
+        (Kind::PgCrash, 60_000_000_000, 38_282, 0, 1, 2_327_487_893, true),
+        (Kind::Isolate, 60_000_000_000, 38_031, 1, 1, 2_932_798_345, true),
+    ]),
+    ("a synchronous standby that is ahead but not in /failsafe does not block the election", 1_798_442_867_002_310, Shape { sync: "on", profile: "fast", failsafe: true, quiet: true, ..TUNED }, &[
+        (Kind::PostmasterStopped, 5_918_054_589, 36_873, 1, 0, 2_662_923_977, true),
+        (Kind::Isolate, 215_367_752, 38_483, 2, 0, 2_985_958_356, true),
+    ]),
 ];

@@ -322,11 +322,14 @@ impl WantedConf {
         let ordered = order
             .filter(|order| order.as_primary != standby)
             .and_then(|order| order.sync_names.clone());
+        let sync_names = match config.is_synchronous() {
+            true => ordered.or_else(|| Some(super::judge::standby_names::placeholder())),
+            // Guarantee S3: after the mode was switched off, commits wait until the leader has deleted `/sync`.
+            false => ordered.filter(|names| !standby && !names.is_empty()),
+        };
         Self {
             generation: order.map_or(generation, |order| order.generation.max(generation)),
-            sync_names: config
-                .is_synchronous()
-                .then(|| ordered.unwrap_or_else(super::judge::standby_names::placeholder)),
+            sync_names,
             as_primary: !standby,
         }
     }

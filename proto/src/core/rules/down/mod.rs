@@ -6,7 +6,7 @@ use super::context::Context;
 use super::steps::{ask, guard, release, upstream};
 use super::{handover, inherit, rejoin, requests};
 use crate::core::decision::{Action, OperatorRequest, RequestOutcome};
-use crate::core::judge::standby_names::placeholder;
+use crate::core::judge::sync;
 use crate::core::judge::tenure::{Lock, Tenure};
 use crate::core::reason::Reason;
 use crate::core::seen::{ControlState, Job, Process, RewindState, StopReason, Upstream};
@@ -304,14 +304,33 @@ fn start_alone(cx: &mut Context) -> Reason {
 }
 
 /// The `synchronous_standby_names` that a crashed or upgraded primary must have in force before it
-/// is started. An upgraded directory has none, and in strict mode it must not acknowledge commits
-/// alone (guarantee S9).
+/// is started. An upgraded directory has none, and a restarted agent does not know the previous value. Commits must
+/// still wait for the standbys in `/sync` (guarantee S3), and in strict mode for at least one (guarantee S9).
 fn names_for_start(cx: &Context) -> Option<String> {
     let (cluster, conf) = (&cx.settings.cluster, &cx.seen.postgres.conf);
-    (cluster.is_synchronous() && !conf.as_primary).then(|| {
-        match cluster.synchronous_mode_strict && conf.sync_names.is_empty() {
-            true => placeholder(),
-            false => conf.sync_names.clone(),
-        }
+    let key = &cx.view()?.sync;
+    let strict = cluster.is_synchronous() && cluster.synchronous_mode_strict;
+    let managed = cluster.is_synchronous() || !key.standbys.is_empty();
+    (managed && !conf.as_primary).then(|| match conf.sync_names.is_empty() {
+        true => sync::names_of_key(key, strict),
+        false => conf.sync_names.clone(),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::core::rules::fixture::leader;
+    use crate::core::seen::{AppliedConf, Process};
+    use serde_json::json;
+
+    #[test]
+    fn a_restarted_agent_starts_a_crashed_primary_with_the_standbys_of_the_sync_key() {
+        for mode in [true, false] {
+            let scene = leader(json!({"synchronous_mode": mode}));
+            let mut scene = scene.synchronous("a", "b", 0, "b");
+            scene.seen.postgres.conf = AppliedConf::default();
+            scene.seen.postgres.process = Process::Gone;
+            assert_eq!(scene.orders().1.as_deref(), Some("b"), "mode {mode}");
+        }
+    }
 }

@@ -263,6 +263,16 @@ fn prepare_sync(cx: &mut Context) -> Option<Reason> {
     let view = cx.view()?;
     let strict = cx.settings.cluster.synchronous_mode_strict;
     let names = match cx.settings.cluster.synchronous_mode {
+        SyncMode::Off if view.sync.is_active() => {
+            // If the mode were switched on again, the standbys would rely on this outdated key (guarantee S3).
+            cx.write(
+                Task::Sync,
+                transactions::delete_sync(&view.sync, cx.settings),
+            );
+            return Some(Reason::PreparePromotion {
+                what: "the sync key".into(),
+            });
+        }
         SyncMode::Off => {
             // Commits are asynchronous, so a configuration that PostgreSQL rejects need not block the promotion.
             let settled = cx.configured(None, true) || refuses_configuration(cx);

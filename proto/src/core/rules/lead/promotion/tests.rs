@@ -118,3 +118,16 @@ fn a_slow_pre_promote_script_is_not_a_stalled_promotion() {
     assert_eq!(decision.reason.rule(), "job-running");
     assert_eq!(memory.server.told_to_promote, None);
 }
+
+#[test]
+fn an_asynchronous_promotion_deletes_a_leftover_sync_key_first() {
+    let scene = candidate(json!({}));
+    assert_eq!(scene.decide().0.reason.rule(), "promote");
+    let scene = scene.synchronous("a", "b", 0, "");
+    let (decision, _) = scene.decide();
+    assert_eq!(decision.reason.rule(), "prepare-promotion");
+    assert!(decision.actions.contains(&Action::Write {
+        task: Task::Sync,
+        txn: transactions::delete_sync(&scene.view().sync, &scene.settings),
+    }));
+}
