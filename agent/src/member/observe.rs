@@ -124,7 +124,7 @@ impl Member {
             GuardianEvent::Armed(_) | GuardianEvent::Disarmed | GuardianEvent::Empty => {}
             GuardianEvent::PostmasterFound(pid) => {
                 tracing::info!(
-                    "guarding a PostgreSQL that was started outside the agent (process {pid})"
+                    "the guardian now monitors a PostgreSQL that was started outside the agent (process {pid})"
                 );
             }
             GuardianEvent::PostmasterExited { pid, status } => {

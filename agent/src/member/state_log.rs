@@ -285,7 +285,7 @@ mod tests {
     fn advice_is_logged_once_and_then_every_five_minutes() {
         let paused = Reason::PausedFollowing { me: "n1".into() };
         let lines = written(&paused, &mut standby("streaming"), 320);
-        let state = "PAUSE: no action. I am (n1), a secondary";
+        let state = "PAUSE: no action. I am (n1), a member without the leader lock";
         let mut states: Vec<&String> = lines.iter().filter(|line| line.contains(state)).collect();
         assert_eq!(states.len(), 32, "one in each loop_wait");
         states.retain(|line| !line.ends_with(state));

@@ -260,7 +260,7 @@ impl Watchdog {
     pub fn disable(&mut self) {
         if let Some(device) = self.device.take() {
             device.close();
-            tracing::info!("watchdog stopped");
+            tracing::info!("watchdog device closed");
         }
         if let Some(failure) = &mut self.failure {
             failure.leading = false;

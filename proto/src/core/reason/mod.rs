@@ -226,8 +226,8 @@ reasons! {
     StepAside { trouble: String, lasted: Duration, candidate: MemberName } = "step-aside", "{trouble} (this has lasted {lasted}): requesting a failover to {candidate}";
     /// PostgreSQL cannot shut down cleanly for a failover, so it is killed. The member with the most WAL takes over.
     HandoverKill = "handover-kill", "PostgreSQL does not shut down cleanly: killing it and releasing the leader lock";
-    /// etcd could not be reached for nearly the whole lease, so the leader stops before another member can lead.
-    LeaseSpent = "lease-spent", "demoted self because DCS is not accessible and I was a leader: the lease could not be renewed in time";
+    /// The leader cannot renew its lease: etcd is unreachable or has lost the lease, or the agent has stalled or was restarted. PostgreSQL is stopped, or stays stopped, before another member can lead.
+    LeaseSpent = "lease-spent", "demoted self because DCS is not accessible and I was a leader, or because the leader lease could not be renewed for another reason";
     /// Another member leads, so this PostgreSQL must not take writes.
     LostLock { leader: String } = "lost-lock", "demoting self because {leader} holds the leader lock";
     /// PostgreSQL runs as a primary, but this member does not hold the leader lock.
@@ -271,8 +271,8 @@ reasons! {
     RestartForTimeline { leader: MemberName } = "restart-timeline", "restarting to follow {leader} to its new timeline";
     /// The standby restarts to load logical slots that it has copied from the leader.
     CopySlots { leader: MemberName, slots: String } = "copy-slots", "restarting to copy logical slots from {leader}: {slots}";
-    /// Before it streams, the standby makes sure that it has no WAL which the leader lacks.
-    CheckLineage { leader: MemberName } = "check-lineage", "comparing timelines with {leader}";
+    /// Before it streams, the standby makes sure that it has no WAL which the leader lacks. In a switchover, the standby first waits for the candidate to take over. A diverged standby waits for the next attempt to rewind or reinitialize it.
+    CheckLineage { leader: MemberName } = "check-lineage", "waiting to follow {leader}: a timeline check, pg_rewind or reinitialization is pending";
     /// The leader refuses the login with which a standby compares timelines and streams. PostgreSQL runs without a stream meanwhile.
     WaitLogin { leader: MemberName, why: String } = "wait-login", "not streaming, because this member cannot log in to {leader}: {why}";
     /// This member has WAL that the leader lacks, and `pg_rewind` removes it.
@@ -287,8 +287,8 @@ reasons! {
     Reinitialize = "reinitialize", "reinitialize requested";
     /// All is well: this member leads a standby cluster, and follows the remote primary.
     StandbyLeading { me: MemberName } = "standby-leading", "no action. I am ({me}), the standby leader with the lock";
-    /// The cluster is paused, and this member is a standby.
-    PausedFollowing { me: MemberName } = "paused-following", "PAUSE: no action. I am ({me}), a secondary";
+    /// The cluster is paused, and another member leads. The local PostgreSQL is a standby, or a primary that is not demoted during the pause.
+    PausedFollowing { me: MemberName } = "paused-following", "PAUSE: no action. I am ({me}), a member without the leader lock";
 
     // The agent shuts down.
     /// The agent is shutting down, and stops PostgreSQL first.
