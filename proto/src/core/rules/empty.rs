@@ -136,8 +136,12 @@ fn nobody_leads(cx: &mut Context) -> Reason {
             cx.memory.bootstrap.making = true;
             create(cx)
         }
-        Some(Initialize::Bootstrapping(_)) => {
+        Some(Initialize::Bootstrapping(lease)) => {
             cx.memory.bootstrap.making = false;
+            // If we hold the key but must not bootstrap any more, it would block the member that has the data.
+            if let Some(session) = cx.seen.dcs.session.filter(|session| session.id == *lease) {
+                cx.write(Task::Initialize, transactions::give_up_initialize(&session));
+            }
             Reason::WaitBootstrap
         }
         None => Reason::WaitBootstrap,
