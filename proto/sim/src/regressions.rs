@@ -59,6 +59,10 @@ fn plan((what, seed, shape, faults): &Row, birth: bool) -> (&'static str, Plan) 
 /// Faults during the bootstrap of the cluster.
 #[rustfmt::skip]
 const BIRTHS: &[Row] = &[
+    ("a member releases its claim to bootstrap when another member has already created a server", 1_798_500_000_139_278, Shape { nodes: 2, strict: false, quiet: true, ..TUNED }, &[
+        (Kind::LeaseRevoked, 795_974_255, 8_329, 0, 0, 4_294_603_164, false),
+        (Kind::CutAfterWrite, 423_284_551, 1_074, 1, 1, 1_815_075_171, true),
+    ]),
     ("a claim to bootstrap whose response was lost is resumed", 17_787, Shape { native: false, profile: "fast", rewind: false, backoff: 6, ..TUNED }, &[
         (Kind::EtcdLossy, 45_551_258, 2_356, 2, 2, 3_506_042_139, true),
     ]),
@@ -371,5 +375,16 @@ const CLUSTERS: &[Row] = &[
     ("a synchronous standby that is ahead but not in /failsafe does not block the election", 1_798_442_867_002_310, Shape { sync: "on", profile: "fast", failsafe: true, quiet: true, ..TUNED }, &[
         (Kind::PostmasterStopped, 5_918_054_589, 36_873, 1, 0, 2_662_923_977, true),
         (Kind::Isolate, 215_367_752, 38_483, 2, 0, 2_985_958_356, true),
+    ]),
+    ("an agent that starts after a pause and cannot reach etcd leaves its primary running, which is not guaranteed", 1_798_500_000_184_059, Shape { sync: "off", strict: false, quorum_failover: false, profile: "", failsafe: true, start_timeout: 0, quiet: true, ..TUNED }, &[
+        (Kind::Pause, 2_638_406_745, 4_176, 2, 1, 2_974_684_892, false),
+        (Kind::Renamed, 3_883_406_745, 11_755, 1, 1, 1_093_795_799, true),
+        (Kind::Isolate, 6_570_406_745, 65_448, 2, 1, 3_736_418_466, true),
+        (Kind::Pause, 5_553_406_745, 61_112, 0, 2, 3_113_576_803, true),
+    ]),
+    ("a primary whose lease cannot be renewed in a full etcd is stopped after a pause", 1_798_500_000_196_544, Shape { nodes: 2, sync: "off", strict: false, native: false, quorum_failover: false, profile: "", quiet: true, ..TUNED }, &[
+        (Kind::EtcdFull, 16_106_404_644, 3_826, 1, 1, 3_848_734_276, true),
+        (Kind::EtcdFull, 15_888_404_644, 55_407, 1, 0, 3_827_432_267, true),
+        (Kind::Pause, 303_125_218, 49_439, 1, 1, 3_672_579_867, false),
     ]),
 ];

@@ -124,8 +124,12 @@ impl World {
     /// In pause a primary has no deadline, and the takeover wait of the other members begins when the pause ends. A
     /// primary whose agent has not seen the end of the pause by then stays writable (`docs/explanation/guarantees.md`).
     fn missed_the_end_of_a_pause(&self, n: usize) -> bool {
+        // An agent that was stopped in the pause, and has not reached etcd since its start, does not know either.
+        let restarted =
+            self.checks.by_hand.contains_key(&n) && self.checks.pause_end_unread.contains_key(&n);
         let agent = self.nodes[n].agent.as_ref();
-        let unaware = !self.config.pause && agent.is_some_and(|a| a.s.cluster.pause);
+        let unaware = !self.config.pause
+            && agent.is_some_and(|a| a.s.cluster.pause || (restarted && a.o.dcs.view.is_none()));
         // If `/leader` is the lock, no member waits: as with Patroni, the key may have expired during the pause.
         let native = self
             .record()

@@ -48,7 +48,7 @@ pub fn decide(cx: &mut Context) -> Reason {
         };
     };
     if !sample.in_recovery {
-        return unguarded(cx, since).unwrap_or_else(|| primary(cx, sample));
+        return stop::unguarded(cx, since).unwrap_or_else(|| primary(cx, sample));
     }
     if cx.seen.guardian.armed.is_some() && stays_in_recovery(cx) {
         // Clear the guardian's deadline for killing PostgreSQL. It was set for a promotion that
@@ -96,22 +96,6 @@ fn blocked_primary(cx: &mut Context) -> Reason {
         return Reason::PausedFree;
     }
     stop::deposed(cx)
-}
-
-/// Guarantee S2: after a pause, the guardian process has no deadline for killing a primary until
-/// this member holds the lock again. The primary is stopped if that takes longer than
-/// `retry_timeout`.
-fn unguarded(cx: &mut Context, since: MonoTime) -> Option<Reason> {
-    if cx.paused() || cx.seen.guardian.armed.is_some() {
-        return None;
-    }
-    let since = since.max(cx.memory.paused_at.unwrap_or(since));
-    let limit = since + cx.settings.cluster.timing.retry_timeout();
-    if cx.seen.now < limit {
-        cx.wake(limit);
-        return None;
-    }
-    Some(stop::deposed(cx))
 }
 
 /// A running primary takes a free lock if no newer timeline than its own is known.

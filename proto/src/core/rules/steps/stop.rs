@@ -4,6 +4,7 @@ use crate::core::decision::Action;
 use crate::core::reason::Reason;
 use crate::core::rules::context::Context;
 use crate::core::seen::{Job, StopMode, StopReason};
+use crate::time::MonoTime;
 use std::time::Duration;
 
 /// Stops PostgreSQL, after cancelling any other running job.
@@ -37,4 +38,20 @@ pub fn deposed(cx: &mut Context) -> Reason {
         StopMode::Immediate,
         Reason::NoLock,
     )
+}
+
+/// Guarantee S2: after a pause, the guardian process has no deadline for killing a primary until
+/// this member holds the lock again. The primary is stopped if that takes longer than
+/// `retry_timeout`.
+pub fn unguarded(cx: &mut Context, since: MonoTime) -> Option<Reason> {
+    if cx.paused() || cx.seen.guardian.armed.is_some() {
+        return None;
+    }
+    let since = since.max(cx.memory.paused_at.unwrap_or(since));
+    let limit = since + cx.settings.cluster.timing.retry_timeout();
+    if cx.seen.now < limit {
+        cx.wake(limit);
+        return None;
+    }
+    Some(deposed(cx))
 }
