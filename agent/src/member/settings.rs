@@ -128,7 +128,7 @@ impl Member {
         }
     }
 
-    /// Stores `/config` in the data directory after PostgreSQL was started. A clone may contain no
+    /// Stores `/config` in the data directory after a standby was started. A clone may contain no
     /// stored configuration, or that of another cluster, and an agent that finds none uses
     /// `bootstrap.dcs`.
     pub(super) fn store_dynamic_after(&self, finished: &Finished) {
@@ -163,7 +163,7 @@ impl Member {
         self.apply(meaning, true);
         match same {
             true => tracing::info!("No local configuration items changed."),
-            false => tracing::info!("the changed configuration was reloaded"),
+            false => tracing::info!("the agent's local configuration has changed and was reloaded"),
         }
         Ok(())
     }

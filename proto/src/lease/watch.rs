@@ -187,7 +187,7 @@ impl Watch {
             .is_some_and(|entry| entry.record.state == RecordState::Held)
     }
 
-    /// The fingerprint of our cached etcd keys; `None` while the watch is interrupted.
+    /// The fingerprint of our cached etcd keys; `None` while the watch is interrupted or `/record` is absent.
     pub fn sight(&self) -> Option<Sight> {
         Sight::of(&self.keys)
     }

@@ -50,7 +50,7 @@ pub(crate) async fn watch(shared: Arc<Shared>, stop: CancellationToken) {
                 );
             }
             if trouble.is_none() && !told.is_empty() {
-                tracing::info!("PostgreSQL archives its WAL again");
+                tracing::info!("the WAL archiving problem is no longer detected");
                 told.clear();
             }
             archiving.note(trouble);

@@ -49,7 +49,7 @@ fn a_stopped_postmaster_refuses_a_switchover_and_allows_a_failover() {
         // As with patronictl, only the output, not the exit status, shows a refusal.
         let (_, said) = cluster.ctl(&order("switchover")).await?;
         ensure!(said.contains("Switchover failed"), "{said}");
-        let reason = format!("{TROUBLE}, so it cannot stop in order: use failover");
+        let reason = format!("{TROUBLE}, so the primary cannot shut down cleanly: use failover");
         ensure!(said.contains(&reason), "{said}");
         let holder = cluster.key("leader").await?;
         ensure!(holder.as_ref() == Some(&scene.leader()?.name), "{holder:?}");

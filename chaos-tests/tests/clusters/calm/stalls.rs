@@ -47,7 +47,7 @@ async fn outlasts_a_stall(scene: &Fixture) -> Result<()> {
         let answer = client.batch_execute("SELECT 1").await;
         answer.with_context(|| format!("the idle session that is connected {way}"))?;
     }
-    scene.warns("this agent did not run").await?;
+    scene.warns("this agent was stalled").await?;
     let said = cluster.ctl_ok(&["doctor"]).await?;
     let advises = said.contains(" has stalled for ") && said.contains("--set garden.patience=");
     ensure!(advises, "{said}");

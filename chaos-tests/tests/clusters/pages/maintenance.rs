@@ -129,7 +129,7 @@ fn passwords_change_without_a_client_error_or_a_broken_stream() {
         }
         for member in cluster.members() {
             member
-                .logs("the changed configuration was reloaded")
+                .logs("the agent's local configuration has changed and was reloaded")
                 .await?;
         }
         cluster.ctl_ok(&["doctor"]).await?;

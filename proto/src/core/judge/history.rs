@@ -20,7 +20,7 @@ const SKIPPED: &str = "the number is taken by another promotion";
 /// a number above all earlier ones.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Claim {
-    /// The reservation is in etcd. The new timeline must be higher than this number.
+    /// The reservation is in etcd. Holds the reserved timeline minus one, which the new timeline must exceed.
     Above(Timeline),
     /// This reservation must be written to `/timeline` first.
     Write(TimelineClaim),

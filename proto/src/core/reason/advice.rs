@@ -126,7 +126,7 @@ pub const ABOUT_RULES: &[(&str, &str)] = &[
     ),
     (
         "lease-spent",
-        "If the log says that this agent did not run, reduce the load on the machine or raise garden.patience. Otherwise make etcd reachable again",
+        "If the log says that this agent was stalled, reduce the load on the machine or raise garden.patience. Otherwise make etcd reachable again",
     ),
     (
         "failsafe",

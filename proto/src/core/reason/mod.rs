@@ -248,7 +248,7 @@ reasons! {
     ClaimAsCandidate = "race-candidate", "trying to acquire the leader lock: named as the candidate";
     /// There is no leader, and another member has more WAL or a higher priority. Or this member lags too far, is on an old timeline, or waits for a response.
     NotBest { verdict: Verdict } = "race-not-best", "following a different leader because {verdict}";
-    /// There is no leader, and this member must not be promoted because of a tag, the watchdog, the guardian, a promotion that has just failed, a failsafe grant, or an etcd that has lost its data.
+    /// There is no leader, and this member must not be promoted because of a tag, the watchdog, the guardian, a promotion that has just failed, a failsafe grant, another agent with the same name, or an etcd that has lost its data or was restored.
     NotAllowed { why: String; cause } = "race-not-allowed", "following a different leader because I am not allowed to promote ({why})";
     /// A switchover or failover names another member, which takes over.
     LeaveToCandidate { candidate: MemberName } = "race-leave", "leaving the leader lock to {candidate}, the candidate of the switchover or failover";

@@ -250,7 +250,7 @@ fn during_job(cx: &mut Context) -> Reason {
     let replaced = requests::replace(cx, job);
     let cancel = |why: &str| Some(why.to_owned());
     let cancel = match &job.job {
-        Job::StartStandby { .. } if replaced => cancel("a restart is asked for"),
+        Job::StartStandby { .. } if replaced => cancel("a restart was requested"),
         Job::Promote { .. } if !mine && !cx.paused() => cancel("the leader lock is not ours"),
         Job::StartPrimary { .. } if !mine && !cx.paused() => cancel("the leader lock is not ours"),
         Job::StartPrimary { .. } if start_took_too_long(cx) => {
@@ -265,7 +265,9 @@ fn during_job(cx: &mut Context) -> Reason {
         Job::Clone { .. } if matches!(cx.lock, Lock::Free) => None,
         // An election must not wait for this job. If PostgreSQL is already stopped, it is started again for the
         // election.
-        Job::CopySlots { leader, .. } if !follows(cx, leader) => cancel("its leader leads no more"),
+        Job::CopySlots { leader, .. } if !follows(cx, leader) => {
+            cancel("its source is no longer the leader")
+        }
         // The partial data directory is moved aside, so that this member can clone the existing cluster.
         Job::Bootstrap if empty::made_by_another(cx) => {
             cancel("another member initialized the cluster meanwhile")

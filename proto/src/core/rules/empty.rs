@@ -74,7 +74,7 @@ pub fn decide(cx: &mut Context) -> Reason {
             why: StopReason::DataDirGone,
         });
         return Reason::DataUnreadable {
-            why: "it is empty under a running PostgreSQL".into(),
+            why: "it is empty, although PostgreSQL is running".into(),
         };
     }
     if cx.seen.postgres.process != Process::Gone {

@@ -88,7 +88,9 @@ fn set_aside(cx: &mut Context, finished: &Finished) {
             cx.push(Action::Fence);
             cx.push(Action::Exit {
                 code: 1,
-                why: format!("failed to set a bootstrap aside: {failure}"),
+                why: format!(
+                    "failed to move the data directory of an abandoned bootstrap aside: {failure}"
+                ),
             });
         }
         JobEnd::Cancelled => {}

@@ -430,7 +430,7 @@ fn copy_anew(cx: &mut Context, leader: &MemberName, why: String) -> Reason {
 pub fn throw_away(cx: &mut Context, leader: &MemberName, source: Upstream, why: &str) {
     cx.log(
         LogLevel::Warning,
-        format!("throwing the data directory away and copying it from {leader}: {why}"),
+        format!("discarding the data directory and reinitializing it from {leader}: {why}"),
     );
     let follow = upstream::target(cx, leader);
     cx.start(Job::Reinitialize {

@@ -32,7 +32,7 @@ pub fn shutdown(cx: &mut Context) -> Reason {
         }
         cx.push(Action::Exit {
             code: 0,
-            why: "shut down in pause: PostgreSQL stays".into(),
+            why: "PostgreSQL is not stopped, because the cluster is paused".into(),
         });
         return Reason::ShutdownDone;
     }

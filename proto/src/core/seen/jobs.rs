@@ -267,7 +267,7 @@ pub enum JobEnd {
     },
     /// PostgreSQL is running, but does not accept connections yet.
     StillStarting,
-    /// Cancelled before it changed anything that matters.
+    /// The job was cancelled, or needs an operator's approval. A cancelled clone may be incomplete.
     Cancelled,
     /// The job failed.
     Failed(Failure),

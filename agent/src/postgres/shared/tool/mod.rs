@@ -172,9 +172,9 @@ impl Tool {
 pub struct Output {
     /// The exit status.
     pub status: ExitStatus,
-    /// The end of its standard output, at most [`OUTPUT_LIMIT`] bytes.
+    /// The end of its standard output, at most about twice [`OUTPUT_LIMIT`] bytes.
     pub stdout: Vec<u8>,
-    /// The end of its standard error, at most [`OUTPUT_LIMIT`] bytes.
+    /// The end of its standard error, at most about twice [`OUTPUT_LIMIT`] bytes.
     pub stderr: Vec<u8>,
     /// How long the program ran.
     pub took: Duration,
@@ -383,7 +383,7 @@ pub(crate) fn kill_group(child: &Child) {
     let _ = nix::sys::signal::killpg(nix::unistd::Pid::from_raw(pid), nix::sys::signal::SIGKILL);
 }
 
-/// Reads a stream to its end and keeps the last [`OUTPUT_LIMIT`] bytes.
+/// Reads a stream to its end and keeps at least the last [`OUTPUT_LIMIT`] bytes.
 async fn tail<R: AsyncRead + Unpin>(
     stream: &mut Option<R>,
     kept: &mut Vec<u8>,

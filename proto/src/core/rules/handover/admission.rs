@@ -24,7 +24,7 @@ pub enum Admit {
 pub fn admissible(cx: &mut Context, record: &FailoverRecord) -> Admit {
     if let Some(schedule) = &record.scheduled_at {
         let Some(at) = schedule.at else {
-            return Admit::Clear(format!("{:?} is no point in time", schedule.text));
+            return Admit::Clear(format!("{:?} is not a valid timestamp", schedule.text));
         };
         if cx.paused() {
             return Admit::Later;
@@ -61,11 +61,11 @@ pub fn admissible(cx: &mut Context, record: &FailoverRecord) -> Admit {
     }
     if let Some(trouble) = cx.memory.trouble.filter(|t| t.hangs() && planned) {
         return Admit::Clear(format!(
-            "{trouble}, so it cannot stop in order: use failover"
+            "{trouble}, so the primary cannot shut down cleanly: use failover"
         ));
     }
     if record.candidate.as_ref() == Some(&cx.settings.me) {
-        return Admit::Clear("we are the candidate, and lead already".into());
+        return Admit::Clear("the candidate is already the leader".into());
     }
     if record.candidate.is_none() && cx.paused() {
         return Admit::Clear("in pause only a named candidate can take over".into());

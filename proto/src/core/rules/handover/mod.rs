@@ -129,7 +129,7 @@ pub fn refuse_what_waits(cx: &mut Context) {
     } else {
         let why = match &cx.seen.job {
             Some(running) => format!("{} is in progress", running.job.label()),
-            None => format!("it could not be begun within {} s", PATIENCE.as_secs()),
+            None => format!("it could not start within {} s", PATIENCE.as_secs()),
         };
         let reason = refuse(cx, record, why);
         cx.log(LogLevel::Warning, reason.to_string());
@@ -253,7 +253,7 @@ fn stop(
             handover.recovering = true;
         }
         return Reason::HandoverPreparing {
-            what: "its recovery takes long and is ended".into(),
+            what: "its crash recovery takes too long and is aborted".into(),
         };
     }
     // A server in crash recovery may be too busy to report that it is starting up.
@@ -267,7 +267,7 @@ fn stop(
     let synchronous = cx.view().is_some_and(|v| v.sync.lists(candidate));
     if recovering && !synchronous {
         let text = format!(
-            "PostgreSQL has not recovered from its crash: what {candidate} had not received is lost"
+            "PostgreSQL has not recovered from its crash: commits that {candidate} had not received are lost"
         );
         cx.log(LogLevel::Warning, text);
     }

@@ -40,7 +40,7 @@ pub fn hold_back_while_recovering(cx: &mut Context) {
     };
     // Fail the health checks until a quorum is known to have the recovered WAL, even during a stop.
     if recovers || cx.memory.recovered.hold_until.is_some() {
-        cx.hold_back = Some("recovered WAL may not be on a quorum yet".to_owned());
+        cx.hold_back = Some("recovered WAL may not have reached enough standbys yet".to_owned());
     }
 }
 
@@ -85,7 +85,7 @@ pub fn hold_back_after_crash(cx: &mut Context, sample: &SqlSample) -> bool {
     }
     cx.probe(Duration::from_millis(50));
     cx.hold_back = Some(format!(
-        "recovered WAL up to {target} is not on a quorum yet"
+        "recovered WAL up to {target} has not reached enough standbys yet"
     ));
     cx.seen.now.since(since) < RECONNECT_GRACE
 }

@@ -239,7 +239,10 @@ fn contest(cx: &mut Context, sample: &SqlSample, since: MonoTime) -> Reason {
         outdated::remember(cx, epoch);
         // Guarantee S23: we were not the last primary after all.
         cx.memory.leading = Leading::default();
-        return claim::not_allowed(cx, "others have led after us in the etcd that was lost");
+        return claim::not_allowed(
+            cx,
+            "another member became the leader before etcd lost its data",
+        );
     }
     let answers: BTreeMap<MemberName, PeerAnswer> = cx
         .seen
@@ -315,7 +318,10 @@ fn settle(cx: &mut Context, since: MonoTime, verdict: Verdict) -> Reason {
     }
     match verdict {
         Verdict::SteppingDown { .. } if waited >= CANDIDATE_GRACE => {
-            drop_request(cx, "nobody takes the lock that we were asked to leave");
+            drop_request(
+                cx,
+                "no other member has taken the leader lock that this member released",
+            );
         }
         Verdict::LeaveTo { candidate } => {
             let ours = cx
@@ -324,7 +330,8 @@ fn settle(cx: &mut Context, since: MonoTime, verdict: Verdict) -> Reason {
             let cycle = cx.settings.cluster.timing.loop_wait();
             let grace = CANDIDATE_GRACE + if ours { Duration::ZERO } else { cycle };
             if waited >= grace {
-                let why = format!("{candidate} does not take the lock that was left to it");
+                let why =
+                    format!("{candidate} has not taken the leader lock that was released for it");
                 drop_request(cx, &why);
             }
             return Reason::LeaveToCandidate { candidate };

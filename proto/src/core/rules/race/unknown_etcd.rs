@@ -30,7 +30,7 @@ pub fn unknown_cluster(cx: &mut Context) -> Option<Reason> {
             return None;
         }
         cx.wake(until);
-        let why = "etcd knows nothing of this standby cluster: waiting for other members";
+        let why = "etcd has no record of this standby cluster: waiting for other members";
         return Some(claim::not_allowed(cx, why));
     }
     let (what, led_last) = if outdated::is_outdated(cx) {
@@ -44,7 +44,7 @@ pub fn unknown_cluster(cx: &mut Context) -> Option<Reason> {
         ("etcd was restored from a backup", led_last)
     } else {
         let led_last = cx.memory.leading.last_primary && epochs::led_last(cx);
-        ("etcd knows nothing of this cluster", led_last)
+        ("etcd has no record of this cluster", led_last)
     };
     if !is_named(cx) && !led_last {
         let who = "only its last primary may lead, or a member named with gardenctl failover";
@@ -129,7 +129,7 @@ pub fn led_on_elsewhere(cx: &mut Context) -> Option<Reason> {
         cx.log(
             LogLevel::Warning,
             format!(
-                "etcd knows nothing of this cluster any more, but {name} knows of epoch {epoch}: others have led \
+                "etcd has lost the keys of this cluster, but {name} knows of epoch {epoch}: others have led \
                  since we did"
             ),
         );

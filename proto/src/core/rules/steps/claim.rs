@@ -38,7 +38,7 @@ pub fn failed_lately(cx: &mut Context) -> Option<Reason> {
         .not_before
         .filter(|at| cx.seen.now < *at)?;
     cx.wake(at);
-    Some(not_allowed(cx, "the promotion failed lately"))
+    Some(not_allowed(cx, "a recent promotion has failed"))
 }
 
 pub fn not_allowed(cx: &mut Context, why: &str) -> Reason {

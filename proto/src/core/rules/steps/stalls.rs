@@ -18,7 +18,7 @@ pub fn take_note(cx: &mut Context) {
     let gap = before.map_or(Duration::ZERO, |at| now.since(at));
     if gap >= DECISIONS_EVERY + STALL_MIN {
         let cause = "its machine was overloaded, paused or frozen";
-        note(cx, gap, "this agent did not run", cause);
+        note(cx, gap, "this agent was stalled", cause);
     }
     let held = cx.seen.dcs.held.map(|held| (held.epoch, held.sent_at));
     let before = std::mem::replace(&mut cx.memory.stalls.extended, held);
