@@ -316,6 +316,9 @@ pub fn compare(race: &Race<'_>, ballot: Ballot) -> Verdict {
     let mut ahead = false;
     let mut replays = None;
     let mut nearer = None;
+    let mut outranked = None;
+    // The operator's choice overrides priorities and sites.
+    let named = view.failover.as_ref().and_then(|f| f.candidate.as_ref()) == Some(me);
     for peer in race.electorate(ballot) {
         let Some(status) = unlimited(race.answers.get(&peer)) else {
             continue;
@@ -348,15 +351,20 @@ pub fn compare(race: &Race<'_>, ballot: Ballot) -> Verdict {
         if status.position == Lsn::NONE {
             continue;
         }
-        let may_block = may_lead && !is_former(&peer) && (voter || !voting);
+        let may_block = !named && may_lead && !is_former(&peer) && (voter || !voting);
         match preference::preferred(race, &peer, status).filter(|_| may_block) {
             Some(near @ Verdict::PeerInLeadersSite { .. }) => nearer = nearer.or(Some(near)),
-            Some(blocking) => return blocking,
+            Some(blocking) => outranked = outranked.or(Some(blocking)),
             None => {}
         }
         votes += i64::from(voter && comparable(race, status));
     }
     let keeper = !ahead && keeps_what_was_acknowledged(race);
+    // The last leader needs no votes, but a preferred peer does, and cannot count its own.
+    let only_we_can_win = voting && keeper && votes <= i64::from(view.sync.quorum);
+    if let Some(blocking) = outranked.filter(|_| !only_we_can_win) {
+        return blocking;
+    }
     let enough = !voting || votes >= i64::from(view.sync.quorum) || keeper;
     match replays {
         // Wait for a peer that replays WAL, unless synchronous mode shows that we have every acknowledged commit.

@@ -247,6 +247,34 @@ fn quorum_races_follow_the_published_vectors() {
 }
 
 #[test]
+fn a_higher_priority_blocks_neither_a_switchover_nor_the_only_electable_member() {
+    let c_is_preferred = || {
+        situation(json!({"synchronous_mode": "quorum"}))
+            .sync("A", &["B", "C"], 1)
+            .answer("C", 100)
+            .with(|s| s.status("C").tags = tags(json!({"failover_priority": 2})))
+    };
+    let switchover = c_is_preferred().with(|s| {
+        s.view.failover = Some(FailoverRecord {
+            old_primary_is_down: false,
+            now: false,
+            leader: Some("A".into()),
+            candidate: Some("B".into()),
+            scheduled_at: None,
+            modified: Revision(1),
+        });
+    });
+    // Without the vote of B, only the last leader can be elected.
+    let verdicts = [switchover.ask("B", 100), c_is_preferred().ask("A", 100)];
+    assert_eq!(verdicts, [Verdict::Best, Verdict::Best]);
+    let all_up = c_is_preferred().answer("B", 100).ask("A", 100);
+    assert!(
+        matches!(all_up, Verdict::HigherPriority { .. }),
+        "{all_up:?}"
+    );
+}
+
+#[test]
 fn a_voter_without_position_gives_no_vote() {
     let s = situation(json!({"synchronous_mode": "quorum"}))
         .sync("A", &["B", "C"], 1)
