@@ -86,7 +86,14 @@ impl SyncMemory {
             return Some(SyncStep::Wait(SyncWait::NamesNotShown));
         }
         self.differs_since = Some(input.now);
-        Some(SyncStep::SetNames(input.written.to_owned()))
+        // Guarantee S5: `written` is also empty until a restarted agent has completed its first reload.
+        let must_wait =
+            input.config.synchronous_mode_strict || !input.view.sync.standbys.is_empty();
+        let names = match input.written {
+            "" if must_wait => shown,
+            written => written,
+        };
+        Some(SyncStep::SetNames(names.to_owned()))
     }
 }
 

@@ -220,10 +220,10 @@ fn a_standby_that_is_behind_the_change_is_not_listed_however_long_it_takes() {
 fn nothing_is_concluded_from_a_sample_that_shows_other_names() {
     let mut w = world(ON(), &["a"]);
     w.run();
-    w.written = String::new();
+    w.written = "b".to_owned();
     assert_eq!(w.step(), SyncStep::Wait(SyncWait::NamesNotShown));
     w.pass(REWRITE_AFTER);
-    assert_eq!(w.step(), names(""));
+    assert_eq!(w.step(), names("b"));
     w.in_flight.insert(Task::Configure);
     assert_eq!(w.step(), SyncStep::Wait(SyncWait::Busy));
 }

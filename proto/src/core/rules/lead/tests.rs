@@ -335,3 +335,19 @@ fn a_known_epoch_is_never_reused() {
         assert_eq!(epochs::claimant(&cx).highest, Epoch(highest));
     }
 }
+
+#[test]
+fn a_restarted_agent_that_cannot_reload_keeps_the_synchronous_standbys() {
+    for (strict, standbys, names) in [
+        (false, "b", "b"),
+        (true, "", crate::ids::STRICT_PLACEHOLDER),
+    ] {
+        let mut scene =
+            leader(json!({"synchronous_mode": true, "synchronous_mode_strict": strict}))
+                .synchronous("a", standbys, 0, names)
+                .wrote_sync(TxnOutcome::Refused);
+        scene.seen.postgres.conf = AppliedConf::default();
+        scene.memory.sync.differs_since = Some(NOW - Duration::from_secs(3));
+        assert_eq!(scene.orders().1.as_deref(), Some(names));
+    }
+}
