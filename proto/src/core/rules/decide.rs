@@ -247,6 +247,8 @@ fn during_job(cx: &mut Context) -> Reason {
         return reason;
     }
     let mine = matches!(cx.lock, Lock::Mine(_));
+    // A restart in pause may have started a primary, whatever role this member had.
+    let as_primary = cx.memory.role == Some(PgRole::Primary) || cx.may_write();
     let replaced = requests::replace(cx, job);
     let cancel = |why: &str| Some(why.to_owned());
     let cancel = match &job.job {
@@ -256,7 +258,7 @@ fn during_job(cx: &mut Context) -> Reason {
         Job::StartPrimary { .. } if start_took_too_long(cx) => {
             cancel("it takes too long and another member can take over")
         }
-        Job::Restart { .. } if !mine && cx.memory.role == Some(PgRole::Primary) && !cx.paused() => {
+        Job::Restart { .. } if !mine && as_primary && !cx.paused() => {
             cancel("the leader lock is not ours")
         }
         Job::Restart { .. } if mine && health::outlasts_restart(cx) => {

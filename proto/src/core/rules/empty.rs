@@ -27,10 +27,10 @@ const CLAIM_LIMIT: Duration = Duration::from_secs(5);
 /// Handles files that the operating system refuses to open, so that PostgreSQL cannot accept new sessions either. A
 /// hanging disk is treated differently, because it may recover.
 pub fn unreadable(cx: &mut Context, why: String) -> Reason {
+    // Guarantee S13: stop a primary without the lock here, because after a pause the guardian process
+    // has no deadline for killing it.
+    let writes = cx.may_write() && (cx.is_primary() || cx.memory.role == Some(PgRole::Primary));
     if let Lock::Other(leader) = cx.lock.clone() {
-        // Guarantee S13: stop a deposed primary here, because after a pause the guardian process
-        // has no deadline for killing it.
-        let writes = cx.may_write() && (cx.is_primary() || cx.memory.role == Some(PgRole::Primary));
         if writes && !cx.paused() {
             return stop::deposed(cx);
         }
@@ -40,6 +40,9 @@ pub fn unreadable(cx: &mut Context, why: String) -> Reason {
     }
     let since = *cx.memory.server.unreadable_since.get_or_insert(cx.seen.now);
     if !matches!(cx.lock, Lock::Mine(_)) {
+        if writes && let Some(reason) = stop::unguarded(cx, since) {
+            return reason;
+        }
         return Reason::DataUnreadable { why };
     }
     if !cx.alive() {

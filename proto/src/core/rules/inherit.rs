@@ -52,26 +52,3 @@ pub fn inherit(cx: &mut Context) -> Reason {
     }
     Reason::Inherit
 }
-
-#[cfg(test)]
-mod tests {
-    use crate::core::rules::fixture::{NOW, leader};
-    use serde_json::json;
-    use std::time::Duration;
-
-    #[test]
-    fn a_primary_that_cannot_renew_its_leader_key_after_a_pause_is_stopped() {
-        let rule = |resumed_s_ago| {
-            let mut scene = leader(json!({"retry_timeout": 10}));
-            let session = scene.seen.dcs.session.as_mut().expect("an etcd lease");
-            session.sent_at = NOW - session.ttl;
-            scene.seen.guardian.armed = None;
-            scene.memory.paused_at = Some(NOW - Duration::from_secs(resumed_s_ago));
-            scene.decide().0.reason
-        };
-        assert_eq!(
-            [9, 10].map(rule),
-            [super::Reason::Inherit, super::Reason::NoLock]
-        );
-    }
-}

@@ -36,3 +36,5 @@ pub(super) mod decide;
 
 #[cfg(test)]
 mod fixture;
+#[cfg(test)]
+mod pause_tests;
