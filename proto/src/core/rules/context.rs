@@ -282,6 +282,15 @@ impl<'a> Context<'a> {
         false
     }
 
+    /// Whether synchronous mode is in effect. After it was switched off, it remains so until `/sync` is deleted,
+    /// because the standbys would rely on that key if the mode were switched on again.
+    pub fn replicates_synchronously(&self) -> bool {
+        self.settings.cluster.is_synchronous()
+            || self
+                .view()
+                .is_some_and(|view| !view.sync.standbys.is_empty())
+    }
+
     /// Whether the lease record is the leader lock (native mode).
     pub fn is_native(&self) -> bool {
         self.view().is_some_and(tenure::is_native)

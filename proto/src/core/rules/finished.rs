@@ -184,7 +184,7 @@ fn started(cx: &mut Context, finished: &Finished) {
                 PgRole::Replica
             };
             cx.memory.is_up(role);
-            if primary && cx.settings.cluster.is_synchronous() {
+            if primary && cx.replicates_synchronously() {
                 // Guarantee S9: a crash restart may make unreplicated commits visible, so health
                 // checks fail until the standbys have caught up.
                 cx.memory.recovered.hold_until = Some(Lsn::NONE);
@@ -215,7 +215,7 @@ fn started(cx: &mut Context, finished: &Finished) {
 
 fn restarted(cx: &mut Context, finished: &Finished, wish: Option<u64>) {
     let stopped = !matches!(finished.end, JobEnd::Failed(_)) || !cx.alive();
-    if stopped && cx.memory.role == Some(PgRole::Primary) && cx.settings.cluster.is_synchronous() {
+    if stopped && cx.memory.role == Some(PgRole::Primary) && cx.replicates_synchronously() {
         // Guarantee S9: commits that were waiting for a standby at the stop are visible after the
         // restart, so health checks fail until the standbys have caught up.
         cx.memory.recovered.hold_until = Some(Lsn::NONE);

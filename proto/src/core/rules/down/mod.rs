@@ -310,8 +310,7 @@ fn names_for_start(cx: &Context) -> Option<String> {
     let (cluster, conf) = (&cx.settings.cluster, &cx.seen.postgres.conf);
     let key = &cx.view()?.sync;
     let strict = cluster.is_synchronous() && cluster.synchronous_mode_strict;
-    let managed = cluster.is_synchronous() || !key.standbys.is_empty();
-    (managed && !conf.as_primary).then(|| match conf.sync_names.is_empty() {
+    (cx.replicates_synchronously() && !conf.as_primary).then(|| match conf.sync_names.is_empty() {
         true => sync::names_of_key(key, strict),
         false => conf.sync_names.clone(),
     })

@@ -16,7 +16,7 @@ pub fn hold_back_while_recovering(cx: &mut Context) {
     if cx.sample().is_some_and(|sample| sample.in_recovery) {
         cx.memory.recovered = Recovered::default();
     }
-    if !cx.settings.cluster.is_synchronous() {
+    if !cx.replicates_synchronously() {
         return;
     }
     let primary = cx.memory.role == Some(PgRole::Primary);
