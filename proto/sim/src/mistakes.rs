@@ -6,7 +6,6 @@ use proto::core::seen::{Job, Observation, PeerAnswer, PeerStatus, Sql, Task};
 use proto::dcs::txn::{Compare, Op, Txn};
 use proto::dcs::{Key, LeaseRecord};
 use proto::ids::{Epoch, MemberName};
-use proto::time::MonoTime;
 use proto::wal::{Lsn, Timeline};
 
 fn puts(txn: &Txn, key: &Key) -> bool {
@@ -65,7 +64,7 @@ pub fn pretend_as_much(o: &mut Observation, me: &MemberName) {
     o.peers.insert(
         leader,
         PeerAnswer {
-            asked_at: MonoTime::default(),
+            asked_at: o.now,
             status: Some(status),
             ..PeerAnswer::default()
         },

@@ -104,7 +104,7 @@ fn standbys_restart(aim: &mut Aim<'_>) {
 
 /// The only standby disconnects from the isolated leader, but has the tag `nofailover`.
 fn barred_standby(aim: &mut Aim<'_>) {
-    aim.on(Kind::NoFailover, aim.a, (200, 42_000));
+    aim.on(Kind::FailoverTag, aim.a, (200, 42_000));
     let gap = aim.ms(2_500, 4_000);
     aim.on(Kind::Isolate, aim.p, (1_000, gap));
 }

@@ -16,7 +16,7 @@ fn is_clear_cut(kind: Kind) -> bool {
     let links = [Isolate, CutAfterWrite, CutEtcd, CutAgents, CutPg, FlapPg];
     let momentary = [PgCrash, GuardianKilled, WatchLost, LeaseRevoked, Restart];
     let requests = [Switchover, SwitchoverTo, Failover, Scheduled, Forget];
-    let changes = [NoFailover, Renamed, FailsafeMode, SyncMode, Patroni];
+    let changes = [FailoverTag, Renamed, FailsafeMode, SyncMode, Patroni];
     let others = [AddressReused, EtcdLate];
     [
         &machine[..],

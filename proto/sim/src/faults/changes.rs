@@ -27,8 +27,11 @@ impl World {
                 garden["profile"] = pick(&["tuned", "fast", "safe", "ttl"].map(Value::from));
                 self.change_setting("garden", garden, begins);
             }
-            Kind::NoFailover => self.tag(n, "nofailover", begins),
-            Kind::NoSync => self.tag(n, "nosync", begins),
+            Kind::FailoverTag if fault.dice % 3 == 2 => {
+                self.tag(n, "failover_priority", json!(if begins { 2 } else { 1 }))
+            }
+            Kind::FailoverTag => self.tag(n, "nofailover", json!(begins)),
+            Kind::NoSync => self.tag(n, "nosync", json!(begins)),
             Kind::Renamed if !begins => self.rename(n),
             Kind::Patroni => self.exchange_software(n, fault.dice % 5 == 4, begins),
             Kind::Cloned => self.clone_machine(n, begins),
@@ -44,9 +47,9 @@ impl World {
         self.set_config(key, if begins { value } else { first });
     }
 
-    fn tag(&mut self, n: usize, tag: &str, begins: bool) {
+    fn tag(&mut self, n: usize, tag: &str, value: Value) {
         let node = &mut self.nodes[n];
-        node.tags.0.insert(tag.to_owned(), json!(begins));
+        node.tags.0.insert(tag.to_owned(), value);
         if let Some(agent) = node.agent.as_mut() {
             agent.s.tags = node.tags.clone();
         }

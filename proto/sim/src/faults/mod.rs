@@ -76,7 +76,7 @@ kinds! {
     AddressReused = "machine loses power, and another one gets its address",
     CutAfterWrite = "machine isolated between a write to etcd and its response",
     Scheduled = "switchover scheduled",
-    NoFailover = "tag nofailover",
+    FailoverTag = "tag nofailover or failover_priority",
     NoSync = "tag nosync",
     Ttl = "ttl changes",
     Profile = "garden.profile changes",

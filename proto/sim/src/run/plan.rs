@@ -202,7 +202,7 @@ const OF_OPERATION: &[Kind] = &[
     Kind::Failover,
     Kind::Scheduled,
     Kind::Pause,
-    Kind::NoFailover,
+    Kind::FailoverTag,
     Kind::Ttl,
     Kind::Profile,
     Kind::SyncMode,

@@ -151,6 +151,26 @@ fn a_lost_primary_is_replaced_once() {
 }
 
 #[test]
+fn a_switchover_goes_to_its_candidate_despite_a_standby_with_a_higher_priority() {
+    let shape = Shape {
+        sync: "quorum",
+        ..shape()
+    };
+    let (_, standbys) = roles(&shape);
+    let preferred = Fault {
+        dice: 2,
+        ..on(standbys[1], Kind::FailoverTag, 0, 20 * SEC)
+    };
+    let asked = Fault {
+        other: standbys[0],
+        ..on_primary(Kind::SwitchoverTo, 2 * SEC, 2 * SEC)
+    };
+    scenario(&shape, &[preferred, asked], |o| {
+        o.promotions == 1 && o.leader == Some(standbys[0])
+    });
+}
+
+#[test]
 fn a_switchover_takes_one_promotion() {
     for (sync, kind) in [
         ("off", Kind::Switchover),
