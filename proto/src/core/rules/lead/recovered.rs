@@ -72,7 +72,7 @@ pub fn hold_back_after_crash(cx: &mut Context, sample: &SqlSample) -> bool {
                 parsed
                     .names
                     .iter()
-                    .any(|n| n.eq_ignore_ascii_case(&w.application_name))
+                    .any(|n| n == "*" || n.eq_ignore_ascii_case(&w.application_name))
             })
             .filter(|w| w.flush_lsn >= target)
             .count()

@@ -351,3 +351,11 @@ fn a_restarted_agent_that_cannot_reload_keeps_the_synchronous_standbys() {
         assert_eq!(scene.orders().1.as_deref(), Some(names));
     }
 }
+
+#[test]
+fn any_standby_confirms_recovered_wal_if_the_names_are_an_asterisk() {
+    let mut scene = leader(json!({}));
+    scene.sample().synchronous_standby_names = "*".into();
+    scene.memory.recovered.hold_until = Some(crate::wal::Lsn(100));
+    assert_eq!(scene.hold_back().0, None);
+}
