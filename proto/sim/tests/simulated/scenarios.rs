@@ -171,6 +171,40 @@ fn a_switchover_goes_to_its_candidate_despite_a_standby_with_a_higher_priority()
 }
 
 #[test]
+fn a_switchover_goes_to_its_candidate_although_the_other_voter_does_not_respond() {
+    let shape = Shape {
+        sync: "quorum",
+        ..shape()
+    };
+    let (_, standbys) = roles(&shape);
+    let cut = Fault {
+        other: standbys[1],
+        ..on(standbys[0], Kind::CutAgents, 0, 20 * SEC)
+    };
+    let asked = Fault {
+        other: standbys[0],
+        ..on_primary(Kind::SwitchoverTo, 2 * SEC, 2 * SEC)
+    };
+    scenario(&shape, &[cut, asked], |o| {
+        o.promotions == 1 && o.leader == Some(standbys[0])
+    });
+}
+
+#[test]
+fn a_preferred_standby_without_etcd_does_not_block_a_failover() {
+    let (_, standbys) = roles(&shape());
+    let preferred = Fault {
+        dice: 2,
+        ..on(standbys[1], Kind::FailoverTag, 0, 60 * SEC)
+    };
+    let cut = on(standbys[1], Kind::CutEtcd, SEC, 59 * SEC);
+    let stopped = on_primary(Kind::Shutdown, 2 * SEC, 58 * SEC);
+    scenario(&shape(), &[preferred, cut, stopped], |o| {
+        o.promotions == 1 && o.leader == Some(standbys[0])
+    });
+}
+
+#[test]
 fn a_switchover_takes_one_promotion() {
     for (sync, kind) in [
         ("off", Kind::Switchover),

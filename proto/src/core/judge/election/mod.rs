@@ -7,6 +7,7 @@
 
 mod handover;
 mod preference;
+mod tally;
 mod verdict;
 
 pub use handover::{Handover, Successors, Unfit, best_candidate, failover_possible};
@@ -294,9 +295,7 @@ pub fn stand_on_request(race: &Race<'_>, request: &FailoverRecord) -> Verdict {
 
 /// Compares this member's WAL position with those of the other members, and decides whether it may take the lock.
 pub fn compare(race: &Race<'_>, ballot: Ballot) -> Verdict {
-    let Race {
-        me, view, config, ..
-    } = *race;
+    let Race { view, config, .. } = *race;
     if ballot == Ballot::Automatic
         && let Some(verdict) = lagging(view, config, race.position)
     {
@@ -305,76 +304,7 @@ pub fn compare(race: &Race<'_>, ballot: Ballot) -> Verdict {
     if let Some(verdict) = old_timeline(view, config, race.timeline) {
         return verdict;
     }
-    let active = sync_active(view, config);
-    let voting = needs_votes(view, config);
-    let former = match active {
-        true => view.sync.leader.as_ref(),
-        false => race.last.leader.as_ref(),
-    };
-    let is_former = |peer: &MemberName| former.is_some_and(|f| f.same_standby(peer.as_str()));
-    let mut votes = initial_votes(view, me);
-    let mut ahead = false;
-    let mut replays = None;
-    let mut nearer = None;
-    let mut outranked = None;
-    // The operator's choice overrides priorities and sites.
-    let named = view.failover.as_ref().and_then(|f| f.candidate.as_ref()) == Some(me);
-    for peer in race.electorate(ballot) {
-        let Some(status) = unlimited(race.answers.get(&peer)) else {
-            continue;
-        };
-        if status.is_primary {
-            return Verdict::PeerIsPrimary { peer };
-        }
-        // Deferring to a peer that must not lead would leave the cluster without a leader.
-        let may_lead = !failsafe::may_continue_without(view, config, &peer);
-        if !active && !may_lead {
-            continue;
-        }
-        let voter = voting && view.sync.lists(&peer);
-        if let Some(blocking) = peer_is_better(race, &peer, status) {
-            // In synchronous mode, ignore the old primary's extra WAL: it may be unacknowledged.
-            if active && is_former(&peer) {
-                ahead = true;
-            } else if may_lead {
-                return blocking;
-            } else {
-                // Guarantee S3: like an unreachable peer, it gives no vote.
-                continue;
-            }
-        }
-        if status.lower_bound {
-            // The peer's unreplayed WAL may hold the last acknowledged commits (guarantee S3).
-            replays = replays.or(Some(peer));
-            continue;
-        }
-        if status.position == Lsn::NONE {
-            continue;
-        }
-        let may_block = !named && may_lead && !is_former(&peer) && (voter || !voting);
-        match preference::preferred(race, &peer, status).filter(|_| may_block) {
-            Some(near @ Verdict::PeerInLeadersSite { .. }) => nearer = nearer.or(Some(near)),
-            Some(blocking) => outranked = outranked.or(Some(blocking)),
-            None => {}
-        }
-        votes += i64::from(voter && comparable(race, status));
-    }
-    let keeper = !ahead && keeps_what_was_acknowledged(race);
-    // The last leader needs no votes, but a preferred peer does, and cannot count its own.
-    let only_we_can_win = voting && keeper && votes <= i64::from(view.sync.quorum);
-    if let Some(blocking) = outranked.filter(|_| !only_we_can_win) {
-        return blocking;
-    }
-    let enough = !voting || votes >= i64::from(view.sync.quorum) || keeper;
-    match replays {
-        // Wait for a peer that replays WAL, unless synchronous mode shows that we have every acknowledged commit.
-        Some(peer) if !(enough && active) => Verdict::PeerReplays { peer, enough },
-        _ if enough => nearer.unwrap_or(Verdict::Best),
-        _ => Verdict::NotEnoughVotes {
-            have: votes,
-            need: view.sync.quorum,
-        },
-    }
+    tally::count(race, ballot).map_or_else(|blocking| blocking, |tally| tally.verdict(race))
 }
 
 /// Whether this member is known to have every acknowledged commit, without any votes.

@@ -33,6 +33,10 @@ const REPLAY_GRACE: Duration = Duration::from_secs(10);
 /// part in the race needs only a fraction of this time.
 const SITE_GRACE: Duration = Duration::from_secs(2);
 
+/// How long the lock is left to a member with a higher `failover_priority`, which may be unable to take it. That member
+/// may first wait for [`REPLAY_GRACE`] and `primary_race_backoff`.
+const PRIORITY_GRACE: Duration = Duration::from_secs(15);
+
 /// After a primary has stopped for a switchover, its standbys notice the end of streaming within this time.
 const STREAM_GRACE: Duration = Duration::from_secs(2);
 
@@ -308,6 +312,9 @@ fn settle(cx: &mut Context, since: MonoTime, verdict: Verdict) -> Reason {
     let grace = match verdict {
         Verdict::PeerReplays { enough: true, .. } => Some(REPLAY_GRACE),
         Verdict::PeerInLeadersSite { .. } => Some(SITE_GRACE),
+        Verdict::HigherPriority { .. } => {
+            Some(PRIORITY_GRACE + cx.settings.cluster.primary_race_backoff)
+        }
         _ => None,
     };
     if grace.is_some_and(|grace| cx.seen.now.since(since) >= grace) {

@@ -55,6 +55,17 @@ fn situation(config: Value) -> Situation {
     }
 }
 
+fn switchover(leader: &str, candidate: Option<&str>) -> FailoverRecord {
+    FailoverRecord {
+        old_primary_is_down: false,
+        now: false,
+        leader: Some(leader.into()),
+        candidate: candidate.map(Into::into),
+        scheduled_at: None,
+        modified: Revision(1),
+    }
+}
+
 impl Situation {
     fn answer(mut self, name: &str, position: u64) -> Self {
         self.status(name).position = Lsn(position);
@@ -255,14 +266,7 @@ fn a_higher_priority_blocks_neither_a_switchover_nor_the_only_electable_member()
             .with(|s| s.status("C").tags = tags(json!({"failover_priority": 2})))
     };
     let switchover = c_is_preferred().with(|s| {
-        s.view.failover = Some(FailoverRecord {
-            old_primary_is_down: false,
-            now: false,
-            leader: Some("A".into()),
-            candidate: Some("B".into()),
-            scheduled_at: None,
-            modified: Revision(1),
-        });
+        s.view.failover = Some(switchover("A", Some("B")));
     });
     // Without the vote of B, only the last leader can be elected.
     let verdicts = [switchover.ask("B", 100), c_is_preferred().ask("A", 100)];
@@ -271,6 +275,19 @@ fn a_higher_priority_blocks_neither_a_switchover_nor_the_only_electable_member()
     assert!(
         matches!(all_up, Verdict::HigherPriority { .. }),
         "{all_up:?}"
+    );
+}
+
+/// The wait for a preferred peer ends by itself, so it must not hide a lack of votes.
+#[test]
+fn votes_are_checked_before_priorities() {
+    let s = situation(json!({"synchronous_mode": "quorum"}))
+        .sync("A", &["B", "C", "D"], 2)
+        .answer("C", 100)
+        .with(|s| s.status("C").tags = tags(json!({"failover_priority": 2})));
+    assert_eq!(
+        s.ask("B", 100),
+        Verdict::NotEnoughVotes { have: 1, need: 2 }
     );
 }
 
@@ -343,14 +360,7 @@ fn a_future_switchover_prefers_its_candidate_as_long_as_it_answers() {
 fn a_stepping_down_leader_takes_the_lock_back_only_if_nobody_else_can() {
     let asked = || {
         situation(json!({})).with(|s| {
-            s.view.failover = Some(FailoverRecord {
-                old_primary_is_down: false,
-                now: false,
-                leader: Some("A".into()),
-                candidate: None,
-                scheduled_at: None,
-                modified: Revision(1),
-            });
+            s.view.failover = Some(switchover("A", None));
         })
     };
     assert_eq!(
@@ -398,14 +408,7 @@ fn a_standby_that_an_outdated_request_names_as_leader_still_votes() {
     let outdated = || {
         let quorum = situation(json!({"synchronous_mode": "quorum"}));
         quorum.sync("B", &["A", "C"], 1).with(|s| {
-            s.view.failover = Some(FailoverRecord {
-                old_primary_is_down: false,
-                now: false,
-                leader: Some("A".into()),
-                candidate: None,
-                scheduled_at: None,
-                modified: Revision(1),
-            });
+            s.view.failover = Some(switchover("A", None));
         })
     };
     let behind = outdated().answer("C", 20).ask("A", 10);
