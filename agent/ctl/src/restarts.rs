@@ -73,7 +73,7 @@ pub async fn stop(
     )
 }
 
-/// Waits until the standbys that the restart of `restarted` has disconnected stream again.
+/// Waits until `restarted` streams again or, if it is the leader, until its standbys do.
 ///
 /// # Errors
 /// When a standby is not streaming within five minutes.

@@ -141,7 +141,7 @@ pub enum Action {
     /// Remove the bootstrap marker from the data directory. etcd may refer to this cluster from now
     /// on, so the directory may no longer be discarded as unfinished work (guarantee S7).
     ClearMark,
-    /// Resume WAL replay that PostgreSQL paused by itself.
+    /// Resume WAL replay, whether PostgreSQL or an operator has paused it.
     ResumeReplay,
     /// Terminate a WAL receiver that has been connecting for this long. PostgreSQL starts a new one.
     EndReceiver(Duration),

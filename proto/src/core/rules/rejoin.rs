@@ -95,7 +95,7 @@ pub fn start_needs_another_source(cx: &mut Context, since: MonoTime) -> Option<R
         let epoch = cx.view()?.record.as_ref()?.record.epoch;
         let is_current =
             cx.seen.dcs.confirmed && !outdated::is_outdated(cx) && promised.known() <= Some(epoch);
-        let why = format!("the start of PostgreSQL needs WAL from {leader}");
+        let why = format!("PostgreSQL cannot finish starting without WAL from {leader}");
         return is_current.then(|| withdraw::withdraw(cx, promised, why));
     }
     let leader = leader.to_string();

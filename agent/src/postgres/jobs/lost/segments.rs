@@ -13,7 +13,7 @@ use std::path::Path;
 /// Where `xlp_pageaddr` is in the header of a WAL page.
 const PAGE_ADDRESS_OFFSET: u64 = 8;
 
-/// The WAL that may have diverged. It may contain no WAL record after the point of divergence (`fork`).
+/// The WAL that may have diverged. It does not necessarily contain a record after the point of divergence (`fork`).
 #[derive(Clone, Debug)]
 pub(super) struct Diverged {
     pub fork: Fork,

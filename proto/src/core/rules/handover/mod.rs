@@ -190,7 +190,7 @@ fn prepare(cx: &mut Context, record: &FailoverRecord) -> Option<Reason> {
     if !ask::asked_since(cx, peers, since, Duration::from_secs(1)) {
         cx.wake_in(Duration::from_millis(50));
         return Some(Reason::HandoverPreparing {
-            what: "asking the other members".into(),
+            what: "checking which members can take over".into(),
         });
     }
     let request = ask::Request {
@@ -220,7 +220,7 @@ fn prepare(cx: &mut Context, record: &FailoverRecord) -> Option<Reason> {
             transactions::name_candidate(record, &candidate),
         );
         return Some(Reason::HandoverPreparing {
-            what: format!("naming {candidate} as the candidate"),
+            what: format!("writing {candidate} to /failover as the candidate"),
         });
     }
     Some(hold_and_stop(cx, record, &candidate))

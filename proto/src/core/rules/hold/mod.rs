@@ -52,8 +52,7 @@ pub fn before(cx: &mut Context, change: PlannedChange, insist: bool) -> Gate {
     if !applies(cx, change) {
         if cx.memory.hold.prepares(change) {
             cx.memory.hold.attempt = None;
-            let text =
-                "clients are not held: the primary has failed, or garden.poolers was removed";
+            let text = "continuing without pausing PgBouncer: the primary has failed, or garden.poolers was removed";
             cx.log(LogLevel::Warning, text);
         }
         return Gate::Open {
@@ -76,7 +75,10 @@ pub fn before(cx: &mut Context, change: PlannedChange, insist: bool) -> Gate {
         }
         Ok(None) => Gate::Open { checkpointed: true },
         Err(why) if insist => {
-            cx.log(LogLevel::Warning, format!("clients are not held: {why}"));
+            cx.log(
+                LogLevel::Warning,
+                format!("continuing without pausing PgBouncer: {why}"),
+            );
             Gate::Open {
                 checkpointed: false,
             }
@@ -127,7 +129,7 @@ fn advance(
     if attempt.step == HoldStep::Survey {
         if !attempt.ordered && !knows_candidate(cx, attempt) {
             cx.wake_in(Duration::from_millis(50));
-            return Ok(Some("asking the other members"));
+            return Ok(Some("checking which members can take over"));
         }
         survey(cx, attempt, insist)?;
     }
