@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use chaos_tests::patroni_parity::stage::said;
 use chaos_tests::steps::{self, BOOTSTRAP_LIMIT};
-use chaos_tests::{Builder, Writer, checker, cluster_test, wait};
+use chaos_tests::{Builder, Fault, Writer, checker, cluster_test, wait};
 use serde_json::json;
 
 #[test]
@@ -37,6 +37,36 @@ fn planned_switchover_with_and_without_candidate() {
         }
         let ledger = writer.stop().await;
         let verdict = checker::check(&cluster, settled.leader, &[ledger]).await?;
+        ensure!(verdict.clean(), "{verdict}");
+        Ok(())
+    });
+}
+
+/// The candidate gets no vote, so its WAL must end exactly at the position that the stopped leader has recorded.
+#[test]
+fn a_named_candidate_takes_over_while_the_agent_of_the_other_voter_is_frozen() {
+    cluster_test("switchover_without_a_vote", async {
+        let builder = Builder::from_environment()?;
+        let builder = builder.configure(|settings| settings.synchronous_mode = json!("quorum"));
+        let cluster = builder.start().await?;
+        let before = cluster.steady(steps::REST, BOOTSTRAP_LIMIT).await?;
+        for standby in &before.replicas {
+            cluster
+                .member(*standby)?
+                .check_until("/quorum", 200)
+                .await?;
+        }
+        let writer = Writer::through_haproxy(&cluster).await?;
+        let (candidate, voter) = (before.replicas[0], before.replicas[1]);
+        Fault::StopAgent(voter).inject(&cluster)?;
+        let name = &cluster.member(candidate)?.name;
+        cluster
+            .ctl_ok(&["switchover", "garden", "--candidate", name, "--force"])
+            .await?;
+        Fault::ContinueAgent(voter).inject(&cluster)?;
+        let after = cluster.settle(steps::SETTLE_LIMIT).await?;
+        ensure!(after.leader == candidate, "{after:?}");
+        let verdict = checker::check(&cluster, after.leader, &[writer.stop().await]).await?;
         ensure!(verdict.clean(), "{verdict}");
         Ok(())
     });

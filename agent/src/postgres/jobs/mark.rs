@@ -25,7 +25,7 @@ pub(crate) async fn during_program<T>(
 }
 
 /// Runs an operator's script, and writes nothing into the directory meanwhile (see [`outside`]), unless that is a
-/// mount point.
+/// mount point or its parent is not writable.
 pub(crate) async fn during_script<T>(
     dir: &Path,
     what: &str,

@@ -113,18 +113,21 @@ impl Tally {
 }
 
 /// Whether the last leader has stopped cleanly for a switchover to this member, and this member has all of its WAL.
+/// WAL beyond the recorded end shows that the record is outdated.
 fn has_final_wal(race: &Race<'_>) -> bool {
     let (Some(entry), Some(request)) = (&race.view.record, &race.view.failover) else {
         return false;
     };
     let record = &entry.record;
-    record.state == RecordState::Released
+    // In pause, an operator may have started the old primary again, or restored etcd.
+    !race.config.pause
+        && record.state == RecordState::Released
         && request.leader.as_ref() == Some(&record.owner)
         && request.candidate.as_ref() == Some(race.me)
         && record.final_position.is_some_and(|(timeline, end)| {
             // Patroni may have led since without changing the record. There is no claimed timeline then.
             claimed_timeline(race.view, race.last) == Some(timeline)
                 && race.timeline == Some(timeline)
-                && race.position >= end
+                && race.position == end
         })
 }

@@ -237,16 +237,20 @@ fn without_votes_a_peer_that_replays_its_own_wal_is_waited_for() {
 #[test]
 fn a_switchover_candidate_needs_no_votes_only_with_all_wal_of_the_stopped_leader() {
     use crate::dcs::RecordState::{Held, Released};
-    let wins = |state, end: Option<(u32, u64)>| {
+    let wins_if = |pause, state, end: Option<(u32, u64)>| {
         let asked = native().sync("A", &["B", "C"], 1).with(|s| {
             let record = &mut s.view.record.as_mut().expect("a record").record;
             record.state = state;
+            s.config.pause = pause;
             record.final_position = end.map(|(timeline, lsn)| (Timeline(timeline), Lsn(lsn)));
             s.view.failover = Some(switchover("A", Some("B")));
         });
         asked.ask("B", 100).is_yes()
     };
+    let wins = |state, end| wins_if(false, state, end);
     assert!(wins(Released, Some((2, 100))));
+    assert!(!wins_if(true, Released, Some((2, 100))));
+    assert!(!wins(Released, Some((2, 99))));
     assert!(!wins(Released, Some((2, 101))));
     assert!(!wins(Released, Some((1, 100))));
     assert!(!wins(Released, None));
