@@ -270,7 +270,7 @@ fn settings_that_cannot_start_never_reach_the_primary() {
                 member.reconfigure(&change).await?;
                 wait::until("the reload", SETTLE_LIMIT, || async {
                     let log = member.log_since(from);
-                    log.contains("configuration was reloaded")
+                    log.contains("has changed and was reloaded")
                         .then_some(())
                         .ok_or(log)
                 })
