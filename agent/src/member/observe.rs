@@ -7,7 +7,7 @@ use crate::guardian::GuardianEvent;
 use crate::lease::{EtcdEvent, LeaseEvent};
 use crate::postgres::PgEvent;
 use proto::core::judge::{names, transactions};
-use proto::core::seen::{Armed, JobEnd, Outcome, Sql, Task, TaskResult};
+use proto::core::seen::{Armed, Job, JobEnd, Outcome, Sql, Task, TaskResult};
 use proto::dcs::{ClusterView, Snapshot};
 use proto::fence::Moment;
 use proto::ids::Epoch;
@@ -218,6 +218,16 @@ impl Member {
         }
     }
 
+    /// Whether a job stops PostgreSQL, or did so within the last second: a task may report its failure after the job.
+    fn is_stopping_postgres(&self) -> bool {
+        let running = self.observation.job.iter().map(|running| &running.job);
+        let finished = self.observation.finished.iter();
+        let recent = finished.filter(|last| clock::now().since(last.at) < Duration::from_secs(1));
+        running
+            .chain(recent.map(|last| &last.job))
+            .any(|job| matches!(job, Job::Stop { .. } | Job::Restart { .. }))
+    }
+
     pub(super) fn task_done(&mut self, done: Done) {
         let Done {
             task,
@@ -249,8 +259,10 @@ impl Member {
         // While one of the agent's jobs stops or starts PostgreSQL, rejected connections
         // (`cannot_connect_now`) are expected, and are logged only at DEBUG.
         let own_job = self.observation.job.is_some();
+        // A stop also breaks the connections of a reload in progress. The next start loads the files anyway.
+        let interrupted = task == Task::Configure && self.is_stopping_postgres();
         for text in problems {
-            if own_job && text.contains("(57P03)") {
+            if interrupted || (own_job && text.contains("(57P03)")) {
                 tracing::debug!("{text}");
             } else if self.problems.problem(&text, clock::now(), PROBLEM_PAUSE) {
                 tracing::warn!("{text}");
