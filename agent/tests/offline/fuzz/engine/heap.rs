@@ -3,8 +3,9 @@
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 
-/// The allocation allowance for any input: tables, buffers and the property check itself.
-const BASE: u64 = 256 << 10;
+/// The allocation allowance for any input: tables, buffers and the property check itself. Each pass over a YAML
+/// text allocates a buffer of 64 KiB, and a target makes several passes.
+const BASE: u64 = 512 << 10;
 
 /// The additional allowance per byte of input.
 const PER_BYTE: u64 = 512;
