@@ -26,7 +26,8 @@ pub fn to_string_wide(value: &Value, width: usize) -> String {
     match value {
         Value::Object(map) if !map.is_empty() => out.block_map(map, 0),
         Value::Array(items) if !items.is_empty() => out.block_list(items, 0),
-        other => out.scalar_line(other, 0),
+        // Continuation lines are indented, or one that begins with `---` would start another document.
+        other => out.scalar_line(other, 1),
     }
     out.text
 }
