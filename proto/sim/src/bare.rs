@@ -13,7 +13,7 @@ pub const STANDBY: usize = 1;
 impl World {
     pub fn pair(seed: u64) -> Self {
         let mut rng = fastrand::Rng::with_seed(seed);
-        let mut world = Self::new(seed, 2, Shape::random(&mut rng).document());
+        let mut world = Self::new(seed, 2, Shape::customised(&mut rng).document());
         (world.quiet, world.bare) = (true, true);
         for n in [PRIMARY, STANDBY] {
             world.nodes[n].kept_down = 1;

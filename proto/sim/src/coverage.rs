@@ -11,7 +11,6 @@ const OUT_OF_THE_WORLD: &[(&str, &str)] = &[
         "standby-leading",
         "the world has no remote primary that a standby cluster could follow",
     ),
-    ("copy-slots", "the world has no replication slots"),
     ("wait-v2", "the world has no v2 store"),
     ("lives-in-v2", "the world has no v2 store"),
 ];

@@ -103,7 +103,7 @@ impl Mutation {
             return plan;
         }
         let mut rng = fastrand::Rng::with_seed(seed ^ 0xbad);
-        let mut shape = Shape::random(&mut rng);
+        let mut shape = Shape::customised(&mut rng);
         // Members reinitialize themselves without waiting for an operator.
         shape.wipe = true;
         let kinds = if self == Self::ReleaseBeforeEmpty {

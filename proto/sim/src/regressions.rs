@@ -6,6 +6,7 @@ use super::faults::{Fault, Kind};
 use super::run::{Plan, Shape};
 
 const TUNED: Shape = Shape {
+    preset: None,
     nodes: 3,
     sync: "quorum",
     strict: true,

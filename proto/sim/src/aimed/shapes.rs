@@ -3,6 +3,7 @@
 use super::Shape;
 
 pub const PLAIN: Shape = Shape {
+    preset: None,
     nodes: 3,
     sync: "off",
     strict: false,

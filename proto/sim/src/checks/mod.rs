@@ -247,7 +247,9 @@ impl World {
     }
 
     pub fn no_longer_writable(&mut self, n: usize) {
-        self.nodes[n].pg.writable_since = None;
+        if self.nodes[n].pg.writable_since.take().is_some() {
+            self.cover("primary-stopped");
+        }
         self.checks.lease_gone.remove(&n);
     }
 

@@ -138,7 +138,7 @@ impl World {
         let released = self.record().map(|r| r.state) == Some(RecordState::Released);
         let unlisted = !list.contains_key(&self.names[n]);
         // With `failsafe_mode: true` a member is removed from `/failsafe` when its member key expires.
-        let was_chosen = self.first_doc["failsafe_mode"] == true
+        let was_chosen = self.first_doc.get("failsafe_mode") == Some(&true.into())
             || self.faults.iter().any(|f| f.kind == Kind::FailsafeMode);
         unlisted && !released && (chosen || was_chosen || (is_new && list.len() > 1))
     }

@@ -23,7 +23,7 @@ impl World {
                 self.change_setting("synchronous_mode", mode, begins);
             }
             Kind::Profile => {
-                let mut garden = self.doc["garden"].clone();
+                let mut garden = self.doc.get("garden").cloned().unwrap_or_default();
                 garden["profile"] = pick(&["tuned", "fast", "safe", "ttl"].map(Value::from));
                 self.change_setting("garden", garden, begins);
             }
@@ -43,7 +43,7 @@ impl World {
 
     /// Changes a setting. The operator reverts it when the fault ends.
     fn change_setting(&mut self, key: &str, value: Value, begins: bool) {
-        let first = self.first_doc[key].clone();
+        let first = self.first_doc.get(key).cloned().unwrap_or_default();
         self.set_config(key, if begins { value } else { first });
     }
 

@@ -164,6 +164,7 @@ impl World {
             promised: mine.promised,
             wal_epoch: proto::ids::Epoch(0),
             led: None,
+            slots: Vec::new(),
             time_promised: mine.time_promised,
             ..theirs
         };

@@ -163,6 +163,9 @@ impl World {
 
     /// Requests the stop of PostgreSQL, once.
     fn ask_to_stop(&mut self, n: usize, mode: StopMode, timeout: Option<Duration>) {
+        if self.nodes[n].pg.writable() {
+            self.cover("primary-stopped-by-agent");
+        }
         let until = timeout.map(|t| self.now + nanos(t));
         if let Some(run) = self.agent(n).job.as_mut() {
             run.until = until;
@@ -393,6 +396,9 @@ impl World {
                 }
             }
             Stage::Halted | Stage::Working => {
+                if let Job::CopySlots { slots, leader, .. } = &run.job {
+                    self.copy_slots(n, slots, leader);
+                }
                 let follow = match &run.job {
                     Job::Restart { follow, .. }
                     | Job::CopySlots { follow, .. }

@@ -4,6 +4,7 @@ mod archive;
 mod recovery;
 mod reload;
 mod sample;
+mod slots;
 mod streaming;
 mod wal;
 
@@ -144,6 +145,7 @@ pub struct Disk {
     pub wal_epoch: Epoch,
     pub led: Option<Led>,
     pub time_promised: TimePromised,
+    pub slots: Vec<slots::Slot>,
 }
 
 impl Disk {
@@ -165,6 +167,7 @@ impl Disk {
             wal_epoch: Epoch(0),
             led: None,
             time_promised: TimePromised::Unknown,
+            slots: Vec::new(),
         }
     }
 }

@@ -131,7 +131,7 @@ impl World {
             .map(|conn| Receiver {
                 status: "streaming".into(),
                 sender: Some((self.names[conn.primary].to_string(), 5432)),
-                slot: None,
+                slot: self.slot_name(n),
                 timeline: Some(tli),
                 latest_end_lsn: Lsn(disk.flush),
             });
@@ -154,6 +154,7 @@ impl World {
             synchronous_standby_names: pg.shown.to_string(),
             synchronous_commit: "on".into(),
             wal_senders: self.wal_senders(n),
+            slots: self.slot_rows(n),
             target_timeline: pg.target.map(Timeline),
             ..SqlSample::default()
         }

@@ -105,6 +105,7 @@ impl World {
     fn connect(&mut self, n: usize, source: usize) {
         if self.nodes[source].pg.run != Run::Running
             || self.nodes[source].logins_refused > 0
+            || self.lacks_slot(n, source)
             || self.nodes[source].disk.system != self.nodes[n].disk.system
         {
             return;
@@ -140,6 +141,7 @@ impl World {
         // WAL that was received beyond the timeline's switch point is overwritten.
         let id = self.walsender(n, source, 0);
         self.nodes[n].pg.conn = Some(id);
+        self.acquire_slot(n, source, id);
         self.send_wal(id);
     }
 
@@ -275,6 +277,7 @@ impl World {
         }
         let conn = self.conns.get_mut(&id).unwrap();
         conn.acked = conn.acked.max(lsn);
+        self.slot_confirmed(a, id, lsn);
         self.release(id);
     }
 

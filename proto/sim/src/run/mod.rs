@@ -1,8 +1,11 @@
 //! Runs one seed: a healthy cluster, then faults, then a period without faults in which the cluster must recover.
 
 mod plan;
+pub mod presets;
+mod shape;
 
-pub use plan::{Plan, Shape};
+pub use plan::Plan;
+pub use shape::Shape;
 
 use super::clock::{SEC, T, nanos};
 use super::faults::{Fault, Kind};
@@ -92,7 +95,7 @@ pub fn grow(shape: &Shape, seed: u64, told: bool) -> Result<World, Box<World>> {
     let end = 90 * SEC;
     while world.failed.is_none() {
         world.run_for(SEC);
-        match world.unsettled() {
+        match world.unsettled().or_else(|| world.missing_logical_slot()) {
             None => {
                 world.run_for(3 * SEC);
                 if world.failed.is_none() && world.unsettled().is_none() {

@@ -78,9 +78,10 @@ impl World {
                 self.task_after(n, few + MS, Task::Checkpoint, TaskResult::Done);
             }
             Action::Poolers(order) => self.order_poolers(n, order, few),
-            Action::Slots(_) => {
+            Action::Slots(plan) => {
                 self.begin(n, Task::Slots);
-                self.task_after(n, few, Task::Slots, TaskResult::Done);
+                let result = self.change_slots(n, plan);
+                self.task_after(n, few, Task::Slots, result);
             }
             Action::AskPeers { peers, limit } => self.ask_peers(n, &peers, nanos(limit)),
             Action::AskLineage { leader, upstream } => self.ask_lineage(n, leader, &upstream),

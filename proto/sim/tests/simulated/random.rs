@@ -4,6 +4,7 @@
 //! prints the events of one schedule, and with `SIM_SHRINK=1` those of the fewest faults with which it still fails.
 //! `SIM_BIRTH=1` runs only schedules whose faults come while the cluster is being created. `SIM_FAILURES=k` stops each thread
 //! after so many failures. `SIM_MUTATION=Name` puts a known mistake in, to see how soon chance finds it.
+//! `SIM_EACH=1` prints the primary stops and failovers of each schedule.
 
 use sim::coverage;
 use sim::effort::{number, threads};
@@ -60,6 +61,10 @@ impl Total {
             let (first, second) = (outcome.trace.trace, again.trace.trace);
             assert_eq!(first, second, "seed {seed} is not repeatable");
             self.repeated += 1;
+        }
+        if number("SIM_EACH").is_some() {
+            let (stops, failovers) = (outcome.count("primary-stopped"), outcome.promotions);
+            println!("each {seed}: {stops} stops, {failovers} failovers");
         }
         self.runs += 1;
         self.faults += plan.faults.len() as u64;
@@ -123,7 +128,7 @@ fn report(total: &Total, took: Duration) {
     let seconds = |ns: u64| ns as f64 / 1e9;
     println!(
         "{} schedules in {:.0} s on {} threads, {} of them twice: {} faults, {:.0} h of virtual time ({:.1} s \
-         each), {} events, {} failovers, {} commits acknowledged, {} of them strictly",
+         each), {} events, {} commits acknowledged, {} of them strictly",
         total.runs,
         took.as_secs_f64(),
         threads(),
@@ -132,9 +137,15 @@ fn report(total: &Total, took: Duration) {
         seconds(total.time) / 3600.0,
         seconds(total.time) / total.runs.max(1) as f64,
         total.events,
-        total.promotions,
         total.acks,
         total.strict
+    );
+    let count = |what| total.reached.get(what).unwrap_or(&0);
+    println!(
+        "totals: {} primary stops ({} by an agent, the others by a guardian or a fault), {} failovers",
+        count("primary-stopped"),
+        count("primary-stopped-by-agent"),
+        total.promotions
     );
     print!("{}", coverage::table(&total.reached));
 }

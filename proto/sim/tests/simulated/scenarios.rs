@@ -10,6 +10,7 @@ const SEEDS: u64 = 8;
 
 pub fn shape() -> Shape {
     Shape {
+        preset: None,
         nodes: 3,
         sync: "off",
         strict: false,
