@@ -3,6 +3,7 @@
 pub mod cascade;
 pub mod cut_offs;
 pub mod election;
+pub mod exposure;
 pub mod failsafe;
 pub mod forecast;
 pub mod grant;

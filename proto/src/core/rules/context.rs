@@ -2,9 +2,11 @@
 
 use crate::config::Settings;
 use crate::core::decision::{Action, LogLevel, WantedConf};
+use crate::core::judge::exposure::{self, Exposure};
 use crate::core::judge::slots::SlotInput;
 use crate::core::judge::tenure::{self, Lock, Tenure};
 use crate::core::judge::{election, health};
+use crate::core::reason::Reason;
 use crate::core::seen::{
     FailsafeCaller, Job, Memory, Observation, Outcome, Process, Sql, SqlSample, Task, TaskResult,
     Upstream,
@@ -116,16 +118,30 @@ impl<'a> Context<'a> {
         }
     }
 
-    /// Whether PostgreSQL is a primary, is being promoted, or does not respond and may be a primary
-    /// (guarantee S2). An unresponsive server counts if it was a primary or has no signal file:
-    /// creating that file does not demote a running primary.
+    pub fn exposure(&self) -> Exposure {
+        exposure::exposure(self.seen, &self.memory)
+    }
+
+    /// See [`Exposure::MayWrite`].
     pub fn may_write(&self) -> bool {
-        let silent_standby =
-            self.seen.postgres.signal_file && self.memory.role != Some(PgRole::Primary);
-        let recovers = self
-            .sample()
-            .map_or(silent_standby, |sample| sample.in_recovery);
-        self.alive() && (!recovers || self.being_promoted())
+        self.exposure() == Exposure::MayWrite
+    }
+
+    /// Whether a stop job is running.
+    pub fn is_stopping(&self) -> bool {
+        let job = self.seen.job.as_ref();
+        job.is_some_and(|running| matches!(running.job, Job::Stop { .. }))
+    }
+
+    /// Guarantee S8: the reason to report if our system identifier differs from the cluster's.
+    pub fn foreign_system(&self) -> Option<Reason> {
+        let view = self.view().filter(|_| self.seen.dcs.confirmed)?;
+        let cluster = view.initialize.as_ref()?.system()?;
+        let ours = self.seen.postgres.control.as_ref()?.system_id;
+        (ours != cluster && ours.0 != 0).then(|| Reason::ForeignSystem {
+            ours: ours.to_string(),
+            cluster: cluster.to_string(),
+        })
     }
 
     /// The end of WAL of a stopping primary, once none of its remaining processes can write

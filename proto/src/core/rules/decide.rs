@@ -1,13 +1,13 @@
 //! The decision. Rules in order; the first that applies gives the reason.
 //!
-//! The order is Patroni's, preceded by two urgent checks: the expiry of our lease, and orphaned PostgreSQL processes.
+//! The order is Patroni's, preceded by [`fence`], so that no branch has to consider a primary without the lock.
 //! Each branch has a module: [`super::empty`] (no data), [`super::down`] (PostgreSQL is not running), [`super::lead`]
 //! (we lead), [`super::race`] (no leader) and [`super::follow`] (another member leads). [`super::housekeeping`] runs in
 //! every decision and maintains etcd keys and slots.
 
 use super::context::Context;
 use super::lead::{promotion, recovered};
-use super::steps::{ask, claim, doubt, epochs, guard, outdated, release, stalls, standing, stop};
+use super::steps::{ask, claim, doubt, epochs, fence, outdated, release, stalls, standing, stop};
 use super::{
     down, empty, finished, follow, handover, health, hold, housekeeping, inherit, lead, lease_goal,
     race, rejoin, requests, shutdown,
@@ -15,7 +15,7 @@ use super::{
 use crate::config::Settings;
 use crate::core::decision::{Action, Decision, Standing};
 use crate::core::judge::old_store::{Elsewhere, lives_elsewhere};
-use crate::core::judge::tenure::{Lock, Tenure, Unknown};
+use crate::core::judge::tenure::{Lock, Unknown};
 use crate::core::reason::Reason;
 use crate::core::seen::{
     DataDir, Job, Memory, Observation, Process, RunningJob, Sql, StopMode, StopReason, SyncMemory,
@@ -49,7 +49,6 @@ pub fn decide(o: &Observation, memory: &Memory, s: &Settings) -> (Decision, Memo
     hold::watch(&mut cx);
     requests::refuse_what_waits(&mut cx, &reason);
     handover::refuse_what_waits(&mut cx);
-    release::let_it_archive(&mut cx);
     greet(&mut cx);
     follow::do_not_connect_for_ever(&mut cx);
     doubt::watch_leader(&mut cx);
@@ -98,7 +97,7 @@ fn judge(cx: &mut Context) -> Reason {
     if cx.memory.bootstrap.failed.is_some() {
         return empty::end_after_failure(cx);
     }
-    if let Some(reason) = first_look(cx) {
+    if let Some(reason) = first_look(cx).or_else(|| fence::decide(cx)) {
         return reason;
     }
     if cx.seen.wishes.shutdown {
@@ -107,10 +106,6 @@ fn judge(cx: &mut Context) -> Reason {
     if cx.memory.stepping_down.is_some() {
         return release::step_down(cx);
     }
-    if let Some(reason) = lease_runs_out(cx) {
-        return reason;
-    }
-    guard::after_pause(cx);
     if cx.seen.job.is_some() {
         return during_job(cx);
     }
@@ -183,48 +178,6 @@ fn first_look(cx: &mut Context) -> Option<Reason> {
     None
 }
 
-/// Handles the expiry of our leader lease, which is measured on the local clock, independently of
-/// etcd (guarantee S2).
-pub fn lease_runs_out(cx: &mut Context) -> Option<Reason> {
-    if cx.paused() {
-        return None;
-    }
-    let stopping = matches!(cx.seen.job, Some(ref job) if matches!(job.job, Job::Stop { .. }));
-    if stopping {
-        return None;
-    }
-    let read_only = cx.settings.cluster.standby_cluster.is_some() && !cx.may_write();
-    match cx.lock {
-        Lock::Mine(tenure) if cx.seen.now >= tenure.soft_deadline && cx.alive() && read_only => {
-            runs_on(cx, &tenure)
-        }
-        Lock::Mine(tenure) if cx.seen.now >= tenure.soft_deadline && cx.alive() => Some(
-            stop::stop_for(cx, StopReason::Offline, StopMode::Fast, Reason::LeaseSpent),
-        ),
-        Lock::Mine(tenure) => {
-            // Wake at the next deadline that is still ahead: the one for a clean stop, or the one for the kill.
-            let next = [tenure.soft_deadline, tenure.deadline]
-                .into_iter()
-                .find(|at| *at > cx.seen.now);
-            if let Some(next) = next {
-                cx.wake(next);
-            }
-            None
-        }
-        _ => None,
-    }
-}
-
-/// A standby leader accepts no writes, so it may keep running after its lease expires. The
-/// guardian's deadline for killing PostgreSQL is cleared in time, and set again after a renewal.
-fn runs_on(cx: &mut Context, tenure: &Tenure) -> Option<Reason> {
-    if cx.seen.guardian.armed.is_some() && cx.sample().is_some() {
-        cx.push(Action::Disarm);
-    }
-    cx.wake(tenure.deadline);
-    cx.seen.job.is_none().then_some(Reason::FollowingBlind)
-}
-
 /// Lets the running job continue, or cancels it if the situation has changed.
 fn during_job(cx: &mut Context) -> Reason {
     let Some(job) = &cx.seen.job else {
@@ -247,45 +200,29 @@ fn during_job(cx: &mut Context) -> Reason {
         return reason;
     }
     let mine = matches!(cx.lock, Lock::Mine(_));
-    // A restart in pause may have started a primary, whatever role this member had.
-    let as_primary = cx.memory.role == Some(PgRole::Primary) || cx.may_write();
     let replaced = requests::replace(cx, job);
-    let cancel = |why: &str| Some(why.to_owned());
     let cancel = match &job.job {
-        Job::StartStandby { .. } if replaced => cancel("a restart was requested"),
-        Job::Promote { .. } if !mine && !cx.paused() => cancel("the leader lock is not ours"),
-        Job::StartPrimary { .. } if !mine && !cx.paused() => cancel("the leader lock is not ours"),
+        Job::StartStandby { .. } if replaced => Some("a restart was requested"),
         Job::StartPrimary { .. } if start_took_too_long(cx) => {
-            cancel("it takes too long and another member can take over")
-        }
-        Job::Restart { .. } if !mine && as_primary && !cx.paused() => {
-            cancel("the leader lock is not ours")
+            Some("it takes too long and another member can take over")
         }
         Job::Restart { .. } if mine && health::outlasts_restart(cx) => {
-            cancel("PostgreSQL hangs and another member can take over")
+            Some("PostgreSQL hangs and another member can take over")
         }
-        Job::Clone { .. } if matches!(cx.lock, Lock::Free) => None,
         // An election must not wait for this job. If PostgreSQL is already stopped, it is started again for the
         // election.
         Job::CopySlots { leader, .. } if !follows(cx, leader) => {
-            cancel("its source is no longer the leader")
+            Some("its source is no longer the leader")
         }
         // The partial data directory is moved aside, so that this member can clone the existing cluster.
         Job::Bootstrap if empty::made_by_another(cx) => {
-            cancel("another member initialized the cluster meanwhile")
+            Some("another member initialized the cluster meanwhile")
         }
         _ => None,
     };
-    match cancel {
-        Some(why) => {
-            cx.push(Action::Cancel(job.id));
-            Reason::JobCancelled {
-                job: job.job.label(),
-                why,
-            }
-        }
-        None => running,
-    }
+    cancel
+        .and_then(|why| stop::cancel_job(cx, why))
+        .unwrap_or(running)
 }
 
 /// Lets a change of leader proceed while a job runs. It must not wait for the old leader's archiver or crash recovery,
@@ -322,16 +259,7 @@ fn start_took_too_long(cx: &mut Context) -> bool {
 
 /// Guarantee S8: handles a data directory whose system identifier differs from the cluster's.
 fn foreign_system(cx: &mut Context) -> Option<Reason> {
-    let view = cx.view().filter(|_| cx.seen.dcs.confirmed)?;
-    let cluster = view.initialize.as_ref()?.system()?;
-    let ours = cx.seen.postgres.control.as_ref()?.system_id;
-    if ours == cluster || ours.0 == 0 {
-        return None;
-    }
-    let reason = Reason::ForeignSystem {
-        ours: ours.to_string(),
-        cluster: cluster.to_string(),
-    };
+    let reason = cx.foreign_system()?;
     if cx.paused() {
         return match cx.lock {
             Lock::Mine(_) | Lock::Inherited if cx.may_write() => {
@@ -341,17 +269,9 @@ fn foreign_system(cx: &mut Context) -> Option<Reason> {
             _ => None,
         };
     }
-    let guarded =
-        cx.seen.guardian.armed.is_some() && matches!(cx.lock, Lock::Mine(_) | Lock::Inherited);
-    if cx.may_write() && !guarded {
-        // Guarantee S13: after a pause, nothing ensures that this primary is killed before another
-        // member takes over. So stop it before the agent exits.
-        return Some(stop::stop_for(
-            cx,
-            StopReason::LostLock,
-            StopMode::Fast,
-            reason,
-        ));
+    if cx.may_write() && cx.seen.guardian.armed.is_none() {
+        // The agent must not exit before the guardian has confirmed a deadline for this primary.
+        return Some(reason);
     }
     cx.push(Action::Exit {
         code: 1,
@@ -412,18 +332,7 @@ fn not_answering(cx: &mut Context) -> Option<Reason> {
                     reason,
                 ));
             }
-            // A starting standby is harmless while another member leads. A former primary could become writable, so it
-            // is stopped.
-            let was_primary = cx.memory.role == Some(PgRole::Primary) || cx.may_write();
-            match cx.lock.clone() {
-                Lock::Other(leader) if was_primary && !cx.paused() => Some(stop::stop_for(
-                    cx,
-                    StopReason::LostLock,
-                    StopMode::Immediate,
-                    Reason::LostLock {
-                        leader: leader.to_string(),
-                    },
-                )),
+            match cx.lock {
                 Lock::Mine(_) => Some(handover::decide(cx).unwrap_or(Reason::Starting)),
                 _ => rejoin::start_needs_another_source(cx, since).or(Some(Reason::Starting)),
             }
@@ -433,36 +342,15 @@ fn not_answering(cx: &mut Context) -> Option<Reason> {
 
 /// etcd is unreachable and we hold no valid lease.
 fn blind(cx: &mut Context) -> Reason {
-    // A standby can be restarted without etcd or a leader.
-    if !cx.may_write()
-        && let Some(reason) = requests::restart_wish(cx)
-    {
-        return reason;
-    }
-    if cx.paused() {
-        return Reason::FollowingBlind;
-    }
     if !cx.may_write() {
-        return Reason::FollowingBlind;
+        // A standby can be restarted without etcd or a leader.
+        return requests::restart_wish(cx).unwrap_or(Reason::FollowingBlind);
     }
-    // Our lease record is gone, and the cause is not known yet. If etcd was emptied, we remain the
-    // leader once the loss of its data is confirmed. Our last lease is still valid: no member can
-    // take over before it expires, unless our standbys disconnect from us (guarantee S2).
-    let native = &cx.settings.cluster.native;
-    let reserve = native.reserve(Duration::from_millis(native.lease_ms));
-    let armed = cx.seen.guardian.armed.map(|armed| armed.deadline);
-    if let Some(deadline) = armed.filter(|at| cx.is_primary() && cx.seen.now + reserve < *at) {
-        cx.wake(deadline - reserve);
-        return Reason::LeadingBlind {
-            left: cx.seen.now.until(deadline),
-        };
+    // If etcd was emptied, we remain the leader once the loss of its data is confirmed.
+    match cx.seen.guardian.armed.filter(|_| !cx.paused()) {
+        Some(armed) => Reason::LeadingBlind {
+            left: cx.seen.now.until(armed.deadline),
+        },
+        None => Reason::FollowingBlind,
     }
-    // Stop an unresponsive primary in immediate mode. It may still write, and after a pause no kill
-    // deadline is set. Other members may take over once the takeover wait has passed since the end
-    // of the pause (guarantees S2, S3).
-    let mode = match cx.is_primary() {
-        true => StopMode::Fast,
-        false => StopMode::Immediate,
-    };
-    stop::stop_for(cx, StopReason::Offline, mode, Reason::LeaseSpent)
 }

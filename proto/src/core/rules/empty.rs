@@ -1,20 +1,19 @@
 //! The data directory has no cluster in it, or one that must not be started.
 
 use super::context::Context;
-use super::steps::{ask, guard, release, stop, upstream};
+use super::steps::{ask, fence, release, stop, upstream};
 use super::{inherit, rejoin, requests};
 use crate::core::decision::Action;
 use crate::core::judge::remedy::Remedy;
-use crate::core::judge::tenure::{Lock, Tenure};
+use crate::core::judge::tenure::Lock;
 use crate::core::judge::transactions;
 use crate::core::reason::Reason;
 use crate::core::seen::{
-    Bootstrap, DISK_SILENT, Job, JobEnd, Process, Session, StopMode, StopReason, Task, TaskResult,
-    Upstream,
+    Bootstrap, DISK_SILENT, Job, JobEnd, Process, StopReason, Task, TaskResult, Upstream,
 };
 use crate::dcs::txn::TxnOutcome;
-use crate::dcs::{ClusterView, Initialize, PgRole};
-use crate::ids::{Epoch, LeaseId, MemberName, SystemId};
+use crate::dcs::{Initialize, PgRole};
+use crate::ids::{LeaseId, MemberName, SystemId};
 use std::time::Duration;
 
 /// After this time, an unreadable data directory no longer counts as a transient fault.
@@ -27,22 +26,13 @@ const CLAIM_LIMIT: Duration = Duration::from_secs(5);
 /// Handles files that the operating system refuses to open, so that PostgreSQL cannot accept new sessions either. A
 /// hanging disk is treated differently, because it may recover.
 pub fn unreadable(cx: &mut Context, why: String) -> Reason {
-    // Guarantee S13: stop a primary without the lock here, because after a pause the guardian process
-    // has no deadline for killing it.
-    let writes = cx.may_write() && (cx.is_primary() || cx.memory.role == Some(PgRole::Primary));
-    if let Lock::Other(leader) = cx.lock.clone() {
-        if writes && !cx.paused() {
-            return stop::deposed(cx);
-        }
-        if let Some(reason) = requests::reinit_wish(cx, &leader) {
-            return reason;
-        }
+    if let Lock::Other(leader) = cx.lock.clone()
+        && let Some(reason) = requests::reinit_wish(cx, &leader)
+    {
+        return reason;
     }
     let since = *cx.memory.server.unreadable_since.get_or_insert(cx.seen.now);
     if !matches!(cx.lock, Lock::Mine(_)) {
-        if writes && let Some(reason) = stop::unguarded(cx, since) {
-            return reason;
-        }
         return Reason::DataUnreadable { why };
     }
     if !cx.alive() {
@@ -70,22 +60,13 @@ pub fn decide(cx: &mut Context) -> Reason {
     }
     if cx.alive() {
         // The files were removed while the server was running.
-        cx.start(Job::Stop {
-            mode: StopMode::Immediate,
-            checkpoint_first: false,
-            timeout: Some(cx.settings.cluster.timing.retry_timeout()),
-            why: StopReason::DataDirGone,
-        });
+        stop::abort(cx, StopReason::DataDirGone);
         return Reason::DataUnreadable {
             why: "it is empty, although PostgreSQL is running".into(),
         };
     }
     if cx.seen.postgres.process != Process::Gone {
         return Reason::Orphans;
-    }
-    if cx.seen.guardian.armed.is_some() && !matches!(cx.lock, Lock::Mine(_)) {
-        // Clear the deadline of the previous server, or the guardian would kill the next one.
-        cx.push(Action::Disarm);
     }
     match cx.lock.clone() {
         Lock::Mine(_) if !cx.memory.bootstrap.making => {
@@ -240,12 +221,7 @@ pub fn unfinished(cx: &mut Context, why: String) -> Reason {
     }
     if cx.alive() && cx.seen.postgres.data_dir.never_presented() && !cx.paused() {
         // The agent was killed during a bootstrap. The server was never published in etcd, and its data is not kept.
-        cx.start(Job::Stop {
-            mode: StopMode::Immediate,
-            checkpoint_first: false,
-            timeout: Some(cx.settings.cluster.timing.retry_timeout()),
-            why: StopReason::LostLock,
-        });
+        stop::abort(cx, StopReason::LostLock);
         return Reason::WaitRecopy { why };
     }
     if let Lock::Other(leader) = cx.lock.clone()
@@ -372,7 +348,7 @@ pub fn finish_bootstrap(cx: &mut Context) -> Reason {
         // Our own `/initialize` key may have expired with an earlier etcd lease.
         claim => claim.is_some(),
     };
-    if !armed_to_lead(cx, view, session) {
+    if !fence::ready_to_publish(cx, view, session) {
         return Reason::FinishBootstrap;
     }
     if marked {
@@ -388,22 +364,6 @@ pub fn finish_bootstrap(cx: &mut Context) -> Reason {
     Reason::FinishBootstrap
 }
 
-/// Guarantee S2: sets the guardian's deadline for killing PostgreSQL before the new cluster's keys
-/// are written. The write may commit without our knowledge; other members could then clone our
-/// server and fail over when our lease expires. Retries do not extend the deadline, because any
-/// earlier attempt may have committed.
-fn armed_to_lead(cx: &mut Context, view: &ClusterView, session: &Session) -> bool {
-    if cx.paused() {
-        return true;
-    }
-    let epoch = view
-        .record
-        .as_ref()
-        .map_or(Epoch(0), |entry| entry.record.epoch);
-    let tenure = Tenure::compatible(session, epoch);
-    cx.seen.now < tenure.soft_deadline && guard::armed(cx, &tenure)
-}
-
 /// Another member has created the cluster first. Our cluster was never published in etcd, so its
 /// data directory is moved aside for a clone, once the system identifiers are known to differ.
 fn overtaken(
@@ -416,12 +376,7 @@ fn overtaken(
     if marked || (ours.is_some() && cluster.is_some()) {
         cx.start(Job::SetAside { system: ours });
     } else if cx.alive() {
-        cx.start(Job::Stop {
-            mode: StopMode::Immediate,
-            checkpoint_first: false,
-            timeout: Some(cx.settings.cluster.timing.retry_timeout()),
-            why: StopReason::LostLock,
-        });
+        stop::abort(cx, StopReason::LostLock);
     }
     Reason::BootstrapFailed { why }
 }

@@ -1,7 +1,7 @@
 //! Chooses which leases the renewal thread keeps alive, and their lengths.
 
 use super::context::Context;
-use super::steps::{epochs, guard};
+use super::steps::epochs;
 use crate::core::decision::LeaseGoal;
 use crate::core::judge::{failsafe, protocol, vouching};
 use crate::core::seen::Armed;
@@ -18,8 +18,7 @@ pub fn lease_goal(cx: &mut Context) -> LeaseGoal {
     if cx.seen.guardian.armed.as_ref().is_some_and(outlasts) && cx.is_native() {
         // The guardian process still has the later kill deadline from when `/leader` was the lock.
         // After the first renewal of `/record`, other members no longer wait that long before a
-        // takeover. So shorten the deadline before renewing.
-        guard::armed(cx, &tenure);
+        // takeover. So wait until the fencing rule has shortened the deadline.
         return LeaseGoal::Session { ttl };
     }
     let native = &cx.settings.cluster.native;

@@ -17,6 +17,10 @@ fn resumed(seconds: u64) -> Fixture {
     scene.seen.guardian.armed = None;
     scene.memory.paused_at = Some(NOW - Duration::from_secs(seconds));
     scene
+        .memory
+        .fencing
+        .note_unlocked(true, NOW - Duration::from_secs(60));
+    scene
 }
 
 #[test]

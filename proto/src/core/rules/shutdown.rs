@@ -6,7 +6,7 @@ use super::steps::{ask, release};
 use crate::core::decision::{Action, LogLevel};
 use crate::core::judge::tenure::Lock;
 use crate::core::reason::Reason;
-use crate::core::seen::{Job, Process, RunningJob, SteppingDown, StopMode, StopReason};
+use crate::core::seen::{Job, Process, SteppingDown, StopMode, StopReason};
 use crate::dcs::PlannedChange;
 use crate::wal::{Lsn, Timeline};
 use std::time::Duration;
@@ -18,16 +18,11 @@ const LEAVE_SYNC_LIMIT: Duration = Duration::from_secs(4);
 /// Stops PostgreSQL cleanly and releases the lock. During a pause both are left as they are.
 pub fn shutdown(cx: &mut Context) -> Reason {
     cx.probe(Duration::from_millis(100));
-    let stopping = |job: &RunningJob| matches!(job.job, Job::Stop { .. });
-    let stopping = cx.seen.job.as_ref().is_some_and(stopping);
+    let stopping = cx.is_stopping();
     // Guarantee S2: a running stop is completed. The pause flag may be outdated, and exiting would
     // leave a primary that nothing kills when its lease expires.
     if cx.paused() && !stopping {
-        let stays = hold::delays_exit(cx);
-        if !stays || cx.seen.guardian.armed.is_some() {
-            cx.push(Action::Disarm);
-        }
-        if stays {
+        if hold::delays_exit(cx) {
             return Reason::WaitSuccessor;
         }
         cx.push(Action::Exit {

@@ -3,7 +3,7 @@
 mod upgraded;
 
 use super::context::Context;
-use super::steps::{ask, guard, release, upstream};
+use super::steps::{ask, fence, release, upstream};
 use super::{handover, inherit, rejoin, requests};
 use crate::core::decision::{Action, OperatorRequest, RequestOutcome};
 use crate::core::judge::sync;
@@ -29,9 +29,6 @@ pub fn decide(cx: &mut Context) -> Reason {
         });
         cx.memory.rejoin.doubt();
         cx.memory.leading.last_primary = !replica;
-    }
-    if cx.seen.guardian.armed.is_some() && !matches!(cx.lock, Lock::Mine(_)) {
-        cx.push(Action::Disarm);
     }
     if cx.paused() {
         return paused(cx);
@@ -211,7 +208,7 @@ fn start_leader(cx: &mut Context, tenure: &Tenure) -> Reason {
     }
     // Guarantee S2: the guardian process must know when to kill PostgreSQL before the server can
     // accept writes again.
-    if !guard::armed(cx, tenure) {
+    if !fence::may_open(cx, tenure) {
         return Reason::ArmFirst;
     }
     if let Some(names) = names_for_start(cx)

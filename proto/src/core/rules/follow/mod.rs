@@ -6,11 +6,11 @@ mod suspicion;
 mod switchover;
 
 use super::context::Context;
-use super::steps::{stop, upstream};
+use super::steps::upstream;
 use super::{rejoin, requests};
 use crate::core::decision::Action;
 use crate::core::reason::Reason;
-use crate::core::seen::{Job, SqlSample, StopMode, StopReason, Upstream};
+use crate::core::seen::{Job, SqlSample, Upstream};
 use crate::dcs::PgRole;
 use crate::ids::MemberName;
 use std::time::Duration;
@@ -22,19 +22,6 @@ const CONNECT_LIMIT: Duration = Duration::from_secs(10);
 pub fn decide(cx: &mut Context, leader: &MemberName) -> Reason {
     if let Some(view) = cx.view() {
         cx.memory.another_leads(cx.seen.now, view, leader);
-    }
-    if cx.may_write() && !cx.paused() {
-        return stop::stop_for(
-            cx,
-            StopReason::LostLock,
-            StopMode::Immediate,
-            Reason::LostLock {
-                leader: leader.to_string(),
-            },
-        );
-    }
-    if cx.seen.guardian.armed.is_some() && !cx.is_primary() && cx.sample().is_some() {
-        cx.push(Action::Disarm);
     }
     let Some(sample) = cx.sample() else {
         return Reason::Starting;

@@ -7,7 +7,7 @@ mod member_key;
 mod own_slots;
 
 use super::context::Context;
-use super::steps::{claim, epochs, guard, withdraw};
+use super::steps::{claim, epochs, fence, withdraw};
 use crate::core::decision::{Action, LogLevel};
 use crate::core::judge::tenure::Lock;
 use crate::core::judge::{failsafe, history, lag, protocol, slots, tenure, transactions};
@@ -136,7 +136,7 @@ fn switch_mode(cx: &mut Context) {
         // alone: with `/leader` as the lock, a new leader keeps the same epoch.
         && cx.seen.postgres.led.is_none_or(|led| !led.native || led.epoch != tenure.epoch)
         && let Some(txn) = transactions::go_compatible(view, cx.settings)
-        && guard::within(cx, session)
+        && fence::within(cx, session)
     {
         cx.write(Task::Lock, txn);
     }

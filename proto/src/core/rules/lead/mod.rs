@@ -1,19 +1,16 @@
 //! Rules for a running server while this member holds the leader lock.
 
-mod failsafe;
 pub mod promotion;
 pub mod recovered;
 mod standby_cluster;
 mod synchronous;
 
 use super::context::Context;
-use super::steps::{guard, release};
+use super::steps::{fence, release};
 use super::{handover, hold, requests};
-use crate::core::decision::Action;
-use crate::core::judge::{self, tenure::Tenure};
+use crate::core::judge::tenure::Tenure;
 use crate::core::reason::Reason;
 use crate::dcs::PgRole;
-use std::time::Duration;
 
 pub fn decide(cx: &mut Context, tenure: Tenure) -> Reason {
     if let Some(view) = cx.view() {
@@ -22,20 +19,6 @@ pub fn decide(cx: &mut Context, tenure: Tenure) -> Reason {
     }
     if cx.paused() {
         return paused(cx);
-    }
-    let armed = guard::armed(cx, &tenure);
-    if let Some(until) = cx
-        .memory
-        .leading
-        .failsafe_until
-        .filter(|until| *until >= tenure.deadline)
-        && cx
-            .seen
-            .guardian
-            .armed
-            .is_none_or(|armed| armed.deadline < until)
-    {
-        guard::order_arm(cx, tenure.epoch, until);
     }
     let Some(sample) = cx.sample() else {
         // A handover must be possible even if the agent cannot log in to PostgreSQL.
@@ -46,7 +29,7 @@ pub fn decide(cx: &mut Context, tenure: Tenure) -> Reason {
         return standby_cluster::decide(cx, sample);
     }
     if sample.in_recovery {
-        return promotion::promote(cx, tenure, armed);
+        return promotion::promote(cx, tenure);
     }
     cx.memory.role = Some(PgRole::Primary);
     cx.memory.leading.last_primary = true;
@@ -79,9 +62,10 @@ fn hand_over(cx: &mut Context) -> Option<Reason> {
 }
 
 fn leading(cx: &mut Context, tenure: Tenure) -> Reason {
-    let blind = !cx.seen.dcs.confirmed || renewal_fails(cx, &tenure);
-    if blind && let Some(reason) = failsafe::go_on(cx, &tenure) {
-        return reason;
+    if fence::is_granted(cx, &tenure) {
+        return Reason::Failsafe {
+            me: cx.settings.me.clone(),
+        };
     }
     if cx.seen.dcs.confirmed {
         return Reason::Leading {
@@ -94,17 +78,12 @@ fn leading(cx: &mut Context, tenure: Tenure) -> Reason {
 }
 
 fn paused(cx: &mut Context) -> Reason {
-    if cx.seen.guardian.armed.is_some() {
-        // Guarantee S13: the primary is not demoted during a pause, so the guardian process must
-        // not kill it either.
-        cx.push(Action::Disarm);
-    }
     if !cx.is_primary() && cx.sample().is_some() && cx.settings.cluster.standby_cluster.is_none() {
         if cx.is_named() || cx.memory.leading.by_request {
             let Some(tenure) = cx.tenure() else {
                 return Reason::Inherit;
             };
-            return promotion::promote(cx, tenure, true);
+            return promotion::promote(cx, tenure);
         }
         if matches!(cx.memory.role, Some(PgRole::Promoted)) {
             return Reason::PromotionPending;
@@ -133,19 +112,6 @@ fn paused(cx: &mut Context) -> Reason {
     Reason::PausedLeading {
         me: cx.settings.me.clone(),
     }
-}
-
-/// Whether half of the lease has passed without a renewal, so that failsafe requests must begin. A short lease would
-/// expire before our copy of the etcd keys counts as outdated.
-fn renewal_fails(cx: &mut Context, tenure: &Tenure) -> bool {
-    if !judge::failsafe::is_on(&cx.settings.cluster, cx.view()) || !cx.is_native() {
-        return false;
-    }
-    let half = tenure.sent_at + Duration::from_millis(cx.settings.cluster.native.lease_ms) / 2;
-    if cx.seen.now < half {
-        cx.wake(half);
-    }
-    cx.seen.now >= half
 }
 
 #[cfg(test)]

@@ -7,13 +7,13 @@ mod unknown_etcd;
 use self::unattended::{streams_from_last_leader, unattended, unattended_primary};
 use super::context::Context;
 use super::handover;
-use super::steps::{ask, claim, epochs, outdated, stop};
-use crate::core::decision::{Action, LogLevel};
+use super::steps::{ask, claim, epochs, fence, outdated};
+use crate::core::decision::LogLevel;
 use crate::core::judge::election::{Race, Verdict};
 use crate::core::judge::{election, failsafe, lag, transactions};
 use crate::core::reason::Reason;
-use crate::core::seen::{Failure, Job, JobEnd, Leading, PeerAnswer, SqlSample, Task};
-use crate::dcs::{ClusterView, FailoverRecord, Initialize, PgRole, RecordState, SyncRecord};
+use crate::core::seen::{Leading, PeerAnswer, SqlSample, Task};
+use crate::dcs::{ClusterView, FailoverRecord, Initialize, RecordState, SyncRecord};
 use crate::ids::MemberName;
 use crate::time::MonoTime;
 use std::borrow::Cow;
@@ -45,19 +45,13 @@ pub fn decide(cx: &mut Context) -> Reason {
     let since = *cx.memory.race.free_since.get_or_insert(cx.seen.now);
     let Some(sample) = cx.sample() else {
         // Without a WAL position this member cannot be a candidate. An unresponsive standby keeps running.
-        return if cx.memory.role == Some(PgRole::Primary) {
-            blocked_primary(cx)
-        } else {
-            Reason::Starting
+        return match cx.paused() && cx.may_write() {
+            true => Reason::PausedFree,
+            false => Reason::Starting,
         };
     };
     if !sample.in_recovery {
-        return stop::unguarded(cx, since).unwrap_or_else(|| primary(cx, sample));
-    }
-    if cx.seen.guardian.armed.is_some() && stays_in_recovery(cx) {
-        // Clear the guardian's deadline for killing PostgreSQL. It was set for a promotion that
-        // will not happen, and a standby need not be killed.
-        cx.push(Action::Disarm);
+        return primary(cx, sample);
     }
     if let Some(reason) = refuse_a_second_primary(cx, sample, since) {
         return reason;
@@ -81,25 +75,6 @@ pub fn decide(cx: &mut Context) -> Reason {
         return reason;
     }
     contest(cx, sample, since)
-}
-
-/// Whether PostgreSQL is certain to stay in recovery. It may complete a promotion long after the
-/// promotion job has ended.
-fn stays_in_recovery(cx: &Context) -> bool {
-    let last = cx.seen.finished.as_ref().map(|job| (&job.job, &job.end));
-    let ordered = match last {
-        Some((Job::Promote { .. }, end)) => !matches!(end, JobEnd::Failed(Failure::PrePromote(_))),
-        _ => cx.memory.candidacy.failed_promotions > 0,
-    };
-    !ordered && cx.memory.role == Some(PgRole::Replica) && !cx.seen.in_flight.contains(&Task::Lock)
-}
-
-/// Stops an unresponsive primary that has lost the lock, because it could resume writing at any time.
-fn blocked_primary(cx: &mut Context) -> Reason {
-    if cx.paused() {
-        return Reason::PausedFree;
-    }
-    stop::deposed(cx)
 }
 
 /// A running primary takes a free lock if no newer timeline than its own is known.
@@ -133,7 +108,7 @@ fn primary(cx: &mut Context, sample: &SqlSample) -> Reason {
     if cx.paused() {
         return Reason::PausedFree;
     }
-    stop::deposed(cx)
+    fence::depose(cx)
 }
 
 /// Refuses a failover to this member if the last leader may still accept writes, unless the operator has ruled that

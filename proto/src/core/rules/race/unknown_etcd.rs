@@ -6,7 +6,7 @@ use crate::core::decision::LogLevel;
 use crate::core::judge::election;
 use crate::core::reason::{Cause, Reason};
 use crate::core::rules::context::Context;
-use crate::core::rules::steps::{ask, claim, epochs, outdated, stop};
+use crate::core::rules::steps::{ask, claim, epochs, fence, outdated};
 use crate::core::seen::{PeerAnswer, SqlSample};
 use crate::dcs::{ClusterView, FailoverRecord, Initialize};
 use crate::ids::{Epoch, MemberName};
@@ -116,7 +116,7 @@ pub fn led_on_elsewhere(cx: &mut Context) -> Option<Reason> {
     let until = armed.unwrap_or(since + wait) - reserve;
     cx.wake(until);
     if cx.seen.now >= until {
-        return Some(stop::deposed(cx));
+        return Some(fence::depose(cx));
     }
     let last = cx.memory.last_locked.clone().unwrap_or_default();
     let mut peers = last.members.clone();
@@ -133,7 +133,7 @@ pub fn led_on_elsewhere(cx: &mut Context) -> Option<Reason> {
                  since we did"
             ),
         );
-        return Some(stop::deposed(cx));
+        return Some(fence::depose(cx));
     }
     let told = |name: &&MemberName| {
         let answer = cx.seen.peers.get(*name);

@@ -5,7 +5,7 @@ pub mod epochs;
 pub mod ask;
 pub mod claim;
 pub mod doubt;
-pub mod guard;
+pub mod fence;
 pub mod outdated;
 pub mod release;
 pub mod stalls;

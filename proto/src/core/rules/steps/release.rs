@@ -1,7 +1,6 @@
 //! Giving leadership up.
 
 use super::ask;
-use crate::core::decision::Action;
 use crate::core::judge::tenure::Lock;
 use crate::core::judge::transactions;
 use crate::core::reason::Reason;
@@ -80,15 +79,6 @@ pub fn stand_back(cx: &mut Context, reason: Reason) -> Reason {
     }
     cx.lock = Lock::Inherited;
     reason
-}
-
-/// Clears the guardian's kill deadline after the lock is released, so that a server that only
-/// archives WAL is not killed at the deadline.
-pub fn let_it_archive(cx: &mut Context) {
-    let ours = matches!(cx.lock, Lock::Mine(_) | Lock::Inherited);
-    if cx.only_archives().is_some() && !ours && cx.seen.guardian.armed.is_some() {
-        cx.push(Action::Disarm);
-    }
 }
 
 /// The members with all our WAL, which `/sync` must list after an abandoned promotion so that one

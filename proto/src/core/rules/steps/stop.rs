@@ -4,7 +4,6 @@ use crate::core::decision::Action;
 use crate::core::reason::Reason;
 use crate::core::rules::context::Context;
 use crate::core::seen::{Job, StopMode, StopReason};
-use crate::time::MonoTime;
 use std::time::Duration;
 
 /// Stops PostgreSQL, after cancelling any other running job.
@@ -31,27 +30,22 @@ pub fn stop_for(cx: &mut Context, why: StopReason, mode: StopMode, reason: Reaso
     reason
 }
 
-pub fn deposed(cx: &mut Context) -> Reason {
-    stop_for(
-        cx,
-        StopReason::LostLock,
-        StopMode::Immediate,
-        Reason::NoLock,
-    )
+/// Stops a server whose data directory is gone or will not be kept.
+pub fn abort(cx: &mut Context, why: StopReason) {
+    cx.start(Job::Stop {
+        mode: StopMode::Immediate,
+        checkpoint_first: false,
+        timeout: Some(cx.settings.cluster.timing.retry_timeout()),
+        why,
+    });
 }
 
-/// Guarantee S2: after a pause, the guardian process has no deadline for killing a primary until
-/// this member holds the lock again. The primary is stopped if that takes longer than
-/// `retry_timeout`.
-pub fn unguarded(cx: &mut Context, since: MonoTime) -> Option<Reason> {
-    if cx.paused() || cx.seen.guardian.armed.is_some() {
-        return None;
-    }
-    let since = since.max(cx.memory.paused_at.unwrap_or(since));
-    let limit = since + cx.settings.cluster.timing.retry_timeout();
-    if cx.seen.now < limit {
-        cx.wake(limit);
-        return None;
-    }
-    Some(deposed(cx))
+/// Cancels the running job. Returns `None` if there is none, or it is being cancelled already.
+pub fn cancel_job(cx: &mut Context, why: &str) -> Option<Reason> {
+    let running = cx.seen.job.as_ref().filter(|running| !running.cancelled)?;
+    cx.push(Action::Cancel(running.id));
+    Some(Reason::JobCancelled {
+        job: running.job.label(),
+        why: why.to_owned(),
+    })
 }

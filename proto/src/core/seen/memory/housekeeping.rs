@@ -29,8 +29,6 @@ pub struct Housekeeping {
     pub failsafe_members: Arc<BTreeMap<MemberName, String>>,
     /// When the expiry of all failsafe grants was last written to disk.
     pub time_forgotten: Option<MonoTime>,
-    /// When a decision last sent the guardian process a deadline for killing PostgreSQL.
-    pub arm_ordered: Option<MonoTime>,
 }
 
 /// The checkpoint after a promotion, which `pg_rewind` needs on its source.

@@ -7,6 +7,7 @@
 mod bootstrap;
 mod doubt;
 mod etcd;
+mod fencing;
 mod handover;
 mod hold;
 mod housekeeping;
@@ -24,6 +25,7 @@ mod sync;
 pub use bootstrap::Bootstrap;
 pub use doubt::Doubt;
 pub use etcd::EtcdProgress;
+pub use fencing::Fencing;
 pub use handover::{Handover, LeaderRequest, Refusal};
 pub use hold::{ClientHold, HoldAttempt, HoldStep, OpenHold};
 pub use housekeeping::{Checkpoint, Housekeeping};
@@ -95,6 +97,9 @@ pub struct Memory {
     #[serde(flatten)]
     pub bootstrap: Bootstrap,
 
+    /// The state of the fencing rule.
+    #[serde(flatten)]
+    pub fencing: Fencing,
     /// The race for a free lock.
     #[serde(flatten)]
     pub race: Race,

@@ -7,7 +7,7 @@ use crate::core::judge::{history, lag, quorum, sync, transactions};
 use crate::core::reason::Reason;
 use crate::core::rules::context::Context;
 use crate::core::rules::handover;
-use crate::core::rules::steps::{ask, release, stop};
+use crate::core::rules::steps::{ask, fence, release, stop};
 use crate::core::seen::{
     Candidacy, Job, PROMOTING, Process, Promotion, RunningJob, SteppingDown, StopMode, StopReason,
     Task, TaskResult,
@@ -163,7 +163,7 @@ fn instead(cx: &mut Context, moved_at: MonoTime) -> Option<MemberName> {
     }
 }
 
-pub fn promote(cx: &mut Context, tenure: Tenure, armed: bool) -> Reason {
+pub fn promote(cx: &mut Context, tenure: Tenure) -> Reason {
     if cx.seen.watchdog_failed {
         return release::begin(cx, None, Reason::ReleasedForWatchdog);
     }
@@ -205,7 +205,7 @@ pub fn promote(cx: &mut Context, tenure: Tenure, armed: bool) -> Reason {
             what: "the number of the new timeline".into(),
         };
     };
-    if !armed {
+    if !fence::may_open(cx, &tenure) {
         return Reason::ArmFirst;
     }
     cx.probe(Duration::from_millis(20));

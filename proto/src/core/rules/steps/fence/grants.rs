@@ -3,9 +3,9 @@
 use crate::core::decision::Action;
 use crate::core::judge::tenure::Tenure;
 use crate::core::judge::{failsafe, slots};
-use crate::core::reason::Reason;
 use crate::core::rules::context::Context;
-use crate::core::seen::{Task, TaskResult};
+use crate::core::seen::{DataDir, Sql, Task, TaskResult};
+use crate::time::MonoTime;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -17,9 +17,19 @@ const PAUSE_PARTS: u32 = 8;
 
 /// Extends our lease while etcd is unreachable, if every member agrees not to take over (guarantee
 /// S20).
-pub fn go_on(cx: &mut Context, tenure: &Tenure) -> Option<Reason> {
-    let view = cx.view()?;
-    let peers = failsafe::members_to_ask(view, cx.settings)?;
+pub(super) fn request(cx: &mut Context, tenure: &Tenure) {
+    if !lacks_etcd(cx, tenure) {
+        if let Some(at) = overdue_at(cx, tenure) {
+            cx.wake(at);
+        }
+        return;
+    }
+    let Some(view) = cx.view().filter(|_| is_worth_keeping(cx)) else {
+        return;
+    };
+    let Some(peers) = failsafe::members_to_ask(view, cx.settings) else {
+        return;
+    };
     let terms = failsafe::terms(cx.seen, cx.settings);
     let outcome = cx.outcome(Task::AskFailsafe);
     // Count from when the last request was sent: after a timeout, only one more attempt may fit into the lease.
@@ -69,12 +79,38 @@ pub fn go_on(cx: &mut Context, tenure: &Tenure) -> Option<Reason> {
         });
     }
     cx.wake_in(pause.min(Duration::from_secs(1)));
-    let active = cx
-        .memory
-        .leading
-        .failsafe_until
-        .is_some_and(|until| until > cx.seen.now);
-    active.then(|| Reason::Failsafe {
-        me: cx.settings.me.clone(),
-    })
+}
+
+/// Whether our lease currently rests on failsafe grants.
+pub fn is_granted(cx: &Context, tenure: &Tenure) -> bool {
+    lacks_etcd(cx, tenure) && cx.memory.leading.failsafe_until > Some(cx.seen.now)
+}
+
+fn lacks_etcd(cx: &Context, tenure: &Tenure) -> bool {
+    !cx.seen.dcs.confirmed || overdue_at(cx, tenure).is_some_and(|at| cx.seen.now >= at)
+}
+
+/// When half of the lease has passed without a renewal. A short lease would expire before our copy of the etcd keys
+/// counts as outdated.
+fn overdue_at(cx: &Context, tenure: &Tenure) -> Option<MonoTime> {
+    let config = &cx.settings.cluster;
+    let applies = failsafe::is_on(config, cx.view()) && cx.is_native();
+    applies.then(|| tenure.sent_at + Duration::from_millis(config.native.lease_ms) / 2)
+}
+
+/// Whether the primary serves clients, or is about to serve them again. Grants also keep members that can reach etcd
+/// from taking over, so a start or a restart gets them only for `primary_start_timeout`.
+fn is_worth_keeping(cx: &Context) -> bool {
+    let postgres = &cx.seen.postgres;
+    let closed_since = match (&cx.seen.job, &postgres.sql) {
+        (Some(running), _) => Some(running.started),
+        (None, Sql::Sample(_) | Sql::Silent) => None,
+        (None, _) => cx.memory.server.starting_since,
+    };
+    let limit = cx.settings.cluster.primary_start_timeout;
+    let returns = |since| cx.seen.now.since(since) < limit && !cx.has_stalled_too_long();
+    postgres.data_dir == DataDir::Initialised
+        && !cx.is_stopping()
+        && !cx.being_promoted()
+        && closed_since.is_none_or(returns)
 }

@@ -1,0 +1,37 @@
+//! The state of the fencing rule.
+
+use crate::time::MonoTime;
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+
+/// What the fencing rule remembers.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Fencing {
+    /// When a decision last sent the guardian a deadline.
+    arm_ordered: Option<MonoTime>,
+    /// Since when the server may have been writable without the leader lock, in pause or not.
+    unlocked_since: Option<MonoTime>,
+}
+
+impl Fencing {
+    /// Notes that a deadline is sent to the guardian.
+    ///
+    /// # Errors
+    /// The time of the next attempt, if the last one was less than `interval` ago.
+    pub fn arm(&mut self, now: MonoTime, interval: Duration) -> Result<(), MonoTime> {
+        match self.arm_ordered.map(|at| at + interval) {
+            Some(again) if now < again => Err(again),
+            _ => {
+                self.arm_ordered = Some(now);
+                Ok(())
+            }
+        }
+    }
+
+    /// Notes whether the server may be writable without the lock, and returns since when; `now` if it is not.
+    pub fn note_unlocked(&mut self, unlocked: bool, now: MonoTime) -> MonoTime {
+        self.unlocked_since = unlocked.then(|| self.unlocked_since.unwrap_or(now));
+        self.unlocked_since.unwrap_or(now)
+    }
+}
