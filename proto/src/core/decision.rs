@@ -99,7 +99,8 @@ pub enum Action {
     Poolers(PoolerOrder),
     /// Bring the replication slots to this state.
     Slots(SlotPlan),
-    /// Send `GET <api_url>` to all these members in parallel, and wait at most `limit`.
+    /// Send `GET <api_url>` to all these members in parallel. The task ends after `limit` at the latest. Requests
+    /// that are open then continue until [`super::seen::RESPONSE_LIMIT`], and their results are reported later.
     AskPeers {
         /// The name and REST URL of each member.
         peers: BTreeMap<MemberName, String>,

@@ -52,13 +52,16 @@ fn as_far_as(written: &Value, kept: &Value) -> Value {
 }
 
 /// Fields of released versions that no rule reads any more.
-const RETIRED: [&str; 2] = ["sql_asked", "found_alive"];
+const RETIRED: [&str; 3] = ["race_asked", "sql_asked", "found_alive"];
 
 /// Asserts that every field of `written` survives deserializing and serializing.
 fn assert_is_kept(written: &Map<String, Value>) {
     let memory: Memory = serde_json::from_value(written.clone().into()).expect("a memory");
     let again = serde_json::to_value(&memory).expect("an object");
-    for (field, value) in written {
+    for (field, value) in written
+        .iter()
+        .filter(|(name, _)| !RETIRED.contains(&name.as_str()))
+    {
         let kept = again.get(field).unwrap_or(&Value::Null);
         let mut value = value.clone();
         if let Some(fields) = value.as_object_mut() {

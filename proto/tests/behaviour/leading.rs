@@ -179,7 +179,6 @@ fn asked_for_node2(request: &str) -> Fixture {
         .key("failover", Some(request))
         .with(|scene| {
             scene.m.race.free_since = Some(MonoTime(NOW.0 - 60_000_000_000));
-            scene.m.race.asked = Some(NOW);
             let status = |answers: bool| {
                 answers.then(|| PeerStatus {
                     position: Lsn(100),
@@ -221,7 +220,6 @@ fn the_grace_period_of_a_named_candidate_starts_with_the_request() {
         let mut scene = new.clone().with(|scene| scene.m = memory.clone());
         let now = NOW + Duration::from_secs(seconds);
         (scene.o.now, scene.o.postgres.sql_at) = (now, now);
-        scene.m.race.asked = Some(now);
         scene.o.dcs.confirmed_at = now;
         for answer in scene.o.peers.values_mut() {
             answer.asked_at = now;
@@ -310,7 +308,6 @@ fn a_peer_that_replays_its_own_wal_is_waited_for_but_not_for_ever() {
             .key("sync", Some(sync))
             .with(|scene| {
                 scene.m.race.free_since = Some(MonoTime(NOW.0 - free * 1_000_000_000));
-                scene.m.race.asked = Some(NOW);
                 let status = PeerStatus {
                     position: Lsn(50),
                     lower_bound: true,
@@ -346,7 +343,6 @@ fn an_unused_timeline_reservation_disqualifies_no_member() {
             .key("leader", None)
             .key(key, Some(&value.to_string()))
             .with(|scene| {
-                scene.m.race.asked = Some(NOW);
                 let silent = PeerAnswer {
                     asked_at: NOW,
                     status: None,
@@ -387,7 +383,6 @@ fn with_equal_positions_the_standby_in_the_leaders_site_wins() {
         }
         let race = race.with(|scene| {
             scene.m.race.free_since = Some(MonoTime(NOW.0 - free * 1_000_000_000));
-            scene.m.race.asked = Some(NOW);
             scene.m.last_locked = Some(std::sync::Arc::new(LastLocked {
                 leader: Some("node1".into()),
                 ..LastLocked::default()

@@ -136,7 +136,6 @@ fn a_former_primary_does_not_lead_if_a_peer_knows_a_later_epoch() {
         emptied(quorum()).with(answers).with(|scene| {
             scene.m.race.free_since = Some(NOW - Duration::from_secs(40));
             scene.o.dcs.watching_since = Some(NOW - Duration::from_secs(40));
-            scene.m.race.asked = Some(NOW);
             scene.o.guardian.armed = None;
             if let Sql::Sample(sample) = &mut scene.o.postgres.sql {
                 sample.in_recovery = true;
@@ -192,7 +191,6 @@ fn restarted(led: Option<u64>, followed: u64) -> Fixture {
     emptied(quorum()).with(answers).with(|scene| {
         scene.m.race.free_since = Some(NOW - Duration::from_secs(40));
         scene.o.dcs.watching_since = Some(NOW - Duration::from_secs(40));
-        scene.m.race.asked = Some(NOW);
         scene.o.guardian.armed = None;
         scene.o.postgres.wal_epoch = Epoch(followed);
         scene.o.postgres.led = led.map(|epoch| Led {
@@ -278,7 +276,6 @@ fn the_last_leader_leads_again_after_its_record_was_deleted() {
                 native: true,
             });
             scene.m.race.free_since = Some(NOW - Duration::from_millis(200));
-            scene.m.race.asked = scene.m.race.free_since;
             for name in ["node2", "node3"] {
                 let status = PeerStatus {
                     epoch: Epoch(epoch),

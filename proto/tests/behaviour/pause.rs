@@ -390,7 +390,6 @@ fn the_candidate_of_a_switchover_in_pause_is_compared_too() {
         )
         .with(|scene| {
             scene.m.race.free_since = Some(NOW - Duration::from_millis(20));
-            scene.m.race.asked = scene.m.race.free_since;
             let status = PeerStatus {
                 timeline: Some(Timeline(1)),
                 position: Lsn(position),

@@ -55,6 +55,7 @@ fn a_standby_that_has_forgotten_the_pause_still_waits_for_the_unattended_primary
                 asked_at: NOW,
                 status: None,
                 host,
+                ..PeerAnswer::default()
             };
             let answers = host.map(|host| ("node1".into(), answer(host)));
             scene.o.peers.extend(answers);

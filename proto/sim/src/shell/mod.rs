@@ -84,6 +84,8 @@ pub struct Agent {
     pub applied: AppliedConf,
     pub wanted: Option<WantedConf>,
     peers: Option<Asking>,
+    /// Status requests that are still open after their task has ended.
+    late: Vec<Asking>,
     failsafe: Option<Asking>,
     /// When the standby disconnected from the leader to prepare a failover.
     cut_since: T,
@@ -151,6 +153,7 @@ impl World {
             applied: AppliedConf::default(),
             wanted: None,
             peers: None,
+            late: Vec::new(),
             failsafe: None,
             cut_since: 0,
             config_seen: None,

@@ -1,19 +1,19 @@
 //! Requests between members.
 
-use super::super::clock::{MS, SEC, T};
+use super::super::clock::{MS, SEC, T, nanos};
 use super::super::mutation::Mutation;
 use super::super::network::{Plane, Responder};
 use super::super::world::{Ev, ToAgent, World};
 use super::{Agent, Asking, api_url, conn_url, index_of};
 use proto::core::seen::{
-    FailsafeCaller, Host, Lineage, PeerAnswer, PeerStatus, Sql, Task, TaskResult, TimePromised,
-    Upstream,
+    FailsafeCaller, Host, Lineage, PeerAnswer, PeerStatus, RESPONSE_LIMIT, Sql, Task, TaskResult,
+    TimePromised, Upstream,
 };
 use proto::fence::Moment;
 use proto::ids::{MemberName, SystemId};
 use proto::lease::peer::{Cluster, Identity};
 use proto::time::MonoTime;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 impl World {
@@ -123,17 +123,7 @@ impl World {
     }
 
     pub fn kernel_responded(&mut self, n: usize, ask: u64, to: usize, host: Host) {
-        let name = self.names[to].clone();
-        let Some(asking) = self.agent(n).peers.as_mut().filter(|a| a.id == ask) else {
-            return;
-        };
-        asking
-            .answers
-            .entry(name)
-            .and_modify(|answer| answer.host = host);
-        if host == Host::Refuses && asking.left.remove(&to) && asking.left.is_empty() {
-            self.peers_done(n, ask);
-        }
+        self.result_arrives(n, ask, to, None, host);
     }
 
     pub(super) fn status_of(&self, n: usize) -> PeerStatus {
@@ -170,30 +160,73 @@ impl World {
     }
 
     pub fn peer_answered(&mut self, n: usize, ask: u64, to: usize, status: PeerStatus) {
-        let name = self.names[to].clone();
-        let Some(asking) = self.agent(n).peers.as_mut().filter(|a| a.id == ask) else {
+        self.result_arrives(n, ask, to, Some(status), Host::default());
+    }
+
+    fn result_arrives(
+        &mut self,
+        n: usize,
+        ask: u64,
+        to: usize,
+        status: Option<PeerStatus>,
+        host: Host,
+    ) {
+        let (name, now) = (self.names[to].clone(), self.local(n));
+        let agent = self.agent(n);
+        let in_time = agent.peers.as_ref().is_some_and(|a| a.id == ask);
+        let Some(asking) = agent
+            .peers
+            .iter_mut()
+            .chain(&mut agent.late)
+            .find(|a| a.id == ask)
+        else {
             return;
         };
+        let answer = PeerAnswer {
+            asked_at: asking.at,
+            status,
+            host,
+            ..PeerAnswer::default()
+        };
+        asking.answers.insert(name.clone(), answer.clone());
+        if host == Host::Accepts {
+            return;
+        }
         asking.left.remove(&to);
-        let asked_at = asking.at;
-        asking.answers.insert(
-            name,
-            PeerAnswer {
-                asked_at,
-                status: Some(status),
-                ..PeerAnswer::default()
-            },
-        );
-        if asking.left.is_empty() {
+        if !in_time {
+            agent.o.note_answers([(name, answer)].into(), now);
+            self.decide(n);
+        } else if asking.left.is_empty() {
             self.peers_done(n, ask);
         }
     }
 
+    /// Ends the task or, at the second call, its open requests.
     pub fn peers_done(&mut self, n: usize, ask: u64) {
-        let Some(asking) = self.agent(n).peers.take_if(|a| a.id == ask) else {
+        let now = self.local(n);
+        let agent = self.agent(n);
+        let is_in = |left: &BTreeSet<usize>, name: &MemberName| {
+            index_of(name).is_some_and(|to| left.contains(&to))
+        };
+        if let Some(at) = agent.late.iter().position(|a| a.id == ask) {
+            let mut late = agent.late.remove(at);
+            late.answers.retain(|name, _| is_in(&late.left, name));
+            agent.o.note_answers(late.answers, now);
+            return self.decide(n);
+        }
+        let Some(asking) = agent.peers.take_if(|a| a.id == ask) else {
             return;
         };
-        self.agent(n).o.peers.extend(asking.answers);
+        let mut answers = asking.answers.clone();
+        for (name, answer) in &mut answers {
+            answer.open = is_in(&asking.left, name);
+        }
+        agent.o.note_answers(answers, now);
+        if !asking.left.is_empty() {
+            let rest = nanos(now.until(asking.at + RESPONSE_LIMIT));
+            agent.late.push(asking);
+            self.agent_after(n, rest, ToAgent::PeerLimit { ask });
+        }
         self.task_done(n, Task::Peers, TaskResult::Done, None);
     }
 

@@ -7,7 +7,9 @@
 
 use super::context::Context;
 use super::lead::{promotion, recovered};
-use super::steps::{ask, claim, doubt, epochs, fence, outdated, release, stalls, standing, stop};
+use super::steps::{
+    claim, doubt, epochs, fence, outdated, release, stalls, standing, stop, successor,
+};
 use super::{
     down, empty, finished, follow, handover, health, hold, housekeeping, inherit, lead, lease_goal,
     race, rejoin, requests, shutdown,
@@ -108,6 +110,16 @@ fn judge(cx: &mut Context) -> Reason {
     }
     if cx.seen.job.is_some() {
         return during_job(cx);
+    }
+    if cx
+        .seen
+        .finished
+        .as_ref()
+        .is_some_and(|job| cx.seen.postgres.sql_at < job.at)
+    {
+        // On a slow disk the result of a job can arrive before a sample that shows its effects.
+        cx.probe(Duration::from_millis(100));
+        return Reason::NotLookedYet;
     }
     if let Some(reason) = handover::after_kill(cx).or_else(|| health::step_aside(cx)) {
         return reason;
@@ -254,7 +266,10 @@ fn start_took_too_long(cx: &mut Context) -> bool {
         cx.wake(job.started + limit);
         return false;
     }
-    ask::somebody_can_take_over(cx).is_some()
+    matches!(
+        successor::search(cx, successor::best),
+        successor::Takeover::By(_)
+    )
 }
 
 /// Guarantee S8: handles a data directory whose system identifier differs from the cluster's.
@@ -321,7 +336,12 @@ fn not_answering(cx: &mut Context) -> Option<Reason> {
             let took = cx.seen.now.since(since);
             let limit = cx.settings.cluster.primary_start_timeout;
             let mine = matches!(cx.lock, Lock::Mine(_));
-            let somebody = mine && took >= limit && ask::somebody_can_take_over(cx).is_some();
+            let somebody = mine
+                && took >= limit
+                && matches!(
+                    successor::search(cx, successor::best),
+                    successor::Takeover::By(_)
+                );
             if somebody && !cx.paused() {
                 let reason = Reason::StartTooSlow { took };
                 cx.memory.stepping_down = Some(crate::core::seen::SteppingDown::at(cx.seen.now));

@@ -1,7 +1,7 @@
 //! The data directory has no cluster in it, or one that must not be started.
 
 use super::context::Context;
-use super::steps::{ask, fence, release, stop, upstream};
+use super::steps::{fence, release, stop, successor, upstream};
 use super::{inherit, rejoin, requests};
 use crate::core::decision::Action;
 use crate::core::judge::remedy::Remedy;
@@ -9,7 +9,7 @@ use crate::core::judge::tenure::Lock;
 use crate::core::judge::transactions;
 use crate::core::reason::Reason;
 use crate::core::seen::{
-    Bootstrap, DISK_SILENT, Job, JobEnd, Process, StopReason, Task, TaskResult, Upstream,
+    Bootstrap, DISK_SILENT, Job, Process, StopReason, Task, TaskResult, Upstream,
 };
 use crate::dcs::txn::TxnOutcome;
 use crate::dcs::{Initialize, PgRole};
@@ -47,7 +47,12 @@ pub fn unreadable(cx: &mut Context, why: String) -> Reason {
     }
     // Existing sessions may still work, so release the lock only if another member can take over.
     let lasts = cx.seen.now.since(since) >= UNREADABLE_LIMIT;
-    if lasts && matches!(ask::takeover_candidate(cx), ask::Takeover::By(_)) {
+    if lasts
+        && matches!(
+            successor::search(cx, successor::best),
+            successor::Takeover::By(_)
+        )
+    {
         return release::begin(cx, None, Reason::ReleasedForData);
     }
     cx.wake_in(Duration::from_secs(1));
@@ -228,14 +233,6 @@ pub fn unfinished(cx: &mut Context, why: String) -> Reason {
         && let Some(reason) = requests::reinit_wish(cx, &leader)
     {
         return reason;
-    }
-    let rewound = cx.seen.finished.as_ref().filter(|finished| {
-        matches!(finished.job, Job::Rewind { .. }) && finished.end == JobEnd::Done
-    });
-    if rewound.is_some_and(|finished| cx.seen.postgres.sql_at < finished.at) {
-        // On a slow disk, the last sample may still show the marker file of a rewind that has succeeded.
-        cx.wake_in(Duration::from_millis(100));
-        return Reason::NotLookedYet;
     }
     let allowed = match rejoin::remedy(cx, None) {
         Remedy::LeaveAlone { why } if !cx.seen.postgres.data_dir.abandoned() => {

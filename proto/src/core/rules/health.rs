@@ -6,7 +6,7 @@
 
 use super::context::Context;
 use super::handover;
-use super::steps::ask::{self, Takeover};
+use super::steps::successor::{self, Takeover};
 use crate::core::decision::LogLevel;
 use crate::core::judge::{health, transactions};
 use crate::core::reason::Reason;
@@ -66,7 +66,7 @@ pub fn step_aside(cx: &mut Context) -> Option<Reason> {
         return None;
     }
     cx.wake_in(Duration::from_secs(1));
-    let Takeover::By(candidate) = ask::takeover_candidate(cx) else {
+    let Takeover::By(candidate) = successor::search(cx, successor::best) else {
         return None;
     };
     // Do not fail over from a full disk to a candidate whose disk is nearly full.
@@ -100,5 +100,5 @@ pub fn give_up_for_orphans(cx: &mut Context) {
 pub fn outlasts_restart(cx: &mut Context) -> bool {
     let hangs = cx.memory.trouble.is_some_and(Trouble::hangs);
     let wanted = cx.has_stalled_too_long() || cx.request().is_some();
-    hangs && wanted && matches!(ask::takeover_candidate(cx), Takeover::By(_))
+    hangs && wanted && matches!(successor::search(cx, successor::best), Takeover::By(_))
 }

@@ -1,7 +1,7 @@
 //! Rejoining a leader. [`remedy`] decides what happens to the data directory; this module carries it out.
 
 use super::context::Context;
-use super::steps::{ask, outdated, stop, upstream, withdraw};
+use super::steps::{outdated, peers, stop, upstream, withdraw};
 use crate::core::decision::{Action, LogLevel};
 use crate::core::judge::lag;
 use crate::core::judge::remedy::{self, Remedy, divergence};
@@ -305,11 +305,10 @@ pub fn may_be_ahead(
             Remedy::Undecided => {}
             found => return carry_out(cx, leader, found),
         }
-    } else if let Some(url) = cx.member(leader).and_then(|m| m.api_url.clone()) {
-        let again = cx.seen.now - ask::ASK_LIMIT;
-        let _ = ask::asked_since(cx, [(leader.clone(), url)].into(), again, ask::ASK_LIMIT);
+    } else {
+        peers::poll(cx, &peers::only(leader), peers::FIRST_RESULTS);
     }
-    cx.wake_in(ask::ASK_LIMIT);
+    cx.wake_in(peers::FIRST_RESULTS);
     Some(not_compared(cx, leader))
 }
 
@@ -324,8 +323,8 @@ fn is_on_the_leaders_timeline(cx: &Context, leader: &MemberName, receiver: &Rece
 /// Whether the leader has just reported a position that is at or beyond the end of our WAL. An old
 /// response does not count, because that member may have been rewound since.
 fn has_told_as_much(cx: &Context, leader: &MemberName, sample: &SqlSample) -> bool {
-    let since = cx.seen.now - ask::ANSWERS_FRESH;
-    let answer = cx.seen.peers.get(leader).filter(|a| a.tells_since(since));
+    let since = cx.seen.now - peers::FRESH;
+    let answer = peers::received_from(cx, leader, since).filter(|a| a.tells_since(since));
     let told = answer.and_then(|a| a.status.as_ref());
     told.is_some_and(|status| {
         let same = status.timeline.is_some() && status.timeline == sample.timeline;

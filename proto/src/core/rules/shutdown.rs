@@ -2,7 +2,7 @@
 
 use super::context::Context;
 use super::hold::{self, Gate};
-use super::steps::{ask, release};
+use super::steps::{release, successor};
 use crate::core::decision::{Action, LogLevel};
 use crate::core::judge::tenure::Lock;
 use crate::core::reason::Reason;
@@ -39,7 +39,7 @@ pub fn shutdown(cx: &mut Context) -> Reason {
         // WAL.
         let end = cx.only_archives();
         if let Some(end) = end.filter(|_| matches!(cx.lock, Lock::Mine(_)))
-            && ask::successor_has(cx, end)
+            && successor::has_all_wal(cx, end, job.started)
         {
             cx.keep_leading = false;
             release::order(cx, Some(end));

@@ -3,6 +3,7 @@
 mod jobs;
 mod memory;
 mod observation;
+mod peers;
 mod poolers;
 mod postgres;
 mod requests;
@@ -10,6 +11,7 @@ mod requests;
 pub use jobs::*;
 pub use memory::*;
 pub use observation::*;
+pub use peers::*;
 pub use poolers::*;
 pub use postgres::*;
 pub use requests::*;

@@ -3,14 +3,13 @@
 //! Every fact says how old it is where that matters, and "unknown" is a value of its own, never the
 //! same as "none" (guarantee S11).
 
-use super::{Finished, Health, Job, LocalPostgres, OperatorRequests};
+use super::{Finished, Health, Job, LocalPostgres, OperatorRequests, PeerAnswer};
 use crate::dcs::txn::TxnOutcome;
 use crate::dcs::{ClusterView, FencePromise};
 use crate::ids::{Epoch, JobId, LeaseId, MemberName, Revision, SystemId};
 use crate::time::{MonoTime, WallTime};
 use crate::wal::{Lsn, Timeline, TimelineHistory};
 use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -57,6 +56,16 @@ pub struct Observation {
     /// The data directory had no copy of a dynamic configuration when this agent started, so it began with `bootstrap.dcs`.
     #[serde(default)]
     pub no_stored_config: bool,
+}
+
+impl Observation {
+    /// Stores the results of status requests, which were received `now`. They may arrive in any order.
+    pub fn note_answers(&mut self, answers: BTreeMap<MemberName, PeerAnswer>, now: MonoTime) {
+        for (name, answer) in answers {
+            let answer = answer.merged(self.peers.remove(&name), now);
+            self.peers.insert(name, answer);
+        }
+    }
 }
 
 /// The state of etcd as this member sees it.
@@ -290,71 +299,6 @@ pub struct HeartbeatSeen {
     pub next: Duration,
     /// For how long its sender could still lead without another renewal.
     pub lease_left: Duration,
-}
-
-/// What a peer answered to `GET <api_url>`.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct PeerAnswer {
-    /// When the request was sent.
-    pub asked_at: MonoTime,
-    /// The response; `None` after a failure or timeout.
-    pub status: Option<PeerStatus>,
-    /// The result of the connection attempt, if there was no response.
-    #[serde(default)]
-    pub host: Host,
-}
-
-/// What a connection to the REST port shows of a member that does not answer.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Host {
-    /// No response: the machine or the network may be down or stalled.
-    #[default]
-    Silent,
-    /// The machine runs and refuses the connection, so the agent is dead.
-    Refuses,
-    /// The kernel accepts the connection, so the agent exists and is slow or frozen.
-    Accepts,
-}
-
-/// The part of a peer's answer that an election reads. No `xlog` in the answer
-/// means no [`PeerStatus`]: the peer counts as unreachable.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct PeerStatus {
-    /// The peer runs as a primary.
-    pub is_primary: bool,
-    /// The peer's WAL position.
-    pub position: Lsn,
-    /// The peer has more WAL than `position` (see `SqlSample::lower_bound`). Patroni does not report this.
-    #[serde(default)]
-    pub lower_bound: bool,
-    /// The peer's timeline.
-    pub timeline: Option<Timeline>,
-    /// The peer's tags.
-    pub tags: Map<String, Value>,
-    /// The peer's watchdog is required and unusable.
-    pub watchdog_failed: bool,
-    /// The peer receives WAL from its primary right now.
-    pub streaming: bool,
-    /// The remaining time of the peer's lease. Only a garden-agent leader reports it.
-    #[serde(default)]
-    pub lease_left: Option<Duration>,
-    /// The agent answered, but its PostgreSQL did not: the member is alive, but cannot vote.
-    pub agent_only: bool,
-    /// The age of the position when it was reported. Zero for Patroni, which queries PostgreSQL for each request.
-    #[serde(default)]
-    pub age: Duration,
-    /// The highest epoch that the peer knows. Zero for Patroni.
-    #[serde(default)]
-    pub epoch: Epoch,
-}
-
-impl PeerAnswer {
-    /// Whether the position was sampled after `since`: a position from before the lock was free may
-    /// lack what the old primary acknowledged last (guarantee S3).
-    pub fn tells_since(&self, since: MonoTime) -> bool {
-        let age = self.status.as_ref().map_or(Duration::ZERO, |s| s.age);
-        self.asked_at >= since + age
-    }
 }
 
 /// The system identifier and timeline history, read from the leader's PostgreSQL.

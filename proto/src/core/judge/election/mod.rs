@@ -158,14 +158,6 @@ impl Race<'_> {
         names
     }
 
-    fn url(&self, name: &MemberName) -> Option<String> {
-        let current = self.view.member(name).and_then(|m| m.api_url.clone());
-        let failsafe = || self.view.failsafe.as_ref()?.members.get(name).cloned();
-        current
-            .or_else(failsafe)
-            .or_else(|| self.last.members.get(name).cloned())
-    }
-
     /// Whether the peer compares timelines before WAL positions in an election, as garden-agent does.
     fn orders_by_timeline(&self, peer: &MemberName) -> bool {
         self.view
@@ -174,9 +166,9 @@ impl Race<'_> {
     }
 }
 
-/// The names and REST URLs of the members to query before calling [`stand`] or [`compare`]. Members
+/// The members to query before calling [`stand`] or [`compare`]. Members
 /// that are tagged `nofailover` are asked only if they are voters.
-pub fn peers_to_ask(race: &Race<'_>) -> BTreeMap<MemberName, String> {
+pub fn peers_to_ask(race: &Race<'_>) -> BTreeSet<MemberName> {
     let ballot = if race.view.failover.is_some() {
         Ballot::Requested
     } else {
@@ -200,7 +192,6 @@ pub fn peers_to_ask(race: &Race<'_>) -> BTreeMap<MemberName, String> {
                 .is_some_and(|m| Tags(m.tags.clone()).nofailover());
             !barred || (voting && race.view.sync.lists(name))
         })
-        .filter_map(|name| race.url(&name).map(|url| (name, url)))
         .collect()
 }
 

@@ -3,7 +3,7 @@
 mod upgraded;
 
 use super::context::Context;
-use super::steps::{ask, fence, release, upstream};
+use super::steps::{fence, release, successor, upstream};
 use super::{handover, inherit, rejoin, requests};
 use crate::core::decision::{Action, OperatorRequest, RequestOutcome};
 use crate::core::judge::sync;
@@ -142,16 +142,16 @@ fn leader_down(cx: &mut Context, tenure: Tenure) -> Reason {
         return release::begin(cx, None, Reason::ReleasedForStart);
     }
     if hands_over_after_crash(cx) {
-        match ask::takeover_candidate(cx) {
-            ask::Takeover::Asking => return Reason::CrashAsk,
-            ask::Takeover::By(candidate) => {
+        match successor::search(cx, successor::best) {
+            successor::Takeover::Asking => return Reason::CrashAsk,
+            successor::Takeover::By(candidate) => {
                 let reason = Reason::CrashFailover {
                     candidate: candidate.to_string(),
                 };
                 leads_no_more(cx);
                 return release::begin(cx, None, reason);
             }
-            ask::Takeover::Nobody => {}
+            successor::Takeover::Nobody => {}
         }
     }
     if let Some(reason) = too_early(cx) {

@@ -25,7 +25,6 @@ use crate::core::rules::steps::{claim, doubt, epochs, outdated, withdraw};
 use crate::core::seen::{SqlSample, Suspicion, Task};
 use crate::dcs::{RecordEntry, RecordState};
 use crate::ids::{Epoch, MemberName};
-use crate::time::MonoTime;
 use std::time::Duration;
 
 /// How long the most advanced disconnected standby has to take over before the next one may try.
@@ -99,7 +98,7 @@ fn promised_state(
     cx.wake_in(Duration::from_millis(200));
     let promised_at = *cx.memory.suspicion.promised_at.get_or_insert(cx.seen.now);
     // Reconnect even if enough standbys have disconnected: perhaps none of them may lead, and commits wait for us.
-    if heard_at(cx, entry, leader) > Some(promised_at)
+    if doubt::Signs::of(cx, leader, entry).leads() > Some(promised_at)
         && cx.seen.now.since(promised_at) >= QUORUM_GRACE
         && cx.may(Task::Promise)
     {
@@ -153,14 +152,4 @@ fn promised_state(
     Reason::FencedClaim {
         epoch: Epoch(epoch.0.saturating_add(1)),
     }
-}
-
-/// The leader's last sign of life: it has renewed its lease record, confirmed its leadership, or
-/// sent a failsafe request.
-fn heard_at(cx: &Context, entry: &RecordEntry, leader: &MemberName) -> Option<MonoTime> {
-    let record = cx.seen.dcs.record_seen;
-    let renewed = record.filter(|seen| seen.modified == entry.modified);
-    let asked = cx.leader_without_key(leader).map(|caller| caller.at);
-    let told = doubt::told_at(cx, leader, &entry.record);
-    renewed.map(|seen| seen.since).max(told).max(asked)
 }

@@ -14,7 +14,7 @@ use crate::core::decision::Action;
 use crate::core::judge::cut_offs;
 use crate::core::reason::Reason;
 use crate::core::rules::context::Context;
-use crate::core::rules::steps::ask;
+use crate::core::rules::steps::{doubt::Signs, peers};
 use crate::core::seen::{Host, SqlSample, Suspicion, Task};
 use crate::dcs::RecordEntry;
 use crate::ids::MemberName;
@@ -45,8 +45,7 @@ pub fn suspect(
     cx.probe(Duration::from_millis(100));
     let streams = (sample.receiver.as_ref()).is_some_and(|r| r.status == "streaming");
     let due = alive + cut_offs::silence_limit(entry.record.l_ms, &cx.settings.cluster);
-    let answer = cx.seen.peers.get(leader).filter(|a| a.asked_at >= since);
-    let Some(answer) = answer else {
+    let Some(answer) = peers::received_from(cx, leader, since) else {
         return ask_at(cx, leader, now);
     };
     let how = match answer.host {
@@ -55,7 +54,7 @@ pub fn suspect(
         Host::Silent if answer.status.is_none() => {
             // Send another request before `due` only if it can finish in time. It must not delay
             // the request at `due`, which decides whether we disconnect.
-            let fits = now + ask::ASK_LIMIT + ASK_PAUSE < due;
+            let fits = now + peers::FIRST_RESULTS + ASK_PAUSE < due;
             let next = if fits {
                 answer.asked_at + ASK_PAUSE
             } else {
@@ -65,7 +64,7 @@ pub fn suspect(
         }
         _ => {
             cx.memory.doubt.alive = Some(alive.max(answer.asked_at));
-            return ask_at(cx, leader, answer.asked_at + ask::ASK_LIMIT);
+            return ask_at(cx, leader, answer.asked_at + peers::FIRST_RESULTS);
         }
     };
     if cx.may(Task::Promise) {
@@ -80,11 +79,10 @@ pub fn suspect(
 }
 
 fn ask_at(cx: &mut Context, leader: &MemberName, at: MonoTime) -> Option<Reason> {
-    let url = cx.member(leader).and_then(|m| m.api_url.clone())?;
     if cx.seen.now < at {
         cx.wake(at);
     } else {
-        ask::asked_since(cx, [(leader.clone(), url)].into(), at, ask::ASK_LIMIT);
+        peers::once(cx, &peers::only(leader), at);
     }
     None
 }
@@ -97,10 +95,7 @@ fn last_sign(
     leader: &MemberName,
     sample: &SqlSample,
 ) -> MonoTime {
-    // A revision of `/record` with a `challenger` was written by that member, so it is no sign of life from the leader.
-    let renewed = entry.record.challenger.is_none().then_some(seen);
-    let heartbeat = cx.seen.heartbeats.get(leader).map(|heartbeat| heartbeat.at);
-    let asked = cx.leader_without_key(leader).map(|caller| caller.at);
+    let agent = Signs::of(cx, leader, entry).alive();
     let doubt = &mut cx.memory.doubt;
     // New WAL is a sign of life, but its time of arrival is known only while samples are frequent.
     let grew = std::mem::replace(&mut doubt.received, sample.receive_lsn) < sample.receive_lsn;
@@ -109,9 +104,7 @@ fn last_sign(
     let signs = [
         doubt.alive,
         doubt.heard,
-        renewed,
-        heartbeat,
-        asked,
+        agent,
         wal.map(|_| cx.seen.postgres.sql_at),
     ];
     *doubt

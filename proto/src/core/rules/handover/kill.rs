@@ -8,11 +8,10 @@ use crate::core::decision::{Action, LogLevel};
 use crate::core::judge::{health, transactions};
 use crate::core::reason::Reason;
 use crate::core::rules::context::Context;
-use crate::core::rules::steps::{ask, release};
+use crate::core::rules::steps::{peers, release, successor};
 use crate::core::seen::{Process, SteppingDown, Task};
 use crate::dcs::PgRole;
 use crate::ids::MemberName;
-use crate::time::MonoTime;
 use std::time::Duration;
 
 /// The interval at which the kill request is repeated until the guardian confirms it.
@@ -72,21 +71,27 @@ pub fn begin(cx: &mut Context) -> Reason {
         }
         return Reason::HandoverKill;
     };
-    if !ask::asked_since(cx, ask::peers(cx), ended, ask::ASK_LIMIT) || !cx.seen.dcs.confirmed {
+    let round = peers::once(cx, &peers::present(cx), ended);
+    let Some(mut round) = round.filter(|_| cx.seen.dcs.confirmed) else {
         return Reason::HandoverKill;
-    }
+    };
+    let best = successor::best(cx, &round);
+    round.drop_old_positions();
     // Guarantee S3: a named candidate may take the lock without comparing WAL positions, so replace
     // a candidate that may lack commits. If no member is known to have every commit, fall back to
     // an election, which waits for such a member.
     let lacking = cx.request().filter(|request| {
-        !(request.candidate.as_ref()).is_some_and(|name| has_everything(cx, name, ended))
+        !(request.candidate.as_ref()).is_some_and(|name| has_everything(cx, name, &round))
     });
     if let Some(request) = lacking {
-        let best = ask::somebody_can_take_over(cx).filter(|name| has_everything(cx, name, ended));
+        let best = best.filter(|name| has_everything(cx, name, &round));
         if let Some(best) = best {
             if cx.write(Task::Failover, transactions::name_candidate(request, &best)) {
                 log_instead(cx, &format!("{best} takes over"));
             }
+            return Reason::HandoverKill;
+        }
+        if !round.is_complete() {
             return Reason::HandoverKill;
         }
         log_instead(cx, "the members hold an election");
@@ -113,15 +118,12 @@ fn log_instead(cx: &mut Context, instead: &str) {
     cx.log(LogLevel::Warning, text);
 }
 
-/// Whether the candidate has as much WAL as every synchronous standby had after the primary had `ended`.
-fn has_everything(cx: &Context, candidate: &MemberName, ended: MonoTime) -> bool {
+/// Whether the candidate has as much WAL as every synchronous standby had after the primary had stopped.
+fn has_everything(cx: &Context, candidate: &MemberName, round: &peers::Round) -> bool {
     let status = |name: &str| {
-        let mut answers = cx.seen.peers.iter();
+        let mut answers = round.answers().iter();
         let (_, answer) = answers.find(|(peer, _)| peer.same_standby(name))?;
-        let status = answer
-            .status
-            .as_ref()
-            .filter(|_| answer.tells_since(ended))?;
+        let status = answer.status.as_ref()?;
         (!status.agent_only && !status.lower_bound).then_some(status)
     };
     let Some(sync) = cx.view().map(|view| &view.sync) else {

@@ -18,7 +18,7 @@ pub use kill::after_kill;
 use self::admission::{Admit, admissible, is_planned};
 use super::context::Context;
 use super::hold::{self, Gate};
-use super::steps::{ask, release};
+use super::steps::{peers, release, successor};
 use crate::core::decision::{Action, LogLevel};
 use crate::core::judge::tenure::Lock;
 use crate::core::judge::transactions;
@@ -183,31 +183,31 @@ fn prepare(cx: &mut Context, record: &FailoverRecord) -> Option<Reason> {
     let now = cx.seen.now;
     remember(cx, record);
     let since = cx.memory.handover.as_ref().map_or(now, |h| h.since);
-    let peers = ask::peers(cx);
-    if peers.is_empty() {
+    let others = peers::present(cx);
+    if others.is_empty() {
         return Some(refuse(cx, record, "there is no other member".into()));
     }
-    if !ask::asked_since(cx, peers, since, Duration::from_secs(1)) {
-        cx.wake_in(Duration::from_millis(50));
-        return Some(Reason::HandoverPreparing {
-            what: "checking which members can take over".into(),
-        });
-    }
-    let request = ask::Request {
+    let asking = || Reason::HandoverPreparing {
+        what: "checking which members can take over".into(),
+    };
+    let Some(round) = peers::once(cx, &others, since) else {
+        return Some(asking());
+    };
+    let request = successor::Request {
         switchover: record.is_switchover(),
         candidate: record.candidate.clone(),
         written: cx.memory.handover.as_ref().map_or(Lsn::NONE, |h| h.written),
     };
-    let candidate = match ask::successor(cx, &request) {
+    let candidate = match successor::for_request(cx, &round, &request) {
         Ok(candidate) => candidate,
         Err(nobody) if nobody.may_catch_up() && now.since(since) < CATCH_UP_LIMIT => {
-            let again = now - ask::ASK_LIMIT;
-            let _ = ask::asked_since(cx, ask::peers(cx), again, ask::ASK_LIMIT);
+            peers::poll(cx, &others, peers::FIRST_RESULTS);
             cx.wake_in(Duration::from_millis(50));
             return Some(Reason::HandoverPreparing {
                 what: "waiting until a member has caught up".into(),
             });
         }
+        Err(_) if !round.is_complete() => return Some(asking()),
         Err(nobody) => return Some(refuse(cx, record, nobody.refusal())),
     };
     // The schedule is dropped, so that the request is due for every member, whatever its clock shows.
@@ -401,12 +401,7 @@ fn after_stop(cx: &mut Context) -> Reason {
     if handover.given_up {
         return back(cx, &candidate);
     }
-    let answer = cx
-        .seen
-        .peers
-        .get(&candidate)
-        .filter(|a| a.asked_at >= ended);
-    if answer
+    if peers::received_from(cx, &candidate, ended)
         .and_then(|a| a.status.as_ref())
         .is_some_and(|status| status.position >= end)
     {
@@ -420,22 +415,11 @@ fn after_stop(cx: &mut Context) -> Reason {
     if cx.seen.now.since(ended) >= limit {
         return back(cx, &candidate);
     }
-    let again = answer.map_or(cx.seen.now, |answer| answer.asked_at + ask::ASK_EVERY);
-    if cx.seen.now >= again
-        && cx.may(Task::Peers)
-        && let Some(url) = cx.member(&candidate).and_then(|m| m.api_url.clone())
-    {
-        let peers = [(candidate.clone(), url)].into();
-        cx.push(Action::AskPeers {
-            peers,
-            limit: ask::ASK_LIMIT,
-        });
+    let whom = peers::only(&candidate);
+    if peers::once(cx, &whom, ended).is_some() {
+        peers::poll(cx, &whom, successor::ASK_EVERY);
     }
-    cx.wake(if cx.seen.now < again {
-        again
-    } else {
-        cx.seen.now + ask::ASK_EVERY
-    });
+    cx.wake(ended + limit);
     Reason::HandoverWait {
         candidate: candidate.to_string(),
         lsn: end,

@@ -13,7 +13,7 @@ mod resume;
 pub use resume::{delays_exit, note_result, watch};
 
 use super::context::Context;
-use super::steps::ask;
+use super::steps::peers;
 use crate::core::decision::{Action, LogLevel};
 use crate::core::seen::{
     HoldAttempt, HoldStep, OpenHold, PoolerOrder, PoolerReport, Sql, Task, TaskResult,
@@ -30,10 +30,6 @@ const STOP_CHECKPOINT_LIMIT: Duration = Duration::from_secs(5);
 /// The timeout of each step after the checkpoint. It is well below [`resume::LIMIT`], so a `PAUSE` that ends in time is
 /// still in force.
 const STEP_LIMIT: Duration = Duration::from_secs(5);
-
-/// How long the other members have to respond after the checkpoint. It counts towards the [`STEP_LIMIT`] for querying
-/// the poolers.
-const PEERS_LIMIT: Duration = Duration::from_secs(1);
 
 /// Whether a planned change may begin.
 pub enum Gate {
@@ -170,9 +166,13 @@ fn knows_candidate(cx: &mut Context, attempt: &HoldAttempt) -> bool {
     if attempt.change != PlannedChange::Switchover {
         return true;
     }
-    let peers = ask::peers(cx);
-    ask::asked_since(cx, peers, attempt.since, PEERS_LIMIT)
-        && !cx.seen.in_flight.contains(&Task::Sync)
+    let candidate = cx
+        .memory
+        .handover
+        .iter()
+        .filter_map(|h| h.candidate.clone())
+        .collect();
+    peers::refresh(cx, &candidate, attempt.since) && !cx.seen.in_flight.contains(&Task::Sync)
 }
 
 fn survey(cx: &mut Context, attempt: &mut HoldAttempt, insist: bool) -> Result<(), String> {

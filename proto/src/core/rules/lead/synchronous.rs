@@ -6,7 +6,7 @@ use crate::core::decision::LogLevel;
 use crate::core::judge::sync::{SyncStep, SyncWait};
 use crate::core::judge::{quorum, sync, transactions};
 use crate::core::rules::context::Context;
-use crate::core::rules::steps::ask;
+use crate::core::rules::steps::peers;
 use crate::core::seen::{SqlSample, Task};
 use crate::ids::STRICT_PLACEHOLDER;
 use std::time::Duration;
@@ -25,6 +25,7 @@ pub fn replicate_synchronously(cx: &mut Context, sample: &SqlSample) {
     if cx.settings.cluster.is_synchronous() {
         cx.probe(Duration::from_millis(500));
     }
+    let round = peers::received(cx, cx.seen.now - cx.settings.cluster.timing.ttl());
     let input = sync::SyncInput {
         now: cx.seen.now,
         me: &cx.settings.me,
@@ -33,7 +34,7 @@ pub fn replicate_synchronously(cx: &mut Context, sample: &SqlSample) {
         sampled_at: cx.seen.postgres.sql_at,
         written: &cx.seen.postgres.conf.sync_names,
         in_flight: &cx.seen.in_flight,
-        peers: &cx.seen.peers,
+        peers: round.answers(),
         config: &cx.settings.cluster,
     };
     let step = match cx.settings.cluster.synchronous_mode {
@@ -126,9 +127,7 @@ fn carry_out(cx: &mut Context, step: SyncStep, sample: &SqlSample) {
             }
         }
         SyncStep::Wait(SyncWait::Return(names)) => {
-            let mut peers = ask::peers(cx);
-            peers.retain(|name, _| names.contains(name));
-            ask::asked_since(cx, peers, cx.seen.now - 2 * ask::ASK_LIMIT, ask::ASK_LIMIT);
+            peers::poll(cx, &names.into_iter().collect(), 2 * peers::FIRST_RESULTS);
             cx.probe(Duration::from_millis(100));
             configure_steady(cx, sample);
         }

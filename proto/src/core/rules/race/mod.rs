@@ -7,7 +7,7 @@ mod unknown_etcd;
 use self::unattended::{streams_from_last_leader, unattended, unattended_primary};
 use super::context::Context;
 use super::handover;
-use super::steps::{ask, claim, epochs, fence, outdated};
+use super::steps::{claim, epochs, fence, outdated, peers};
 use crate::core::decision::LogLevel;
 use crate::core::judge::election::{Race, Verdict};
 use crate::core::judge::{election, failsafe, lag, transactions};
@@ -205,13 +205,10 @@ fn contest(cx: &mut Context, sample: &SqlSample, since: MonoTime) -> Reason {
         claim::claim(cx);
         return Reason::ClaimAsCandidate;
     }
-    let peers = peers_to_ask(cx, &race, sample);
-    let Some(again) = answers::asked(cx, peers, since) else {
+    let whom = peers_to_ask(cx, &race, sample);
+    let Some(round) = answers::positions(cx, &whom, since) else {
         return Reason::AskPeers;
     };
-    if let Some(reason) = answers::looks_too_old(cx, since, again) {
-        return reason;
-    }
     if !unknown_etcd::knows_cluster(cx)
         && let Some((_, epoch)) = unknown_etcd::later_epoch(cx, since)
     {
@@ -223,11 +220,9 @@ fn contest(cx: &mut Context, sample: &SqlSample, since: MonoTime) -> Reason {
             "another member became the leader before etcd lost its data",
         );
     }
-    let answers: BTreeMap<MemberName, PeerAnswer> = cx
-        .seen
-        .peers
+    let answers: BTreeMap<MemberName, PeerAnswer> = round
+        .answers()
         .iter()
-        .filter(|(_, answer)| answer.tells_since(since))
         .filter(|(_, answer)| !unknown_etcd::promoted_by_hand(cx, sample, answer))
         .map(|(name, answer)| (name.clone(), answer.clone()))
         .collect();
@@ -238,29 +233,17 @@ fn contest(cx: &mut Context, sample: &SqlSample, since: MonoTime) -> Reason {
     settle(cx, since, verdict)
 }
 
-fn peers_to_ask(cx: &Context, race: &Race<'_>, sample: &SqlSample) -> BTreeMap<MemberName, String> {
-    let Race { view, last, .. } = race;
-    let mut peers = election::peers_to_ask(race);
-    let owner = view.record.as_ref().map(|entry| &entry.record.owner);
+fn peers_to_ask(cx: &Context, race: &Race<'_>, sample: &SqlSample) -> peers::Whom {
+    let mut whom = election::peers_to_ask(race);
+    let owner = race.view.record.as_ref().map(|entry| &entry.record.owner);
     if owner == Some(&cx.settings.me) && cx.is_native() {
         // Guarantee S23: if etcd was restored, its `/sync` does not name the members that know of a
         // later leader.
-        peers.extend(ask::peers(cx));
+        whom.extend(peers::known(cx));
     }
-    if let Some(leader) = streams_from_last_leader(cx, sample).filter(|_| cx.is_native()) {
-        // Query the last leader even after its key has expired, to detect a primary without an agent.
-        let listed = view
-            .failsafe
-            .as_ref()
-            .and_then(|list| list.members.get(&leader));
-        peers.extend(
-            last.members
-                .get(&leader)
-                .or(listed)
-                .map(|url| (leader.clone(), url.clone())),
-        );
-    }
-    peers
+    // The last leader may be a primary without an agent.
+    whom.extend(streams_from_last_leader(cx, sample).filter(|_| cx.is_native()));
+    whom
 }
 
 /// The etcd keys as the election should see them: without a request that is not due, and without stale data from a

@@ -4,6 +4,7 @@
 use crate::core::decision::Action;
 use crate::core::reason::Reason;
 use crate::core::rules::context::Context;
+use crate::core::rules::steps::peers;
 use crate::core::seen::{Host, PeerAnswer, SqlSample, Task, TaskResult, Upstream};
 use crate::ids::MemberName;
 use crate::time::MonoTime;
@@ -45,8 +46,8 @@ pub fn unattended_primary(
 /// Whether the leader's machine is up but refuses connections to its agent. This covers a standby that no longer
 /// remembers the pause.
 fn has_no_agent(cx: &Context, leader: &MemberName, since: MonoTime) -> bool {
-    let refuses = |answer: &PeerAnswer| answer.host == Host::Refuses && answer.asked_at >= since;
-    cx.is_native() && cx.seen.peers.get(leader).is_some_and(refuses)
+    let refuses = |answer: &PeerAnswer| answer.host == Host::Refuses;
+    cx.is_native() && peers::received_from(cx, leader, since).is_some_and(refuses)
 }
 
 /// Queries the leader's PostgreSQL repeatedly. It counts as responding until a request has failed.

@@ -6,7 +6,7 @@ use crate::core::decision::LogLevel;
 use crate::core::judge::election;
 use crate::core::reason::{Cause, Reason};
 use crate::core::rules::context::Context;
-use crate::core::rules::steps::{ask, claim, epochs, fence, outdated};
+use crate::core::rules::steps::{claim, epochs, fence, outdated, peers};
 use crate::core::seen::{PeerAnswer, SqlSample};
 use crate::dcs::{ClusterView, FailoverRecord, Initialize};
 use crate::ids::{Epoch, MemberName};
@@ -118,13 +118,10 @@ pub fn led_on_elsewhere(cx: &mut Context) -> Option<Reason> {
     if cx.seen.now >= until {
         return Some(fence::depose(cx));
     }
-    let last = cx.memory.last_locked.clone().unwrap_or_default();
-    let mut peers = last.members.clone();
-    peers.extend(ask::peers(cx));
-    peers.remove(&cx.settings.me);
-    if answers::asked(cx, peers.clone(), since).is_none() {
+    let others = peers::known(cx);
+    let Some(round) = peers::recent(cx, &others, since, answers::ASK_AGAIN) else {
         return Some(Reason::AskPeers);
-    }
+    };
     if let Some((name, epoch)) = later_epoch(cx, since) {
         cx.log(
             LogLevel::Warning,
@@ -135,19 +132,21 @@ pub fn led_on_elsewhere(cx: &mut Context) -> Option<Reason> {
         );
         return Some(fence::depose(cx));
     }
-    let told = |name: &&MemberName| {
-        let answer = cx.seen.peers.get(*name);
-        answer.is_some_and(|a| a.asked_at >= since && a.status.is_some())
-    };
-    let silent = peers.len() - peers.keys().filter(told).count();
+    let silent = others
+        .iter()
+        .filter(|name| round.status(name).is_none())
+        .count();
     (silent > 1).then_some(Reason::AskPeers)
 }
 
 /// A member that has reported, after `since`, a later epoch than any we know.
 pub fn later_epoch(cx: &Context, since: MonoTime) -> Option<(MemberName, Epoch)> {
     let mine = epochs::highest_epoch(cx);
-    let told = cx.seen.peers.iter().filter(|(_, a)| a.asked_at >= since);
-    let epochs = told.filter_map(|(name, a)| Some((a.status.as_ref()?.epoch, name)));
+    let round = peers::received(cx, since);
+    let epochs = round
+        .answers()
+        .iter()
+        .filter_map(|(name, a)| Some((a.status.as_ref()?.epoch, name)));
     let (epoch, name) = epochs.max()?;
     (epoch > mine).then(|| (name.clone(), epoch))
 }

@@ -7,15 +7,14 @@
 //!                                                     └── unchanged for the takeover wait ──▶ the lock is free
 //! ```
 
-use super::ask;
+use super::peers;
 use crate::core::judge::tenure::Lock;
 use crate::core::judge::transactions;
 use crate::core::rules::context::Context;
 use crate::core::seen::{HeartbeatSeen, PeerAnswer, Task};
-use crate::dcs::LeaseRecord;
+use crate::dcs::{LeaseRecord, RecordEntry};
 use crate::ids::MemberName;
 use crate::time::MonoTime;
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// If we cannot reach the leader, but it renews `/record` whenever we ask it to (a challenge), the interval between
@@ -52,7 +51,7 @@ pub fn watch_leader(cx: &mut Context) {
     let Some(challenge) = transactions::challenge(entry, cx.settings) else {
         return;
     };
-    let told = told_at(cx, &leader, &entry.record);
+    let told = Signs::of(cx, &leader, entry).confirmed;
     if told > cx.memory.doubt.heard {
         cx.memory.doubt.challenges = 0;
     }
@@ -62,7 +61,7 @@ pub fn watch_leader(cx: &mut Context) {
     // renewal request through etcd.
     let patience = cx.settings.cluster.native.doubt() / 2;
     let challenges = cx.memory.doubt.challenges;
-    let asked = cx.seen.peers.get(&leader).map(|answer| answer.asked_at);
+    let asked = peers::received_from(cx, &leader, heard).map(|answer| answer.asked_at);
     let heartbeat = heartbeat(cx, &leader, &entry.record);
     let due = heartbeat.map(|heartbeat| heartbeat.at + heartbeat.next.min(patience));
     let until = if challenges == 0 && asked > Some(heard) {
@@ -81,19 +80,58 @@ pub fn watch_leader(cx: &mut Context) {
     cx.wake(until);
     match due.map(|due| due + patience / 6) {
         Some(at) if cx.seen.now < at => cx.wake(at),
-        _ => ask_leader(cx, &leader, patience / 2),
+        _ => peers::poll(cx, &peers::only(&leader), patience / 2),
     }
 }
 
-/// When the leader last confirmed its leadership, in a heartbeat or a status response.
-pub fn told_at(cx: &Context, leader: &MemberName, record: &LeaseRecord) -> Option<MonoTime> {
-    let leads = |answer: &&PeerAnswer| {
-        let left = answer.status.as_ref().and_then(|status| status.lease_left);
-        left.is_some_and(|left| is_enough(left, record))
-    };
-    let answer = cx.seen.peers.get(leader).filter(leads);
-    let asked_at = answer.map(|answer| answer.asked_at);
-    asked_at.max(heartbeat(cx, leader, record).map(|heartbeat| heartbeat.at))
+/// When each sign of life was last received from the leader.
+pub struct Signs {
+    /// A heartbeat or a status response in which it confirmed its leadership.
+    confirmed: Option<MonoTime>,
+    /// The current revision of `/record`. A challenge by another member follows a renewal, at an unknown distance.
+    record: Option<MonoTime>,
+    challenged: bool,
+    failsafe_request: Option<MonoTime>,
+    heartbeat: Option<MonoTime>,
+}
+
+impl Signs {
+    pub fn of(cx: &Context, leader: &MemberName, entry: &RecordEntry) -> Self {
+        let record = &entry.record;
+        let leads = |answer: &&PeerAnswer| {
+            let left = answer.status.as_ref().and_then(|status| status.lease_left);
+            left.is_some_and(|left| is_enough(left, record))
+        };
+        let lease_ago = cx.seen.now - Duration::from_millis(record.l_ms);
+        let answer = peers::received_from(cx, leader, lease_ago).filter(leads);
+        let beat = heartbeat(cx, leader, record).map(|heartbeat| heartbeat.at);
+        let seen = cx
+            .seen
+            .dcs
+            .record_seen
+            .filter(|seen| seen.modified == entry.modified);
+        Self {
+            confirmed: answer.map(|answer| answer.asked_at).max(beat),
+            record: seen.map(|seen| seen.since),
+            challenged: record.challenger.is_some(),
+            failsafe_request: cx.leader_without_key(leader).map(|caller| caller.at),
+            heartbeat: cx.seen.heartbeats.get(leader).map(|heartbeat| heartbeat.at),
+        }
+    }
+
+    /// When we last learned that the leader still leads.
+    pub fn leads(&self) -> Option<MonoTime> {
+        self.confirmed.max(self.record).max(self.failsafe_request)
+    }
+
+    /// When the leader's agent was last known to run, even if its lease is about to expire.
+    pub fn alive(&self) -> Option<MonoTime> {
+        let renewed = self.record.filter(|_| !self.challenged);
+        renewed
+            .max(self.confirmed)
+            .max(self.heartbeat)
+            .max(self.failsafe_request)
+    }
 }
 
 /// The leader's last heartbeat, if it says that it leads.
@@ -105,17 +143,4 @@ fn heartbeat(cx: &Context, leader: &MemberName, record: &LeaseRecord) -> Option<
 /// Whether at least half of the leader's lease is left. With less, it has missed two extensions and may lose the lease.
 fn is_enough(lease_left: Duration, record: &LeaseRecord) -> bool {
     lease_left >= Duration::from_millis(record.l_ms / 2)
-}
-
-fn ask_leader(cx: &mut Context, leader: &MemberName, every: Duration) {
-    let Some(url) = cx.member(leader).and_then(|member| member.api_url.clone()) else {
-        return;
-    };
-    let asked = cx.seen.peers.get(leader).map(|answer| answer.asked_at);
-    let again = asked.map_or(cx.seen.now, |at| at + every);
-    if cx.seen.now < again {
-        return cx.wake(again);
-    }
-    let peers = BTreeMap::from([(leader.clone(), url)]);
-    ask::asked_since(cx, peers, cx.seen.now, ask::ASK_LIMIT);
 }

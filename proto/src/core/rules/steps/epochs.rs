@@ -1,5 +1,6 @@
 //! Tracks the known epochs (leadership numbers), and prepares the claim of the next one.
 
+use super::peers;
 use crate::core::judge::{protocol, transactions};
 use crate::core::rules::context::Context;
 use crate::ids::{Epoch, MemberName};
@@ -31,8 +32,7 @@ pub fn highest_epoch(cx: &Context) -> Epoch {
 /// The highest epoch (leadership number) that another member has reported. Version 0.1.0 may report
 /// [`Epoch::UNKNOWN`].
 fn told_epoch(cx: &Context) -> Epoch {
-    let told = cx.seen.peers.values();
-    let told = told.filter_map(|answer| answer.status.as_ref()?.epoch.known());
+    let told = peers::numbers_in_use(cx).filter_map(|(epoch, _)| epoch.known());
     told.max().unwrap_or_default()
 }
 

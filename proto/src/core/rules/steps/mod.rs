@@ -2,14 +2,15 @@
 
 pub mod epochs;
 
-pub mod ask;
 pub mod claim;
 pub mod doubt;
 pub mod fence;
 pub mod outdated;
+pub mod peers;
 pub mod release;
 pub mod stalls;
 pub mod standing;
 pub mod stop;
+pub mod successor;
 pub mod upstream;
 pub mod withdraw;

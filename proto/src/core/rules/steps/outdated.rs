@@ -1,7 +1,7 @@
 //! Guarantee S23: detects that etcd was restored from a backup. `/record` and `/sync` are then
 //! stale, and a member that they name may lack commits acknowledged since.
 
-use super::epochs;
+use super::{epochs, peers};
 use crate::core::judge::tenure;
 use crate::core::rules::context::Context;
 use crate::dcs::ClusterView;
@@ -41,13 +41,11 @@ pub fn remember(cx: &mut Context, epoch: Epoch) {
 pub fn is_outdated(cx: &Context) -> bool {
     let Some(view) = cx.view() else { return false };
     let own = cx.sample().and_then(|sample| sample.timeline);
-    let peers = cx.seen.peers.values().filter_map(|a| a.status.as_ref());
-    let mut known = peers.map(|status| (status.epoch, status.timeline));
     // An unreadable state file may have recorded any epoch.
     let on_disk = cx.seen.postgres.promised.unwrap_or_default();
     cx.memory.etcd.outdated.is_some()
         || is_later(view, epochs::highest_epoch(cx).max(on_disk), own)
-        || known.any(|(epoch, timeline)| is_later(view, epoch, timeline))
+        || peers::numbers_in_use(cx).any(|(epoch, timeline)| is_later(view, epoch, timeline))
 }
 
 /// Whether this epoch and timeline show a leader that etcd does not know. Both must be newer: a

@@ -1,10 +1,11 @@
 //! Giving leadership up.
 
-use super::ask;
+use super::{peers, successor};
 use crate::core::judge::tenure::Lock;
 use crate::core::judge::transactions;
 use crate::core::reason::Reason;
 use crate::core::rules::context::Context;
+use crate::core::seen::RESPONSE_LIMIT;
 use crate::core::seen::{ControlState, Job, Process, SteppingDown, StopMode, StopReason, Task};
 use crate::dcs::{Key, Op, RecordState, SyncRecord};
 use crate::wal::{Lsn, Timeline};
@@ -95,9 +96,15 @@ fn heirs(cx: &Context) -> Vec<String> {
     let active =
         cx.settings.cluster.is_synchronous() && cx.view().is_some_and(|view| view.sync.is_active());
     let gone = cx.seen.postgres.process == Process::Gone;
-    match cx.memory.stepping_down.and_then(|down| down.unpromoted) {
-        Some(end) if active && gone && !recovered => {
-            let heirs = ask::heirs(cx, end).into_iter();
+    match cx
+        .memory
+        .stepping_down
+        .and_then(|down| Some((down.unpromoted?, down.since)))
+    {
+        Some((end, since)) if active && gone && !recovered => {
+            // These are the responses on which the decision to step down was based.
+            let round = peers::received(cx, since - (peers::FRESH + RESPONSE_LIMIT));
+            let heirs = successor::heirs(cx, &round, end).into_iter();
             heirs.map(|name| name.as_str().to_owned()).collect()
         }
         _ => Vec::new(),

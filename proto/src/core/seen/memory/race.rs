@@ -13,9 +13,6 @@ pub struct Race {
     pub free_since: Option<MonoTime>,
     /// The revision of the lease record when the lock became free.
     pub free_of: Option<Revision>,
-    /// When the other members were last queried in this race.
-    #[serde(rename = "race_asked")]
-    pub asked: Option<MonoTime>,
     /// Our position at the last sample, for `primary_race_backoff`.
     #[serde(rename = "race_position")]
     pub position: Option<Lsn>,

@@ -491,7 +491,7 @@ fn the_last_leader_is_asked_although_its_key_is_gone() {
     });
     let asked: Vec<String> = s
         .race("B", 1, peers_to_ask)
-        .into_keys()
+        .into_iter()
         .map(|n| n.to_string())
         .collect();
     assert_eq!(asked, ["A", "C"], "D can neither win nor vote");
@@ -508,7 +508,7 @@ fn nofailover_voters_are_asked() {
         });
     let asked: Vec<String> = s
         .race("B", 1, peers_to_ask)
-        .into_keys()
+        .into_iter()
         .map(|n| n.to_string())
         .collect();
     assert_eq!(asked, ["A", "D"]);

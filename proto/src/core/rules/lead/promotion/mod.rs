@@ -7,7 +7,7 @@ use crate::core::judge::{history, lag, quorum, sync, transactions};
 use crate::core::reason::Reason;
 use crate::core::rules::context::Context;
 use crate::core::rules::handover;
-use crate::core::rules::steps::{ask, fence, release, stop};
+use crate::core::rules::steps::{fence, peers, release, stop, successor};
 use crate::core::seen::{
     Candidacy, Job, PROMOTING, Process, Promotion, RunningJob, SteppingDown, StopMode, StopReason,
     Task, TaskResult,
@@ -85,13 +85,12 @@ pub fn hand_on(cx: &mut Context) -> Option<Reason> {
             return None;
         }
         None => {
-            let found = match ask::takeover_candidate(cx) {
-                ask::Takeover::By(candidate) => Some(candidate),
-                ask::Takeover::Nobody => heir(cx),
-                ask::Takeover::Asking => None,
+            let found = match successor::search(cx, successor_or_heir) {
+                successor::Takeover::By(candidate) => Some(candidate),
+                _ => None,
             };
             if found.is_none() {
-                cx.wake_in(ask::ANSWERS_FRESH);
+                cx.wake_in(peers::FRESH);
             }
             found?
         }
@@ -113,12 +112,13 @@ pub fn hand_on(cx: &mut Context) -> Option<Reason> {
     ))
 }
 
-/// A member with as much WAL as ours. Before the promotion, `/sync` may list too few standbys for an election. Nothing
+/// The best successor, or else a member with as much WAL as ours.
+/// Before the promotion, `/sync` may list too few standbys for an election. Nothing
 /// was written since we took the lock, so such a member has every acknowledged commit.
-fn heir(cx: &Context) -> Option<MemberName> {
+fn successor_or_heir(cx: &Context, round: &peers::Round) -> Option<MemberName> {
     let synchronous = cx.settings.cluster.is_synchronous();
-    let end = unpromoted(cx).filter(|_| synchronous)?;
-    ask::heirs(cx, end).into_iter().next()
+    let end = unpromoted(cx).filter(|_| synchronous);
+    successor::best(cx, round).or_else(|| successor::heirs(cx, round, end?).into_iter().next())
 }
 
 fn unpromoted(cx: &Context) -> Option<(Timeline, Lsn)> {
@@ -140,21 +140,18 @@ fn instead(cx: &mut Context, moved_at: MonoTime) -> Option<MemberName> {
         return None;
     }
     let since = (cx.memory.leader_request).seen_since(record.modified, cx.seen.now);
-    let peers = ask::peers(cx);
-    if !ask::asked_since(cx, peers, since, ask::ASK_LIMIT) {
-        cx.wake_in(Duration::from_millis(50));
-        return None;
-    }
-    if unpromoted(cx).is_some_and(|end| ask::heirs(cx, end).contains(named)) {
+    let round = peers::recent(cx, &peers::present(cx), since, peers::FRESH)?;
+    if unpromoted(cx).is_some_and(|end| successor::heirs(cx, &round, end).contains(named)) {
         return Some(named.clone());
     }
-    let request = ask::Request {
+    let request = successor::Request {
         switchover: record.is_switchover(),
         candidate: Some(named.clone()),
         written: Lsn::NONE,
     };
-    match ask::successor(cx, &request) {
+    match successor::for_request(cx, &round, &request) {
         Ok(candidate) => Some(candidate),
+        Err(_) if !round.is_complete() => None,
         Err(nobody) => {
             let reason = handover::refuse(cx, record, nobody.refusal());
             cx.log(LogLevel::Warning, reason.to_string());
@@ -226,10 +223,9 @@ pub fn highest_timeline(cx: &Context, mine: Timeline) -> Timeline {
         .as_ref()
         .map(|(file, _)| file.timeline);
     let keys = cx.view().into_iter().flat_map(|view| view.members.values());
-    let answers = cx.seen.peers.values().filter_map(|a| a.status.as_ref());
     let all = [Some(mine), files].into_iter();
     all.chain(keys.map(|m| m.record.timeline))
-        .chain(answers.map(|status| status.timeline))
+        .chain(peers::numbers_in_use(cx).map(|(_, timeline)| timeline))
         .flatten()
         .fold(mine, Timeline::max)
 }
