@@ -7,12 +7,10 @@
 
 use super::context::Context;
 use super::lead::{promotion, recovered};
-use super::steps::{
-    claim, doubt, epochs, fence, outdated, release, stalls, standing, stop, successor,
-};
+use super::steps::{claim, doubt, epochs, fence, outdated, release, stalls, standing, stop};
 use super::{
-    down, empty, finished, follow, handover, health, hold, housekeeping, inherit, lead, lease_goal,
-    race, rejoin, requests, shutdown,
+    down, empty, finished, follow, give_way, handover, health, hold, housekeeping, inherit, lead,
+    lease_goal, race, rejoin, requests, shutdown,
 };
 use crate::config::Settings;
 use crate::core::decision::{Action, Decision, Standing};
@@ -20,8 +18,7 @@ use crate::core::judge::old_store::{Elsewhere, lives_elsewhere};
 use crate::core::judge::tenure::{Lock, Unknown};
 use crate::core::reason::Reason;
 use crate::core::seen::{
-    DataDir, Job, Memory, Observation, Process, RunningJob, Sql, StopMode, StopReason, SyncMemory,
-    Upstream,
+    DataDir, Job, Memory, Observation, Process, RunningJob, Sql, StopReason, SyncMemory, Upstream,
 };
 use crate::dcs::PgRole;
 use std::borrow::Cow;
@@ -108,24 +105,25 @@ fn judge(cx: &mut Context) -> Reason {
     if cx.memory.stepping_down.is_some() {
         return release::step_down(cx);
     }
-    if cx.seen.job.is_some() {
-        return during_job(cx);
-    }
-    if cx
-        .seen
-        .finished
-        .as_ref()
-        .is_some_and(|job| cx.seen.postgres.sql_at < job.at)
+    if cx.seen.job.is_none()
+        && cx
+            .seen
+            .finished
+            .as_ref()
+            .is_some_and(|job| cx.seen.postgres.sql_at < job.at)
     {
         // On a slow disk the result of a job can arrive before a sample that shows its effects.
         cx.probe(Duration::from_millis(100));
         return Reason::NotLookedYet;
     }
-    if let Some(reason) = handover::after_kill(cx).or_else(|| health::step_aside(cx)) {
+    if let Some(reason) = give_way::decide(cx) {
         return reason;
     }
-    if !matches!(cx.seen.postgres.data_dir, DataDir::Unreadable(_)) {
-        cx.memory.server.unreadable_since = None;
+    if cx.seen.job.is_some() {
+        return during_job(cx);
+    }
+    if let Some(reason) = handover::after_kill(cx).or_else(|| health::hand_over_without_disk(cx)) {
+        return reason;
     }
     match &cx.seen.postgres.data_dir {
         DataDir::Unknown => return Reason::NotLookedYet,
@@ -208,19 +206,12 @@ fn during_job(cx: &mut Context) -> Reason {
     if job.cancelled {
         return running;
     }
-    if let Some(reason) = leader_changes(cx, job).or_else(|| promotion::hand_on(cx)) {
+    if let Some(reason) = leader_changes(cx, job) {
         return reason;
     }
-    let mine = matches!(cx.lock, Lock::Mine(_));
     let replaced = requests::replace(cx, job);
     let cancel = match &job.job {
         Job::StartStandby { .. } if replaced => Some("a restart was requested"),
-        Job::StartPrimary { .. } if start_took_too_long(cx) => {
-            Some("it takes too long and another member can take over")
-        }
-        Job::Restart { .. } if mine && health::outlasts_restart(cx) => {
-            Some("PostgreSQL hangs and another member can take over")
-        }
         // An election must not wait for this job. If PostgreSQL is already stopped, it is started again for the
         // election.
         Job::CopySlots { leader, .. } if !follows(cx, leader) => {
@@ -254,22 +245,6 @@ fn leader_changes(cx: &mut Context, running: &RunningJob) -> Option<Reason> {
 /// Whether `source` is the current leader, as far as we know.
 fn follows(cx: &Context, source: &Upstream) -> bool {
     matches!((&cx.lock, source), (Lock::Other(leader), Upstream::Member { name, .. }) if leader == name)
-}
-
-fn start_took_too_long(cx: &mut Context) -> bool {
-    let Some(job) = &cx.seen.job else {
-        return false;
-    };
-    let limit = cx.settings.cluster.primary_start_timeout;
-    let took = cx.seen.now.since(job.started);
-    if took < limit {
-        cx.wake(job.started + limit);
-        return false;
-    }
-    matches!(
-        successor::search(cx, successor::best),
-        successor::Takeover::By(_)
-    )
 }
 
 /// Guarantee S8: handles a data directory whose system identifier differs from the cluster's.
@@ -306,8 +281,6 @@ fn running(cx: &mut Context) -> Reason {
         if let Some(reason) = not_answering(cx) {
             return reason;
         }
-    } else {
-        cx.memory.server.starting_since = None;
     }
     match cx.lock.clone() {
         Lock::Mine(tenure) => lead::decide(cx, tenure),
@@ -332,26 +305,7 @@ fn not_answering(cx: &mut Context) -> Option<Reason> {
             Some(Reason::NotLookedYet)
         }
         _ => {
-            let since = *cx.memory.server.starting_since.get_or_insert(cx.seen.now);
-            let took = cx.seen.now.since(since);
-            let limit = cx.settings.cluster.primary_start_timeout;
-            let mine = matches!(cx.lock, Lock::Mine(_));
-            let somebody = mine
-                && took >= limit
-                && matches!(
-                    successor::search(cx, successor::best),
-                    successor::Takeover::By(_)
-                );
-            if somebody && !cx.paused() {
-                let reason = Reason::StartTooSlow { took };
-                cx.memory.stepping_down = Some(crate::core::seen::SteppingDown::at(cx.seen.now));
-                return Some(stop::stop_for(
-                    cx,
-                    StopReason::TooSlow,
-                    StopMode::Immediate,
-                    reason,
-                ));
-            }
+            let since = cx.memory.server.starting_since.unwrap_or(cx.seen.now);
             match cx.lock {
                 Lock::Mine(_) => Some(handover::decide(cx).unwrap_or(Reason::Starting)),
                 _ => rejoin::start_needs_another_source(cx, since).or(Some(Reason::Starting)),

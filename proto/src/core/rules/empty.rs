@@ -1,7 +1,7 @@
 //! The data directory has no cluster in it, or one that must not be started.
 
 use super::context::Context;
-use super::steps::{fence, release, stop, successor, upstream};
+use super::steps::{fence, release, stop, upstream};
 use super::{inherit, rejoin, requests};
 use crate::core::decision::Action;
 use crate::core::judge::remedy::Remedy;
@@ -16,9 +16,6 @@ use crate::dcs::{Initialize, PgRole};
 use crate::ids::{LeaseId, MemberName, SystemId};
 use std::time::Duration;
 
-/// After this time, an unreadable data directory no longer counts as a transient fault.
-const UNREADABLE_LIMIT: Duration = Duration::from_secs(2);
-
 /// If we cannot delete our `/initialize` key within this time, it is left to expire with its etcd
 /// lease.
 const CLAIM_LIMIT: Duration = Duration::from_secs(5);
@@ -31,7 +28,6 @@ pub fn unreadable(cx: &mut Context, why: String) -> Reason {
     {
         return reason;
     }
-    let since = *cx.memory.server.unreadable_since.get_or_insert(cx.seen.now);
     if !matches!(cx.lock, Lock::Mine(_)) {
         return Reason::DataUnreadable { why };
     }
@@ -42,20 +38,6 @@ pub fn unreadable(cx: &mut Context, why: String) -> Reason {
         return Reason::DataUnreadable { why };
     }
     cx.hold_back = Some(format!("the data directory cannot be used: {why}"));
-    if cx.paused() {
-        return Reason::DataUnreadable { why };
-    }
-    // Existing sessions may still work, so release the lock only if another member can take over.
-    let lasts = cx.seen.now.since(since) >= UNREADABLE_LIMIT;
-    if lasts
-        && matches!(
-            successor::search(cx, successor::best),
-            successor::Takeover::By(_)
-        )
-    {
-        return release::begin(cx, None, Reason::ReleasedForData);
-    }
-    cx.wake_in(Duration::from_secs(1));
     Reason::DataUnreadable { why }
 }
 

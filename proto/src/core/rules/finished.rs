@@ -29,20 +29,11 @@ pub fn take_note(cx: &mut Context) {
         return;
     }
     cx.memory.seen_job = Some(finished.id);
-    cx.memory.server.starting_since = None;
+    cx.memory.server.job_ended(finished);
     if let JobEnd::Failed(failure) = &finished.end {
         let text = format!("{} failed: {}", finished.job.label(), failure);
         cx.log(LogLevel::Error, text);
     }
-    let sets_source = matches!(
-        finished.job,
-        Job::Follow { .. }
-            | Job::StartStandby { .. }
-            | Job::Clone { .. }
-            | Job::Reinitialize { .. }
-    );
-    cx.memory.server.source_set |=
-        sets_source && matches!(finished.end, JobEnd::Done | JobEnd::StillStarting);
     match &finished.job {
         Job::Bootstrap => bootstrap(cx, finished),
         Job::Clone { .. } | Job::Reinitialize { .. } => copied(cx, finished),

@@ -22,6 +22,7 @@ mod requests;
 mod down;
 mod empty;
 mod follow;
+mod give_way;
 mod lead;
 mod lease_goal;
 mod race;

@@ -194,6 +194,11 @@ pub enum StopReason {
 }
 
 impl Job {
+    /// Whether the job only starts a stopped server.
+    pub fn is_start(&self) -> bool {
+        matches!(self, Self::StartPrimary { .. } | Self::StartStandby { .. })
+    }
+
     /// The name that REST shows before `already in progress`.
     pub fn label(&self) -> String {
         let named = |verb: &str, from: &Upstream| match from {

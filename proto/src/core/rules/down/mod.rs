@@ -3,7 +3,7 @@
 mod upgraded;
 
 use super::context::Context;
-use super::steps::{fence, release, successor, upstream};
+use super::steps::{fence, release, upstream};
 use super::{handover, inherit, rejoin, requests};
 use crate::core::decision::{Action, OperatorRequest, RequestOutcome};
 use crate::core::judge::sync;
@@ -108,15 +108,6 @@ fn restart_wish(cx: &mut Context) -> Option<Reason> {
     None
 }
 
-/// Reports the demotion to callbacks, which may move a virtual IP address, whatever happens to PostgreSQL next.
-fn leads_no_more(cx: &mut Context) {
-    if matches!(cx.memory.role, Some(PgRole::Primary | PgRole::Promoted)) {
-        cx.memory.role = Some(PgRole::Demoted);
-        cx.memory.rejoin.doubt();
-        cx.callback("on_role_change", PgRole::Demoted);
-    }
-}
-
 fn too_early(cx: &mut Context) -> Option<Reason> {
     if cx.memory.requests.restart.is_some() {
         // A requested restart skips the delay: the operator has presumably fixed the cause.
@@ -138,21 +129,8 @@ fn leader_down(cx: &mut Context, tenure: Tenure) -> Reason {
     let needs_source = cx.memory.rejoin.state == RewindState::Done
         && cx.settings.cluster.standby_cluster.is_none();
     if cx.memory.starts.failed >= STARTS_BEFORE_STEPPING_ASIDE || needs_source {
-        leads_no_more(cx);
+        release::report_demotion(cx);
         return release::begin(cx, None, Reason::ReleasedForStart);
-    }
-    if hands_over_after_crash(cx) {
-        match successor::search(cx, successor::best) {
-            successor::Takeover::Asking => return Reason::CrashAsk,
-            successor::Takeover::By(candidate) => {
-                let reason = Reason::CrashFailover {
-                    candidate: candidate.to_string(),
-                };
-                leads_no_more(cx);
-                return release::begin(cx, None, reason);
-            }
-            successor::Takeover::Nobody => {}
-        }
     }
     if let Some(reason) = too_early(cx) {
         return reason;
@@ -203,7 +181,7 @@ fn start_leader(cx: &mut Context, tenure: &Tenure) -> Reason {
     }
     // The watchdog is checked as before a promotion. In pause the watchdog is not used.
     if cx.seen.watchdog_failed && !cx.paused() {
-        leads_no_more(cx);
+        release::report_demotion(cx);
         return release::begin(cx, None, Reason::ReleasedForWatchdog);
     }
     // Guarantee S2: the guardian process must know when to kill PostgreSQL before the server can
@@ -224,25 +202,12 @@ fn start_leader(cx: &mut Context, tenure: &Tenure) -> Reason {
     Reason::RecoverPrimary
 }
 
-/// Whether to fail over after a crash. If we release the lock, a synchronous standby is writable sooner than crash
-/// recovery could finish. This is tried once: if no member takes the lock, or a nonzero `primary_start_timeout` is
-/// configured, PostgreSQL is restarted locally.
-fn hands_over_after_crash(cx: &Context) -> bool {
-    let cluster = &cx.settings.cluster;
-    let crashed = matches!(cx.memory.role, Some(PgRole::Primary | PgRole::Promoted));
-    let fast = crashed
-        && cluster.is_synchronous()
-        && !cluster.primary_start_timeout_chosen
-        && cx.is_native();
-    cluster.primary_start_timeout.is_zero() || fast
-}
-
 /// Rejoins the leader as a standby, after checking for diverged WAL.
 fn rejoin(cx: &mut Context, leader: &MemberName) -> Reason {
     if let Some(view) = cx.view() {
         cx.memory.another_leads(cx.seen.now, view, leader);
     }
-    leads_no_more(cx);
+    release::report_demotion(cx);
     if let Some(reason) = requests::reinit_wish(cx, leader) {
         return reason;
     }

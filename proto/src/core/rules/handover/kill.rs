@@ -10,7 +10,6 @@ use crate::core::reason::Reason;
 use crate::core::rules::context::Context;
 use crate::core::rules::steps::{peers, release, successor};
 use crate::core::seen::{Process, SteppingDown, Task};
-use crate::dcs::PgRole;
 use crate::ids::MemberName;
 use std::time::Duration;
 
@@ -96,21 +95,16 @@ pub fn begin(cx: &mut Context) -> Reason {
         }
         log_instead(cx, "the members hold an election");
     }
-    if cx.memory.role == Some(PgRole::Primary) {
-        // Run the callback now: the stop job may take a long time, and scripts may have to move the
-        // primary's IP address.
-        cx.memory.role = Some(PgRole::Demoted);
-        cx.callback("on_role_change", PgRole::Demoted);
-    }
+    // The stop job may take a long time, so the callback does not wait for its end.
+    release::report_demotion(cx);
     cx.memory.handover = None;
     // Clear the request only together with the lock. If it disappeared while we still lead, the
     // caller would take it as refused.
-    cx.memory.stepping_down = Some(SteppingDown {
+    let down = SteppingDown {
         election: lacking.is_some(),
         ..SteppingDown::at(now)
-    });
-    let _ = release::step_down(cx);
-    Reason::HandoverKill
+    };
+    release::begin_with(cx, down, Reason::HandoverKill)
 }
 
 fn log_instead(cx: &mut Context, instead: &str) {

@@ -1,25 +1,40 @@
 //! Giving leadership up.
 
-use super::{peers, successor};
+use super::{peers, stop, successor};
 use crate::core::judge::tenure::Lock;
 use crate::core::judge::transactions;
 use crate::core::reason::Reason;
 use crate::core::rules::context::Context;
 use crate::core::seen::RESPONSE_LIMIT;
-use crate::core::seen::{ControlState, Job, Process, SteppingDown, StopMode, StopReason, Task};
-use crate::dcs::{Key, Op, RecordState, SyncRecord};
+use crate::core::seen::{ControlState, Process, SteppingDown, StopMode, StopReason, Task};
+use crate::dcs::{Key, Op, PgRole, RecordState, SyncRecord};
 use crate::wal::{Lsn, Timeline};
 use std::time::Duration;
 
 /// Begins to give the lock up. From here on we do not take it back before the key is gone, even if
 /// the first attempt to release it fails.
 pub fn begin(cx: &mut Context, shutdown: Option<(Timeline, Lsn)>, reason: Reason) -> Reason {
-    cx.memory.stepping_down = Some(SteppingDown {
+    let down = SteppingDown {
         shutdown,
         ..SteppingDown::at(cx.seen.now)
-    });
+    };
+    begin_with(cx, down, reason)
+}
+
+/// As [`begin`], with more to do than the release.
+pub fn begin_with(cx: &mut Context, down: SteppingDown, reason: Reason) -> Reason {
+    cx.memory.stepping_down = Some(down);
     let _ = step_down(cx);
     reason
+}
+
+/// Reports the demotion to callbacks, which may move a virtual IP address, whatever happens to PostgreSQL next.
+pub fn report_demotion(cx: &mut Context) {
+    if matches!(cx.memory.role, Some(PgRole::Primary | PgRole::Promoted)) {
+        cx.memory.role = Some(PgRole::Demoted);
+        cx.memory.rejoin.doubt();
+        cx.callback("on_role_change", PgRole::Demoted);
+    }
 }
 
 /// Continues stepping down until we no longer hold the lock.
@@ -33,14 +48,12 @@ pub fn step_down(cx: &mut Context) -> Reason {
         cx.wake_in(Duration::from_millis(1));
         return Reason::Releasing;
     }
-    let paused_standby = cx.paused() && !cx.is_primary();
     let harmless = match cx.seen.postgres.process {
         _ if cx.only_archives().is_some() || cx.is_killed() => true,
+        _ if cx.may_write() => false,
         Process::Gone => true,
         Process::Alive { .. } => {
-            // A server that is being promoted may write in the next moment.
-            let recovers = cx.sample().is_some_and(|sample| sample.in_recovery);
-            (paused_standby || recovers) && !cx.being_promoted()
+            cx.paused() || (cx.sample().is_some_and(|sample| sample.in_recovery) && !down.aborts)
         }
         Process::Unknown | Process::Orphans => false,
     };
@@ -53,16 +66,16 @@ pub fn step_down(cx: &mut Context) -> Reason {
     }
     if !harmless {
         // Guarantee S10: stop PostgreSQL before releasing the lock.
-        if cx.seen.job.is_none() && cx.alive() {
-            let timeout = cx.tenure().map(|t| cx.seen.now.until(t.deadline));
-            cx.start(Job::Stop {
-                mode: StopMode::Fast,
-                checkpoint_first: false,
-                timeout,
-                why: StopReason::LostLock,
-            });
-        }
-        return Reason::Releasing;
+        return match down.aborts {
+            _ if !cx.alive() && cx.seen.job.is_none() => Reason::Releasing,
+            true => stop::stop_for(
+                cx,
+                StopReason::TooSlow,
+                StopMode::Immediate,
+                Reason::Releasing,
+            ),
+            false => stop::stop_for(cx, StopReason::LostLock, StopMode::Fast, Reason::Releasing),
+        };
     }
     order(cx, down.shutdown);
     Reason::Releasing

@@ -48,6 +48,9 @@ pub struct SteppingDown {
     /// The request in `/failover` is removed with the lock, so that the members hold an election.
     #[serde(default)]
     pub election: bool,
+    /// A start or a promotion is aborted, so PostgreSQL is stopped in immediate mode even if it is in recovery.
+    #[serde(default)]
+    pub aborts: bool,
 }
 
 impl SteppingDown {
@@ -58,6 +61,7 @@ impl SteppingDown {
             shutdown: None,
             unpromoted: None,
             election: false,
+            aborts: false,
         }
     }
 }

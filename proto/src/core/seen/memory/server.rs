@@ -1,5 +1,6 @@
 //! Our own PostgreSQL.
 
+use crate::core::seen::{DataDir, Finished, Job, JobEnd, Observation, Process, Sql};
 use crate::time::MonoTime;
 use serde::{Deserialize, Serialize};
 
@@ -21,6 +22,44 @@ pub struct Server {
     pub told_to_promote: Option<i32>,
     /// A job has set the upstream since the agent started. Until then the configured upstream is unknown.
     pub source_set: bool,
+}
+
+impl Server {
+    /// Notes since when the server has been starting, unreadable, or without a postmaster.
+    pub fn observe(&mut self, seen: &Observation) {
+        let postgres = &seen.postgres;
+        let since = |before: Option<MonoTime>, is: bool| is.then(|| before.unwrap_or(seen.now));
+        self.orphans_since = since(self.orphans_since, postgres.process == Process::Orphans);
+        self.unreadable_since = since(
+            self.unreadable_since,
+            matches!(postgres.data_dir, DataDir::Unreadable(_)),
+        );
+        self.starting_since = match (&seen.job, &postgres.sql) {
+            (Some(running), _) => running.job.is_start().then_some(running.started),
+            (None, Sql::Sample(_)) => None,
+            // A server in crash recovery may be too busy to report that it is starting up.
+            (None, Sql::Silent) => self.starting_since,
+            (None, _) => since(
+                self.starting_since,
+                matches!(postgres.process, Process::Alive { .. }),
+            ),
+        };
+    }
+
+    /// Notes the end of a job. The start of PostgreSQL may outlast it.
+    pub fn job_ended(&mut self, finished: &Finished) {
+        let began = self.starting_since.unwrap_or(finished.at);
+        self.starting_since = (finished.end == JobEnd::StillStarting).then_some(began);
+        let sets_source = matches!(
+            finished.job,
+            Job::Follow { .. }
+                | Job::StartStandby { .. }
+                | Job::Clone { .. }
+                | Job::Reinitialize { .. }
+        );
+        self.source_set |=
+            sets_source && matches!(finished.end, JobEnd::Done | JobEnd::StillStarting);
+    }
 }
 
 /// Failed starts of PostgreSQL since it last ran.

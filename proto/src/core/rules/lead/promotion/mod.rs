@@ -1,21 +1,16 @@
 //! We hold the lock, and PostgreSQL is in recovery: becoming the primary.
 
 use crate::config::SyncMode;
-use crate::core::decision::LogLevel;
 use crate::core::judge::tenure::{Lock, Tenure};
 use crate::core::judge::{history, lag, quorum, sync, transactions};
 use crate::core::reason::Reason;
 use crate::core::rules::context::Context;
-use crate::core::rules::handover;
-use crate::core::rules::steps::{fence, peers, release, stop, successor};
+use crate::core::rules::steps::{fence, peers, release};
 use crate::core::seen::{
-    Candidacy, Job, PROMOTING, Process, Promotion, RunningJob, SteppingDown, StopMode, StopReason,
-    Task, TaskResult,
+    Candidacy, Job, PROMOTING, Process, Promotion, RunningJob, Task, TaskResult,
 };
 use crate::dcs::SyncRecord;
-use crate::ids::MemberName;
-use crate::time::MonoTime;
-use crate::wal::{Lsn, Timeline};
+use crate::wal::Timeline;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -24,9 +19,6 @@ const PROMOTIONS_BEFORE_STEPPING_ASIDE: u32 = 3;
 
 /// How long a member whose promotions fail leaves the lock to others.
 const STEP_ASIDE: Duration = Duration::from_secs(10);
-
-/// A failover request aborts a promotion only after it has made no progress for this long.
-const PROMOTION_GRACE: Duration = Duration::from_secs(2);
 
 /// Tracks a promotion: when it last made progress, and which postmaster was signalled.
 pub fn watch(cx: &mut Context) {
@@ -70,96 +62,6 @@ pub fn watch(cx: &mut Context) {
     }
 }
 
-/// Steps down if the promotion has made no progress for `ttl` and another member can take over. WAL replay counts as
-/// progress, because the other members would have to replay the same WAL.
-///
-/// PostgreSQL is stopped first, or it could finish the promotion while another member leads
-/// (guarantee S10).
-pub fn hand_on(cx: &mut Context) -> Option<Reason> {
-    let moved_at = cx.memory.promotion.as_ref()?.moved_at;
-    let limit = cx.settings.cluster.timing.ttl();
-    let candidate = match instead(cx, moved_at) {
-        Some(candidate) => candidate,
-        None if cx.seen.now < moved_at + limit => {
-            cx.wake(moved_at + limit);
-            return None;
-        }
-        None => {
-            let found = match successor::search(cx, successor_or_heir) {
-                successor::Takeover::By(candidate) => Some(candidate),
-                _ => None,
-            };
-            if found.is_none() {
-                cx.wake_in(peers::FRESH);
-            }
-            found?
-        }
-    };
-    cx.memory.candidacy.not_before = Some(cx.seen.now + limit);
-    cx.memory.stepping_down = Some(SteppingDown {
-        unpromoted: unpromoted(cx),
-        ..SteppingDown::at(cx.seen.now)
-    });
-    let reason = Reason::PromotionStuck {
-        stood: cx.seen.now.since(moved_at),
-        candidate,
-    };
-    Some(stop::stop_for(
-        cx,
-        StopReason::TooSlow,
-        StopMode::Immediate,
-        reason,
-    ))
-}
-
-/// The best successor, or else a member with as much WAL as ours.
-/// Before the promotion, `/sync` may list too few standbys for an election. Nothing
-/// was written since we took the lock, so such a member has every acknowledged commit.
-fn successor_or_heir(cx: &Context, round: &peers::Round) -> Option<MemberName> {
-    let synchronous = cx.settings.cluster.is_synchronous();
-    let end = unpromoted(cx).filter(|_| synchronous);
-    successor::best(cx, round).or_else(|| successor::heirs(cx, round, end?).into_iter().next())
-}
-
-fn unpromoted(cx: &Context) -> Option<(Timeline, Lsn)> {
-    let sample = cx.sample().filter(|sample| sample.in_recovery)?;
-    Some((sample.timeline?, lag::position(sample)))
-}
-
-/// The candidate of a failover request, if it can lead and our promotion has stalled since `moved_at`. The request
-/// stays in etcd, so that the other members leave the lock to that candidate.
-fn instead(cx: &mut Context, moved_at: MonoTime) -> Option<MemberName> {
-    let record = cx.view()?.failover.as_ref()?;
-    let named = record.candidate.as_ref()?;
-    let ours = *named == cx.settings.me || record.scheduled_at.is_some();
-    if ours || !cx.seen.dcs.confirmed || handover::is_refused(cx, record) {
-        return None;
-    }
-    if cx.seen.now < moved_at + PROMOTION_GRACE {
-        cx.wake(moved_at + PROMOTION_GRACE);
-        return None;
-    }
-    let since = (cx.memory.leader_request).seen_since(record.modified, cx.seen.now);
-    let round = peers::recent(cx, &peers::present(cx), since, peers::FRESH)?;
-    if unpromoted(cx).is_some_and(|end| successor::heirs(cx, &round, end).contains(named)) {
-        return Some(named.clone());
-    }
-    let request = successor::Request {
-        switchover: record.is_switchover(),
-        candidate: Some(named.clone()),
-        written: Lsn::NONE,
-    };
-    match successor::for_request(cx, &round, &request) {
-        Ok(candidate) => Some(candidate),
-        Err(_) if !round.is_complete() => None,
-        Err(nobody) => {
-            let reason = handover::refuse(cx, record, nobody.refusal());
-            cx.log(LogLevel::Warning, reason.to_string());
-            None
-        }
-    }
-}
-
 pub fn promote(cx: &mut Context, tenure: Tenure) -> Reason {
     if cx.seen.watchdog_failed {
         return release::begin(cx, None, Reason::ReleasedForWatchdog);
@@ -185,9 +87,6 @@ pub fn promote(cx: &mut Context, tenure: Tenure) -> Reason {
         };
         cx.memory.starts.count_anew();
         return release::begin(cx, None, Reason::ReleasedForStart);
-    }
-    if let Some(reason) = hand_on(cx) {
-        return reason;
     }
     if let Some(at) = cx.memory.starts.not_before.filter(|at| cx.seen.now < *at) {
         cx.wake(at);

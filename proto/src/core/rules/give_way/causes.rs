@@ -1,0 +1,121 @@
+//! Why a leader gives way, since when, and how long each cause may last.
+
+use crate::core::judge::health;
+use crate::core::rules::context::Context;
+use crate::core::seen::{DISK_SILENT, DataDir, Job, Process, Sql, Task};
+use crate::dcs::{PgRole, Trouble};
+use crate::time::MonoTime;
+use std::time::Duration;
+
+/// After this time, an unreadable data directory no longer counts as a transient fault.
+const UNREADABLE_LIMIT: Duration = Duration::from_secs(2);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Cause {
+    Crash,
+    SlowStart,
+    StuckPromotion,
+    HungRestart,
+    Stall(Trouble),
+    Unreadable,
+}
+
+/// A cause, when it began, and its time limit.
+pub type Finding = (Cause, MonoTime, Duration);
+
+pub fn findings(cx: &Context) -> impl Iterator<Item = Finding> + use<> {
+    let rows = [crash, stuck_promotion, stall, slow_start, unreadable];
+    let automatic = rows.map(|row| row(cx).filter(|_| !cx.paused()));
+    // This one also serves an operator's request, so it applies in pause.
+    automatic.into_iter().chain([hung_restart(cx)]).flatten()
+}
+
+/// A synchronous standby is writable sooner than crash recovery could finish. This is tried once: if no member takes
+/// the lock, or a nonzero `primary_start_timeout` is configured, PostgreSQL is restarted locally.
+fn crash(cx: &Context) -> Option<Finding> {
+    let (cluster, postgres) = (&cx.settings.cluster, &cx.seen.postgres);
+    let stopped_by_us = cx
+        .memory
+        .handover
+        .as_ref()
+        .is_some_and(|h| h.stop_ordered.is_some());
+    let down = postgres.process == Process::Gone
+        && postgres.data_dir == DataDir::Initialised
+        && cx.seen.job.is_none()
+        && !stopped_by_us;
+    let fast = matches!(cx.memory.role, Some(PgRole::Primary | PgRole::Promoted))
+        && cluster.is_synchronous()
+        && !cluster.primary_start_timeout_chosen
+        && cx.is_native();
+    let at_once = fast || cluster.primary_start_timeout.is_zero();
+    (down && at_once).then_some((Cause::Crash, cx.seen.now, Duration::ZERO))
+}
+
+/// A server that merely does not respond to the monitoring query is not starting, and never causes a failover.
+fn slow_start(cx: &Context) -> Option<Finding> {
+    let since = cx.memory.server.starting_since?;
+    let starts = match &cx.seen.job {
+        Some(running) => running.job.is_start() && cx.sample().is_none(),
+        None => cx.alive() && matches!(cx.seen.postgres.sql, Sql::Rejecting | Sql::Refused),
+    };
+    // A timeout of zero asks for a failover after a crash, not after each restart.
+    let requested = cx
+        .seen
+        .finished
+        .as_ref()
+        .is_some_and(|last| matches!(last.job, Job::Restart { .. }) && last.at == since);
+    let limit = match requested {
+        true => cx.start_limit(),
+        false => cx.settings.cluster.primary_start_timeout,
+    };
+    (starts && cx.request().is_none()).then_some((Cause::SlowStart, since, limit))
+}
+
+/// WAL replay counts as progress, because the other members would have to replay the same WAL.
+fn stuck_promotion(cx: &Context) -> Option<Finding> {
+    let moved_at = cx.memory.promotion.as_ref()?.moved_at;
+    Some((
+        Cause::StuckPromotion,
+        moved_at,
+        cx.settings.cluster.timing.ttl(),
+    ))
+}
+
+/// The stop within a restart has no time limit, and would keep a failover waiting.
+fn hung_restart(cx: &Context) -> Option<Finding> {
+    let running = cx.seen.job.as_ref().filter(|running| !running.cancelled)?;
+    let hangs =
+        matches!(running.job, Job::Restart { .. }) && cx.memory.trouble.is_some_and(Trouble::hangs);
+    let wanted = cx.has_stalled_too_long() || cx.request().is_some();
+    (hangs && wanted).then_some((Cause::HungRestart, running.started, Duration::ZERO))
+}
+
+/// The worst case is a failover for a stall that would have ended a moment later. `garden.primary_stall_timeout: 0`
+/// rules it out.
+fn stall(cx: &Context) -> Option<Finding> {
+    let (config, now) = (&cx.settings.cluster, cx.seen.now);
+    let (trouble, since) = health::trouble(&cx.seen.health, config, now)?;
+    let limit = health::takeover_at((trouble, since), config)?.since(since);
+    let serves = cx.memory.role == Some(PgRole::Primary) && cx.alive() && cx.seen.job.is_none();
+    // If overload has stalled the postmaster, the same load would stall the next leader.
+    let lately = |at| at >= since && now.since(at) < config.timing.ttl() / 3;
+    let overloaded = trouble == Trouble::NoSessions && cx.memory.stalls.last_at.is_some_and(lately);
+    let refused = cx
+        .outcome(Task::Failover)
+        .is_some_and(|last| now.since(last.at) < config.timing.loop_wait());
+    let killed = cx.memory.handover.as_ref().is_some_and(|h| h.killed);
+    let requested = cx.request().is_some() || refused || killed;
+    (serves && !overloaded && !requested).then_some((Cause::Stall(trouble), since, limit))
+}
+
+/// Existing sessions may still work. A disk that hangs is a stall instead, because it may recover.
+fn unreadable(cx: &Context) -> Option<Finding> {
+    let since = cx.memory.server.unreadable_since?;
+    let refuses =
+        matches!(&cx.seen.postgres.data_dir, DataDir::Unreadable(why) if why != DISK_SILENT);
+    (refuses && cx.alive() && cx.seen.job.is_none()).then_some((
+        Cause::Unreadable,
+        since,
+        UNREADABLE_LIMIT,
+    ))
+}
