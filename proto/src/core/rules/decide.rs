@@ -285,10 +285,9 @@ fn running(cx: &mut Context) -> Reason {
     match cx.lock.clone() {
         Lock::Mine(tenure) => lead::decide(cx, tenure),
         Lock::Free => race::decide(cx),
-        Lock::Other(leader) if leader == cx.settings.me && !cx.may_write() => claim::not_allowed(
-            cx,
-            "an agent with my name at another address may still lead",
-        ),
+        Lock::Other(leader) if leader == cx.settings.me && !cx.may_write() => {
+            claim::not_allowed("an agent with my name at another address may still lead")
+        }
         Lock::Other(leader) => follow::decide(cx, &leader),
         Lock::Inherited => inherit::inherit(cx),
         Lock::Unknown(_) => blind(cx),

@@ -1,7 +1,7 @@
 //! The data directory has no cluster in it, or one that must not be started.
 
 use super::context::Context;
-use super::steps::{fence, release, stop, upstream};
+use super::steps::{claim, fence, release, stop, upstream};
 use super::{inherit, rejoin, requests};
 use crate::core::decision::Action;
 use crate::core::judge::remedy::Remedy;
@@ -319,26 +319,18 @@ pub fn finish_bootstrap(cx: &mut Context) -> Reason {
     let Some(session) = &cx.seen.dcs.session else {
         return Reason::FinishBootstrap;
     };
-    let claimed = match &view.initialize {
+    if matches!(view.initialize, Some(Initialize::Bootstrapping(lease)) if lease != session.id) {
         // Another member holds `/initialize`. Wait until it has created the cluster or its lease has expired.
-        Some(Initialize::Bootstrapping(lease)) if *lease != session.id => {
-            return Reason::FinishBootstrap;
-        }
-        // Our own `/initialize` key may have expired with an earlier etcd lease.
-        claim => claim.is_some(),
-    };
-    if !fence::ready_to_publish(cx, view, session) {
         return Reason::FinishBootstrap;
     }
     if marked {
         // Guarantee S7: a directory with the bootstrap marker may be discarded, so remove the
         // marker before the cluster is published.
-        if cx.may(Task::ClearMark) {
+        if fence::ready_to_publish(cx, view, session) && cx.may(Task::ClearMark) {
             cx.push(Action::ClearMark);
         }
-    } else if let Some(system) = system {
-        let txn = transactions::finish_bootstrap(cx.settings, session, claimed, system);
-        cx.write(Task::Lock, txn);
+    } else if let Some(evidence) = system.and_then(|id| claim::evidence::new_cluster(cx, id)) {
+        claim::claim(cx, evidence);
     }
     Reason::FinishBootstrap
 }

@@ -4,7 +4,7 @@
 //! No clock: whatever is allowed may happen at any time, so suspicion needs no state. Only the takeover by
 //! the lease relies on what the model of the lease has shown, that its former holder is not writable.
 //!
-//! Production code in this model: `cut_offs::{may_vote, takeover_set}`, `election::stand`, `quorum::{next_change,
+//! Production code in this model: `cut_offs::{may_vote, takeover_set}`, `election::elect`, `quorum::{next_change,
 //! step_quorum, pre_promotion}`, `sync::pre_promotion`, and every transaction. A timeline has the number of the epoch
 //! that made it: `/history` ensures that each number is new.
 

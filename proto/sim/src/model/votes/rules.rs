@@ -212,7 +212,7 @@ fn stand(model: &Votes, store: &Store, n: u8, wal: &Wal, answers: &Answers) -> b
             Some((name(peer), answer))
         })
         .collect();
-    let verdict = election::stand(&Race {
+    let result = election::elect(&Race {
         me: &s.me,
         tags: &s.tags,
         position: Lsn(lsn(wal).into()),
@@ -222,7 +222,7 @@ fn stand(model: &Votes, store: &Store, n: u8, wal: &Wal, answers: &Answers) -> b
         answers: &answers,
         config: &s.cluster,
     });
-    verdict.is_yes()
+    result.is_ok()
 }
 
 /// The transaction that publishes or withdraws a standby's disconnection from the leader (its cut-off).

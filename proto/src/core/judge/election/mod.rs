@@ -5,11 +5,13 @@
 //! timeline never outranks one on a newer timeline, whatever their LSNs are, because positions on
 //! different timelines have no order.
 
+mod elected;
 mod handover;
 mod preference;
 mod tally;
 mod verdict;
 
+pub use elected::{Elected, Proof};
 pub use handover::{Handover, Successors, Unfit, best_candidate, failover_possible};
 pub use preference::{is_near, preference, site_of};
 pub use verdict::Verdict;
@@ -166,7 +168,7 @@ impl Race<'_> {
     }
 }
 
-/// The members to query before calling [`stand`] or [`compare`]. Members
+/// The members to query before calling [`elect`]. Members
 /// that are tagged `nofailover` are asked only if they are voters.
 pub fn peers_to_ask(race: &Race<'_>) -> BTreeSet<MemberName> {
     let ballot = if race.view.failover.is_some() {
@@ -195,40 +197,50 @@ pub fn peers_to_ask(race: &Race<'_>) -> BTreeSet<MemberName> {
         .collect()
 }
 
-/// The status of a member that could be promoted; `None` if it has not responded or cannot be
-/// promoted.
-fn unlimited(answer: Option<&PeerAnswer>) -> Option<&PeerStatus> {
-    let status = answer?.status.as_ref()?;
-    let barred = Tags(status.tags.clone()).nofailover();
-    (!barred && !status.watchdog_failed && !status.agent_only).then_some(status)
+/// The status of a member whose PostgreSQL has responded.
+fn responded(answer: Option<&PeerAnswer>) -> Option<&PeerStatus> {
+    answer?.status.as_ref().filter(|status| !status.agent_only)
+}
+
+/// Whether the member could be promoted. One that could not still votes.
+fn is_candidate(status: &PeerStatus) -> bool {
+    !Tags(status.tags.clone()).nofailover() && !status.watchdog_failed
+}
+
+/// The result of [`elect`], for display.
+pub fn stand(race: &Race<'_>) -> Verdict {
+    elect(race).map_or_else(|refusal| refusal, |elected| elected.verdict)
 }
 
 /// Whether this member may take the free lock: its tags, any request in `/failover`, and the comparison with the
 /// others. The caller checks the state of the local server.
-pub fn stand(race: &Race<'_>) -> Verdict {
+///
+/// # Errors
+/// Why it may not.
+pub fn elect(race: &Race<'_>) -> Result<Elected, Verdict> {
     let Race {
         me, view, config, ..
     } = *race;
     if race.tags.nofailover() {
-        return Verdict::NoFailover;
+        return Err(Verdict::NoFailover);
     }
     if let Some(request) = &view.failover {
         let overridden = request.old_primary_is_down && request.candidate.as_ref() == Some(me);
         if !overridden && failsafe::may_continue_without(view, config, me) {
-            return Verdict::NotInFailsafe;
+            return Err(Verdict::NotInFailsafe);
         }
         let active = sync_active(view, config);
         if request.is_switchover() && active && !view.sync.involves(me) {
-            return Verdict::NotSynchronous;
+            return Err(Verdict::NotSynchronous);
         }
         return stand_on_request(race, request);
     }
-    not_counted_on(view, config, me).unwrap_or_else(|| compare(race, Ballot::Automatic))
+    not_counted_on(view, config, me).map_or_else(|| compare(race, Ballot::Automatic), Err)
 }
 
-/// Like [`stand`], with a request in `/failover`. The lock is left to a reachable candidate; the caller limits for how
+/// Like [`elect`], with a request in `/failover`. The lock is left to a reachable candidate; the caller limits for how
 /// long.
-pub fn stand_on_request(race: &Race<'_>, request: &FailoverRecord) -> Verdict {
+fn stand_on_request(race: &Race<'_>, request: &FailoverRecord) -> Result<Elected, Verdict> {
     let Race {
         me, view, config, ..
     } = *race;
@@ -239,24 +251,31 @@ pub fn stand_on_request(race: &Race<'_>, request: &FailoverRecord) -> Verdict {
             if request.is_switchover() && needs_votes(view, config) {
                 return compare(race, Ballot::Requested);
             }
-            return Verdict::Requested;
+            let proof = match request.is_switchover() {
+                true => Proof::without_votes(race)?,
+                false => Proof::Operator,
+            };
+            return Ok(Elected {
+                proof,
+                verdict: Verdict::Requested,
+            });
         }
         if config.pause {
-            return Verdict::Paused;
+            return Err(Verdict::Paused);
         }
         let active = sync_active(view, config);
         if active && config.synchronous_mode == SyncMode::On && !view.sync.involves(me) {
-            return Verdict::NotSynchronous;
+            return Err(Verdict::NotSynchronous);
         }
-        let alive = unlimited(race.answers.get(candidate)).is_some();
+        let alive = responded(race.answers.get(candidate)).is_some_and(is_candidate);
         if alive && view.members.contains_key(candidate) {
-            return Verdict::LeaveTo {
+            return Err(Verdict::LeaveTo {
                 candidate: candidate.clone(),
-            };
+            });
         }
     }
     if config.pause {
-        return Verdict::Paused;
+        return Err(Verdict::Paused);
     }
     if request.leader.as_ref() == Some(me) {
         let handover = failover_possible(&Handover {
@@ -271,52 +290,59 @@ pub fn stand_on_request(race: &Race<'_>, request: &FailoverRecord) -> Verdict {
             written: Lsn::NONE,
         });
         return if handover.possible {
-            Verdict::SteppingDown {
+            Err(Verdict::SteppingDown {
                 replaced_by: handover.fit,
-            }
-        } else if needs_votes(view, config) && !keeps_what_was_acknowledged(race) {
+            })
+        } else if needs_votes(view, config) && !led_last(race, me, race.timeline) {
             // Guarantee S3: an outdated request may name a member that has not led last.
             compare(race, Ballot::Requested)
         } else {
-            Verdict::Best
+            let proof = match needs_votes(view, config) {
+                true => Proof::LedLast,
+                false => Proof::without_votes(race)?,
+            };
+            Ok(Elected {
+                proof,
+                verdict: Verdict::Best,
+            })
         };
     }
     compare(race, Ballot::Requested)
 }
 
 /// Compares this member's WAL position with those of the other members, and decides whether it may take the lock.
-pub fn compare(race: &Race<'_>, ballot: Ballot) -> Verdict {
+fn compare(race: &Race<'_>, ballot: Ballot) -> Result<Elected, Verdict> {
     let Race { view, config, .. } = *race;
     if ballot == Ballot::Automatic
         && let Some(verdict) = lagging(view, config, race.position)
     {
-        return verdict;
+        return Err(verdict);
     }
     if let Some(verdict) = old_timeline(view, config, race.timeline) {
-        return verdict;
+        return Err(verdict);
     }
-    tally::count(race, ballot).map_or_else(|blocking| blocking, |tally| tally.verdict(race))
+    tally::count(race, ballot)?.result(race)
 }
 
-/// Whether this member is known to have every acknowledged commit, without any votes.
-fn keeps_what_was_acknowledged(race: &Race<'_>) -> bool {
-    let Race { me, view, .. } = *race;
+/// Whether `member`, which is on timeline `on`, was the last primary. It then has every acknowledged commit.
+fn led_last(race: &Race<'_>, member: &MemberName, on: Option<Timeline>) -> bool {
+    let view = race.view;
     let was_leader = view
         .sync
         .leader
         .as_ref()
-        .is_some_and(|l| l.same_standby(me.as_str()));
+        .is_some_and(|l| l.same_standby(member.as_str()));
     // The leader named in `/sync` has every commit, unless another member was promoted since. That member may have
     // acknowledged commits and died before it updated the key.
     let last = view.last_promotion();
     let superseded = last.is_some_and(|(timeline, by)| {
-        let by_another = by.map(|by| !me.same_standby(by));
-        by_another.unwrap_or(race.timeline.is_none_or(|mine| mine < timeline))
+        let by_another = by.map(|by| !member.same_standby(by));
+        by_another.unwrap_or(on.is_none_or(|on| on < timeline))
     });
     // The member that was promoted last needs no votes either: it had every commit at its promotion.
     let promoted_last = claimed_timeline(view, race.last).is_some()
         && last.is_some_and(|(timeline, by)| {
-            by.is_some_and(|by| me.same_standby(by)) && race.timeline == Some(timeline)
+            by.is_some_and(|by| member.same_standby(by)) && on == Some(timeline)
         });
     was_leader && !superseded || promoted_last
 }

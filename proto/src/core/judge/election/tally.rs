@@ -1,8 +1,8 @@
 //! Evaluates the responses of the other members in an election.
 
 use super::{
-    Ballot, Race, Verdict, claimed_timeline, comparable, initial_votes,
-    keeps_what_was_acknowledged, needs_votes, peer_is_better, preference, sync_active, unlimited,
+    Ballot, Elected, Proof, Race, Verdict, claimed_timeline, comparable, initial_votes,
+    is_candidate, led_last, needs_votes, peer_is_better, preference, responded, sync_active,
 };
 use crate::core::judge::failsafe;
 use crate::dcs::RecordState;
@@ -15,6 +15,8 @@ pub(super) struct Tally {
     votes: i64,
     /// Whether the last leader has more WAL than we have.
     former_is_ahead: bool,
+    /// Whether the last leader has replayed all its WAL, and defers to us because we report more.
+    former_defers: bool,
     /// A peer whose end of WAL is not known yet.
     replays: Option<MemberName>,
     /// The verdict for a peer with the same position in the last leader's site.
@@ -42,9 +44,16 @@ pub(super) fn count(race: &Race<'_>, ballot: Ballot) -> Result<Tally, Verdict> {
         ..Tally::default()
     };
     for peer in race.electorate(ballot) {
-        let Some(status) = unlimited(race.answers.get(&peer)) else {
+        let Some(status) = responded(race.answers.get(&peer)) else {
             continue;
         };
+        let voter = voting && view.sync.lists(&peer);
+        let is_final = !status.is_primary && !status.lower_bound && status.position != Lsn::NONE;
+        if !is_candidate(status) {
+            let confirms = is_final && peer_is_better(race, &peer, status).is_none();
+            tally.votes += i64::from(voter && confirms && comparable(race, status));
+            continue;
+        }
         if status.is_primary {
             return Err(Verdict::PeerIsPrimary { peer });
         }
@@ -53,7 +62,6 @@ pub(super) fn count(race: &Race<'_>, ballot: Ballot) -> Result<Tally, Verdict> {
         if !active && !may_lead {
             continue;
         }
-        let voter = voting && view.sync.lists(&peer);
         if let Some(blocking) = peer_is_better(race, &peer, status) {
             // In synchronous mode, ignore the old primary's extra WAL: it may be unacknowledged.
             if active && is_former(&peer) {
@@ -73,6 +81,12 @@ pub(super) fn count(race: &Race<'_>, ballot: Ballot) -> Result<Tally, Verdict> {
         if status.position == Lsn::NONE {
             continue;
         }
+        // Patroni does not report whether it is still replaying, so its position proves nothing.
+        let claimed = claimed_timeline(view, race.last).filter(|_| race.orders_by_timeline(&peer));
+        tally.former_defers |= claimed.is_some()
+            && [status.timeline, race.timeline] == [claimed; 2]
+            && status.position < race.position
+            && led_last(race, &peer, status.timeline);
         let may_block = !named && may_lead && !is_former(&peer) && (voter || !voting);
         if let Some(verdict) = preference::preferred(race, &peer, status).filter(|_| may_block) {
             match verdict {
@@ -86,29 +100,43 @@ pub(super) fn count(race: &Race<'_>, ballot: Ballot) -> Result<Tally, Verdict> {
 }
 
 impl Tally {
-    pub(super) fn verdict(self, race: &Race<'_>) -> Verdict {
-        let Race { view, config, .. } = *race;
-        let (voting, quorum) = (needs_votes(view, config), i64::from(view.sync.quorum));
-        let has_every_commit =
-            !self.former_is_ahead && (keeps_what_was_acknowledged(race) || has_final_wal(race));
-        let enough = !voting || self.votes >= quorum || has_every_commit;
-        // The last leader needs no votes, but a preferred peer does, and cannot count its own.
-        let only_we_can_win = voting && has_every_commit && self.votes <= quorum;
-        // Guarantee S3: the wait for a preferred peer is limited, so it may begin only with enough votes.
-        if let Some(outranked) = self.outranked.filter(|_| enough && !only_we_can_win) {
-            return outranked;
-        }
-        match self.replays {
-            // Wait for a peer that replays WAL, unless synchronous mode shows that we have every acknowledged commit.
-            Some(peer) if !(enough && sync_active(view, config)) => {
-                Verdict::PeerReplays { peer, enough }
-            }
-            _ if enough => self.nearer.unwrap_or(Verdict::Best),
-            _ => Verdict::NotEnoughVotes {
+    fn proof(&self, race: &Race<'_>) -> Result<Proof, Verdict> {
+        let need = race.view.sync.quorum;
+        if !needs_votes(race.view, race.config) {
+            Proof::without_votes(race)
+        } else if !self.former_is_ahead && led_last(race, race.me, race.timeline) {
+            Ok(Proof::LedLast)
+        } else if !self.former_is_ahead && (has_final_wal(race) || self.former_defers) {
+            Ok(Proof::FinalWal)
+        } else if self.votes >= i64::from(need) {
+            Ok(Proof::Votes)
+        } else if let Some(peer) = self.replays.clone() {
+            Err(Verdict::PeerReplays {
+                peer,
+                enough: false,
+            })
+        } else {
+            Err(Verdict::NotEnoughVotes {
                 have: self.votes,
-                need: view.sync.quorum,
-            },
+                need,
+            })
         }
+    }
+
+    pub(super) fn result(self, race: &Race<'_>) -> Result<Elected, Verdict> {
+        let proof = self.proof(race)?;
+        // If we need no votes, a preferred peer still does, and cannot count its own.
+        let only_we_can_win = needs_votes(race.view, race.config)
+            && proof != Proof::Votes
+            && self.votes <= i64::from(race.view.sync.quorum);
+        let outranked = self.outranked.filter(|_| !only_we_can_win);
+        let replays = self.replays.filter(|_| proof == Proof::Asynchronous);
+        let replays = replays.map(|peer| Verdict::PeerReplays { peer, enough: true });
+        let verdict = outranked
+            .or(replays)
+            .or(self.nearer)
+            .unwrap_or(Verdict::Best);
+        Ok(Elected { proof, verdict })
     }
 }
 

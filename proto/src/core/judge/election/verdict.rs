@@ -170,10 +170,3 @@ impl std::fmt::Display for Verdict {
         }
     }
 }
-
-impl Verdict {
-    /// Whether the member may try to take the lock.
-    pub fn is_yes(&self) -> bool {
-        matches!(self, Self::Best | Self::Requested)
-    }
-}

@@ -18,10 +18,10 @@
 use super::suspicion;
 use crate::core::decision::Action;
 use crate::core::judge::cut_offs::{may_vote, needed, not_applicable, of_a_leader, takeover_set};
-use crate::core::judge::{election, transactions};
+use crate::core::judge::election;
 use crate::core::reason::Reason;
 use crate::core::rules::context::Context;
-use crate::core::rules::steps::{claim, doubt, epochs, outdated, withdraw};
+use crate::core::rules::steps::{claim, doubt, outdated, withdraw};
 use crate::core::seen::{SqlSample, Suspicion, Task};
 use crate::dcs::{RecordEntry, RecordState};
 use crate::ids::{Epoch, MemberName};
@@ -134,22 +134,15 @@ fn promised_state(
     let Some(best) = set.first() else {
         return Reason::EtcdNeverRead;
     };
-    if *best != cx.settings.me {
+    let Some(evidence) = claim::evidence::cut_offs(cx, skip) else {
         return Reason::LeaveToPromised { best: best.clone() };
-    }
+    };
     let promise = view.fences.get(best).map(|entry| &entry.promise);
     let end = promise.map(|p| (p.timeline, p.lsn)).unwrap_or_default();
     if let Some(verdict) = election::barred(view, config, best, end) {
         return Reason::NotBest { verdict };
     }
-    if let Some(reason) = claim::held_back(cx) {
-        return reason;
-    }
-    let claimant = epochs::claimant(cx);
-    if let Some(txn) = transactions::fenced_claim(view, &claimant, &set) {
-        cx.write(Task::Lock, txn);
-    }
-    Reason::FencedClaim {
+    claim::claim(cx, evidence).unwrap_or(Reason::FencedClaim {
         epoch: Epoch(epoch.0.saturating_add(1)),
-    }
+    })
 }

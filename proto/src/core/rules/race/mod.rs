@@ -7,13 +7,15 @@ mod unknown_etcd;
 use self::unattended::{streams_from_last_leader, unattended, unattended_primary};
 use super::context::Context;
 use super::handover;
-use super::steps::{claim, epochs, fence, outdated, peers};
+use super::steps::claim::{Admitted, Complete, Excluded};
+use super::steps::{claim, fence, outdated, peers};
+use crate::config::Tags;
 use crate::core::decision::LogLevel;
-use crate::core::judge::election::{Race, Verdict};
+use crate::core::judge::election::{Elected, Proof, Race, Verdict};
 use crate::core::judge::{election, failsafe, lag, transactions};
 use crate::core::reason::Reason;
 use crate::core::seen::{Leading, PeerAnswer, SqlSample, Task};
-use crate::dcs::{ClusterView, FailoverRecord, Initialize, RecordState, SyncRecord};
+use crate::dcs::{ClusterView, FailoverRecord, RecordState, SyncRecord};
 use crate::ids::MemberName;
 use crate::time::MonoTime;
 use std::borrow::Cow;
@@ -24,18 +26,6 @@ use std::time::Duration;
 /// successor. The limit keeps an unfit candidate from blocking the cluster. A Patroni candidate gets `loop_wait` more,
 /// because it checks once per cycle.
 const CANDIDATE_GRACE: Duration = Duration::from_secs(5);
-
-/// How long to wait for a peer that is replaying its local WAL, if no acknowledged commit depends on it. A
-/// promotion has to wait for the end of replay just as long.
-const REPLAY_GRACE: Duration = Duration::from_secs(10);
-
-/// How long a member of another site leaves the lock to one in the site of the last leader. A member there that takes
-/// part in the race needs only a fraction of this time.
-const SITE_GRACE: Duration = Duration::from_secs(2);
-
-/// How long the lock is left to a member with a higher `failover_priority`, which may be unable to take it. That member
-/// may first wait for [`REPLAY_GRACE`] and `primary_race_backoff`.
-const PRIORITY_GRACE: Duration = Duration::from_secs(15);
 
 /// After a primary has stopped for a switchover, its standbys notice the end of streaming within this time.
 const STREAM_GRACE: Duration = Duration::from_secs(2);
@@ -57,58 +47,47 @@ pub fn decide(cx: &mut Context) -> Reason {
         return reason;
     }
     if cx.paused() {
-        return match claim::failed_lately(cx) {
-            Some(reason) => reason,
-            None => paused(cx, sample, since),
-        };
+        let named = outdated::is_named(cx) && !cx.settings.tags.nofailover();
+        // Our transaction that takes the lock also clears `/failover`, and the watch may show that before the
+        // transaction's result arrives.
+        if named || !cx.seen.in_flight.contains(&Task::Lock) {
+            cx.memory.leading.by_request = named;
+        }
+        if !named {
+            return unattended(cx, sample, since).unwrap_or(Reason::PausedFree);
+        }
     }
-    if let Some(reason) = claim::held_back(cx) {
-        return reason;
-    }
-    if let Some(reason) = unknown_etcd::unknown_cluster(cx) {
-        return reason;
-    }
+    let excluded = Excluded::lock_is_free(cx).ok_or(Reason::WaitLeader);
+    let admitted = match excluded.and_then(|excluded| claim::admit(cx, excluded)) {
+        Ok(admitted) => admitted,
+        Err(reason) => return reason,
+    };
     if let Some(reason) = unattended(cx, sample, since) {
         return reason;
     }
     if let Some(reason) = race_backoff(cx, sample) {
         return reason;
     }
-    contest(cx, sample, since)
+    contest(cx, sample, since, admitted)
 }
 
-/// A running primary takes a free lock if no newer timeline than its own is known.
+/// A running primary takes a free lock if no other member has led since. Otherwise it is stopped.
 fn primary(cx: &mut Context, sample: &SqlSample) -> Reason {
-    let Some(view) = cx.view() else {
-        return Reason::EtcdNeverRead;
-    };
-    let system = cx.seen.postgres.control.as_ref().map(|c| c.system_id);
-    let same_cluster = match (&view.initialize, system) {
-        (Some(Initialize::System(cluster)), Some(ours)) => *cluster == ours,
-        _ => true,
-    };
-    let newest = view.highest_timeline();
-    let up_to_date = match (sample.timeline, newest) {
-        (Some(mine), Some(newest)) => mine >= newest,
-        (_, None) => true,
-        (None, Some(_)) => false,
-    };
-    // A server that was promoted manually outside a pause may lack acknowledged commits (guarantee
-    // S3), and may have agreed not to take over from a leader in failsafe mode (guarantee S20).
-    let by_hand = !epochs::led_last(cx);
-    if same_cluster && ((up_to_date && !by_hand) || cx.paused()) {
-        if let Some(reason) = unknown_etcd::led_on_elsewhere(cx) {
-            return reason;
+    if let Some(evidence) = claim::evidence::running_primary(cx, sample) {
+        match unknown_etcd::may_be_superseded(cx) {
+            None => return Reason::AskPeers,
+            Some(false) => {
+                return claim::claim(cx, evidence).unwrap_or(Reason::Claim {
+                    verdict: Verdict::Best,
+                });
+            }
+            Some(true) => {}
         }
-        claim::claim(cx);
-        return Reason::Claim {
-            verdict: Verdict::Best,
-        };
     }
-    if cx.paused() {
-        return Reason::PausedFree;
+    match cx.paused() {
+        true => Reason::PausedFree,
+        false => fence::depose(cx),
     }
-    fence::depose(cx)
 }
 
 /// Refuses a failover to this member if the last leader may still accept writes, unless the operator has ruled that
@@ -135,26 +114,6 @@ fn refuse_a_second_primary(
     Some(handover::refuse(cx, request, why))
 }
 
-fn paused(cx: &mut Context, sample: &SqlSample, since: MonoTime) -> Reason {
-    if unknown_etcd::is_named(cx) && !cx.settings.tags.nofailover() {
-        // Guarantee S20: our agreement not to take over (a failsafe grant) also applies during a
-        // pause, because a leader without etcd does not know of the pause.
-        if let Some(reason) = claim::promised_time(cx) {
-            return reason;
-        }
-        cx.memory.leading.by_request = true;
-        // In a switchover, WAL positions are compared even during a pause: the request may have
-        // been changed after the leader had waited for another candidate (guarantee S3).
-        return contest(cx, sample, since);
-    }
-    // Our transaction that takes the lock also clears `/failover`, and the watch may show that
-    // before the transaction's result arrives.
-    if !cx.seen.in_flight.contains(&Task::Lock) {
-        cx.memory.leading.by_request = false;
-    }
-    unattended(cx, sample, since).unwrap_or(Reason::PausedFree)
-}
-
 /// `primary_race_backoff`: a standby that still receives WAL waits before it races.
 fn race_backoff(cx: &mut Context, sample: &SqlSample) -> Option<Reason> {
     let backoff = cx.settings.cluster.primary_race_backoff;
@@ -175,7 +134,7 @@ fn race_backoff(cx: &mut Context, sample: &SqlSample) -> Option<Reason> {
     None
 }
 
-fn contest(cx: &mut Context, sample: &SqlSample, since: MonoTime) -> Reason {
+fn contest(cx: &mut Context, sample: &SqlSample, since: MonoTime, admitted: Admitted) -> Reason {
     let Some(view) = cx.view() else {
         return Reason::EtcdNeverRead;
     };
@@ -200,25 +159,23 @@ fn contest(cx: &mut Context, sample: &SqlSample, since: MonoTime) -> Reason {
     let may_run = held && streams_from_last_leader(cx, sample).is_some();
     let is_free = |r: &FailoverRecord| r.old_primary_is_down || !may_run;
     if request.is_some_and(|r| r.candidate.as_ref() == Some(&cx.settings.me) && is_free(r))
-        && election::stand(&race) == Verdict::Requested
+        && let Ok(elected) = election::elect(&race)
+        && *elected.verdict() == Verdict::Requested
     {
-        claim::claim(cx);
+        admitted.claim(cx, &Complete::elected(&elected));
         return Reason::ClaimAsCandidate;
     }
     let whom = peers_to_ask(cx, &race, sample);
     let Some(round) = answers::positions(cx, &whom, since) else {
         return Reason::AskPeers;
     };
-    if !unknown_etcd::knows_cluster(cx)
+    if !outdated::knows_cluster(cx)
         && let Some((_, epoch)) = unknown_etcd::later_epoch(cx, since)
     {
         outdated::remember(cx, epoch);
         // Guarantee S23: we were not the last primary after all.
         cx.memory.leading = Leading::default();
-        return claim::not_allowed(
-            cx,
-            "another member became the leader before etcd lost its data",
-        );
+        return claim::not_allowed("another member became the leader before etcd lost its data");
     }
     let answers: BTreeMap<MemberName, PeerAnswer> = round
         .answers()
@@ -226,11 +183,41 @@ fn contest(cx: &mut Context, sample: &SqlSample, since: MonoTime) -> Reason {
         .filter(|(_, answer)| !unknown_etcd::promoted_by_hand(cx, sample, answer))
         .map(|(name, answer)| (name.clone(), answer.clone()))
         .collect();
-    let verdict = election::stand(&Race {
+    cx.wake_in(answers::ASK_AGAIN);
+    let race = Race {
         answers: &answers,
         ..race
-    });
-    settle(cx, since, verdict)
+    };
+    match election::elect(&race) {
+        Ok(elected)
+            if round
+                .awaited()
+                .any(|name| whom.contains(name) && matters(cx, &race, &elected, name)) =>
+        {
+            Reason::AskPeers
+        }
+        Ok(elected) => won(cx, since, admitted, &elected),
+        Err(verdict) => lost(cx, since, verdict),
+    }
+}
+
+/// Whether to wait for the outstanding response of this member, although the others have elected us.
+fn matters(cx: &Context, race: &Race<'_>, elected: &Elected, name: &MemberName) -> bool {
+    let owner = race.view.record.as_ref().map(|entry| &entry.record.owner);
+    let is_lost_leader = race.last.leader.as_ref().or(owner) == Some(name);
+    let Some(member) = cx.member(name).filter(|_| !is_lost_leader) else {
+        return false;
+    };
+    let requested = race
+        .view
+        .failover
+        .as_ref()
+        .and_then(|r| r.candidate.as_ref());
+    let preferred = match requested {
+        Some(candidate) => candidate == name,
+        None => Tags(member.tags.clone()).failover_priority() > race.tags.failover_priority(),
+    };
+    preferred || elected.proof() == Proof::Asynchronous
 }
 
 fn peers_to_ask(cx: &Context, race: &Race<'_>, sample: &SqlSample) -> peers::Whom {
@@ -250,7 +237,7 @@ fn peers_to_ask(cx: &Context, race: &Race<'_>, sample: &SqlSample) -> peers::Who
 /// restored etcd.
 fn what_counts<'a>(cx: &Context, view: &'a ClusterView) -> Cow<'a, ClusterView> {
     let mut view = Cow::Borrowed(view);
-    if view.failover.is_some() && unknown_etcd::request(cx).is_none() {
+    if view.failover.is_some() && outdated::request(cx).is_none() {
         view.to_mut().failover = None;
     }
     if outdated::is_outdated(cx) {
@@ -260,27 +247,26 @@ fn what_counts<'a>(cx: &Context, view: &'a ClusterView) -> Cow<'a, ClusterView> 
     view
 }
 
-fn settle(cx: &mut Context, since: MonoTime, verdict: Verdict) -> Reason {
-    if verdict.is_yes() {
-        claim::claim(cx);
-        return Reason::Claim { verdict };
+fn won(cx: &mut Context, since: MonoTime, admitted: Admitted, elected: &Elected) -> Reason {
+    let (delay, verdict) = (
+        elected.delay(&cx.settings.cluster),
+        elected.verdict().clone(),
+    );
+    if cx.seen.now < since + delay {
+        return Reason::NotBest { verdict };
     }
-    cx.wake_in(answers::ASK_AGAIN);
+    admitted.claim(cx, &Complete::elected(elected));
+    Reason::Claim {
+        verdict: if delay.is_zero() {
+            verdict
+        } else {
+            Verdict::Best
+        },
+    }
+}
+
+fn lost(cx: &mut Context, since: MonoTime, verdict: Verdict) -> Reason {
     let waited = cx.seen.now.since(requested_at(cx).max(since));
-    let grace = match verdict {
-        Verdict::PeerReplays { enough: true, .. } => Some(REPLAY_GRACE),
-        Verdict::PeerInLeadersSite { .. } => Some(SITE_GRACE),
-        Verdict::HigherPriority { .. } => {
-            Some(PRIORITY_GRACE + cx.settings.cluster.primary_race_backoff)
-        }
-        _ => None,
-    };
-    if grace.is_some_and(|grace| cx.seen.now.since(since) >= grace) {
-        claim::claim(cx);
-        return Reason::Claim {
-            verdict: Verdict::Best,
-        };
-    }
     match verdict {
         Verdict::SteppingDown { .. } if waited >= CANDIDATE_GRACE => {
             drop_request(
@@ -303,7 +289,6 @@ fn settle(cx: &mut Context, since: MonoTime, verdict: Verdict) -> Reason {
         }
         _ => {}
     }
-    cx.probe(Duration::from_millis(100));
     Reason::NotBest { verdict }
 }
 

@@ -4,7 +4,7 @@
 use super::{epochs, peers};
 use crate::core::judge::tenure;
 use crate::core::rules::context::Context;
-use crate::dcs::ClusterView;
+use crate::dcs::{ClusterView, FailoverRecord, Initialize};
 use crate::ids::Epoch;
 use crate::wal::Timeline;
 
@@ -55,4 +55,20 @@ fn is_later(view: &ClusterView, epoch: Epoch, timeline: Option<Timeline>) -> boo
     let record = view.record.as_ref().filter(|_| tenure::is_native(view));
     record.is_some_and(|entry| entry.record.epoch < epoch)
         && timeline > Some(view.highest_timeline().unwrap_or(Timeline::FIRST))
+}
+
+pub fn knows_cluster(cx: &Context) -> bool {
+    let initialize = cx.view().and_then(|view| view.initialize.as_ref());
+    matches!(initialize, Some(Initialize::System(_))) && !is_outdated(cx)
+}
+
+/// The request in `/failover`, if it is due. A switchover in a restored etcd is ignored, because it came with the
+/// backup.
+pub fn request<'a>(cx: &Context<'a>) -> Option<&'a FailoverRecord> {
+    cx.request()
+        .filter(|request| !request.is_switchover() || !is_outdated(cx))
+}
+
+pub fn is_named(cx: &Context) -> bool {
+    cx.is_named() && request(cx).is_some()
 }

@@ -152,6 +152,12 @@ impl Situation {
     }
 }
 
+impl Verdict {
+    fn is_yes(&self) -> bool {
+        matches!(self, Self::Best | Self::Requested)
+    }
+}
+
 #[test]
 fn asynchronous_races_follow_the_published_vectors() {
     let plain = || situation(json!({}));

@@ -1,0 +1,168 @@
+//! The conditions that forbid this member to take the lock. Each returns the reason if it applies.
+
+use crate::core::judge::{election::Verdict, failsafe};
+use crate::core::reason::{Cause, Reason};
+use crate::core::rules::context::Context;
+use crate::core::rules::steps::{epochs, outdated};
+use crate::core::seen::TimePromised;
+use crate::dcs::ClusterView;
+use crate::dcs::RecordState;
+use crate::time::MonoTime;
+use std::time::Duration;
+
+pub fn tagged(cx: &mut Context) -> Option<Reason> {
+    cx.settings
+        .tags
+        .nofailover()
+        .then(|| forbidden(Some(Cause::NoFailoverTag), "nofailover"))
+}
+
+/// Guarantee S20: the last leader may be continuing without etcd, and without a grant from this member.
+pub fn not_in_failsafe(cx: &mut Context) -> Option<Reason> {
+    let unlisted =
+        failsafe::may_continue_without(cx.view()?, &cx.settings.cluster, &cx.settings.me);
+    unlisted.then_some(Reason::NotBest {
+        verdict: Verdict::NotInFailsafe,
+    })
+}
+
+pub fn cannot_fence(cx: &mut Context) -> Option<Reason> {
+    if cx.seen.watchdog_failed || !cx.seen.guardian.fit {
+        let cause = match cx.seen.watchdog_failed {
+            true => Cause::WatchdogUnusable,
+            false => Cause::GuardianUnfit,
+        };
+        return Some(forbidden(
+            Some(cause),
+            "watchdog or guardian cannot be used",
+        ));
+    }
+    None
+}
+
+pub fn failed_lately(cx: &mut Context) -> Option<Reason> {
+    let at = cx
+        .memory
+        .candidacy
+        .not_before
+        .filter(|at| cx.seen.now < *at)?;
+    cx.wake(at);
+    Some(not_allowed("a recent promotion has failed"))
+}
+
+pub fn not_allowed(why: &str) -> Reason {
+    forbidden(None, why)
+}
+
+/// As [`not_allowed`], with a cause where an operator has to act.
+fn forbidden(cause: Option<Cause>, why: &str) -> Reason {
+    Reason::NotAllowed {
+        why: why.to_owned(),
+        cause,
+    }
+}
+
+/// Forbids taking the lock while we have agreed not to take over from a leader without etcd (a
+/// failsafe grant, guarantee S20). The grant ends early if `/record` is released: only its holder
+/// can have received a grant, and it releases the lock only when PostgreSQL cannot write (guarantee
+/// S10). A missing `/leader` does not end the grant, since the key may merely have expired. Nor
+/// does a released `/record` that is older than our WAL, because it comes from a backup of etcd.
+pub fn promised_time(cx: &mut Context) -> Option<Reason> {
+    let record = cx.view()?.record.as_ref().map(|entry| &entry.record);
+    let known = cx.seen.postgres.wal_epoch;
+    if record.is_some_and(|r| r.state == RecordState::Released && r.epoch >= known) {
+        return None;
+    }
+    let until = promised_until(cx)?;
+    if cx.seen.now >= until {
+        return None;
+    }
+    cx.wake(until);
+    Some(not_allowed(
+        "I promised a primary in failsafe mode not to take over yet",
+    ))
+}
+
+/// When our last agreement not to take over (a failsafe grant) expires. If the disk does not show
+/// what was granted before the agent's restart, assume a grant at the restart, unless this server
+/// was the primary. If `failsafe_mode` is not set, grants need not be stored: see
+/// [`failsafe::terms`](crate::core::judge::failsafe::terms).
+pub fn promised_until(cx: &Context) -> Option<MonoTime> {
+    let ttl = cx.settings.cluster.timing.ttl();
+    let asked = cx.seen.failsafe_caller.as_ref();
+    let chosen = cx.settings.cluster.failsafe_mode == Some(true);
+    let earlier = match cx.seen.postgres.time_promised {
+        TimePromised::Nothing => None,
+        TimePromised::At(at) => Some(at),
+        TimePromised::Unknown if chosen && !cx.memory.leading.last_primary => cx.memory.began,
+        TimePromised::Unknown => None,
+    };
+    let asked = asked.map(|caller| caller.until(ttl));
+    asked.max(earlier.map(|at| at + ttl))
+}
+
+/// Members that were running when etcd lost its data get this long to appear, before a new standby cluster begins.
+const SEED_WAIT: Duration = Duration::from_secs(3);
+
+/// Guarantee S23: etcd was wiped or replaced, so it no longer says which members have all commits.
+/// Only the last primary, or a member that an operator names, may lead. It first waits until any
+/// lease from the lost etcd must have expired.
+pub fn unknown_cluster(cx: &mut Context) -> Option<Reason> {
+    let view = cx.view()?;
+    if outdated::knows_cluster(cx) {
+        return None;
+    }
+    if seeds_standby_cluster(cx, view) {
+        let until = cx.seen.dcs.watching_since? + SEED_WAIT;
+        if cx.seen.now >= until {
+            return None;
+        }
+        cx.wake(until);
+        let why = "etcd has no record of this standby cluster: waiting for other members";
+        return Some(not_allowed(why));
+    }
+    let (what, led_last) = if outdated::is_outdated(cx) {
+        let led = cx.memory.leading.led.or(cx.seen.postgres.led);
+        let led_last = led.is_some_and(|led| led.epoch >= epochs::highest_epoch(cx));
+        let owner = view.record.as_ref().map(|entry| &entry.record.owner);
+        if led_last && owner == Some(&cx.settings.me) {
+            // We were the last leader, so there is no other member's lease to wait for.
+            return None;
+        }
+        ("etcd was restored from a backup", led_last)
+    } else {
+        let led_last = cx.memory.leading.last_primary && epochs::led_last(cx);
+        ("etcd has no record of this cluster", led_last)
+    };
+    if !outdated::is_named(cx) && !led_last {
+        let who = "only its last primary may lead, or a member named with gardenctl failover";
+        return Some(forbidden(
+            Some(Cause::NotLastPrimary),
+            &format!("{what}: {who}"),
+        ));
+    }
+    let native = Duration::from_millis(cx.settings.cluster.native.wait_ms);
+    let quarantine = cx.settings.cluster.timing.ttl().max(native);
+    let until = cx.seen.dcs.watching_since? + quarantine;
+    if cx.seen.now >= until {
+        return None;
+    }
+    cx.wake(until);
+    // Round up to 10 s, because the message is logged again whenever its text changes.
+    let left = cx.seen.now.until(until).as_millis().div_ceil(10_000) * 10;
+    let why = format!("{what}: another member may still lead it; this wait ends within {left} s");
+    Some(not_allowed(&why))
+}
+
+/// Whether this is a new standby cluster that begins with an existing data directory. Its leader takes no writes, but
+/// it writes `standby_cluster` to `/config`, which would demote a real primary. That section may be left in the local
+/// file from before the cluster was promoted. So there must be no sign of an existing cluster, such as a stored
+/// configuration, a leader that this agent has seen, or a trace in etcd.
+fn seeds_standby_cluster(cx: &Context, view: &ClusterView) -> bool {
+    cx.settings.cluster.standby_cluster.is_some()
+        && cx.seen.no_stored_config
+        && cx.memory.last_locked.is_none()
+        && view.initialize.is_none()
+        && view.record.is_none()
+        && !view.members.values().any(|entry| entry.record.is_primary())
+}

@@ -1,0 +1,112 @@
+//! The two kinds of evidence that a claim needs. Each constructor checks what its result stands for.
+
+use crate::core::judge::cut_offs;
+use crate::core::judge::election::{Elected, Proof};
+use crate::core::judge::tenure::Lock;
+use crate::core::rules::context::Context;
+use crate::core::rules::steps::{epochs, outdated};
+use crate::core::seen::{ControlState, SqlSample};
+use crate::dcs::{Initialize, RecordState};
+use crate::ids::{MemberName, SystemId};
+use crate::wal::Timeline;
+
+/// Why no other primary can acknowledge a commit (guarantee S1).
+pub struct Excluded(pub(super) Exclusion);
+
+#[derive(PartialEq, Eq)]
+pub(super) enum Exclusion {
+    /// The last leader has released the lock, or its lease is over.
+    LockFree,
+    /// The lock is free, and an operator has stated that the old primary is down.
+    Operator,
+    /// These standbys have disconnected from the leader.
+    CutOff(Vec<MemberName>),
+    /// The lock has our name, or it is free and our server is the running primary.
+    Ourselves,
+    /// There has never been a primary.
+    NewCluster(SystemId),
+}
+
+/// Why this member has every acknowledged commit, or need not have it (guarantee S3).
+pub struct Complete(pub(super) Proof);
+
+impl Excluded {
+    pub fn lock_is_free(cx: &Context) -> Option<Self> {
+        let overridden =
+            outdated::is_named(cx) && cx.request().is_some_and(|r| r.old_primary_is_down);
+        let why = if overridden {
+            Exclusion::Operator
+        } else {
+            Exclusion::LockFree
+        };
+        (cx.lock == Lock::Free).then_some(Self(why))
+    }
+}
+
+impl Complete {
+    pub fn elected(elected: &Elected) -> Self {
+        Self(elected.proof())
+    }
+
+    pub fn after_upgrade(cx: &Context) -> Option<Self> {
+        is_first_start(cx)?.then_some(Self(Proof::LedLast))
+    }
+}
+
+/// Enough standbys have disconnected from the leader, and we have the most WAL of them, apart from `skip` members.
+pub fn cut_offs(cx: &Context, skip: usize) -> Option<(Excluded, Complete)> {
+    let view = cx.view()?;
+    let epoch = view.record.as_ref()?.record.epoch;
+    let set = cut_offs::takeover_set(view, &cx.settings.cluster, epoch, skip).ok()?;
+    let wins = set.first() == Some(&cx.settings.me);
+    wins.then_some((Excluded(Exclusion::CutOff(set)), Complete(Proof::Votes)))
+}
+
+/// The lock still has our name. A lease in `/record` cannot be resumed, so only a primary that has kept running in
+/// pause takes that lock again without an election.
+pub fn inherited(cx: &Context) -> Option<(Excluded, Complete)> {
+    let continues = !cx.is_native() || (cx.paused() && cx.is_primary());
+    (cx.lock == Lock::Inherited && continues)
+        .then_some((Excluded(Exclusion::Ourselves), Complete(Proof::LedLast)))
+}
+
+/// The lock is free, and our server runs as the primary of the newest timeline.
+pub fn running_primary(cx: &Context, sample: &SqlSample) -> Option<(Excluded, Complete)> {
+    let up_to_date = sample.timeline >= cx.view()?.highest_timeline();
+    // A server that was promoted manually outside a pause may lack acknowledged commits (guarantee
+    // S3), and may have agreed not to take over from a leader in failsafe mode (guarantee S20).
+    let proof = match up_to_date && epochs::led_last(cx) {
+        true => Proof::LedLast,
+        false => cx.paused().then_some(Proof::Operator)?,
+    };
+    let fits = cx.lock == Lock::Free && !sample.in_recovery && cx.foreign_system().is_none();
+    fits.then_some((Excluded(Exclusion::Ourselves), Complete(proof)))
+}
+
+/// We have bootstrapped a cluster, and etcd knows no other.
+pub fn new_cluster(cx: &Context, system: SystemId) -> Option<(Excluded, Complete)> {
+    let known = cx.view()?.initialize.as_ref().and_then(Initialize::system);
+    (cx.memory.bootstrap.made && known.is_none()).then_some((
+        Excluded(Exclusion::NewCluster(system)),
+        Complete(Proof::LedLast),
+    ))
+}
+
+/// Whether `/initialize` got our identifier after we had released the lock
+/// (`gardenctl adopt-upgrade`). No member has then led with this identifier, so no commit can be
+/// missing here (guarantee S3). Taking the lock fails if `/record` changes meanwhile.
+fn is_first_start(cx: &Context) -> Option<bool> {
+    let (view, control) = (cx.view()?, cx.seen.postgres.control.as_ref()?);
+    let entry = view.record.as_ref()?;
+    let record = &entry.record;
+    let adopted = view.initialize == Some(Initialize::System(control.system_id))
+        && view.initialize_modified? > entry.modified;
+    let released = record.state == RecordState::Released && record.owner == cx.settings.me;
+    // Guarantee S23: a restored etcd may show the same keys again. The later epoch (leadership
+    // number) on our disk then shows that this is not the first start.
+    let unused = control.state == ControlState::ShutDown
+        && control.timeline == Timeline::FIRST
+        && !cx.seen.postgres.signal_file
+        && epochs::highest_epoch(cx) <= record.epoch;
+    Some(adopted && released && unused && cx.settings.cluster.standby_cluster.is_none())
+}

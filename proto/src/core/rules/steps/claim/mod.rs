@@ -1,0 +1,118 @@
+//! Takes the leader lock. A claim needs evidence that the old primary is [`Excluded`], and that this member is
+//! [`Complete`]. No other module orders these transactions.
+
+mod bars;
+pub mod evidence;
+
+pub use bars::{not_allowed, promised_until};
+pub use evidence::{Complete, Excluded};
+
+use self::evidence::Exclusion;
+use super::{epochs, fence, outdated};
+use crate::config::SyncMode;
+use crate::core::decision::LogLevel;
+use crate::core::judge::tenure::Lock;
+use crate::core::judge::{sync, transactions};
+use crate::core::reason::Reason;
+use crate::core::rules::context::Context;
+use crate::core::seen::{Session, Task};
+use crate::dcs::{ClusterView, Key, Op, SyncRecord, Txn};
+
+type Bar = fn(&mut Context) -> Option<Reason>;
+
+/// Nothing on this member forbids taking the lock.
+pub struct Admitted(Exclusion);
+
+/// Checks all conditions that do not depend on WAL. The error is the first one that forbids a claim.
+pub fn admit(cx: &mut Context, Excluded(why): Excluded) -> Result<Admitted, Reason> {
+    // These conditions keep a member from becoming the primary. They are no reason to stop one.
+    if matches!(why, Exclusion::Ourselves | Exclusion::NewCluster(_)) {
+        return Ok(Admitted(why));
+    }
+    // Each condition, and whether this claim is exempt from it.
+    let table: [(Bar, bool); 6] = [
+        (bars::failed_lately, false),
+        (bars::tagged, false),
+        // Nothing is fenced in pause.
+        (bars::cannot_fence, cx.paused()),
+        // This applies in pause, too, because a leader without etcd does not know of the pause.
+        (bars::promised_time, false),
+        // In pause no primary stops at the end of its lease, so waiting for that would prove nothing.
+        (bars::unknown_cluster, cx.paused()),
+        (bars::not_in_failsafe, why == Exclusion::Operator),
+    ];
+    let mut applicable = table.into_iter().filter(|(_, exempt)| !exempt);
+    applicable
+        .find_map(|(bar, _)| bar(cx))
+        .map_or(Ok(Admitted(why)), Err)
+}
+
+/// [`admit`] and [`Admitted::claim`] in one step. Returns the reason if the claim is forbidden.
+pub fn claim(cx: &mut Context, (excluded, complete): (Excluded, Complete)) -> Option<Reason> {
+    admit(cx, excluded)
+        .map(|admitted| admitted.claim(cx, &complete))
+        .err()
+}
+
+impl Admitted {
+    /// Orders the transaction that takes the lock, if etcd is reachable.
+    pub fn claim(self, cx: &mut Context, Complete(proof): &Complete) {
+        let view = cx.view().filter(|_| cx.seen.dcs.confirmed);
+        let Some((view, session)) = view.zip(cx.seen.dcs.session) else {
+            return;
+        };
+        let txn = match self.0 {
+            Exclusion::NewCluster(system) => {
+                // Our own `/initialize` key may have expired with an earlier etcd lease.
+                let claimed = view.initialize.is_some();
+                fence::ready_to_publish(cx, view, &session)
+                    .then(|| transactions::finish_bootstrap(cx.settings, &session, claimed, system))
+            }
+            Exclusion::CutOff(set) => transactions::fenced_claim(view, &epochs::claimant(cx), &set),
+            Exclusion::Ourselves if cx.lock == Lock::Inherited && !cx.is_native() => {
+                reattach(cx, view, &session)
+            }
+            Exclusion::LockFree | Exclusion::Operator | Exclusion::Ourselves => {
+                Some(free_lock(cx, view))
+            }
+        };
+        if let Some(txn) = txn
+            && cx.write(Task::Lock, txn)
+        {
+            cx.log(
+                LogLevel::Debug,
+                format!("claiming the leader lock: {proof}"),
+            );
+        }
+    }
+}
+
+/// Guarantee L10: `/leader` is not rewritten if it is already attached to our etcd lease. That lease has expired by
+/// our clock, and a write would not extend it. The next keepalive either renews the lease or finds it gone.
+fn reattach(cx: &mut Context, view: &ClusterView, session: &Session) -> Option<Txn> {
+    view.leader.as_ref().filter(|key| key.lease != session.id)?;
+    transactions::inherit(view, cx.settings).filter(|_| fence::within(cx, session))
+}
+
+fn free_lock(cx: &Context, view: &ClusterView) -> Txn {
+    let claimant = epochs::claimant(cx);
+    let mut txn = transactions::claim(view, &claimant);
+    let strict = cx.settings.cluster.synchronous_mode_strict;
+    let standbys = match cx.settings.cluster.synchronous_mode {
+        // Guarantee S3: empty a restored `/sync`. Its standbys may lack commits, and would be
+        // trusted again in the new epoch.
+        _ if view.sync.is_active() && outdated::is_outdated(cx) => Some(Vec::new()),
+        // `/sync` must name us before the promotion anyway. Writing it with the lock saves a round trip, and the
+        // transaction fails if the old leader has changed the key.
+        SyncMode::On => Some(sync::pre_promotion(view, &cx.settings.me, strict).standbys),
+        SyncMode::Off | SyncMode::Quorum => None,
+    };
+    if let Some(standbys) = standbys {
+        txn.when.push(transactions::sync_as_read(&view.sync));
+        txn.then.push(Op::put(
+            Key::Sync,
+            SyncRecord::value(&cx.settings.me, &standbys, 0),
+        ));
+    }
+    txn
+}
