@@ -8,8 +8,8 @@ use crate::core::judge::tenure::{self, Lock, Tenure};
 use crate::core::judge::{election, health};
 use crate::core::reason::Reason;
 use crate::core::seen::{
-    FailsafeCaller, Job, Memory, Observation, Outcome, Process, Sql, SqlSample, Task, TaskResult,
-    Upstream,
+    DataDir, FailsafeCaller, Job, Memory, Observation, Outcome, Process, Sql, SqlSample, Task,
+    TaskResult, Upstream,
 };
 use crate::dcs::txn::{Txn, TxnOutcome};
 use crate::dcs::{ClusterView, FailoverRecord, MemberRecord, PgRole, RecordState};
@@ -102,6 +102,12 @@ impl<'a> Context<'a> {
 
     pub fn alive(&self) -> bool {
         matches!(self.seen.postgres.process, Process::Alive { .. })
+    }
+
+    /// There is a complete data directory, and no process.
+    pub fn is_down(&self) -> bool {
+        let postgres = &self.seen.postgres;
+        postgres.process == Process::Gone && postgres.data_dir == DataDir::Initialised
     }
 
     /// PostgreSQL answers and is not in recovery.

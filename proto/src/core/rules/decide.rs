@@ -7,7 +7,9 @@
 
 use super::context::Context;
 use super::lead::{promotion, recovered};
-use super::steps::{claim, doubt, epochs, fence, outdated, release, stalls, standing, stop};
+use super::steps::{
+    claim, doubt, epochs, fence, outdated, release, stalls, standing, stop, upstream,
+};
 use super::{
     down, empty, finished, follow, give_way, handover, health, hold, housekeeping, inherit, lead,
     lease_goal, race, rejoin, requests, shutdown,
@@ -44,6 +46,7 @@ pub fn decide(o: &Observation, memory: &Memory, s: &Settings) -> (Decision, Memo
     cx.memory.race.look(cx.lock == Lock::Free, record);
     recovered::hold_back_while_recovering(&mut cx);
     promotion::watch(&mut cx);
+    upstream::take_note(&mut cx);
     let reason = judge(&mut cx);
     hold::watch(&mut cx);
     requests::refuse_what_waits(&mut cx, &reason);

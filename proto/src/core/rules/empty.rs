@@ -8,9 +8,8 @@ use crate::core::judge::remedy::Remedy;
 use crate::core::judge::tenure::Lock;
 use crate::core::judge::transactions;
 use crate::core::reason::Reason;
-use crate::core::seen::{
-    Bootstrap, DISK_SILENT, Job, Process, StopReason, Task, TaskResult, Upstream,
-};
+use crate::core::rules::steps::upstream::Source;
+use crate::core::seen::{Bootstrap, DISK_SILENT, Job, Process, StopReason, Task, TaskResult};
 use crate::dcs::txn::TxnOutcome;
 use crate::dcs::{Initialize, PgRole};
 use crate::ids::{LeaseId, MemberName, SystemId};
@@ -86,11 +85,7 @@ fn nobody_leads(cx: &mut Context) -> Reason {
             Reason::ClaimInitialize
         }
         Some(Initialize::System(_)) if cx.settings.can_clone_without_leader => {
-            cx.start(Job::Clone {
-                source: None,
-                follow: Upstream::None,
-                basebackup_only: false,
-            });
+            upstream::clone(cx, None, Source::Nobody);
             Reason::Clone {
                 source: "a replica method that needs no leader".into(),
             }
@@ -123,8 +118,7 @@ fn nobody_leads(cx: &mut Context) -> Reason {
 /// Creates the cluster after we have claimed `/initialize`. The first member of a standby cluster clones the remote
 /// primary.
 fn create(cx: &mut Context) -> Reason {
-    if let Some(at) = cx.memory.starts.not_before.filter(|at| cx.seen.now < *at) {
-        cx.wake(at);
+    if cx.too_early() {
         return Reason::StartBackoff {
             failed: cx.memory.starts.failed,
         };
@@ -136,12 +130,7 @@ fn create(cx: &mut Context) -> Reason {
         cx.start(Job::Bootstrap);
         return Reason::Bootstrap;
     };
-    let remote = upstream::remote(cluster);
-    cx.start(Job::Clone {
-        source: Some(remote.clone()),
-        follow: remote,
-        basebackup_only: false,
-    });
+    upstream::clone(cx, Some(upstream::remote(cluster)), Source::Outside);
     Reason::Clone {
         source: "the remote primary".into(),
     }
@@ -167,15 +156,7 @@ fn clone_from_cluster(cx: &mut Context, leader: &MemberName) -> Reason {
     if let Some(reason) = requests::reinit_wish(cx, leader) {
         return reason;
     }
-    if cx
-        .memory
-        .starts
-        .not_before
-        .is_some_and(|at| cx.seen.now < at)
-    {
-        if let Some(at) = cx.memory.starts.not_before {
-            cx.wake(at);
-        }
+    if cx.too_early() {
         return Reason::CopyBackoff {
             failed: cx.memory.starts.failed,
         };
@@ -183,14 +164,10 @@ fn clone_from_cluster(cx: &mut Context, leader: &MemberName) -> Reason {
     let Some(source) = upstream::offers_copy(cx, leader) else {
         return Reason::WaitLeader;
     };
-    let (Some(from), follow) = (cx.upstream_of(&source), upstream::target(cx, leader)) else {
+    let Some(from) = cx.upstream_of(&source) else {
         return Reason::WaitLeader;
     };
-    cx.start(Job::Clone {
-        source: Some(from),
-        follow,
-        basebackup_only: false,
-    });
+    upstream::clone(cx, Some(from), Source::Leader(leader));
     let source = if source == *leader {
         format!("leader '{source}'")
     } else {
@@ -241,11 +218,7 @@ pub fn unfinished(cx: &mut Context, why: String) -> Reason {
     let ready = cx
         .member(&leader)
         .is_some_and(|m| m.is_running() && role(m));
-    let waits = cx
-        .memory
-        .starts
-        .not_before
-        .is_some_and(|at| cx.seen.now < at);
+    let waits = cx.too_early();
     let Some(allowed) =
         allowed.filter(|_| ready && !waits && cx.seen.postgres.process == Process::Gone)
     else {

@@ -118,11 +118,7 @@ fn copied(cx: &mut Context, finished: &Finished) {
             // The first member of a standby cluster: its keys are written next.
             cx.memory.bootstrap.made |= std::mem::take(&mut cx.memory.bootstrap.making);
             cx.memory.is_up(PgRole::Replica);
-            // A fresh clone cannot have diverged from the leader.
-            cx.memory.rejoin = Rejoin {
-                state: RewindState::NotNeeded,
-                ..Rejoin::default()
-            };
+            cx.memory.rejoin.cloned();
             cx.callback("on_start", PgRole::Replica);
         }
         JobEnd::Cancelled if cx.seen.postgres.awaits_approval => {}
@@ -195,8 +191,8 @@ fn started(cx: &mut Context, finished: &Finished) {
         JobEnd::Failed(_) => {
             cx.memory.starts.last_failed = true;
             cx.memory.server.was_running = false;
-            if cx.memory.rejoin.state == RewindState::Done {
-                cx.memory.rejoin.state = RewindState::Check;
+            if cx.memory.rejoin.state() == RewindState::Done {
+                cx.memory.rejoin.retry();
             }
             back_off_after(cx, &finished.end);
         }
@@ -265,7 +261,6 @@ fn stopped(cx: &mut Context, finished: &Finished) {
     let was_primary = matches!(role, Some(PgRole::Primary | PgRole::Promoted));
     if was_primary {
         cx.memory.role = Some(PgRole::Demoted);
-        cx.memory.rejoin.doubt();
     }
     let handed_over = matches!(
         finished.job,
@@ -307,7 +302,7 @@ fn promoted(cx: &mut Context, finished: &Finished) {
 
 fn rewound(cx: &mut Context, finished: &Finished) {
     remedy::note_rewind(&finished.end, cx.seen.now, &mut cx.memory.rejoin);
-    if cx.memory.rejoin.state == RewindState::Check {
+    if cx.memory.rejoin.state() == RewindState::Check {
         cx.memory.starts.not_before = Some(cx.seen.now + Duration::from_secs(1));
     }
     cx.memory.server.was_running = false;

@@ -7,6 +7,7 @@ use crate::core::judge::lag;
 use crate::core::judge::remedy::{self, Remedy, divergence};
 use crate::core::judge::tenure::Lock;
 use crate::core::reason::{Cause, Reason};
+use crate::core::rules::steps::upstream::Source;
 use crate::core::seen::{
     ControlState, Job, Lineage, Receiver, RewindState, Sql, SqlSample, StopMode, StopReason, Task,
     TaskResult, Upstream,
@@ -43,18 +44,13 @@ pub fn watch_the_stream(cx: &mut Context, leader: &MemberName, sample: &SqlSampl
         cx.memory.rejoin.streams();
         return;
     }
-    let since = *cx
-        .memory
-        .rejoin
-        .not_streaming_since
-        .get_or_insert(cx.seen.now);
-    let waited = cx.seen.now.since(since);
+    let waited = cx.memory.rejoin.not_streaming(cx.seen.now);
     if !cx.seen.postgres.conf.upstream.streams() {
         return;
     }
     if waited >= NOT_STREAMING_LIMIT || (behind && waited >= Duration::from_secs(1)) {
-        cx.memory.rejoin.not_streaming_since = Some(cx.seen.now);
-        cx.memory.rejoin.doubt();
+        cx.memory.rejoin.reconnects();
+        cx.memory.rejoin.not_streaming(cx.seen.now);
     } else {
         cx.wake_in(Duration::from_secs(1));
         cx.probe(Duration::from_millis(250));
@@ -134,7 +130,7 @@ pub fn on_the_right_branch(cx: &mut Context, leader: &MemberName) -> Option<Reas
         cx.wake(again);
     }
     // A divergence may have been found under a previous leader.
-    if cx.memory.rejoin.state == RewindState::Need
+    if cx.memory.rejoin.state() == RewindState::Need
         && last_lineage(cx, leader).is_none()
         && runs_as_primary(cx, leader)
     {
@@ -209,9 +205,7 @@ fn comes_up_alone(cx: &mut Context) -> bool {
                 | ControlState::InArchiveRecovery
         )
     );
-    let waits_since = &mut cx.memory.rejoin.not_streaming_since;
-    let since = *waits_since.get_or_insert(cx.seen.now);
-    let waited = cx.seen.now.since(since);
+    let waited = cx.memory.rejoin.not_streaming(cx.seen.now);
     match crashed {
         false => waited >= ANSWER_LIMIT,
         true => waited >= REFUSED_LIMIT && refusal(cx).is_some(),
@@ -250,23 +244,13 @@ fn carry_out(cx: &mut Context, leader: &MemberName, found: Remedy) -> Option<Rea
 /// (`real_postgres/jobs.rs::a_diverged_standby_acknowledges_what_it_does_not_have`). A standby
 /// beyond the place where the leader's timeline begins would acknowledge commits that it does not
 /// have. So a standby connects only when the leader is known to have all its WAL.
-pub fn may_be_ahead(
-    cx: &mut Context,
-    leader: &MemberName,
-    source: &Upstream,
-    sample: &SqlSample,
-) -> Option<Reason> {
-    let names_leader =
-        |upstream: &Upstream| matches!(upstream, Upstream::Member { name, .. } if name == leader);
+pub fn may_be_ahead(cx: &mut Context, leader: &MemberName, sample: &SqlSample) -> Option<Reason> {
     let current = &cx.seen.postgres.conf.upstream;
-    if !names_leader(source)
-        || names_leader(current)
-        || cx.settings.cluster.standby_cluster.is_some()
-    {
+    if !upstream::needs_comparison(cx, leader) {
         return None;
     }
     if matches!(
-        cx.memory.rejoin.state,
+        cx.memory.rejoin.state(),
         RewindState::Need | RewindState::Failed
     ) && let Some(reason) = on_the_right_branch(cx, leader)
     {
@@ -281,19 +265,19 @@ pub fn may_be_ahead(
     if let Some(receiver) = sample.receiver.as_ref().filter(|_| unknown)
         && is_on_the_leaders_timeline(cx, leader, receiver)
     {
+        cx.memory.rejoin.compared(false);
         return None;
     }
     if unknown || current.streams() {
         // Disconnect first: the comparison would miss WAL that arrives later from the old upstream.
-        cx.start(Job::Follow {
-            follow: Upstream::None,
-        });
+        upstream::change(cx, Source::Nobody);
         return wait;
     }
     if sample.receiver.is_some() {
         return wait;
     }
     if has_told_as_much(cx, leader, sample) {
+        cx.memory.rejoin.compared(false);
         return None;
     }
     if runs_as_primary(cx, leader) {
@@ -431,13 +415,7 @@ pub fn throw_away(cx: &mut Context, leader: &MemberName, source: Upstream, why: 
         LogLevel::Warning,
         format!("discarding the data directory and reinitializing it from {leader}: {why}"),
     );
-    let follow = upstream::target(cx, leader);
-    cx.start(Job::Reinitialize {
-        source,
-        follow,
-        basebackup_only: false,
-        wish: None,
-    });
+    upstream::reinitialize(cx, source, leader, false, None);
 }
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
 //! An operator's requests to restart or reinitialize this member. They are carried out now or refused with the reason,
-//! so that none runs unexpectedly later. For scheduled restarts, see [`restart_now`].
+//! so that none runs unexpectedly later. For scheduled restarts, see [`restart_wish`].
 
 use super::context::Context;
 use super::hold::{self, Gate};
@@ -7,7 +7,8 @@ use super::steps::{standing, upstream};
 use crate::core::decision::{Action, LogLevel, OperatorRequest, RequestOutcome};
 use crate::core::judge::tenure::Lock;
 use crate::core::reason::Reason;
-use crate::core::seen::{Asked, Job, RunningJob, Upstream};
+use crate::core::rules::steps::upstream::Source;
+use crate::core::seen::{Asked, Job, RunningJob};
 use crate::dcs::PlannedChange;
 use crate::ids::{JobId, MemberName};
 use std::time::Duration;
@@ -158,13 +159,8 @@ fn clients_held(cx: &mut Context, insist: bool) -> Option<Result<(), String>> {
     }
 }
 
-pub fn restart_wish(cx: &mut Context) -> Option<Reason> {
-    let follow = cx.seen.postgres.conf.upstream.clone();
-    restart_now(cx, follow)
-}
-
 /// Carries out the restart that is asked for or due, if there is one.
-pub fn restart_now(cx: &mut Context, follow: Upstream) -> Option<Reason> {
+pub fn restart_wish(cx: &mut Context) -> Option<Reason> {
     let wish = match cx.seen.wishes.restart.clone() {
         Some(wish) if cx.memory.requests.restart_done == Some(wish.id) => return None,
         Some(_) if is_late(cx, cx.memory.requests.restart) && !is_holding(cx) => return None,
@@ -186,11 +182,7 @@ pub fn restart_now(cx: &mut Context, follow: Upstream) -> Option<Reason> {
         cx.settings.cluster.primary_start_timeout,
         Duration::from_secs,
     );
-    cx.start(Job::Restart {
-        timeout,
-        wish: id,
-        follow,
-    });
+    upstream::restart(cx, Source::Unchanged, timeout, id);
     Some(Reason::RequestedRestart)
 }
 
@@ -252,11 +244,6 @@ pub fn reinit_wish(cx: &mut Context, leader: &MemberName) -> Option<Reason> {
     let offered = upstream::offers_copy(cx, leader).filter(|_| any);
     let source = offered.and_then(|name| cx.upstream_of(&name));
     let source = source.unwrap_or(leading);
-    cx.start(Job::Reinitialize {
-        source,
-        follow,
-        basebackup_only: wish.from_leader,
-        wish: Some(wish.id),
-    });
+    upstream::reinitialize(cx, source, leader, wish.from_leader, Some(wish.id));
     Some(Reason::Reinitialize)
 }

@@ -73,7 +73,7 @@ pub fn remedy(facts: &RejoinFacts<'_>, rejoin: &mut Rejoin) -> Remedy {
         };
         return copy_or_keep(settings, trouble, why);
     }
-    match rejoin.state {
+    match rejoin.state() {
         RewindState::Initial | RewindState::NotNeeded | RewindState::Done => Remedy::Stream,
         RewindState::Check => compared(facts, rejoin),
         // A new leader may have the WAL that the previous one lacked.
@@ -82,7 +82,7 @@ pub fn remedy(facts: &RejoinFacts<'_>, rejoin: &mut Rejoin) -> Remedy {
                 .lineage
                 .is_some_and(|lineage| divergence::check(local, lineage) == Divergence::Same) =>
         {
-            rejoin.state = RewindState::NotNeeded;
+            rejoin.compared(false);
             Remedy::Stream
         }
         RewindState::Need => diverged(settings, local, "diverged".into()),
@@ -99,11 +99,11 @@ fn compared(facts: &RejoinFacts<'_>, rejoin: &mut Rejoin) -> Remedy {
     };
     match divergence::check(local, lineage) {
         Divergence::Same => {
-            rejoin.state = RewindState::NotNeeded;
+            rejoin.compared(false);
             Remedy::Stream
         }
         Divergence::Need { why } => {
-            rejoin.state = RewindState::Need;
+            rejoin.compared(true);
             diverged(settings, local, why.to_string())
         }
         Divergence::Unknown { .. } => {
@@ -111,7 +111,7 @@ fn compared(facts: &RejoinFacts<'_>, rejoin: &mut Rejoin) -> Remedy {
             // checked again.
             let stopped = !matches!(local.process, Process::Alive { .. });
             if stopped && settings.cluster.standby_cluster.is_some() {
-                rejoin.state = RewindState::Initial;
+                rejoin.postpone();
             }
             Remedy::Undecided
         }
@@ -137,9 +137,9 @@ fn after_failure(facts: &RejoinFacts<'_>, rejoin: &mut Rejoin) -> Remedy {
         },
         found => found,
     };
-    let due = rejoin.rewind_again.is_some_and(|at| facts.now >= at);
+    let due = rejoin.next_rewind().is_some_and(|at| facts.now >= at);
     if due && matches!(found, Remedy::LeaveAlone { .. }) {
-        rejoin.state = RewindState::Check;
+        rejoin.retry();
         return compared(facts, rejoin);
     }
     found
@@ -162,20 +162,12 @@ fn copy_or_keep(s: &Settings, trouble: Trouble, why: String) -> Remedy {
 /// Takes note of how a rewind ended.
 pub fn note_rewind(end: &JobEnd, now: MonoTime, rejoin: &mut Rejoin) {
     match end {
-        JobEnd::Done => {
-            *rejoin = Rejoin {
-                state: RewindState::Done,
-                ..Rejoin::default()
-            };
-        }
+        JobEnd::Done => rejoin.rewound(),
         JobEnd::Failed(Failure::SourceUnavailable(_)) | JobEnd::Cancelled => {
-            rejoin.state = RewindState::Check;
+            rejoin.retry();
         }
         JobEnd::Failed(_) | JobEnd::StillStarting | JobEnd::Stopped { .. } => {
-            let pause = REWIND_PAUSE * (1 << rejoin.failed_rewinds.min(6));
-            rejoin.state = RewindState::Failed;
-            rejoin.failed_rewinds = rejoin.failed_rewinds.saturating_add(1);
-            rejoin.rewind_again = Some(now + pause);
+            rejoin.rewind_failed(now, REWIND_PAUSE);
         }
     }
 }

@@ -68,10 +68,7 @@ fn of(
         lineage,
         leads: false,
     };
-    let mut rejoin = Rejoin {
-        state,
-        ..Rejoin::default()
-    };
+    let mut rejoin = Rejoin::in_state(state);
     remedy(&facts, &mut rejoin)
 }
 
@@ -194,5 +191,5 @@ fn comparisons_and_failed_rewinds_are_remembered() {
     }
     note_rewind(&JobEnd::Done, facts.now, &mut rejoin);
     assert_eq!(remedy(&facts, &mut rejoin), Remedy::Stream);
-    assert_eq!(rejoin.failed_rewinds, 0);
+    assert_eq!(rejoin, Rejoin::in_state(RewindState::Done));
 }

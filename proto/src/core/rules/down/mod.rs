@@ -9,7 +9,8 @@ use crate::core::decision::{Action, OperatorRequest, RequestOutcome};
 use crate::core::judge::sync;
 use crate::core::judge::tenure::{Lock, Tenure};
 use crate::core::reason::Reason;
-use crate::core::seen::{ControlState, Job, Process, RewindState, StopReason, Upstream};
+use crate::core::rules::steps::upstream::Source;
+use crate::core::seen::{ControlState, Job, Process, RewindState, StopReason};
 use crate::dcs::PgRole;
 use crate::ids::MemberName;
 use std::time::Duration;
@@ -27,7 +28,6 @@ pub fn decide(cx: &mut Context) -> Reason {
         } else {
             PgRole::Demoted
         });
-        cx.memory.rejoin.doubt();
         cx.memory.leading.last_primary = !replica;
     }
     if cx.paused() {
@@ -71,7 +71,7 @@ fn paused(cx: &mut Context) -> Reason {
         // During a pause, PostgreSQL is started automatically only if we stopped it for a switchover or a rewind.
         let demoted = cx.memory.role == Some(PgRole::Demoted) && cx.memory.seen_job.is_some();
         let rewinds = matches!(
-            cx.memory.rejoin.state,
+            cx.memory.rejoin.state(),
             RewindState::Need | RewindState::Done
         );
         if demoted || rewinds {
@@ -89,13 +89,10 @@ fn restart_wish(cx: &mut Context) -> Option<Reason> {
     if cx.memory.requests.restart_done == Some(wish.id) {
         return None;
     }
-    // The upstream is changed only after the server is running and its WAL has been compared with
-    // the leader's (guarantee S3).
-    let follow = cx.seen.postgres.conf.upstream.clone();
     let request = cx.view().and_then(|view| view.failover.as_ref());
     let promised = request.is_some_and(|request| request.scheduled_at.is_none());
     if cx.seen.postgres.signal_file || (cx.lock == Lock::Free && !promised) {
-        return requests::restart_now(cx, follow);
+        return requests::restart_wish(cx);
     }
     let id = wish.id;
     cx.memory.requests.restart_done = Some(id);
@@ -113,9 +110,7 @@ fn too_early(cx: &mut Context) -> Option<Reason> {
         // A requested restart skips the delay: the operator has presumably fixed the cause.
         return None;
     }
-    let at = cx.memory.starts.not_before.filter(|at| cx.seen.now < *at)?;
-    cx.wake(at);
-    Some(Reason::StartBackoff {
+    cx.too_early().then_some(Reason::StartBackoff {
         failed: cx.memory.starts.failed,
     })
 }
@@ -126,7 +121,7 @@ fn leader_down(cx: &mut Context, tenure: Tenure) -> Reason {
     }
     // Release the lock if we were just rewound, because PostgreSQL then cannot start without an
     // upstream. A restore of etcd can give the lock back to such a member.
-    let needs_source = cx.memory.rejoin.state == RewindState::Done
+    let needs_source = cx.memory.rejoin.state() == RewindState::Done
         && cx.settings.cluster.standby_cluster.is_none();
     if cx.memory.starts.failed >= STARTS_BEFORE_STEPPING_ASIDE || needs_source {
         release::report_demotion(cx);
@@ -162,21 +157,14 @@ fn start_leader(cx: &mut Context, tenure: &Tenure) -> Reason {
     let in_place = was_primary
         && !cx.seen.postgres.signal_file
         && matches!(cx.memory.role, Some(PgRole::Primary | PgRole::Promoted));
-    if let Some(remote) = &cx.settings.cluster.standby_cluster {
-        let follow = upstream::remote(remote);
-        cx.start(Job::StartStandby {
-            follow,
-            timeout: cx.start_limit(),
-        });
+    if cx.settings.cluster.standby_cluster.is_some() {
+        upstream::start(cx, Source::Outside);
         return Reason::StartStandby {
             leader: "the remote primary".into(),
         };
     }
     if !in_place {
-        cx.start(Job::StartStandby {
-            follow: Upstream::None,
-            timeout: cx.start_limit(),
-        });
+        upstream::start(cx, Source::Nobody);
         return Reason::StartForPromotion;
     }
     // The watchdog is checked as before a promotion. In pause the watchdog is not used.
@@ -212,8 +200,9 @@ fn rejoin(cx: &mut Context, leader: &MemberName) -> Reason {
         return reason;
     }
     let target = upstream::target(cx, leader);
-    if cx.memory.rejoin.state == RewindState::Initial && cx.seen.postgres.conf.upstream != target {
-        cx.memory.rejoin.state = RewindState::Check;
+    if cx.memory.rejoin.state() == RewindState::Initial && cx.seen.postgres.conf.upstream != target
+    {
+        cx.memory.rejoin.doubt();
     }
     if let Some(reason) = rejoin::on_the_right_branch(cx, leader) {
         return reason;
@@ -221,15 +210,7 @@ fn rejoin(cx: &mut Context, leader: &MemberName) -> Reason {
     if let Some(reason) = too_early(cx) {
         return reason;
     }
-    // Guarantee S3: if divergence cannot be ruled out yet, start without an upstream and compare
-    // first.
-    let unsettled = cx.memory.rejoin.state == RewindState::Check
-        && cx.settings.cluster.standby_cluster.is_none();
-    let target = if unsettled { Upstream::None } else { target };
-    cx.start(Job::StartStandby {
-        follow: target,
-        timeout: cx.start_limit(),
-    });
+    upstream::start(cx, Source::Leader(leader));
     Reason::StartStandby {
         leader: leader.to_string(),
     }
@@ -248,20 +229,15 @@ fn start_alone(cx: &mut Context) -> Reason {
     if cx.seen.postgres.process != Process::Gone {
         return Reason::Orphans;
     }
-    let follow = match &cx.settings.cluster.standby_cluster {
-        Some(remote) => upstream::remote(remote),
-        None => Upstream::None,
-    };
     // A rewound server accepts connections only when it has replayed up to where its source was (PostgreSQL
     // documentation, pg_rewind, "How It Works"): without an upstream the start would time out.
-    if cx.memory.rejoin.state == RewindState::Done && follow == Upstream::None {
+    if cx.memory.rejoin.state() == RewindState::Done
+        && cx.settings.cluster.standby_cluster.is_none()
+    {
         cx.wake_in(Duration::from_secs(1));
         return Reason::WaitSource;
     }
-    cx.start(Job::StartStandby {
-        follow,
-        timeout: cx.start_limit(),
-    });
+    upstream::start(cx, Source::Outside);
     Reason::StartAlone
 }
 

@@ -5,7 +5,8 @@
 use crate::core::judge::slots;
 use crate::core::reason::Reason;
 use crate::core::rules::context::Context;
-use crate::core::seen::{Job, Receiver, SqlSample};
+use crate::core::rules::steps::upstream;
+use crate::core::seen::{Receiver, SqlSample};
 use crate::dcs::MemberRecord;
 use crate::ids::MemberName;
 use crate::time::MonoTime;
@@ -68,17 +69,11 @@ pub fn decide(cx: &mut Context, leader: &MemberName, sample: &SqlSample) -> Opti
         cx.wake_in(Duration::from_secs(1));
         return None;
     }
-    let follow = cx.seen.postgres.conf.upstream.clone();
     let reason = Reason::CopySlots {
         leader: leader.clone(),
         slots: missing.join(", "),
     };
-    cx.start(Job::CopySlots {
-        slots: missing,
-        leader: cx.upstream_of(leader)?,
-        follow,
-        timeout: cx.start_limit(),
-    });
+    upstream::copy_slots(cx, cx.upstream_of(leader)?, missing);
     Some(reason)
 }
 

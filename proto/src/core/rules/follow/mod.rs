@@ -10,7 +10,8 @@ use super::steps::upstream;
 use super::{rejoin, requests};
 use crate::core::decision::Action;
 use crate::core::reason::Reason;
-use crate::core::seen::{Job, SqlSample, Upstream};
+use crate::core::rules::steps::upstream::Source;
+use crate::core::seen::{SqlSample, Upstream};
 use crate::dcs::PgRole;
 use crate::ids::MemberName;
 use std::time::Duration;
@@ -62,25 +63,22 @@ fn stream(cx: &mut Context, leader: &MemberName, sample: &SqlSample) -> Reason {
     let known = source != Upstream::None || cx.settings.tags.nostream();
     let bound = is_bound_to_an_old_timeline(cx, leader, sample);
     if (cx.seen.postgres.conf.upstream != source || bound) && known && !cx.too_early() {
-        if let Some(reason) = rejoin::may_be_ahead(cx, leader, &source, sample) {
+        if let Some(reason) = rejoin::may_be_ahead(cx, leader, sample) {
             return reason;
         }
-        cx.memory.rejoin.doubt();
-        cx.memory.rejoin.connects_anew();
-        if bound {
-            cx.start(Job::Restart {
-                timeout: cx.start_limit(),
-                wish: None,
-                follow: source,
-            });
-            return Reason::RestartForTimeline {
+        let reason = if bound {
+            upstream::restart(cx, Source::Leader(leader), cx.start_limit(), None);
+            Reason::RestartForTimeline {
                 leader: leader.clone(),
-            };
-        }
-        cx.start(Job::Follow { follow: source });
-        return Reason::ChangeUpstream {
-            leader: leader.to_string(),
+            }
+        } else {
+            upstream::change(cx, Source::Leader(leader));
+            Reason::ChangeUpstream {
+                leader: leader.to_string(),
+            }
         };
+        cx.memory.rejoin.reconnects();
+        return reason;
     }
     rejoin::watch_the_stream(cx, leader, sample);
     if let Some(reason) = rejoin::on_the_right_branch(cx, leader) {

@@ -5,7 +5,8 @@ use super::super::context::Context;
 use crate::config::SyncMode;
 use crate::core::judge::{quorum, sync};
 use crate::core::reason::Reason;
-use crate::core::seen::{Job, SqlSample, Upstream};
+use crate::core::rules::steps::upstream::{self, Source};
+use crate::core::seen::{SqlSample, Upstream};
 use crate::ids::MemberName;
 use std::time::Duration;
 
@@ -54,8 +55,7 @@ pub fn let_go(cx: &mut Context, leader: &MemberName, sample: &SqlSample) -> Opti
     }
     match &cx.seen.postgres.conf.upstream {
         Upstream::Member { name, .. } if name == leader => {
-            let follow = Upstream::None;
-            cx.start(Job::Follow { follow });
+            upstream::change(cx, Source::Nobody);
         }
         Upstream::None => {}
         Upstream::Member { .. } | Upstream::Remote { .. } => return None,

@@ -2,7 +2,7 @@
 
 use crate::core::judge::health;
 use crate::core::rules::context::Context;
-use crate::core::seen::{DISK_SILENT, DataDir, Job, Process, Sql, Task};
+use crate::core::seen::{DISK_SILENT, DataDir, Job, Sql, Task};
 use crate::dcs::{PgRole, Trouble};
 use crate::time::MonoTime;
 use std::time::Duration;
@@ -33,16 +33,13 @@ pub fn findings(cx: &Context) -> impl Iterator<Item = Finding> + use<> {
 /// A synchronous standby is writable sooner than crash recovery could finish. This is tried once: if no member takes
 /// the lock, or a nonzero `primary_start_timeout` is configured, PostgreSQL is restarted locally.
 fn crash(cx: &Context) -> Option<Finding> {
-    let (cluster, postgres) = (&cx.settings.cluster, &cx.seen.postgres);
+    let cluster = &cx.settings.cluster;
     let stopped_by_us = cx
         .memory
         .handover
         .as_ref()
         .is_some_and(|h| h.stop_ordered.is_some());
-    let down = postgres.process == Process::Gone
-        && postgres.data_dir == DataDir::Initialised
-        && cx.seen.job.is_none()
-        && !stopped_by_us;
+    let down = cx.is_down() && cx.seen.job.is_none() && !stopped_by_us;
     let fast = matches!(cx.memory.role, Some(PgRole::Primary | PgRole::Promoted))
         && cluster.is_synchronous()
         && !cluster.primary_start_timeout_chosen

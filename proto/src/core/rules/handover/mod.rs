@@ -271,7 +271,6 @@ fn stop(
         );
         cx.log(LogLevel::Warning, text);
     }
-    cx.memory.rejoin.doubt();
     let why = if is_planned(cx, record) {
         StopReason::Switchover
     } else {

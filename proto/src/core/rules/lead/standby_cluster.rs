@@ -4,6 +4,7 @@ use crate::core::decision::Action;
 use crate::core::reason::{Reason, Trigger};
 use crate::core::rules::context::Context;
 use crate::core::rules::steps::upstream;
+use crate::core::rules::steps::upstream::Source;
 use crate::core::rules::{handover, rejoin, requests};
 use crate::core::seen::{Job, SqlSample, StopMode, StopReason, Upstream};
 use crate::dcs::PgRole;
@@ -12,7 +13,6 @@ pub fn decide(cx: &mut Context, sample: &SqlSample) -> Reason {
     if !sample.in_recovery {
         // Stop the primary to demote it; the lock is kept and renewed meanwhile. The remote cluster
         // may receive WAL only through the archive, so the stop waits until all WAL is archived.
-        cx.memory.rejoin.doubt();
         cx.start(Job::Stop {
             mode: StopMode::Fast,
             checkpoint_first: true,
@@ -42,7 +42,7 @@ pub fn decide(cx: &mut Context, sample: &SqlSample) -> Reason {
     }
     let target: Upstream = upstream::remote(remote);
     if cx.seen.postgres.conf.upstream != target {
-        cx.start(Job::Follow { follow: target });
+        upstream::change(cx, Source::Outside);
         return Reason::ChangeUpstream {
             leader: "the remote primary".into(),
         };

@@ -32,7 +32,6 @@ pub fn begin_with(cx: &mut Context, down: SteppingDown, reason: Reason) -> Reaso
 pub fn report_demotion(cx: &mut Context) {
     if matches!(cx.memory.role, Some(PgRole::Primary | PgRole::Promoted)) {
         cx.memory.role = Some(PgRole::Demoted);
-        cx.memory.rejoin.doubt();
         cx.callback("on_role_change", PgRole::Demoted);
     }
 }

@@ -20,7 +20,6 @@ pub fn stop_for(cx: &mut Context, why: StopReason, mode: StopMode, reason: Reaso
         .tenure()
         .map(|t| cx.seen.now.until(t.deadline))
         .filter(|left| !left.is_zero());
-    cx.memory.rejoin.doubt();
     cx.start(Job::Stop {
         mode,
         checkpoint_first: false,

@@ -1,14 +1,139 @@
-//! Chooses the servers from which a standby streams, rewinds and clones.
+//! Chooses the servers from which a standby streams, rewinds and clones. Every job that sets an upstream is ordered
+//! here, so that none can connect a standby to a leader with which it has not been compared (guarantees S3, S18).
 
 use crate::config::{StandbyCluster, Tags};
 use crate::core::judge::cascade;
 use crate::core::judge::election::is_near;
+use crate::core::judge::tenure::Lock;
 use crate::core::rules::context::Context;
-use crate::core::seen::Upstream;
+use crate::core::seen::{Job, RewindState, Upstream};
 use crate::ids::MemberName;
+use std::time::Duration;
 
 /// The name under which the remote primary of a standby cluster is asked for its timeline history.
 const REMOTE: &str = "remote member";
+
+/// What a standby is to stream from.
+#[derive(Clone, Copy)]
+pub enum Source<'a> {
+    Nobody,
+    /// The upstream that is configured now.
+    Unchanged,
+    /// The remote primary in a standby cluster, otherwise no upstream.
+    Outside,
+    /// This leader, or the member that `replicatefrom` names. No upstream while a comparison is outstanding.
+    Leader(&'a MemberName),
+}
+
+/// Lets the last comparison expire if the leader has changed, or if our server may have written WAL of its own.
+pub fn take_note(cx: &mut Context) {
+    if cx.may_write() || cx.is_stopping() || (cx.memory.role.is_none() && cx.is_down()) {
+        cx.memory.rejoin.doubt();
+    }
+    let leader = match &cx.lock {
+        // The result of a clone or a rewind refers to the leader at the start of its job.
+        _ if cx.seen.job.is_some() => return,
+        Lock::Other(leader) => leader,
+        Lock::Mine(_) if cx.alive() => &cx.settings.me,
+        _ => return,
+    };
+    let timeline = cx.member(leader).and_then(|member| member.timeline);
+    cx.memory.rejoin.leader_is(leader, timeline);
+}
+
+/// Whether our WAL must be compared with the leader's before we connect to [`target`]. No commit waits for a running
+/// standby of another standby, nor for a member of a standby cluster.
+pub fn needs_comparison(cx: &Context, leader: &MemberName) -> bool {
+    let (current, target) = (&cx.seen.postgres.conf.upstream, target(cx, leader));
+    let is_leader = |to: &Upstream| matches!(to, Upstream::Member { name, .. } if name == leader);
+    cx.settings.cluster.standby_cluster.is_none()
+        && match cx.alive() {
+            true => is_leader(&target) && !is_leader(current),
+            false => *current != target || cx.memory.rejoin.state() != RewindState::Initial,
+        }
+}
+
+fn resolve(cx: &Context, source: Source) -> Upstream {
+    match source {
+        Source::Unchanged => cx.seen.postgres.conf.upstream.clone(),
+        Source::Outside => cx
+            .settings
+            .cluster
+            .standby_cluster
+            .as_ref()
+            .map(remote)
+            .unwrap_or_default(),
+        Source::Leader(leader)
+            if cx.memory.rejoin.is_behind(leader) || !needs_comparison(cx, leader) =>
+        {
+            target(cx, leader)
+        }
+        Source::Leader(_) | Source::Nobody => Upstream::None,
+    }
+}
+
+/// Starts the stopped server in recovery.
+pub fn start(cx: &mut Context, source: Source) {
+    let (follow, timeout) = (resolve(cx, source), cx.start_limit());
+    cx.start(Job::StartStandby { follow, timeout });
+}
+
+/// Changes the upstream of the running standby.
+pub fn change(cx: &mut Context, source: Source) {
+    let follow = resolve(cx, source);
+    cx.start(Job::Follow { follow });
+}
+
+/// Restarts the server in its current role. `wish` is the id of the operator's request.
+pub fn restart(cx: &mut Context, source: Source, timeout: Duration, wish: Option<u64>) {
+    let follow = resolve(cx, source);
+    cx.start(Job::Restart {
+        timeout,
+        wish,
+        follow,
+    });
+}
+
+/// Restarts the standby with copies of these logical slots.
+pub fn copy_slots(cx: &mut Context, leader: Upstream, slots: Vec<String>) {
+    let (follow, timeout) = (resolve(cx, Source::Unchanged), cx.start_limit());
+    cx.start(Job::CopySlots {
+        slots,
+        leader,
+        follow,
+        timeout,
+    });
+}
+
+/// Fills the empty data directory. A new copy has no WAL of its own, so it needs no comparison.
+pub fn clone(cx: &mut Context, source: Option<Upstream>, then: Source) {
+    let follow = match then {
+        Source::Leader(leader) => target(cx, leader),
+        other => resolve(cx, other),
+    };
+    cx.start(Job::Clone {
+        source,
+        follow,
+        basebackup_only: false,
+    });
+}
+
+/// As [`clone`], over an existing data directory.
+pub fn reinitialize(
+    cx: &mut Context,
+    source: Upstream,
+    leader: &MemberName,
+    basebackup_only: bool,
+    wish: Option<u64>,
+) {
+    let follow = target(cx, leader);
+    cx.start(Job::Reinitialize {
+        source,
+        follow,
+        basebackup_only,
+        wish,
+    });
+}
 
 /// The remote source of a standby cluster.
 pub fn remote(remote: &StandbyCluster) -> Upstream {

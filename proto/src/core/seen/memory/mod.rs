@@ -222,13 +222,6 @@ impl Memory {
         {
             return;
         }
-        if let Some(last) = &self.last_locked
-            && (last.leader.as_ref() != Some(leader) || before.is_some_and(|_| before != timeline))
-        {
-            // Check for divergence again with each new leader (guarantee S18). If the same member
-            // leads on a new timeline, another one may have led in between.
-            self.rejoin.doubt();
-        }
         let members = reachable
             .map(|(name, url)| (name.clone(), url.clone()))
             .collect();

@@ -1,10 +1,13 @@
 //! The state of the divergence check and of rewinds.
 
+use crate::ids::MemberName;
 use crate::time::MonoTime;
+use crate::wal::Timeline;
 use serde::{Deserialize, Serialize};
+use std::time::Duration;
 
 /// Whether our WAL has left the leader's history, and what was tried about it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Rejoin {
     /// The state of the divergence check.
@@ -16,9 +19,91 @@ pub struct Rejoin {
     pub rewind_again: Option<MonoTime>,
     /// Since when this standby has not been streaming although it should.
     pub not_streaming_since: Option<MonoTime>,
+    /// The leader, and its timeline, to which `state` refers.
+    compared_with: Option<(MemberName, Option<Timeline>)>,
 }
 
 impl Rejoin {
+    /// The state of the divergence check.
+    pub fn state(&self) -> RewindState {
+        self.state
+    }
+
+    /// Notes the current leader. A comparison with another one expires (guarantee S18). So does a comparison with the
+    /// same member on another timeline, because a third member may have led in between.
+    pub fn leader_is(&mut self, leader: &MemberName, timeline: Option<Timeline>) {
+        match &mut self.compared_with {
+            Some((name, known))
+                if name == leader && known.zip(timeline).is_none_or(|(a, b)| a == b) =>
+            {
+                *known = timeline.or(*known)
+            }
+            other => {
+                if other.replace((leader.clone(), timeline)).is_some() {
+                    self.doubt();
+                }
+            }
+        }
+    }
+
+    /// Whether this leader is known to have all our WAL.
+    pub fn is_behind(&self, leader: &MemberName) -> bool {
+        matches!(self.state, RewindState::NotNeeded | RewindState::Done)
+            && self
+                .compared_with
+                .as_ref()
+                .is_some_and(|(name, _)| name == leader)
+    }
+
+    /// Stores the result of a comparison with the current leader.
+    pub fn compared(&mut self, diverged: bool) {
+        self.state = if diverged {
+            RewindState::Need
+        } else {
+            RewindState::NotNeeded
+        };
+    }
+
+    /// Postpones the comparison until the standby fails to stream.
+    pub fn postpone(&mut self) {
+        self.state = RewindState::Initial;
+    }
+
+    /// Requests a comparison even after a known divergence, as the first step of another attempt to rewind.
+    pub fn retry(&mut self) {
+        self.state = RewindState::Check;
+    }
+
+    /// The data directory was cloned, so it cannot have diverged from the leader of that time.
+    pub fn cloned(&mut self) {
+        self.reset(RewindState::NotNeeded);
+    }
+
+    /// The data directory was rewound.
+    pub fn rewound(&mut self) {
+        self.reset(RewindState::Done);
+    }
+
+    fn reset(&mut self, state: RewindState) {
+        *self = Self {
+            state,
+            compared_with: self.compared_with.take(),
+            ..Self::default()
+        };
+    }
+
+    /// A rewind has failed. The next one waits for `first_delay`, doubled with each failure up to 64 times that.
+    pub fn rewind_failed(&mut self, now: MonoTime, first_delay: Duration) {
+        self.state = RewindState::Failed;
+        self.rewind_again = Some(now + first_delay * (1 << self.failed_rewinds.min(6)));
+        self.failed_rewinds = self.failed_rewinds.saturating_add(1);
+    }
+
+    /// Notes that the standby does not stream, and returns for how long that has lasted.
+    pub fn not_streaming(&mut self, now: MonoTime) -> Duration {
+        now.since(*self.not_streaming_since.get_or_insert(now))
+    }
+
     /// Requests a check of whether our WAL has diverged from the leader's.
     pub fn doubt(&mut self) {
         self.state = self.state.request();
@@ -36,6 +121,12 @@ impl Rejoin {
         if self.state != RewindState::Check {
             self.state = RewindState::Initial;
         }
+    }
+
+    /// The standby gets a new upstream, or its stream has not come up: it is compared again, and gets time to connect.
+    pub fn reconnects(&mut self) {
+        self.doubt();
+        self.connects_anew();
     }
 
     /// Restarts the time that the standby has to begin streaming.
@@ -69,6 +160,16 @@ impl RewindState {
         match self {
             Self::Need | Self::Failed => self,
             Self::Initial | Self::Check | Self::NotNeeded | Self::Done => Self::Check,
+        }
+    }
+}
+
+#[cfg(test)]
+impl Rejoin {
+    pub(crate) fn in_state(state: RewindState) -> Self {
+        Self {
+            state,
+            ..Self::default()
         }
     }
 }

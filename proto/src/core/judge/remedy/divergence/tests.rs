@@ -266,12 +266,9 @@ fn requesting_a_check_keeps_a_known_divergence_or_failure() {
         (Need, Need),
         (Failed, Failed),
     ] {
-        let mut rejoin = Rejoin {
-            state: before,
-            ..Rejoin::default()
-        };
+        let mut rejoin = Rejoin::in_state(before);
         rejoin.doubt();
-        assert_eq!(rejoin.state, after);
+        assert_eq!(rejoin.state(), after);
     }
 }
 

@@ -88,8 +88,7 @@ pub fn promote(cx: &mut Context, tenure: Tenure) -> Reason {
         cx.memory.starts.count_anew();
         return release::begin(cx, None, Reason::ReleasedForStart);
     }
-    if let Some(at) = cx.memory.starts.not_before.filter(|at| cx.seen.now < *at) {
-        cx.wake(at);
+    if cx.too_early() {
         return Reason::PromotionPending;
     }
     let above = claim_timeline(cx);
