@@ -261,6 +261,17 @@ impl Member {
         let (decision, memory) =
             proto::core::decide(&self.observation, &self.memory, &self.settings);
         self.record(&decision);
+        if let Err(violation) =
+            proto::core::check(&self.observation, &memory, &self.settings, &decision)
+        {
+            let text = format!(
+                "internal check failed in rule {}: {violation}",
+                decision.reason.rule()
+            );
+            if self.problems.problem(&text, began, observe::PROBLEM_PAUSE) {
+                tracing::error!("{text}");
+            }
+        }
         self.memory = memory;
         self.etcd.keeper().progress();
         self.publish(&decision, began);

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The pause between the first two log lines about the same failure; it doubles each time.
-const PROBLEM_PAUSE: Duration = Duration::from_secs(10);
+pub(super) const PROBLEM_PAUSE: Duration = Duration::from_secs(10);
 
 /// The first pause between log lines about a PostgreSQL that cannot finish its start.
 const WAITING_PAUSE: Duration = Duration::from_secs(60);

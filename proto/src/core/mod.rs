@@ -22,4 +22,5 @@ pub use decision::{Action, Decision};
 pub use judge::protocol::{PROTOCOL, capabilities};
 pub use reason::Reason;
 pub use rules::decide::decide;
+pub use rules::invariants::{Violation, check};
 pub use seen::{Memory, Observation};

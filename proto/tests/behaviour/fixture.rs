@@ -229,7 +229,13 @@ impl Fixture {
     }
 
     pub fn decide(&self) -> (Decision, Memory) {
-        decide(&self.seen(), &self.m, &self.s)
+        let seen = self.seen();
+        let (decision, memory) = decide(&seen, &self.m, &self.s);
+        assert_eq!(
+            proto::core::check(&seen, &memory, &self.s, &decision),
+            Ok(())
+        );
+        (decision, memory)
     }
 
     /// The observation, with the keys as etcd has them.

@@ -264,6 +264,16 @@ impl World {
             Some(mutation) => super::former::decide_with(mutation, (o, m, s)),
             None => proto::core::decide(o, m, s),
         };
+        // A deliberate mistake must be found by the harm that it does.
+        let is_shipped = !patroni && !first_version && mutation.is_none();
+        if is_shipped && let Err(violation) = proto::core::check(o, &memory, s, &decision) {
+            let what = format!(
+                "invariant: {}: {violation} [{}]",
+                s.me,
+                decision.reason.rule()
+            );
+            return self.fail(what);
+        }
         agent.m = memory;
         agent.standing = Some(decision.standing);
         agent.keeper.progress = agent.o.now;

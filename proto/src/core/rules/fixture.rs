@@ -205,7 +205,12 @@ impl Fixture {
     pub(crate) fn decide(&self) -> (Decision, Memory) {
         let mut seen = self.seen.clone();
         seen.dcs.view = Some(self.view());
-        decide(&seen, &self.memory, &self.settings)
+        let (decision, memory) = decide(&seen, &self.memory, &self.settings);
+        assert_eq!(
+            super::invariants::check(&seen, &memory, &self.settings, &decision),
+            Ok(())
+        );
+        (decision, memory)
     }
 
     /// The `/sync` value and the `synchronous_standby_names` that the decision writes, if any.

@@ -34,6 +34,7 @@ mod health;
 mod housekeeping;
 
 pub(super) mod decide;
+pub(super) mod invariants;
 
 #[cfg(test)]
 mod fixture;

@@ -4,6 +4,10 @@ use crate::time::MonoTime;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
+/// The retry interval for sending the kill deadline to the guardian process. A working guardian
+/// confirms within a millisecond.
+pub const ARM_AGAIN: Duration = Duration::from_millis(20);
+
 /// What the fencing rule remembers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -15,12 +19,22 @@ pub struct Fencing {
 }
 
 impl Fencing {
+    /// Whether a deadline has just been sent to the guardian.
+    pub fn is_arming(&self, now: MonoTime) -> bool {
+        self.arm_ordered.is_some_and(|at| now < at + ARM_AGAIN)
+    }
+
+    /// See [`Self::note_unlocked`].
+    pub fn unlocked_since(&self) -> Option<MonoTime> {
+        self.unlocked_since
+    }
+
     /// Notes that a deadline is sent to the guardian.
     ///
     /// # Errors
-    /// The time of the next attempt, if the last one was less than `interval` ago.
-    pub fn arm(&mut self, now: MonoTime, interval: Duration) -> Result<(), MonoTime> {
-        match self.arm_ordered.map(|at| at + interval) {
+    /// The time of the next attempt, if the last one was less than [`ARM_AGAIN`] ago.
+    pub fn arm(&mut self, now: MonoTime) -> Result<(), MonoTime> {
+        match self.arm_ordered.map(|at| at + ARM_AGAIN) {
             Some(again) if now < again => Err(again),
             _ => {
                 self.arm_ordered = Some(now);

@@ -25,7 +25,7 @@ mod sync;
 pub use bootstrap::Bootstrap;
 pub use doubt::Doubt;
 pub use etcd::EtcdProgress;
-pub use fencing::Fencing;
+pub use fencing::{ARM_AGAIN, Fencing};
 pub use handover::{Handover, LeaderRequest, Refusal};
 pub use hold::{ClientHold, HoldAttempt, HoldStep, OpenHold};
 pub use housekeeping::{Checkpoint, Housekeeping};

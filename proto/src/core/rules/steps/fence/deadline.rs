@@ -4,15 +4,10 @@
 use crate::core::decision::Action;
 use crate::core::judge::tenure::Tenure;
 use crate::core::rules::context::Context;
-use crate::core::seen::Session;
+use crate::core::seen::{ARM_AGAIN, Session};
 use crate::dcs::ClusterView;
 use crate::ids::Epoch;
 use crate::time::MonoTime;
-use std::time::Duration;
-
-/// The retry interval for sending the kill deadline to the guardian process. A working guardian
-/// confirms within a millisecond.
-const ARM_AGAIN: Duration = Duration::from_millis(20);
 
 /// Whether the leader's server may be started as a primary or promoted. In pause no deadline may be left, because it
 /// would not be extended.
@@ -100,7 +95,7 @@ pub fn within(cx: &mut Context, session: &Session) -> bool {
 
 /// Sends a deadline to the guardian, at a limited rate: a refusal triggers a new decision and would cause a busy loop.
 fn order_arm(cx: &mut Context, epoch: Epoch, deadline: MonoTime) {
-    if let Err(again) = cx.memory.fencing.arm(cx.seen.now, ARM_AGAIN) {
+    if let Err(again) = cx.memory.fencing.arm(cx.seen.now) {
         return cx.wake(again);
     }
     cx.push(Action::Arm { epoch, deadline });
