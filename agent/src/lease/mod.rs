@@ -67,7 +67,7 @@ pub enum EtcdEvent {
     /// The watch was interrupted. The last snapshot may be out of date until the next [`Self::Snapshot`].
     Gap,
     /// The last snapshot was up to date at most a second ago. The evidence is either a linearizable
-    /// read by this member or by the leader ([`Reading`]), or that the leader and other members see
+    /// read by this member, or that the leader and other members see
     /// the same keys. Sent every 0.4 to 1.8 s.
     Alive,
     /// Like [`Self::Alive`], but the confirming read took this long, which is more than a second.
@@ -207,13 +207,6 @@ impl Etcd {
     /// What this leader saw in etcd at its last lease check; `None` if that check failed or none has run.
     pub fn reading(&self) -> Option<Reading> {
         self.inner.view.own_reading()
-    }
-
-    /// Passes to the etcd watch what the leader last read from etcd, which can confirm that the
-    /// watch is up to date. With `None` (the leader reported nothing), the watch queries etcd
-    /// immediately.
-    pub fn heard(&self, reading: Option<Reading>) {
-        self.inner.view.heard(reading);
     }
 
     /// Receives the leader's heartbeats and responds as `me`, until the connection closes or times out. Cancel-safe.

@@ -14,7 +14,6 @@ use hyper::{Method, StatusCode};
 use proto::core::seen::{Host, PeerAnswer, PeerStatus, Refusal};
 use proto::ids::{Epoch, MemberName};
 use proto::lease::peer::{Cluster, Identity};
-use proto::lease::reading::Reading;
 use proto::rest::json::to_text;
 use proto::time::MonoTime;
 use proto::wal::{Lsn, Timeline};
@@ -116,21 +115,18 @@ impl Peers {
         peers: &BTreeMap<MemberName, String>,
         limit: Duration,
     ) -> BTreeMap<MemberName, PeerAnswer> {
-        self.ask_with_reading(cluster, peers, Position::Last, limit)
-            .await
-            .0
+        self.ask_for(cluster, peers, Position::Last, limit).await
     }
 
-    /// Like [`Self::ask`], and also returns what the leader last saw in etcd, if the leader is among `peers`.
-    pub async fn ask_with_reading(
+    /// Like [`Self::ask`], for this kind of WAL position.
+    pub async fn ask_for(
         &self,
         cluster: &Cluster,
         peers: &BTreeMap<MemberName, String>,
         position: Position,
         limit: Duration,
-    ) -> (BTreeMap<MemberName, PeerAnswer>, Option<Reading>) {
+    ) -> BTreeMap<MemberName, PeerAnswer> {
         let header = (position == Position::Fresh).then_some((FRESH_POSITION, "1"));
-        let mut reading = None;
         let asked_at = clock::now();
         let silent = PeerAnswer {
             asked_at,
@@ -157,8 +153,6 @@ impl Peers {
             let answer = answer.map_err(|err| chain(&err));
             match answer.and_then(|response| from_member(cluster, &name, response)) {
                 Ok(response) => {
-                    let header = response.headers.get(READING).and_then(|v| v.to_str().ok());
-                    reading = reading.or(header.and_then(|h| Reading::from_header(h, asked_at)));
                     let status = Some(parse_status(&response));
                     answers.insert(
                         name,
@@ -172,7 +166,7 @@ impl Peers {
                 Err(why) => tracing::debug!("{name} did not answer: {why}"),
             }
         }
-        (answers, reading)
+        answers
     }
 
     /// Sends `POST /failsafe` to all `peers` in parallel, with one retry after a failed connect.
@@ -294,7 +288,7 @@ pub const POSITION_AGE: &str = "garden-position-age-ms";
 /// The header of `GET /patroni` that says for how long a leader may still lead without another renewal, in milliseconds.
 pub const LEASE_LEFT: &str = "garden-lease-ms";
 
-/// The header of `GET /patroni` with the leader's last [`Reading`] of etcd.
+/// The header of `GET /patroni` with the leader's last read of etcd. Only older versions use it.
 pub const READING: &str = "garden-etcd";
 
 /// The response header of `POST /failsafe` that confirms that the responder is the member named in

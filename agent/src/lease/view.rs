@@ -70,17 +70,12 @@ impl View {
     /// failed.
     pub(crate) fn checked(&self, reading: Option<Reading>) {
         *self.own.lock().unwrap_or_else(PoisonError::into_inner) = reading;
-        self.heard(reading);
+        self.evidence(|watch, now| watch.heard(reading, now));
     }
 
     /// What this leader saw in etcd at its last lease check ([`super::Etcd::reading`]).
     pub(crate) fn own_reading(&self) -> Option<Reading> {
         *self.own.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Compares the watched keys with what the leader last read from etcd ([`Watch::heard`]).
-    pub(crate) fn heard(&self, reading: Option<Reading>) {
-        self.evidence(|watch, now| watch.heard(reading, now));
     }
 
     /// Records that the leader saw the same etcd keys as this member at `at` ([`Watch::agreed`]).

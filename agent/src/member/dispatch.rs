@@ -215,12 +215,9 @@ impl Member {
     ) {
         self.begin(Task::Peers);
         let (client, done) = (self.peers.clone(), self.done.clone());
-        let (etcd, cluster) = (self.etcd.clone(), self.cluster());
+        let cluster = self.cluster();
         tokio::spawn(async move {
-            let (answers, reading) = client
-                .ask_with_reading(&cluster, &peers, position, limit)
-                .await;
-            etcd.heard(reading);
+            let answers = client.ask_for(&cluster, &peers, position, limit).await;
             let report = Done {
                 peers: Some(answers),
                 ..Done::plain(Task::Peers, TaskResult::Done)

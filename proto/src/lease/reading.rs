@@ -1,18 +1,14 @@
-//! The leader shares the result of one etcd read (a *reading*), with which every member verifies that its watch is
-//! current.
+//! The result of one etcd read (a *reading*), with which a member verifies that its watch is current.
 //!
-//! When the leader checks its lease in etcd, it also reads the newest revision and the number of
-//! the cluster's keys. Standbys receive these numbers when they ask the leader whether it still
-//! leads. A watch that has reached them is up to date, so its member need not query etcd. Without a
-//! reading, each member queries etcd itself ([`super::watch`]).
+//! When the leader checks its lease in etcd, it also reads the newest revision and the number of the cluster's keys.
+//! A watch that has reached them is up to date, and needs no query of its own ([`super::watch`]).
 
 use super::ATTEMPT_LIMIT;
 use crate::ids::Revision;
 use crate::time::MonoTime;
 use std::time::Duration;
 
-/// The leader's etcd reads that are this close in time count as the same read. A standby receives
-/// each result several times, and computes a slightly different time for each copy.
+/// The leader's etcd reads that are this close in time count as one, so that they wake the HA loop only once.
 const SAME_WITHIN: Duration = Duration::from_millis(300);
 
 /// The state that an etcd watch should have reached, according to a linearizable read: the newest
@@ -48,22 +44,7 @@ impl Reading {
         format!("{id} {} {} {keys} {age}", self.revision.0, newest.0)
     }
 
-    /// Reads [`Self::to_header`] from the response to a request that was sent at `asked_at`. `None`
-    /// for any other text.
-    pub fn from_header(text: &str, asked_at: MonoTime) -> Option<Self> {
-        let mut words = text.split(' ');
-        Some(Self {
-            cluster_id: words.next()?.parse().ok()?,
-            revision: Revision(words.next()?.parse().ok()?),
-            milestone: Milestone {
-                newest: Revision(words.next()?.parse().ok()?),
-                keys: words.next()?.parse().ok()?,
-            },
-            sent_at: asked_at - Duration::from_millis(words.next()?.parse::<u32>().ok()?.into()),
-        })
-    }
-
-    /// Whether this etcd read, shared by the leader, is no older than the timeout of a direct read.
+    /// Whether this etcd read is no older than the timeout of a direct read.
     pub(super) fn is_fresh(&self, now: MonoTime) -> bool {
         now.since(self.sent_at) <= ATTEMPT_LIMIT
     }
@@ -79,27 +60,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reading_does_not_become_younger_on_another_clock() {
-        let at = |millis| MonoTime(0) + Duration::from_millis(millis);
-        let leaders = Reading::from_header("7 90 80 9 0", at(5_000)).unwrap();
-        let header = leaders.to_header(at(5_400));
-        assert_eq!(header, "7 90 80 9 401");
-        let ours = Reading::from_header(&header, at(70_000)).unwrap();
-        assert!(ours.is_fresh(at(70_500)));
-        assert!(!ours.is_fresh(at(70_600)));
-    }
-
-    #[test]
-    fn a_malformed_header_is_rejected() {
-        for text in [
-            "",
-            "7 90 80 9",
-            "7 90 80 9 -1",
-            "7 90 x 9 1",
-            "7 90 80 9 99999999999",
-        ] {
-            assert_eq!(Reading::from_header(text, MonoTime(0)), None, "{text}");
-        }
-        assert!(Reading::from_header("7 90 80 9 4000000000 later", MonoTime(0)).is_some());
+    fn the_header_for_older_versions_rounds_the_age_up() {
+        let reading = Reading {
+            cluster_id: 7,
+            revision: Revision(90),
+            milestone: Milestone {
+                newest: Revision(80),
+                keys: 9,
+            },
+            sent_at: MonoTime(0),
+        };
+        let now = MonoTime(0) + Duration::from_millis(400);
+        assert_eq!(reading.to_header(now), "7 90 80 9 401");
     }
 }

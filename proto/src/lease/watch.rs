@@ -4,8 +4,8 @@
 //! If a watch is silent, nothing may have changed, or the connection may be dead. etcd's own
 //! progress messages do not help, because they may overtake changes (etcd issue 15220, fixed in
 //! 3.4.25 and 3.5.8). So the member regularly asks the same server, with a linearizable read, which
-//! revision the watch should have reached. Most of these reads are skipped while the leader shares
-//! its own reads ([`Reading`]), or its heartbeats show that it sees the same keys.
+//! revision the watch should have reached. Most of these reads are skipped: on the leader, whose checks of
+//! the lease return the same numbers ([`Reading`]), and while heartbeats show that the members see the same keys.
 
 use super::ATTEMPT_LIMIT;
 use super::outage::Outage;
@@ -203,7 +203,7 @@ impl Watch {
         self.outage.heard(has_etcd, now);
     }
 
-    /// Processes the etcd read that the leader has shared, if any. Returns whether it shows that our keys are up to
+    /// Processes what a check of the lease has read, if anything. Returns whether it shows that our keys are up to
     /// date. [`Self::next_check`] may be earlier afterwards.
     pub fn heard(&mut self, reading: Option<Reading>, now: MonoTime) -> bool {
         let news = match (&reading, &self.reading) {
@@ -397,6 +397,20 @@ mod tests {
         assert!(!watch.heard(Some(reading(10, 13)), second(13)));
         let sight = watch.sight().expect("the watch is live");
         assert!(!watch.agreed(sight, second(13), second(13)));
+    }
+
+    #[test]
+    fn a_reading_confirms_only_a_watch_that_has_caught_up() {
+        let confirms = |change: fn(&mut Reading)| {
+            let mut read = reading(10, 3);
+            change(&mut read);
+            watch().heard(Some(read), second(3))
+        };
+        assert!(confirms(|_| ()));
+        assert!(!confirms(|read| read.cluster_id = 8));
+        assert!(!confirms(|read| read.milestone.newest = Revision(11)));
+        assert!(!confirms(|read| read.milestone.keys = 2));
+        assert!(!confirms(|read| read.sent_at = second(1)));
     }
 
     #[test]

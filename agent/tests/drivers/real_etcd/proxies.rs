@@ -1,5 +1,6 @@
 //! Proxies between an agent and etcd, and endpoints that are not etcd at all.
 
+use super::quiet::{LENGTH, quiet_goal};
 use garden_agent::clock;
 use garden_agent::lease::{Etcd, EtcdEvent, LeaseEvent};
 use garden_client::etcd::EtcdClient;
@@ -9,10 +10,10 @@ use proto::core::decision::LeaseGoal;
 use proto::dcs::txn::TxnOutcome;
 use proto::dcs::{Key, Op, Txn};
 use proto::ids::Revision;
-use proto::lease::reading::{Milestone, Reading};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 use support::etcd::{Cluster, PATIENCE, config, free_port, keyspace, wait_for};
+use support::keeper::Agent;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
@@ -100,7 +101,7 @@ async fn a_leader_behind_grpc_proxy_keeps_its_lease() {
     ticker.abort();
 }
 
-/// In an idle cluster, members learn from the leader that their watch is up to date, so its connection has no traffic.
+/// In an idle cluster, the checks of the lease confirm the leader's watch, so the watch's connection has no traffic.
 #[tokio::test]
 async fn grpc_proxy_leaves_an_idle_watch_open() {
     /// The proxy of etcd 3.4 closes a connection at the fourth ping, which would come after 64 s.
@@ -111,24 +112,13 @@ async fn grpc_proxy_leaves_an_idle_watch_open() {
         use_proxies: true,
         ..config([proxy.url.clone()])
     };
-    let (etcd, mut events) = Etcd::connect(&behind, keyspace(), Timing::default()).expect("fine");
-    let snapshot = |event: &EtcdEvent| match event {
-        EtcdEvent::Snapshot(snapshot) => Some(snapshot.clone()),
-        _ => None,
-    };
-    let empty = wait_for(&mut events, "snapshot", snapshot).await;
+    let mut agent = Agent::start(&behind);
+    agent.short_session().await;
+    agent.take_record(LENGTH).await;
+    agent.etcd.keeper().set(quiet_goal(Revision(0)));
     let end = clock::now() + IDLE;
     while clock::now() < end {
-        etcd.heard(Some(Reading {
-            cluster_id: empty.cluster_id,
-            revision: empty.revision,
-            milestone: Milestone {
-                newest: Revision(0),
-                keys: 0,
-            },
-            sent_at: clock::now(),
-        }));
-        while let Ok(event) = events.try_recv() {
+        while let Ok(event) = agent.events.try_recv() {
             assert!(!matches!(event, EtcdEvent::Gap), "the watch was closed");
         }
         tokio::time::sleep(Duration::from_millis(400)).await;

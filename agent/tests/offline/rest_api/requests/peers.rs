@@ -94,8 +94,7 @@ async fn a_wal_position_is_fresh_only_if_sampled_after_the_request_arrived() {
     let all = BTreeMap::from([(MemberName::from("gd-a"), url)]);
     let mut is_fresh = async |postgres_answers: bool| {
         let cluster = garden();
-        let question =
-            peers.ask_with_reading(&cluster, &all, Position::Fresh, Duration::from_secs(10));
+        let question = peers.ask_for(&cluster, &all, Position::Fresh, Duration::from_secs(10));
         let member_loop = async {
             let request = server.requests.recv().await;
             assert!(matches!(request, Some(RestRequest::Sample)));
@@ -105,7 +104,7 @@ async fn a_wal_position_is_fresh_only_if_sampled_after_the_request_arrived() {
                 });
             }
         };
-        let ((answers, _), ()) = tokio::join!(question, member_loop);
+        let (answers, ()) = tokio::join!(question, member_loop);
         let answer = answers.values().next().expect("one was asked");
         assert!(answer.status.is_some());
         answer.tells_since(answer.asked_at)
