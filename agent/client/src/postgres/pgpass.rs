@@ -5,7 +5,6 @@ use super::session::Session;
 use super::user_of;
 use crate::disk;
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
 use std::path::PathBuf;
 
 /// The password that libpq would find for this session in `PGPASSWORD`, `PGPASSFILE` or
@@ -14,8 +13,6 @@ pub async fn kept_for_libpq(address: &Address, session: &Session<'_>) -> Option<
     if let Ok(password) = std::env::var("PGPASSWORD") {
         return Some(password);
     }
-    let file = std::env::var_os("PGPASSFILE").map(PathBuf::from);
-    let file = file.or_else(|| Some(PathBuf::from(std::env::var_os("HOME")?).join(".pgpass")))?;
     let (host, port) = match address {
         Address::Socket(dir, port) => (dir.to_string_lossy().into_owned(), *port),
         Address::Tcp(host, port) => (host.clone(), *port),
@@ -26,10 +23,13 @@ pub async fn kept_for_libpq(address: &Address, session: &Session<'_>) -> Option<
         session.database.to_owned(),
         user_of(session.credentials),
     ];
-    disk::on_disk(move || find(&file, &wanted)).await?
+    disk::on_disk(move || find(&wanted)).await?
 }
 
-fn find(file: &Path, wanted: &[String; 4]) -> Option<String> {
+/// The password for this host, port, database and user in `PGPASSFILE` or `~/.pgpass`. Blocks while it reads the file.
+pub fn find(wanted: &[String; 4]) -> Option<String> {
+    let file = std::env::var_os("PGPASSFILE").map(PathBuf::from);
+    let file = &file.or_else(|| Some(std::env::home_dir()?.join(".pgpass")))?;
     let meta = std::fs::metadata(file).ok()?;
     if !meta.is_file() || meta.mode() & 0o077 != 0 {
         // libpq also ignores a file that other users can access.

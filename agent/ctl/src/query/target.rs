@@ -2,6 +2,7 @@
 
 use crate::args::Query;
 use crate::error::chain;
+use garden_client::postgres::pgpass;
 use garden_client::tls::{ClientTls, Trust, client_config};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -49,7 +50,8 @@ impl Target {
         let password = password
             .map(str::to_owned)
             .or_else(|| variable("PGPASSWORD"));
-        let password = password.or_else(|| passfile(host, port, &database, &user));
+        let wanted = [host, &port.to_string(), &database, &user].map(str::to_owned);
+        let password = password.or_else(|| pgpass::find(&wanted));
         let mut config = Config::new();
         config
             .host(host)
@@ -114,56 +116,5 @@ impl Target {
             certificate: file("PGSSLCERT").map(|cert| (cert, file("PGSSLKEY"))),
             key_password: None,
         }
-    }
-}
-
-/// The password that `.pgpass` has for this connection.
-fn passfile(host: &str, port: u16, database: &str, user: &str) -> Option<String> {
-    let path = std::env::var_os("PGPASSFILE").map(PathBuf::from);
-    let path = path.or_else(|| Some(std::env::home_dir()?.join(".pgpass")))?;
-    let text = std::fs::read_to_string(path).ok()?;
-    let wanted = [host, &port.to_string(), database, user];
-    text.lines()
-        .filter(|line| !line.starts_with('#'))
-        .find_map(|line| {
-            let fields = passfile_fields(line);
-            let matches = |(field, wanted): (&String, &&str)| field == "*" || field == wanted;
-            let fits = fields.len() == 5 && fields.iter().zip(&wanted).all(matches);
-            fits.then(|| fields.last().cloned()).flatten()
-        })
-}
-
-/// Splits a line at colons; a backslash escapes the next character.
-fn passfile_fields(line: &str) -> Vec<String> {
-    let mut fields = vec![String::new()];
-    let mut chars = line.chars();
-    while let Some(c) = chars.next() {
-        match c {
-            ':' if fields.len() < 5 => fields.push(String::new()),
-            c => {
-                let c = if c == '\\' {
-                    chars.next().unwrap_or('\\')
-                } else {
-                    c
-                };
-                if let Some(field) = fields.last_mut() {
-                    field.push(c);
-                }
-            }
-        }
-    }
-    fields
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn passfile_fields_may_hold_escaped_colons() {
-        assert_eq!(
-            passfile_fields(r"h:5432:*:u\:x:p\\w:d"),
-            ["h", "5432", "*", "u:x", r"p\w:d"]
-        );
     }
 }
