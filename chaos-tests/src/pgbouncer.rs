@@ -19,6 +19,8 @@ const PROGRAM: &str = "/usr/sbin/pgbouncer";
 /// The pooled database.
 const DATABASE: &str = "postgres";
 
+const RECOMMENDED: &str = "server_login_retry = 1";
+
 const ADMIN: &str = "garden";
 const ADMIN_PASSWORD: &str = "console-secret";
 
@@ -39,7 +41,7 @@ impl PgBouncer {
     /// # Errors
     /// When it is not installed, or does not accept connections.
     pub async fn start(cluster: &Cluster, index: u16) -> Result<Self> {
-        Self::start_with(cluster, index, "server_login_retry = 1").await
+        Self::start_with(cluster, index, RECOMMENDED).await
     }
 
     /// Starts PgBouncer with these lines of `[pgbouncer]` instead of the recommended ones.
@@ -47,10 +49,66 @@ impl PgBouncer {
     /// # Errors
     /// As [`PgBouncer::start`].
     pub async fn start_with(cluster: &Cluster, index: u16, settings: &str) -> Result<Self> {
+        Self::launch(cluster, (index, index), DATABASE, settings).await
+    }
+
+    /// Starts the first PgBouncer with a wildcard instead of a named database.
+    ///
+    /// # Errors
+    /// As [`PgBouncer::start`].
+    pub async fn with_wildcard(cluster: &Cluster) -> Result<Self> {
+        Self::launch(cluster, (0, 0), "*", RECOMMENDED).await
+    }
+
+    /// Starts the process with this number on the port of the first one, with `so_reuseport`.
+    ///
+    /// # Errors
+    /// As [`PgBouncer::start`].
+    pub async fn on_shared_port(cluster: &Cluster, index: u16) -> Result<Self> {
+        let settings = format!("{RECOMMENDED}\nso_reuseport = 1");
+        Self::launch(cluster, (index, 0), DATABASE, &settings).await
+    }
+
+    /// Runs a command on the admin console.
+    ///
+    /// # Errors
+    /// When PgBouncer refuses the login or the command.
+    pub async fn command(&self, command: &str) -> Result<()> {
+        let login = format!(
+            "host=127.0.0.1 port={} dbname=pgbouncer user={ADMIN} password={ADMIN_PASSWORD}",
+            self.port
+        );
+        let (client, connection) = tokio_postgres::connect(&login, tokio_postgres::NoTls).await?;
+        tokio::spawn(connection);
+        Ok(client.batch_execute(command).await?)
+    }
+
+    /// Checks that new clients can run a query, in whichever process of this port they arrive.
+    ///
+    /// # Errors
+    /// When a client gets no response, as in a paused database.
+    pub async fn serves(&self) -> Result<()> {
+        for _ in 0..20 {
+            let query = async {
+                let client = crate::session::client(self.port).await?;
+                anyhow::Ok(client.batch_execute("SELECT 1").await?)
+            };
+            let response = tokio::time::timeout(Duration::from_secs(20), query).await;
+            response.context("a client of PgBouncer hangs")??;
+        }
+        Ok(())
+    }
+
+    async fn launch(
+        cluster: &Cluster,
+        (index, port_index): (u16, u16),
+        database: &str,
+        settings: &str,
+    ) -> Result<Self> {
         let program = Path::new(PROGRAM);
         ensure!(program.exists(), "no {PROGRAM}: install pgbouncer");
         let writes = cluster.ports().writes;
-        let port = writes + PORT_OFFSET + index;
+        let port = writes + PORT_OFFSET + port_index;
         let dir = cluster.dir().join(format!("pgbouncer{}", index + 1));
         std::fs::create_dir(&dir).context("create PgBouncer's directory")?;
         let users =
@@ -58,7 +116,7 @@ impl PgBouncer {
         std::fs::write(dir.join("users.txt"), users).context("write users.txt")?;
         let config = dir.join("pgbouncer.ini");
         let text = format!(
-            "[databases]\n{DATABASE} = host=127.0.0.1 port={writes}\n\
+            "[databases]\n{database} = host=127.0.0.1 port={writes}\n\
              [pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {port}\nunix_socket_dir =\n\
              auth_type = scram-sha-256\nauth_file = users.txt\nadmin_users = {ADMIN}\n\
              pool_mode = transaction\ndefault_pool_size = 10\n{settings}\n"

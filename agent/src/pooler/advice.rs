@@ -6,7 +6,7 @@ use crate::postgres::PgContext;
 use proto::config::Pooler;
 use tokio::task::JoinSet;
 
-/// The lowest safe `query_wait_timeout` in seconds. A pause may keep clients in PgBouncer's queue nearly this long.
+/// The lowest safe `query_wait_timeout` and `query_timeout` in seconds. A pause may keep clients waiting nearly this long.
 const QUERY_WAIT_MIN: f64 = 10.0;
 
 /// One sentence for each problem of the configured poolers, as seen from this member. `None` without poolers.
@@ -26,7 +26,7 @@ pub async fn findings(ctx: &PgContext) -> Option<Vec<String>> {
 }
 
 async fn of_console(ctx: &PgContext, pooler: &Pooler) -> Vec<String> {
-    let state = async { State::read(&Console::open(ctx, pooler).await?).await };
+    let state = async { State::read(&Console::open(ctx, pooler).await?, pooler).await };
     let state = match state.await {
         Ok(state) => state,
         Err(err) => return vec![err.to_string()],
@@ -43,10 +43,10 @@ async fn of_console(ctx: &PgContext, pooler: &Pooler) -> Vec<String> {
         ));
     }
     let too_short = |wait: &f64| *wait > 0.0 && *wait < QUERY_WAIT_MIN;
-    if let Some(wait) = seconds("query_wait_timeout").filter(too_short) {
-        found.push(format!(
-            "query_wait_timeout is {wait} s, so held clients may be disconnected; set it to {QUERY_WAIT_MIN} or more"
-        ));
+    for name in ["query_wait_timeout", "query_timeout"] {
+        if let Some(wait) = seconds(name).filter(too_short) {
+            found.push(format!("{name} is {wait} s, so held clients may be disconnected; set it to {QUERY_WAIT_MIN} or more"));
+        }
     }
     let config = ctx.config();
     let user = crate::postgres::connect::user_of(&config.pooler_authentication);

@@ -13,6 +13,9 @@ use tokio_postgres::{Client, SimpleQueryMessage};
 /// How long a login or a command may take.
 const LIMIT: Duration = Duration::from_secs(2);
 
+/// How often an idle wildcard database is made to appear in `SHOW DATABASES`, if it vanishes before it is read.
+const LISTING_TRIES: u32 = 5;
+
 /// Why the console cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ConsoleError {
@@ -78,20 +81,36 @@ impl Console {
         Ok(rows.collect())
     }
 
-    /// The sum of a column of `SHOW POOLS` over the pools of a database.
-    pub async fn count(&self, database: &str, column: &str) -> Result<u64, ConsoleError> {
+    /// The sum of a column of `SHOW POOLS` over the pools of these databases.
+    pub async fn count(&self, databases: &[String], column: &str) -> Result<u64, ConsoleError> {
         let pools = self.query("SHOW POOLS").await?;
-        let pools = pools.iter().filter(|pool| pool.get("database") == database);
+        let pools = pools
+            .iter()
+            .filter(|pool| databases.iter().any(|name| name == pool.get("database")));
         let counts = pools.filter_map(|pool| pool.get(column).parse().ok());
         Ok(counts.fold(0, u64::saturating_add))
     }
 
-    /// The databases in `names` that are paused.
-    pub async fn paused(&self, names: &[String]) -> Result<Vec<String>, ConsoleError> {
-        let databases = self.query("SHOW DATABASES").await?;
-        let paused = databases.iter().filter(|row| row.get("paused") == "1");
-        let paused = paused.map(|row| row.get("name").to_owned());
-        Ok(paused.filter(|name| names.contains(name)).collect())
+    /// Whether several processes may listen on this port. Each of them has its own pauses.
+    pub async fn shares_port(&self) -> Result<bool, ConsoleError> {
+        Ok(setting(&self.query("SHOW CONFIG").await?, "so_reuseport") == "1")
+    }
+
+    /// The row of a database that `SHOW DATABASES` has omitted; `None` if there is no such database.
+    ///
+    /// A database from `* = ...` is listed only while it has connections, even if it is paused. `RECONNECT` has no
+    /// connection to close then, and lists it until PgBouncer's next cleanup, which runs three times a second.
+    async fn unlisted(&self, name: &str) -> Result<Option<Row>, ConsoleError> {
+        for _ in 0..LISTING_TRIES {
+            if !self.apply("RECONNECT", name).await? {
+                break;
+            }
+            let mut rows = self.query("SHOW DATABASES").await?.into_iter();
+            if let Some(row) = rows.find(|row| row.get("name") == name) {
+                return Ok(Some(row));
+            }
+        }
+        Ok(None)
     }
 
     /// Runs `PAUSE`, and returns whether all transactions have ended within `limit`. If not, this session cannot be
@@ -104,10 +123,26 @@ impl Console {
         }
     }
 
-    pub async fn resume(&self, database: &str) -> Result<(), ConsoleError> {
-        let command = format!("RESUME {}", quoted(database));
-        self.query(&command).await.map(drop)
+    /// Runs `RESUME`, and returns whether the database was paused.
+    pub async fn resume(&self, database: &str) -> Result<bool, ConsoleError> {
+        self.apply("RESUME", database).await
     }
+
+    /// Runs a command on a database, and returns whether there was anything to apply it to.
+    async fn apply(&self, command: &str, database: &str) -> Result<bool, ConsoleError> {
+        // All errors of the console have the same SQLSTATE.
+        let is_moot =
+            |why: &str| why.starts_with("no such database") || why.ends_with("is not paused");
+        match self.query(&format!("{command} {}", quoted(database))).await {
+            Err(ConsoleError::Refused(why)) if is_moot(&why) => Ok(false),
+            response => response.map(|_| true),
+        }
+    }
+}
+
+fn setting<'a>(config: &'a [Row], name: &str) -> &'a str {
+    let row = config.iter().find(|row| row.get("key") == name);
+    row.map_or("", |row| row.get("value"))
 }
 
 fn quoted(name: &str) -> String {
@@ -119,30 +154,47 @@ pub(super) struct State {
     config: Vec<Row>,
     databases: Vec<Row>,
     pools: Vec<Row>,
+    /// The next connection to the console may reach another process.
+    ambiguous: bool,
 }
 
 impl State {
-    pub async fn read(console: &Console) -> Result<Self, ConsoleError> {
+    pub async fn read(console: &Console, pooler: &Pooler) -> Result<Self, ConsoleError> {
+        let mut databases = console.query("SHOW DATABASES").await?;
+        for name in &pooler.databases {
+            if databases.iter().all(|row| row.get("name") != name) {
+                databases.extend(console.unlisted(name).await?);
+            }
+        }
         Ok(Self {
             config: console.query("SHOW CONFIG").await?,
-            databases: console.query("SHOW DATABASES").await?,
+            databases,
+            ambiguous: !pooler.single_process && console.shares_port().await?,
             pools: console.query("SHOW POOLS").await?,
         })
     }
 
     /// The value of a setting; empty if there is no such setting.
     pub fn setting(&self, name: &str) -> &str {
-        let row = self.config.iter().find(|row| row.get("key") == name);
-        row.map_or("", |row| row.get("value"))
+        setting(&self.config, name)
     }
 
     /// Why this database must not be paused, as the end of a sentence.
     pub fn why_not(&self, name: &str) -> Option<&'static str> {
+        if self.ambiguous {
+            return Some(
+                "may be served by several processes (so_reuseport), which cannot be paused together; \
+                 if there is only one, set single_process in garden.poolers",
+            );
+        }
         let Some(database) = self.databases.iter().find(|row| row.get("name") == name) else {
             return Some("is unknown to this PgBouncer");
         };
         // A user's `pool_mode` overrides the database's, and is visible only in `SHOW POOLS`.
         let pools = self.pools.iter().filter(|row| row.get("database") == name);
+        // A pool stays listed after its last client has left.
+        let is_unused = |pool: &Row| pool.get("cl_active") == "0" && pool.get("cl_waiting") == "0";
+        let pools = pools.filter(|pool| pool.get("pool_mode") != "session" || !is_unused(pool));
         let mut modes: Vec<&str> = pools.map(|pool| pool.get("pool_mode")).collect();
         if modes.is_empty() {
             modes.push(match database.get("pool_mode") {

@@ -29,6 +29,10 @@ const LOGIN_LIMIT: Duration = Duration::from_millis(500);
 /// ([`DRAIN_LIMIT`]) is used up.
 const LATE_PAUSE_LIMIT: Duration = Duration::from_millis(50);
 
+/// How many connections search for the paused process if `so_reuseport` is on. An older version pauses such a pooler,
+/// and a `single_process` has a successor beside it during its restart. One of four processes is missed once in 10000.
+const SHARED_PORT_TRIES: u32 = 32;
+
 /// Carries out the request on all poolers that it names, concurrently. Failures are part of the
 /// report.
 pub async fn run(ctx: &PgContext, order: PoolerOrder) -> PoolerReport {
@@ -75,9 +79,13 @@ async fn on_one(ctx: PgContext, pooler: Pooler, order: PoolerOrder) -> PoolerRep
 
 async fn survey(ctx: &PgContext, pooler: &Pooler) -> Result<PoolerReport, ConsoleError> {
     let console = Console::open(ctx, pooler).await?;
-    let state = State::read(&console).await?;
+    let state = State::read(&console, pooler).await?;
     let mut report = PoolerReport::default();
-    let mut usable = pooler.clone();
+    // An older member that rewrites `/hold` drops `single_process`. The changed entry would count as resumed.
+    let mut usable = Pooler {
+        single_process: false,
+        ..pooler.clone()
+    };
     usable.databases.retain(|name| {
         let why = state.why_not(name);
         let sentence = why.map(|why| format!("{}: database {name} {why}", pooler.console));
@@ -105,7 +113,12 @@ async fn pause(
         // Let server logins finish first. PgBouncer counts a login that a pause interrupts as
         // failed, and then waits for `server_login_retry`.
         let until = drained.min(Instant::now() + LOGIN_LIMIT);
-        while console.count(name, "sv_login").await? > 0 && Instant::now() < until {
+        while console
+            .count(std::slice::from_ref(name), "sv_login")
+            .await?
+            > 0
+            && Instant::now() < until
+        {
             sleep(Duration::from_millis(5)).await;
         }
         if clock::now() > not_after {
@@ -132,18 +145,23 @@ async fn resume(
     wait: Duration,
 ) -> Result<PoolerReport, ConsoleError> {
     let (console, ()) = tokio::join!(Console::open(ctx, pooler), route::wait(ctx, pooler, wait));
-    let console = console?;
+    let mut console = console?;
     let mut report = PoolerReport::default();
-    // Resume only paused databases, because `RESUME` fails for the others. Another member may have
-    // resumed them already, or PgBouncer may have been restarted.
-    for name in console.paused(&pooler.databases).await? {
-        let waiting = console.count(&name, "cl_waiting").await?;
+    let mut left = pooler.databases.clone();
+    for tried in 1..=SHARED_PORT_TRIES {
+        let waiting = console.count(&left, "cl_waiting").await?;
         report.clients = report.clients.saturating_add(waiting);
-        if let Err(err) = console.resume(&name).await
-            && console.paused(&pooler.databases).await?.contains(&name)
-        {
-            return Err(err);
+        // Only `RESUME` itself shows whether a database is paused: `SHOW DATABASES` omits an idle wildcard database.
+        for name in std::mem::take(&mut left) {
+            if !console.resume(&name).await? {
+                left.push(name);
+            }
         }
+        // The rest was resumed by another member, forgotten in a restart, or paused in another process on this port.
+        if left.is_empty() || tried == SHARED_PORT_TRIES || !console.shares_port().await? {
+            break;
+        }
+        console = Console::open(ctx, pooler).await?;
     }
     report.done.push(pooler.clone());
     Ok(report)

@@ -168,7 +168,7 @@ fn clients_continue_when_the_pausing_agent_is_killed() {
 fn doctor_names_settings_that_stall_clients_and_such_poolers_are_left_out() {
     cluster_test("pooler_advice", async {
         let cluster = cluster(json!(null)).await?;
-        let settings = "pool_mode = session\nquery_wait_timeout = 5";
+        let settings = "pool_mode = session\nquery_wait_timeout = 5\nquery_timeout = 4";
         let careless = PgBouncer::start_with(&cluster, 0, settings).await?;
         pgbouncer::register(&cluster, &[&careless]).await?;
         let entry =
@@ -185,10 +185,83 @@ fn doctor_names_settings_that_stall_clients_and_such_poolers_are_left_out() {
         for finding in [
             "server_login_retry is 15 s",
             "query_wait_timeout is 5 s",
+            "query_timeout is 4 s",
             "uses session pooling",
             "the console is unreachable",
         ] {
             ensure!(printed.contains(finding), "{finding}: {printed}");
+        }
+        Ok(())
+    });
+}
+
+/// Waits until `/hold` shows a finished hold.
+pub async fn resumed(cluster: &Cluster) -> Result<()> {
+    let is_over = |hold: &serde_json::Value| hold["paused"] == json!([]);
+    cluster
+        .key_until("hold", "no paused pooler", is_over)
+        .await?;
+    Ok(())
+}
+
+#[test]
+fn a_wildcard_database_without_clients_is_resumed_unless_an_operator_has_paused_it() {
+    cluster_test("wildcard_database", async {
+        // During this script, PgBouncer removes the paused database from `SHOW DATABASES`.
+        let cluster = cluster(json!({"postgresql": {"before_stop": "sleep 1"}})).await?;
+        let bouncer = PgBouncer::with_wildcard(&cluster).await?;
+        pgbouncer::register(&cluster, &[&bouncer]).await?;
+        let (_, unused) = cluster.ctl(&["doctor"]).await?;
+        bouncer.serves().await?;
+        let (printed, next) = switchover(&cluster, &[]).await?;
+        ensure!(!printed.contains("not covered"), "{printed}");
+        cluster.routed(&cluster.led_by(next).await?).await?;
+        resumed(&cluster).await?;
+        bouncer.serves().await?;
+        ensure!(!unused.contains("unknown to this PgBouncer"), "{unused}");
+
+        bouncer.command("PAUSE postgres").await?;
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        let (printed, next) = switchover(&cluster, &[]).await?;
+        ensure!(printed.contains("is paused already"), "{printed}");
+        cluster.led_by(next).await?;
+        // This fails unless the database is still paused.
+        bouncer.command("RESUME postgres").await
+    });
+}
+
+#[test]
+fn no_process_on_a_shared_port_stays_paused() {
+    cluster_test("shared_port", async {
+        let cluster = cluster(json!(null)).await?;
+        let one = PgBouncer::on_shared_port(&cluster, 0).await?;
+        let _two = PgBouncer::on_shared_port(&cluster, 1).await?;
+        pgbouncer::register(&cluster, &[&one]).await?;
+        let switch = async || {
+            let (printed, next) = switchover(&cluster, &[]).await?;
+            cluster.routed(&cluster.led_by(next).await?).await?;
+            resumed(&cluster).await?;
+            one.serves().await.map(|()| printed)
+        };
+        for printed in [switch().await?, cluster.ctl(&["doctor"]).await?.1] {
+            ensure!(printed.contains("so_reuseport"), "{printed}");
+        }
+
+        // The declaration is false here, as it is while PgBouncer is replaced without downtime.
+        let console = format!("127.0.0.1:{}", one.port);
+        let entry = json!({"console": console, "databases": ["postgres"], "single_process": true});
+        cluster
+            .patch(json!({"garden": {"poolers": [entry]}}))
+            .await?;
+        for member in cluster.members() {
+            let is_content = |found: &serde_json::Value| found["poolers"] == json!([]);
+            member
+                .shows("/garden/logins", "no finding", is_content)
+                .await?;
+        }
+        for _ in 0..3 {
+            let printed = switch().await?;
+            ensure!(!printed.contains("not covered"), "{printed}");
         }
         Ok(())
     });

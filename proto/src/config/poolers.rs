@@ -14,6 +14,9 @@ pub struct Pooler {
     /// primary.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub probe: Option<String>,
+    /// The operator declares that `console` reaches one process, although `so_reuseport` is on.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub single_process: bool,
 }
 
 /// Splits `HOST:PORT` or `[IPV6]:PORT`; `None` for any other text.
@@ -56,7 +59,7 @@ fn read(entry: &Value) -> Result<Pooler, String> {
     let map = entry
         .as_object()
         .ok_or("expected a mapping with console and databases")?;
-    let known = |key: &str| matches!(key, "console" | "databases" | "probe");
+    let known = |key: &str| matches!(key, "console" | "databases" | "probe" | "single_process");
     if let Some(key) = map.keys().find(|key| !known(key)) {
         return Err(format!(
             "unknown key {key}; credentials belong in garden.pooler_authentication of each member's file"
@@ -78,6 +81,12 @@ fn read(entry: &Value) -> Result<Pooler, String> {
             .filter(|names| !names.is_empty())
             .ok_or("databases: expected a list of names")?,
         probe: probe.map(|_| address("probe")).transpose()?,
+        single_process: match map.get("single_process") {
+            None | Some(Value::Null) => false,
+            Some(value) => {
+                super::parse_bool(value).ok_or("single_process: expected true or false")?
+            }
+        },
     })
 }
 
@@ -94,6 +103,10 @@ mod tests {
             (json!({"console": "pool", "databases": ["a"]}), "console:"),
             (json!({"console": "p:1", "databases": []}), "databases:"),
             (json!({"console": "p:1", "password": "x"}), "key password"),
+            (
+                json!({"console": "p:1", "databases": ["a"], "single_process": 4}),
+                "single_process:",
+            ),
             (good.clone(), "listed twice"),
         ] {
             let doc = json!({"garden": {"poolers": [good, wrong]}});
