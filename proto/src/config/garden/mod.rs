@@ -217,6 +217,9 @@ pub const PROFILES: &[&str] = &["safe", "fast", "tuned", "ttl"];
 /// Milliseconds within which members notice an unresponsive leader; see [`NativeConfig::doubt`].
 const DOUBT_MS: u64 = 1_500;
 
+/// The longest lease, and the longest fencing time from which a takeover wait is derived.
+const TIME_MAX_MS: u64 = 600_000;
+
 /// The minimum time reserved for a clean shutdown of PostgreSQL before the leader lease expires.
 pub const RESERVE_MIN: Duration = Duration::from_millis(500);
 
@@ -230,6 +233,13 @@ fn patience(section: &Map<String, Value>, notes: &mut Vec<String>) -> Millis {
         "garden.patience: expected 1s to 5min; using {default}"
     ));
     default
+}
+
+/// See the methods of [`NativeConfig`] with these names.
+struct Pace {
+    doubt: Duration,
+    reserve: Duration,
+    extend_every: Duration,
 }
 
 impl NativeConfig {
@@ -266,7 +276,14 @@ impl NativeConfig {
         };
         let mut rest = map.clone();
         rest.remove("patience");
-        let read = Self::read(&rest, &profile, notes);
+        let mut read = Self::read(&rest, &profile, notes);
+        let is_derived = map.get("wait_ms").is_none_or(Value::is_null);
+        if is_derived
+            && read.fence_ms > profile.fence_ms
+            && read.fence_ms.max(read.lease_ms) <= TIME_MAX_MS
+        {
+            read.wait_ms = read.wait_ms.max(read.wait_for(read.lease_ms));
+        }
         match read.problem() {
             None => read,
             Some(problem) => {
@@ -318,30 +335,38 @@ impl NativeConfig {
     /// takeover starts only with the demand. So this time does not grow with `garden.patience`, the
     /// tolerated stall of the leader.
     pub fn doubt(&self) -> Duration {
-        Duration::from_millis(match self.adaptive {
-            true => DOUBT_MS,
-            false => self.suspect_ms,
-        })
+        self.pace(Duration::from_millis(self.lease_ms)).doubt
     }
 
     /// How long before the end of a lease of this `length` the agent begins a clean shutdown of PostgreSQL.
     pub fn reserve(&self, length: Duration) -> Duration {
-        match self.adaptive {
-            true => RESERVE_MIN,
-            false => (length / 5).max(RESERVE_MIN),
-        }
+        self.pace(length).reserve
     }
 
     /// The interval at which the leader extends its lease if it does not write each renewal to etcd
     /// (`quiet_lease`). The lease must cover this interval, a tolerated stall (`patience`), the
     /// recovery from that stall, and a clean shutdown.
     pub fn extend_every(&self) -> Duration {
-        let length = Duration::from_millis(self.lease_ms);
-        let every = match self.adaptive {
-            true => length.saturating_sub(RESERVE_MIN + self.patience.duration()) * 5 / 12,
-            false => length / 4,
-        };
+        let every = self.pace(Duration::from_millis(self.lease_ms)).extend_every;
         every.max(Duration::from_millis(self.renew_ms))
+    }
+
+    /// The times that follow from the settings, for a lease of this `length`. They are not stored, because the journals
+    /// of released versions have only the settings.
+    fn pace(&self, length: Duration) -> Pace {
+        match self.adaptive {
+            true => Pace {
+                doubt: Duration::from_millis(DOUBT_MS),
+                reserve: RESERVE_MIN,
+                extend_every: length.saturating_sub(RESERVE_MIN + self.patience.duration()) * 5
+                    / 12,
+            },
+            false => Pace {
+                doubt: Duration::from_millis(self.suspect_ms),
+                reserve: (length / 5).max(RESERVE_MIN),
+                extend_every: length / 4,
+            },
+        }
     }
 
     fn safe() -> Self {
@@ -406,7 +431,7 @@ impl NativeConfig {
                 self.suspect_ms
             ));
         }
-        if !(1_000..=600_000).contains(&self.lease_ms) || self.fence_ms < 100 {
+        if !(1_000..=TIME_MAX_MS).contains(&self.lease_ms) || self.fence_ms < 100 {
             return Some(String::from(
                 "lease_ms must be 1000..600000 and fence_ms at least 100",
             ));

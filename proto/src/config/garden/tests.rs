@@ -133,3 +133,21 @@ fn a_patience_that_cannot_be_used_is_reported_once() {
         assert_eq!(read.notes.len(), 1, "{:?}", read.notes);
     }
 }
+
+#[test]
+fn the_takeover_wait_follows_the_fencing_time_unless_it_is_set() {
+    let times = |garden: Value| {
+        let read = parse(json!({"garden": garden}));
+        (read.native.fence_ms, read.native.wait_ms, read.notes.len())
+    };
+    assert_eq!(times(json!({"fence_ms": 2000})), (2000, 10_200, 0));
+    assert_eq!(
+        times(json!({"fence_ms": 2000, "profile": "fast"})),
+        (2000, 7200, 0)
+    );
+    assert_eq!(
+        times(json!({"fence_ms": 2000, "wait_ms": 9000})),
+        (500, 8600, 1)
+    );
+    assert_eq!(times(json!({"fence_ms": i64::MAX})), (500, 8600, 1));
+}
