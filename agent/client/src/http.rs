@@ -334,8 +334,10 @@ impl Target {
     }
 
     async fn connect(&self) -> Result<TcpStream, HttpError> {
-        let stream = TcpStream::connect((self.host.as_str(), self.port)).await;
-        let stream = stream.map_err(|err| self.failed(err))?;
+        let found = crate::dns::lookup(&self.host, self.port).await;
+        let found = found.map_err(|err| self.failed(err))?;
+        let stream = TcpStream::connect(found.addresses.as_slice()).await;
+        let stream = stream.map_err(|err| self.failed(found.failure(err)))?;
         // Without `TCP_NODELAY`, a small request may wait for the acknowledgement of the previous one.
         let _ = stream.set_nodelay(true);
         Ok(stream)

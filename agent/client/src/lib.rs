@@ -5,6 +5,7 @@
 //! interface.
 
 pub mod disk;
+pub mod dns;
 pub mod etcd;
 pub mod http;
 pub mod postgres;

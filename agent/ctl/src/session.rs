@@ -148,7 +148,16 @@ impl Session {
     /// the members.
     pub async fn look(&self, scope: &str, group: Group) -> CtlResult<Cluster> {
         let etcd = self.etcd(scope, group)?;
-        match etcd.read(LOOK_LIMIT).await {
+        let mut read = etcd.read(LOOK_LIMIT).await;
+        let urls = etcd.endpoints().urls();
+        if read.is_err()
+            && urls.iter().all(|url| garden_client::dns::is_awaited(url))
+            && !urls.is_empty()
+        {
+            // No server has been asked yet.
+            read = etcd.read(ETCD_LIMIT).await;
+        }
+        match read {
             Ok(snapshot) => {
                 let mut cluster = Cluster::new(scope, group.group, snapshot, etcd.clone());
                 expired_keys::complete(self, &cluster.scope, &mut cluster.view).await;

@@ -31,6 +31,9 @@ pub(super) enum Access {
 /// The prefix length of IPv4-mapped IPv6 addresses (`::ffff:0:0/96`).
 const MAPPED_BITS: u32 = 96;
 
+/// While DNS is slow, an address from an earlier lookup is admitted up to this age. It may have a new owner later.
+const ADDRESS_AGE_MAX: Duration = Duration::from_secs(60);
+
 /// How long the resolution of one host name may take.
 const RESOLVE_LIMIT: Duration = Duration::from_secs(2);
 
@@ -165,11 +168,22 @@ impl Allowlist {
 }
 
 async fn resolve(host: &str) -> Vec<IpAddr> {
-    let lookup = tokio::net::lookup_host((host, 0));
-    match tokio::time::timeout(RESOLVE_LIMIT, lookup).await {
-        Ok(Ok(found)) => found.map(|address| address.ip().to_canonical()).collect(),
-        Ok(Err(_)) | Err(_) => Vec::new(),
-    }
+    let lookup = async {
+        let found = garden_client::dns::lookup(host, 0).await.ok()?;
+        match found.age > Some(ADDRESS_AGE_MAX) {
+            true => Some(tokio::net::lookup_host((host, 0)).await.ok()?.collect()),
+            false => Some(found.addresses),
+        }
+    };
+    let found = tokio::time::timeout(RESOLVE_LIMIT, lookup)
+        .await
+        .ok()
+        .flatten();
+    found
+        .iter()
+        .flatten()
+        .map(|address| address.ip().to_canonical())
+        .collect()
 }
 
 async fn is_among(source: IpAddr, urls: &[&String]) -> bool {

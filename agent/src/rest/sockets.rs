@@ -16,8 +16,8 @@ const BACKLOG_MIN: u32 = 4096;
 const REBIND_ATTEMPTS: u32 = 20;
 const REBIND_PAUSE: Duration = Duration::from_millis(100);
 
-/// How long name resolution of the listen address may take.
-const RESOLVE_LIMIT: Duration = Duration::from_secs(5);
+/// How long name resolution of the listen address may take. Each dead name server costs 5 s.
+const RESOLVE_LIMIT: Duration = Duration::from_secs(30);
 
 /// The address to bind; `None` for all addresses.
 fn wanted_host(config: &RestApiConfig) -> Option<&str> {

@@ -19,7 +19,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::{TcpStream, lookup_host};
+use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tonic::body::Body;
@@ -182,9 +182,8 @@ fn late(what: &str, limit: Duration) -> io::Error {
 /// Connects to the first address of the host that answers. Each address gets its share of the time,
 /// so that an unreachable address does not use up the whole timeout.
 async fn connect(host: &str, port: u16) -> io::Result<TcpStream> {
-    let found = timeout(CONNECT_LIMIT, lookup_host((host, port))).await;
-    let found = found.map_err(|_| late("no address of the host was found", CONNECT_LIMIT))??;
-    let addresses: Vec<_> = found.collect();
+    let found = crate::dns::lookup(host, port).await?;
+    let addresses = &found.addresses;
     let share = CONNECT_LIMIT / u32::try_from(addresses.len()).unwrap_or(1).max(1);
     let mut last = io::Error::new(io::ErrorKind::NotFound, "the host has no address");
     for address in addresses {
@@ -194,7 +193,7 @@ async fn connect(host: &str, port: u16) -> io::Result<TcpStream> {
             Err(_) => last = late("no connection", share),
         }
     }
-    Err(last)
+    Err(found.failure(last))
 }
 
 /// A stream that inspects the first bytes of the first response, to detect a server that does not speak HTTP/2.

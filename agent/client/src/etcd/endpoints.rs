@@ -30,6 +30,8 @@ const PROVEN_FOR: Duration = Duration::from_secs(2);
 /// time if another endpoint responds. They would otherwise waste memory in etcd.
 const SPARE_FOR: Duration = Duration::from_secs(60);
 
+const NO_ADDRESS: &str = "the DNS lookup of this host has not returned; check the name servers";
+
 /// A response from etcd. Its header identifies the etcd cluster.
 pub trait Answer {
     /// The response header, if any.
@@ -247,6 +249,7 @@ impl Endpoints {
             answer = both => answer,
             waited = give_up => Err(match login.is_pending(url) {
                 true => Fault::Busy(format!("{url} has not answered our login yet")),
+                false if crate::dns::is_awaited(url) => Fault::Away(String::from(NO_ADDRESS)),
                 false => Fault::Away(no_answer(url, waited)),
             }),
         };

@@ -161,7 +161,8 @@ async fn open(
 /// nothing about the server, so the error of another address takes precedence.
 async fn reach(host: &str, port: u16) -> io::Result<TcpStream> {
     let (mut answer, mut no_way) = (None, None);
-    for address in tokio::net::lookup_host((host, port)).await? {
+    let found = crate::dns::lookup(host, port).await?;
+    for address in &found.addresses {
         match TcpStream::connect(address).await {
             Ok(socket) => return Ok(socket),
             Err(err) => match err.kind() {
@@ -173,7 +174,7 @@ async fn reach(host: &str, port: u16) -> io::Result<TcpStream> {
         }
     }
     let none = || io::Error::other(format!("{host} has no address"));
-    Err(answer.or(no_way).unwrap_or_else(none))
+    Err(found.failure(answer.or(no_way).unwrap_or_else(none)))
 }
 
 /// Spawns the task that performs the connection's I/O, and returns the client. The task exits when the client is
