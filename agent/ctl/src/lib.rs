@@ -43,6 +43,7 @@ mod member_actions;
 mod members;
 mod order;
 mod overridden;
+mod patience;
 mod pause;
 mod progress;
 mod query;

@@ -6,14 +6,16 @@ use super::roll::survey;
 use super::say;
 use super::select::Chosen;
 use super::session::{QUESTION_LIMIT, Session};
+use crate::patience::Patience;
 use garden_client::http::HttpResponse;
 use hyper::Method;
 use proto::dcs::MemberRecord;
 use proto::ids::MemberName;
+use proto::wal::Lsn;
 use serde_json::Value;
 use std::time::{Duration, Instant};
 
-/// How long the standbys may take to stream again.
+/// How long the standbys may take to stream again, counted from the last progress of replay.
 const STREAM_LIMIT: Duration = Duration::from_secs(300);
 
 /// Pause between two checks.
@@ -83,13 +85,17 @@ pub async fn until_streaming(
     restarted: &MemberName,
 ) -> CtlResult<()> {
     let affected = |name: &MemberName| name == restarted || before.leader() == Some(restarted);
-    let began = Instant::now();
+    let goal = before
+        .leader_member()
+        .and_then(|(_, leader)| leader.position());
+    let mut patience = Patience::new(STREAM_LIMIT, goal, Instant::now());
     for (name, record) in before.standbys() {
         if !affected(name) || record.replication_state.as_deref() != Some("streaming") {
             continue;
         }
-        while !is_back(session, record).await {
-            if began.elapsed() >= STREAM_LIMIT {
+        while let Err(replayed) = streams(session, record).await {
+            patience.note(name, replayed, Instant::now());
+            if patience.is_over(Instant::now()) {
                 return says(
                     format!(
                         "{name} does not stream after the restart of {restarted}, so no other member is restarted"
@@ -103,17 +109,22 @@ pub async fn until_streaming(
     Ok(())
 }
 
-async fn is_back(session: &Session, record: &MemberRecord) -> bool {
+/// Checks that the member streams or leads. The error is how far it has replayed, if that is known.
+async fn streams(session: &Session, record: &MemberRecord) -> Result<(), Option<Lsn>> {
     let request = session.request(record, Method::GET, None, None, QUESTION_LIMIT);
-    let Ok(response) = request.await else {
-        return false;
-    };
+    let response = request.await.map_err(|_| None)?;
     // Without a status document there is nothing to wait for.
     let Ok(status) = response.json() else {
-        return response.status.is_success();
+        return response.status.is_success().then_some(()).ok_or(None);
     };
     let text = |key: &str| status.get(key).and_then(Value::as_str);
-    text("replication_state") == Some("streaming") || text("role") == Some("primary")
+    if text("replication_state") == Some("streaming") || text("role") == Some("primary") {
+        return Ok(());
+    }
+    Err(status
+        .pointer("/xlog/replayed_location")
+        .and_then(Value::as_u64)
+        .map(Lsn))
 }
 
 async fn last_decision(session: &Session, record: &MemberRecord) -> Option<Value> {

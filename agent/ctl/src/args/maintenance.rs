@@ -28,7 +28,7 @@ pub struct Roll {
     /// How long a standby fails the check /replica before its restart
     #[arg(long, value_name = "SECONDS", default_value_t = 3)]
     pub drain: u64,
-    /// How long a member may take to start, and then to catch up
+    /// How long a member may take to start, and then to make progress in catching up
     #[arg(long, value_name = "SECONDS", default_value_t = 300, value_parser = clap::value_parser!(u64).range(1..=3000))]
     pub timeout: u64,
     #[command(flatten)]

@@ -3,6 +3,7 @@
 use super::plan::can_be_synchronous;
 use crate::cluster::Cluster;
 use crate::error::{CtlResult, chain, says};
+use crate::patience::Patience;
 use crate::progress::Progress;
 use crate::session::Session;
 use proto::config::Tags;
@@ -42,7 +43,7 @@ pub fn status<'c>(cluster: &'c Cluster, name: &MemberName, key: &str) -> Option<
 
 impl Health {
     /// Defines "healthy" by the current members and number of synchronous standbys. `limit` is the timeout of each
-    /// wait.
+    /// wait, counted from the last progress of replay.
     pub fn of(cluster: &Cluster, limit: Duration) -> Self {
         let config = &cluster.config;
         let synchronous = config.is_synchronous() && config.standby_cluster.is_none();
@@ -69,17 +70,25 @@ impl Health {
         cluster: &Cluster,
         more: impl Fn(&Cluster) -> Option<String>,
     ) -> CtlResult<Cluster> {
-        let began = Instant::now();
+        let goal = cluster
+            .leader_member()
+            .and_then(|(_, leader)| leader.position());
+        let mut patience = Patience::new(self.limit, goal, Instant::now());
         let work = async {
             loop {
                 let missing = match read(session, cluster).await {
                     Ok(now) => match self.missing(&now).or_else(|| more(&now)) {
                         None => return Ok(now),
-                        Some(missing) => missing,
+                        Some(missing) => {
+                            for (name, record) in now.standbys() {
+                                patience.note(name, record.replay_lsn, Instant::now());
+                            }
+                            missing
+                        }
                     },
                     Err(err) => chain(&err),
                 };
-                if began.elapsed() >= self.limit {
+                if patience.is_over(Instant::now()) {
                     return says(
                         format!(
                             "the roll stops after waiting {} s: {missing}",
