@@ -30,6 +30,7 @@ tests:
   - {series: 'garden_agent_postgres_stalled{scope="demo",name="a"}', values: 0x80}
   - {series: 'garden_agent_disk_nearly_full{scope="demo",name="a"}', values: 0x80}
   - {series: 'garden_agent_watchdog_failed{scope="demo",name="a"}', values: 0x80}
+  - {series: 'garden_agent_guardian_unfit{scope="demo",name="a"}', values: 0x80}
   - {series: 'garden_agent_archiving_failed{scope="demo",name="a"}', values: 0x80}
   - {series: 'garden_agent_failovers_total{scope="demo",name="a"}', values: 0x80}
   - {series: 'garden_failover_ready{scope="demo",name="a"}', values: 1x80}
@@ -265,6 +266,7 @@ tests:
   - {series: 'garden_agent_postgres_stalled{scope="demo",name="a"}', values: 1x80}
   - {series: 'garden_agent_disk_nearly_full{scope="demo",name="b"}', values: 1x80}
   - {series: 'garden_agent_watchdog_failed{scope="demo",name="c"}', values: 1x80}
+  - {series: 'garden_agent_guardian_unfit{scope="demo",name="c"}', values: 1x80}
   promql_expr_test:
   - expr: count by (alertname, name) (ALERTS{alertstate="firing"})
     eval_time: 2m
@@ -272,6 +274,7 @@ tests:
     - {labels: '{alertname="PostgresStalled",name="a"}', value: 1}
     - {labels: '{alertname="DiskNearlyFull",name="b"}', value: 1}
     - {labels: '{alertname="WatchdogUnusable",name="c"}', value: 1}
+    - {labels: '{alertname="GuardianUnfit",name="c"}', value: 1}
 
 - name: replay is paused on one standby, and another is down
   interval: 15s

@@ -163,6 +163,13 @@ groups:
     annotations:
       summary: "the watchdog that {{ $labels.name }} must have cannot be used"
       runbook: docs/how-to/alerts.md#watchdogunusable
+  - alert: GuardianUnfit
+    expr: garden_agent_guardian_unfit == 1
+    for: 1m
+    labels: {severity: warning}
+    annotations:
+      summary: "the guardian of {{ $labels.name }} has failed its self-test"
+      runbook: docs/how-to/alerts.md#guardianunfit
   - alert: PendingRestart
     expr: patroni_pending_restart == 1
     for: 1d

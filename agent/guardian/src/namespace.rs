@@ -31,8 +31,9 @@ use rustix::process::{Signal as RawSignal, pidfd_send_signal};
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::time::Duration;
 
-/// Timeout for each step of the namespace's init process.
-const STEP_LIMIT: Duration = Duration::from_secs(1);
+/// Timeout for each step of the namespace's init process. It is long, because that process has no real-time priority.
+/// The kernel timer enforces a deadline meanwhile.
+const STEP_LIMIT: Duration = Duration::from_secs(10);
 
 /// The maximum number of attempts to give the postmaster the same pid inside and outside the
 /// namespace. An attempt fails only if another process starts in between.

@@ -1,68 +1,82 @@
-//! The self-test: kills dummy processes to measure whether this machine can kill PostgreSQL quickly
-//! enough when the leader lease expires.
+//! The self-test: kills dummy processes to measure how long this machine needs to kill PostgreSQL. It runs in a child
+//! process, so that the guardian can enforce a deadline meanwhile.
 #![expect(unsafe_code, reason = "fork")]
 
-use super::{fence, spawn};
-use nix::unistd::{ForkResult, fork, getpid, pause};
+use super::{fence, spawn, timer};
+use nix::fcntl::OFlag;
+use nix::sys::signal::Signal;
+use nix::unistd::{ForkResult, Pid, fork, getpid, getppid, pause, pipe2, read, write};
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::time::Duration;
 
 /// The number of dummy processes: enough to expose scheduling delays, and still cheap.
 const DUMMIES: usize = 20;
 
-/// The result of the self-test.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Verdict {
-    /// The time until the last dummy process was dead.
-    pub took: Duration,
-    /// Whether all dummy processes were killed within half of the time allowed for killing
-    /// PostgreSQL. The other half is a margin for higher load.
-    pub fit: bool,
+/// The test fails if a dummy process survives for this long.
+const LIMIT: Duration = Duration::from_secs(20);
+
+/// A running self-test.
+#[derive(Debug)]
+pub struct SelfTest {
+    /// The child process. The caller reaps it.
+    pub pid: Pid,
+    result: OwnedFd,
 }
 
-/// The maximum number of self-test attempts, so that a brief load peak does not fail the test.
-const TRIES: u32 = 3;
+impl SelfTest {
+    /// Starts the test, with the guardian's real-time priority if it has one. `None` if no process can be created.
+    pub fn start(priority: Option<i32>) -> Option<Self> {
+        let (result, report) = pipe2(OFlag::O_CLOEXEC | OFlag::O_NONBLOCK).ok()?;
+        let pid = child(|| {
+            spawn::close_others(&[report.as_raw_fd()]);
+            if let Some(priority) = priority {
+                timer::become_real_time(priority);
+            }
+            if let Some(took) = measure() {
+                let _ = write(&report, &took.as_micros().to_ne_bytes());
+            }
+        })?;
+        Some(Self { pid, result })
+    }
 
-/// Repeats [`once`] a few times, until a measurement passes.
-pub fn measure(spared: &[i32], bound: Duration) -> Verdict {
-    let mut best = once(spared, bound);
-    for _ in 1..TRIES {
-        if best.fit {
-            break;
-        }
-        let next = once(spared, bound);
-        if next.fit || next.took < best.took {
-            best = next;
+    /// The time until the last dummy process was dead; `None` if the test has failed. Call this after the child's exit.
+    pub fn took(self) -> Option<Duration> {
+        let mut micros = [0; size_of::<u128>()];
+        read(&self.result, &mut micros)
+            .ok()
+            .filter(|n| *n == micros.len())?;
+        Some(Duration::from_micros(
+            u128::from_ne_bytes(micros).try_into().ok()?,
+        ))
+    }
+}
+
+/// Runs `work` in a child process that dies with this process.
+fn child(work: impl FnOnce()) -> Option<Pid> {
+    let parent = getpid();
+    // SAFETY: this process has one thread, and the child never returns to the caller.
+    match unsafe { fork() }.ok()? {
+        ForkResult::Parent { child } => Some(child),
+        ForkResult::Child => {
+            let _ = nix::sys::prctl::set_pdeathsig(Signal::SIGKILL);
+            if getppid() == parent {
+                work();
+            }
+            spawn::exit_now(0)
         }
     }
-    best
 }
 
-/// Starts dummy processes and measures how long killing them takes. Every descendant of this process that is not
-/// `spared` is killed.
-pub fn once(spared: &[i32], bound: Duration) -> Verdict {
-    let mut started = 0;
+fn measure() -> Option<Duration> {
     for _ in 0..DUMMIES {
-        // SAFETY: this process has one thread, and the child only waits.
-        match unsafe { fork() } {
-            Ok(ForkResult::Child) => {
-                let _ = nix::sys::prctl::set_pdeathsig(nix::sys::signal::Signal::SIGKILL);
-                pause();
-                spawn::exit_now(0)
-            }
-            Ok(ForkResult::Parent { .. }) => started += 1,
-            Err(_) => break,
-        }
+        child(pause)?;
     }
     let begin = crate::clock::now();
     let scope = fence::Scope {
         under: Some(getpid().as_raw()),
-        spared,
         ..fence::Scope::default()
     };
-    let swept = fence::sweep(&scope, bound);
-    let took = crate::clock::now().since(begin);
-    Verdict {
-        took,
-        fit: started == DUMMIES && swept.is_some() && took <= bound / 2,
-    }
+    // A scan that misses the dummy processes would miss PostgreSQL, too.
+    fence::sweep(&scope, LIMIT).filter(|found| *found > 0)?;
+    Some(crate::clock::now().since(begin))
 }

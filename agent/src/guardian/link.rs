@@ -1,7 +1,7 @@
 //! The thread that passes messages from the guardian (the process that kills PostgreSQL when the
 //! lease expires) to the HA loop.
 
-use super::{GuardianEvent, Hello, Shared, words};
+use super::{ANSWER_LIMIT, GuardianEvent, Hello, Shared, words};
 use garden_guardian::{GuardianError, called, fence, proc, socket_address};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::socket::{
@@ -16,6 +16,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
 use std::sync::{Arc, Weak};
+use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
@@ -35,7 +36,7 @@ const SILENCE: u32 = 3;
 /// usual lease length, its last deadline has passed long before.
 const HOPELESS: u32 = 30;
 
-/// How long a newly started guardian process may take to respond. It runs its self-test first.
+/// For how long a guardian that exits before it listens is started again.
 const START_LIMIT: Duration = Duration::from_secs(5);
 
 /// How long to wait while the guardian still holds the connection of a dead agent.
@@ -229,7 +230,10 @@ impl Link {
         let hello = &mut state.hello;
         match &message {
             Message::Armed(armed) => hello.armed = Some(*armed),
-            Message::Hello(again) => (hello.fit, hello.measured) = (again.fit, again.measured),
+            Message::Hello(again) => {
+                (hello.fit, hello.measured) = (again.fit, again.measured);
+                hello.fencing = again.fencing;
+            }
             Message::Disarmed => hello.armed = None,
             Message::Fenced { .. } => {
                 hello.armed = None;
@@ -371,17 +375,28 @@ fn becomes_readable(fd: BorrowedFd<'_>, limit: Duration) -> bool {
 /// Connects to the guardian of the data directory, or starts one and connects to it.
 fn meet(shared: &Shared) -> Result<(OwnedFd, Hello), GuardianError> {
     let begin = crate::clock::now();
-    let mut started: Option<MonoTime> = None;
+    let mut started: Option<(MonoTime, JoinHandle<()>)> = None;
     loop {
         let now = crate::clock::now();
+        // A guardian that runs and does not listen yet is only slow. A second one would add to the load.
+        let is_starting = started
+            .as_ref()
+            .is_some_and(|(_, waiter)| !waiter.is_finished());
+        let limit = if is_starting {
+            ANSWER_LIMIT
+        } else {
+            START_LIMIT
+        };
         let busy = match try_connect(shared) {
             Ok(Some(met)) => return Ok(met),
             Ok(None) => {
                 // No guardian process is listening. Start a guardian, and retry if it does not
                 // begin to listen.
-                if started.is_none_or(|at| now.since(at) >= START_LIMIT / 4) {
-                    spawn(shared)?;
-                    started = Some(now);
+                let is_due = started
+                    .as_ref()
+                    .is_none_or(|(at, _)| now.since(*at) >= START_LIMIT / 4);
+                if is_due && !is_starting {
+                    started = Some((now, spawn(shared)?));
                 }
                 None
             }
@@ -390,12 +405,9 @@ fn meet(shared: &Shared) -> Result<(OwnedFd, Hello), GuardianError> {
         };
         match busy {
             Some(pid) if now.since(begin) >= BUSY_LIMIT => return Err(GuardianError::Busy { pid }),
-            None if now.since(begin) >= START_LIMIT => {
+            None if now.since(begin) >= limit => {
                 let data_dir = shared.data_dir.clone();
-                return Err(GuardianError::Silent {
-                    data_dir,
-                    limit: START_LIMIT,
-                });
+                return Err(GuardianError::Silent { data_dir, limit });
             }
             Some(_) | None => std::thread::sleep(RETRY),
         }
@@ -437,11 +449,11 @@ fn try_connect(shared: &Shared) -> Result<Option<(OwnedFd, Hello)>, GuardianErro
     if send(fd.as_raw_fd(), &bytes, MsgFlags::MSG_NOSIGNAL).is_err() {
         return Ok(None);
     }
-    if !becomes_readable(fd.as_fd(), START_LIMIT) {
+    if !becomes_readable(fd.as_fd(), ANSWER_LIMIT) {
         let data_dir = shared.data_dir.clone();
         return Err(GuardianError::Silent {
             data_dir,
-            limit: START_LIMIT,
+            limit: ANSWER_LIMIT,
         });
     }
     let mut buffer = vec![0u8; MAX_MESSAGE];
@@ -454,7 +466,8 @@ fn try_connect(shared: &Shared) -> Result<Option<(OwnedFd, Hello)>, GuardianErro
 }
 
 /// Starts a guardian process, which calls `setsid` and closes inherited descriptors by itself.
-fn spawn(shared: &Shared) -> Result<(), GuardianError> {
+/// The returned thread ends when that process does.
+fn spawn(shared: &Shared) -> Result<JoinHandle<()>, GuardianError> {
     let program = &shared.options.program;
     let mut command = Command::new(program);
     command
@@ -478,7 +491,6 @@ fn spawn(shared: &Shared) -> Result<(), GuardianError> {
     std::thread::Builder::new()
         .name(String::from("guardian-wait"))
         .spawn(wait)
-        .map(drop)
         .map_err(|source| GuardianError::Spawn {
             program: program.clone(),
             source,

@@ -26,8 +26,9 @@ pub use garden_guardian::GuardianError;
 pub use proto::fence::wire::Greeting as Hello;
 pub use proto::fence::{Armed, Basis};
 
-/// The timeout for the guardian's response. Starting or adopting a postmaster is quick once the guardian gets CPU time.
-const ANSWER_LIMIT: Duration = Duration::from_secs(5);
+/// The timeout for a response of the guardian, including the first one, which follows the self-test. Only a guardian
+/// that hangs reaches it: a dead guardian's socket closes at once, and a slow guardian's response is still of use.
+const ANSWER_LIMIT: Duration = Duration::from_secs(60);
 
 /// Capacity of the event channel. It fills only if the HA loop hangs, and then the link thread
 /// blocks.
@@ -175,7 +176,7 @@ impl Drop for Shared {
 
 impl GuardianClient {
     /// Connects to the guardian of this data directory, and starts one when there is none. Waits
-    /// for its first response, at most a few seconds.
+    /// for its first response, at most a minute.
     ///
     /// # Errors
     /// [`GuardianError::Busy`] when another running agent manages this data directory; other errors
@@ -208,12 +209,6 @@ impl GuardianClient {
     pub fn is_alive(&self) -> bool {
         let state = self.0.lock();
         state.socket.is_some() && state.responsive
-    }
-
-    /// Whether the guardian process has passed its self-test, which checks that it can kill
-    /// processes in time.
-    pub fn is_fit(&self) -> bool {
-        self.0.lock().hello.fit
     }
 
     /// The pid of the guarded postmaster.

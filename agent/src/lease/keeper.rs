@@ -74,6 +74,7 @@ pub(crate) struct Shared {
 
 struct Orders {
     goal: LeaseGoal,
+    fencing: Duration,
     adopted: Option<(LeaseRecord, HeldRecord)>,
     on_renewed: Option<Arc<OnRenewed>>,
     guardian: Option<Arc<dyn Guardian>>,
@@ -178,6 +179,11 @@ impl Keeper {
         self.shared.clone()
     }
 
+    /// Sets how long this host may need to kill PostgreSQL. Deadlines allow for that while `/leader` is the lock.
+    pub(crate) fn set_fencing_time(&self, fencing: Duration) {
+        self.shared.orders().fencing = fencing;
+    }
+
     /// Makes the renewal thread check this agent's etcd lease at once.
     pub(crate) fn nudge(&self) {
         self.shared.nudge();
@@ -190,6 +196,7 @@ impl Shared {
         Self {
             orders: Mutex::new(Orders {
                 goal,
+                fencing: Duration::ZERO,
                 adopted: None,
                 on_renewed: None,
                 guardian: None,
@@ -304,7 +311,9 @@ impl Tools {
     /// Calls `step` with the current inputs of a renewal state machine, such as the guardian's deadline.
     pub(crate) fn with_facts<T>(&self, goal: &LeaseGoal, step: impl FnOnce(&Facts) -> T) -> T {
         let guardian = self.shared.guardian().and_then(|it| it.deadline());
+        let fencing = self.shared.orders().fencing;
         step(&Facts {
+            fencing,
             now: clock::now(),
             goal,
             progress: self.shared.progress(),

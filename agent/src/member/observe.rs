@@ -6,6 +6,7 @@ use crate::clock;
 use crate::guardian::GuardianEvent;
 use crate::lease::{EtcdEvent, LeaseEvent};
 use crate::postgres::PgEvent;
+use proto::core::judge::fencing;
 use proto::core::judge::{names, transactions};
 use proto::core::seen::{Armed, Job, JobEnd, Outcome, Sql, Task, TaskResult};
 use proto::dcs::{ClusterView, Snapshot};
@@ -297,7 +298,10 @@ impl Member {
         o.dice = fastrand::u64(..);
         let hello = self.guardian.hello();
         o.guardian.alive = self.guardian.is_alive();
-        o.guardian.fit = hello.fit;
+        fencing::note_self_test(&mut o.guardian, hello.fencing, &self.settings.cluster);
+        self.etcd
+            .keeper()
+            .set_fencing_time(fencing::time(o, &self.settings));
         o.guardian.killing_since = self.guardian.killing_since();
         o.guardian.armed = hello.armed.map(|armed| Armed {
             epoch: armed.epoch,

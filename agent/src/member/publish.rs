@@ -66,9 +66,8 @@ impl Member {
             hold_back: standing.hold_back.clone(),
             paused: self.settings.cluster.pause,
             failsafe_active: standing.failsafe_active,
-            // A failed watchdog or guardian self-test prevents this member from leading, so other candidates must not
-            // defer to it.
-            watchdog_failed: o.watchdog_failed || !o.guardian.fit,
+            watchdog_failed: o.watchdog_failed,
+            guardian_unfit: !o.guardian.fit,
             epoch: standing.epoch,
             wishes: o.wishes.clone(),
             job: o.job.as_ref().map(|job| job.job.label()),

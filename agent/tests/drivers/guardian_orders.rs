@@ -206,7 +206,7 @@ fn the_last_requests_of_an_agent_are_carried_out() {
     });
 }
 
-/// No machine kills processes within a millisecond, so this guardian never passes its self-test.
+/// No machine kills processes within a millisecond, so this guardian repeats its self-test.
 #[test]
 fn a_guardian_that_was_too_slow_measures_again_and_leaves_postgres_alone() {
     as_postgres(|| {
@@ -225,7 +225,11 @@ fn a_guardian_that_was_too_slow_measures_again_and_leaves_postgres_alone() {
             );
             std::thread::sleep(Duration::from_millis(50));
         }
-        assert!(!agent.client.is_fit());
+        let hello = agent.client.hello();
+        assert!(
+            !hello.fit && hello.fencing > Some(hello.measured),
+            "{hello:?}"
+        );
         assert_eq!(agent.client.postmaster(), Some(pid));
         cluster
             .runtime

@@ -25,6 +25,7 @@ mod rows;
 mod secrets;
 mod slots;
 mod slow_clients;
+mod slow_host;
 mod switchover;
 mod synchronous;
 mod upgrade;

@@ -110,6 +110,7 @@ impl World {
             goal: &goal,
             progress: agent.keeper.progress,
             watch: &agent.watched,
+            fencing: proto::core::judge::fencing::time(&agent.o, &agent.s),
             guardian: armed.map(|armed| armed.deadline),
         };
         step(&mut agent.keeper, &facts)

@@ -337,6 +337,7 @@ fn answers_survive_the_wire() {
         armed: Some(some_deadline()),
         fit: true,
         measured: ms(3),
+        fencing: Some(ms(6)),
         method: "scan".into(),
         kept: Some(some_notes()),
     };
@@ -365,5 +366,31 @@ fn answers_survive_the_wire() {
     for (id, message) in (0u32..).zip(messages) {
         assert_eq!(message.encode(id, &mut out), Ok(()));
         assert_eq!(Message::decode(&out), Ok((id, message)));
+    }
+}
+
+#[test]
+fn an_older_guardian_can_fence_only_if_it_has_passed_its_self_test() {
+    for fit in [true, false] {
+        let (greeting, mut out) = (
+            Greeting {
+                fit,
+                ..Greeting::default()
+            },
+            Vec::new(),
+        );
+        assert_eq!(Message::Hello(greeting.clone()).encode(1, &mut out), Ok(()));
+        out.pop();
+        let fencing = fit.then_some(ms(0));
+        assert_eq!(
+            Message::decode(&out),
+            Ok((
+                1,
+                Message::Hello(Greeting {
+                    fencing,
+                    ..greeting
+                })
+            ))
+        );
     }
 }

@@ -55,6 +55,8 @@ pub struct Facts<'a> {
     /// The deadline for killing PostgreSQL that the guardian process has confirmed; `None` if no
     /// deadline is set.
     pub guardian: Option<MonoTime>,
+    /// How long this host may need to kill PostgreSQL.
+    pub fencing: Duration,
 }
 
 /// How long to wait before the next step. New orders end the wait earlier.

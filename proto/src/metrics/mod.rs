@@ -324,6 +324,11 @@ fn own_part(page: &mut Page, published: &Published, now: MonoTime) {
         "1 if a watchdog is required and does not work.",
         published.watchdog_failed,
     );
+    page.flag(
+        "garden_agent_guardian_unfit",
+        "1 if the guardian has failed its self-test, so that this member cannot take over.",
+        published.guardian_unfit,
+    );
     page.gauge(
         "garden_agent_cycle_seconds",
         "Duration of the last cycle of the agent's loop.",

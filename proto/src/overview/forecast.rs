@@ -166,7 +166,10 @@ pub fn obstacle(facts: &Facts, name: &MemberName, record: &MemberRecord) -> Opti
     if let Some(trouble) = record.trouble.filter(|trouble| trouble.is_outage()) {
         return Some(trouble.to_string());
     }
-    if facts.heard.without_watchdog.contains(name) {
+    if facts.heard.guardian_unfit.contains(name) {
+        return Some(String::from("its guardian has failed the self-test"));
+    }
+    if facts.heard.cannot_fence.contains(name) {
         return Some(String::from("it requires a watchdog and has none"));
     }
     if record.position().is_none() {
@@ -233,7 +236,7 @@ fn verdicts(facts: &Facts) -> BTreeMap<MemberName, Verdict> {
             (entry.record.xlog_location, entry.record.receive_lsn) = (flushed, flushed);
         }
     }
-    forecast::without_leader(&view, &facts.config, &facts.heard.without_watchdog)
+    forecast::without_leader(&view, &facts.config, &facts.heard.cannot_fence)
 }
 
 /// Why a result of the leader race disqualifies a member, as a clause. `None` if the member would

@@ -218,7 +218,7 @@ pub fn missing_members(facts: &Facts) -> Vec<Problem> {
 }
 
 /// The problems that can be detected without the member's `GET /garden` response: its agent is
-/// unresponsive, or a required watchdog is missing.
+/// unresponsive, or its guardian or a required watchdog does not work.
 pub fn from_outside(facts: &Facts, name: &MemberName, record: &MemberRecord) -> Option<Problem> {
     if record.state.as_deref() == Some(SILENT) {
         let fact = match facts.heard.without_agent.contains(name) {
@@ -228,7 +228,14 @@ pub fn from_outside(facts: &Facts, name: &MemberName, record: &MemberRecord) -> 
         let action = "Start the agent on that machine, or see its log";
         return Some(Problem::new(fact, Some(action)).critical_if(facts.leader() == Some(name)));
     }
-    facts.heard.without_watchdog.contains(name).then(|| {
+    if facts.heard.guardian_unfit.contains(name) {
+        let fact = "its guardian has failed the self-test, so it cannot take over";
+        return Some(Problem::new(
+            fact,
+            Some("See the lines with `guardian:` in its log"),
+        ));
+    }
+    facts.heard.cannot_fence.contains(name).then(|| {
         let action = advice("release-watchdog", None, &facts.scope, name.as_str());
         let fact = "it requires a watchdog and has none, so it cannot lead";
         Problem::new(fact, action.as_deref())

@@ -28,8 +28,10 @@ pub enum Answer {
 pub struct Heard {
     /// Members whose agent does not respond, but whose PostgreSQL replicates to or from another member.
     pub without_agent: BTreeSet<MemberName>,
-    /// Members that require a watchdog and have none, and so cannot become the leader.
-    pub without_watchdog: BTreeSet<MemberName>,
+    /// Members that cannot become the leader, because a required watchdog or their guardian does not work.
+    pub cannot_fence: BTreeSet<MemberName>,
+    /// Those of `cannot_fence` whose guardian is the cause.
+    pub guardian_unfit: BTreeSet<MemberName>,
     /// The original WAL position from `/status`, if [`refresh`] has replaced it in the view with
     /// the leader's live position.
     pub stored_optime: Option<Lsn>,
@@ -58,8 +60,11 @@ pub fn refresh(view: &mut ClusterView, answers: &BTreeMap<MemberName, Answer>) -
         match answer {
             Answer::Status(status) => {
                 read(&mut entry.record, status);
+                if status.get("guardian_unfit") == Some(&Value::Bool(true)) {
+                    heard.guardian_unfit.insert(name.clone());
+                }
                 if status.get("watchdog_failed") == Some(&Value::Bool(true)) {
-                    heard.without_watchdog.insert(name.clone());
+                    heard.cannot_fence.insert(name.clone());
                 }
             }
             Answer::Silent => {
@@ -225,7 +230,7 @@ mod tests {
         ]);
         let heard = refresh(&mut view, &answers);
         assert_eq!(heard.without_agent, BTreeSet::from(["gd-a".into()]));
-        assert_eq!(heard.without_watchdog, BTreeSet::from(["gd-b".into()]));
+        assert_eq!(heard.cannot_fence, BTreeSet::from(["gd-b".into()]));
     }
 
     #[test]

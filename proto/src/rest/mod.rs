@@ -79,6 +79,9 @@ pub struct Published {
     pub failsafe_active: bool,
     /// A watchdog is required and unusable.
     pub watchdog_failed: bool,
+    /// The guardian's self-test forbids this member to take the lock.
+    #[serde(default)]
+    pub guardian_unfit: bool,
     /// The highest epoch (leadership number) that this member knows.
     pub epoch: Epoch,
     /// The pending requests of operators.
@@ -141,6 +144,7 @@ impl Published {
             paused: false,
             failsafe_active: false,
             watchdog_failed: false,
+            guardian_unfit: false,
             epoch: Epoch::default(),
             wishes: OperatorRequests::default(),
             job: None,

@@ -78,7 +78,7 @@ pub fn status_document(published: &Published) -> Map<String, Value> {
     let mut doc = Map::new();
     let sample = sample(published);
     doc.insert("state".into(), json!(shown_state(published)));
-    if let Some(sample) = sample {
+    if let Some(sample) = sample.filter(|sample| !sample.closed) {
         let started = stamp::status_form(&sample.postmaster_start_time);
         doc.insert("postmaster_start_time".into(), json!(started));
     }
@@ -92,7 +92,9 @@ pub fn status_document(published: &Published) -> Map<String, Value> {
 }
 
 fn put_positions(doc: &mut Map<String, Value>, sample: &SqlSample, duty: Option<&str>) {
-    doc.insert("server_version".into(), json!(sample.server_version));
+    if !sample.closed {
+        doc.insert("server_version".into(), json!(sample.server_version));
+    }
     doc.insert("xlog".into(), xlog(sample));
     if let Some(duty) = duty {
         doc.insert(duty.into(), json!(true));
@@ -176,7 +178,11 @@ fn put_member(doc: &mut Map<String, Value>, published: &Published) {
             Value::Object(scheduled_restart(scheduled)),
         );
     }
-    if published.watchdog_failed {
+    if published.guardian_unfit {
+        doc.insert("guardian_unfit".into(), json!(true));
+    }
+    // Other candidates, including Patroni, learn only from this field that they must not defer to this member.
+    if published.watchdog_failed || published.guardian_unfit {
         doc.insert("watchdog_failed".into(), json!(true));
     }
 }

@@ -174,7 +174,10 @@ pub fn agents(patient: &Patient<'_>, notes: &mut Notes) {
                 ),
             );
         }
-        if documents.status.get("watchdog_failed") == Some(&Value::Bool(true)) {
+        if documents.status.get("guardian_unfit") == Some(&Value::Bool(true)) {
+            let fact = "has failed the self-test, so that member cannot take over";
+            notes.fail(CHECK, format!("the guardian of {name} {fact}: see its log"));
+        } else if documents.status.get("watchdog_failed") == Some(&Value::Bool(true)) {
             notes.fail(
                 CHECK,
                 format!("{name} requires a watchdog and has none, so it cannot lead: see watchdog.device"),

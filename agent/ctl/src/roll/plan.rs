@@ -107,7 +107,10 @@ impl Plan {
                 name: name.clone(),
                 changes,
                 lowered,
-                candidate: !tags.nofailover() && !tags.nostream() && synchronous,
+                candidate: !tags.nofailover()
+                    && !tags.nostream()
+                    && synchronous
+                    && !cluster.heard.cannot_fence.contains(name),
             }
         };
         let leader = cluster.leader_member().map(facts);

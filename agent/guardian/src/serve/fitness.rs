@@ -1,81 +1,183 @@
-//! Runs the self-test, which measures whether PostgreSQL could be killed in time. A member must
-//! pass it to become leader. A failed test is repeated, because the machine may only have been
-//! busy, as after a boot.
+//! Keeps an estimate of this host's fencing time, from self-tests. The test is repeated unless the guardian has
+//! real-time priority and is fast enough, because the result otherwise follows the host's load.
 
 use super::Guardian;
 use crate::note::note;
-use crate::selftest::{self, Verdict};
-use crate::{clock, namespace, proc};
-use nix::unistd::getpid;
-use proto::time::{MonoTime, human};
+use crate::selftest::SelfTest;
+use crate::timer::moment;
+use crate::{clock, namespace};
+use nix::sys::wait::waitpid;
+use nix::unistd::Pid;
+use proto::fence::wire::Message;
+use proto::time::MonoTime;
 use std::time::Duration;
 
-/// The first and the longest pause before a failed self-test is repeated.
+/// The pause between two self-tests. It starts at the minimum when the host becomes slow, and doubles.
 const PAUSE_MIN: Duration = Duration::from_secs(2);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 
-/// When to repeat a failed self-test.
+/// The fencing time is this multiple of the measured time. The rest is a margin for higher load, and for the witness,
+/// which starts again if the kernel timer kills a slow guardian.
+const MARGIN: u32 = 2;
+
+/// No test is started this close to the deadline, so that it does not compete with the real fencing.
+const CLEARANCE: Duration = Duration::from_secs(2);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Grade {
+    /// The configured fencing time is enough.
+    Fast,
+    Slow,
+    Failed,
+}
+
+/// The results of the self-tests, and when the next one is due.
 #[derive(Debug, Default)]
-pub(super) struct Retry {
-    at: MonoTime,
+pub(super) struct Fitness {
+    /// The configured fencing time.
+    bound: Duration,
+    /// The guardian's real-time priority.
+    priority: Option<i32>,
+    /// A PID namespace is required, and could not be created yet.
+    lacks_namespace: bool,
+    /// The latest measurements. The longest counts, because a single test may be lucky.
+    recent: [Duration; 3],
+    grade: Option<Grade>,
+    running: Option<SelfTest>,
+    due: MonoTime,
     pause: Duration,
 }
 
-/// Runs the self-test and logs its result.
-pub(super) fn test(spared: &[i32], bound: Duration, namespace: bool) -> Verdict {
-    let mut verdict = selftest::measure(spared, bound);
-    if namespace && !namespace::is_possible() {
-        note!("ERROR", "cannot create a PID namespace on this machine");
-        verdict.fit = false;
+impl Fitness {
+    /// Runs the first self-test, and waits for its result.
+    pub fn measure(bound: Duration, priority: Option<i32>, namespace: bool) -> Self {
+        let mut fitness = Self {
+            bound,
+            priority,
+            lacks_namespace: namespace,
+            ..Self::default()
+        };
+        let test = SelfTest::start(priority);
+        fitness.record(test.and_then(|test| {
+            waitpid(test.pid, None).ok()?;
+            test.took()
+        }));
+        fitness
     }
-    if verdict.fit {
-        note!(
-            "INFO",
-            "self-test passed: fencing (killing all processes) takes {}",
-            human(verdict.took)
-        );
-    } else {
-        note!(
-            "ERROR",
-            "not fit to lead: the fencing self-test failed (it took {}, and must stay within half of {}). The test is repeated until it passes",
-            human(verdict.took),
-            human(bound)
-        );
+
+    /// The longest of the latest measurements.
+    pub fn measured(&self) -> Duration {
+        self.recent.into_iter().max().unwrap_or_default()
     }
-    verdict
+
+    /// The fencing time that this host needs; `None` if fencing does not work.
+    pub fn fencing(&self) -> Option<Duration> {
+        (self.grade != Some(Grade::Failed)).then(|| self.measured() * MARGIN)
+    }
+
+    /// Whether the configured fencing time is enough.
+    pub fn is_fast(&self) -> bool {
+        self.grade == Some(Grade::Fast)
+    }
+
+    fn record(&mut self, took: Option<Duration>) {
+        self.lacks_namespace = self.lacks_namespace && !namespace::is_possible();
+        if let Some(took) = took {
+            self.recent = [took, self.recent[0], self.recent[1]];
+        }
+        let grade = if took.is_none() || self.lacks_namespace {
+            Grade::Failed
+        } else if self.measured() * MARGIN > self.bound {
+            Grade::Slow
+        } else {
+            Grade::Fast
+        };
+        if self.grade.replace(grade) != Some(grade) {
+            self.pause = Duration::ZERO;
+            self.log(grade);
+        }
+        self.pause = match grade {
+            Grade::Fast => PAUSE_MAX,
+            Grade::Slow | Grade::Failed => (self.pause * 2).clamp(PAUSE_MIN, PAUSE_MAX),
+        };
+        self.due = clock::now() + self.pause;
+    }
+
+    fn log(&self, grade: Grade) {
+        let (took, needed) = (
+            self.measured().as_millis(),
+            (self.measured() * MARGIN).as_millis(),
+        );
+        match grade {
+            Grade::Fast => note!(
+                "INFO",
+                "self-test passed: fencing (killing all processes) takes {took} ms"
+            ),
+            Grade::Slow => note!(
+                "INFO",
+                "this host is slow: the self-test took {took} ms, so it needs a fencing time of {needed} ms. The test is repeated"
+            ),
+            Grade::Failed if self.lacks_namespace => note!(
+                "ERROR",
+                "not fit to lead: cannot create a PID namespace on this machine"
+            ),
+            Grade::Failed => note!(
+                "ERROR",
+                "not fit to lead: the self-test could not start and kill its processes. The test is repeated"
+            ),
+        }
+    }
 }
 
 impl Guardian {
-    /// Repeats a failed self-test when that is due, and returns whether the test ran. The test
-    /// blocks for up to the time allowed for killing PostgreSQL, so it is skipped while a lease
-    /// deadline must be enforced.
-    pub(super) fn measure_again(&mut self) -> bool {
-        let guards =
-            self.clock.armed().is_some() || self.clock.is_fencing() || self.sweep.is_some();
-        let mut all = Vec::new();
-        if self.verdict.fit
-            || guards
-            || clock::now() < self.retry.at
-            || proc::all(&mut all).is_err()
-        {
-            return false;
+    /// Starts a self-test if one is due. The agent's requests wake the loop often enough for this.
+    pub(super) fn measure_again(&mut self) {
+        let (fitness, now) = (&mut self.fitness, moment());
+        let settled = fitness.is_fast() && fitness.priority.is_some();
+        let urgent = self.sweep.is_some()
+            || self
+                .clock
+                .remaining(now)
+                .is_some_and(|left| left < CLEARANCE);
+        if settled || urgent || fitness.running.is_some() || now.boot < fitness.due {
+            return;
         }
-        // The self-test must not kill existing children, because PostgreSQL may be running as a standby.
-        let children = all.iter().filter(|one| one.parent == getpid().as_raw());
-        let mut spared: Vec<i32> = children.map(|child| child.pid).collect();
-        spared.extend(&self.spared);
-        spared.extend(self.postmaster.as_ref().and_then(|server| server.child()));
-        self.verdict = selftest::once(&spared, self.bound);
-        self.verdict.fit &= !self.namespace || namespace::is_possible();
-        if self.verdict.fit {
-            note!(
-                "INFO",
-                "fit to lead now: the fencing self-test passed in {}",
-                human(self.verdict.took)
-            );
+        fitness.running = SelfTest::start(fitness.priority);
+        match &fitness.running {
+            Some(test) => self.spared.push(test.pid.as_raw()),
+            None => self.report_test(None),
         }
-        self.retry.pause = (self.retry.pause * 2).clamp(PAUSE_MIN, PAUSE_MAX);
-        self.retry.at = clock::now() + self.retry.pause;
-        true
+    }
+
+    /// Takes the result of the self-test, if `ended` was its process.
+    pub(super) fn finish_test(&mut self, ended: Pid) {
+        if let Some(test) = self.fitness.running.take_if(|test| test.pid == ended) {
+            self.spared.retain(|pid| *pid != ended.as_raw());
+            self.report_test(test.took());
+        }
+    }
+
+    fn report_test(&mut self, took: Option<Duration>) {
+        self.fitness.record(took);
+        let greeting = self.greeting();
+        self.agents.tell(&Message::Hello(greeting));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_fencing_time_rises_at_once_and_falls_after_three_faster_tests() {
+        let mut fitness = Fitness::default();
+        let found = [Some(5), Some(700), None, Some(5), Some(5), Some(5)].map(|took| {
+            fitness.record(took.map(Duration::from_millis));
+            fitness.fencing().map(|time| time.as_millis())
+        });
+        assert_eq!(
+            found,
+            [Some(10), Some(1400), None, Some(1400), Some(1400), Some(10)]
+        );
     }
 }

@@ -14,7 +14,7 @@ use super::note::{self, note};
 use super::spawn::{self, Postmaster};
 use super::timer::{Alarm, Backstop, moment};
 use super::witness::{Duty, Witness};
-use super::{Args, GuardianError, canonical, fence, selftest};
+use super::{Args, GuardianError, canonical, fence};
 use agents::Agents;
 use nix::libc;
 use nix::sys::mman::{MlockAllFlags, mlockall};
@@ -67,8 +67,9 @@ pub struct Guardian {
     /// The guardian's own helper processes, which must not be killed together with PostgreSQL.
     spared: Vec<i32>,
     bound: Duration,
-    verdict: selftest::Verdict,
-    retry: fitness::Retry,
+    fitness: fitness::Fitness,
+    /// No heartbeat causes a scan for a postmaster before this time.
+    next_scan: MonoTime,
     kept: Option<Kept>,
     /// The OOM score for the postmaster: the guardian's original score, before it was lowered.
     oom_score: i32,
@@ -113,11 +114,11 @@ impl Guardian {
             Witness::start(data_dir.as_os_str().as_bytes()).map_err(system("start the witness"))?;
         let spared = vec![writer, witness.pid()];
         let oom_score = spawn::oom_score().unwrap_or(0);
-        harden();
+        let priority = harden();
         let bound = Duration::from_millis(args.fence_ms);
         let session = format!("{:016x}", fastrand::u64(..));
         note!("INFO", "guarding {}", data_dir.display());
-        let verdict = fitness::test(&spared, bound, args.namespace);
+        let fitness = fitness::Fitness::measure(bound, priority, args.namespace);
         Ok(Self {
             data_dir,
             session,
@@ -134,8 +135,8 @@ impl Guardian {
             log: (args.log.clone(), Vec::new()),
             spared,
             bound,
-            verdict,
-            retry: fitness::Retry::default(),
+            fitness,
+            next_scan: MonoTime::default(),
             kept: None,
             oom_score,
             idle_since: None,
@@ -160,6 +161,7 @@ impl Guardian {
             self.reap();
             self.watch_postmaster();
             self.listen();
+            self.measure_again();
         }
     }
 
@@ -256,6 +258,8 @@ impl Guardian {
                 self.replace_witness();
             } else if ended.as_raw() == self.writer {
                 self.replace_writer();
+            } else {
+                self.finish_test(ended);
             }
         }
     }
@@ -416,7 +420,8 @@ fn wait_raw(pid: Pid) -> Option<i32> {
 }
 
 /// Protects the guardian from the OOM killer, swapping and CPU starvation, as far as its privileges allow.
-fn harden() {
+/// Returns its real-time priority, if it got one.
+fn harden() -> Option<i32> {
     if !spawn::set_oom_score(OOM_SCORE) {
         note!("INFO", "no permission to lower the guardian's OOM score");
     }
@@ -427,7 +432,9 @@ fn harden() {
     }
     if !super::timer::become_real_time(PRIORITY) {
         note!("INFO", "no permission to use real-time priority");
+        return None;
     }
+    Some(PRIORITY)
 }
 
 /// The loop's own descriptors for `poll`: timer, signals and postmaster.

@@ -1,8 +1,8 @@
 //! Executes the agent's requests.
 
+use super::Guardian;
 use super::agents::{Agent, Incoming};
 use super::sweep::{Cause, Sweep};
-use super::{Guardian, fitness};
 use crate::namespace;
 use crate::note::{self, note};
 use crate::spawn::{self, Postmaster};
@@ -19,6 +19,10 @@ use std::time::Duration;
 /// Maximum number of requests per iteration, so that many requests cannot delay the check of the
 /// lease deadline.
 const BATCH: usize = 32;
+
+/// Routine scans take at most one part in this many of the time. On a slow host, a scan for each heartbeat would leave
+/// the other requests ever further behind.
+const SCAN_SHARE: u32 = 5;
 
 impl Guardian {
     /// Accepts connections and executes pending requests.
@@ -40,11 +44,12 @@ impl Guardian {
             // A second `Hello` on the same connection changes nothing.
             Request::Hello { .. } => return,
             Request::Heartbeat => {
-                self.look_around();
-                match self.measure_again() {
-                    true => Message::Hello(self.greeting()),
-                    false => Message::Heartbeat,
+                let began = moment().boot;
+                if began >= self.next_scan {
+                    self.look_around();
+                    self.next_scan = began + moment().boot.since(began) * SCAN_SHARE;
                 }
+                Message::Heartbeat
             }
             Request::Start(start) => self.start_postmaster(&start),
             Request::Adopt { pid } => self.adopt(pid),
@@ -77,7 +82,7 @@ impl Guardian {
         self.agents.answer(id, &answer);
     }
 
-    fn greeting(&self) -> Hello {
+    pub(super) fn greeting(&self) -> Hello {
         Hello {
             version: VERSION,
             pid: getpid().as_raw(),
@@ -85,17 +90,15 @@ impl Guardian {
             postmaster: self.postmaster.as_ref().map(|p| p.process.pid),
             is_parent: self.postmaster.as_ref().is_some_and(|p| p.is_child),
             armed: self.clock.armed(),
-            fit: self.verdict.fit,
-            measured: self.verdict.took,
+            fit: self.fitness.is_fast(),
+            measured: self.fitness.measured(),
+            fencing: self.fitness.fencing(),
             method: String::from(if self.namespace { "namespace" } else { "scan" }),
             kept: self.kept.clone(),
         }
     }
 
     fn greet(&mut self, from: Agent, id: u32, version: u16) {
-        if !self.verdict.fit && self.not_startable().is_none() {
-            self.verdict = fitness::test(&self.spared, self.bound, self.namespace);
-        }
         self.look_around();
         let greeting = self.greeting();
         let pid = from.pid;

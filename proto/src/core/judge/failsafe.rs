@@ -6,7 +6,7 @@
 //! that runs Patroni or an older version may take over anyway. So unless the operator has set
 //! `failsafe_mode`, a member stays listed until an operator removes it with [`forget`].
 
-use super::tenure;
+use super::fencing;
 use crate::config::{ClusterConfig, Settings};
 use crate::core::seen::Observation;
 use crate::dcs::{ClusterView, Compare, FailsafeRecord, Key, Op, RecordState, StatusRecord, Txn};
@@ -49,11 +49,7 @@ pub fn terms(o: &Observation, s: &Settings) -> Terms {
             hold: Some(Duration::from_millis(entry.record.wait_ms())),
         },
         _ => Terms {
-            length: s
-                .cluster
-                .timing
-                .ttl()
-                .saturating_sub(tenure::COMPATIBLE_MARGIN),
+            length: fencing::leads_for(s.cluster.timing.ttl(), fencing::time(o, s)),
             hold: None,
         },
     }

@@ -4,6 +4,7 @@ pub mod cascade;
 pub mod cut_offs;
 pub mod election;
 pub mod failsafe;
+pub mod fencing;
 pub mod forecast;
 pub mod grant;
 pub mod health;

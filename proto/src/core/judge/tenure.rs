@@ -5,6 +5,7 @@
 //! while `/record` exists and does not say otherwise, the cluster is native. Only a leader changes that, in a
 //! transaction, so all members switch at one revision.
 
+use super::fencing;
 use crate::config::garden::RESERVE_MIN;
 use crate::config::{NativeConfig, Settings};
 use crate::core::seen::{Armed, DataDir, HeldRecord, Memory, Observation, Process, Session, Sql};
@@ -14,7 +15,7 @@ use crate::time::MonoTime;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// The margin between our deadline and the expiry of the etcd lease: the time to kill PostgreSQL, plus clock drift over
+/// The least margin between our deadline and the expiry of the etcd lease: the time to kill PostgreSQL, plus clock drift over
 /// a whole `ttl` (1000 ppm of 30 s).
 pub const COMPATIBLE_MARGIN: Duration = Duration::from_secs(1);
 
@@ -69,10 +70,10 @@ impl Tenure {
         }
     }
 
-    /// The deadlines while `/leader` is the lock: the TTL of the etcd lease minus [`COMPATIBLE_MARGIN`]. `epoch` is the
+    /// The deadlines while `/leader` is the lock: the TTL of the etcd lease minus a margin for `fencing`. `epoch` is the
     /// last one from `/record`, so that it never decreases.
-    pub fn compatible(session: &Session, epoch: Epoch) -> Self {
-        let length = session.ttl.saturating_sub(COMPATIBLE_MARGIN);
+    pub fn compatible(session: &Session, epoch: Epoch, fencing: Duration) -> Self {
+        let length = fencing::leads_for(session.ttl, fencing);
         Self::new(
             epoch,
             session.sent_at,
@@ -94,8 +95,8 @@ impl Tenure {
     /// Whether PostgreSQL would be killed before this etcd lease can expire, allowing 1000 ppm of
     /// drift for each clock. If so, `/leader` on that lease can safely replace `/record` as the
     /// lock, even if we never see the response to that switch.
-    pub fn ends_before(&self, session: &Session, s: &Settings) -> bool {
-        let fenced = self.deadline + Duration::from_millis(s.cluster.native.fence_ms);
+    pub fn ends_before(&self, session: &Session, fencing: Duration) -> bool {
+        let fenced = self.deadline + fencing;
         fenced + session.ttl / 500 < session.sent_at + session.ttl
     }
 
@@ -173,7 +174,7 @@ fn own_leader_key(o: &Observation, view: &ClusterView, s: &Settings) -> Option<T
         .record
         .as_ref()
         .map_or(Epoch(0), |entry| entry.record.epoch);
-    Some(Tenure::compatible(session, epoch))
+    Some(Tenure::compatible(session, epoch, fencing::time(o, s)))
 }
 
 fn own_record(o: &Observation, view: &ClusterView, s: &Settings) -> Option<Tenure> {

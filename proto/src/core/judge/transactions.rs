@@ -23,11 +23,16 @@ pub struct Claimant<'a> {
     /// even if `/record` was deleted or etcd replaced (guarantee S4); the guardian refuses a lower
     /// one.
     pub highest: Epoch,
+    /// The fencing time of this host.
+    pub fencing: std::time::Duration,
 }
 
 impl Claimant<'_> {
     /// The value of `/record` that makes us the leader, in an epoch after `last`.
     fn held(&self, last: Epoch) -> LeaseRecord {
+        let config = &self.s.cluster;
+        let (l_ms, w_ms) =
+            super::fencing::record_times(config, config.native.lease_ms, self.fencing);
         LeaseRecord {
             v: RECORD_VERSION,
             epoch: Epoch(last.max(self.highest).0.saturating_add(1)),
@@ -36,8 +41,8 @@ impl Claimant<'_> {
             api_url: Some(self.s.api_url.clone()),
             seq: 0,
             state: RecordState::Held,
-            l_ms: self.s.cluster.native.lease_ms,
-            w_ms: self.s.cluster.native.wait_ms,
+            l_ms,
+            w_ms,
             members: self.members.clone(),
             challenge_ms: None,
             vouch_ms: None,

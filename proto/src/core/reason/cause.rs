@@ -90,7 +90,7 @@ causes! {
     WatchdogUnusable = "watchdog-unusable", "There is no leader, and the required watchdog does not work.",
         "Repair watchdog.device, or set watchdog.mode to automatic, then run `gardenctl reload {scope} {member}`";
     GuardianUnfit = "guardian-unfit", "There is no leader, and this member cannot take over: its guardian process would be unable to kill PostgreSQL when the leader lease expires.",
-        "See the lines with `guardian:` in the log of this agent, then restart the agent";
+        "See the lines with `guardian:` in the log of this agent. If the host is overloaded, reduce its load or raise ttl";
     NotLastPrimary = "not-last-primary", "The keys in etcd were lost, and this member was not the last primary.",
         "Start the last primary. If it is lost, run `gardenctl failover {scope}` and name the member with the most WAL";
     NotSynchronous = "not-synchronous", "There is no leader, and this member was not synchronous.",

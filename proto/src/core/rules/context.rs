@@ -143,9 +143,14 @@ impl<'a> Context<'a> {
             .is_some_and(|at| now >= at)
     }
 
+    /// How long this host may need to kill PostgreSQL.
+    pub fn fencing_time(&self) -> Duration {
+        crate::core::judge::fencing::time(self.seen, self.settings)
+    }
+
     /// Whether every process of PostgreSQL has been killed. Some may remain, waiting for a disk in the kernel.
     pub fn is_killed(&self) -> bool {
-        let bound = Duration::from_millis(self.settings.cluster.native.fence_ms);
+        let bound = self.fencing_time();
         (self.seen.guardian.killing_since).is_some_and(|at| self.seen.now >= at + bound)
     }
 

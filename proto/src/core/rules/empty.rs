@@ -400,7 +400,7 @@ fn armed_to_lead(cx: &mut Context, view: &ClusterView, session: &Session) -> boo
         .record
         .as_ref()
         .map_or(Epoch(0), |entry| entry.record.epoch);
-    let tenure = Tenure::compatible(session, epoch);
+    let tenure = Tenure::compatible(session, epoch, cx.fencing_time());
     cx.seen.now < tenure.soft_deadline && guard::armed(cx, &tenure)
 }
 

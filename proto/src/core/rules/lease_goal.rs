@@ -3,7 +3,7 @@
 use super::context::Context;
 use super::steps::{epochs, guard};
 use crate::core::decision::LeaseGoal;
-use crate::core::judge::{failsafe, protocol, vouching};
+use crate::core::judge::{failsafe, fencing, protocol, vouching};
 use crate::core::seen::Armed;
 use crate::dcs::{ClusterView, RecordState};
 use crate::ids::Revision;
@@ -103,10 +103,7 @@ fn lengths(cx: &mut Context, view: &ClusterView, may_be_quiet: bool) -> (Duratio
     } else {
         native.lease_ms
     };
-    let wait_ms = match lease_ms > native.lease_ms {
-        true => native.wait_for(lease_ms),
-        false => native.wait_ms,
-    };
+    let (lease_ms, wait_ms) = fencing::record_times(config, lease_ms, cx.fencing_time());
     (
         Duration::from_millis(lease_ms),
         Duration::from_millis(wait_ms),

@@ -141,6 +141,9 @@ pub struct Guardian {
     pub alive: bool,
     /// The guardian's self-test showed that it can kill processes in time. Otherwise this member must not lead.
     pub fit: bool,
+    /// The fencing time that this host needs, according to the self-test.
+    #[serde(default)]
+    pub fencing: Duration,
     /// The deadline at which the guardian has confirmed that it will kill all PostgreSQL processes;
     /// `None` if no deadline is set.
     pub armed: Option<Armed>,

@@ -109,7 +109,7 @@ pub struct Greeting {
     pub is_parent: bool,
     /// The deadline for killing PostgreSQL, if set.
     pub armed: Option<Armed>,
-    /// The guardian's self-test showed that it can kill processes in time. Otherwise this member must not lead.
+    /// The configured fencing time is enough for this host. Older agents, which do not know `fencing`, lead only then.
     pub fit: bool,
     /// How long killing dummy processes took in the guardian's self-test.
     pub measured: Duration,
@@ -117,6 +117,9 @@ pub struct Greeting {
     pub method: String,
     /// State that the agent stored in the guardian process before the agent was restarted.
     pub kept: Option<Kept>,
+    /// The fencing time that this host needs; `None` if fencing does not work. An older guardian reports only `fit`,
+    /// which is read as zero or `None`.
+    pub fencing: Option<Duration>,
 }
 
 /// A message from the guardian. A response has the `id` of its request; a notification has zero.
@@ -394,10 +397,12 @@ impl Greeting {
             w.bytes(kept.session.as_bytes());
             w.bytes(&kept.blob);
         });
+        w.option(self.fencing, Writer::duration);
     }
 
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
-        Ok(Self {
+        let mut greeting = Self {
+            fencing: None,
             version: u16::try_from(r.u32()?).map_err(|_| Malformed)?,
             pid: r.i32()?,
             session: r.text()?,
@@ -413,6 +418,11 @@ impl Greeting {
                     blob: r.bytes()?,
                 })
             })?,
-        })
+        };
+        greeting.fencing = match r.0.is_empty() {
+            true => greeting.fit.then_some(Duration::ZERO),
+            false => r.option(Reader::duration)?,
+        };
+        Ok(greeting)
     }
 }

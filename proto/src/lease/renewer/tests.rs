@@ -30,6 +30,7 @@ impl Leader {
 
     fn step(&mut self, at: u64) -> Step {
         let facts = Facts {
+            fencing: Duration::ZERO,
             now: second(at),
             goal: &self.goal,
             progress: second(at),

@@ -116,6 +116,8 @@ pub struct Sessions {
     led: bool,
     /// Since when every check has found `/leader` missing from our lease.
     doubted_since: Option<MonoTime>,
+    /// [`Facts::fencing`] at the last step.
+    fencing: Duration,
 }
 
 impl Sessions {
@@ -124,6 +126,7 @@ impl Sessions {
         let (LeaseGoal::Session { ttl }
         | LeaseGoal::Leader { ttl }
         | LeaseGoal::Record { ttl, .. }) = *facts.goal;
+        self.fencing = facts.fencing;
         self.leads = matches!(facts.goal, LeaseGoal::Leader { .. });
         // The transaction that makes the lease record the lock also detaches `/leader` from our
         // lease, and the watch may show that before the HA loop has changed the goal.
@@ -155,7 +158,7 @@ impl Sessions {
             (self.phase, self.led, self.doubted_since) = (Phase::Kept, false, None);
             return Step::Tell(News::Session(session));
         };
-        let latest = deadline(&session);
+        let latest = deadline(&session, self.fencing);
         if self.by_record || facts.guardian.is_none_or(|armed| armed <= latest) {
             self.phase = Phase::New(None);
             return Step::Move(previous, session.id, limit(&session, slow));
@@ -241,7 +244,7 @@ impl Sessions {
         let since = self.doubted_since.unwrap_or(now);
         self.doubted_since = (!ours).then_some(since);
         if ours {
-            let news = News::Leading(session, deadline(&session));
+            let news = News::Leading(session, deadline(&session, self.fencing));
             return (Some(news), Pause::For(beat_every(&session)));
         }
         if !self.leads {
@@ -262,8 +265,8 @@ impl Sessions {
 }
 
 /// Until when PostgreSQL may accept writes if `/leader` is attached to this etcd lease.
-fn deadline(session: &Session) -> MonoTime {
-    Tenure::compatible(session, Epoch(0)).deadline
+fn deadline(session: &Session, fencing: Duration) -> MonoTime {
+    Tenure::compatible(session, Epoch(0), fencing).deadline
 }
 
 /// The timeout for one etcd server while `/leader` is the lock. It is capped, so that several can be tried within the

@@ -8,6 +8,7 @@ const SHORT: Duration = Duration::from_secs(20);
 /// The next step of a leader whose lock is `/leader`.
 fn step(sessions: &mut Sessions, ttl: Duration, at: u64, guardian: Option<u64>) -> Step {
     let facts = Facts {
+        fencing: Duration::ZERO,
         now: second(at),
         goal: &LeaseGoal::Leader { ttl },
         progress: second(at),

@@ -132,6 +132,7 @@ pub fn claim(model: &Lease, state: &State, n: u8) -> (u8, Sent) {
     let question = (n, state.store, node.guard.life, highest, node.changed);
     let sent = memo(&CLAIMS, question, || {
         let by = Claimant {
+            fencing: Default::default(),
             s: &member(model, n, node.changed),
             session: &node.guard.life.to_string(),
             members: names_of(7),

@@ -143,6 +143,7 @@ fn build(model: &Switch, n: u8, ask: Ask, node: &Node, highest: u8) -> Option<Tx
     let view = node.view.view();
     let s = member(model, n);
     let by = Claimant {
+        fencing: Default::default(),
         s: &s,
         session: "1",
         members: names_of(3),
@@ -156,7 +157,8 @@ fn build(model: &Switch, n: u8, ask: Ask, node: &Node, highest: u8) -> Option<Tx
         )),
         Ask::GoCompatible => {
             let tenure = Tenure::native(&held(model, node.hold?), &Default::default());
-            let outlasts = tenure.ends_before(&session(model, node.session?), &s);
+            let fencing = std::time::Duration::from_millis(s.cluster.native.fence_ms);
+            let outlasts = tenure.ends_before(&session(model, node.session?), fencing);
             let may = outlasts || model.is(Mutation::SessionNeedNotOutlast);
             may.then(|| transactions::go_compatible(&view, &s))
                 .flatten()

@@ -142,6 +142,7 @@ pub fn claim(model: &Votes, state: &State, n: u8, counted: &[u8]) -> Option<Sent
         let s = member(model, n);
         let view = view(&state.store);
         let by = Claimant {
+            fencing: Default::default(),
             s: &s,
             session: "1",
             members: names_of(7),

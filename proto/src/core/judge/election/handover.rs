@@ -62,7 +62,7 @@ impl std::fmt::Display for Unfit {
             Self::NoAddress => f.write_str("has no REST address"),
             Self::NotSynchronous => f.write_str("is not a synchronous standby"),
             Self::Unreachable => f.write_str("does not answer"),
-            Self::Watchdog => f.write_str("cannot use its watchdog"),
+            Self::Watchdog => f.write_str("cannot fence (watchdog or guardian)"),
             Self::Behind(bytes) => write!(
                 f,
                 "is {} MB behind, more than maximum_lag_on_failover allows",

@@ -74,6 +74,7 @@ pub fn claimant<'a>(cx: &Context<'a>) -> transactions::Claimant<'a> {
         s: cx.settings,
         session: &cx.seen.guardian.session,
         members: record_members(cx),
+        fencing: cx.fencing_time(),
         // Use the epochs from peers' responses however old they are: epochs only grow, and a
         // response may be the only trace of a deleted `/record`.
         highest: highest_epoch(cx).max(told_epoch(cx)),

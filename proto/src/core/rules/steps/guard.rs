@@ -43,7 +43,10 @@ fn first_deadline(cx: &Context, tenure: &Tenure) -> MonoTime {
     let ttl = cx.settings.cluster.timing.ttl();
     let longer = cx.seen.dcs.session.filter(|session| session.ttl > ttl);
     match longer.filter(|_| !cx.is_native()) {
-        Some(session) => Tenure::compatible(&Session { ttl, ..session }, tenure.epoch).deadline,
+        Some(session) => {
+            Tenure::compatible(&Session { ttl, ..session }, tenure.epoch, cx.fencing_time())
+                .deadline
+        }
         None => tenure.deadline,
     }
 }
@@ -52,7 +55,7 @@ fn first_deadline(cx: &Context, tenure: &Tenure) -> MonoTime {
 /// may become the lock (guarantee S2). Orders a shorter deadline if the guardian still has that of
 /// a longer lease.
 pub fn within(cx: &mut Context, session: &Session) -> bool {
-    let latest = Tenure::compatible(session, Epoch(0)).deadline;
+    let latest = Tenure::compatible(session, Epoch(0), cx.fencing_time()).deadline;
     let Some(armed) = cx.seen.guardian.armed.filter(|a| a.deadline > latest) else {
         return true;
     };
