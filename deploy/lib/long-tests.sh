@@ -49,11 +49,13 @@ long_pages() {
 }
 
 long_upgrades() {
-    local commit status=0 tests='binary(clusters) & test(/^upgrade::/)'
+    local commit status=0 tests
     for commit in "${released_commits[@]}"; do
+        tests='binary(clusters) & test(/^upgrade::/)'
+        # Only the first version fills etcd. The first two have neither receipts nor /hold.
+        [ "$commit" = 6a737b5 ] || tests+=' - test(/::space::/)'
+        case $commit in 6a737b5 | 27c19b9) tests+=' - test(/::stored::/)' ;; esac
         GARDEN_RELEASED=$(released_agent "$commit") && export GARDEN_RELEASED && long_tests "$tests" || status=1
-        # Only the first version fills etcd.
-        tests+=' - test(/::space::/)'
     done
     return "$status"
 }

@@ -60,7 +60,7 @@ async fn write(port: u16, acknowledged: Arc<Mutex<Rows>>) -> Result<()> {
 }
 
 /// Kills the leader under load, shortly after its WAL senders were suspended. Returns the acknowledged writes.
-async fn lose_under_load(cluster: &Cluster, old: usize, synchronous: bool) -> Result<Rows> {
+pub async fn lose_under_load(cluster: &Cluster, old: usize, synchronous: bool) -> Result<Rows> {
     let member = cluster.member(old)?;
     let acknowledged = Arc::new(Mutex::new(Rows::new()));
     let mut writers = JoinSet::new();
@@ -163,7 +163,7 @@ fn committed(cluster: &Cluster, old: &Member) -> Result<Rows> {
 }
 
 /// Waits until the report of lost transactions for the timeline after `old` passes a check.
-async fn receipt(cluster: &Cluster, old: u64, is_ready: fn(&Value) -> bool) -> Result<Value> {
+pub async fn receipt(cluster: &Cluster, old: u64, is_ready: fn(&Value) -> bool) -> Result<Value> {
     wait::until("the receipt", SETTLE_LIMIT, || async {
         let output = cluster.ctl_ok(&["lost", "--format", "json"]).await;
         let output = output.map_err(|err| format!("{err:#}"))?;
@@ -180,12 +180,12 @@ async fn receipt(cluster: &Cluster, old: u64, is_ready: fn(&Value) -> bool) -> R
     .await
 }
 
-fn has_old_leaders_wal(receipt: &Value) -> bool {
+pub fn has_old_leaders_wal(receipt: &Value) -> bool {
     let mut tails = receipt["discarded"].as_array().into_iter().flatten();
     tails.any(|tail| tail["member"] == receipt["from"])
 }
 
-async fn metric(member: &Member) -> Result<u64> {
+pub async fn metric(member: &Member) -> Result<u64> {
     let page = member.ask("GET", "/metrics", None).await?.body;
     let line = page
         .lines()

@@ -7,6 +7,7 @@ mod absent;
 mod interfaces;
 mod schedule;
 mod space;
+mod stored;
 
 use anyhow::{Context, Result, ensure};
 use chaos_tests::exclusivity::{Delivery, Probes, overlap, shared_timelines};
@@ -97,6 +98,14 @@ fn both_versions_lead_and_follow_in_one_cluster() {
             now = back.settled;
         }
         finish(&cluster, writer, probes).await
+    });
+}
+
+#[test]
+fn a_released_standby_waits_for_the_fencing_time_of_a_slow_leader() {
+    let released = released();
+    cluster_test("slow_host_across_versions", async {
+        crate::slow_host::leads_and_is_waited_for(cluster_with(&released, &[0])?).await
     });
 }
 
