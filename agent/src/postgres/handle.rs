@@ -80,7 +80,6 @@ impl Postgres {
             wanted: watch::Sender::new(None),
             last_leader: watch::Sender::new(Upstream::None),
             unproved: watch::Sender::default(),
-            names_unproved: Default::default(),
             loaded_generation: watch::Sender::default(),
             reload_untold: Default::default(),
             filling: Default::default(),

@@ -5,6 +5,8 @@ use chaos_tests::steps::{BOOTSTRAP_LIMIT, SETTLE_LIMIT};
 use chaos_tests::{
     Builder, Fault, Member, Writer, checker, cluster_test, report, session, store, wait,
 };
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use serde_json::json;
 use std::time::{Duration, Instant};
 
@@ -150,5 +152,50 @@ fn strict_mode_stops_writes_rather_than_acknowledge_alone() {
         let verdict = checker::check(&cluster, after.leader, &[ledger]).await?;
         ensure!(verdict.clean(), "{verdict}");
         Ok(())
+    });
+}
+
+/// A checkpointer does not reload during an immediate checkpoint, for which a suspended one stands here.
+#[test]
+fn no_standby_is_listed_while_a_busy_checkpointer_lets_commits_pass() {
+    cluster_test("busy_checkpointer", async {
+        let builder = Builder::from_environment()?.quick().members(2);
+        let builder = builder.configure(|settings| settings.synchronous_mode = json!(false));
+        let cluster = builder.start().await?;
+        let leader = cluster.member(cluster.settle(BOOTSTRAP_LIMIT).await?.leader)?;
+        let pid_of = async |kind: &str| {
+            let sql = format!("SELECT pid FROM pg_stat_activity WHERE backend_type = '{kind}'");
+            anyhow::Ok(Pid::from_raw(leader.sql(&sql).await?.parse()?))
+        };
+        let (checkpointer, sender) = (pid_of("checkpointer").await?, pid_of("walsender").await?);
+        let lists = |key: &serde_json::Value| key["sync_standby"].is_string();
+        kill(checkpointer, Signal::SIGSTOP)?;
+        for (mode, state) in [(json!(true), "sync"), (json!("quorum"), "quorum")] {
+            cluster.patch(json!({ "synchronous_mode": mode })).await?;
+            leader
+                .sql_until("SELECT sync_state FROM pg_stat_replication", state)
+                .await?;
+            tokio::time::sleep(Duration::from_secs(4)).await;
+            kill(sender, Signal::SIGSTOP)?;
+            leader
+                .sql(&format!("CREATE TABLE only_here_{state}()"))
+                .await?;
+            let key = store::document(&cluster, "sync").await?;
+            ensure!(
+                !lists(&key),
+                "a standby in {key} lacks an acknowledged commit"
+            );
+            kill(sender, Signal::SIGCONT)?;
+        }
+        leader.logs("checkpointer is busy").await?;
+        let report = leader.document("/garden").await?;
+        ensure!(report["commits_without_standby"] == true, "{report}");
+        kill(checkpointer, Signal::SIGCONT)?;
+        cluster.key_until("sync", "a standby", lists).await?;
+        kill(sender, Signal::SIGSTOP)?;
+        let commit =
+            tokio::time::timeout(Duration::from_secs(1), leader.sql("CREATE TABLE waits()"));
+        ensure!(commit.await.is_err(), "a commit has not waited");
+        Ok(kill(sender, Signal::SIGCONT)?)
     });
 }

@@ -51,7 +51,13 @@ fn as_far_as(written: &Value, kept: &Value) -> Value {
 }
 
 /// Fields of released versions that no rule reads any more.
-const RETIRED: [&str; 2] = ["sql_asked", "found_alive"];
+const RETIRED: [&str; 5] = [
+    "sql_asked",
+    "found_alive",
+    "set_at",
+    "from_nothing",
+    "former",
+];
 
 /// Asserts that every field of `written` survives deserializing and serializing.
 fn assert_is_kept(written: &Map<String, Value>) {

@@ -66,6 +66,13 @@ pub struct ConfState {
 pub const STANDBY_FILE: &str = "pgsql_tmp.standby.conf";
 
 impl ConfState {
+    /// Whether the agent sets a nonempty `synchronous_standby_names`.
+    pub(crate) fn has_sync_names(&self) -> bool {
+        self.sync_names
+            .as_ref()
+            .is_some_and(|names| !names.is_empty())
+    }
+
     /// A standby's `synchronous_standby_names` takes effect at promotion ([`proto::core::judge::sync::standby_names`]).
     /// On a server restored from a base backup it would block every commit, so it is written to a file that base
     /// backups skip.

@@ -4,6 +4,7 @@
 
 pub mod archiving;
 pub(crate) mod backoff;
+pub(crate) mod commit_proof;
 pub mod control_cache;
 pub mod disk_proof;
 pub mod lost_records;
@@ -13,6 +14,7 @@ pub(crate) mod reload_retry;
 
 use archiving::Archiving;
 use backoff::Backoff;
+use commit_proof::CommitProof;
 use control_cache::Known;
 use disk_proof::DiskProof;
 use garden_config::AgentConfig;
@@ -113,6 +115,8 @@ pub struct PgContext {
     pub(super) control: Known,
     /// Whether `pg_wal` ends where the replay of a restarted standby has stalled.
     pub(super) disk_proof: DiskProof,
+    /// Whether commits wait for the synchronous standbys.
+    pub(super) commit_proof: CommitProof,
     cache: Arc<Mutex<Cache>>,
 }
 
@@ -189,6 +193,7 @@ impl PgContext {
             kept: MonitorConnection::default(),
             control: Known::default(),
             disk_proof: DiskProof::default(),
+            commit_proof: CommitProof::default(),
             cache: Arc::default(),
         }
     }

@@ -5,17 +5,17 @@
 //! still be applied, or the member could neither be promoted nor follow a new leader.
 
 use super::gaps;
-use super::stop;
 use crate::postgres::conf::{self, ConfState};
 use crate::postgres::connect;
 use crate::postgres::context::chain;
 use crate::postgres::context::monitor_connection::Loaded;
-use crate::postgres::shared::{POLL, Shared};
+use crate::postgres::observe::reloaded::Reload;
+use crate::postgres::shared::{POLL, ProcessSet, Shared};
 use garden_client::disk;
 use garden_client::postgres::ConnectError;
 use nix::sys::signal::Signal;
-use proto::core::judge::sync::SETTLE_TIME;
-use std::sync::atomic::Ordering;
+use proto::core::seen::CommitWait;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 use tokio_postgres::Client;
@@ -33,6 +33,9 @@ const KEPT_LIMIT: Duration = Duration::from_millis(200);
 /// How often the monitoring session is polled for the reload.
 const KEPT_POLL: Duration = Duration::from_millis(3);
 
+/// How long a temporary configuration stays in place for the processes on which no guarantee depends.
+const READ_TIME: Duration = Duration::from_secs(2);
+
 const RELOAD: &str = "SELECT pg_catalog.pg_reload_conf()";
 
 /// Sends SIGHUP and waits until new sessions see the new configuration. All other processes have then been signalled
@@ -49,8 +52,7 @@ pub(crate) async fn reload(shared: &Shared, state: &ConfState) -> Result<(), Con
 /// session, as in [`reload`]. Starting replication needs no new session, because the monitoring
 /// samples show whether it worked.
 pub(crate) async fn for_source(shared: &Shared, state: &ConfState) -> Result<(), ConnectError> {
-    let proved = !shared.names_unproved.load(Ordering::Relaxed);
-    if state.upstream.streams() && proved && load_with_same_names(shared, state).await.is_some() {
+    if state.upstream.streams() && load_with_same_names(shared, state).await.is_some() {
         return Ok(());
     }
     reload(shared, state).await
@@ -78,15 +80,14 @@ async fn load_with_same_names(shared: &Shared, state: &ConfState) -> Option<()> 
 }
 
 async fn reload_and_prove(shared: &Shared, state: &ConfState) -> Result<(), ConnectError> {
-    if load_with_one_login(shared, state).await.is_none() {
+    if load_with_one_login(shared).await.is_none() {
         let before = look(shared).await?;
-        note_first_names(shared, state, &before);
-        load(shared, &before.at).await?;
+        load(shared, state, &before.at).await?;
     }
     if !state.standby {
         gaps::fill(shared);
     }
-    prove_names(shared).await
+    Ok(())
 }
 
 /// The fast path of a reload, with only one login: commits may be waiting, and a login is the slowest step. Returns
@@ -94,7 +95,7 @@ async fn reload_and_prove(shared: &Shared, state: &ConfState) -> Result<(), Conn
 ///
 /// `pg_reload_conf()` returns when the signal is sent, so the postmaster reloads and signals its children before it
 /// starts the next session. The monitoring session then shows whether the files were applied.
-async fn load_with_one_login(shared: &Shared, state: &ConfState) -> Option<()> {
+async fn load_with_one_login(shared: &Shared) -> Option<()> {
     let kept = &shared.ctx.kept;
     let session = kept.session()?;
     let look_over_kept = async || timeout(KEPT_LIMIT, loaded(&session)).await.ok()?.ok();
@@ -104,7 +105,6 @@ async fn load_with_one_login(shared: &Shared, state: &ConfState) -> Option<()> {
     let before = look_over_kept()
         .await
         .filter(|seen| kept.is_confirmed(seen))?;
-    note_first_names(shared, state, &before);
     let signal = session.batch_execute(RELOAD);
     timeout(KEPT_LIMIT, signal).await.ok()?.ok()?;
     let new = look(shared).await.ok()?;
@@ -112,35 +112,42 @@ async fn load_with_one_login(shared: &Shared, state: &ConfState) -> Option<()> {
     (after.at != before.at && after.names == new.names).then(|| kept.confirm(after))
 }
 
-/// Records that a standby's `synchronous_standby_names` becomes non-empty. [`prove_names`] must
-/// then verify that the checkpointer has loaded the value.
-fn note_first_names(shared: &Shared, state: &ConfState, before: &Loaded) {
-    let names = state.sync_names.as_deref().unwrap_or_default();
-    if state.standby && before.names.is_empty() && !names.is_empty() {
-        shared.names_unproved.store(true, Ordering::Relaxed);
-    }
-}
-
-/// Waits until the checkpointer has loaded `synchronous_standby_names`. Commits wait for standbys
-/// only after the checkpointer has set a shared flag, which can take seconds when it is busy. A
-/// server promoted earlier would acknowledge unreplicated commits (S3). The checkpointer reloads
-/// before each checkpoint. Two checkpoints are requested, because the first may have begun before
-/// the signal; on a standby the second costs nothing.
-async fn prove_names(shared: &Shared) -> Result<(), ConnectError> {
-    if !shared.names_unproved.load(Ordering::Relaxed) {
+/// Waits until the processes that decide when a commit returns have reloaded (S3): the synchronous WAL senders, and the
+/// checkpointer if the setting is no longer empty. That can take as long as a checkpoint.
+async fn wait_for_readers(shared: &Shared, state: &ConfState) -> Result<(), ConnectError> {
+    let (ProcessSet::Alive(postmaster), true) = (shared.process_set(), state.has_sync_names())
+    else {
         return Ok(());
-    }
-    for _ in 0..2 {
-        stop::checkpoint(shared, PROOF_LIMIT)
-            .await
-            .map_err(ConnectError::Other)?;
-    }
-    shared.names_unproved.store(false, Ordering::Relaxed);
+    };
+    let sql = "SELECT pid FROM pg_catalog.pg_stat_replication WHERE sync_priority > 0 UNION ALL \
+               SELECT pid FROM pg_catalog.pg_stat_activity WHERE backend_type = 'checkpointer' AND $1";
+    let proof = &shared.ctx.commit_proof;
+    let unproved = proof.of(postmaster) != CommitWait::Proved;
+    let client = connect::superuser(&shared.ctx).await?;
+    let wait = async {
+        let (mut done, mut watched) = (BTreeSet::new(), BTreeMap::<i32, Reload>::new());
+        loop {
+            let rows = client.query(sql, &[&unproved]).await?;
+            let pids = rows.iter().map(|row| row.try_get(0));
+            let pids: BTreeSet<i32> = pids.collect::<Result<_, _>>()?;
+            let Some(&pid) = pids.difference(&done).next() else {
+                return Ok::<_, tokio_postgres::Error>(());
+            };
+            if watched
+                .entry(pid)
+                .or_default()
+                .is_done(&client, postmaster, pid)
+                .await?
+            {
+                done.insert(pid);
+            }
+            tokio::time::sleep(POLL).await;
+        }
+    };
+    wait.await.map_err(|err| connect::classify(&err))?;
+    proof.loaded_by_all(postmaster);
     Ok(())
 }
-
-/// The timeout for each checkpoint of `prove_names`. It is long, because a restartpoint writes all dirty buffers.
-const PROOF_LIMIT: Duration = Duration::from_secs(300);
 
 async fn on_disk<T: Send + 'static>(
     work: impl FnOnce() -> std::io::Result<T> + Send + 'static,
@@ -150,12 +157,12 @@ async fn on_disk<T: Send + 'static>(
     done.map_err(|err| ConnectError::Other(chain(&err)))
 }
 
-async fn load(shared: &Shared, before: &str) -> Result<(), ConnectError> {
+async fn load(shared: &Shared, state: &ConfState, before: &str) -> Result<(), ConnectError> {
     if applied(shared, before, SUSPICIOUS).await? {
         return Ok(());
     }
     if let Some(complaint) = complaint(shared).await? {
-        return load_without_includes(shared, before, &complaint).await;
+        return load_without_includes(shared, state, before, &complaint).await;
     }
     match applied(shared, before, LIMIT).await? {
         true => Ok(()),
@@ -234,6 +241,7 @@ SELECT s.name, f.setting FROM own, pg_catalog.pg_file_settings f \
 /// so that a later reload reads the corrected file.
 async fn load_without_includes(
     shared: &Shared,
+    state: &ConfState,
     before: &str,
     complaint: &str,
 ) -> Result<(), ConnectError> {
@@ -259,8 +267,8 @@ async fn load_without_includes(
     let done = match applied(shared, before, LIMIT).await {
         Ok(true) => {
             // Each process reads the files itself, so they must not change until all have done so.
-            tokio::time::sleep(SETTLE_TIME).await;
-            prove_names(shared).await.map(|()| true)
+            tokio::time::sleep(READ_TIME).await;
+            wait_for_readers(shared, state).await.map(|()| true)
         }
         other => other,
     };

@@ -5,10 +5,11 @@
 //! the shutdown forever. After the sender is terminated, the client's slot retains the WAL that the
 //! client has not received.
 
-use crate::postgres::pgdata::controldata;
+use crate::postgres::pgdata::{children, controldata};
 use crate::postgres::shared::{JobCx, ProcessSet};
+use garden_guardian::proc;
 use proto::core::seen::{ControlState, WalSender};
-use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
+use rustix::process::Signal;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::time::Duration;
@@ -48,7 +49,7 @@ pub(crate) async fn end_those_that_block(job: &JobCx) -> Infallible {
                 }
             };
             if blocks {
-                process.end(postmaster, sender);
+                process.end(sender);
             }
             seen.insert(sender.pid, process);
             !blocks
@@ -59,52 +60,29 @@ pub(crate) async fn end_those_that_block(job: &JobCx) -> Infallible {
 
 /// A child of the postmaster.
 struct Process {
-    pid: i32,
+    child: proc::Process,
     /// The number of voluntary context switches, which stops growing when the process is idle.
-    wakeups: u64,
+    wakeups: Option<i64>,
     /// The process title. For a physical sender it ends in `streaming` and the sent position.
     title: String,
 }
 
 impl Process {
-    /// Finds the postmaster's child with the pid `inner` as PostgreSQL shows it. With `garden.pid_namespace`, the agent
-    /// sees a different pid.
-    fn find(postmaster: i32, inner: i32) -> Option<Self> {
-        let entries = std::fs::read_dir("/proc").ok()?.flatten();
-        let mut pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-        pids.find_map(|pid| Self::read(pid, postmaster, inner))
-    }
-
-    fn read(pid: i32, postmaster: i32, inner: i32) -> Option<Self> {
-        let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-        let last = |key: &str| {
-            let line = status.lines().find_map(|line| line.strip_prefix(key))?;
-            line.split_whitespace().next_back()?.parse::<i64>().ok()
-        };
-        let is_it = last("PPid:")? == i64::from(postmaster)
-            && last("NSpid:").or(last("Pid:"))? == i64::from(inner);
-        let wakeups = last("voluntary_ctxt_switches:").unwrap_or(0).unsigned_abs();
-        let title = || std::fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-        is_it.then(|| Self {
-            pid,
-            wakeups,
-            title: title(),
+    fn find(postmaster: i32, shown: i32) -> Option<Self> {
+        children::find(postmaster, shown).map(|child| Self {
+            child,
+            wakeups: children::status(child.pid, "voluntary_ctxt_switches:"),
+            title: children::title(child.pid),
         })
     }
 
-    /// Terminates the process. Its identity is checked again after the pidfd is opened, in case the PID was reused.
-    fn end(&self, postmaster: i32, sender: &WalSender) {
-        let handle =
-            Pid::from_raw(self.pid).and_then(|pid| pidfd_open(pid, PidfdFlags::empty()).ok());
-        if let Some(handle) =
-            handle.filter(|_| Self::read(self.pid, postmaster, sender.pid).is_some())
-        {
+    fn end(&self, sender: &WalSender) {
+        if self.child.signal(Signal::TERM) {
             let address = sender.client_addr.as_deref().unwrap_or("this machine");
             tracing::warn!(
                 "disconnecting the replication client {:?} at {address}: it has not confirmed the last WAL, and keeps PostgreSQL from stopping",
                 sender.application_name
             );
-            let _ = pidfd_send_signal(&handle, Signal::TERM);
         }
     }
 }

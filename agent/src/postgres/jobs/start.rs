@@ -98,6 +98,9 @@ async fn start_postmaster(
         }
         fresh
     });
+    if state.has_sync_names() {
+        job.ctx().commit_proof.loaded_by_all(pid);
+    }
     job.shared.loaded(state);
     job.shared.course.send_replace(state.timeline);
     tracing::info!(pid, standby = state.standby, "postmaster started");

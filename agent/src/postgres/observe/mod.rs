@@ -14,5 +14,6 @@ pub(crate) mod pending;
 pub mod probe;
 pub(crate) mod receiver;
 pub(crate) mod refusals;
+pub(crate) mod reloaded;
 pub(crate) mod sampler;
 pub mod waits;

@@ -4,7 +4,7 @@ use super::backlog::{STARTUP, Startup};
 use crate::postgres::conf::guc::{self, Setting};
 use crate::postgres::connect;
 use garden_client::postgres::ConnectError;
-use proto::core::seen::{Receiver, SlotRow, SqlSample, WalSender};
+use proto::core::seen::{CommitWait, Receiver, SlotRow, SqlSample, WalSender};
 use proto::wal::{Lsn, Timeline};
 use serde::Deserialize;
 use std::collections::BTreeMap;
@@ -84,8 +84,10 @@ SELECT recovering, \
  pg_catalog.current_setting('synchronous_commit'), \
  (SELECT pg_catalog.json_agg(pg_catalog.row_to_json(s))::text FROM (SELECT pid, usename, \
    COALESCE(application_name, '') AS application_name, pg_catalog.host(client_addr) AS client_addr, \
-   state, sync_state, sync_priority, write_lsn, flush_lsn, replay_lsn \
-   FROM pg_catalog.pg_stat_replication) s), \
+   state, sync_state, sync_priority, write_lsn, flush_lsn, replay_lsn, \
+   NOT EXISTS (SELECT FROM pg_catalog.pg_stat_get_activity(r.pid) WHERE wait_event = 'WalSenderMain') \
+     AND sync_priority > 0 AS busy \
+   FROM pg_catalog.pg_stat_replication r) s), \
  (SELECT pg_catalog.json_agg(pg_catalog.row_to_json(s))::text FROM (SELECT slot_name, slot_type, \
    database, plugin, active, temporary, xmin IS NOT NULL AS has_xmin, restart_lsn, confirmed_flush_lsn, \
    SLOTS FROM pg_catalog.pg_replication_slots) s), \
@@ -130,7 +132,12 @@ impl Session {
         })
     }
 
-    /// Runs the monitoring query. The caller fills in `pending_restart` and `lower_bound`.
+    /// The connection, for other short queries.
+    pub(crate) fn client(&self) -> &Client {
+        &self.client
+    }
+
+    /// Runs the monitoring query. The caller fills in `pending_restart`, `commit_wait` and `lower_bound`.
     pub(crate) async fn sample(&self) -> Result<(SqlSample, Details), MonitorError> {
         let row = self.client.query_one(&self.sample, &[]).await?;
         let mut sample = read(&row)?;
@@ -242,6 +249,7 @@ fn read(row: &Row) -> Result<SqlSample, MonitorError> {
         receive_lsn: lsn(3, "receive_lsn")?.max(written),
         replay_lsn: lsn(4, "replay_lsn")?,
         lower_bound: false,
+        commit_wait: CommitWait::Unknown,
         replay_paused: column(row, 5, "replay_paused")?,
         replayed_timestamp: text(6, "replayed_timestamp")?.map(|t| trim_fraction(&t)),
         receiver: receiver.map(Receiver::from),
@@ -346,6 +354,7 @@ struct SenderRow {
     write_lsn: Position,
     flush_lsn: Position,
     replay_lsn: Position,
+    busy: Option<bool>,
 }
 
 impl From<SenderRow> for WalSender {
@@ -361,6 +370,7 @@ impl From<SenderRow> for WalSender {
             write_lsn: row.write_lsn.lsn(),
             flush_lsn: row.flush_lsn.lsn(),
             replay_lsn: row.replay_lsn.lsn(),
+            busy: row.busy.unwrap_or(true),
         }
     }
 }

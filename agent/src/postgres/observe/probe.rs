@@ -8,6 +8,7 @@ use super::backlog::Backlog;
 use super::monitor::{self, MonitorError};
 use super::pending::PendingRestart;
 use super::refusals::Refusals;
+use super::reloaded::Evidence;
 use crate::clock;
 use crate::postgres::connect;
 use crate::postgres::connect::walsender;
@@ -20,7 +21,8 @@ use crate::postgres::pgdata::{self, DurableState, FoundState, KeptTime};
 use garden_client::disk;
 use garden_client::postgres::ConnectError;
 use proto::core::seen::{
-    AppliedConf, ControlData, DISK_SILENT, DataDir, LocalPostgres, Process, Sql, SqlSample,
+    AppliedConf, CommitWait, ControlData, DISK_SILENT, DataDir, LocalPostgres, Process, Sql,
+    SqlSample,
 };
 use proto::ids::Epoch;
 use proto::time::MonoTime;
@@ -69,6 +71,7 @@ pub struct ProbeState {
     last: Option<SqlSample>,
     backlog: Backlog,
     refusals: Refusals,
+    evidence: Evidence,
 }
 
 /// The control file as last read.
@@ -130,7 +133,7 @@ pub async fn sample(ctx: &PgContext, state: &mut ProbeState) -> LocalPostgres {
     let starting = disk.as_ref().is_some_and(|disk| disk.starting);
     let (sql, sql_at) = match process {
         Process::Alive { .. } if starting => (Sql::Rejecting, clock::now()),
-        Process::Alive { .. } => state.ask(ctx).await,
+        Process::Alive { pid } => state.ask(ctx, pid).await,
         Process::Unknown | Process::Gone | Process::Orphans => {
             state.forget_server();
             (Sql::None, clock::now())
@@ -265,14 +268,14 @@ impl ProbeState {
 
     /// Runs the monitoring query. A broken session is reopened once, so that a restarted server is not reported as
     /// unresponsive.
-    async fn ask(&mut self, ctx: &PgContext) -> (Sql, MonoTime) {
+    async fn ask(&mut self, ctx: &PgContext, postmaster: i32) -> (Sql, MonoTime) {
         let started = clock::now();
         let rests = self.refusals.rests(started);
         if let Some(verdict) = rests.filter(|_| !self.asked_for) {
             return (verdict, started);
         }
         let deadline = tokio::time::Instant::now() + SQL_LIMIT;
-        let answer = tokio::time::timeout_at(deadline, self.ask_twice(ctx)).await;
+        let answer = tokio::time::timeout_at(deadline, self.ask_twice(ctx, postmaster)).await;
         let sql = match answer {
             Ok(Ok(sample)) => {
                 self.last = Some(sample.clone());
@@ -293,9 +296,13 @@ impl ProbeState {
         (sql, started)
     }
 
-    async fn ask_twice(&mut self, ctx: &PgContext) -> Result<SqlSample, MonitorError> {
+    async fn ask_twice(
+        &mut self,
+        ctx: &PgContext,
+        postmaster: i32,
+    ) -> Result<SqlSample, MonitorError> {
         if let Some(session) = self.session.take() {
-            match self.ask_over(ctx, &session).await {
+            match self.ask_over(ctx, &session, postmaster).await {
                 Ok(sample) => {
                     self.session = Some(session);
                     return Ok(sample);
@@ -307,7 +314,7 @@ impl ProbeState {
         let client = connect::superuser(ctx).await?;
         ctx.kept.note(&client);
         let session = monitor::Session::open(client).await?;
-        let sample = self.ask_over(ctx, &session).await?;
+        let sample = self.ask_over(ctx, &session, postmaster).await?;
         self.session = Some(session);
         Ok(sample)
     }
@@ -316,6 +323,7 @@ impl ProbeState {
         &mut self,
         ctx: &PgContext,
         session: &monitor::Session,
+        postmaster: i32,
     ) -> Result<SqlSample, MonitorError> {
         let (mut sample, details) = session.sample().await?;
         self.wal_file = details.wal_file;
@@ -333,6 +341,8 @@ impl ProbeState {
                 .remains(ctx, sample.receive_lsn, sample.replay_lsn, details.startup);
         self.settle_timeline(ctx, &mut sample).await;
         self.confirm_sync_names(ctx, &mut sample).await?;
+        self.prove_commit_wait(ctx, session, postmaster, &mut sample)
+            .await?;
         sample.pending_restart = self.pending.settings(session, self.conf.generation).await?;
         Ok(sample)
     }
@@ -387,6 +397,39 @@ impl ProbeState {
         }
         if sample.synchronous_standby_names == seen.names {
             ctx.kept.confirm(seen);
+        }
+        Ok(())
+    }
+
+    /// Fills in `commit_wait`. If that or the names have changed on a primary, its position is read again, so that it
+    /// includes every commit that was acknowledged under the previous setting.
+    async fn prove_commit_wait(
+        &mut self,
+        ctx: &PgContext,
+        session: &monitor::Session,
+        postmaster: i32,
+        sample: &mut SqlSample,
+    ) -> Result<(), MonitorError> {
+        let proof = &ctx.commit_proof;
+        if sample.synchronous_standby_names.is_empty() {
+            proof.saw_empty();
+        } else if proof.of(postmaster) != CommitWait::Proved
+            && let Some(period) = proof.period(postmaster)
+            && self
+                .evidence
+                .suffices(session.client(), postmaster, period)
+                .await?
+        {
+            proof.prove(period);
+        }
+        sample.commit_wait = proof.of(postmaster);
+        let unchanged = self.last.as_ref().is_some_and(|last| {
+            last.commit_wait == sample.commit_wait
+                && last.synchronous_standby_names == sample.synchronous_standby_names
+        });
+        if !unchanged && !sample.in_recovery {
+            let (later, _) = session.sample().await?;
+            (sample.flush_lsn, sample.wal_senders) = (later.flush_lsn, later.wal_senders);
         }
         Ok(())
     }

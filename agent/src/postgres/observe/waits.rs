@@ -5,6 +5,7 @@ pub use crate::postgres::shared::event::Waiting;
 
 use crate::clock;
 use crate::postgres::conf::settings;
+use crate::postgres::pgdata::children::title;
 use garden_config::AgentConfig;
 use garden_guardian::proc::{self, Process};
 use proto::config::ClusterConfig;
@@ -34,11 +35,6 @@ fn waited_for(all: &[Process], startup: i32) -> Option<Waiting> {
         since: MonoTime(child.start.saturating_mul(1_000_000_000 / ticks)),
         file: file_in(&title(child.pid)),
     })
-}
-
-fn title(pid: i32) -> String {
-    let title = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-    String::from_utf8_lossy(&title).replace('\0', " ")
 }
 
 /// The name of the WAL segment or history file in a command line.

@@ -70,8 +70,6 @@ pub(crate) struct Shared {
     pub last_leader: watch::Sender<Upstream>,
     /// Copies of logical slots that are not proved to be usable yet.
     pub unproved: watch::Sender<BTreeSet<String>>,
-    /// `synchronous_standby_names` has become non-empty, and the checkpointer may not have loaded it yet.
-    pub names_unproved: AtomicBool,
     /// The generation of the settings that PostgreSQL has loaded last; `None` until this agent has made it load any.
     pub loaded_generation: watch::Sender<Option<u64>>,
     /// The operator's settings or the upstream have changed, and `on_reload` has not run yet.
@@ -148,6 +146,9 @@ impl Shared {
     /// Writes the configuration; returns whether a file changed.
     pub async fn write_conf(&self, state: &ConfState) -> Result<bool, ConfError> {
         let _writer = self.files.lock().await;
+        if !state.has_sync_names() {
+            self.ctx.commit_proof.writes_empty();
+        }
         Ok(super::conf::write(&self.ctx, state).await?.changed)
     }
 
@@ -155,6 +156,9 @@ impl Shared {
     pub fn loaded(&self, state: &ConfState) {
         self.loaded_generation.send_replace(Some(state.generation));
         self.ctx.reloads.succeeded();
+        if state.has_sync_names() {
+            self.ctx.commit_proof.signalled();
+        }
         self.applied.send_replace(AppliedConf {
             generation: state.generation,
             upstream: state.upstream.clone(),

@@ -1,10 +1,11 @@
 //! How many logins a reload needs, and what it guarantees.
 
 use crate::postgres::{Node, as_postgres, clone_of, primary, sql_of};
+use garden_agent::postgres::connect;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use proto::core::decision::WantedConf;
-use proto::core::seen::{Job, JobEnd, LocalPostgres, Task, TaskResult, Upstream};
+use proto::core::seen::{CommitWait, Job, JobEnd, LocalPostgres, Task, TaskResult, Upstream};
 use std::time::Duration;
 
 const RELOADS: i32 = 10;
@@ -101,7 +102,7 @@ fn pending_restart_is_reported_during_fast_sampling() {
 /// value in a session does not prove that: after an unrelated reload signal, an idle session rereads the files at its
 /// next statement, possibly before any other process.
 #[test]
-fn setting_synchronous_standby_names_on_a_standby_waits_for_the_checkpointer() {
+fn first_synchronous_standby_names_are_pending_until_the_checkpointer_has_reloaded() {
     as_postgres(async {
         let (_primary, mut b) = with_standby(23910).await;
         let sql = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'checkpointer'";
@@ -114,11 +115,46 @@ fn setting_synchronous_standby_names_on_a_standby_waits_for_the_checkpointer() {
                 b.query("SELECT pg_reload_conf(), pg_sleep(0.2)").await;
             }
             b.driver.configure(with_names("a", false));
-            let early = tokio::time::timeout(Duration::from_secs(1), b.task(Task::Configure));
-            let early = early.await;
+            assert_eq!(b.task(Task::Configure).await, TaskResult::Done);
+            b.driver.probe_every(Duration::from_millis(50));
+            let early = tokio::time::timeout(Duration::from_secs(1), b.sample(is_proved)).await;
             kill(checkpointer, Signal::SIGCONT).expect("continue");
             assert!(early.is_err(), "signalled: {signalled}, {early:?}");
-            assert_eq!(b.task(Task::Configure).await, TaskResult::Done);
+            b.sample(is_proved).await;
+            b.driver.probe_every(Duration::from_secs(60));
         }
+    });
+}
+
+fn is_proved(pg: &LocalPostgres) -> bool {
+    sql_of(pg).is_some_and(|sql| sql.commit_wait == CommitWait::Proved)
+}
+
+/// A checkpoint that is on schedule reloads before each of its sleeps, so the proof need not wait for its end.
+#[test]
+fn commits_begin_to_wait_during_a_spread_checkpoint() {
+    as_postgres(async {
+        let slow = "postgresql: {parameters: {checkpoint_timeout: 1d, max_wal_size: 100GB, shared_buffers: 64MB}}";
+        let mut a = primary("a", 23940, slow).await;
+        a.query("CREATE TABLE t WITH (fillfactor = 10) AS SELECT generate_series(1, 40000)")
+            .await;
+        let start = match number(&a, "SHOW server_version_num").await {
+            ..150_000 => "SELECT pg_start_backup('test', false, false)",
+            _ => "SELECT pg_backup_start('test', false)",
+        };
+        let background = async |node: &Node, sql: &str| {
+            let client = connect::superuser(&node.ctx).await.expect("a session");
+            let sql = format!("SET statement_timeout = 0; {sql}");
+            tokio::spawn(async move { client.batch_execute(&sql).await });
+        };
+        let waiting =
+            |event| format!("SELECT count(*) FROM pg_stat_activity WHERE wait_event = '{event}'");
+        background(&a, start).await;
+        a.query_until(&waiting("CheckpointWriteDelay"), "1").await;
+        a.driver.configure(with_names("absent", true));
+        a.sample(is_proved).await;
+        background(&a, "INSERT INTO t VALUES (0)").await;
+        a.query_until(&waiting("SyncRep"), "1").await;
+        a.query_until(&waiting("CheckpointWriteDelay"), "1").await;
     });
 }

@@ -1,10 +1,11 @@
 //! A configuration reload: one process after another applies the new synchronous standbys and upstream.
 
 use super::super::clock::MS;
+use super::super::mutation::Mutation;
 use super::super::world::{Ev, World};
 use super::{Run, Step};
 use proto::core::judge::standby_names::parse_names;
-use proto::core::seen::Upstream;
+use proto::core::seen::{CommitWait, Upstream};
 use std::rc::Rc;
 
 impl World {
@@ -66,10 +67,29 @@ impl World {
         }
     }
 
+    /// Whether the checkpointer is in a checkpoint without pauses. It reloads only afterwards, however long that takes.
+    fn checkpointer_busy(&self, n: usize) -> bool {
+        self.nodes[n].slow_reload_until > self.now
+    }
+
+    /// What the agent finds out about the checkpointer.
+    pub(super) fn commit_wait(&self, n: usize) -> CommitWait {
+        let pg = &self.nodes[n].pg;
+        let assumed = self.has(Mutation::NamesUnproved);
+        match (pg.defined || assumed) && !pg.shown.is_empty() {
+            true => CommitWait::Proved,
+            false => CommitWait::Pending,
+        }
+    }
+
     pub fn names_defined(&mut self, n: usize, life: u32, names_gen: u32) {
+        let busy = self.checkpointer_busy(n);
         let pg = &mut self.nodes[n].pg;
         if pg.life != life || pg.names_gen != names_gen {
             return;
+        }
+        if busy {
+            return self.after(200 * MS, Ev::Defined { n, life, names_gen });
         }
         pg.defined = !pg.shown.is_empty();
         if !pg.defined {

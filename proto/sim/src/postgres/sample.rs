@@ -152,6 +152,7 @@ impl World {
             postmaster_start_time: format!("start {}", pg.life),
             server_version: 150_018,
             synchronous_standby_names: pg.shown.to_string(),
+            commit_wait: self.commit_wait(n),
             synchronous_commit: "on".into(),
             wal_senders: self.wal_senders(n),
             slots: self.slot_rows(n),

@@ -276,6 +276,8 @@ impl World {
             return;
         }
         let conn = self.conns.get_mut(&id).unwrap();
+        // A WAL sender handles a pending reload before it reads a reply.
+        conn.names = self.nodes[a].pg.parsed.clone();
         conn.acked = conn.acked.max(lsn);
         self.slot_confirmed(a, id, lsn);
         self.release(id);

@@ -1,6 +1,7 @@
 //! Simulated clusters: written scenarios, random schedules, and known mistakes that the schedules must find.
 
 mod calm;
+mod checkpointer;
 mod hold;
 mod mutations;
 mod random;

@@ -144,6 +144,9 @@ pub struct SqlSample {
     pub server_version: u32,
     /// `synchronous_standby_names` as a fresh session sees it.
     pub synchronous_standby_names: String,
+    /// Whether commits are known to wait for those standbys. The WAL positions were read after the proof.
+    #[serde(default)]
+    pub commit_wait: CommitWait,
     /// `synchronous_commit`.
     pub synchronous_commit: String,
     /// `pg_stat_replication`.
@@ -156,6 +159,19 @@ pub struct SqlSample {
     pub target_timeline: Option<Timeline>,
     /// Settings that wait for a restart: name, old and new value in human units.
     pub pending_restart: BTreeMap<String, (String, String)>,
+}
+
+/// Whether the checkpointer has loaded a nonempty `synchronous_standby_names`. No commit waits before that, whatever
+/// `pg_stat_replication` shows, and a busy checkpointer does not reload until its checkpoint ends.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum CommitWait {
+    /// Commits wait, or will wait after a promotion.
+    #[default]
+    Proved,
+    /// The setting is or was empty, and there has been no proof since.
+    Pending,
+    /// The agent has found the server running with a nonempty setting, and has no proof yet.
+    Unknown,
 }
 
 /// `pg_stat_wal_receiver`.
@@ -196,6 +212,9 @@ pub struct WalSender {
     pub flush_lsn: Lsn,
     /// Replayed by the standby.
     pub replay_lsn: Lsn,
+    /// The process is not sleeping in its main loop, so it may be releasing commits by outdated settings.
+    #[serde(default)]
+    pub busy: bool,
 }
 
 /// A row of `pg_replication_slots`.

@@ -1,91 +1,44 @@
 //! Tracks the `synchronous_standby_names` in force, and which standbys have caught up since they changed.
 
-use super::candidates::{Candidate, sender_of};
-use super::{Names, REWRITE_AFTER, SETTLE_TIME, SyncInput, SyncStep, SyncWait, spelled};
+use super::candidates::Candidate;
+use super::{Names, REWRITE_AFTER, SyncInput, SyncStep, SyncWait, spelled};
 use crate::core::judge::standby_names::{Form, parse_names};
-use crate::core::seen::{SyncMemory, Task};
+use crate::core::seen::{CommitWait, SyncMemory, Task, WalSender};
 use crate::ids::STRICT_PLACEHOLDER;
-use crate::time::MonoTime;
-use crate::wal::Lsn;
-use std::time::Duration;
 
 impl SyncMemory {
-    /// Notes the current `synchronous_standby_names`. After a change, a standby counts as synchronous only once it has
-    /// reached the position that the primary has flushed by now.
-    fn look(&mut self, input: &SyncInput<'_>) {
-        let shown = &input.sample.synchronous_standby_names;
-        if self.names.as_ref() != Some(shown) {
-            let before = self
-                .names
-                .as_deref()
-                .and_then(parse_names)
-                .unwrap_or_default();
-            if self.settled(input.now) {
-                self.former.clear();
-                self.from_nothing = false;
-            }
-            // Treat the first sample as a change from an empty value, because the names may have been set just now.
-            self.from_nothing |= before.names.is_empty();
-            self.former.extend(before.names);
-            self.names = Some(shown.clone());
-            self.names_set_lsn = input.sample.flush_lsn;
-            self.set_at = input.now;
-        }
-    }
-
-    /// Notes that we have replaced another member as the leader in `/sync`.
-    pub(crate) fn took_key(&mut self, now: MonoTime) {
-        self.key_taken_at = Some(now);
-    }
-
-    /// Whether we took over `/sync` less than `time` ago.
-    pub(crate) fn took_key_within(&self, now: MonoTime, time: Duration) -> bool {
-        self.key_taken_at.is_some_and(|at| now.since(at) < time)
-    }
-
-    fn settled(&self, now: MonoTime) -> bool {
-        now.since(self.set_at) >= SETTLE_TIME
-    }
-
-    /// Whether this WAL sender has reloaded `synchronous_standby_names`: it has sent WAL written after the change, or
-    /// there is no such WAL and `SETTLE_TIME` has passed.
-    fn passed(&self, flush: Lsn, now: MonoTime) -> bool {
-        flush > self.names_set_lsn || (flush == self.names_set_lsn && self.settled(now))
-    }
-
     /// Whether commits wait for this standby, and it has every commit acknowledged before they
     /// began to wait for it.
     ///
-    /// The WAL senders of the previous standbys must have reloaded too, or they still release commits by the old value.
-    /// After an empty value, the checkpointer must enable waiting, which no session can observe, so that case always
-    /// waits for `SETTLE_TIME`.
+    /// No WAL sender may still release commits by the previous value. All were signalled before the sample showed the
+    /// new one, and a sender reloads between sending or sleeping and reading the next reply.
     pub(crate) fn proves(&self, input: &SyncInput<'_>, candidate: &Candidate) -> bool {
+        let Some(from) = self.waits_from() else {
+            return false;
+        };
         let counted = matches!(candidate.sync_state.as_str(), "sync" | "quorum");
-        let waited_for = !self.from_nothing || self.settled(input.now);
-        let former_passed = self.settled(input.now)
-            || self.former.iter().all(|name| {
-                sender_of(input.sample, name).is_none_or(|s| self.passed(s.flush_lsn, input.now))
-            });
-        counted && waited_for && former_passed && self.passed(candidate.flush_lsn, input.now)
+        let harmless = |s: &WalSender| s.sync_state == "async" || !s.busy || s.flush_lsn > from;
+        counted && candidate.flush_lsn >= from && input.sample.wal_senders.iter().all(harmless)
     }
 
     /// The step to take while it is unknown for which standbys commits wait: a write is in progress, or PostgreSQL does
     /// not show the `synchronous_standby_names` that were written.
     pub(crate) fn unclear(&mut self, input: &SyncInput<'_>) -> Option<SyncStep> {
-        self.look(input);
+        let sample = input.sample;
+        let proved = sample.commit_wait == CommitWait::Proved;
+        let names = proved.then_some(sample.synchronous_standby_names.as_str());
+        self.note_names(names, sample.flush_lsn);
         if input.in_flight.contains(&Task::Sync) || input.in_flight.contains(&Task::Configure) {
             return Some(SyncStep::Wait(SyncWait::Busy));
         }
         let shown = input.sample.synchronous_standby_names.trim();
         if shown == input.written.trim() || parse_names(shown) == parse_names(input.written) {
-            self.differs_since = None;
+            self.names_shown();
             return None;
         }
-        let since = *self.differs_since.get_or_insert(input.now);
-        if input.now.since(since) < REWRITE_AFTER {
+        if !self.rewrite_is_due(input.now, REWRITE_AFTER) {
             return Some(SyncStep::Wait(SyncWait::NamesNotShown));
         }
-        self.differs_since = Some(input.now);
         // Guarantee S5: `written` is also empty until a restarted agent has completed its first reload.
         let must_wait =
             input.config.synchronous_mode_strict || !input.view.sync.standbys.is_empty();

@@ -18,7 +18,7 @@ pub(crate) use memory::InForce;
 
 use super::standby_names::{Form, placeholder, render_names};
 use crate::config::ClusterConfig;
-use crate::core::seen::{PeerAnswer, SqlSample, SyncMemory, Task};
+use crate::core::seen::{CommitWait, PeerAnswer, SqlSample, SyncMemory, Task};
 use crate::dcs::{ClusterView, SyncRecord};
 use crate::ids::MemberName;
 use crate::time::MonoTime;
@@ -29,17 +29,12 @@ use std::time::Duration;
 /// Names in a set, spelled as in the member keys.
 pub(crate) type Names = BTreeSet<String>;
 
-/// After this time every WAL sender is taken to have read the changed setting, even when no WAL was
-/// written since. PostgreSQL signals them before a new session sees the value, and each reads it
-/// the next time it serves its standby, so milliseconds are normal.
-pub const SETTLE_TIME: Duration = Duration::from_secs(2);
-
 /// How long PostgreSQL may show an outdated `synchronous_standby_names` before the setting is written again.
 pub const REWRITE_AFTER: Duration = Duration::from_secs(3);
 
 /// `synchronous_standby_names` for a standby, where it takes effect at a promotion. In synchronous
 /// mode it is never empty: commits wait only after the checkpointer has seen a nonempty value,
-/// which can take seconds, and a server promoted meanwhile would acknowledge unreplicated commits
+/// which can take minutes, and a server promoted meanwhile would acknowledge unreplicated commits
 /// (guarantee S3).
 pub fn standby_names(config: &ClusterConfig) -> String {
     if config.is_synchronous() {
@@ -54,7 +49,43 @@ pub fn commits_alone(config: &ClusterConfig, sample: &SqlSample) -> bool {
     config.is_synchronous()
         && config.synchronous_node_count > 0
         && !sample.in_recovery
-        && sample.synchronous_standby_names.trim().is_empty()
+        && names_in_effect(sample).is_empty()
+}
+
+/// `synchronous_standby_names`, or nothing while the checkpointer may not have loaded the first nonempty value.
+pub fn names_in_effect(sample: &SqlSample) -> &str {
+    match sample.commit_wait {
+        CommitWait::Pending => "",
+        CommitWait::Proved | CommitWait::Unknown => sample.synchronous_standby_names.trim(),
+    }
+}
+
+/// Whether a new primary may run its first checkpoint. Commits can neither begin nor cease to wait for standbys during
+/// an immediate checkpoint, so it is postponed until a standby is synchronous, or a member may need it for a rewind.
+pub fn allows_checkpoint(
+    view: &ClusterView,
+    me: &MemberName,
+    config: &ClusterConfig,
+    sample: &SqlSample,
+) -> bool {
+    // Strict mode never empties the setting.
+    if !config.is_synchronous() || config.synchronous_mode_strict {
+        return true;
+    }
+    if !sample.synchronous_standby_names.trim().is_empty() {
+        let mut states = sample.wal_senders.iter().map(|s| s.sync_state.as_str());
+        return sample.commit_wait == CommitWait::Proved
+            && states.any(|state| matches!(state, "sync" | "quorum"));
+    }
+    let others = || {
+        view.members
+            .iter()
+            .filter(|(name, _)| *name != me)
+            .map(|(_, entry)| &entry.record)
+    };
+    // Patroni keeps a diverged standby running while it waits for the checkpoint.
+    others().any(|member| !member.is_running() || member.capabilities.is_none())
+        || !others().any(candidates::may_be_synchronous)
 }
 
 /// The input from which a primary manages synchronous replication.

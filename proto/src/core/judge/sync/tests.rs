@@ -165,6 +165,7 @@ fn sync_state_alone_does_not_put_a_standby_into_the_key() {
     assert_eq!(w.step(), names("2 (a,b)"));
     w.apply(&names("2 (a,b)"));
     assert_eq!(w.sender("b").sync_state, "sync");
+    w.sender("a").busy = true;
     let wait = SyncStep::Wait(SyncWait::Proof(vec!["b".into()]));
     assert_eq!(w.step(), wait, "no WAL has passed since the change");
     let primary = w.sample.flush_lsn.0 + 100;
@@ -185,23 +186,54 @@ fn an_idle_cluster_settles_without_new_wal() {
     w.key(&[], 0);
     assert_eq!(w.step(), names("a"));
     w.apply(&names("a"));
-    assert!(matches!(w.step(), SyncStep::Wait(SyncWait::Proof(_))));
-    w.pass(SETTLE_TIME);
     assert_eq!(w.step(), key(&["a"]));
 }
 
 #[test]
-fn after_empty_standby_names_a_standby_is_listed_only_after_the_settle_time() {
+fn a_standby_is_listed_only_with_the_wal_from_before_the_checkpointer_reloaded() {
+    for unproved in [CommitWait::Pending, CommitWait::Unknown] {
+        let mut w = world(ON(), &["a"]);
+        w.key(&[], 0);
+        w.names("a");
+        w.sample.commit_wait = unproved;
+        let wait = SyncStep::Wait(SyncWait::Proof(vec!["a".into()]));
+        for _ in 0..3 {
+            assert_eq!(w.step(), wait);
+            w.flow();
+            w.pass(Duration::from_secs(600));
+        }
+        assert_eq!(
+            commits_alone(&w.config, &w.sample),
+            unproved == CommitWait::Pending
+        );
+        w.sample.flush_lsn.0 += 10;
+        w.sample.commit_wait = CommitWait::Proved;
+        assert_eq!(w.step(), wait, "the last commit has not waited");
+        w.flow();
+        assert_eq!(w.step(), key(&["a"]));
+    }
+}
+
+#[test]
+fn the_first_checkpoint_waits_for_a_synchronous_standby_or_a_rewind() {
+    let allows = |w: &World| allows_checkpoint(&w.view, &"p".into(), &w.config, &w.sample);
+    assert!(allows(&world(ON(), &[])), "no standby is expected");
     let mut w = world(ON(), &["a"]);
-    w.key(&[], 0);
-    w.step();
-    w.apply(&names("a"));
-    w.flow();
-    w.step();
-    w.flow();
-    assert!(matches!(w.step(), SyncStep::Wait(SyncWait::Proof(_))));
-    w.pass(SETTLE_TIME);
-    assert_eq!(w.step(), key(&["a"]));
+    assert!(allows(&w), "Patroni may wait for it");
+    for (state, allowed) in [("stopped", true), ("running", false)] {
+        for entry in w.view.members.values_mut() {
+            entry.record.capabilities = Some(crate::core::judge::protocol::capabilities());
+            entry.record.state = Some(state.into());
+        }
+        assert_eq!(allows(&w), allowed, "{state}");
+    }
+    w.names("a");
+    w.sample.commit_wait = CommitWait::Pending;
+    assert!(!allows(&w));
+    w.sample.commit_wait = CommitWait::Proved;
+    assert!(allows(&w));
+    w.lose("a");
+    assert!(!allows(&w), "the setting may have to be emptied");
 }
 
 #[test]
@@ -212,7 +244,7 @@ fn a_standby_that_is_behind_the_change_is_not_listed_however_long_it_takes() {
     w.step();
     w.apply(&names("a"));
     w.step();
-    w.pass(SETTLE_TIME * 10);
+    w.pass(Duration::from_secs(20));
     assert!(matches!(w.step(), SyncStep::Wait(SyncWait::Proof(_))));
 }
 

@@ -50,7 +50,6 @@ pub(crate) fn world(config: Value, standbys: &[&str]) -> World {
     for name in standbys {
         world.connect(name);
     }
-    world.pass(SETTLE_TIME);
     world
 }
 

@@ -10,7 +10,7 @@ use super::context::Context;
 use super::steps::{claim, epochs, guard, withdraw};
 use crate::core::decision::{Action, LogLevel};
 use crate::core::judge::tenure::Lock;
-use crate::core::judge::{failsafe, history, lag, protocol, slots, tenure, transactions};
+use crate::core::judge::{failsafe, history, lag, protocol, slots, sync, tenure, transactions};
 use crate::core::seen::{DataDir, Led, Session, SqlSample, Task, TaskResult, TimePromised};
 use crate::dcs::{
     ClusterView, Compare, ConfigRecord, Initialize, Key, MemberEntry, Op, StatusRecord, Txn,
@@ -131,7 +131,7 @@ fn switch_mode(cx: &mut Context) {
             transactions::go_native(view, &epochs::claimant(cx), &session),
         );
     } else if let (Some(session), Some(tenure)) = (&shortest, cx.tenure())
-        && tenure.ends_before(session, cx.fencing_time())
+        && tenure.ends_before(session, cx.settings)
         // Switch only after our disk records that this epoch (leadership number) is no longer ours
         // alone: with `/leader` as the lock, a new leader keeps the same epoch.
         && cx.seen.postgres.led.is_none_or(|led| !led.native || led.epoch != tenure.epoch)
@@ -203,7 +203,9 @@ fn checkpoint(cx: &mut Context, sample: &SqlSample) {
         cx.memory.checkpoint.done = sample.timeline;
         return;
     }
-    if cx.may(Task::Checkpoint) {
+    let allows =
+        |view| sync::allows_checkpoint(view, &cx.settings.me, &cx.settings.cluster, sample);
+    if cx.view().is_some_and(allows) && cx.may(Task::Checkpoint) {
         cx.memory.checkpoint.ordered_for = sample.timeline;
         cx.memory.checkpoint.ordered_at = Some(cx.seen.now);
         cx.push(Action::Checkpoint);

@@ -50,26 +50,41 @@ pub fn replicate_synchronously(cx: &mut Context, sample: &SqlSample) {
 
 /// Logs for which standbys commits wait, when PostgreSQL shows a change.
 fn log_changes(cx: &mut Context, sample: &SqlSample) {
-    let (names, config) = (&sample.synchronous_standby_names, &cx.settings.cluster);
-    if !config.is_synchronous() || cx.memory.sync.logged.as_ref() == Some(names) {
+    let (names, config) = (sync::names_in_effect(sample), &cx.settings.cluster);
+    if !config.is_synchronous() {
+        return;
+    }
+    let patience = config.native.patience.duration();
+    let late = names != sample.synchronous_standby_names.trim();
+    if cx
+        .memory
+        .sync
+        .warns_of_checkpointer(cx.seen.now, late, patience)
+    {
+        let text = "commits may not wait for the synchronous standbys yet: PostgreSQL's checkpointer is busy, and \
+                    loads synchronous_standby_names when its checkpoint ends";
+        cx.log(LogLevel::Warning, text);
+    }
+    if cx.memory.sync.logged() == Some(names) {
         return;
     }
     let alone = sync::commits_alone(config, sample);
-    if alone && cx.memory.sync.logged.is_none() {
+    if alone && cx.memory.sync.logged().is_none() {
         // A new primary has no synchronous standby until its standbys have connected, also after a
         // planned switchover.
-        let since = cx.memory.sync.started_alone_at.unwrap_or(cx.seen.now);
-        if cx.memory.sync.started_alone_at.replace(since).is_none() {
+        let lasted = cx.memory.sync.starts_alone(cx.seen.now);
+        if lasted.is_none() {
             let text = "commits do not wait until the first synchronous standby has connected";
             cx.log(LogLevel::Info, text);
         }
-        if cx.seen.now.since(since) < config.native.patience.duration() {
+        if lasted.unwrap_or_default() < patience {
             return;
         }
     }
-    cx.memory.sync.logged = Some(names.clone());
+    cx.memory.sync.note_logged(names);
     if alone {
-        let text = "there is no synchronous standby: commits are acknowledged without one, and a failover could lose them";
+        let text = "there is no synchronous standby: commits are acknowledged without one, and a failover could lose them. \
+                    If a checkpoint is running, they may wait until it ends";
         cx.log(LogLevel::Warning, text);
     } else if !names.is_empty() {
         cx.log(
@@ -86,19 +101,19 @@ fn log_blocked(cx: &mut Context, step: &SyncStep, sample: &SqlSample) {
         .iter()
         .map(|sender| sender.sync_state.as_str());
     let confirms = states.any(|state| matches!(state, "sync" | "quorum"));
-    let at_once = match step {
-        SyncStep::SetNames(names) if names.contains(STRICT_PLACEHOLDER) => true,
-        SyncStep::Wait(SyncWait::NoStandby) => false,
+    let (blocks, grace) = match step {
+        SyncStep::SetNames(names) if names.contains(STRICT_PLACEHOLDER) => (true, Duration::ZERO),
+        SyncStep::Wait(SyncWait::NoStandby) => (true, RECONNECT_GRACE),
         // A standby may return and leave again before `/sync` has settled.
-        _ if confirms || matches!(step, SyncStep::Settled) => {
-            cx.memory.sync.blocked = None;
-            return;
-        }
+        _ if confirms || matches!(step, SyncStep::Settled) => (false, Duration::ZERO),
         _ => return,
     };
-    let (since, logged) = cx.memory.sync.blocked.get_or_insert((cx.seen.now, false));
-    let due = at_once || cx.seen.now.since(*since) >= RECONNECT_GRACE;
-    if due && !std::mem::replace(logged, true) {
+    let strict = cx.settings.cluster.synchronous_mode_strict;
+    if cx
+        .memory
+        .sync
+        .warns_of_blocking(cx.seen.now, strict && blocks, grace)
+    {
         let text = "No active replication connections from Patroni members and \
                     synchronous_mode_strict is requested";
         cx.log(LogLevel::Warning, text);

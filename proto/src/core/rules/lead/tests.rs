@@ -347,7 +347,8 @@ fn a_restarted_agent_that_cannot_reload_keeps_the_synchronous_standbys() {
                 .synchronous("a", standbys, 0, names)
                 .wrote_sync(TxnOutcome::Refused);
         scene.seen.postgres.conf = AppliedConf::default();
-        scene.memory.sync.differs_since = Some(NOW - Duration::from_secs(3));
+        let pause = Duration::from_secs(3);
+        scene.memory.sync.rewrite_is_due(NOW - pause, pause);
         assert_eq!(scene.orders().1.as_deref(), Some(names));
     }
 }
@@ -358,4 +359,29 @@ fn any_standby_confirms_recovered_wal_if_the_names_are_an_asterisk() {
     scene.sample().synchronous_standby_names = "*".into();
     scene.memory.recovered.hold_until = Some(crate::wal::Lsn(100));
     assert_eq!(scene.hold_back().0, None);
+}
+
+#[test]
+fn a_promotion_waits_until_the_checkpointer_has_loaded_the_names() {
+    let scene = candidate(json!({"synchronous_mode": "quorum"}));
+    let mut scene = scene.synchronous("b", "a,c", 1, "ANY 1 (b,c)");
+    for wait in [CommitWait::Pending, CommitWait::Unknown, CommitWait::Proved] {
+        scene.sample().commit_wait = wait;
+        assert_eq!(
+            scene.decide().0.reason.rule() == "promote",
+            wait == CommitWait::Proved
+        );
+    }
+}
+
+#[test]
+fn waiting_for_standbys_after_a_promotion_is_not_blamed_on_strict_mode() {
+    let scene = leader(json!({"synchronous_mode": "quorum"}));
+    let mut scene = scene.synchronous("a", "b,c", 1, "ANY 1 (b,c)");
+    scene.sample().wal_senders.clear();
+    scene.memory.sync.took_key(NOW);
+    scene.memory = scene.decide().1;
+    scene.seen.now = NOW + Duration::from_millis(2200);
+    let actions = format!("{:?}", scene.decide().0.actions);
+    assert!(!actions.contains("strict is requested"), "{actions}");
 }

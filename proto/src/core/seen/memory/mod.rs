@@ -36,7 +36,7 @@ pub use server::{Server, Starts};
 pub use slots::{LogicalSlots, SlotHistory, SlotMemory, SlotUse};
 pub use stalls::Stalls;
 pub use suspicion::Suspicion;
-pub use sync::{Progress, SyncMemory};
+pub use sync::SyncMemory;
 
 use crate::dcs::{ClusterView, PgRole, Trouble};
 use crate::ids::{Epoch, JobId, MemberName};

@@ -9,8 +9,8 @@ use crate::core::rules::context::Context;
 use crate::core::rules::handover;
 use crate::core::rules::steps::{ask, release, stop};
 use crate::core::seen::{
-    Candidacy, Job, PROMOTING, Process, Promotion, RunningJob, SteppingDown, StopMode, StopReason,
-    Task, TaskResult,
+    Candidacy, CommitWait, Job, PROMOTING, Process, Promotion, RunningJob, SteppingDown, StopMode,
+    StopReason, Task, TaskResult,
 };
 use crate::dcs::SyncRecord;
 use crate::ids::MemberName;
@@ -312,7 +312,12 @@ fn prepare_sync(cx: &mut Context) -> Option<Reason> {
             quorum::pre_promotion(view, &cx.settings.me, strict)
         }
     };
-    let settled = cx.configured(Some(names), true);
+    // Guarantee S3: the first commits must already wait.
+    let waits = names.is_empty() || cx.sample()?.commit_wait == CommitWait::Proved;
+    if !waits {
+        cx.probe(Duration::from_millis(50));
+    }
+    let settled = cx.configured(Some(names), true) && waits;
     (!settled).then(|| Reason::PreparePromotion {
         what: "synchronous standby names".into(),
     })
