@@ -47,7 +47,7 @@ impl Member {
             return None;
         }
         let sample = match &postgres.sql {
-            Sql::Sample(sample) => Some(sample.as_ref()),
+            Sql::Sample(sample) if !sample.closed => Some(sample.as_ref()),
             _ => None,
         };
         let view = self.observation.dcs.view.as_ref()?;

@@ -80,6 +80,7 @@ impl Postgres {
             wanted: watch::Sender::new(None),
             last_leader: watch::Sender::new(Upstream::None),
             unproved: watch::Sender::default(),
+            closed: Default::default(),
             loaded_generation: watch::Sender::default(),
             reload_untold: Default::default(),
             filling: Default::default(),

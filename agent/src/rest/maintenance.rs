@@ -59,7 +59,7 @@ impl Maintenance {
 
 /// The installed version for `GET /garden`, if it is newer than that of the running server.
 pub(super) async fn newer_postgres(shared: &Shared, published: &Published) -> Option<u32> {
-    let running = sample(published)?.server_version;
+    let running = sample(published).filter(|s| !s.closed)?.server_version;
     // This request needs no authentication, so tasks must not pile up on a slow disk.
     let lock = Arc::clone(&shared.maintenance.installed).lock_owned();
     let ctx = shared.state.postgres.clone();
@@ -99,7 +99,7 @@ pub(super) async fn outlook(
     let document = json!({
         "applied": applied,
         "obstacle": obstacle,
-        "running_version": sample(&published).map(|sample| sample.server_version),
+        "running_version": sample(&published).filter(|s| !s.closed).map(|sample| sample.server_version),
         "installed_version": installed,
     });
     Answer::json(200, to_text(&document))

@@ -3,7 +3,7 @@
 
 use anyhow::{Context, Result, ensure};
 use chaos_tests::steps::{BOOTSTRAP_LIMIT, SETTLE_LIMIT};
-use chaos_tests::{Builder, Cluster, Fault, Writer, checker, cluster_test, session, wait};
+use chaos_tests::{Builder, Cluster, Fault, Writer, checker, cluster_test, process, session, wait};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
@@ -141,4 +141,148 @@ async fn stop_receiving(cluster: &Cluster, standby: usize) -> Result<()> {
     let query = "SELECT pid FROM pg_stat_wal_receiver";
     let pid: i32 = client.query_one(query, &[]).await?.get(0);
     kill(Pid::from_raw(pid), Signal::SIGSTOP).context("stop the WAL receiver")
+}
+
+/// Cuts the power of all nodes during a transaction with more than 64 subtransactions, after a checkpoint on each. No
+/// server that starts as a standby accepts connections then, until it gets WAL from a primary. Returns the cluster and
+/// its last leader.
+async fn power_cut_during_batch(members: u16, mode: Value) -> Result<(Cluster, usize)> {
+    let builder = Builder::from_environment()?.quick().members(members);
+    let cluster = builder
+        .configure(|settings| settings.synchronous_mode = mode)
+        .start()
+        .await?;
+    let before = cluster.settle(BOOTSTRAP_LIMIT).await?;
+    let leader = cluster.member(before.leader)?;
+    leader.sql("CREATE TABLE t(n int)").await?;
+    let batch = session::client(leader.postgres_port).await?;
+    let steps = "SAVEPOINT s; INSERT INTO t VALUES (0);".repeat(100);
+    batch.batch_execute(&format!("BEGIN; {steps}")).await?;
+    leader.sql("CHECKPOINT").await?;
+    leader.sql("INSERT INTO t VALUES (1)").await?;
+    for index in &before.replicas {
+        let standby = cluster.member(*index)?;
+        standby.sql_until("SELECT count(*) FROM t", "1").await?;
+        standby.sql("CHECKPOINT").await?;
+        if cluster.synchronous() == "quorum" {
+            standby.check_until("/quorum", 200).await?;
+        }
+    }
+    if let (Some(behind), true) = (before.replicas.first(), cluster.synchronous() == "quorum") {
+        stop_receiving(&cluster, *behind).await?;
+    }
+    leader.sql("INSERT INTO t VALUES (2)").await?;
+    leader.lose()?;
+    for index in &before.replicas {
+        cluster.member(*index)?.lose()?;
+    }
+    Ok((cluster, before.leader))
+}
+
+/// Waits until all running members have the rows that were acknowledged before the power cut, and a new one.
+async fn writes_again(cluster: &Cluster) -> Result<()> {
+    let after = cluster.settle(SETTLE_LIMIT).await?;
+    cluster
+        .member(after.leader)?
+        .sql("INSERT INTO t VALUES (3)")
+        .await?;
+    for index in after.replicas.iter().chain([&after.leader]) {
+        let rows = "SELECT array_agg(n ORDER BY n) FROM t";
+        cluster.member(*index)?.sql_until(rows, "{1,2,3}").await?;
+    }
+    Ok(())
+}
+
+#[test]
+fn a_single_node_starts_after_a_power_cut_during_a_batch_job() {
+    cluster_test("batch_one_node", async {
+        let (cluster, leader) = power_cut_during_batch(1, json!(false)).await?;
+        cluster.member(leader)?.start()?;
+        writes_again(&cluster).await
+    });
+}
+
+/// The last checkpoint is still the one from the batch job, on the previous timeline.
+#[test]
+fn a_second_power_cut_before_the_first_checkpoint_is_survived() {
+    cluster_test("batch_and_two_power_cuts", async {
+        let (cluster, leader) = power_cut_during_batch(1, json!(false)).await?;
+        let member = cluster.member(leader)?;
+        member.edit(&json!({ "tags": { "nofailover": true } }))?;
+        member.start()?;
+        member.logs("accepts no connection until").await?;
+        // These two processes would write a new list of running transactions.
+        for pid in process::below(&member.data_dir()) {
+            let title = process::arguments(pid).join(" ");
+            if title.contains("checkpointer") || title.contains("background writer") {
+                kill(Pid::from_raw(pid), Signal::SIGSTOP)?;
+            }
+        }
+        member
+            .reconfigure(&json!({ "tags": { "nofailover": false } }))
+            .await?;
+        cluster.settle(SETTLE_LIMIT).await?;
+        member.lose()?;
+        member.start()?;
+        writes_again(&cluster).await
+    });
+}
+
+/// The new agent knows neither the upstream nor the synchronous names of the server that it finds.
+#[test]
+fn a_restarted_agent_promotes_a_standby_that_accepts_no_connection() {
+    cluster_test("batch_and_new_agents", async {
+        let (cluster, leader) = power_cut_during_batch(3, json!("quorum")).await?;
+        let standbys = || (0..3).filter(|index| *index != leader);
+        for index in standbys() {
+            let member = cluster.member(index)?;
+            member.start()?;
+            member.logs("accepts no connection until").await?;
+            Fault::KillAgent(index).inject(&cluster)?;
+        }
+        for index in standbys() {
+            cluster.member(index)?.start()?;
+        }
+        writes_again(&cluster).await
+    });
+}
+
+#[test]
+fn three_nodes_start_after_a_power_cut_during_a_batch_job() {
+    cluster_test("batch_three_nodes", async {
+        let (cluster, _) = power_cut_during_batch(3, json!(true)).await?;
+        for member in cluster.members() {
+            member.start()?;
+        }
+        writes_again(&cluster).await
+    });
+}
+
+#[test]
+fn standbys_elect_the_one_with_most_wal_after_a_power_cut_during_a_batch_job() {
+    cluster_test("batch_without_primary", async {
+        let (cluster, leader) = power_cut_during_batch(3, json!("quorum")).await?;
+        let standbys: Vec<usize> = (0..3).filter(|index| *index != leader).collect();
+        let [behind, ahead] = standbys[..] else {
+            anyhow::bail!("two standbys: {standbys:?}");
+        };
+        let first = cluster.member(behind)?;
+        first.start()?;
+        wait::until("a WAL position", SETTLE_LIMIT, || async {
+            let status = first.status().await.unwrap_or_default();
+            status.position.ok_or(status.state)
+        })
+        .await?;
+        ensure!(
+            first.sql("SELECT 1").await.is_err(),
+            "it accepts connections"
+        );
+        for path in ["/replica", "/read-only", "/health", "/readiness"] {
+            ensure!(first.check(path).await != Some(200), "{path}");
+        }
+        cluster.member(ahead)?.start()?;
+        writes_again(&cluster).await?;
+        cluster.member(leader)?.start()?;
+        cluster.led_by(ahead).await.map(drop)
+    });
 }

@@ -17,6 +17,8 @@ pub struct Control {
     pub wal_page: u64,
     /// The WAL segment size in bytes.
     pub wal_segment: u64,
+    /// Recovery has not reached the end of a base backup or rewind, so the data is not consistent.
+    pub in_backup: bool,
 }
 
 /// The cached control file. When a primary has stopped, several callers need the file at the same

@@ -12,14 +12,16 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// [`proto::core::seen::Job::Follow`]. From PostgreSQL 14 on a reload is enough for all recovery
-/// settings, so only a server that was started without `standby.signal` is restarted: it would leave
+/// settings, but a server that was started without `standby.signal` is restarted: it would leave
 /// recovery when its WAL ends.
 pub(crate) async fn run(job: &JobCx, follow: &Upstream) -> Result<JobEnd, JobError> {
     let dir = job.ctx().data_dir();
     if !matches!(job.shared.process_set(), ProcessSet::Alive(_)) {
         return Err(JobError::other("PostgreSQL is not running"));
     }
-    if !dir.join("standby.signal").exists() {
+    // S3: without a session, only a restart shows that the standby has left its old upstream.
+    let leaves_unseen = !follow.streams() && job.shared.closed.load(Ordering::Relaxed);
+    if leaves_unseen || !dir.join("standby.signal").exists() {
         let timeout = job.ctx().config().postgresql.pg_ctl_timeout;
         return restart(job, follow, true, timeout).await;
     }

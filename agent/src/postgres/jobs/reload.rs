@@ -16,6 +16,7 @@ use garden_client::postgres::ConnectError;
 use nix::sys::signal::Signal;
 use proto::core::seen::CommitWait;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 use tokio_postgres::Client;
@@ -41,7 +42,14 @@ const RELOAD: &str = "SELECT pg_catalog.pg_reload_conf()";
 /// Sends SIGHUP and waits until new sessions see the new configuration. All other processes have then been signalled
 /// too, because the postmaster forwards the signal before it accepts the next connection.
 pub(crate) async fn reload(shared: &Shared, state: &ConfState) -> Result<(), ConnectError> {
-    let done = reload_and_prove(shared, state).await;
+    let done = match reload_and_prove(shared, state).await {
+        // No guarantee rests on this reload. If it fails, the standby stays without an upstream, or is promoted with
+        // the placeholder name, which blocks commits until the next reload.
+        Err(ConnectError::Rejecting(_)) if shared.closed.load(Ordering::Relaxed) => {
+            send_sighup(shared)
+        }
+        done => done,
+    };
     if done.is_err() {
         shared.unread();
     }
@@ -173,12 +181,14 @@ async fn load(shared: &Shared, state: &ConfState, before: &str) -> Result<(), Co
     }
 }
 
+fn send_sighup(shared: &Shared) -> Result<(), ConnectError> {
+    let sent = shared.guardian.signal(Signal::SIGHUP);
+    sent.map_err(|err| ConnectError::Other(chain(&err)))
+}
+
 /// Sends SIGHUP, and returns whether PostgreSQL has reloaded within `limit`.
 async fn applied(shared: &Shared, before: &str, limit: Duration) -> Result<bool, ConnectError> {
-    shared
-        .guardian
-        .signal(Signal::SIGHUP)
-        .map_err(|err| ConnectError::Other(chain(&err)))?;
+    send_sighup(shared)?;
     let until = Instant::now() + limit;
     while Instant::now() < until {
         if look(shared).await?.at != before {

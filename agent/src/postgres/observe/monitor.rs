@@ -249,6 +249,7 @@ fn read(row: &Row) -> Result<SqlSample, MonitorError> {
         receive_lsn: lsn(3, "receive_lsn")?.max(written),
         replay_lsn: lsn(4, "replay_lsn")?,
         lower_bound: false,
+        closed: false,
         commit_wait: CommitWait::Unknown,
         replay_paused: column(row, 5, "replay_paused")?,
         replayed_timestamp: text(6, "replayed_timestamp")?.map(|t| trim_fraction(&t)),

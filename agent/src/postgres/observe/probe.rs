@@ -2,9 +2,10 @@
 //!
 //! A sample distinguishes whether the process is running, accepts connections, and responds to a query. The session
 //! stays open between samples, has a statement timeout, is excluded from statistics extensions, and writes nothing. A
-//! sample takes at most [`SQL_LIMIT`] plus twice [`disk::DISK_LIMIT`], even if PostgreSQL or the disk hangs.
+//! sample takes at most [`SQL_LIMIT`] plus three times [`disk::DISK_LIMIT`], even if PostgreSQL or the disk hangs.
 
 use super::backlog::Backlog;
+use super::closed::Closed;
 use super::monitor::{self, MonitorError};
 use super::pending::PendingRestart;
 use super::refusals::Refusals;
@@ -58,6 +59,8 @@ pub struct ProbeState {
     pub asked_for: bool,
     /// The HA loop has requested frequent samples, because it is waiting for a state change.
     pub hurried: bool,
+    /// The numeric `recovery_target_timeline` with which the server was started.
+    pub(crate) target_timeline: Option<Timeline>,
     /// Where a primary writes its WAL, according to the last sample.
     pub(crate) wal_file: Option<String>,
     /// When PostgreSQL last read its configuration.
@@ -72,6 +75,7 @@ pub struct ProbeState {
     backlog: Backlog,
     refusals: Refusals,
     evidence: Evidence,
+    closed: Closed,
 }
 
 /// The control file as last read.
@@ -139,6 +143,7 @@ pub async fn sample(ctx: &PgContext, state: &mut ProbeState) -> LocalPostgres {
             (Sql::None, clock::now())
         }
     };
+    let sql = state.or_from_disk(ctx, process, sql).await;
     let readable = disk
         .as_ref()
         .is_some_and(|d| d.data_dir == DataDir::Initialised);
@@ -257,6 +262,23 @@ impl ProbeState {
             (None, Some(_)) => Process::Gone,
             (None, None) => Process::Unknown,
         }
+    }
+
+    /// Replaces the rejection of a standby that cannot open by itself with what its disk shows. A standby cluster
+    /// promotes no member, and gets the missing WAL from its remote primary.
+    async fn or_from_disk(&mut self, ctx: &PgContext, process: Process, sql: Sql) -> Sql {
+        let promotes = ctx.cluster().standby_cluster.is_none();
+        let (Process::Alive { pid }, Sql::Rejecting, true) = (process, &sql, promotes) else {
+            self.closed = Closed::default();
+            return sql;
+        };
+        let Some(mut sample) = self.closed.sample(ctx, pid).await else {
+            return sql;
+        };
+        sample.synchronous_standby_names = self.conf.sync_names.clone();
+        sample.commit_wait = ctx.commit_proof.of(pid);
+        sample.target_timeline = self.target_timeline;
+        Sql::Sample(Box::new(sample))
     }
 
     fn forget_server(&mut self) {

@@ -7,6 +7,7 @@ use crate::postgres::shared::event::PgEvent;
 use crate::postgres::shared::{ProcessSet, Shared};
 use proto::core::seen::Sql;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -100,10 +101,13 @@ pub(crate) async fn sampler(shared: Arc<Shared>, pace: Arc<Pace>, stop: Cancella
             ProcessSet::Empty | ProcessSet::Unknown => (None, false),
         };
         state.conf = shared.applied.borrow().clone();
+        state.target_timeline = *shared.course.borrow();
         let sample = Arc::new(probe::sample(&shared.ctx, &mut state).await);
         shared.ctx.lost.note(&shared.ctx, &sample).await;
         idle.note(&sample, state.wal_file.as_deref());
-        if let Sql::Sample(seen) = &sample.sql {
+        let closed = matches!(&sample.sql, Sql::Sample(seen) if seen.closed);
+        shared.closed.store(closed, Ordering::Relaxed);
+        if let (Sql::Sample(seen), false) = (&sample.sql, closed) {
             shared.course.send_replace(seen.target_timeline);
         }
         if let Some(found) = waits.look(&sample).await {

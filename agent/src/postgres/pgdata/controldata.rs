@@ -124,7 +124,11 @@ fn assumed_end(control: &Control) -> Option<Lsn> {
 
 /// The total length in `rmgr: XLOG        len (rec/tot):    114/   114, tx: …`.
 pub(crate) fn parse_record_length(text: &str) -> Option<u64> {
-    let line = text.lines().find(|line| line.contains("CHECKPOINT"))?;
+    record_length(text.lines().find(|line| line.contains("CHECKPOINT"))?)
+}
+
+/// The total length in bytes of the record that a line of `pg_waldump` describes.
+pub(super) fn record_length(line: &str) -> Option<u64> {
     let (_, lengths) = line.split_once("len (rec/tot):")?;
     lengths
         .split_once('/')?
@@ -142,8 +146,8 @@ pub(crate) fn end_of_record(start: Lsn, length: u64, page: u64, segment: u64) ->
     const SHORT_HEADER: u64 = 24;
     const LONG_HEADER: u64 = 40;
     const ALIGNMENT: u64 = 8;
-    // Longer records than this are not checkpoints.
-    const LENGTH_MAX: u64 = 1 << 20;
+    // PostgreSQL cannot read a longer record.
+    const LENGTH_MAX: u64 = 1 << 30;
     if length > LENGTH_MAX || page <= LONG_HEADER || segment < page {
         return None;
     }
@@ -210,6 +214,7 @@ pub fn parse(text: &str) -> Result<Control, ControlError> {
         settings,
         wal_page: number("WAL block size")?,
         wal_segment: number("Bytes per WAL segment")?,
+        in_backup: lsn("Backup start location").is_ok_and(|start| start != Lsn::NONE),
     })
 }
 
@@ -295,6 +300,7 @@ Data page checksum version:           1
                 },
                 wal_page: 8192,
                 wal_segment: 16777216,
+                in_backup: false,
             }
         "#]]
         .assert_debug_eq(&parse(SAMPLE).expect("complete"));

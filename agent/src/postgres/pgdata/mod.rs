@@ -10,6 +10,7 @@ pub(crate) mod children;
 pub mod controldata;
 mod files;
 pub mod history;
+pub(crate) mod last_record;
 pub(super) mod outside;
 mod postmaster;
 #[cfg(test)]

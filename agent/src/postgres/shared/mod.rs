@@ -70,6 +70,8 @@ pub(crate) struct Shared {
     pub last_leader: watch::Sender<Upstream>,
     /// Copies of logical slots that are not proved to be usable yet.
     pub unproved: watch::Sender<BTreeSet<String>>,
+    /// The last sample was of a [closed](proto::core::seen::SqlSample::closed) standby.
+    pub closed: AtomicBool,
     /// The generation of the settings that PostgreSQL has loaded last; `None` until this agent has made it load any.
     pub loaded_generation: watch::Sender<Option<u64>>,
     /// The operator's settings or the upstream have changed, and `on_reload` has not run yet.

@@ -2,6 +2,7 @@
 
 mod archive;
 mod causes;
+mod closed;
 mod habits;
 mod jobs;
 mod lost;

@@ -98,6 +98,11 @@ impl<'a> Context<'a> {
         }
     }
 
+    /// The sample of a server that accepts connections.
+    pub fn open_sample(&self) -> Option<&'a SqlSample> {
+        self.sample().filter(|sample| !sample.closed)
+    }
+
     pub fn alive(&self) -> bool {
         matches!(self.seen.postgres.process, Process::Alive { .. })
     }

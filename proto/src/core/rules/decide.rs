@@ -84,7 +84,8 @@ pub fn decide(o: &Observation, memory: &Memory, s: &Settings) -> (Decision, Memo
 /// Runs `on_start` for a server that was already running when the agent started, or whose start has outlasted its job.
 fn greet(cx: &mut Context) {
     let role = cx.memory.role.filter(|role| *role != PgRole::Uninitialized);
-    let ours = cx.memory.server.callback_called || cx.seen.job.is_some() || cx.sample().is_none();
+    let ours =
+        cx.memory.server.callback_called || cx.seen.job.is_some() || cx.open_sample().is_none();
     if let Some(role) = role.filter(|_| !ours) {
         cx.callback("on_start", role);
     }
@@ -264,6 +265,9 @@ fn during_job(cx: &mut Context) -> Reason {
         Job::Restart { .. } if mine && health::outlasts_restart(cx) => {
             cancel("PostgreSQL hangs and another member can take over")
         }
+        _ if down::closed::waits_in_vain(cx, job) => cancel(
+            "PostgreSQL accepts no connection until it is promoted or gets WAL from a primary",
+        ),
         Job::Clone { .. } if matches!(cx.lock, Lock::Free) => None,
         // An election must not wait for this job. If PostgreSQL is already stopped, it is started again for the
         // election.

@@ -105,7 +105,7 @@ pub enum Sql {
     Rejecting,
     /// The server accepted the connection, but did not answer in time or has no connection left. Counts as alive.
     Silent,
-    /// The monitoring query succeeded.
+    /// The monitoring query succeeded, or the disk shows the state of a [closed](SqlSample::closed) standby.
     Sample(Box<SqlSample>),
 }
 
@@ -127,6 +127,10 @@ pub struct SqlSample {
     /// bounds. No WAL receiver runs yet.
     #[serde(default)]
     pub lower_bound: bool,
+    /// The standby is consistent and waits for WAL, but accepts no connection. The sample was then read from the disk
+    /// and the process list: `replay_lsn` is the end of its WAL, and slots and WAL senders are unknown.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub closed: bool,
     /// Standby: replay is paused.
     pub replay_paused: bool,
     /// Standby: time of the last replayed transaction, as text with a blank and an offset.

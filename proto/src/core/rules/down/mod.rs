@@ -1,5 +1,6 @@
 //! PostgreSQL is not running, and no process of it is left.
 
+pub mod closed;
 mod upgraded;
 
 use super::context::Context;

@@ -56,6 +56,7 @@ pub fn consider(cx: &mut Context, leader: &MemberName, sample: &SqlSample) -> Op
         return Some(promised_state(cx, entry, leader, sample));
     }
     let votes = may_vote(view, &cx.settings.me, cx.seen.postgres.wal_epoch)
+        && !sample.closed
         && sample.timeline.is_some_and(|mine| of_a_leader(view, mine));
     if entry.record.state != RecordState::Held || !votes {
         return None;

@@ -131,7 +131,7 @@ fn switch_mode(cx: &mut Context) {
             transactions::go_native(view, &epochs::claimant(cx), &session),
         );
     } else if let (Some(session), Some(tenure)) = (&shortest, cx.tenure())
-        && tenure.ends_before(session, cx.settings)
+        && tenure.ends_before(session, cx.fencing_time())
         // Switch only after our disk records that this epoch (leadership number) is no longer ours
         // alone: with `/leader` as the lock, a new leader keeps the same epoch.
         && cx.seen.postgres.led.is_none_or(|led| !led.native || led.epoch != tenure.epoch)

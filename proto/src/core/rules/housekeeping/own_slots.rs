@@ -8,7 +8,7 @@ use crate::core::seen::Task;
 use std::time::Duration;
 
 pub fn look_after(cx: &mut Context) {
-    let (None, Some(sample), Some(view)) = (&cx.seen.job, cx.sample(), cx.view()) else {
+    let (None, Some(sample), Some(view)) = (&cx.seen.job, cx.open_sample(), cx.view()) else {
         return cx.memory.housekeeping.slot_history.interrupt();
     };
     let input = cx.slot_input(view, sample);
@@ -38,7 +38,7 @@ pub fn move_without_etcd(cx: &mut Context) {
     if !cx.settings.cluster.use_slots || cx.seen.job.is_some() {
         return;
     }
-    let (Some(sample), Some(view)) = (cx.sample(), cx.view()) else {
+    let (Some(sample), Some(view)) = (cx.open_sample(), cx.view()) else {
         return;
     };
     let mut view = view.clone();

@@ -43,6 +43,7 @@ fn starts(job: &RunningJob) -> bool {
 
 fn settled(cx: &Context) -> PgState {
     match (&cx.seen.postgres.process, &cx.seen.postgres.sql) {
+        (Process::Alive { .. }, Sql::Sample(sample)) if sample.closed => PgState::Starting,
         (Process::Alive { .. }, Sql::Sample(_) | Sql::Silent) => PgState::Running,
         (Process::Alive { .. }, _) => PgState::Starting,
         (Process::Orphans, _) => PgState::Crashed,

@@ -10,7 +10,7 @@ use crate::core::rules::handover;
 use crate::core::rules::steps::{ask, release, stop};
 use crate::core::seen::{
     Candidacy, CommitWait, Job, PROMOTING, Process, Promotion, RunningJob, SteppingDown, StopMode,
-    StopReason, Task, TaskResult,
+    StopReason, Task, TaskResult, Upstream,
 };
 use crate::dcs::SyncRecord;
 use crate::ids::MemberName;
@@ -314,6 +314,15 @@ fn prepare_sync(cx: &mut Context) -> Option<Reason> {
     };
     // Guarantee S3: the first commits must already wait.
     let waits = names.is_empty() || cx.sample()?.commit_wait == CommitWait::Proved;
+    if !waits && cx.sample()?.closed {
+        // Without a session, only a start shows which names the checkpointer has.
+        cx.start(Job::Restart {
+            timeout: cx.start_limit(),
+            wish: None,
+            follow: Upstream::None,
+        });
+        return Some(Reason::StartForPromotion);
+    }
     if !waits {
         cx.probe(Duration::from_millis(50));
     }
