@@ -112,7 +112,7 @@ impl Member {
             id,
             job: job.clone(),
             started: clock::now(),
-            phase: String::from("begun"),
+            phase: "begun".into(),
             cancelled: false,
             ended: None,
         });

@@ -126,7 +126,7 @@ impl StateLog {
         } else if now.since(since) >= PATIENCE
             && (self.why.is_none() || now.since(self.asked_at) >= every)
         {
-            self.answer = Some(ask(observation.postgres.conf.upstream.clone()));
+            self.answer = Some(ask(observation.postgres.upstream().clone()));
             self.asked_at = now;
         }
     }
@@ -154,7 +154,7 @@ fn streams(reason: &Reason, observation: &Observation) -> Option<bool> {
     let Sql::Sample(sample) = &observation.postgres.sql else {
         return None;
     };
-    let follows = sample.in_recovery && observation.postgres.conf.upstream.streams();
+    let follows = sample.in_recovery && observation.postgres.upstream().streams();
     let streams = sample
         .receiver
         .as_ref()
@@ -206,7 +206,7 @@ mod tests {
             }),
             ..ClusterView::default()
         });
-        observation.postgres.conf.upstream = Upstream::Member {
+        observation.postgres.conf.get_or_insert_default().upstream = Upstream::Member {
             name: "n0".into(),
             conn_url: String::new(),
         };

@@ -13,7 +13,7 @@ use super::shared::{JobCx, JobError, Shared};
 use super::{slots, tasks};
 use crate::clock;
 use proto::core::judge::slots::SlotPlan;
-use proto::core::seen::{Failure, Finished, Job, JobEnd, Task, TaskResult, Upstream};
+use proto::core::seen::{Failure, Finished, Job, JobEnd, Task, TaskResult};
 use proto::ids::JobId;
 use std::sync::Arc;
 use std::time::Instant;
@@ -36,8 +36,6 @@ fn shows_in_samples(job: &Job) -> bool {
         | Job::Clone { .. }
         | Job::Reinitialize { .. }
         | Job::Rewind { .. }
-        | Job::CrashRecovery
-        | Job::RemoveData
         | Job::SetAside { .. } => false,
     }
 }
@@ -350,10 +348,6 @@ async fn carry_out_job(cx: &JobCx, job: &Job) -> Result<JobEnd, JobError> {
             timeout,
         } => jobs::copy_slots::run(cx, slots, leader, follow, *timeout).await,
         Job::Rewind { source } => rewind::run(cx, source).await,
-        Job::CrashRecovery => rewind::crash_recovery(cx).await.map(|()| JobEnd::Done),
-        Job::RemoveData => wipe::data_dir(cx, &Upstream::None, wipe::By::Operator)
-            .await
-            .map(|()| JobEnd::Done),
         Job::SetAside { system } => bootstrap::abandon(cx, *system).await,
     }
 }

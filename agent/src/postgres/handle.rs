@@ -14,7 +14,7 @@ use super::shared::{ProcessSet, Shared};
 use crate::guardian::{GuardianClient, GuardianEvent};
 use proto::core::decision::WantedConf;
 use proto::core::judge::slots::SlotPlan;
-use proto::core::seen::{AppliedConf, Job, Led, Upstream, WalSender};
+use proto::core::seen::{Job, Led, Upstream, WalSender};
 use proto::ids::{Epoch, JobId, MemberName};
 use proto::time::MonoTime;
 use proto::wal::Timeline;
@@ -75,7 +75,7 @@ impl Postgres {
             ctx,
             guardian,
             processes: watch::Sender::new(known),
-            applied: watch::Sender::new(AppliedConf::default()),
+            applied: watch::Sender::new(None),
             generation: Default::default(),
             wanted: watch::Sender::new(None),
             last_leader: watch::Sender::new(Upstream::None),

@@ -34,7 +34,7 @@ fn done(result: Result<(), String>) -> TaskResult {
 pub(super) async fn configure(shared: Arc<Shared>, wanted: WantedConf) -> TaskResult {
     shared.wanted.send_replace(Some(wanted.clone()));
     let standby = pgdata::has_signal_file(&shared.ctx.data_dir());
-    let upstream = shared.applied.borrow().upstream.clone();
+    let upstream = shared.upstream();
     let state = shared.conf_ordered(wanted.clone(), standby, &upstream);
     let changed = match shared.write_conf(&state).await {
         Ok(changed) => changed,
@@ -63,7 +63,12 @@ pub(super) async fn configure(shared: Arc<Shared>, wanted: WantedConf) -> TaskRe
         }
         shared.tell_reload(standby, &upstream);
     }
-    let names_before = shared.applied.borrow().sync_names.clone();
+    let names_before = shared
+        .applied
+        .borrow()
+        .clone()
+        .unwrap_or_default()
+        .sync_names;
     shared.loaded(&state);
     let replaced = |names: &String| !names.is_empty() && *names != names_before;
     if !standby && !names_before.is_empty() && state.sync_names.as_ref().is_some_and(replaced) {

@@ -83,7 +83,7 @@ pub(super) async fn outlook(
     let running = sample(&shared.published()).is_some();
     let applied = running && timeout(APPLY_LIMIT, applied(&shared, revision)).await == Ok(Some(()));
     let (published, ctx) = (shared.published(), &shared.state.postgres);
-    let conf = &published.postgres.conf;
+    let conf = published.postgres.conf.clone().unwrap_or_default();
     let state = ConfState {
         upstream: conf.upstream.clone(),
         as_primary: conf.as_primary,
@@ -110,7 +110,12 @@ async fn applied(shared: &Shared, revision: i64) -> Option<()> {
     let mut published = shared.state.published.clone();
     let loaded = |now: &Arc<Published>| {
         let seen = now.view.as_ref().map_or(0, |view| view.revision.0);
-        seen >= revision && now.postgres.conf.generation == now.settings.conf_generation
+        seen >= revision
+            && now
+                .postgres
+                .conf
+                .as_ref()
+                .is_some_and(|conf| conf.generation == now.settings.conf_generation)
     };
     published.wait_for(loaded).await.ok()?;
     let since = clock::now();

@@ -249,7 +249,9 @@ impl Node {
     pub async fn phase_of(&mut self, id: JobId, wanted: &str) {
         let wanted = wanted.to_owned();
         self.next(move |event| match event {
-            PgEvent::JobPhase { id: of, phase } if of == id && phase == wanted => Some(()),
+            PgEvent::JobPhase { id: of, phase } if of == id && phase.to_string() == wanted => {
+                Some(())
+            }
             _ => None,
         })
         .await
@@ -434,4 +436,14 @@ postgresql:
         }
     }
     doc.to_string()
+}
+
+/// A configuration with any `synchronous_standby_names`, read as from a journal.
+pub fn order(
+    generation: u64,
+    names: Option<&str>,
+    as_primary: bool,
+) -> proto::core::decision::WantedConf {
+    let fields = serde_json::json!({"generation": generation, "sync_names": names, "as_primary": as_primary});
+    serde_json::from_value(fields).expect("an order")
 }

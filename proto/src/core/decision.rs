@@ -1,8 +1,9 @@
 //! What a decision orders, and why.
 
+pub use super::judge::wanted::WantedConf;
+
 use super::judge::slots::SlotPlan;
 use super::seen::{Job, Led, PoolerOrder, Task, Upstream};
-use crate::config::ClusterConfig;
 use crate::dcs::txn::Txn;
 use crate::dcs::{PgRole, PgState};
 use crate::ids::{Epoch, JobId, MemberName, Revision};
@@ -292,55 +293,4 @@ pub enum LeaseGoal {
         #[serde(default)]
         vouched: Duration,
     },
-}
-
-/// The PostgreSQL configuration that a member should have right now.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct WantedConf {
-    /// See [`super::seen::AppliedConf`].
-    pub generation: u64,
-    /// `synchronous_standby_names`; empty means none. `None`: the operator's own value.
-    pub sync_names: Option<String>,
-    /// Whether the configuration is for a primary rather than a standby.
-    pub as_primary: bool,
-}
-
-impl WantedConf {
-    /// The configuration for a server that starts now or changes its upstream. `order` is the configuration that was
-    /// last ordered, and `generation` is the version of the current settings.
-    ///
-    /// Until the rules have chosen synchronous standbys, a primary gets a placeholder (the name of
-    /// a standby that cannot exist) in `synchronous_standby_names`, so that it acknowledges no
-    /// commit (guarantee S9). A standby gets the placeholder too
-    /// ([`super::judge::sync::standby_names`]).
-    pub fn at_start(
-        order: Option<&Self>,
-        generation: u64,
-        config: &ClusterConfig,
-        standby: bool,
-    ) -> Self {
-        let ordered = order
-            .filter(|order| order.as_primary != standby)
-            .and_then(|order| order.sync_names.clone());
-        let sync_names = match config.is_synchronous() {
-            true => ordered.or_else(|| Some(super::judge::standby_names::placeholder())),
-            // Guarantee S3: after the mode was switched off, commits wait until the leader has deleted `/sync`.
-            false => ordered.filter(|names| !standby && !names.is_empty()),
-        };
-        Self {
-            generation: order.map_or(generation, |order| order.generation.max(generation)),
-            sync_names,
-            as_primary: !standby,
-        }
-    }
-
-    /// Merges this requested configuration with `with`, the configuration that the server would
-    /// start with. If `sync_names` is not requested, it keeps the starting value, which is never
-    /// empty on a standby (guarantee S3).
-    pub fn carried_out(self, with: Self) -> Self {
-        Self {
-            sync_names: self.sync_names.or(with.sync_names),
-            ..self
-        }
-    }
 }

@@ -109,7 +109,7 @@ fn wall(seen: &Observation, at: MonoTime) -> WallTime {
 fn discards(job: &Job) -> bool {
     matches!(
         job,
-        Job::Rewind { .. } | Job::Reinitialize { .. } | Job::Clone { .. } | Job::RemoveData
+        Job::Rewind { .. } | Job::Reinitialize { .. } | Job::Clone { .. }
     )
 }
 

@@ -125,7 +125,7 @@ fn a_member_whose_data_are_being_copied_is_uninitialized() {
     let copied = ("creating replica", "uninitialized");
     assert_eq!(standing(DataDir::Empty, Some("basebackup")), copied);
     assert_eq!(standing(unfinished, Some("basebackup")), copied);
-    let ends = standing(DataDir::Initialised, Some(STARTING));
+    let ends = standing(DataDir::Initialised, Some("starting"));
     assert_eq!(ends, ("starting", "replica"));
     let failed = standing(DataDir::Empty, None);
     assert_eq!(failed, ("stopped", "uninitialized"));

@@ -173,12 +173,12 @@ fn running(standby: bool, upstream: Upstream) -> LocalPostgres {
         }),
         signal_file: standby,
         major_version: 15,
-        conf: AppliedConf {
+        conf: Some(AppliedConf {
             generation: 1,
             upstream,
             as_primary: !standby,
             ..AppliedConf::default()
-        },
+        }),
         ..LocalPostgres::default()
     }
 }

@@ -242,12 +242,12 @@ fn the_epoch_on_disk_does_not_go_back() {
 /// node2 follows node3, and node1 leads on timeline 2 or is about to.
 fn new_leader() -> Fixture {
     scene("node2", json!({"synchronous_mode": "quorum"}), json!({}))
-        .with(|scene| scene.o.postgres.conf.upstream = follows("node3"))
+        .with(|scene| scene.o.postgres.conf.get_or_insert_default().upstream = follows("node3"))
         .key("members/node1", Some(&member("node1", "replica").1))
 }
 
 fn cut(scene: &mut Fixture) {
-    scene.o.postgres.conf.upstream = Upstream::None;
+    scene.o.postgres.conf.get_or_insert_default().upstream = Upstream::None;
     if let Sql::Sample(sample) = &mut scene.o.postgres.sql {
         sample.receiver = None;
     }
@@ -315,7 +315,7 @@ fn a_restarted_agent_accepts_a_stream_on_the_leaders_timeline() {
     let found = |timeline: u32| {
         let scene = scene("node2", json!({}), json!({}));
         scene.with(|scene| {
-            scene.o.postgres.conf = AppliedConf::default();
+            scene.o.postgres.conf = None;
             if let Sql::Sample(sample) = &mut scene.o.postgres.sql
                 && let Some(receiver) = &mut sample.receiver
             {
@@ -338,7 +338,7 @@ fn a_restarted_agent_accepts_a_stream_on_the_leaders_timeline() {
 #[test]
 fn a_crashed_primary_starts_without_an_upstream_until_timelines_are_compared() {
     let crashed = scene("node2", json!({}), json!({})).down().with(|scene| {
-        scene.o.postgres.conf.upstream = Upstream::None;
+        scene.o.postgres.conf.get_or_insert_default().upstream = Upstream::None;
         scene.o.postgres.signal_file = false;
         scene.o.postgres.control.as_mut().expect("given").state = ControlState::InProduction;
         scene.o.lineage = Some(Lineage {
@@ -385,7 +385,7 @@ fn a_wal_receiver_does_not_connect_for_ever() {
                 follow: Upstream::None,
             },
             started: NOW,
-            phase: String::new(),
+            phase: "begun".into(),
             cancelled: false,
             ended: None,
         });

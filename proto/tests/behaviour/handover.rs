@@ -44,40 +44,17 @@ fn a_member_that_lags_is_refused_before_anything_is_stopped() {
     }
 }
 
-/// The `synchronous_standby_names` that node2 loads for its promotion while node1 still leads; `None` if it stays
-/// configured as a standby.
-fn prepared(dynamic: Value, request: &str, sync: &str) -> Option<Option<String>> {
-    let scene = scene("node2", dynamic, json!({}))
-        .key("failover", Some(request))
-        .key("sync", Some(sync));
-    let for_primary = |action| match action {
-        Action::Configure(conf) if conf.as_primary => Some(conf.sync_names),
-        _ => None,
-    };
-    scene.decide().0.actions.into_iter().find_map(for_primary)
-}
-
 #[test]
-fn the_candidate_loads_the_configuration_of_its_promotion_early() {
-    let now = r#"{"leader": "node1", "member": "node2"}"#;
-    let other = r#"{"leader": "node1", "member": "node3"}"#;
-    let later =
-        r#"{"leader": "node1", "member": "node2", "scheduled_at": "2099-01-01T00:00:00+00:00"}"#;
+fn the_candidate_stays_configured_as_a_standby_until_it_has_the_lock() {
+    let request = r#"{"leader": "node1", "member": "node2"}"#;
     let voters = r#"{"leader": "node1", "sync_standby": "node2,node3", "quorum": 1}"#;
-    let quorum = || json!({"synchronous_mode": "quorum"});
-    let names = Some(String::from("ANY 1 (node1,node3)"));
-    assert_eq!(prepared(quorum(), now, voters), Some(names));
-    assert_eq!(prepared(json!({}), now, "{}"), Some(None));
-    for (dynamic, request, sync) in [
-        (quorum(), other, voters),
-        (quorum(), later, voters),
-        (quorum(), now, "{}"),
-        (json!({"synchronous_mode": true}), now, voters),
-        (json!({"pause": true}), now, "{}"),
-        (json!({"standby_cluster": {"host": "far"}}), now, "{}"),
-    ] {
-        let found = prepared(dynamic.clone(), request, sync);
-        assert_eq!(found, None, "{dynamic} {request} {sync}");
+    for dynamic in [json!({}), json!({"synchronous_mode": "quorum"})] {
+        let scene = scene("node2", dynamic, json!({}))
+            .key("failover", Some(request))
+            .key("sync", Some(voters));
+        let for_primary =
+            |action: &Action| matches!(action, Action::Configure(conf) if conf.as_primary);
+        assert!(!scene.decide().0.actions.iter().any(for_primary));
     }
 }
 
@@ -90,7 +67,7 @@ fn in_a_switchover_other_standbys_drop_their_upstream_when_the_stream_ends() {
             .key("record", Some(&record.to_string()))
             .key("failover", request)
             .with(|scene| {
-                scene.o.postgres.conf.upstream = source;
+                scene.o.postgres.conf.get_or_insert_default().upstream = source;
                 if let (Sql::Sample(sample), false) = (&mut scene.o.postgres.sql, streams) {
                     sample.receiver = None;
                 }
@@ -121,7 +98,7 @@ fn promotion_hangs(request: Option<&str>, seconds: u64) -> Fixture {
             above: Timeline(1),
         };
         scene.o.job = Some(RunningJob {
-            phase: PROMOTING.into(),
+            phase: "promoting".into(),
             ..running(job, since)
         });
         scene.m.promotion = Some(Promotion {

@@ -37,7 +37,7 @@ fn cut_off(me: &str, more: Value, ends: [u64; 2], tags: [Value; 2]) -> Fixture {
         .with(|scene| {
             scene.o.postgres.promised = Some(EPOCH);
             scene.o.postgres.wal_epoch = EPOCH;
-            scene.o.postgres.conf.upstream = Upstream::None;
+            scene.o.postgres.conf.get_or_insert_default().upstream = Upstream::None;
         });
     for ((name, end), tags) in ["node2", "node3"].into_iter().zip(ends).zip(&tags) {
         let promise = FencePromise {
@@ -280,7 +280,7 @@ fn a_standby_connects_to_no_new_leader_before_it_knows_its_own_wal() {
                     sample.receive_lsn = Lsn::NONE;
                     sample.lower_bound = replays;
                 }
-                scene.o.postgres.conf.upstream = Upstream::None;
+                scene.o.postgres.conf.get_or_insert_default().upstream = Upstream::None;
                 let status = PeerStatus {
                     is_primary: true,
                     position: Lsn(100),

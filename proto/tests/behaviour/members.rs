@@ -315,7 +315,7 @@ fn an_old_primary_that_cannot_log_in_to_the_leader_runs_without_a_stream() {
     assert!(job.as_ref().is_some_and(alone), "{job:?}");
     // The running standby still reports why it does not stream.
     let runs = scene("node2", json!({}), json!({})).doubts().with(|scene| {
-        scene.o.postgres.conf.upstream = Upstream::None;
+        scene.o.postgres.conf.get_or_insert_default().upstream = Upstream::None;
         scene.o.outcomes = later.o.outcomes.clone();
     });
     assert_eq!(runs.job(), ("wait-login".into(), None));

@@ -125,7 +125,7 @@ fn the_named_candidate_is_promoted_in_pause_step_by_step() {
         }
         mine = mine.with(|scene| {
             scene.m = memory;
-            scene.o.postgres.conf.as_primary = true;
+            scene.o.postgres.conf.get_or_insert_default().as_primary = true;
         });
     }
     // Without a request that names it, a standby with the lock gives it back.
@@ -433,7 +433,7 @@ fn a_pause_does_not_interrupt_a_running_stop() {
                     why: proto::core::seen::StopReason::Shutdown,
                 },
                 started: NOW,
-                phase: String::new(),
+                phase: "begun".into(),
                 cancelled: false,
                 ended: None,
             });

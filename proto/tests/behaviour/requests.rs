@@ -269,7 +269,7 @@ fn archiving(why: StopReason, position: u64) -> Fixture {
             why,
         };
         scene.o.job = Some(RunningJob {
-            phase: STOPPING.into(),
+            phase: "stopping".into(),
             ended: Some((Timeline(1), Lsn(150))),
             ..running(stop, NOW)
         });

@@ -9,7 +9,7 @@ fn rewound(wal_ends_at_minimum: bool) -> Fixture {
         let control = scene.o.postgres.control.as_mut().expect("a control file");
         control.min_recovery_end = Lsn(0x40);
         control.wal_ends_at_minimum = wal_ends_at_minimum;
-        scene.o.postgres.conf.upstream = follows("node3");
+        scene.o.postgres.conf.get_or_insert_default().upstream = follows("node3");
     })
 }
 
@@ -28,7 +28,7 @@ fn a_start_that_waits_for_a_former_leader_is_ended() {
     let is_stopped = |known, source, seconds| {
         let starting = rewound(known).with(|scene| {
             scene.o.postgres.sql = Sql::Rejecting;
-            scene.o.postgres.conf.upstream = source;
+            scene.o.postgres.conf.get_or_insert_default().upstream = source;
             scene.m.server.starting_since = Some(NOW - Duration::from_secs(seconds));
         });
         matches!(starting.job().1, Some(Job::Stop { .. }))
@@ -98,7 +98,7 @@ fn a_sample_from_before_the_end_of_a_rewind_causes_no_new_copy() {
     let job = |sampled| {
         let standby = rewound(false).down().with(|scene| {
             scene.s.wipe_on_rewind_failure = true;
-            scene.o.postgres.data_dir = DataDir::Unfinished(REWIND_MARK.into());
+            scene.o.postgres.data_dir = DataDir::Unfinished("rewind".into());
             scene.o.postgres.sql_at = sampled;
             scene.o.finished = Some(Finished {
                 id: JobId(4),

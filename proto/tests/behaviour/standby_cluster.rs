@@ -15,7 +15,7 @@ fn seeded() -> Fixture {
     scene.keys.clear();
     scene.o.no_stored_config = true;
     scene.o.dcs.watching_since = Some(NOW - Duration::from_secs(4));
-    scene.o.postgres.conf.upstream = Upstream::None;
+    scene.o.postgres.conf.get_or_insert_default().upstream = Upstream::None;
     sample(&mut scene).receiver = None;
     scene
 }

@@ -67,10 +67,10 @@ fn an_upgraded_primary_in_strict_mode_starts_with_the_placeholder() {
     for (strict, expected) in [(true, placeholder), (false, String::new())] {
         let dynamic = json!({"synchronous_mode": true, "synchronous_mode_strict": strict});
         let mut scene = about_to_start(dynamic);
-        scene.o.postgres.conf = AppliedConf::default();
+        scene.o.postgres.conf = None;
         let mut actions = scene.decide().0.actions.into_iter();
         let names = actions.find_map(|action| match action {
-            Action::Configure(wanted) => wanted.sync_names,
+            Action::Configure(wanted) => wanted.sync_names().map(str::to_owned),
             _ => None,
         });
         assert_eq!(names, Some(expected), "strict: {strict}");

@@ -73,7 +73,7 @@ impl ConfState {
             .is_some_and(|names| !names.is_empty())
     }
 
-    /// A standby's `synchronous_standby_names` takes effect at promotion ([`proto::core::judge::sync::standby_names`]).
+    /// A standby's `synchronous_standby_names` takes effect at promotion ([`proto::core::judge::wanted`]).
     /// On a server restored from a base backup it would block every commit, so it is written to a file that base
     /// backups skip.
     fn names_of_standby(&self) -> Option<&str> {

@@ -194,8 +194,8 @@ mod tests {
         );
         meter.job_started(&job);
         meter.job_ended(&job, &JobEnd::Failed(Failure::Other("no WAL".into())));
-        meter.job_started(&Job::RemoveData);
-        meter.job_ended(&Job::RemoveData, &JobEnd::Done);
+        meter.job_started(&Job::SetAside { system: None });
+        meter.job_ended(&Job::SetAside { system: None }, &JobEnd::Done);
         let text = meter.progress().expect("shown").to_string();
         assert!(
             text.starts_with("rewind failed: ") && text.contains("no WAL"),

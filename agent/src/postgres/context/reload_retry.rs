@@ -74,11 +74,7 @@ mod tests {
 
     #[test]
     fn only_an_identical_reload_request_backs_off() {
-        let order = |generation| WantedConf {
-            generation,
-            sync_names: None,
-            as_primary: true,
-        };
+        let order = |generation| WantedConf::at_start(None, generation, &Default::default(), false);
         let (reloads, why) = (Reloads::default(), Diagnosis::new(Cause::Certificate, "no"));
         let mut attempts = Vec::new();
         for tick in 0..400 {

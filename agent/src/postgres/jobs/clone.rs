@@ -10,7 +10,7 @@ use super::mark;
 use super::start;
 use super::stop::{self, Stop};
 use super::target_dir;
-use super::wipe::{self, By};
+use super::wipe::{self, By, Change, Permit};
 use crate::postgres::connect::lineage;
 use crate::postgres::connect::{self, ConninfoKind, Role};
 use crate::postgres::context::chain;
@@ -19,7 +19,7 @@ use crate::postgres::pgdata::{self, DurableState};
 use crate::postgres::shared::tool::Tool;
 use crate::postgres::shared::{JobCx, JobError};
 use garden_config::{CustomMethod, PostgresConfig, ReplicaMethod};
-use proto::core::seen::{DataDir, Failure, JobEnd, OVERWRITE_MARK, Upstream};
+use proto::core::seen::{DataDir, Failure, JobEnd, LeftoverKind, Upstream};
 use proto::ids::MemberName;
 use proto::overview::progress::Kind;
 use std::ffi::OsString;
@@ -38,9 +38,6 @@ const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
 /// The program of the default method.
 const BASEBACKUP: &str = "pg_basebackup";
-
-/// The prefix of the text in the marker file.
-const MARK: &str = "clone";
 
 /// Clones a standby and starts it ([`proto::core::seen::Job::Clone`]).
 pub(crate) async fn run(
@@ -75,7 +72,9 @@ pub(crate) async fn again(
     // Before PostgreSQL is stopped, check that the source answers and that the data may be removed.
     check_source(job, source).await?;
     let leader = leader_of_both(job, source, follow).await;
-    let plan = wipe::permitted(job, leader, by).await?;
+    let plan = wipe::permitted(job, leader, Change::Replace(by))
+        .await?
+        .into_plan();
     let config = job.ctx().config();
     let first = methods(job, &config.postgresql, Some(source), basebackup_only);
     if first.first() == Some(&ReplicaMethod::Basebackup) {
@@ -93,7 +92,7 @@ pub(crate) async fn again(
     lost::keep(job, leader, by, &Stop::immediate()).await?;
     // S7: saving the WAL can take long, and the source or the leader may have failed meanwhile.
     check_source(job, source).await?;
-    wipe::permitted(job, leader, by).await?;
+    drop(wipe::permitted(job, leader, Change::Replace(by)).await?);
     stop::halt(job, &Stop::immediate()).await?;
     // Nothing is deleted here: each replica creation method empties the directory or reuses its files.
     fill(job, Some(source), follow, leader, basebackup_only, by).await
@@ -137,10 +136,7 @@ async fn fill(
     let methods = methods(job, &config.postgresql, source, basebackup_only);
     let for_scripts = methods.iter().any(makes_directory);
     for method in methods {
-        if keeps_data(&method) {
-            // Guarantee S7: overwriting the files needs the same checks as removing them.
-            wipe::permitted(job, witness, by).await?;
-        } else {
+        if !keeps_data(&method) {
             let had_data = pgdata::inspect(job.ctx()).await != DataDir::Empty;
             wipe::data_dir(job, witness, by).await?;
             if had_data && makes_directory(&method) {
@@ -157,7 +153,9 @@ async fn fill(
                 .map_err(|err| JobError::source(&err))?,
             None => String::new(),
         };
-        let copy = by_method(job, &config.postgresql, &method, &conninfo);
+        // Guarantee S7: overwriting the files needs the same checks as removing them.
+        let permit = wipe::permitted(job, witness, Change::Replace(by)).await?;
+        let copy = by_method(job, &config.postgresql, &method, &conninfo, permit);
         match counted(job, &config.postgresql.data_dir, copy).await {
             Ok(()) => {
                 settle(job, promise).await?;
@@ -265,10 +263,11 @@ async fn by_method(
     config: &PostgresConfig,
     method: &ReplicaMethod,
     conninfo: &str,
+    permit: Permit,
 ) -> Result<(), JobError> {
     match method {
         ReplicaMethod::Basebackup => basebackup(job, config, conninfo).await,
-        ReplicaMethod::Custom(custom) => by_command(job, config, custom, conninfo).await,
+        ReplicaMethod::Custom(custom) => by_command(job, config, custom, conninfo, permit).await,
     }
 }
 
@@ -285,7 +284,7 @@ async fn basebackup(job: &JobCx, config: &PostgresConfig, conninfo: &str) -> Res
             .envs(connect::environment(config, Role::Replication))
             .measured(&job.ctx().progress)
             .told();
-        let what = format!("{MARK} by pg_basebackup");
+        let what = LeftoverKind::Partial.text("by pg_basebackup");
         let done =
             mark::during_program(&config.data_dir, &what, job.tool(tool.dies_with_us())).await?;
         match done {
@@ -329,10 +328,15 @@ async fn by_command(
     config: &PostgresConfig,
     method: &CustomMethod,
     conninfo: &str,
+    _permit: Permit,
 ) -> Result<(), JobError> {
     let overwrites = method.keep_data && pgdata::inspect(job.ctx()).await.may_be_last_copy();
-    let prefix = if overwrites { OVERWRITE_MARK } else { MARK };
-    let what = format!("{prefix} by {}", method.name);
+    let kind = if overwrites {
+        LeftoverKind::Overwrite
+    } else {
+        LeftoverKind::Partial
+    };
+    let what = kind.text(&format!("by {}", method.name));
     if method.keep_data {
         // Mark the directory as unfinished, because it is about to hold a mix of old and new files (S18).
         let dir = config.data_dir.clone();

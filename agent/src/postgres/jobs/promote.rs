@@ -14,7 +14,7 @@ use crate::postgres::shared::{JobCx, JobError, ProcessSet};
 use garden_client::postgres::ConnectError;
 use garden_config::value::shell_words;
 use nix::sys::signal::Signal;
-use proto::core::seen::{ControlState, Failure, JobEnd, PROMOTING};
+use proto::core::seen::{ControlState, Failure, JobEnd, Phase};
 use proto::wal::Timeline;
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -71,7 +71,7 @@ pub(crate) async fn run(job: &JobCx, above: Timeline) -> Result<JobEnd, JobError
             "this copy of a logical slot may not be usable: its consumer may have to be resynchronized after this promotion"
         );
     }
-    job.phase(PROMOTING).await;
+    job.enter(Phase::Promoting(None)).await;
     let client = match order(job).await {
         Ok(client) => client,
         Err(err) => {
@@ -80,7 +80,7 @@ pub(crate) async fn run(job: &JobCx, above: Timeline) -> Result<JobEnd, JobError
             return Err(err);
         }
     };
-    let end = wait_out_of_recovery(job, client, Some(PROMOTING)).await?;
+    let end = wait_out_of_recovery(job, client, true).await?;
     gaps::fill(&job.shared);
     Ok(end)
 }
@@ -166,12 +166,12 @@ async fn order(job: &JobCx) -> Result<Option<Arc<Client>>, JobError> {
     }
 }
 
-/// Polls until the server has left recovery, and reconnects if necessary. With `tell`, sessions that block replay are
-/// terminated, and the reason for a delay is reported as a job phase with that prefix.
+/// Polls until the server has left recovery, and reconnects if necessary. If it `promotes`, sessions that block replay are
+/// terminated, and the reason for a delay is reported as a job phase.
 pub(crate) async fn wait_out_of_recovery(
     job: &JobCx,
     mut client: Option<Arc<Client>>,
-    tell: Option<&str>,
+    promotes: bool,
 ) -> Result<JobEnd, JobError> {
     let (mut pause, mut tell_at) = (TELL_FIRST, Instant::now() + TELL_FIRST);
     let mut without_session = Instant::now();
@@ -180,7 +180,7 @@ pub(crate) async fn wait_out_of_recovery(
         if let Some(session) = &client {
             match in_recovery(session).await {
                 Ok(false) => return Ok(JobEnd::Done),
-                Ok(true) if tell.is_some() && Instant::now() >= clear_at => {
+                Ok(true) if promotes && Instant::now() >= clear_at => {
                     end_conflicting_sessions(session).await;
                     clear_at = Instant::now() + CONFLICT_GRACE;
                 }
@@ -193,9 +193,9 @@ pub(crate) async fn wait_out_of_recovery(
                 "the postmaster exited before recovery ended",
             ));
         }
-        if let Some(phase) = tell.filter(|_| Instant::now() >= tell_at) {
+        if promotes && Instant::now() >= tell_at {
             let what = waits_for(client.as_deref()).await;
-            job.phase(&format!("{phase}, {what}")).await;
+            job.enter(Phase::Promoting(Some(what))).await;
             pause = (pause * 2).min(TELL_MAX);
             tell_at = Instant::now() + pause;
         }

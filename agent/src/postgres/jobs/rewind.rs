@@ -8,7 +8,7 @@ use super::archive;
 use super::lost;
 use super::start::remove_signal_files;
 use super::stop::{self, Stop};
-use super::wipe::By;
+use super::wipe::{self, By, Change, Permit};
 use crate::postgres::conf;
 use crate::postgres::connect::lineage;
 use crate::postgres::connect::{self, ConninfoKind, Role};
@@ -47,7 +47,9 @@ pub(crate) async fn run(job: &JobCx, source: &Upstream) -> Result<JobEnd, JobErr
     }
     archive::flush(job).await?;
     refuse_sockets(job, source).await?;
-    rewind(job, source).await?;
+    // S7: the steps above can take long, and the source may have been demoted meanwhile.
+    let permit = wipe::permitted(job, source, Change::Rewind).await?;
+    rewind(job, source, permit).await?;
     Ok(JobEnd::Done)
 }
 
@@ -142,7 +144,7 @@ const ARCHIVE_PATIENCE: Duration = Duration::from_secs(60);
 /// How often the agent checks whether `pg_rewind` is waiting for `restore_command`.
 const ARCHIVE_POLL: Duration = Duration::from_secs(5);
 
-async fn rewind(job: &JobCx, source: &Upstream) -> Result<(), JobError> {
+async fn rewind(job: &JobCx, source: &Upstream, _permit: Permit) -> Result<(), JobError> {
     let config = job.ctx().config();
     let pg = &config.postgresql;
     let conninfo = connect::conninfo(job.ctx(), source, ConninfoKind::Rewind)
@@ -328,9 +330,8 @@ fn rewind_args(pg: &PostgresConfig, conninfo: &str, version: u32, archive: bool)
     args
 }
 
-/// [`proto::core::seen::Job::CrashRecovery`]: replays the WAL in single-user mode, which ends with a shutdown
-/// checkpoint. Also used before a rewind of a server that was not shut down cleanly.
-pub(crate) async fn crash_recovery(job: &JobCx) -> Result<(), JobError> {
+/// Replays the WAL in single-user mode, which ends with the shutdown checkpoint that `pg_rewind` needs.
+async fn crash_recovery(job: &JobCx) -> Result<(), JobError> {
     if job.shared.process_set() != ProcessSet::Empty {
         return Err(JobError::other(
             "cannot run crash recovery while PostgreSQL is running",

@@ -14,7 +14,7 @@ use crate::postgres::shared::{JobCx, JobError, POLL, ProcessSet};
 use garden_client::disk;
 use garden_client::postgres::ConnectError;
 use garden_config::env;
-use proto::core::seen::{DataDir, Failure, JobEnd, STARTING, Upstream};
+use proto::core::seen::{DataDir, Failure, JobEnd, Phase, Upstream};
 use std::ffi::OsString;
 use std::time::{Duration, SystemTime};
 use tokio::time::Instant;
@@ -57,7 +57,7 @@ pub(crate) async fn launch(
 ) -> Result<JobEnd, JobError> {
     ready_to_start(job).await?;
     job.shared.write_conf(state).await?;
-    job.phase(STARTING).await;
+    job.enter(Phase::Starting).await;
     ready_to_start(job).await?;
     start_postmaster(job, state, timeout).await
 }
@@ -70,7 +70,7 @@ pub(crate) async fn launch_made(
 ) -> Result<JobEnd, JobError> {
     nothing_runs(job).await?;
     job.shared.write_conf(state).await?;
-    job.phase(STARTING).await;
+    job.enter(Phase::Starting).await;
     start_postmaster(job, state, timeout).await
 }
 
@@ -132,7 +132,7 @@ async fn ready_to_start(job: &JobCx) -> Result<(), JobError> {
     nothing_runs(job).await?;
     match pgdata::inspect(job.ctx()).await {
         DataDir::Initialised => target_dir::see_to(job, target_dir::startable).await,
-        DataDir::Unfinished(what) => Err(JobError::Failed(Failure::HalfDone(what))),
+        DataDir::Unfinished(what) => Err(JobError::Failed(Failure::HalfDone(what.into()))),
         other => Err(JobError::other(format!(
             "PostgreSQL cannot start in this data directory: {}",
             pgdata::describe(&other)

@@ -16,7 +16,7 @@ use crate::postgres::shared::tool::Tool;
 use crate::postgres::shared::{JobCx, JobError, ProcessSet, Shared};
 use garden_config::value::shell_words;
 use nix::sys::signal::Signal;
-use proto::core::seen::{ControlState, FENCING, JobEnd, STOPPING, StopMode, StopReason};
+use proto::core::seen::{ControlState, JobEnd, Phase, StopMode, StopReason};
 use proto::wal::{Lsn, Timeline};
 use std::convert::Infallible;
 use std::time::Duration;
@@ -109,7 +109,7 @@ pub(crate) async fn halt(job: &JobCx, stop: &Stop) -> Result<(), JobError> {
         true => controldata::read_all(job.ctx()).await.ok(),
         false => None,
     };
-    job.phase(STOPPING).await;
+    job.enter(Phase::Stopping).await;
     let signal = match stop.mode {
         StopMode::Smart => Signal::SIGTERM,
         StopMode::Fast => Signal::SIGINT,
@@ -130,7 +130,7 @@ pub(crate) async fn halt(job: &JobCx, stop: &Stop) -> Result<(), JobError> {
             limit = stop.timeout.map(proto::time::human),
             "PostgreSQL has not stopped in time: requesting an immediate shutdown"
         );
-        job.phase("stopping immediately").await;
+        job.enter(Phase::StoppingImmediately).await;
         job.shared.guardian.signal(Signal::SIGQUIT)?;
         if job.wait_empty(Some(QUIT_LIMIT)).await? {
             return Ok(());
@@ -166,7 +166,7 @@ async fn tell_end(job: &JobCx, before: Option<Lsn>) -> Infallible {
 /// Fences PostgreSQL: the guardian kills all its processes.
 async fn fence(job: &JobCx) -> Result<(), JobError> {
     tracing::warn!("asking the guardian to kill all processes of PostgreSQL");
-    job.phase(FENCING).await;
+    job.enter(Phase::Fencing).await;
     job.shared.guardian.fence()?;
     if job.wait_empty(Some(FENCE_LIMIT)).await? {
         return Ok(());

@@ -96,7 +96,9 @@ impl Idle {
     }
 
     /// Whether the last sample was taken with this configuration in force.
-    pub(crate) fn knows(&self, conf: &AppliedConf) -> bool {
-        self.last.as_ref().is_some_and(|last| last.conf == *conf)
+    pub(crate) fn knows(&self, conf: Option<&AppliedConf>) -> bool {
+        self.last
+            .as_ref()
+            .is_some_and(|last| last.conf.as_ref() == conf)
     }
 }

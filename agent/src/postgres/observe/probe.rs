@@ -54,7 +54,7 @@ pub struct ProbeState {
     /// Processes of a dead postmaster are left.
     pub orphans: bool,
     /// The configuration that is in force; copied into the sample.
-    pub conf: AppliedConf,
+    pub conf: Option<AppliedConf>,
     /// This sample was explicitly requested, so the backoff after rejected logins is ignored.
     pub asked_for: bool,
     /// The HA loop has requested frequent samples, because it is waiting for a state change.
@@ -275,7 +275,7 @@ impl ProbeState {
         let Some(mut sample) = self.closed.sample(ctx, pid).await else {
             return sql;
         };
-        sample.synchronous_standby_names = self.conf.sync_names.clone();
+        sample.synchronous_standby_names = self.conf.clone().unwrap_or_default().sync_names;
         sample.commit_wait = ctx.commit_proof.of(pid);
         sample.target_timeline = self.target_timeline;
         Sql::Sample(Box::new(sample))
@@ -365,7 +365,13 @@ impl ProbeState {
         self.confirm_sync_names(ctx, &mut sample).await?;
         self.prove_commit_wait(ctx, session, postmaster, &mut sample)
             .await?;
-        sample.pending_restart = self.pending.settings(session, self.conf.generation).await?;
+        sample.pending_restart = self
+            .pending
+            .settings(
+                session,
+                self.conf.as_ref().map_or(0, |conf| conf.generation),
+            )
+            .await?;
         Ok(sample)
     }
 

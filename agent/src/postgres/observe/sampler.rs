@@ -136,7 +136,7 @@ async fn next_look(shared: &Shared, pace: &Pace, idle: &mut Idle) {
         return tokio::time::sleep(interval).await;
     }
     let mut applied = shared.applied.subscribe();
-    let known = idle.knows(&applied.borrow());
+    let known = idle.knows(applied.borrow().as_ref());
     let configured = async {
         if known {
             let _ = applied.changed().await;

@@ -35,7 +35,7 @@ use garden_client::disk::on_disk;
 use nix::unistd::Uid;
 use nix::unistd::User;
 use nix::unistd::geteuid;
-use proto::core::seen::{DataDir, NO_CONTROL_FILE, REWIND_MARK};
+use proto::core::seen::{DataDir, LeftoverKind};
 use serde_json::{Map, Value};
 use std::fs::{self, File};
 use std::io;
@@ -78,7 +78,7 @@ pub(crate) fn describe(found: &DataDir) -> String {
 pub fn look(dir: &Path) -> DataDir {
     let unreadable = |what: &str, err: io::Error| DataDir::Unreadable(refused(dir, what, &err));
     if fs::symlink_metadata(dir.join(REWINDING_FIFO)).is_ok() {
-        return DataDir::Unfinished(REWIND_MARK.into());
+        return DataDir::Unfinished(LeftoverKind::Rewind.into());
     }
     // Read the "unfinished" marker outside the data directory before the marker inside it. When a
     // script finishes, the inside marker is written before the outside marker is removed, so this
@@ -92,14 +92,14 @@ pub fn look(dir: &Path) -> DataDir {
     match read_small(&dir.join(UNFINISHED_FILE)) {
         Ok(Some(what)) => {
             let what = String::from_utf8_lossy(&what).trim().to_owned();
-            return DataDir::Unfinished(what);
+            return DataDir::Unfinished(what.into());
         }
         Ok(None) => {}
         Err(err) => return unreadable(UNFINISHED_FILE, err),
     }
     match (look_at_files(dir), script) {
         (DataDir::Empty, _) => DataDir::Empty,
-        (_, Some(what)) => DataDir::Unfinished(what),
+        (_, Some(what)) => DataDir::Unfinished(what.into()),
         (found, None) => found,
     }
 }
@@ -128,7 +128,7 @@ fn look_at_files(dir: &Path) -> DataDir {
             // `initdb` and base backups write the control file late, so an interruption leaves these entries without
             // it.
             "PG_VERSION" | "base" | "global" | "backup_label" | "pg_wal" => {
-                return DataDir::Unfinished(NO_CONTROL_FILE.into());
+                return DataDir::Unfinished(LeftoverKind::NoControlFile.into());
             }
             _ if name.starts_with('.') || is_ours(&name) => {}
             _ => foreign = Some(name),

@@ -8,7 +8,7 @@
 use super::UNFINISHED_FILE;
 use super::files::{remove_durably, sync_parent, write_durably};
 use garden_client::disk::read_small;
-use proto::core::seen::CHANGED_MARK;
+use proto::core::seen::LeftoverKind;
 use std::fs::{self, DirBuilder};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
@@ -70,7 +70,8 @@ pub(super) fn read(dir: &Path) -> io::Result<Option<String>> {
         what.to_owned()
     } else {
         format!(
-            "{CHANGED_MARK} {what}; if you have restored the directory yourself, remove {}",
+            "{}; if you have restored the directory yourself, remove {}",
+            LeftoverKind::Changed.text(what),
             path.display()
         )
     }))
@@ -111,7 +112,7 @@ mod tests {
         let found = look(&dir);
         assert!(!found.abandoned() && !found.never_presented(), "{found:?}");
         assert!(
-            matches!(&found, DataDir::Unfinished(why) if why.ends_with("data.garden/garden.unfinished")),
+            matches!(&found, DataDir::Unfinished(why) if why.to_string().ends_with("data.garden/garden.unfinished")),
             "{found:?}"
         );
     }

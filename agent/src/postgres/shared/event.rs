@@ -4,6 +4,7 @@ use proto::core::seen::Finished;
 use proto::core::seen::Health;
 use proto::core::seen::Lineage;
 use proto::core::seen::LocalPostgres;
+use proto::core::seen::Phase;
 use proto::core::seen::Task;
 use proto::core::seen::TaskResult;
 use proto::ids::JobId;
@@ -25,7 +26,7 @@ pub enum PgEvent {
         /// The job's id.
         id: JobId,
         /// The name of the phase, as shown by the REST API.
-        phase: String,
+        phase: Phase,
     },
     /// A stopping primary has written its shutdown checkpoint, and can write no more WAL.
     WalEnded {

@@ -19,7 +19,7 @@ use garden_client::postgres::ConnectError;
 use garden_client::postgres::causes;
 use proto::core::decision::WantedConf;
 use proto::core::reason::{Cause, Diagnosis};
-use proto::core::seen::{AppliedConf, Failure, JobEnd, Lineage, Upstream};
+use proto::core::seen::{AppliedConf, Failure, JobEnd, Lineage, Phase, Upstream};
 use proto::ids::JobId;
 use proto::wal::Timeline;
 use std::collections::BTreeSet;
@@ -60,8 +60,8 @@ pub(crate) struct Shared {
     pub guardian: GuardianClient,
     /// The process state that the guardian reported last.
     pub processes: watch::Sender<ProcessSet>,
-    /// The configuration that was written last and loaded.
-    pub applied: watch::Sender<AppliedConf>,
+    /// The configuration that was written last and loaded; `None` until this agent has done that.
+    pub applied: watch::Sender<Option<AppliedConf>>,
     /// The version number of the settings in `ctx` ([`proto::config::Settings::conf_generation`]).
     pub generation: AtomicU64,
     /// The configuration that the HA loop last requested.
@@ -128,7 +128,7 @@ impl Shared {
             upstream: follow.allowed(standby, promised),
             cut_off: standby && promised,
             as_primary: wanted.as_primary,
-            sync_names: wanted.sync_names,
+            sync_names: wanted.sync_names().map(str::to_owned),
             generation: wanted.generation,
             standby,
             timeline: *self.course.borrow(),
@@ -143,6 +143,14 @@ impl Shared {
             .or_strictest()
             .promised
             .is_some()
+    }
+
+    /// The upstream that this agent has configured, if any.
+    pub fn upstream(&self) -> Upstream {
+        let applied = self.applied.borrow();
+        applied
+            .as_ref()
+            .map_or(Upstream::None, |conf| conf.upstream.clone())
     }
 
     /// Writes the configuration; returns whether a file changed.
@@ -161,12 +169,12 @@ impl Shared {
         if state.has_sync_names() {
             self.ctx.commit_proof.signalled();
         }
-        self.applied.send_replace(AppliedConf {
+        self.applied.send_replace(Some(AppliedConf {
             generation: state.generation,
             upstream: state.upstream.clone(),
             sync_names: state.sync_names.clone().unwrap_or_default(),
             as_primary: state.as_primary,
-        });
+        }));
     }
 
     /// Runs the `on_reload` callback if it is pending ([`Self::reload_untold`]).
@@ -191,7 +199,11 @@ impl Shared {
     /// Records that the configuration files were written but not loaded. Any later reload would
     /// apply them unnoticed, so the HA rules must repeat their reload request until it succeeds.
     pub fn unread(&self) {
-        self.applied.send_modify(|applied| applied.generation = 0);
+        self.applied.send_modify(|applied| {
+            if let Some(applied) = applied {
+                applied.generation = 0;
+            }
+        });
     }
 }
 
@@ -215,13 +227,15 @@ impl JobCx {
         &self.shared.ctx
     }
 
+    /// Reports a phase on which no rule depends.
+    pub async fn phase(&self, text: &str) {
+        self.enter(Phase::Step(text.to_owned())).await;
+    }
+
     /// Reports the job's current phase.
-    pub async fn phase(&self, phase: &str) {
-        tracing::debug!(phase, "job phase");
-        let event = PgEvent::JobPhase {
-            id: self.id,
-            phase: phase.to_owned(),
-        };
+    pub async fn enter(&self, phase: Phase) {
+        tracing::debug!(phase = phase.to_string(), "job phase");
+        let event = PgEvent::JobPhase { id: self.id, phase };
         // Sending fails only while the agent is exiting.
         let _ = self.shared.events.send(event).await;
     }

@@ -329,7 +329,7 @@ async fn check_pending(node: &mut Node, state: &mut ProbeState) {
             .expect("write")
             .changed
     );
-    state.conf.generation += 1;
+    state.conf.get_or_insert_default().generation += 1;
     node.signal(Signal::SIGHUP);
     let pending = node
         .until(state, |seen| {
@@ -353,7 +353,7 @@ async fn check_without_effect(node: &Node, state: &mut ProbeState) {
     ] {
         change(sql).await.expect(sql);
     }
-    state.conf.generation += 1;
+    state.conf.get_or_insert_default().generation += 1;
     node.signal(Signal::SIGHUP);
     node.until(state, |seen| {
         let waits = answer(seen)?.pending_restart;

@@ -1,9 +1,8 @@
 //! The jobs of the PostgreSQL driver against PostgreSQL 15, with a guardian of its own for each member.
 
-use crate::postgres::{Node, TIMEOUT, as_postgres, clone_of, primary, sql_of};
+use crate::postgres::{Node, TIMEOUT, as_postgres, clone_of, order, primary, sql_of};
 use garden_agent::postgres::connect::{self, lineage};
 use garden_agent::postgres::pgdata::{self, DurableState, FoundState};
-use proto::core::decision::WantedConf;
 use proto::core::judge::remedy::divergence::{self, Divergence};
 use proto::core::seen::{
     DataDir, Failure, Job, JobEnd, LocalPostgres, Process, StopMode, StopReason, Task, TaskResult,
@@ -220,8 +219,8 @@ fn a_diverged_primary_is_rewound_and_others_follow_by_reload() {
             before,
             "no restart"
         );
-        let sample = c.sample(|pg| pg.conf.upstream == b.upstream()).await;
-        assert!(!sample.conf.as_primary);
+        let sample = c.sample(|pg| *pg.upstream() == b.upstream()).await;
+        assert!(!sample.conf.as_ref().expect("known").as_primary);
 
         // The old primary writes some more WAL, and is then killed without a shutdown checkpoint.
         a.query("INSERT INTO t VALUES ('a')").await;
@@ -285,11 +284,7 @@ fn a_diverged_standby_acknowledges_what_it_does_not_have() {
         b.query("CREATE TABLE only_here(i int)").await;
         b.query("SELECT pg_create_physical_replication_slot('a')")
             .await;
-        b.driver.configure(WantedConf {
-            generation: 7,
-            sync_names: Some("a".into()),
-            as_primary: true,
-        });
+        b.driver.configure(order(7, Some("a"), true));
         assert_eq!(b.task(Task::Configure).await, TaskResult::Done);
         b.query_until("SHOW synchronous_standby_names", "a").await;
 
@@ -362,9 +357,15 @@ fn the_last_copy_of_the_data_is_never_removed() {
     as_postgres(async {
         let mut a = primary("a", 23040, "").await;
         let mut b = standby("b", 23041, &a).await;
+        let from = |node: &Node| Job::Reinitialize {
+            source: node.upstream(),
+            follow: node.upstream(),
+            basebackup_only: true,
+            wish: Some(2),
+        };
         assert!(
-            why(&a.job(Job::RemoveData).await).contains("process"),
-            "it runs"
+            why(&a.job(from(&b)).await).contains("last copy"),
+            "a standby is no proof"
         );
         a.query("CREATE TABLE t()").await;
 
@@ -391,14 +392,13 @@ fn the_last_copy_of_the_data_is_never_removed() {
         assert_eq!(b.task(Task::Lineage).await, TaskResult::Done);
 
         a.job(stop(StopMode::Fast)).await;
-        assert!(why(&a.job(Job::RemoveData).await).contains("last copy"));
+        assert!(why(&a.job(from(&b)).await).contains("last copy"));
         let end = b.job(again).await;
         assert!(
             matches!(end, JobEnd::Failed(Failure::SourceUnavailable(_))),
             "{end:?}"
         );
-        b.job(stop(StopMode::Fast)).await;
-        assert!(why(&b.job(Job::RemoveData).await).contains("last copy"));
+        assert!(why(&b.job(from(&b)).await).contains("last copy"));
         for node in [&a, &b] {
             assert_eq!(pgdata::look(&node.data()), DataDir::Initialised);
         }

@@ -282,8 +282,14 @@ fn a_delta_restore_does_not_overwrite_the_last_copy() {
 fn the_last_copy_is_not_removed_after_a_failed_delta_restore() {
     as_postgres(async {
         let (mut standby, ran) = delta_restore_without_leader(23422, false).await;
-        let end = standby.job(Job::RemoveData).await;
-        assert!(matches!(end, JobEnd::Failed(_)), "{end:?}");
+        let lost_leader = standby.sample(|_| true).await.upstream().clone();
+        let clone = Job::Clone {
+            source: Some(lost_leader.clone()),
+            follow: lost_leader,
+            basebackup_only: true,
+        };
+        let end = standby.job(clone).await;
+        assert!(format!("{end:?}").contains("last copy"), "{end:?}");
         assert!(ran && standby.data().join("global/pg_control").exists());
     });
 }

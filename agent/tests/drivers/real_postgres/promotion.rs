@@ -1,9 +1,8 @@
 //! Promotions with a real PostgreSQL: the configuration before and after them, and what they write to the archive.
 
-use crate::postgres::{Node, TIMEOUT, as_postgres, clone_of, primary, sql_of};
+use crate::postgres::{Node, TIMEOUT, as_postgres, clone_of, order, primary, sql_of};
 use garden_agent::postgres::{PgEvent, connect};
-use proto::core::decision::WantedConf;
-use proto::core::seen::{Job, JobEnd, StopMode, StopReason, Task, TaskResult, Upstream};
+use proto::core::seen::{Job, JobEnd, Phase, StopMode, StopReason, Task, TaskResult, Upstream};
 use proto::ids::Epoch;
 use proto::wal::Timeline;
 use std::path::{Path, PathBuf};
@@ -38,11 +37,7 @@ fn a_bad_line_in_an_included_file_does_not_keep_our_settings_from_being_applied(
         let mut a = primary("a", 23200, "").await;
         let base = a.data().join("postgresql.base.conf");
         add(&base, "work_mem = '5MB'");
-        let wanted = |names: &str| WantedConf {
-            generation: 7,
-            sync_names: Some(names.into()),
-            as_primary: true,
-        };
+        let wanted = |names: &str| order(7, Some(names), true);
         a.driver.configure(wanted("x"));
         assert_eq!(a.task(Task::Configure).await, TaskResult::Done);
         assert_eq!(a.query("SHOW work_mem").await.as_deref(), Some("5MB"));
@@ -87,11 +82,7 @@ fn a_copy_of_a_standby_does_not_wait_for_synchronous_standbys() {
 
         // The placeholder also survives a reload that somebody else has triggered.
         b.query("SELECT pg_reload_conf()").await;
-        b.driver.configure(WantedConf {
-            generation: 7,
-            sync_names: None,
-            as_primary: false,
-        });
+        b.driver.configure(order(7, None, false));
         assert_eq!(b.task(Task::Configure).await, TaskResult::Done);
         assert_eq!(b.query(shown).await, Some(placeholder.clone()));
 
@@ -132,11 +123,7 @@ fn a_standby_that_refuses_our_logins_can_still_be_promoted() {
         };
         assert_eq!(a.job(crash).await, JobEnd::Stopped { shutdown: None });
 
-        let wanted = |names: &str| WantedConf {
-            generation: 7,
-            sync_names: Some(names.into()),
-            as_primary: true,
-        };
+        let wanted = |names: &str| order(7, Some(names), true);
         let shown = "SHOW synchronous_standby_names";
         b.driver.configure(wanted(""));
         assert_eq!(b.task(Task::Configure).await, TaskResult::Done);
@@ -252,7 +239,10 @@ fn a_promotion_names_the_command_it_waits_for_and_can_be_cancelled() {
         let id = b.start(promote(1));
         let told = b
             .next(|event| match event {
-                PgEvent::JobPhase { phase, .. } if phase.starts_with("promoting, ") => Some(phase),
+                PgEvent::JobPhase {
+                    phase: Phase::Promoting(delay),
+                    ..
+                } => delay,
                 _ => None,
             })
             .await;
@@ -306,19 +296,17 @@ fn restored(root: &Path, backup: &Path, restore: &str, target: &str) -> String {
 fn configuration_reaches_new_sessions_before_the_task_ends() {
     as_postgres(async {
         let mut a = primary("a", 23080, "").await;
-        let wanted = |names: &str| WantedConf {
-            generation: 7,
-            sync_names: Some(names.into()),
-            as_primary: true,
-        };
+        let wanted = |names: &str| order(7, Some(names), true);
         for names in ["x", "ANY 1 (x,y)", ""] {
             a.driver.configure(wanted(names));
             assert_eq!(a.task(Task::Configure).await, TaskResult::Done);
             let shown = a.query("SHOW synchronous_standby_names").await;
             assert_eq!(shown.as_deref(), Some(names));
         }
-        let sample = a.sample(|pg| pg.conf.generation == 7).await;
-        assert!(sample.conf.as_primary);
+        let sample = a
+            .sample(|pg| pg.conf.as_ref().is_some_and(|conf| conf.generation == 7))
+            .await;
+        assert!(sample.conf.as_ref().expect("known").as_primary);
         a.driver.checkpoint();
         assert_eq!(a.task(Task::Checkpoint).await, TaskResult::Done);
         a.driver.lineage("a".into(), a.upstream());

@@ -1,6 +1,6 @@
 //! How many logins a reload needs, and what it guarantees.
 
-use crate::postgres::{Node, as_postgres, clone_of, primary, sql_of};
+use crate::postgres::{Node, as_postgres, clone_of, order, primary, sql_of};
 use garden_agent::postgres::connect;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -12,11 +12,7 @@ const RELOADS: i32 = 10;
 const SESSIONS: &str = "SELECT sum(sessions) FROM pg_stat_database";
 
 fn with_names(names: &str, as_primary: bool) -> WantedConf {
-    WantedConf {
-        generation: 7,
-        sync_names: Some(names.into()),
-        as_primary,
-    }
+    order(7, Some(names), as_primary)
 }
 
 async fn number(node: &Node, sql: &str) -> i32 {

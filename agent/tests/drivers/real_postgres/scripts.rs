@@ -1,9 +1,8 @@
 //! The operator's scripts (callbacks, `pre_promote`, custom bootstraps): their arguments, and what happens when one
 //! fails.
 
-use crate::postgres::{Node, TIMEOUT, as_postgres, clone_of, primary};
+use crate::postgres::{Node, TIMEOUT, as_postgres, clone_of, order, primary};
 use garden_agent::postgres::pgdata;
-use proto::core::decision::WantedConf;
 use proto::core::seen::{
     DataDir, Failure, Job, JobEnd, Process, StopMode, StopReason, Task, TaskResult,
 };
@@ -63,7 +62,7 @@ fn pre_promote_can_refuse_and_a_slow_one_can_be_cancelled() {
             above: Timeline::FIRST,
         });
         c.phase_of(id, "pre_promote").await;
-        let second = c.job(Job::CrashRecovery).await;
+        let second = c.job(Job::Bootstrap).await;
         assert!(why(&second).contains("is still running"), "{second:?}");
         c.driver.cancel(id);
         assert_eq!(c.end_of(id).await, JobEnd::Cancelled);
@@ -186,11 +185,7 @@ fn on_reload_gets_the_role_and_runs_only_after_a_change() {
         let mut b = Node::new("b", 23145, &extra);
         assert_eq!(b.job(clone_of(&a)).await, JobEnd::Done);
         let configure = |b: &Node, generation, names: &str| {
-            b.driver.configure(WantedConf {
-                generation,
-                sync_names: Some(names.into()),
-                as_primary: true,
-            });
+            b.driver.configure(order(generation, Some(names), true));
         };
         // The standby is configured for a promotion, but is still a replica. A new `generation` means that the
         // operator's settings have changed, and new `names` change the files. `on_reload` runs only if both change.

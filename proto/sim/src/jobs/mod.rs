@@ -9,7 +9,7 @@ use super::postgres::Run;
 use super::world::{ToAgent, World};
 use crate::trace::Tag;
 use proto::core::seen::{
-    ControlState, DataDir, Failure, Finished, Job, JobEnd, RunningJob, STOPPING, StopMode, Upstream,
+    ControlState, DataDir, Failure, Finished, Job, JobEnd, RunningJob, StopMode, Upstream,
 };
 use proto::ids::JobId;
 use proto::wal::{Lsn, Timeline};
@@ -151,8 +151,6 @@ impl World {
             Job::CopySlots { timeout, .. } => self.restart(n, &run, stage, *timeout),
             Job::Follow { follow } => self.follow(n, &run, stage, follow),
             Job::Rewind { source } => self.rewind(n, &run, stage, source),
-            Job::CrashRecovery => self.failed_job(n, "not simulated"),
-            Job::RemoveData => self.failed_job(n, "not simulated"),
             Job::SetAside { system } => {
                 self.set_bootstrap_aside(n, &run, stage, system.map(|id| id.0))
             }
@@ -172,7 +170,7 @@ impl World {
             run.pressed = u32::from(mode == StopMode::Immediate);
         }
         if let Some(job) = self.agent(n).o.job.as_mut() {
-            job.phase = STOPPING.into();
+            job.phase = "stopping".into();
         }
         match mode {
             StopMode::Immediate => {
@@ -293,7 +291,7 @@ impl World {
         timeout: Duration,
     ) -> Result<(), String> {
         if let DataDir::Unfinished(what) = &self.nodes[n].disk.dir {
-            return Err(what.clone());
+            return Err(what.to_string());
         }
         let conf = self.conf_state(n, standby, follow);
         let bounded = !standby && self.agent(n).job.as_ref().is_some_and(|run| run.bounded);

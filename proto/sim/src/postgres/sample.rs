@@ -18,7 +18,7 @@ impl World {
             .agent
             .as_ref()
             .map(|a| a.applied.clone())
-            .unwrap_or_default();
+            .filter(|conf| *conf != Default::default());
         let early = self.has(Mutation::ReleaseBeforeEmpty);
         let process = match node.pg.run {
             Run::Gone => Process::Gone,

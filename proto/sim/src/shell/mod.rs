@@ -383,7 +383,7 @@ impl World {
             let with = WantedConf::at_start(Some(&order), generation, &settings.cluster, standby);
             let order = order.carried_out(with);
             conf.as_primary = order.as_primary;
-            conf.sync_names = order.sync_names.unwrap_or_default();
+            conf.sync_names = order.sync_names().unwrap_or_default().to_owned();
             conf.generation = order.generation;
         }
         let mut result = TaskResult::Done;
@@ -412,7 +412,7 @@ impl World {
         AppliedConf {
             generation: conf.generation,
             upstream: follow.allowed(standby, promised),
-            sync_names: conf.sync_names.unwrap_or_default(),
+            sync_names: conf.sync_names().unwrap_or_default().to_owned(),
             as_primary: conf.as_primary,
         }
     }

@@ -21,3 +21,4 @@ pub mod sync;
 pub mod tenure;
 pub mod transactions;
 pub mod vouching;
+pub mod wanted;

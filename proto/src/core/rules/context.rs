@@ -1,7 +1,7 @@
 //! The working state of one decision: the observation, the memory, and the actions ordered so far.
 
 use crate::config::Settings;
-use crate::core::decision::{Action, LogLevel, WantedConf};
+use crate::core::decision::{Action, LogLevel};
 use crate::core::judge::slots::SlotInput;
 use crate::core::judge::tenure::{self, Lock, Tenure};
 use crate::core::judge::{election, health};
@@ -253,43 +253,6 @@ impl<'a> Context<'a> {
 
     pub fn member(&self, name: &MemberName) -> Option<&'a MemberRecord> {
         self.view()?.member(name)
-    }
-
-    /// Whether a standby has lost its `synchronous_standby_names`. They are in a separate file, which may have been
-    /// removed.
-    fn names_lost(&self, as_primary: bool) -> bool {
-        let lost = |sample: &SqlSample| {
-            sample.in_recovery
-                && sample.synchronous_standby_names.is_empty()
-                && !self.seen.postgres.conf.sync_names.is_empty()
-        };
-        !as_primary && self.sample().is_some_and(lost)
-    }
-
-    /// Orders a configuration change when what is in force differs. Returns whether it is in force.
-    pub fn configured(&mut self, sync_names: Option<String>, as_primary: bool) -> bool {
-        let conf = &self.seen.postgres.conf;
-        let names_ok = match &sync_names {
-            Some(names) => *names == conf.sync_names,
-            // A value left over from synchronous mode must be replaced by the operator's own setting.
-            None => self.settings.cluster.is_synchronous() || conf.sync_names.is_empty(),
-        };
-        let names_ok = names_ok && !self.names_lost(as_primary);
-        if names_ok
-            && conf.as_primary == as_primary
-            && conf.generation == self.settings.conf_generation
-        {
-            return true;
-        }
-        if self.may(Task::Configure) {
-            let generation = self.settings.conf_generation;
-            self.push(Action::Configure(WantedConf {
-                generation,
-                sync_names,
-                as_primary,
-            }));
-        }
-        false
     }
 
     /// Whether synchronous mode is in effect. After it was switched off, it remains so until `/sync` is deleted,

@@ -128,7 +128,7 @@ fn judge(cx: &mut Context) -> Reason {
         dir if cx.memory.bootstrap.made && dir.never_presented() => {
             return empty::finish_bootstrap(cx);
         }
-        DataDir::Unfinished(why) => return empty::unfinished(cx, why.clone()),
+        DataDir::Unfinished(why) => return empty::unfinished(cx, why.to_string()),
         DataDir::Initialised => {}
     }
     if cx.memory.bootstrap.made {
@@ -233,7 +233,7 @@ fn during_job(cx: &mut Context) -> Reason {
     };
     let running = Reason::JobRunning {
         job: job.job.label(),
-        phase: job.phase.clone(),
+        phase: job.phase.to_string(),
     };
     if matches!(job.job, Job::Reinitialize { .. })
         && !cx.alive()

@@ -59,7 +59,6 @@ pub fn take_note(cx: &mut Context) {
             }
         }
         Job::SetAside { .. } => set_aside(cx, finished),
-        Job::CrashRecovery | Job::RemoveData => {}
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::decide::decide;
 use crate::config::{ClusterConfig, Settings, Tags};
-use crate::core::decision::{Action, Decision, WantedConf};
+use crate::core::decision::{Action, Decision};
 use crate::core::seen::*;
 use crate::dcs::txn::TxnOutcome;
 use crate::dcs::{Op, PgRole, Snapshot, SyncRecord};
@@ -123,11 +123,11 @@ fn running_primary(sample: SqlSample) -> LocalPostgres {
             ..ControlData::default()
         }),
         major_version: 15,
-        conf: AppliedConf {
+        conf: Some(AppliedConf {
             generation: 1,
             as_primary: true,
             ..AppliedConf::default()
-        },
+        }),
         ..LocalPostgres::default()
     }
 }
@@ -166,7 +166,7 @@ impl Fixture {
     ) -> Self {
         let value = json!({"leader": leader, "sync_standby": standbys, "quorum": quorum});
         let mut scene = self.key("sync", &value.to_string());
-        scene.seen.postgres.conf.sync_names = names.into();
+        scene.seen.postgres.conf.get_or_insert_default().sync_names = names.into();
         scene.sample().synchronous_standby_names = names.into();
         scene
     }
@@ -223,7 +223,7 @@ impl Fixture {
                     };
                     orders.0 = SyncRecord::parse(&value, Revision(1)).ok();
                 }
-                Action::Configure(WantedConf { sync_names, .. }) => orders.1 = sync_names,
+                Action::Configure(wanted) => orders.1 = wanted.sync_names().map(str::to_owned),
                 _ => {}
             }
         }

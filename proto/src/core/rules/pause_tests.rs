@@ -51,7 +51,7 @@ fn a_restart_as_primary_is_cancelled_when_another_member_leads() {
                 follow: Upstream::None,
             },
             started: NOW,
-            phase: String::new(),
+            phase: "begun".into(),
             cancelled: false,
             ended: None,
         });

@@ -49,7 +49,7 @@ pub fn watch_the_stream(cx: &mut Context, leader: &MemberName, sample: &SqlSampl
         .not_streaming_since
         .get_or_insert(cx.seen.now);
     let waited = cx.seen.now.since(since);
-    if !cx.seen.postgres.conf.upstream.streams() {
+    if !cx.seen.postgres.upstream().streams() {
         return;
     }
     if waited >= NOT_STREAMING_LIMIT || (behind && waited >= Duration::from_secs(1)) {
@@ -76,7 +76,7 @@ pub fn start_needs_another_source(cx: &mut Context, since: MonoTime) -> Option<R
         return None;
     }
     let target = upstream::target(cx, &leader);
-    if !target.streams() || target == postgres.conf.upstream || !runs_as_primary(cx, &leader) {
+    if !target.streams() || target == *postgres.upstream() || !runs_as_primary(cx, &leader) {
         return None;
     }
     if cx.seen.now < since + NOT_STREAMING_LIMIT {
@@ -258,7 +258,7 @@ pub fn may_be_ahead(
 ) -> Option<Reason> {
     let names_leader =
         |upstream: &Upstream| matches!(upstream, Upstream::Member { name, .. } if name == leader);
-    let current = &cx.seen.postgres.conf.upstream;
+    let current = cx.seen.postgres.upstream();
     if !names_leader(source)
         || names_leader(current)
         || cx.settings.cluster.standby_cluster.is_some()
@@ -277,7 +277,13 @@ pub fn may_be_ahead(
     });
     cx.probe(Duration::from_millis(50));
     // A restarted agent does not know which upstream was configured before.
-    let unknown = !cx.memory.server.source_set && cx.seen.postgres.conf.generation == 0;
+    let unknown = !cx.memory.server.source_set
+        && cx
+            .seen
+            .postgres
+            .conf
+            .as_ref()
+            .is_none_or(|conf| conf.generation == 0);
     if let Some(receiver) = sample.receiver.as_ref().filter(|_| unknown)
         && is_on_the_leaders_timeline(cx, leader, receiver)
     {
@@ -455,7 +461,7 @@ mod tests {
             let mut scene = candidate(json!({}));
             scene.settings = settings("b", json!({}));
             scene.seen.guardian.armed = None;
-            scene.seen.postgres.conf.as_primary = false;
+            scene.seen.postgres.conf.get_or_insert_default().as_primary = false;
             let status = PeerStatus {
                 timeline: Some(Timeline(1)),
                 position: Lsn(200),

@@ -3,7 +3,7 @@
 
 use super::context::Context;
 use super::hold::{self, Gate};
-use super::steps::{standing, upstream};
+use super::steps::{configure, standing, upstream};
 use crate::core::decision::{Action, LogLevel, OperatorRequest, RequestOutcome};
 use crate::core::judge::tenure::Lock;
 use crate::core::reason::Reason;
@@ -159,12 +159,17 @@ fn clients_held(cx: &mut Context, insist: bool) -> Option<Result<(), String>> {
 }
 
 pub fn restart_wish(cx: &mut Context) -> Option<Reason> {
-    let follow = cx.seen.postgres.conf.upstream.clone();
+    let follow = cx.seen.postgres.upstream().clone();
     restart_now(cx, follow)
 }
 
 /// Carries out the restart that is asked for or due, if there is one.
 pub fn restart_now(cx: &mut Context, follow: Upstream) -> Option<Reason> {
+    let requested =
+        cx.memory.requests.restart.is_some() || cx.seen.wishes.scheduled_restart.is_some();
+    if requested && !configure::before_restart(cx) {
+        return None;
+    }
     let wish = match cx.seen.wishes.restart.clone() {
         Some(wish) if cx.memory.requests.restart_done == Some(wish.id) => return None,
         Some(_) if is_late(cx, cx.memory.requests.restart) && !is_holding(cx) => return None,

@@ -157,11 +157,6 @@ pub enum Job {
         /// The leader.
         source: Upstream,
     },
-    /// Single-user crash recovery, so that a rewind can read the end of WAL.
-    CrashRecovery,
-    /// Remove the data directory, which must have passed every check of guarantee S7; the next
-    /// decision clones.
-    RemoveData,
     /// Stop a cluster that we bootstrapped but never published, and move its directory aside as after a failed
     /// bootstrap.
     SetAside {
@@ -235,8 +230,6 @@ impl Job {
                 Upstream::Member { name, .. } => format!("running pg_rewind from {name}"),
                 Upstream::Remote { .. } | Upstream::None => "running pg_rewind".into(),
             },
-            Self::CrashRecovery => "doing crash recovery in a single user mode".into(),
-            Self::RemoveData => "removing the data directory".into(),
             Self::SetAside { .. } => "setting a bootstrap aside".into(),
         }
     }

@@ -1,15 +1,19 @@
 //! What is known: what a member sees at one moment, and what it remembers. Plain data.
 
 mod jobs;
+mod leftover;
 mod memory;
 mod observation;
+mod phase;
 mod poolers;
 mod postgres;
 mod requests;
 
 pub use jobs::*;
+pub use leftover::*;
 pub use memory::*;
 pub use observation::*;
+pub use phase::*;
 pub use poolers::*;
 pub use postgres::*;
 pub use requests::*;

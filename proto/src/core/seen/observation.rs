@@ -3,7 +3,7 @@
 //! Every fact says how old it is where that matters, and "unknown" is a value of its own, never the
 //! same as "none" (guarantee S11).
 
-use super::{Finished, Health, Job, LocalPostgres, OperatorRequests};
+use super::{Finished, Health, Job, LocalPostgres, OperatorRequests, Phase};
 use crate::dcs::txn::TxnOutcome;
 use crate::dcs::{ClusterView, FencePromise};
 use crate::ids::{Epoch, JobId, LeaseId, MemberName, Revision, SystemId};
@@ -176,7 +176,7 @@ pub struct RunningJob {
     /// When the job started.
     pub started: MonoTime,
     /// The current phase: `pre_promote`, `stopping`, `promoting`, …
-    pub phase: String,
+    pub phase: Phase,
     /// Cancelling was ordered.
     pub cancelled: bool,
     /// The final WAL position of a stopping primary, once its shutdown checkpoint is written. No process can write
@@ -188,22 +188,9 @@ pub struct RunningJob {
 impl RunningJob {
     /// Whether PostgreSQL was signalled to stop, and accepts no more clients.
     pub fn goes_down(&self) -> bool {
-        matches!(self.job, Job::Stop { .. })
-            && (self.ended.is_some() || self.phase.starts_with(STOPPING))
+        matches!(self.job, Job::Stop { .. }) && (self.ended.is_some() || self.phase.is_stopping())
     }
 }
-
-/// The prefix of a stop job's phases after the postmaster was signalled.
-pub const STOPPING: &str = "stopping";
-
-/// The phase of a stop in which the guardian kills the remaining processes.
-pub const FENCING: &str = "fencing";
-
-/// The phase of a job in which PostgreSQL starts.
-pub const STARTING: &str = "starting";
-
-/// The prefix of a promotion's phases after PostgreSQL was signalled. The rest says what it waits for.
-pub const PROMOTING: &str = "promoting";
 
 /// A short operation. At most one of each kind runs at a time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

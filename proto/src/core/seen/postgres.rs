@@ -1,6 +1,6 @@
 //! What a member sees of its own PostgreSQL: data directory, processes, answers, control file, configuration.
 
-use super::Upstream;
+use super::{Leftover, LeftoverKind, Upstream};
 use crate::ids::{Epoch, SystemId};
 use crate::time::MonoTime;
 use crate::wal::{Lsn, Timeline, TimelineHistory};
@@ -20,17 +20,26 @@ pub enum DataDir {
     Unreadable(String),
     /// Left by an interrupted operation, such as a rewind or clone. PostgreSQL must never be
     /// started on it (guarantee S18).
-    Unfinished(String),
+    Unfinished(Leftover),
     /// The directory holds a complete database cluster.
     Initialised,
 }
 
 impl DataDir {
+    fn leftover(&self) -> Option<LeftoverKind> {
+        match self {
+            Self::Unfinished(what) => Some(what.kind()),
+            _ => None,
+        }
+    }
+
     /// Whether the directory is left from this member's interrupted bootstrap or clone, which is repeated without a
     /// `remove_data_directory_*` setting.
     pub fn abandoned(&self) -> bool {
-        matches!(self, Self::Unfinished(what) if what != NO_CONTROL_FILE && !what.starts_with(CHANGED_MARK))
-            && !self.half_rewound()
+        self.leftover().is_some_and(|kind| match kind {
+            LeftoverKind::Bootstrap | LeftoverKind::Overwrite | LeftoverKind::Partial => true,
+            LeftoverKind::Rewind | LeftoverKind::Changed | LeftoverKind::NoControlFile => false,
+        })
     }
 
     /// Whether the directory may hold data that no other member has, so that it is removed or overwritten only while
@@ -38,42 +47,24 @@ impl DataDir {
     pub fn may_be_last_copy(&self) -> bool {
         match self {
             Self::Empty => false,
-            Self::Unfinished(what) => !self.abandoned() || what.starts_with(OVERWRITE_MARK),
+            Self::Unfinished(what) => !self.abandoned() || what.kind() == LeftoverKind::Overwrite,
             Self::Unknown | Self::Unreadable(_) | Self::Initialised => true,
         }
     }
 
     /// Whether a rewind was interrupted.
     pub fn half_rewound(&self) -> bool {
-        matches!(self, Self::Unfinished(what) if what.starts_with(REWIND_MARK))
+        self.leftover() == Some(LeftoverKind::Rewind)
     }
 
     /// Whether this member bootstrapped the directory and never published it in etcd.
     pub fn never_presented(&self) -> bool {
-        matches!(self, Self::Unfinished(what) if what.starts_with(BOOTSTRAP_MARK))
+        self.leftover() == Some(LeftoverKind::Bootstrap)
     }
 }
 
 /// The text of [`DataDir::Unreadable`] when reading the directory has timed out.
 pub const DISK_SILENT: &str = "the disk does not answer";
-
-/// The beginning of the text of [`DataDir::Unfinished`] that a rewind leaves.
-pub const REWIND_MARK: &str = "rewind";
-
-/// The text of [`DataDir::Unfinished`] for an incomplete data directory without a marker file: the agent did not leave
-/// it in this state.
-pub const NO_CONTROL_FILE: &str = "no global/pg_control";
-
-/// The prefix of the `Unfinished` text for a data directory that has changed since an operator's script was interrupted
-/// while filling it. It may be incomplete, or an operator may have restored it.
-pub const CHANGED_MARK: &str = "changed after an interrupted";
-
-/// The prefix of the `Unfinished` text for a replica method that reuses the member's data (`keep_data`). If the method
-/// has failed early, that data is still intact.
-pub const OVERWRITE_MARK: &str = "clone over existing data";
-
-/// The prefix of the `Unfinished` text for a bootstrap, until its cluster is published in etcd.
-pub const BOOTSTRAP_MARK: &str = "bootstrap";
 
 /// The postmaster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -318,8 +309,8 @@ pub struct LocalPostgres {
     pub signal_file: bool,
     /// Major version of the binaries, for example 15.
     pub major_version: u32,
-    /// The configuration that is in force.
-    pub conf: AppliedConf,
+    /// The configuration that is in force; `None` until this agent has started or reloaded PostgreSQL.
+    pub conf: Option<AppliedConf>,
     /// `<timeline>.history` files that exist locally: the newest one, parsed, and its time as ISO text.
     pub history: Option<(TimelineHistory, String)>,
     /// Stored on disk: this standby must not stream from the leader of this or an earlier epoch
@@ -336,6 +327,15 @@ pub struct LocalPostgres {
     /// A job has found commits that the leader lacks, and the operator has yet to allow that they are discarded.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub awaits_approval: bool,
+}
+
+impl LocalPostgres {
+    /// The upstream that this agent has configured. While `conf` is unknown, the server may still have an earlier one.
+    pub fn upstream(&self) -> &Upstream {
+        self.conf
+            .as_ref()
+            .map_or(&Upstream::None, |conf| &conf.upstream)
+    }
 }
 
 /// Checks of a running PostgreSQL that its monitoring query cannot make. All `None`: nothing is wrong.

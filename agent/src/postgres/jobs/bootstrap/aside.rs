@@ -6,7 +6,7 @@ use crate::postgres::jobs::stop::{self, Stop};
 use crate::postgres::jobs::wipe;
 use crate::postgres::pgdata;
 use crate::postgres::shared::{JobCx, JobError};
-use proto::core::seen::{BOOTSTRAP_MARK, DataDir};
+use proto::core::seen::{DataDir, LeftoverKind};
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -33,7 +33,7 @@ fn move_aside(dir: &Path) -> io::Result<Option<PathBuf>> {
     }
     // Write the "unfinished" marker file first, so that PostgreSQL is not started here even if the
     // rename fails, as on a mount point.
-    pgdata::mark_unfinished(dir, &format!("{BOOTSTRAP_MARK} that failed"))?;
+    pgdata::mark_unfinished(dir, &LeftoverKind::Bootstrap.text("that failed"))?;
     pgdata::outside::remove(dir)?;
     let aside = failed(dir);
     remove_earlier(&aside)?;

@@ -21,7 +21,7 @@ use aside::set_aside;
 use garden_client::disk;
 use garden_config::secret::Secret;
 use garden_config::{AgentConfig, BootstrapConfig, CustomMethod};
-use proto::core::seen::{BOOTSTRAP_MARK, DataDir, JobEnd, Upstream};
+use proto::core::seen::{DataDir, JobEnd, LeftoverKind, Upstream};
 use proto::ids::SystemId;
 use roles::after_start;
 use std::fs;
@@ -114,7 +114,7 @@ pub(crate) async fn abandon(job: &JobCx, system: Option<SystemId>) -> Result<Job
 }
 
 fn mark(config: &AgentConfig) -> String {
-    format!("{BOOTSTRAP_MARK} of {}", config.scope)
+    LeftoverKind::Bootstrap.text(&format!("of {}", config.scope))
 }
 
 async fn create(
@@ -287,7 +287,7 @@ async fn custom(job: &JobCx, config: &AgentConfig, method: &CustomMethod) -> Res
 async fn first_start(job: &JobCx, config: &AgentConfig, state: &ConfState) -> Result<(), JobError> {
     start::launch_made(job, state, config.postgresql.pg_ctl_timeout).await?;
     job.phase("waiting for the end of recovery").await;
-    match promote::wait_out_of_recovery(job, None, None).await? {
+    match promote::wait_out_of_recovery(job, None, false).await? {
         JobEnd::Done => Ok(()),
         _ => Err(JobError::other("recovery did not end")),
     }

@@ -82,7 +82,7 @@ pub(crate) async fn data_dir(job: &JobCx, leader: &Upstream, by: By) -> Result<(
     if job.shared.process_set() != ProcessSet::Empty || uses_it(&dir) {
         return Err(Refused::InUse.into());
     }
-    let Some(plan) = permitted(job, leader, by).await? else {
+    let Some(plan) = permitted(job, leader, Change::Replace(by)).await?.plan else {
         return Ok(());
     };
     job.phase("removing data directory").await;
@@ -96,17 +96,48 @@ pub(crate) async fn data_dir(job: &JobCx, leader: &Upstream, by: By) -> Result<(
         .await
 }
 
-/// Runs all checks except the one for running processes, so that a caller can check before stopping PostgreSQL. Returns
-/// `None` if there is nothing to remove.
+/// How the data would be changed.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Change {
+    /// It is removed or overwritten.
+    Replace(By),
+    /// `pg_rewind` discards the diverged part. That needs no `remove_data_directory_*` setting.
+    Rewind,
+}
+
+/// Shows that the checks of guarantee S7 have just passed. Only [`permitted`] creates one, and each removal, overwrite
+/// and rewind consumes one.
+#[must_use]
+pub(crate) struct Permit {
+    /// What a removal would delete; `None` for a rewind or an empty directory.
+    plan: Option<Plan>,
+}
+
+impl Permit {
+    /// Gives up the permit of a check in advance. Returns what a removal would delete.
+    pub(crate) fn into_plan(self) -> Option<Plan> {
+        self.plan
+    }
+}
+
+/// Runs all checks except the one for running processes, so that a caller can check before stopping PostgreSQL.
 pub(crate) async fn permitted(
     job: &JobCx,
     leader: &Upstream,
-    by: By,
-) -> Result<Option<Plan>, JobError> {
+    change: Change,
+) -> Result<Permit, JobError> {
+    let Change::Replace(by) = change else {
+        let mine = controldata::read(job.ctx()).await?.system_id;
+        // Nothing was changed, so this must not count as a failed rewind, after which the data may be removed.
+        witness(job, leader, Some(mine))
+            .await
+            .map_err(|err| JobError::source(&err))?;
+        return Ok(Permit { plan: None });
+    };
     let found = pgdata::inspect(job.ctx()).await;
     let dir = job.ctx().data_dir();
     match &found {
-        DataDir::Empty => return Ok(None),
+        DataDir::Empty => return Ok(Permit { plan: None }),
         DataDir::Unfinished(_) | DataDir::Initialised => {}
         DataDir::Unknown => {
             return Err(JobError::other("the data directory has not been read yet"));
@@ -127,7 +158,7 @@ pub(crate) async fn permitted(
     if found.may_be_last_copy() {
         witness(job, leader, system_id(job, trouble, by).await?).await?;
     }
-    Ok(Some(plan))
+    Ok(Permit { plan: Some(plan) })
 }
 
 fn allowed(job: &JobCx) -> Allowed {
@@ -183,7 +214,7 @@ async fn witness(job: &JobCx, leader: &Upstream, mine: Option<SystemId>) -> Resu
 
 async fn ask(job: &JobCx, leader: &Upstream) -> Result<Lineage, JobError> {
     let leader = match leader {
-        Upstream::None => job.shared.applied.borrow().upstream.clone(),
+        Upstream::None => job.shared.upstream(),
         known => known.clone(),
     };
     let name = match &leader {

@@ -348,7 +348,7 @@ fn take_key(model: &Votes, state: &State, n: u8) -> Option<Step> {
         view: &view,
         sample: &sample,
         sampled_at: MonoTime(1),
-        written: &shown,
+        written: Some(&shown),
         in_flight: &BTreeSet::new(),
         config: &s.cluster,
     };

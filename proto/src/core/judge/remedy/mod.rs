@@ -6,7 +6,7 @@ pub mod divergence;
 
 use crate::config::Settings;
 use crate::core::seen::{
-    DataDir, Failure, JobEnd, Lineage, LocalPostgres, NO_CONTROL_FILE, Process, Rejoin, RewindState,
+    DataDir, Failure, JobEnd, LeftoverKind, Lineage, LocalPostgres, Process, Rejoin, RewindState,
 };
 use crate::time::MonoTime;
 use divergence::{Divergence, can_rewind};
@@ -65,10 +65,10 @@ pub fn remedy(facts: &RejoinFacts<'_>, rejoin: &mut Rejoin) -> Remedy {
     if let DataDir::Unfinished(what) = &local.data_dir {
         let trouble = Trouble::of(&local.data_dir);
         let why = match trouble {
-            Trouble::Damaged if what == NO_CONTROL_FILE => {
+            Trouble::Damaged if what.kind() == LeftoverKind::NoControlFile => {
                 "global/pg_control is missing".to_owned()
             }
-            Trouble::Damaged | Trouble::OwnWork => what.clone(),
+            Trouble::Damaged | Trouble::OwnWork => what.to_string(),
             Trouble::RewindFailed | Trouble::Diverged => "pg_rewind did not end on it".to_owned(),
         };
         return copy_or_keep(settings, trouble, why);

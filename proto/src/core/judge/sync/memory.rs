@@ -32,19 +32,23 @@ impl SyncMemory {
             return Some(SyncStep::Wait(SyncWait::Busy));
         }
         let shown = input.sample.synchronous_standby_names.trim();
-        if shown == input.written.trim() || parse_names(shown) == parse_names(input.written) {
+        let agrees =
+            |written: &str| shown == written.trim() || parse_names(shown) == parse_names(written);
+        // Unknown files cannot weaken an empty setting.
+        if input.written.map_or(shown.is_empty(), agrees) {
             self.names_shown();
             return None;
         }
         if !self.rewrite_is_due(input.now, REWRITE_AFTER) {
             return Some(SyncStep::Wait(SyncWait::NamesNotShown));
         }
-        // Guarantee S5: `written` is also empty until a restarted agent has completed its first reload.
+        // Guarantee S5: `written` is also empty while the operator's own value is in force.
         let must_wait =
             input.config.synchronous_mode_strict || !input.view.sync.standbys.is_empty();
         let names = match input.written {
-            "" if must_wait => shown,
-            written => written,
+            None => shown,
+            Some("") if must_wait => shown,
+            Some(written) => written,
         };
         Some(SyncStep::SetNames(names.to_owned()))
     }

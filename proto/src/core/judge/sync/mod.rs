@@ -32,18 +32,6 @@ pub(crate) type Names = BTreeSet<String>;
 /// How long PostgreSQL may show an outdated `synchronous_standby_names` before the setting is written again.
 pub const REWRITE_AFTER: Duration = Duration::from_secs(3);
 
-/// `synchronous_standby_names` for a standby, where it takes effect at a promotion. In synchronous
-/// mode it is never empty: commits wait only after the checkpointer has seen a nonempty value,
-/// which can take minutes, and a server promoted meanwhile would acknowledge unreplicated commits
-/// (guarantee S3).
-pub fn standby_names(config: &ClusterConfig) -> String {
-    if config.is_synchronous() {
-        placeholder()
-    } else {
-        String::new()
-    }
-}
-
 /// Whether this is a primary that acknowledges commits without a standby, although the configuration asks for one.
 pub fn commits_alone(config: &ClusterConfig, sample: &SqlSample) -> bool {
     config.is_synchronous()
@@ -101,8 +89,8 @@ pub struct SyncInput<'a> {
     pub sample: &'a SqlSample,
     /// When `sample` was taken.
     pub sampled_at: MonoTime,
-    /// The `synchronous_standby_names` that were written last, [`crate::core::seen::AppliedConf::sync_names`].
-    pub written: &'a str,
+    /// The `synchronous_standby_names` that were written last; `None` if a restarted agent has written none yet.
+    pub written: Option<&'a str>,
     /// The running tasks.
     pub in_flight: &'a BTreeSet<Task>,
     /// What the other members have answered.

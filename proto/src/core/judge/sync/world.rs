@@ -31,7 +31,7 @@ type Rules = fn(&SyncInput<'_>, &mut SyncMemory) -> SyncStep;
 pub(crate) fn world(config: Value, standbys: &[&str]) -> World {
     let config = config.as_object().cloned().unwrap_or_default();
     let mut world = World {
-        now: MonoTime(0),
+        now: MonoTime(0) + Duration::from_secs(2),
         view: ClusterView::default(),
         sample: SqlSample {
             flush_lsn: Lsn(1000),
@@ -162,7 +162,7 @@ impl World {
                 view: &self.view,
                 sample: &self.sample,
                 sampled_at: self.now - self.sample_age,
-                written: &self.written,
+                written: Some(&self.written),
                 in_flight: &self.in_flight,
                 config: &self.config,
             },

@@ -9,11 +9,12 @@
 use crate::core::judge::tenure::Lock;
 use crate::core::rules::context::Context;
 use crate::core::rules::steps::upstream;
-use crate::core::seen::{Job, RunningJob, STARTING};
+use crate::core::seen::{Job, Phase, RunningJob};
 
 /// Whether the job waits for a start that needs an election or another upstream. Cancelling it leaves PostgreSQL running.
 pub fn waits_in_vain(cx: &mut Context, running: &RunningJob) -> bool {
-    let starts = matches!(running.job, Job::StartStandby { .. }) || running.phase == STARTING;
+    let starts =
+        matches!(running.job, Job::StartStandby { .. }) || running.phase == Phase::Starting;
     if !starts || !cx.sample().is_some_and(|sample| sample.closed) {
         return false;
     }
@@ -21,5 +22,5 @@ pub fn waits_in_vain(cx: &mut Context, running: &RunningJob) -> bool {
         return true;
     };
     let target = upstream::target(cx, &leader);
-    !target.streams() || target != cx.seen.postgres.conf.upstream
+    !target.streams() || target != *cx.seen.postgres.upstream()
 }

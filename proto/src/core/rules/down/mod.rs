@@ -4,10 +4,9 @@ pub mod closed;
 mod upgraded;
 
 use super::context::Context;
-use super::steps::{ask, guard, release, upstream};
+use super::steps::{ask, configure, guard, release, upstream};
 use super::{handover, inherit, rejoin, requests};
 use crate::core::decision::{Action, OperatorRequest, RequestOutcome};
-use crate::core::judge::sync;
 use crate::core::judge::tenure::{Lock, Tenure};
 use crate::core::reason::Reason;
 use crate::core::seen::{ControlState, Job, Process, RewindState, StopReason, Upstream};
@@ -95,7 +94,7 @@ fn restart_wish(cx: &mut Context) -> Option<Reason> {
     }
     // The upstream is changed only after the server is running and its WAL has been compared with
     // the leader's (guarantee S3).
-    let follow = cx.seen.postgres.conf.upstream.clone();
+    let follow = cx.seen.postgres.upstream().clone();
     let request = cx.view().and_then(|view| view.failover.as_ref());
     let promised = request.is_some_and(|request| request.scheduled_at.is_none());
     if cx.seen.postgres.signal_file || (cx.lock == Lock::Free && !promised) {
@@ -215,9 +214,7 @@ fn start_leader(cx: &mut Context, tenure: &Tenure) -> Reason {
     if !guard::armed(cx, tenure) {
         return Reason::ArmFirst;
     }
-    if let Some(names) = names_for_start(cx)
-        && !cx.configured(Some(names), true)
-    {
+    if !configure::before_start(cx) {
         return Reason::PreparePromotion {
             what: "synchronous standby names".into(),
         };
@@ -251,7 +248,7 @@ fn rejoin(cx: &mut Context, leader: &MemberName) -> Reason {
         return reason;
     }
     let target = upstream::target(cx, leader);
-    if cx.memory.rejoin.state == RewindState::Initial && cx.seen.postgres.conf.upstream != target {
+    if cx.memory.rejoin.state == RewindState::Initial && *cx.seen.postgres.upstream() != target {
         cx.memory.rejoin.state = RewindState::Check;
     }
     if let Some(reason) = rejoin::on_the_right_branch(cx, leader) {
@@ -304,23 +301,10 @@ fn start_alone(cx: &mut Context) -> Reason {
     Reason::StartAlone
 }
 
-/// The `synchronous_standby_names` that a crashed or upgraded primary must have in force before it
-/// is started. An upgraded directory has none, and a restarted agent does not know the previous value. Commits must
-/// still wait for the standbys in `/sync` (guarantee S3), and in strict mode for at least one (guarantee S9).
-fn names_for_start(cx: &Context) -> Option<String> {
-    let (cluster, conf) = (&cx.settings.cluster, &cx.seen.postgres.conf);
-    let key = &cx.view()?.sync;
-    let strict = cluster.is_synchronous() && cluster.synchronous_mode_strict;
-    (cx.replicates_synchronously() && !conf.as_primary).then(|| match conf.sync_names.is_empty() {
-        true => sync::names_of_key(key, strict),
-        false => conf.sync_names.clone(),
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use crate::core::rules::fixture::leader;
-    use crate::core::seen::{AppliedConf, Process};
+    use crate::core::seen::Process;
     use serde_json::json;
 
     #[test]
@@ -328,7 +312,7 @@ mod tests {
         for mode in [true, false] {
             let scene = leader(json!({"synchronous_mode": mode}));
             let mut scene = scene.synchronous("a", "b", 0, "b");
-            scene.seen.postgres.conf = AppliedConf::default();
+            scene.seen.postgres.conf = None;
             scene.seen.postgres.process = Process::Gone;
             assert_eq!(scene.orders().1.as_deref(), Some("b"), "mode {mode}");
         }

@@ -69,7 +69,7 @@ pub fn decide(cx: &mut Context, leader: &MemberName, sample: &SqlSample) -> Opti
         cx.wake_in(Duration::from_secs(1));
         return None;
     }
-    let follow = cx.seen.postgres.conf.upstream.clone();
+    let follow = cx.seen.postgres.upstream().clone();
     let reason = Reason::CopySlots {
         leader: leader.clone(),
         slots: missing.join(", "),

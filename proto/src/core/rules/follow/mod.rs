@@ -6,7 +6,7 @@ mod suspicion;
 mod switchover;
 
 use super::context::Context;
-use super::steps::{stop, upstream};
+use super::steps::{configure, stop, upstream};
 use super::{rejoin, requests};
 use crate::core::decision::Action;
 use crate::core::reason::Reason;
@@ -74,7 +74,7 @@ fn stream(cx: &mut Context, leader: &MemberName, sample: &SqlSample) -> Reason {
     // Keep the current upstream while the leader's address is unknown.
     let known = source != Upstream::None || cx.settings.tags.nostream();
     let bound = is_bound_to_an_old_timeline(cx, leader, sample);
-    if (cx.seen.postgres.conf.upstream != source || bound) && known && !cx.too_early() {
+    if (*cx.seen.postgres.upstream() != source || bound) && known && !cx.too_early() {
         if let Some(reason) = rejoin::may_be_ahead(cx, leader, &source, sample) {
             return reason;
         }
@@ -102,7 +102,7 @@ fn stream(cx: &mut Context, leader: &MemberName, sample: &SqlSample) -> Reason {
     if sample.replay_paused && !cx.paused() {
         cx.push(Action::ResumeReplay);
     }
-    let configured = switchover::configure(cx);
+    let configured = configure::as_role(cx, configure::Role::Standby);
     if cx.paused() {
         return Reason::PausedFollowing {
             me: cx.settings.me.clone(),

@@ -1,9 +1,8 @@
-//! What standbys do while the leader stops for a switchover. Each step needs a reload of
+//! What standbys do while the leader stops for a switchover. The step needs a reload of
 //! PostgreSQL, and is done early so that it does not delay the first write on the new primary.
 
 use super::super::context::Context;
 use crate::config::SyncMode;
-use crate::core::judge::{quorum, sync};
 use crate::core::reason::Reason;
 use crate::core::seen::{Job, SqlSample, Upstream};
 use crate::ids::MemberName;
@@ -15,27 +14,6 @@ fn candidate<'a>(cx: &Context<'a>) -> Option<&'a MemberName> {
     let promotes = !cx.paused() && cx.settings.cluster.standby_cluster.is_none();
     let now = request.scheduled_at.is_none();
     request.candidate.as_ref().filter(|_| promotes && now)
-}
-
-/// Applies the standby configuration or, on the switchover candidate, the configuration for its promotion. Returns
-/// whether it is in force.
-pub fn configure(cx: &mut Context) -> bool {
-    let (me, cluster) = (&cx.settings.me, &cx.settings.cluster);
-    let view = cx.view().filter(|_| candidate(cx) == Some(me));
-    let names = match (view, cluster.synchronous_mode) {
-        (Some(_), SyncMode::Off) => return cx.configured(None, true),
-        (Some(view), SyncMode::Quorum) => {
-            quorum::pre_promotion(view, me, cluster.synchronous_mode_strict)
-        }
-        // In mode `on` nothing can be prepared: the synchronous standbys depend on a write of
-        // `/sync`, which needs the leader lock.
-        (Some(_), SyncMode::On) | (None, _) => String::new(),
-    };
-    // In synchronous mode a standby's `synchronous_standby_names` is never empty (guarantee S3).
-    match names.is_empty() {
-        true => cx.configured(Some(sync::standby_names(cluster)), false),
-        false => cx.configured(Some(names), true),
-    }
 }
 
 /// Disconnects a standby other than the candidate as soon as the leader has ended the stream. That must happen before
@@ -52,7 +30,7 @@ pub fn let_go(cx: &mut Context, leader: &MemberName, sample: &SqlSample) -> Opti
     if sample.receiver.is_some() {
         return None;
     }
-    match &cx.seen.postgres.conf.upstream {
+    match cx.seen.postgres.upstream() {
         Upstream::Member { name, .. } if name == leader => {
             let follow = Upstream::None;
             cx.start(Job::Follow { follow });

@@ -3,7 +3,7 @@
 use crate::core::decision::Action;
 use crate::core::reason::{Reason, Trigger};
 use crate::core::rules::context::Context;
-use crate::core::rules::steps::upstream;
+use crate::core::rules::steps::{configure, upstream};
 use crate::core::rules::{handover, rejoin, requests};
 use crate::core::seen::{Job, SqlSample, StopMode, StopReason, Upstream};
 use crate::dcs::PgRole;
@@ -41,7 +41,7 @@ pub fn decide(cx: &mut Context, sample: &SqlSample) -> Reason {
         });
     }
     let target: Upstream = upstream::remote(remote);
-    if cx.seen.postgres.conf.upstream != target {
+    if *cx.seen.postgres.upstream() != target {
         cx.start(Job::Follow { follow: target });
         return Reason::ChangeUpstream {
             leader: "the remote primary".into(),
@@ -59,7 +59,7 @@ pub fn decide(cx: &mut Context, sample: &SqlSample) -> Reason {
         // the control file.
         cx.push(Action::ResumeReplay);
     }
-    cx.configured(None, false);
+    configure::as_role(cx, configure::Role::Standby);
     Reason::StandbyLeading {
         me: cx.settings.me.clone(),
     }

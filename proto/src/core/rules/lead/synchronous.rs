@@ -7,6 +7,7 @@ use crate::core::judge::sync::{SyncStep, SyncWait};
 use crate::core::judge::{quorum, sync, transactions};
 use crate::core::rules::context::Context;
 use crate::core::rules::steps::ask;
+use crate::core::rules::steps::configure::{self, Role};
 use crate::core::seen::{SqlSample, Task};
 use crate::ids::STRICT_PLACEHOLDER;
 use std::time::Duration;
@@ -31,13 +32,17 @@ pub fn replicate_synchronously(cx: &mut Context, sample: &SqlSample) {
         view,
         sample,
         sampled_at: cx.seen.postgres.sql_at,
-        written: &cx.seen.postgres.conf.sync_names,
+        written: cx
+            .seen
+            .postgres
+            .conf
+            .as_ref()
+            .map(|conf| conf.sync_names.as_str()),
         in_flight: &cx.seen.in_flight,
         peers: &cx.seen.peers,
         config: &cx.settings.cluster,
     };
     let step = match cx.settings.cluster.synchronous_mode {
-        SyncMode::Off if view.sync.modified.is_none() => return configure_steady(cx, sample),
         SyncMode::Off => sync::switch_off(&view.sync),
         SyncMode::On => sync::step_on(&input, &mut cx.memory.sync),
         SyncMode::Quorum => quorum::step_quorum(&input, &mut cx.memory.sync),
@@ -122,13 +127,16 @@ fn log_blocked(cx: &mut Context, step: &SyncStep, sample: &SqlSample) {
 
 fn carry_out(cx: &mut Context, step: SyncStep, sample: &SqlSample) {
     let Some(view) = cx.view() else { return };
+    if !matches!(step, SyncStep::WriteKey { .. } | SyncStep::DeleteKey) {
+        // Also applies other changed settings.
+        configure::as_role(cx, Role::Primary(&step, sample));
+    }
     match step {
         SyncStep::WriteKey { standbys, quorum } => {
             let txn = transactions::write_sync(&view.sync, cx.settings, &standbys, quorum);
             cx.write(Task::Sync, txn);
         }
-        SyncStep::SetNames(names) => {
-            cx.configured(Some(names), true);
+        SyncStep::SetNames(_) => {
             cx.probe(Duration::from_millis(50));
             cx.wake_in(Duration::from_millis(50));
         }
@@ -145,19 +153,10 @@ fn carry_out(cx: &mut Context, step: SyncStep, sample: &SqlSample) {
             peers.retain(|name, _| names.contains(name));
             ask::asked_since(cx, peers, cx.seen.now - 2 * ask::ASK_LIMIT, ask::ASK_LIMIT);
             cx.probe(Duration::from_millis(100));
-            configure_steady(cx, sample);
         }
         SyncStep::Wait(_) => {
             cx.probe(Duration::from_millis(100));
-            configure_steady(cx, sample);
         }
-        SyncStep::Settled => configure_steady(cx, sample),
+        SyncStep::Settled => {}
     }
-}
-
-/// Keeps `synchronous_standby_names` as it is, and applies any other changed settings.
-fn configure_steady(cx: &mut Context, sample: &SqlSample) {
-    let managed = cx.settings.cluster.is_synchronous();
-    let names = managed.then(|| sample.synchronous_standby_names.clone());
-    cx.configured(names, true);
 }

@@ -112,18 +112,15 @@ fn configured(scene: &Fixture) -> Option<WantedConf> {
 /// An operator's `synchronous_standby_names` in `parameters` survive every promotion.
 #[test]
 fn without_synchronous_mode_the_operators_own_names_are_in_force_at_the_promotion() {
-    let own = WantedConf {
-        generation: 1,
-        sync_names: None,
-        as_primary: true,
-    };
+    let own = WantedConf::at_start(None, 1, &Default::default(), false);
+    assert_eq!((own.sync_names(), own.as_primary), (None, true));
     let mut scene = candidate(json!({}));
     assert_eq!(configured(&scene), None, "they are");
-    scene.seen.postgres.conf.as_primary = false;
+    scene.seen.postgres.conf.get_or_insert_default().as_primary = false;
     assert_eq!(configured(&scene), Some(own.clone()));
     // A value left by synchronous mode is replaced, by a running primary as well.
     for mut scene in [candidate(json!({})), leader(json!({}))] {
-        scene.seen.postgres.conf.sync_names = "b".into();
+        scene.seen.postgres.conf.get_or_insert_default().sync_names = "b".into();
         assert_eq!(configured(&scene), Some(own.clone()));
     }
 }
@@ -346,7 +343,7 @@ fn a_restarted_agent_that_cannot_reload_keeps_the_synchronous_standbys() {
             leader(json!({"synchronous_mode": true, "synchronous_mode_strict": strict}))
                 .synchronous("a", standbys, 0, names)
                 .wrote_sync(TxnOutcome::Refused);
-        scene.seen.postgres.conf = AppliedConf::default();
+        scene.seen.postgres.conf = None;
         let pause = Duration::from_secs(3);
         scene.memory.sync.rewrite_is_due(NOW - pause, pause);
         assert_eq!(scene.orders().1.as_deref(), Some(names));
@@ -384,4 +381,22 @@ fn waiting_for_standbys_after_a_promotion_is_not_blamed_on_strict_mode() {
     scene.seen.now = NOW + Duration::from_millis(2200);
     let actions = format!("{:?}", scene.decide().0.actions);
     assert!(!actions.contains("strict is requested"), "{actions}");
+}
+
+#[test]
+fn a_restart_keeps_the_standbys_of_a_sync_key_that_is_not_deleted_yet() {
+    let mut scene = leader(json!({})).synchronous("a", "b", 0, "b");
+    scene.seen.wishes.restart = serde_json::from_value(json!({"id": 1})).expect("a request");
+    let restarts = |scene: &Fixture| {
+        scene
+            .decide()
+            .0
+            .actions
+            .iter()
+            .any(|action| matches!(action, Action::Start(_)))
+    };
+    assert!(restarts(&scene));
+    scene.seen.postgres.conf = None;
+    assert!(!restarts(&scene));
+    assert_eq!(scene.orders().1.as_deref(), Some("b"));
 }

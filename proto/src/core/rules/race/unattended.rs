@@ -55,7 +55,7 @@ fn server_responds(cx: &mut Context, leader: &MemberName, since: MonoTime) -> bo
     if last.is_none_or(|last| cx.seen.now.since(last.at) >= ASK_SERVER_EVERY)
         && cx.may(Task::Lineage)
     {
-        let (leader, upstream) = (leader.clone(), cx.seen.postgres.conf.upstream.clone());
+        let (leader, upstream) = (leader.clone(), cx.seen.postgres.upstream().clone());
         cx.push(Action::AskLineage { leader, upstream });
     }
     last.is_none_or(|last| !matches!(last.result, TaskResult::Failed(_)))
@@ -64,7 +64,7 @@ fn server_responds(cx: &mut Context, leader: &MemberName, since: MonoTime) -> bo
 pub fn streams_from_last_leader(cx: &Context, sample: &SqlSample) -> Option<MemberName> {
     let receiver = sample.receiver.as_ref();
     let streams = receiver.is_some_and(|receiver| receiver.status == "streaming");
-    let Upstream::Member { name, .. } = &cx.seen.postgres.conf.upstream else {
+    let Upstream::Member { name, .. } = cx.seen.postgres.upstream() else {
         return None;
     };
     let led = cx.memory.last_locked.as_ref()?.leader.as_ref() == Some(name);

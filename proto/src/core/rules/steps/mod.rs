@@ -4,6 +4,7 @@ pub mod epochs;
 
 pub mod ask;
 pub mod claim;
+pub mod configure;
 pub mod doubt;
 pub mod guard;
 pub mod outdated;

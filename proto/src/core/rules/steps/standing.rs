@@ -4,8 +4,7 @@ use crate::core::judge::election;
 use crate::core::judge::tenure::Lock;
 use crate::core::rules::context::Context;
 use crate::core::seen::{
-    DataDir, FENCING, Job, LastLocked, Process, RunningJob, STARTING, STOPPING, ScheduledRestart,
-    Sql, SqlSample,
+    DataDir, Job, LastLocked, Phase, Process, RunningJob, ScheduledRestart, Sql, SqlSample,
 };
 use crate::dcs::{PgRole, PgState};
 use crate::time::MonoTime;
@@ -25,11 +24,7 @@ pub fn state(cx: &Context) -> PgState {
                 PgState::Restarting
             }
             Job::Stop { .. } | Job::SetAside { .. } if cx.alive() => PgState::Stopping,
-            Job::Rewind { .. }
-            | Job::CrashRecovery
-            | Job::RemoveData
-            | Job::SetAside { .. }
-            | Job::Stop { .. } => PgState::Stopped,
+            Job::Rewind { .. } | Job::SetAside { .. } | Job::Stop { .. } => PgState::Stopped,
             Job::Promote { .. } | Job::Follow { .. } | Job::CopySlots { .. } => settled(cx),
         };
     }
@@ -38,7 +33,7 @@ pub fn state(cx: &Context) -> PgState {
 
 /// Whether a clone job has reached its last phase, the start of PostgreSQL.
 fn starts(job: &RunningJob) -> bool {
-    job.phase == STARTING
+    job.phase == Phase::Starting
 }
 
 fn settled(cx: &Context) -> PgState {
@@ -77,7 +72,7 @@ pub fn role(cx: &Context) -> PgRole {
         .job
         .as_ref()
         .filter(|j| matches!(j.job, Job::Promote { .. }))
-        && job.phase.starts_with(crate::core::seen::PROMOTING)
+        && job.phase.is_promoting()
     {
         return PgRole::Promoted;
     }
@@ -93,7 +88,7 @@ pub fn writable(cx: &Context) -> bool {
         Sql::None | Sql::Rejecting | Sql::Refused => false,
     };
     // A stop begins with a checkpoint and the operator's script, during which clients are served.
-    let told_to_stop = |phase: &str| phase.starts_with(STOPPING) || phase == FENCING;
+    let told_to_stop = |phase: &Phase| phase.is_stopping() || *phase == Phase::Fencing;
     let stops = cx
         .seen
         .job

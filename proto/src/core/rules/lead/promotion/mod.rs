@@ -3,14 +3,14 @@
 use crate::config::SyncMode;
 use crate::core::decision::LogLevel;
 use crate::core::judge::tenure::{Lock, Tenure};
-use crate::core::judge::{history, lag, quorum, sync, transactions};
+use crate::core::judge::{history, lag, sync, transactions};
 use crate::core::reason::Reason;
 use crate::core::rules::context::Context;
 use crate::core::rules::handover;
-use crate::core::rules::steps::{ask, release, stop};
+use crate::core::rules::steps::{ask, configure, release, stop};
 use crate::core::seen::{
-    Candidacy, CommitWait, Job, PROMOTING, Process, Promotion, RunningJob, SteppingDown, StopMode,
-    StopReason, Task, TaskResult, Upstream,
+    Candidacy, CommitWait, Job, Process, Promotion, RunningJob, SteppingDown, StopMode, StopReason,
+    Task, TaskResult, Upstream,
 };
 use crate::dcs::SyncRecord;
 use crate::ids::MemberName;
@@ -31,7 +31,7 @@ const PROMOTION_GRACE: Duration = Duration::from_secs(2);
 /// Tracks a promotion: when it last made progress, and which postmaster was signalled.
 pub fn watch(cx: &mut Context) {
     let promoting = |job: &RunningJob| matches!(job.job, Job::Promote { .. });
-    let told = |job: &RunningJob| promoting(job) && job.phase.starts_with(PROMOTING);
+    let told = |job: &RunningJob| promoting(job) && job.phase.is_promoting();
     match cx.seen.postgres.process {
         Process::Alive { pid } if cx.seen.job.as_ref().is_some_and(told) => {
             cx.memory.server.told_to_promote = Some(pid);
@@ -262,7 +262,8 @@ fn claim_timeline(cx: &mut Context) -> Option<Timeline> {
 fn prepare_sync(cx: &mut Context) -> Option<Reason> {
     let view = cx.view()?;
     let strict = cx.settings.cluster.synchronous_mode_strict;
-    let names = match cx.settings.cluster.synchronous_mode {
+    let role = configure::Role::Promoting(view, &cx.settings.me);
+    match cx.settings.cluster.synchronous_mode {
         SyncMode::Off if view.sync.is_active() => {
             // If the mode were switched on again, the standbys would rely on this outdated key (guarantee S3).
             cx.write(
@@ -275,7 +276,7 @@ fn prepare_sync(cx: &mut Context) -> Option<Reason> {
         }
         SyncMode::Off => {
             // Commits are asynchronous, so a configuration that PostgreSQL rejects need not block the promotion.
-            let settled = cx.configured(None, true) || refuses_configuration(cx);
+            let settled = configure::as_role(cx, role) || refuses_configuration(cx);
             return (!settled).then(|| Reason::PreparePromotion {
                 what: "configuration".into(),
             });
@@ -294,7 +295,6 @@ fn prepare_sync(cx: &mut Context) -> Option<Reason> {
                     what: "the sync key".into(),
                 });
             }
-            prepared.names
         }
         SyncMode::Quorum => {
             if view.sync.leader.as_ref() == Some(&cx.settings.me) && !cx.sync_key_is_known() {
@@ -309,12 +309,24 @@ fn prepare_sync(cx: &mut Context) -> Option<Reason> {
                     what: "the sync key".into(),
                 });
             }
-            quorum::pre_promotion(view, &cx.settings.me, strict)
         }
+    }
+    let unprepared = Reason::PreparePromotion {
+        what: "synchronous standby names".into(),
     };
-    // Guarantee S3: the first commits must already wait.
-    let waits = names.is_empty() || cx.sample()?.commit_wait == CommitWait::Proved;
-    if !waits && cx.sample()?.closed {
+    match configure::as_role(cx, role) {
+        true => wait_for_checkpointer(cx, unprepared),
+        false => Some(unprepared),
+    }
+}
+
+/// Guarantee S3: the first commits after the promotion must already wait for the standbys that are named.
+fn wait_for_checkpointer(cx: &mut Context, waiting: Reason) -> Option<Reason> {
+    let (sample, conf) = (cx.sample()?, cx.seen.postgres.conf.as_ref()?);
+    if conf.sync_names.is_empty() || sample.commit_wait == CommitWait::Proved {
+        return None;
+    }
+    if sample.closed {
         // Without a session, only a start shows which names the checkpointer has.
         cx.start(Job::Restart {
             timeout: cx.start_limit(),
@@ -323,13 +335,8 @@ fn prepare_sync(cx: &mut Context) -> Option<Reason> {
         });
         return Some(Reason::StartForPromotion);
     }
-    if !waits {
-        cx.probe(Duration::from_millis(50));
-    }
-    let settled = cx.configured(Some(names), true) && waits;
-    (!settled).then(|| Reason::PreparePromotion {
-        what: "synchronous standby names".into(),
-    })
+    cx.probe(Duration::from_millis(50));
+    Some(waiting)
 }
 
 /// Whether applying the PostgreSQL configuration has failed since the promotion began.

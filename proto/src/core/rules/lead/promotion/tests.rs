@@ -44,7 +44,7 @@ fn promoting(mut scene: Fixture) -> Fixture {
             above: Timeline(1),
         },
         started: NOW - Duration::from_secs(60),
-        phase: format!("{PROMOTING}, and waits"),
+        phase: "promoting, and waits".into(),
         cancelled: false,
         ended: None,
     });

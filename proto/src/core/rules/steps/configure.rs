@@ -1,0 +1,44 @@
+//! Orders the configuration that [`wanted`](crate::core::judge::wanted) chooses for a role.
+
+pub use crate::core::judge::wanted::Role;
+
+use crate::core::decision::{Action, WantedConf};
+use crate::core::rules::context::Context;
+use crate::core::seen::{SqlSample, Task};
+
+/// Orders a configuration change unless the configuration for `role` is known to be in force. Returns whether it is.
+pub fn as_role(cx: &mut Context, role: Role<'_>) -> bool {
+    let wanted = WantedConf::new(role, &cx.settings.cluster, cx.settings.conf_generation);
+    // A standby's names are in a separate file, which may have been removed.
+    let has_none =
+        |sample: &SqlSample| sample.in_recovery && sample.synchronous_standby_names.is_empty();
+    let lost =
+        !wanted.as_primary && wanted.sync_names().is_some() && cx.sample().is_some_and(has_none);
+    let in_force = !lost
+        && cx
+            .seen
+            .postgres
+            .conf
+            .as_ref()
+            .is_some_and(|conf| wanted.is(conf));
+    if !in_force && cx.may(Task::Configure) {
+        cx.push(Action::Configure(wanted));
+    }
+    in_force
+}
+
+/// Whether a primary that is launched now has names that cover `/sync`. If not, they are ordered.
+pub fn before_start(cx: &mut Context) -> bool {
+    let conf = cx.seen.postgres.conf.as_ref();
+    let ready = !cx.replicates_synchronously() || conf.is_some_and(|conf| conf.as_primary);
+    ready
+        || cx
+            .view()
+            .is_none_or(|view| as_role(cx, Role::Starting(&view.sync, conf)))
+}
+
+/// As [`before_start`], for a restart in the same role. In synchronous mode the placeholder suffices, so that a server
+/// that cannot reload can still be restarted.
+pub fn before_restart(cx: &mut Context) -> bool {
+    cx.seen.postgres.signal_file || cx.settings.cluster.is_synchronous() || before_start(cx)
+}
