@@ -7,10 +7,6 @@ use std::collections::BTreeMap;
 
 /// Rules that no schedule can reach.
 const OUT_OF_THE_WORLD: &[(&str, &str)] = &[
-    (
-        "standby-leading",
-        "the world has no remote primary that a standby cluster could follow",
-    ),
     ("wait-v2", "the world has no v2 store"),
     ("lives-in-v2", "the world has no v2 store"),
 ];
@@ -83,6 +79,16 @@ const MARKS: &[(&str, &str)] = &[
     (
         "killed-processes-remain",
         "killed processes waited for a disk that hung",
+    ),
+    ("long-checkpoint", "a checkpoint of a large database began"),
+    (
+        "consistent-and-closed",
+        "a consistent standby accepted no connections",
+    ),
+    ("wal-restored", "the archive was ahead of the stream"),
+    (
+        "disk-replaced",
+        "a member returned without its data and state",
     ),
     ("job-failed", "a job failed"),
     ("operator-copies-anew", "a person had a member copied anew"),

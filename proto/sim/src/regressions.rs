@@ -53,6 +53,7 @@ fn plan((what, seed, shape, faults): &Row, birth: bool) -> (&'static str, Plan) 
         birth,
         mutation: None,
         archive: false,
+        conditions: Default::default(),
     };
     (what, plan)
 }

@@ -130,7 +130,7 @@ impl World {
         let inc = self.inc(n);
         let world = self.agent(n).cluster_id;
         if self.net.ok(Plane::Etcd, n, ETCD) && self.nodes[n].powered {
-            let wait = self.net.latency(Plane::Etcd, &mut self.rng);
+            let wait = self.latency(Plane::Etcd, n, ETCD);
             let req = Box::new(req);
             self.after(
                 wait,
@@ -171,7 +171,7 @@ impl World {
             .is_some_and(|(_, what)| what.of_keeper());
         let lost = self.net.lossy > 0 && self.rng.u32(0..100) < self.net.lossy;
         if self.net.ok(Plane::Etcd, ETCD, n) && !lost {
-            let wait = self.net.latency(Plane::Etcd, &mut self.rng);
+            let wait = self.latency(Plane::Etcd, n, ETCD);
             let rep = Box::new(rep);
             let what = ToAgent::Reply { id, keeper, rep };
             self.after(wait, Ev::Agent { n, inc, what });
@@ -293,7 +293,7 @@ impl World {
                 self.agent(n).watch_broken = true;
                 continue;
             }
-            let wait = self.net.latency(Plane::Etcd, &mut self.rng);
+            let wait = self.latency(Plane::Etcd, n, ETCD);
             let at = (self.now + wait).max(self.agent(n).watch_last + 1);
             self.agent(n).watch_last = at;
             self.push(

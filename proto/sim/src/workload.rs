@@ -14,15 +14,29 @@ impl World {
                 let reached = self.net.both(Plane::Client, CLIENT, n) && node.powered;
                 if node.pg.writable() && reached && node.frozen == 0 && !self.cannot_write(n) {
                     self.write(n);
+                    self.write_in_the_background(n);
                 }
             }
         }
         for n in 0..self.nodes.len() {
             self.read_recovered(n);
         }
+        if let Some(n) = self.remote_primary().filter(|n| self.nodes[*n].pg.lives()) {
+            self.append(n, 200);
+            self.flushed(n);
+        }
         self.check_poolers();
         let wait = self.rng.u64(40..260) * MS;
         self.after(wait, Ev::Client);
+    }
+
+    fn write_in_the_background(&mut self, n: usize) {
+        if self.nodes[n].pg.loads {
+            self.load_in_bulk(n);
+        }
+        if self.archives && self.rng.u32(0..12) == 0 {
+            self.archive_wal(n);
+        }
     }
 
     /// One commit: flushed here, then acknowledged by whatever rule PostgreSQL has loaded.
@@ -39,6 +53,7 @@ impl World {
             node: n,
             strict: false,
             acked: false,
+            read_after_reset: false,
         });
         let commit = self.commits.len() - 1;
         self.commit_is_guarded(n);

@@ -276,9 +276,10 @@ fn longer_and_older(aim: &mut Aim<'_>) {
     aim.fault(Kind::Isolate, aim.p, aim.p, (100, away), 1);
     let down = (aim.ms(2_200, 2_600), aim.ms(100, 500));
     aim.on(Kind::PowerLoss, aim.p, down);
-    let freeze = aim.ms(2_500, 3_100);
-    aim.on_primary(Kind::AgentFreeze, (freeze, 12_000), 0);
-    let lost = aim.ms(3_700, 4_600);
+    // The successor cannot reload after its promotion, so it cannot remove the old primary from `/sync`.
+    let broken = aim.ms(2_000, 2_250);
+    aim.on(Kind::FilesBroken, aim.a.min(aim.b), (broken, 3_000));
+    let lost = aim.ms(2_700, 3_700);
     aim.on_primary(Kind::PowerLoss, (lost, 10_000), 0);
 }
 
@@ -438,6 +439,7 @@ pub fn plan(mutation: Mutation, seed: u64, nursery: &mut Nursery) -> Option<Plan
         shape,
         birth,
         archive: mutation == Mutation::LatestTimeline,
+        conditions: Default::default(),
         mutation: Some(mutation),
     })
 }

@@ -1,13 +1,14 @@
 //! Invariants that must hold at all times.
 
 mod commits;
+mod harm;
 mod restored;
 mod settled;
 mod writes;
 
 use super::clock::{SEC, T, nanos};
 use super::network::{CLIENT, Plane};
-use super::postgres::Branch;
+use super::postgres::{Branch, Commit};
 use super::world::World;
 use proto::core::seen::DataDir;
 use proto::dcs::{RecordState, SyncRecord};
@@ -56,6 +57,7 @@ pub struct Checks {
     pub spared: Option<usize>,
     /// The last commit, or the last moment at which none could be expected.
     pub writes_due_from: T,
+    harm: harm::Harm,
     pub clean_claims: u64,
     pub acks: u64,
     pub strict_acks: u64,
@@ -179,13 +181,17 @@ impl World {
             return;
         }
         self.trace.reach("writable");
+        if self.config.standby_cluster.is_some() {
+            return self.fail(format!("S2x: n{n} {how} in a standby cluster"));
+        }
         if self.is_stranger(n) {
             self.trace.reach("stranger-starts");
             return;
         }
-        if self.is_cut_off(n) {
-            // The standbys have disconnected from this old primary, and it restarts within its lease. It may serve
-            // stale reads until the lease expires, but acknowledges no commit.
+        let replaced = self.lock_holder().is_some_and(|holder| holder != n) && how != "promoted";
+        if self.is_cut_off(n) || (self.checks.lease_broken && replaced) {
+            // The standbys have disconnected from this old primary, or an operator has deleted its lock, and it restarts
+            // within its lease. It may serve stale reads until the lease expires, but acknowledges no synchronous commit.
             self.trace.reach("old-primary-restarts");
             return;
         }
@@ -275,11 +281,17 @@ impl World {
     /// S3: a new primary has every commit that was acknowledged synchronously.
     fn holds_everything(&mut self, n: usize) {
         let disk = &self.nodes[n].disk;
-        let lost = self
-            .commits
-            .iter()
-            .position(|c| c.strict && !self.holds(disk.branch, disk.flush, (c.branch, c.lsn)));
-        if let Some(lost) = lost {
+        let lost =
+            self.commits.iter().enumerate().filter(|(_, c)| {
+                c.strict && !self.holds(disk.branch, disk.flush, (c.branch, c.lsn))
+            });
+        let was_only_read = |c: &Commit| c.read_after_reset && !c.acked;
+        let lost = lost.min_by_key(|(_, c)| was_only_read(c)).map(|(at, _)| at);
+        if lost.is_some_and(|lost| was_only_read(&self.commits[lost])) {
+            self.fail(
+                "S9: a commit is lost that clients read after a recovery which no sample showed",
+            );
+        } else if let Some(lost) = lost {
             let commit = &self.commits[lost];
             let what = format!(
                 "S3: {} became the primary without commit {lost} at {} of branch {} (timeline {}), which {} had acknowledged",
@@ -391,6 +403,7 @@ impl World {
             return;
         }
         let branch = node.disk.branch;
+        let unnoticed = node.pg.reset_unseen;
         let seen: Vec<usize> = (0..self.commits.len())
             .filter(|i| {
                 let c = &self.commits[*i];
@@ -399,6 +412,7 @@ impl World {
             .collect();
         for i in seen {
             self.commits[i].strict = true;
+            self.commits[i].read_after_reset = unnoticed;
         }
         self.nodes[n].pg.recovered = None;
         self.trace.reach("read-after-crash");
@@ -417,7 +431,7 @@ impl World {
         });
         let good = self.nodes[source].disk.dir == DataDir::Initialised;
         let kind = &self.nodes[source].pg;
-        if kind.run != super::postgres::Run::Running || kind.in_recovery {
+        if kind.run != super::postgres::Run::Running || !self.is_source_of_copies(source) {
             let names = (&self.names[n], &self.names[source]);
             return self.fail(format!(
                 "S7: {} throws its data away for a copy of {}, which is no primary",

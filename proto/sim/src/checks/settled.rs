@@ -18,7 +18,9 @@ impl World {
             return Some("a pooler is paused".into());
         }
         let name = &self.names[leader];
-        for n in (0..self.nodes.len()).filter(|n| !self.nodes[*n].is_copy) {
+        for n in
+            (0..self.nodes.len()).filter(|n| !self.nodes[*n].is_copy && !self.nodes[*n].pg.remote)
+        {
             let me = &self.names[n];
             let Some(agent) = &self.nodes[n].agent else {
                 return Some(format!("{me} has no agent"));
@@ -90,8 +92,20 @@ impl World {
         None
     }
 
-    /// The only primary that passes the REST health check.
+    /// The member that `/leader` names.
+    pub fn lock_holder(&self) -> Option<usize> {
+        let name = &self.store.get("leader")?.value;
+        (0..self.nodes.len()).find(|n| self.names[*n].as_str() == name)
+    }
+
+    /// The only primary that passes the REST health check, or a standby leader that streams.
     pub fn leader(&self) -> Result<usize, String> {
+        if let Some(n) = self
+            .standby_leader()
+            .filter(|n| self.nodes[*n].pg.conn.is_some())
+        {
+            return Ok(n);
+        }
         let writable: Vec<usize> = (0..self.nodes.len())
             .filter(|n| self.nodes[*n].pg.writable())
             .collect();

@@ -17,7 +17,15 @@ fn is_clear_cut(kind: Kind) -> bool {
     let momentary = [PgCrash, GuardianKilled, WatchLost, LeaseRevoked, Restart];
     let requests = [Switchover, SwitchoverTo, Failover, Scheduled, Forget];
     let changes = [FailoverTag, Renamed, FailsafeMode, SyncMode, Patroni];
-    let others = [AddressReused, EtcdLate];
+    let others = [
+        AddressReused,
+        EtcdLate,
+        BackendKilled,
+        Joins,
+        DiskLost,
+        RemoteLost,
+        ClusterPromoted,
+    ];
     [
         &machine[..],
         &links,
@@ -38,8 +46,8 @@ impl World {
         if spared.is_some_and(|n| !self.nodes[n].pg.writable()) {
             self.fail("L5: etcd is full, and the primary has stopped");
         }
-        let clear = |index: &usize| is_clear_cut(self.faults[*index].kind);
-        if self.config.pause || !self.hits.keys().all(clear) || !self.has_good_candidate() {
+        let excused = self.is_busy() || self.standby_leader().is_some() || self.lock_is_occupied();
+        if excused || !self.faults_are_clear_cut() || !self.has_good_candidate() {
             self.checks.writes_due_from = self.now;
         }
         let waited = self.now - self.checks.writes_due_from;
@@ -52,6 +60,35 @@ impl World {
         }
     }
 
+    fn faults_are_clear_cut(&self) -> bool {
+        !self.config.pause
+            && self
+                .hits
+                .keys()
+                .all(|index| is_clear_cut(self.faults[*index].kind))
+    }
+
+    /// Whether the end of a fault is postponed, because commits are overdue.
+    pub fn repairs_wait(&self) -> bool {
+        self.conditions.unattended && self.now > self.checks.writes_due_from + 8 * SEC
+    }
+
+    /// Whether this leader, whose server accepts no connections, reaches etcd and a good candidate.
+    pub(super) fn could_hand_over(&self, n: usize) -> bool {
+        let reaches = |m: usize| self.net.both(Plane::Agent, n, m);
+        let sync = self.sync_key();
+        self.answers_rest(n)
+            && self.net.both(Plane::Etcd, n, ETCD)
+            && (0..self.nodes.len()).all(reaches)
+            && (!self.config.is_synchronous() || sync.is_active())
+            && self
+                .nodes
+                .iter()
+                .all(|node| node.pg.replays_until.is_none())
+            && self.faults_are_clear_cut()
+            && self.has_good_candidate()
+    }
+
     /// L5: notes which primary must stay writable while etcd is full, even if standbys are lost. That applies if the
     /// cluster was healthy and etcd still accepts the leader's checks of its lock.
     pub fn watch_full_etcd(&mut self, fault: &Fault, n: usize, begins: bool) {
@@ -62,14 +99,17 @@ impl World {
                 .is_some_and(|record| record.challenge_ms.is_some() && record.challenger.is_none());
             let checks = quiet && !fault.dice.is_multiple_of(2);
             let first = self.faults.iter().all(|other| other.at >= fault.at);
-            self.checks.spared = self.leader().ok().filter(|_| checks && first);
+            self.checks.spared = self
+                .leader()
+                .ok()
+                .filter(|n| checks && first && self.nodes[*n].pg.writable());
         } else if !lost || self.checks.spared == Some(n) {
             self.checks.spared = None;
         }
     }
 
     /// Whether the member's agent and PostgreSQL run, and it reaches etcd.
-    fn is_fit(&self, n: usize) -> bool {
+    pub(super) fn is_fit(&self, n: usize) -> bool {
         let node = &self.nodes[n];
         let stays = node.agent.as_ref().is_some_and(|a| !a.o.wishes.shutdown);
         let runs = node.pg.run == Run::Running && node.disk.dir == DataDir::Initialised;
@@ -85,15 +125,18 @@ impl World {
         let streams = |n: &&usize| self.nodes[**n].pg.conn.is_some() || self.may_repair_itself();
         let standbys = fit.iter().filter(streams).count();
         let enough = !strict || standbys > self.config.synchronous_node_count as usize;
-        // A leader that reaches etcd is not replaced, whatever keeps it from committing.
+        connected && enough && fit.iter().any(|n| self.may_lead(*n, &fit))
+    }
+
+    /// A leader that reaches etcd is not replaced, whatever keeps it from committing.
+    fn lock_is_occupied(&self) -> bool {
         let owner = self.store.get("leader").map(|entry| entry.value.as_str());
         let holds = |n: usize| {
             Some(self.names[n].as_str()) == owner
                 && self.answers_rest(n)
                 && self.net.ok(Plane::Etcd, n, ETCD)
         };
-        let occupied = (0..self.nodes.len()).any(|n| holds(n) && !fit.contains(&n));
-        connected && enough && !occupied && fit.iter().any(|n| self.may_lead(*n, &fit))
+        (0..self.nodes.len()).any(|n| holds(n) && !self.is_fit(n))
     }
 
     fn may_repair_itself(&self) -> bool {
@@ -116,13 +159,24 @@ impl World {
         };
         let sync = self.sync_key();
         let votes = |m: &&usize| sync.lists(&self.names[**m]) && !self.nodes[**m].tags.nofailover();
-        let has_everything = !self.config.is_synchronous()
-            || !sync.is_active()
-            || (votes(&&n) && fit.iter().filter(votes).count() > sync.quorum as usize);
+        let has_everything = match self.config.is_synchronous() && sync.is_active() {
+            true => votes(&&n) && fit.iter().filter(votes).count() > sync.quorum as usize,
+            false => !self.exceeds_the_maximum_lag(n),
+        };
         !self.nodes[n].tags.nofailover()
             && !self.is_unknown_to_the_leader(n)
             && !(0..self.nodes.len()).any(ahead)
             && has_everything
+    }
+
+    fn exceeds_the_maximum_lag(&self, n: usize) -> bool {
+        let published = self
+            .store
+            .get("status")
+            .and_then(|entry| self.reader.read("status", entry).status.optime);
+        published.is_some_and(|lsn| {
+            lsn.0 > self.nodes[n].disk.flush + self.config.maximum_lag_on_failover
+        })
     }
 
     /// Whether the member has a new name, and the last leader, which may continue with other members, has not listed it
@@ -134,7 +188,8 @@ impl World {
         let view = self.reader.read("failsafe", entry);
         let list = view.failsafe.clone().unwrap_or_default().members;
         let chosen = self.config.failsafe_mode == Some(true);
-        let is_new = self.checks.list_shrank || !self.names[n].as_str().starts_with('n');
+        let joined = self.faults.iter().any(|f| f.kind == Kind::Joins);
+        let is_new = joined || self.checks.list_shrank || !self.names[n].as_str().starts_with('n');
         let released = self.record().map(|r| r.state) == Some(RecordState::Released);
         let unlisted = !list.contains_key(&self.names[n]);
         // With `failsafe_mode: true` a member is removed from `/failsafe` when its member key expires.

@@ -34,6 +34,13 @@ impl World {
             Kind::NoSync => self.tag(n, "nosync", json!(begins)),
             Kind::Renamed if !begins => self.rename(n),
             Kind::Patroni => self.exchange_software(n, fault.dice % 5 == 4, begins),
+            Kind::Joins if begins && self.nodes.len() < ETCD => {
+                let n = self.nodes.len();
+                self.nodes.push(Node::new(&mut self.rng));
+                self.after(MS, Ev::AgentStart { n });
+            }
+            Kind::DiskLost => self.replace_disk(n, begins),
+            Kind::ClusterPromoted if begins => self.promote_cluster(),
             Kind::Cloned => self.clone_machine(n, begins),
             Kind::EtcdRestored if begins => self.snapshot = Some(self.store.clone()),
             Kind::EtcdRestored => self.restore_etcd(),
@@ -53,6 +60,17 @@ impl World {
         if let Some(agent) = node.agent.as_mut() {
             agent.s.tags = node.tags.clone();
         }
+    }
+
+    /// The machine fails. The operator replaces its disk, but only while another member is the primary.
+    fn replace_disk(&mut self, n: usize, begins: bool) {
+        if !begins && !self.nodes[n].powered && self.leader().is_ok() {
+            self.trace.reach("disk-replaced");
+            let node = &mut self.nodes[n];
+            node.lost_cut_off = node.lost_cut_off.max(node.disk.promised);
+            node.disk = crate::postgres::Disk::empty();
+        }
+        self.power(n, begins);
     }
 
     /// Renames a member. The new name keeps the number of the machine.

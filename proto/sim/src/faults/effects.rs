@@ -84,6 +84,9 @@ impl World {
         let node = &mut self.nodes[n];
         match fault.kind {
             Kind::PgCrash if begins => self.kill_postgres(n, orphans_live(fault)),
+            Kind::BackendKilled if begins && node.frozen == 0 => self.kill_backend(n),
+            Kind::BulkLoad => node.pg.loads = begins,
+            Kind::Batch => self.batch(n, begins),
             Kind::PgSilent if begins => node.pg.silent_until = now + fault.lasts,
             Kind::SlowReload if begins => node.slow_reload_until = now + fault.lasts,
             Kind::SlowPostgres if begins => node.slow_until = now + fault.lasts,
@@ -132,6 +135,11 @@ impl World {
             Kind::FlapPg => {
                 for m in (0..self.nodes.len()).filter(|m| *m != n) {
                     self.cut(Plane::Pg, n, m, 0, begins);
+                }
+            }
+            Kind::RemoteLost => {
+                if let Some(remote) = self.remote_primary() {
+                    self.isolate(remote, 1, begins);
                 }
             }
             Kind::EtcdLate => count(&mut self.net.late, begins),

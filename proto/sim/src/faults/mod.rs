@@ -89,6 +89,13 @@ kinds! {
     DiskHangs = "the disk hangs",
     DiskFull = "the disk is full",
     PostmasterStopped = "the postmaster is stopped",
+    BackendKilled = "a backend is killed",
+    BulkLoad = "a bulk load outruns the standbys",
+    Batch = "a transaction with many subtransactions",
+    Joins = "a new member joins",
+    DiskLost = "a machine returns with an empty disk",
+    RemoteLost = "the remote primary is unreachable",
+    ClusterPromoted = "a standby cluster is promoted",
 }
 
 impl Kind {
@@ -150,7 +157,10 @@ impl Fault {
     /// A fault of a long schedule. It may outlast `ttl` several times, and it often begins just when an earlier one begins
     /// or ends, while the cluster is reacting to that.
     pub fn prolonged(mut self, rng: &mut fastrand::Rng, earlier: &[Self]) -> Self {
-        let brief = matches!(self.kind, Kind::EtcdLeaderChange | Kind::StaleReads);
+        let brief = matches!(
+            self.kind,
+            Kind::EtcdLeaderChange | Kind::StaleReads | Kind::BulkLoad
+        );
         if !brief && rng.u32(0..3) > 0 {
             self.lasts = rng.u64(22_000..70_000) * MS;
         }
@@ -211,11 +221,12 @@ impl World {
             return;
         };
         let node = if begins {
-            let node = match self.primary() {
+            let node = match self.primary().or_else(|| self.standby_leader()) {
                 Some(primary) if fault.primary => primary,
                 _ => fault.node,
             };
             self.hits.insert(index, node);
+            self.note_fault(&fault, node);
             self.trace.reach(fault.kind.text());
             node
         } else {

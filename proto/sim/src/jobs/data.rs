@@ -110,7 +110,7 @@ impl World {
         let up = node.powered
             && node.frozen == 0
             && node.logins_refused == 0
-            && node.pg.run == Run::Running
+            && node.pg.is_open()
             && self.net.both(Plane::Pg, n, source);
         up.then_some(source)
     }
@@ -138,7 +138,7 @@ impl World {
             (_, _) if cancelled => self.end_job(n, JobEnd::Cancelled),
             (Stage::Begin | Stage::Halted, Some(_)) => {
                 self.nodes[n].disk.dir = DataDir::Unfinished("clone".into());
-                let wait = self.rng.u64(300..2_500) * MS;
+                let wait = self.rng.u64(300..2_500) * MS + self.begin_work(n);
                 self.next(n, wait, Stage::Working);
             }
             (_, Some(source)) => {
@@ -179,7 +179,7 @@ impl World {
         follow: &Upstream,
     ) {
         match stage {
-            Stage::Begin => {
+            Stage::Begin | Stage::Checkpoint(_) => {
                 if self.source(n, source).is_none() {
                     let why = Failure::SourceUnavailable("it does not answer".into());
                     return self.end_job(n, JobEnd::Failed(why));
@@ -203,7 +203,7 @@ impl World {
                 let disk = &self.nodes[n].disk;
                 // The system identifier of an unfinished data directory is ignored.
                 let mine = if disk.dir.abandoned() { 0 } else { disk.system };
-                let primary = !self.nodes[from].pg.in_recovery
+                let primary = self.is_source_of_copies(from)
                     && (mine == 0 || mine == self.nodes[from].disk.system);
                 if !primary && !self.has(Mutation::WipeUnchecked) {
                     return self.failed_job(n, "no other primary of this cluster is there");
@@ -226,7 +226,7 @@ impl World {
             ))
         };
         match stage {
-            Stage::Begin => {
+            Stage::Begin | Stage::Checkpoint(_) => {
                 let Some(source) = found else {
                     return self.end_job(n, unavailable());
                 };
@@ -254,7 +254,7 @@ impl World {
                 }
                 self.nodes[n].disk.signal = false;
                 self.nodes[n].disk.dir = DataDir::Unfinished("rewind".into());
-                let wait = self.rng.u64(100..1_000) * MS;
+                let wait = self.rng.u64(100..1_000) * MS + self.begin_work(n);
                 self.next(n, wait, Stage::Working);
             }
             Stage::Working | Stage::Waiting => {

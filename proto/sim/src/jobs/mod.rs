@@ -19,6 +19,8 @@ use std::time::Duration;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
     Begin,
+    /// The checkpoint before a stop runs, at most until this time.
+    Checkpoint(T),
     /// A stop was requested, and the processes have not exited yet.
     Halting,
     Halted,
@@ -41,6 +43,7 @@ pub struct JobRun {
 }
 
 const POLL: T = 20 * MS;
+const CHECKPOINT_LIMIT: T = 300 * SEC;
 
 impl World {
     pub fn start_job(&mut self, n: usize, job: Job) {
@@ -132,6 +135,9 @@ impl World {
             self.cover("job-failed");
             return self.failed_job(n, "injected");
         }
+        let Some(stage) = self.checkpoint_first(n, &run, stage) else {
+            return;
+        };
         match &run.job {
             Job::Bootstrap => self.bootstrap(n, &run, stage),
             Job::Clone { source, follow, .. } => self.clone_job(n, stage, source.as_ref(), follow),
@@ -158,6 +164,35 @@ impl World {
     }
 
     // --- stopping ---------------------------------------------------------------------------------
+
+    /// Waits for the checkpoint that precedes a stop in a large database. Returns the stage with which the job continues.
+    fn checkpoint_first(&mut self, n: usize, run: &JobRun, stage: Stage) -> Option<Stage> {
+        let limit = match run.job {
+            Job::Stop {
+                checkpoint_first: true,
+                timeout,
+                ..
+            } => timeout.map_or(CHECKPOINT_LIMIT, nanos),
+            Job::Restart { .. } => CHECKPOINT_LIMIT,
+            _ => return Some(stage),
+        };
+        let runs = self.nodes[n].pg.is_open();
+        let until = match stage {
+            Stage::Begin if runs && self.conditions.checkpoint > 0 => {
+                self.now + self.begin_checkpoint(n).min(limit)
+            }
+            Stage::Checkpoint(until) => until,
+            _ => return Some(stage),
+        };
+        if run.cancelled {
+            self.end_job(n, JobEnd::Cancelled);
+        } else if runs && self.now < until {
+            self.next(n, POLL, Stage::Checkpoint(until));
+        } else {
+            return Some(Stage::Begin);
+        }
+        None
+    }
 
     /// Requests the stop of PostgreSQL, once.
     fn ask_to_stop(&mut self, n: usize, mode: StopMode, timeout: Option<Duration>) {
@@ -240,7 +275,7 @@ impl World {
         timeout: Option<Duration>,
     ) {
         match stage {
-            Stage::Begin => {
+            Stage::Begin | Stage::Checkpoint(_) => {
                 if run.cancelled {
                     return self.end_job(n, JobEnd::Cancelled);
                 }
@@ -304,6 +339,9 @@ impl World {
         self.start_postgres(n, standby, conf.sync_names.clone(), conf.upstream.clone())?;
         self.nodes[n].pg.target = course;
         self.agent(n).applied = conf;
+        if let Some(job) = self.agent(n).o.job.as_mut() {
+            job.phase = proto::core::seen::Phase::Starting;
+        }
         let limit = self.now + nanos(timeout);
         if let Some(run) = self.agent(n).job.as_mut() {
             run.limit = limit;
@@ -315,11 +353,11 @@ impl World {
     /// Waits until the server accepts connections.
     fn await_start(&mut self, n: usize, run: &JobRun) {
         match self.nodes[n].pg.run {
-            Run::Running => self.end_job(n, JobEnd::Done),
-            Run::Starting if self.now >= run.limit || run.cancelled => {
+            Run::Running if !self.nodes[n].pg.closed => self.end_job(n, JobEnd::Done),
+            Run::Starting | Run::Running if self.now >= run.limit || run.cancelled => {
                 self.end_job(n, JobEnd::StillStarting);
             }
-            Run::Starting => self.next(n, POLL, Stage::Waiting),
+            Run::Starting | Run::Running => self.next(n, POLL, Stage::Waiting),
             Run::Gone | Run::Orphans | Run::Stopping => {
                 self.failed_job(n, "the postmaster ended while it was starting");
             }
@@ -366,6 +404,7 @@ impl World {
                 if let Some(job) = self.agent(n).o.job.as_mut() {
                     job.phase = "promoting".into();
                 }
+                self.judge_choice(n);
                 self.promote_postgres(n, above);
                 self.next(n, POLL, Stage::Waiting);
             }
@@ -383,7 +422,7 @@ impl World {
     pub fn restart(&mut self, n: usize, run: &JobRun, stage: Stage, timeout: Duration) {
         let standby = self.nodes[n].disk.signal;
         match stage {
-            Stage::Begin => {
+            Stage::Begin | Stage::Checkpoint(_) => {
                 self.checkpointed(n);
                 self.ask_to_stop(n, StopMode::Fast, None);
             }
@@ -416,7 +455,7 @@ impl World {
             if self.nodes[n].pg.run != Run::Running {
                 return self.failed_job(n, "PostgreSQL does not run");
             }
-            if !self.nodes[n].disk.signal {
+            if !self.nodes[n].disk.signal || (self.nodes[n].pg.closed && !follow.streams()) {
                 self.nodes[n].disk.signal = true;
                 return self.restart(n, run, stage, Duration::from_secs(60));
             }

@@ -1,4 +1,4 @@
-//! A WAL archive that all members write to and restore from. Only its timeline history files are modelled. PostgreSQL
+//! A WAL archive that all members write to and restore from. It has segments and timeline history files. PostgreSQL
 //! takes the highest timeline that has such a file as the latest, whichever server created it
 //! (`agent/tests/drivers/real_postgres/promotion.rs`).
 
@@ -8,6 +8,49 @@ use proto::dcs::TimelineClaim;
 use proto::wal::Timeline;
 
 impl World {
+    /// The primary completes a segment and archives it, whether or not its standbys have received it.
+    pub fn archive_wal(&mut self, n: usize) {
+        let disk = &self.nodes[n].disk;
+        self.archived_wal.insert(disk.branch, disk.flush);
+    }
+
+    /// Whether `restore_command` is set. A cut-off clears it.
+    pub(super) fn restores(&self, n: usize) -> bool {
+        self.archives && self.nodes[n].disk.promised.is_none()
+    }
+
+    /// A standby that does not stream replays the archived WAL of its timeline, up to where an archived timeline forks.
+    pub(super) fn restore_wal(&mut self, n: usize) {
+        let (branch, flush) = (self.nodes[n].disk.branch, self.nodes[n].disk.flush);
+        let Some(archived) = self.archived_wal.get(&branch).filter(|_| self.restores(n)) else {
+            return;
+        };
+        let forks = self.archive.iter().filter_map(|b| self.branches[*b].parent);
+        let end = forks
+            .filter(|(parent, _)| *parent == branch)
+            .fold(*archived, |end, (_, switch)| end.min(switch));
+        if end > flush && !self.cannot_write(n) {
+            self.cover("wal-restored");
+            self.tell(n, crate::trace::Tag::Pg, || {
+                format!("restores WAL up to {end}")
+            });
+            self.nodes[n].pg.restored_under = self.lock_holder();
+            let disk = &mut self.nodes[n].disk;
+            (disk.flush, disk.replay, disk.restored_to) = (end, end, end);
+        }
+    }
+
+    /// Checks at a promotion that no standby has restored more WAL since this member took the lock.
+    pub(super) fn archive_spares_the_standbys(&mut self, n: usize) {
+        let ours = &self.nodes[n].disk;
+        let mut restored = self.nodes.iter().filter(|node| {
+            node.pg.restored_under == Some(n) && node.disk.restored_to == node.disk.flush
+        });
+        if restored.any(|node| node.disk.branch == ours.branch && node.disk.replay > ours.flush) {
+            self.fail("archive: a standby has restored WAL that the elected leader lacks");
+        }
+    }
+
     /// Archives a history file. Like `archive_command`, it never overwrites an existing file.
     pub(super) fn archive_history(&mut self, branch: usize) {
         if self.archived(branch, self.branches[branch].tli).is_none() {

@@ -1,6 +1,7 @@
 //! PostgreSQL: WAL as a tree of branches, processes, promotion, crashes, orphans.
 
 mod archive;
+mod load;
 mod recovery;
 mod reload;
 mod sample;
@@ -27,6 +28,8 @@ pub struct Commit {
     /// only replicated commits.
     pub strict: bool,
     pub acked: bool,
+    /// Clients have read it after a recovery that fell between two samples of the agent.
+    pub read_after_reset: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,6 +77,26 @@ pub struct Pg {
     pub by_hand: bool,
     /// Since when the server has been writable.
     pub writable_since: Option<T>,
+    /// When the last immediate checkpoint began, and when it ends.
+    pub checkpoint_began: Option<T>,
+    pub checkpoint_until: T,
+    /// The end of work that grows with the database: see [`World::is_busy`].
+    pub busy_until: T,
+    /// How often the postmaster has recovered from a killed backend.
+    pub resets: u32,
+    /// No sample was taken during the last such recovery.
+    pub reset_unseen: bool,
+    /// The standby is consistent and streams, but accepts no connections. After an overflowed snapshot of the running
+    /// transactions it needs a complete one, which only a primary writes.
+    pub closed: bool,
+    /// When the standby last got WAL, or became consistent.
+    pub wal_changed: T,
+    /// A session loads data in bulk.
+    pub loads: bool,
+    /// The member that held the lock when this standby last got WAL from the archive.
+    pub restored_under: Option<usize>,
+    /// This is the remote primary of a standby cluster, which the checks of writable servers ignore.
+    pub remote: bool,
 }
 
 impl Default for Pg {
@@ -106,6 +129,16 @@ impl Pg {
             killed: false,
             by_hand: false,
             writable_since: None,
+            checkpoint_began: None,
+            checkpoint_until: 0,
+            busy_until: 0,
+            resets: 0,
+            reset_unseen: false,
+            loads: false,
+            closed: false,
+            wal_changed: 0,
+            restored_under: None,
+            remote: false,
         }
     }
 
@@ -119,8 +152,12 @@ impl Pg {
         self.run == Run::Stopping && !self.in_recovery && disk.state == ControlState::ShutDown
     }
 
+    pub fn is_open(&self) -> bool {
+        self.run == Run::Running && !self.closed
+    }
+
     pub fn writable(&self) -> bool {
-        matches!(self.run, Run::Running | Run::Orphans) && !self.in_recovery
+        matches!(self.run, Run::Running | Run::Orphans) && !self.in_recovery && !self.remote
     }
 }
 
@@ -137,6 +174,10 @@ pub struct Disk {
     pub consistent: u64,
     /// The data directory was rewound while its source wrote, and is consistent only when it has streamed.
     pub lacks_wal: bool,
+    /// Every snapshot of running transactions since the last checkpoint has overflowed.
+    pub overflowed: bool,
+    /// Where the last segment from the archive ended.
+    pub restored_to: u64,
     pub ckpt: u64,
     pub ckpt_tli: u32,
     pub signal: bool,
@@ -159,6 +200,8 @@ impl Disk {
             state: ControlState::Unknown,
             consistent: 0,
             lacks_wal: false,
+            restored_to: 0,
+            overflowed: false,
             ckpt: 0,
             ckpt_tli: 0,
             signal: false,
@@ -235,6 +278,7 @@ impl World {
         // A server does not start with an invalid configuration file.
         let refused = self.nodes[n].broken_files > 0;
         let step = if refused { Step::OrphansGone } else { Step::Up };
+        let took = took + if refused { 0 } else { self.begin_recovery(n) };
         self.pg_after(n, took, step);
         Ok(())
     }
@@ -282,6 +326,11 @@ impl World {
             format!("up as a {}", if standby { "standby" } else { "primary" })
         });
         if standby {
+            let node = &mut self.nodes[n];
+            (node.pg.closed, node.pg.wal_changed) = (node.disk.overflowed, self.now);
+            if node.pg.closed {
+                self.cover("consistent-and-closed");
+            }
             self.replay_what_is_there(n);
             self.nodes[n].disk.state = ControlState::InArchiveRecovery;
             self.looks_for_source(n);
@@ -292,6 +341,7 @@ impl World {
             let node = &mut self.nodes[n];
             node.pg.in_recovery = false;
             node.pg.recovered = unclean.then_some(end);
+            node.disk.overflowed = false;
             node.disk.state = ControlState::InProduction;
             (node.disk.ckpt, node.disk.ckpt_tli) = (end, tli);
             self.became_writable(n, "started as a primary");
@@ -314,11 +364,18 @@ impl World {
             .pg
             .replays_until
             .map_or(0, |until| until.saturating_sub(self.now));
-        let replays = replays.max(if behind { SEC } else { 0 });
+        let backlog = if behind && replays == 0 {
+            self.begin_work(n)
+        } else {
+            0
+        };
+        let replays = replays.max(if behind { SEC + backlog } else { 0 });
         let took = self.rng.u64(20..120) * MS + replays;
         if !behind {
             let wait = self.rng.u64(0..15 * MS);
             self.pg_after(n, wait, Step::EndReceiver);
+        } else {
+            self.pg_after(n, took - 15 * MS, Step::EndReceiver);
         }
         self.pg_after(n, took, Step::Promoted);
     }
@@ -332,6 +389,8 @@ impl World {
             return self.pg_after(n, HELD, Step::Promoted);
         }
         self.close_receiver(n);
+        self.restore_wal(n);
+        self.archive_spares_the_standbys(n);
         let disk = &mut self.nodes[n].disk;
         let known = disk.max_tli.max(self.branches[disk.branch].tli);
         let branch = disk.branch;
@@ -347,10 +406,12 @@ impl World {
         disk.branch = branch;
         disk.max_tli = tli;
         disk.signal = false;
+        disk.overflowed = false;
         disk.state = ControlState::InProduction;
         disk.replay = disk.flush;
         self.nodes[n].pg.in_recovery = false;
         self.nodes[n].pg.promoting = false;
+        self.nodes[n].pg.closed = false;
         self.nodes[n].pg.replays_until = None;
         if std::mem::take(&mut self.nodes[n].pg.by_hand) {
             self.checks.hand_made.insert(self.branches.len() - 1);
@@ -362,7 +423,7 @@ impl World {
         self.became_writable(n, "promoted");
         self.tell(n, Tag::Pg, || format!("promoted, timeline {tli}"));
         self.flushed(n);
-        self.pg_after(n, 6 * SEC, Step::Checkpoint);
+        self.pg_after(n, 6 * SEC + self.conditions.checkpoint, Step::Checkpoint);
         self.probe_now(n);
     }
 
@@ -390,13 +451,15 @@ impl World {
         self.no_longer_writable(n);
         let slow = self.nodes[n].slow_until > self.now;
         let took = self.rng.u64(20..200) * MS + if slow { 8 * SEC } else { 0 };
+        let writes = if was_up { self.begin_checkpoint(n) } else { 0 };
+        self.nodes[n].pg.busy_until = self.now + writes;
         let step = if was_up {
             Step::ShutdownRecord
         } else {
             Step::OrphansGone
         };
         self.close_receiver(n);
-        self.pg_after(n, took, step);
+        self.pg_after(n, took + writes, step);
     }
 
     fn shutdown_record(&mut self, n: usize) {
@@ -414,6 +477,7 @@ impl World {
         let tli = self.branches[self.nodes[n].disk.branch].tli;
         let disk = &mut self.nodes[n].disk;
         disk.state = ControlState::ShutDown;
+        disk.overflowed = false;
         (disk.ckpt, disk.ckpt_tli) = (end - RECORD, tli);
         self.flushed(n);
         // Then the archiver continues until everything is archived.
@@ -466,6 +530,7 @@ impl World {
     fn gone(&mut self, n: usize) {
         let pg = &mut self.nodes[n].pg;
         pg.run = Run::Gone;
+        (pg.busy_until, pg.checkpoint_until, pg.checkpoint_began) = (0, 0, None);
         pg.life += 1;
         pg.waiters.clear();
         pg.promoting = false;

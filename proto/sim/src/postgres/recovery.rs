@@ -33,7 +33,7 @@ impl World {
             return;
         }
         let took = match self.rng.u32(0..4) {
-            0 => self.rng.u64(1..10) * SEC,
+            0 => self.rng.u64(1..10) * SEC + self.begin_work(n),
             _ => self.rng.u64(10..500) * MS,
         };
         self.cover("replays-after-start");

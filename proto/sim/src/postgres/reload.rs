@@ -69,7 +69,8 @@ impl World {
 
     /// Whether the checkpointer is in a checkpoint without pauses. It reloads only afterwards, however long that takes.
     fn checkpointer_busy(&self, n: usize) -> bool {
-        self.nodes[n].slow_reload_until > self.now
+        let node = &self.nodes[n];
+        node.slow_reload_until.max(node.pg.checkpoint_until) > self.now
     }
 
     /// What the agent finds out about the checkpointer.

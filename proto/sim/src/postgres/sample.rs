@@ -25,13 +25,14 @@ impl World {
             Run::Orphans | Run::Stopping if early => Process::Gone,
             Run::Orphans => Process::Orphans,
             Run::Starting | Run::Running | Run::Stopping => Process::Alive {
-                pid: i32::try_from(node.pg.life).unwrap_or(1),
+                pid: i32::try_from(node.pg.life - node.pg.resets).unwrap_or(1),
             },
         };
         let sql = match node.pg.run {
             Run::Gone | Run::Orphans => Sql::None,
             Run::Stopping if early => Sql::None,
             Run::Starting | Run::Stopping => Sql::Rejecting,
+            Run::Running if self.is_closed_and_moving(n) => Sql::Rejecting,
             Run::Running if node.pg.silent_until > self.now || node.logins_refused > 0 => {
                 Sql::Silent
             }
@@ -148,8 +149,10 @@ impl World {
             replay_lsn: Lsn(if pg.in_recovery { disk.replay } else { 0 }),
             lower_bound: self.says_too_little(n),
             receiver,
+            closed: pg.closed,
+            has_restore_command: self.restores(n),
             connecting: pg.hanging.map(|since| dur(self.now - since)),
-            postmaster_start_time: format!("start {}", pg.life),
+            postmaster_start_time: format!("start {}", pg.life - pg.resets),
             server_version: 150_018,
             synchronous_standby_names: pg.shown.to_string(),
             commit_wait: self.commit_wait(n),

@@ -23,6 +23,8 @@ pub struct Conn {
     pub broken_since: Option<T>,
     /// WAL has arrived on this connection, so later messages cannot move the position back.
     pub heard: bool,
+    /// The WAL sender has more to send than the standby can take at once.
+    pub behind: bool,
 }
 
 /// One in this many connection attempts to an unreachable source hangs: only its first packet gets through, or it never
@@ -32,11 +34,18 @@ const HANGS: u8 = 16;
 /// The size of a WAL segment in bytes. It is small, like all WAL in the simulator.
 const SEGMENT: u64 = 0x1_0000;
 
+/// The bytes of WAL that a standby can receive in the time `HELD`.
+const CHUNK: u64 = 1 << 20;
+
+/// `wal_retrieve_retry_interval`: how often a standby without an upstream tries the archive.
+const RETRIEVE_RETRY: T = 5_000 * MS;
+
 impl World {
     pub fn upstream_node(upstream: &Upstream) -> Option<usize> {
         match upstream {
             Upstream::Member { name, .. } => name.as_str().get(1..)?.parse().ok(),
-            Upstream::Remote { .. } | Upstream::None => None,
+            Upstream::Remote { host, .. } => host.as_ref()?.get(1..)?.parse().ok(),
+            Upstream::None => None,
         }
     }
 
@@ -52,7 +61,15 @@ impl World {
         if pg.run != Run::Running || !pg.in_recovery || connects || pg.promoting {
             return;
         }
-        if Self::upstream_node(&pg.upstream).is_none() || self.replays_first(n) {
+        let node = &self.nodes[n];
+        if node.restore_hangs == 0 && node.disk.replay == node.disk.flush {
+            self.restore_wal(n);
+        }
+        let alone = Self::upstream_node(&self.nodes[n].pg.upstream).is_none();
+        if alone && self.archives {
+            self.pg_after(n, RETRIEVE_RETRY, Step::Reconnect);
+        }
+        if alone || self.replays_first(n) {
             return;
         }
         if self.nodes[n].restore_hangs > 0 {
@@ -103,7 +120,7 @@ impl World {
     }
 
     fn connect(&mut self, n: usize, source: usize) {
-        if self.nodes[source].pg.run != Run::Running
+        if !self.nodes[source].pg.is_open()
             || self.nodes[source].logins_refused > 0
             || self.lacks_slot(n, source)
             || self.nodes[source].disk.system != self.nodes[n].disk.system
@@ -135,7 +152,10 @@ impl World {
                 twin.is_some_and(|t| t != branch && self.history(branch) == self.history(t));
             self.checks.twins |= alike
                 && (!self.checks.by_hand.is_empty() || self.checks.wiped || self.checks.restored);
-            self.says_more_than_is_there(n, source);
+            // After an archived segment the standby requests the next one, which the source refuses before any report.
+            if self.nodes[n].disk.restored_to != replay {
+                self.says_more_than_is_there(n, source);
+            }
             return;
         }
         // WAL that was received beyond the timeline's switch point is overwritten.
@@ -162,6 +182,7 @@ impl World {
                 acked,
                 broken_since: None,
                 heard: false,
+                behind: false,
             },
         );
         id
@@ -210,7 +231,19 @@ impl World {
         let disk = &self.nodes[from].disk;
         // Cascading: a standby forwards the WAL that it has received.
         let (branch, lsn) = (disk.branch, disk.flush);
-        let wait = self.net.latency(Plane::Pg, &mut self.rng);
+        let theirs = &self.nodes[to].disk;
+        let behind = theirs.branch == branch && lsn > theirs.flush + CHUNK;
+        let (lsn, transfer) = if behind {
+            (theirs.flush + CHUNK, HELD)
+        } else {
+            (lsn, 0)
+        };
+        let wait = transfer + self.latency(Plane::Pg, from, to);
+        self.conns.get_mut(&id).unwrap().behind = behind;
+        if behind {
+            let busy = &mut self.nodes[to].pg.busy_until;
+            *busy = (self.now + wait).max(*busy);
+        }
         self.after(wait, Ev::Wal { id, branch, lsn });
     }
 
@@ -235,6 +268,9 @@ impl World {
             return;
         }
         let first = !conn.heard;
+        let source = conn.primary;
+        let continues = conn.behind && lsn > self.nodes[n].disk.flush;
+        let overflowed = self.nodes[source].disk.overflowed;
         let lag = self.nodes[n].replay_lag;
         let tli = self.branches[branch].tli;
         if self.nodes[n].pg.target.is_some_and(|target| target < tli) {
@@ -253,17 +289,23 @@ impl World {
                 (disk.branch, disk.flush) = (branch, lsn);
             }
             disk.max_tli = disk.max_tli.max(tli);
+            disk.overflowed = overflowed;
             if lag == 0 {
                 disk.replay = disk.flush;
             }
             self.nodes[n].pg.received = self.nodes[n].disk.flush;
+            self.nodes[n].pg.closed &= overflowed;
+            self.nodes[n].pg.wal_changed = self.now;
         }
         if let Some(conn) = self.conns.get_mut(&id) {
             conn.heard = true;
         }
-        let wait = self.rng.u64(MS / 5..3 * MS) + self.net.latency(Plane::Pg, &mut self.rng);
+        let wait = self.rng.u64(MS / 5..3 * MS) + self.latency(Plane::Pg, n, source);
         let lsn = self.nodes[n].disk.flush;
         self.after(wait, Ev::Ack { id, lsn });
+        if continues {
+            self.send_wal(id);
+        }
         self.flushed(n);
     }
 

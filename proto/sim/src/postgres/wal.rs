@@ -58,7 +58,7 @@ impl World {
     }
 
     /// Appends a record to the WAL of a primary; returns its end.
-    pub(super) fn append(&mut self, n: usize, bytes: u64) -> u64 {
+    pub fn append(&mut self, n: usize, bytes: u64) -> u64 {
         let disk = &mut self.nodes[n].disk;
         disk.flush += bytes;
         disk.replay = disk.flush;

@@ -1,9 +1,11 @@
 //! Runs one seed: a healthy cluster, then faults, then a period without faults in which the cluster must recover.
 
+mod conditions;
 mod plan;
 pub mod presets;
 mod shape;
 
+pub use conditions::Conditions;
 pub use plan::Plan;
 pub use shape::Shape;
 
@@ -18,6 +20,8 @@ use std::collections::BTreeMap;
 #[derive(Clone, Debug, Default)]
 pub struct Outcome {
     pub failed: Option<String>,
+    /// Whether the failure is one of [`crate::defects::OPEN`].
+    pub failure_is_known: bool,
     pub trace: Trace,
     pub promotions: u32,
     pub events: u64,
@@ -31,6 +35,11 @@ pub struct Outcome {
 }
 
 impl Outcome {
+    /// The failure, unless it is a known open defect.
+    pub fn new_failure(&self) -> Option<String> {
+        self.failed.clone().filter(|_| !self.failure_is_known)
+    }
+
     /// How often a rule decided, or a marked situation occurred.
     pub fn count(&self, what: &str) -> u64 {
         let same = self.trace.reached.iter().filter(|(id, _)| *id == what);
@@ -61,7 +70,10 @@ impl Nursery {
     /// The first leader of a cluster of this shape.
     pub fn primary(&mut self, shape: &Shape) -> usize {
         let world = self.cluster(shape);
-        world.ok().and_then(|world| world.primary()).unwrap_or(0)
+        world
+            .ok()
+            .and_then(|world| world.lock_holder())
+            .unwrap_or(0)
     }
 
     pub fn cluster(&mut self, shape: &Shape) -> Result<World, String> {
@@ -97,7 +109,9 @@ pub fn grow(shape: &Shape, seed: u64, told: bool) -> Result<World, Box<World>> {
         world.run_for(SEC);
         match world.unsettled().or_else(|| world.missing_logical_slot()) {
             None => {
-                world.run_for(3 * SEC);
+                // A single member gets its longer lease only after a while.
+                let alone = shape.nodes == 1 && world.config.native.adaptive;
+                world.run_for(if alone { 15 * SEC } else { 3 * SEC });
                 if world.failed.is_none() && world.unsettled().is_none() {
                     return Ok(world);
                 }
@@ -143,10 +157,14 @@ fn run_plan(plan: &Plan, nursery: &mut Nursery, told: bool) -> Outcome {
     let end = began + ends.max().unwrap_or(0) + SEC;
     let (more, unaided) = (more_patience(&world, plan), !needs_an_operator(plan));
     world.checks.writes_due_from = began;
-    while world.now < end && world.failed.is_none() {
-        world.run_until(end.min(world.now + SEC));
+    world.conditions = plan.conditions;
+    world.conditions.unattended &= unaided;
+    while (world.now < end || !world.hits.is_empty()) && world.failed.is_none() {
+        let left = end.saturating_sub(world.now);
+        world.run_for(if left == 0 { SEC } else { left.min(SEC) });
         if unaided {
             world.expect_writes(more);
+            world.look_for_harm();
         }
     }
     promised_time(&mut world, plan);
@@ -181,6 +199,7 @@ fn outcome(world: World, failed: Option<String>) -> Outcome {
         timeline: leader.map_or(0, |n| world.branches[world.nodes[n].disk.branch].tli),
         epoch: world.record().map_or(0, |record| record.epoch.0),
         failed: world.failed.or(failed),
+        failure_is_known: world.failure_is_known,
         promotions: world.promotions,
         events: world.events,
         acks: world.checks.acks,
@@ -234,7 +253,9 @@ fn promised_time(world: &mut World, plan: &Plan) {
 
 /// Checks the guarantees L1, L2 and L7 after the faults have ended.
 fn settle(world: &mut World, plan: &Plan) {
-    let healed = world.now;
+    // Recovery, replay and copies do not count, up to a limit that exposes work which is repeated for ever.
+    let mut allowance = 20 * plan.conditions.checkpoint + 60 * SEC;
+    let mut took = 0;
     let wiped = plan.has(Kind::EtcdWiped) || plan.has(Kind::EtcdRestored);
     // After a loss of etcd the last primary waits until the old etcd's leases have expired, or an operator decides.
     let quarantine = if wiped {
@@ -254,7 +275,14 @@ fn settle(world: &mut World, plan: &Plan) {
     let mut leader_since = None;
     while world.failed.is_none() {
         world.run_for(SEC);
-        let took = world.now - healed;
+        if !needs_an_operator(plan) {
+            world.look_for_harm();
+        }
+        if allowance >= SEC && (world.is_busy() || world.runs_a_checkpoint()) {
+            allowance -= SEC;
+            continue;
+        }
+        took += SEC;
         let leader = world.leader();
         if leader.is_ok() {
             leader_since.get_or_insert(took);
@@ -319,8 +347,7 @@ fn count_failovers(world: &mut World, plan: &Plan) {
 /// The fewest faults with which the same kind of failure still occurs (delta debugging, one at a time and in halves).
 pub fn shrink(plan: &Plan, nursery: &mut Nursery) -> Plan {
     let kind = |o: &Outcome| {
-        o.failed
-            .as_ref()
+        o.new_failure()
             .map(|f| f.split(':').next().unwrap_or("").to_owned())
     };
     let wanted = kind(&run(plan, nursery, false));

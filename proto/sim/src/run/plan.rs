@@ -1,9 +1,9 @@
 //! The plan that a seed generates: the kind of cluster, and its faults.
 
-use super::super::clock::SEC;
+use super::super::clock::{MS, SEC};
 use super::super::faults::{Fault, Kind};
 use super::super::mutation::Mutation;
-use super::Shape;
+use super::{Conditions, Nursery, Shape};
 
 /// The input of a run.
 #[derive(Clone, Debug)]
@@ -16,6 +16,7 @@ pub struct Plan {
     pub mutation: Option<Mutation>,
     /// All members have one WAL archive.
     pub archive: bool,
+    pub conditions: Conditions,
 }
 
 impl Plan {
@@ -23,14 +24,61 @@ impl Plan {
     pub fn of_seed(seed: u64) -> Self {
         let mut rng = fastrand::Rng::with_seed(seed ^ 0x5eed);
         let shape = Shape::random(&mut rng);
-        let birth = rng.u32(0..40) == 0;
-        let plan = match !birth && rng.u32(0..4) == 0 {
-            true => Self::long(shape, seed, &mut rng),
-            false => Self::among(Kind::ALL, shape, birth, seed, &mut rng),
+        let birth = rng.u32(0..40) == 0 && !shape.is_standby_cluster();
+        let conditions = match birth {
+            true => Conditions::default(),
+            false => Conditions::random(&mut rng, shape.nodes),
         };
+        let heavy = conditions.checkpoint > 0 || rng.u32(0..16) == 0;
+        let kinds = if heavy && rng.u32(0..4) > 0 {
+            UNDER_LOAD
+        } else {
+            Kind::ALL
+        };
+        let mut plan = match !birth && rng.u32(0..4) == 0 {
+            true => Self::long(shape, seed, &mut rng),
+            false => Self::among(kinds, shape, birth, seed, &mut rng),
+        };
+        if conditions.checkpoint > 0 && rng.u32(0..3) == 0 {
+            // In a busy database some standby is often behind with its replay.
+            let lag = Fault::random(&mut rng, Kind::ReplayLag, plan.shape.nodes, 0);
+            plan.faults.push(Fault {
+                primary: false,
+                lasts: 15 * SEC,
+                ..lag
+            });
+        }
         Self {
             archive: seed.is_multiple_of(4),
+            conditions,
             ..plan
+        }
+    }
+
+    /// A plan with these faults: the kind, the member, and the start and duration in milliseconds. Member 0 is the first
+    /// leader, and the standbys follow in the order of their names.
+    pub fn written(shape: Shape, faults: &[(Kind, usize, u64, u64)]) -> Self {
+        let leader = Nursery::default().primary(&shape);
+        let mut members: Vec<usize> = (0..shape.nodes).collect();
+        members.sort_by_key(|n| *n != leader);
+        let fault = |&(kind, member, at, lasts): &(Kind, usize, u64, u64)| Fault {
+            kind,
+            at: at * MS,
+            lasts: lasts * MS,
+            node: members[member],
+            other: members[(member + 1) % members.len()],
+            // Links are cut in both directions, and an isolated primary keeps its clients.
+            dice: 3,
+            primary: false,
+        };
+        Self {
+            seed: 0,
+            faults: faults.iter().map(fault).collect(),
+            shape,
+            birth: false,
+            mutation: None,
+            archive: false,
+            conditions: Conditions::default(),
         }
     }
 
@@ -41,11 +89,20 @@ impl Plan {
         kinds.truncate(1);
         kinds.extend(mix(OF_OPERATION, &shape, false, rng).into_iter().take(2));
         kinds.extend(mix(FREQUENT, &shape, false, rng));
+        let everyday = rng.u32(0..4) == 0;
+        if everyday {
+            // Nothing unusual, so that two or three everyday faults coincide.
+            kinds = mix(FREQUENT, &shape, false, rng);
+            kinds.truncate(2);
+            kinds.push([Kind::EtcdDown, Kind::BulkLoad][rng.usize(0..2)]);
+        }
         let kinds = compatible(&kinds);
         let mut faults = Vec::new();
         for _ in 0..rng.u32(2..7) {
             let kind = kinds[rng.usize(0..kinds.len())];
-            let fault = Fault::random(rng, kind, shape.nodes, 35 * SEC).prolonged(rng, &faults);
+            let mut fault = Fault::random(rng, kind, shape.nodes, 35 * SEC).prolonged(rng, &faults);
+            // An outage of etcd alone spares the primary, so the standbys get their share.
+            fault.primary &= !(everyday && kinds.contains(&Kind::EtcdDown));
             faults.extend(fault.here_or_everywhere(rng, shape.nodes));
         }
         Self {
@@ -55,6 +112,7 @@ impl Plan {
             birth: false,
             mutation: None,
             archive: false,
+            conditions: Default::default(),
         }
     }
 
@@ -90,6 +148,7 @@ impl Plan {
             birth,
             mutation: None,
             archive: false,
+            conditions: Default::default(),
         }
     }
 
@@ -105,6 +164,21 @@ const FREQUENT: &[Kind] = &[
     Kind::Isolate,
     Kind::CutEtcd,
     Kind::CutAfterWrite,
+    Kind::EtcdDown,
+    Kind::DiskLost,
+];
+
+/// Faults whose effect depends on the size and the load of the database.
+const UNDER_LOAD: &[Kind] = &[
+    Kind::PowerLoss,
+    Kind::PgCrash,
+    Kind::BackendKilled,
+    Kind::Shutdown,
+    Kind::Restart,
+    Kind::Switchover,
+    Kind::ReplayLag,
+    Kind::BulkLoad,
+    Kind::Batch,
 ];
 
 /// Routine events in the operation of a cluster.
@@ -128,6 +202,10 @@ const OF_OPERATION: &[Kind] = &[
     Kind::DiskHangs,
     Kind::DiskFull,
     Kind::PostmasterStopped,
+    Kind::Joins,
+    Kind::BulkLoad,
+    Kind::Batch,
+    Kind::ClusterPromoted,
 ];
 
 /// Chooses a few of these kinds of faults that are compatible with the cluster and with each other.
@@ -157,7 +235,7 @@ fn rules_out(one: Kind, other: Kind) -> bool {
         // The restore would undo the operator's repair of these faults.
         EtcdRestored => matches!(other, OtherSystem | RecordGarbled),
         EtcdLate => other == Profile,
-        Cloned => matches!(other, FailsafeMode | Renamed),
+        Cloned => matches!(other, FailsafeMode | Renamed | Joins | DiskLost),
         _ => false,
     }
 }
@@ -165,6 +243,13 @@ fn rules_out(one: Kind, other: Kind) -> bool {
 /// Whether the guarantees of this kind of cluster cover the fault. Other faults are left out.
 fn fits(kind: Kind, shape: &Shape) -> bool {
     match kind {
+        Kind::RemoteLost | Kind::ClusterPromoted => shape.is_standby_cluster(),
+        // The simulated operator repairs these faults only in a cluster that has a primary.
+        Kind::EtcdWiped | Kind::EtcdRestored | Kind::PromotedByHand | Kind::SyncMode
+            if shape.is_standby_cluster() =>
+        {
+            false
+        }
         // A lock on an etcd lease is not safe against revocation or deletion.
         Kind::LeaseRevoked | Kind::LeaderDeleted => shape.native,
         Kind::RecordDeleted | Kind::RecordGarbled => shape.native,
@@ -202,5 +287,6 @@ fn may_meet_a_birth(kind: Kind) -> bool {
             | Kind::FailsafeMode
             | Kind::Renamed
             | Kind::Cloned
+            | Kind::DiskLost
     )
 }

@@ -32,7 +32,15 @@ pub const SHORT_START: Preset = Preset {
     ..USUAL
 };
 
+/// For three members: the remote primary is the fourth machine.
+pub const STANDBY_CLUSTER: Preset = Preset {
+    name: "standby cluster",
+    dynamic: r#"{"standby_cluster": {"host": "n3", "port": 5432}}"#,
+    ..USUAL
+};
+
 pub const FILES: &[Preset] = &[
+    STANDBY_CLUSTER,
     USUAL,
     SHORT_START,
     Preset {

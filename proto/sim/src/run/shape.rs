@@ -1,6 +1,6 @@
 //! The kind of cluster that a schedule runs on.
 
-use super::presets::{DEFAULTS, FILES, Preset};
+use super::presets::{DEFAULTS, FILES, Preset, STANDBY_CLUSTER};
 use proto::config::ClusterConfig;
 use serde_json::{Map, Value, json};
 
@@ -59,6 +59,9 @@ impl Shape {
             11..16 => &FILES[rng.usize(0..FILES.len())],
             _ => return drawn,
         };
+        if *preset == STANDBY_CLUSTER {
+            return Self::of(preset, 3, "off");
+        }
         Self {
             strict: drawn.strict,
             count: drawn.count,
@@ -89,6 +92,10 @@ impl Shape {
             backoff: if rng.u32(0..20) == 0 { 6 } else { 0 },
             quiet: rng.u32(0..4) > 0,
         }
+    }
+
+    pub fn is_standby_cluster(&self) -> bool {
+        self.preset == Some(&STANDBY_CLUSTER)
     }
 
     pub fn document(&self) -> Map<String, Value> {

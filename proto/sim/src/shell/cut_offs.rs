@@ -18,7 +18,7 @@ impl World {
         self.begin(n, Task::Promise);
         let disk = &mut self.nodes[n].disk;
         disk.promised = disk.promised.max(Some(epoch));
-        let running = self.nodes[n].pg.run == Run::Running;
+        let running = self.nodes[n].pg.is_open();
         if !running || !self.nodes[n].pg.in_recovery {
             let failed = TaskResult::Failed("a primary makes no promise".into());
             return self.task_after(n, 5 * MS, Task::Promise, failed);

@@ -57,7 +57,7 @@ impl World {
 
     fn send_to_agent(&mut self, from: usize, n: usize, what: ToAgent) {
         if self.answers_rest(n) && self.net.both(Plane::Agent, from, n) {
-            let (wait, inc) = (self.net.latency(Plane::Agent, &mut self.rng), self.inc(n));
+            let (wait, inc) = (self.latency(Plane::Agent, from, n), self.inc(n));
             self.after(wait, Ev::Agent { n, inc, what });
         }
     }

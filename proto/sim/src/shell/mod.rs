@@ -282,6 +282,7 @@ impl World {
             self.request_is_seen_late();
         }
         self.at_rest(n, rule);
+        self.note_rule(n, rule);
         let wake = self.nodes[n].clock.truth(decision.wake_at);
         self.wake_at(n, wake, tok);
         for action in decision.actions {
@@ -364,6 +365,8 @@ impl World {
     }
 
     pub fn probe(&mut self, n: usize) {
+        let pg = &mut self.nodes[n].pg;
+        pg.reset_unseen &= pg.run != super::postgres::Run::Starting;
         let local = self.look_at_postgres(n);
         self.agent(n).o.postgres = local;
         let wait = self.probe_interval(n);

@@ -72,11 +72,7 @@ impl World {
                 self.agent(n).wanted = Some(wanted);
                 self.agent_after(n, few, ToAgent::Configured);
             }
-            Action::Checkpoint => {
-                self.begin(n, Task::Checkpoint);
-                self.pg_after(n, few, Step::Checkpoint);
-                self.task_after(n, few + MS, Task::Checkpoint, TaskResult::Done);
-            }
+            Action::Checkpoint => self.order_checkpoint(n, few),
             Action::Poolers(order) => self.order_poolers(n, order, few),
             Action::Slots(plan) => {
                 self.begin(n, Task::Slots);
@@ -114,6 +110,13 @@ impl World {
                 self.started_anew(n);
             }
         }
+    }
+
+    fn order_checkpoint(&mut self, n: usize, at_least: T) {
+        self.begin(n, Task::Checkpoint);
+        let took = at_least + self.begin_checkpoint(n);
+        self.pg_after(n, took, Step::Checkpoint);
+        self.task_after(n, took + MS, Task::Checkpoint, TaskResult::Done);
     }
 
     /// systemd restarts an agent that has exited.

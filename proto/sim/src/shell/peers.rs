@@ -48,13 +48,18 @@ impl World {
         let ask = asking.id;
         for to in asking.left.clone() {
             if self.net.ok(Plane::Agent, n, to) {
-                let wait = self.net.latency(Plane::Agent, &mut self.rng);
+                let wait = self.request_latency(n, to);
                 self.after(wait, Ev::PeerAsk { n, inc, ask, to });
             }
         }
         let wait = if asking.left.is_empty() { MS } else { limit };
         self.agent(n).peers = Some(asking);
         self.agent_after(n, wait, ToAgent::PeerLimit { ask });
+    }
+
+    /// A request first needs a round trip to connect.
+    fn request_latency(&mut self, n: usize, to: usize) -> T {
+        2 * self.distance(n, to) + self.latency(Plane::Agent, n, to)
     }
 
     pub fn answers_rest(&self, n: usize) -> bool {
@@ -98,7 +103,7 @@ impl World {
                 ..PeerStatus::default()
             },
         });
-        let wait = self.net.latency(Plane::Agent, &mut self.rng);
+        let wait = self.latency(Plane::Agent, n, to);
         let what = ToAgent::PeerReply { ask, to, status };
         self.after(wait, Ev::Agent { n, inc, what });
     }
@@ -117,7 +122,7 @@ impl World {
         } else {
             Host::Refuses
         };
-        let wait = self.net.latency(Plane::Agent, &mut self.rng);
+        let wait = self.latency(Plane::Agent, n, to);
         let what = ToAgent::PeerKernel { ask, to, host };
         self.after(wait, Ev::Agent { n, inc, what });
     }
@@ -213,7 +218,7 @@ impl World {
         }
         for to in asking.left.clone() {
             if self.net.ok(Plane::Agent, n, to) {
-                let wait = self.net.latency(Plane::Agent, &mut self.rng);
+                let wait = self.request_latency(n, to);
                 self.after(
                     wait,
                     Ev::FailsafeAsk {
@@ -242,7 +247,7 @@ impl World {
             Some(Responder::Stranger) => true,
             None => return,
         };
-        let wait = self.net.latency(Plane::Agent, &mut self.rng);
+        let wait = self.latency(Plane::Agent, n, to);
         let what = ToAgent::FailsafeReply { ask, accepted };
         self.after(wait, Ev::Agent { n, inc, what });
     }
@@ -306,9 +311,9 @@ impl World {
             self.net.both(Plane::Pg, n, *s)
                 && self.nodes[*s].powered
                 && self.nodes[*s].frozen == 0
-                && self.nodes[*s].pg.run == super::super::postgres::Run::Running
+                && self.nodes[*s].pg.is_open()
         });
-        let wait = self.rng.u64(5..40) * MS;
+        let wait = self.rng.u64(5..40) * MS + up.map_or(0, |source| 8 * self.distance(n, source));
         let Some(source) = up else {
             let silent = TaskResult::Failed("the server did not answer".into());
             return self.agent_after(n, wait + SEC, ToAgent::Lineage(Err(silent)));

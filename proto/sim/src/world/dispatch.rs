@@ -87,6 +87,10 @@ impl World {
             Ev::AgentStart { n } => self.start_agent(n),
             Ev::Expiry { id, world } => self.lease_expires(id, world),
             Ev::Client => self.clients(),
+            Ev::Fault { begins: false, .. } if self.repairs_wait() => {
+                self.request_is_seen_late();
+                self.after(crate::clock::SEC, ev);
+            }
             Ev::Fault { index, begins } => self.fault(index, begins),
         }
     }

@@ -9,7 +9,7 @@ use super::clock::{Clock, T, nanos};
 use super::etcd::Store;
 use super::guardian::Guard;
 use super::mutation::Mutation;
-use super::network::{MAX, Net, Responder};
+use super::network::{MAX, Net, Plane, Responder};
 use super::postgres::{Branch, Commit, Conn, Disk, Pg};
 use super::shell::Agent;
 use crate::trace::{Tag, Trace};
@@ -82,6 +82,8 @@ pub struct Node {
     pub sick: Option<(super::faults::Kind, T)>,
     /// The member follows the rules of version 0.1.0.
     pub first_version: bool,
+    /// The cut-off that was on a disk which the machine has lost.
+    pub lost_cut_off: Option<Epoch>,
 }
 
 impl Node {
@@ -125,6 +127,7 @@ impl Node {
             accepts: false,
             sick: None,
             first_version: false,
+            lost_cut_off: None,
         }
     }
 }
@@ -145,6 +148,8 @@ pub struct World {
     /// Whether all members share a WAL archive, and the timelines whose history files are in it.
     pub archives: bool,
     pub archive: Vec<usize>,
+    /// The end of the archived WAL of each branch.
+    pub archived_wal: BTreeMap<usize, u64>,
     pub commits: Vec<Commit>,
     pub conns: BTreeMap<u32, Conn>,
     pub conn_ids: u32,
@@ -162,6 +167,9 @@ pub struct World {
     pub checks: Checks,
     /// The first failure.
     pub failed: Option<String>,
+    /// Whether that failure is a known open defect.
+    pub failure_is_known: bool,
+    pub conditions: crate::run::Conditions,
     pub promotions: u32,
     pub events: u64,
     pub faults: Rc<Vec<super::faults::Fault>>,
@@ -196,6 +204,7 @@ impl World {
             branches: Vec::new(),
             archives: false,
             archive: Vec::new(),
+            archived_wal: BTreeMap::new(),
             commits: Vec::new(),
             conns: BTreeMap::new(),
             conn_ids: 0,
@@ -210,6 +219,8 @@ impl World {
             trace: Trace::default(),
             checks: Checks::default(),
             failed: None,
+            failure_is_known: false,
+            conditions: Default::default(),
             promotions: 0,
             events: 0,
             faults: Rc::default(),
@@ -224,6 +235,9 @@ impl World {
         for i in 0..n {
             let wait = world.rng.u64(0..200) * super::clock::MS;
             world.after(wait, Ev::AgentStart { n: i });
+        }
+        if world.config.standby_cluster.is_some() {
+            world.add_remote_primary();
         }
         world.after(super::clock::SEC, Ev::Client);
         world
@@ -263,6 +277,19 @@ impl World {
         self.nodes[n].clock.local(self.now)
     }
 
+    /// How much longer a packet travels between these machines because one of them is in another region.
+    pub fn distance(&self, a: usize, b: usize) -> T {
+        match self.conditions.distant {
+            Some((far, round_trip)) if (a == far) != (b == far) => round_trip / 2,
+            _ => 0,
+        }
+    }
+
+    /// The time that one message takes.
+    pub fn latency(&mut self, plane: Plane, a: usize, b: usize) -> T {
+        self.net.latency(plane, &mut self.rng) + self.distance(a, b)
+    }
+
     pub fn inc(&self, n: usize) -> u32 {
         self.nodes[n].inc
     }
@@ -283,12 +310,20 @@ impl World {
     }
 
     pub fn fail(&mut self, what: impl Into<String>) {
-        if self.bare {
+        if self.bare || self.failed.is_some() {
             return;
         }
         let what = what.into();
         self.note(Tag::Check, || format!("FAILED {what}"));
-        self.failed.get_or_insert(what);
+        if let Some(defect) = crate::defects::recognise(self, &what) {
+            self.note(Tag::Check, || format!("known defect: {}", defect.name));
+            self.cover(defect.name);
+            if !defect.fatal {
+                return;
+            }
+            self.failure_is_known = true;
+        }
+        self.failed = Some(what);
     }
 
     /// Runs until `end` or the first failure.

@@ -33,6 +33,7 @@ fn a_standby_that_returns_during_a_long_checkpoint_does_not_take_over_without_th
             birth: false,
             mutation,
             archive: false,
+            conditions: Default::default(),
         };
         let failed = run(&plan, &mut Nursery::default(), false).failed;
         assert!(

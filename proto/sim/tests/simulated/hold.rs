@@ -42,6 +42,7 @@ fn after(faults: &[Fault], seed: u64, nursery: &mut Nursery) -> Outcome {
         birth: false,
         mutation: None,
         archive: false,
+        conditions: Default::default(),
     };
     passes(&plan, nursery)
 }

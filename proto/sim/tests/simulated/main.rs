@@ -6,6 +6,7 @@ mod hold;
 mod mutations;
 mod random;
 mod scenarios;
+mod settings;
 
 /// A run allocates a few hundred thousand small pieces and frees them on the same thread.
 #[global_allocator]

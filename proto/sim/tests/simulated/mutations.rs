@@ -22,9 +22,9 @@ const SCHEDULES_MAX: u64 = 1_000;
 fn hunt(mutation: Mutation, most: u64, nursery: &mut Nursery) -> Option<(u64, String)> {
     (0..most).find_map(|seed| {
         let mut plan = mutation.plan(seed, nursery);
-        let why = run(&plan, nursery, false).failed?;
+        let why = run(&plan, nursery, false).new_failure()?;
         plan.mutation = None;
-        let without = run(&plan, nursery, false).failed;
+        let without = run(&plan, nursery, false).new_failure();
         assert_eq!(
             without, None,
             "{mutation:?} seed {seed}: fails without it too"
@@ -110,7 +110,7 @@ fn schedules_that_target_a_mutation_pass_without_it() {
                 return;
             };
             plan.mutation = None;
-            let failed = run(&plan, nursery, false).failed;
+            let failed = run(&plan, nursery, false).new_failure();
             assert_eq!(failed, None, "aimed at {mutation:?}, seed {seed}");
         }
     });

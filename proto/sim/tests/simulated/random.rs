@@ -4,12 +4,13 @@
 //! prints the events of one schedule, and with `SIM_SHRINK=1` those of the fewest faults with which it still fails.
 //! `SIM_BIRTH=1` runs only schedules whose faults come while the cluster is being created. `SIM_FAILURES=k` stops each thread
 //! after so many failures. `SIM_MUTATION=Name` puts a known mistake in, to see how soon chance finds it.
-//! `SIM_EACH=1` prints the primary stops and failovers of each schedule.
+//! `SIM_EACH=1` prints the primary stops and failovers of each schedule. `SIM_DEFECT=words` replaces the random faults
+//! by those of a known defect.
 
-use sim::coverage;
 use sim::effort::{number, threads};
 use sim::mutation::Mutation;
 use sim::run::{Nursery, Plan, run, shrink};
+use sim::{coverage, defects};
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -35,6 +36,8 @@ struct Total {
     time: u64,
     reached: BTreeMap<&'static str, u64>,
     failures: BTreeMap<u64, String>,
+    /// The seeds that have shown each known open defect.
+    known: BTreeMap<&'static str, Vec<u64>>,
 }
 
 impl Total {
@@ -49,6 +52,9 @@ impl Total {
         self.time += more.time;
         for (what, count) in more.reached {
             *self.reached.entry(what).or_default() += count;
+        }
+        for (name, seeds) in more.known {
+            self.known.entry(name).or_default().extend(seeds);
         }
         self.failures.extend(more.failures);
     }
@@ -74,13 +80,23 @@ impl Total {
         self.strict += outcome.strict_acks;
         self.time += outcome.time;
         outcome.trace.add_to(&mut self.reached);
-        if let Some(why) = outcome.failed {
+        for defect in defects::OPEN.iter().filter(|d| outcome.reached(d.name)) {
+            self.known.entry(defect.name).or_default().push(seed);
+        }
+        if let Some(why) = outcome.new_failure() {
             self.failures.insert(seed, why);
         }
     }
 }
 
 fn plan_of(seed: u64) -> Plan {
+    if let Ok(words) = std::env::var("SIM_DEFECT") {
+        let defect = defects::OPEN.iter().find(|d| d.name.contains(&words));
+        return Plan {
+            seed,
+            ..(defect.expect("a part of a defect's name").schedule)()
+        };
+    }
     let mutation = std::env::var("SIM_MUTATION").ok().map(|name| {
         let mut all = Mutation::ALL.iter().copied();
         all.find(|mutation| format!("{mutation:?}") == name)
@@ -148,6 +164,37 @@ fn report(total: &Total, took: Duration) {
         total.promotions
     );
     print!("{}", coverage::table(&total.reached));
+    for defect in defects::OPEN {
+        let seeds = total.known.get(defect.name).map_or(&[][..], Vec::as_slice);
+        let first = seeds.iter().min().map(|seed| format!(" (seed {seed})"));
+        println!(
+            "known defect in {:>5} schedules: {}{}",
+            seeds.len(),
+            defect.name,
+            first.unwrap_or_default()
+        );
+    }
+}
+
+#[test]
+fn every_listed_defect_is_still_open() {
+    let mut nursery = Nursery::default();
+    let mut shows = |defect: &defects::Defect| {
+        let mut plan = (defect.schedule)();
+        (0..100).any(|seed| {
+            plan.seed = seed;
+            run(&plan, &mut nursery, false).reached(defect.name)
+        })
+    };
+    let fixed: Vec<_> = defects::OPEN
+        .iter()
+        .filter(|d| !shows(d))
+        .map(|d| d.name)
+        .collect();
+    assert!(
+        fixed.is_empty(),
+        "remove from defects::OPEN, and keep the schedule as a scenario: {fixed:?}"
+    );
 }
 
 #[test]
@@ -179,7 +226,10 @@ fn run_schedules(from: u64, runs: u64) -> Total {
     for (seed, why) in &total.failures {
         let plan = shrink(&plan_of(*seed), &mut nursery);
         let kinds: Vec<_> = plan.faults.iter().map(|fault| fault.kind).collect();
-        println!("seed {seed}: {kinds:?} in {}: {why}", plan.shape);
+        println!(
+            "seed {seed}: {kinds:?} in {}{}: {why}",
+            plan.shape, plan.conditions
+        );
     }
     if let Some((seed, why)) = total.failures.iter().next() {
         panic!(

@@ -66,12 +66,13 @@ pub fn scenario(shape: &Shape, faults: &[Fault], expected: impl Fn(&Outcome) -> 
         birth: false,
         mutation: None,
         archive: false,
+        conditions: Default::default(),
     };
     with_every_seed(plan, expected);
 }
 
 #[track_caller]
-fn with_every_seed(mut plan: Plan, expected: impl Fn(&Outcome) -> bool) {
+pub fn with_every_seed(mut plan: Plan, expected: impl Fn(&Outcome) -> bool) {
     let told = std::env::var_os("SIM_TELL").is_some();
     let mut nursery = Nursery::default();
     for seed in 0..SEEDS {
@@ -133,6 +134,7 @@ fn a_member_that_lost_the_bootstrap_race_moves_its_data_aside_and_clones_the_win
         birth: true,
         mutation: None,
         archive: false,
+        conditions: Default::default(),
     };
     let set_aside = Cell::new(0);
     with_every_seed(plan, |o| {

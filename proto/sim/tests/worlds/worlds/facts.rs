@@ -1,9 +1,9 @@
 //! The behaviour of real servers. Each script has a few steps, and the responses that a client gets between them.
 
-use super::{Ask, Do, Script, Step};
+use super::{Ask, Do, Load, Script, Step};
 use Ask::{
-    Beat, Commit, Compare, DeposedCommit, DeposedLook, Grant, Key, Primary, Put, PutOnLease, Read,
-    Standby,
+    Beat, Commit, Compare, DeposedCommit, DeposedLook, Grant, Key, Lag, Primary, Put, PutOnLease,
+    Read, Sessions, Standby,
 };
 use Step::{Act, Once, Still, Until};
 
@@ -155,6 +155,92 @@ pub const SCRIPTS: &[Script] = &[
             Still(Standby, SILENT),
             Act(Do::AllowLogins),
             Until(Standby, STREAMS),
+        ],
+        between: &[],
+    },
+    Script {
+        name: "a standby that starts during a batch job is consistent, and accepts no connection",
+        steps: &[
+            Act(Do::Load(Load::Batch)),
+            Act(Do::Crash(Standby)),
+            Act(Do::Start(Standby)),
+            Still(Sessions, "consistent, closed"),
+            Act(Do::Load(Load::EndBatch)),
+            Until(Sessions, "open"),
+        ],
+        between: &[(Sessions, "closed")],
+    },
+    Script {
+        name: "a long checkpoint delays a shutdown, but no commit",
+        steps: &[
+            Act(Do::Load(Load::Checkpoint)),
+            Act(Do::Write),
+            Act(Do::Stop(Primary)),
+            Still(Primary, REJECTS),
+            Act(Do::Load(Load::EndCheckpoint)),
+            Until(Primary, GONE),
+        ],
+        between: &[(Primary, WRITTEN)],
+    },
+    Script {
+        name: "the postmaster survives a killed backend, and recovers for a long time",
+        steps: &[
+            Act(Do::Load(Load::KillBackend)),
+            Still(Primary, REJECTS),
+            Act(Do::Load(Load::EndRecovery)),
+            Until(Primary, "primary, timeline 1"),
+        ],
+        between: &[],
+    },
+    Script {
+        name: "a promotion waits for a long replay",
+        steps: &[
+            Act(Do::Load(Load::Backlog)),
+            Act(Do::Write),
+            Until(Standby, "standby, received all, replayed part, streams"),
+            Act(Do::Promote),
+            Still(Standby, "standby, received all, replayed part, streams"),
+            Act(Do::Load(Load::EndBacklog)),
+            Until(Standby, "primary, timeline 2"),
+        ],
+        between: &[
+            (Standby, "standby, received part, replayed part, streams"),
+            (Standby, STREAMS),
+            (Standby, ALL),
+        ],
+    },
+    Script {
+        name: "uncommitted WAL runs far ahead of a synchronous standby",
+        steps: &[
+            Act(Do::Name),
+            Act(Do::Freeze(Standby)),
+            Until(Commit, "hangs"),
+            Act(Do::Load(Load::Bulk)),
+            Still(Lag, "over 1 MB"),
+            Act(Do::Thaw(Standby)),
+            Until(Lag, "small"),
+        ],
+        between: &[(Commit, "returns")],
+    },
+    Script {
+        name: "a standby does not stream without its slot",
+        steps: &[
+            Act(Do::Load(Load::UseSlot)),
+            Act(Do::Load(Load::Bulk)),
+            Still(Lag, "over 1 MB"),
+            Act(Do::Load(Load::CreateSlot)),
+            Until(Lag, "small"),
+        ],
+        between: &[],
+    },
+    Script {
+        name: "the archive is ahead of the stream",
+        steps: &[
+            Act(Do::Load(Load::Disconnect)),
+            Act(Do::Write),
+            Still(Standby, "standby, received part, replayed part"),
+            Act(Do::Load(Load::Archive)),
+            Until(Standby, "standby, received part, replayed all"),
         ],
         between: &[],
     },

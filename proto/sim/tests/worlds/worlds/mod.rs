@@ -15,6 +15,10 @@ pub enum Ask {
     Standby,
     /// A commit on the primary.
     Commit,
+    /// Whether the standby is consistent, and whether it accepts connections.
+    Sessions,
+    /// Whether the primary has flushed over 1 MB more than the standby has confirmed.
+    Lag,
     /// A write to etcd, a write with a lease, and a transaction that only compares.
     Put,
     PutOnLease,
@@ -64,6 +68,7 @@ pub enum Do {
     /// `pg_hba.conf` of the standby rejects all connections, until [`Do::AllowLogins`].
     RefuseLogins,
     AllowLogins,
+    Load(Load),
     /// etcd has no space left.
     Fill,
     /// The leader of etcd is killed.
@@ -72,6 +77,32 @@ pub enum Do {
     FreezeLeader,
     ThawLeader,
     Revoke,
+}
+
+/// What happens in a large and busy database. A real server is blocked at the place where it would work for minutes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Load {
+    /// A transaction with 100 subtransactions stays open, and both servers make a checkpoint.
+    Batch,
+    EndBatch,
+    /// A transaction writes megabytes, and stays open.
+    Bulk,
+    /// The primary begins a checkpoint that lasts until [`Load::EndCheckpoint`].
+    Checkpoint,
+    EndCheckpoint,
+    /// A backend of the primary is killed. The recovery lasts until [`Load::EndRecovery`].
+    KillBackend,
+    EndRecovery,
+    /// The standby's replay falls behind until [`Load::EndBacklog`].
+    Backlog,
+    EndBacklog,
+    /// The standby is configured with a slot that exists only after [`Load::CreateSlot`].
+    UseSlot,
+    CreateSlot,
+    /// The standby loses its `primary_conninfo`.
+    Disconnect,
+    /// The primary's current segment is completed and archived.
+    Archive,
 }
 
 impl Do {

@@ -1,7 +1,8 @@
 //! Runs the scripts in the simulator.
 
-use super::{Ask, Do, Standing, World};
-use proto::core::seen::{ControlState, LocalPostgres, Sql};
+use super::{Ask, Do, Load, Standing, World};
+use proto::core::judge::slots::SlotPlan;
+use proto::core::seen::{ControlState, LocalPostgres, Sql, Upstream};
 use proto::dcs::Key;
 use proto::dcs::txn::{Compare, LeaseRef, Op, Txn, TxnOutcome};
 use proto::ids::LeaseId;
@@ -68,8 +69,42 @@ impl Pair {
     }
 
     fn load(&mut self, names: &str) {
-        self.world
-            .reload(PRIMARY, names, &proto::core::seen::Upstream::None);
+        self.world.reload(PRIMARY, names, &Upstream::None);
+    }
+
+    fn put_load(&mut self, what: Load) {
+        let world = &mut self.world;
+        world.conditions.checkpoint = 120 * SEC;
+        match what {
+            Load::Batch | Load::EndBatch => {
+                world.batch(PRIMARY, what == Load::Batch);
+                world.run_for(SEC);
+            }
+            Load::Bulk => world.load_in_bulk(PRIMARY),
+            Load::Checkpoint => {
+                world.begin_checkpoint(PRIMARY);
+            }
+            Load::KillBackend => world.kill_backend(PRIMARY),
+            Load::EndCheckpoint | Load::EndRecovery => {}
+            Load::Backlog => world.nodes[STANDBY].replay_lag = 1,
+            Load::EndBacklog => world.replays_again(STANDBY),
+            Load::UseSlot => {
+                world.config.use_slots = true;
+                world.close_connections(PRIMARY);
+            }
+            Load::CreateSlot => {
+                let plan = SlotPlan {
+                    create_physical: vec!["n1".into()],
+                    ..SlotPlan::default()
+                };
+                world.change_slots(PRIMARY, plan);
+            }
+            Load::Disconnect => {
+                world.archives = true;
+                world.load_upstream(STANDBY, &Upstream::None);
+            }
+            Load::Archive => world.archive_wal(PRIMARY),
+        }
     }
 
     fn etcd(&mut self, who: Ask) -> String {
@@ -186,6 +221,7 @@ impl World for Pair {
             }
             Do::RefuseLogins => world.nodes[STANDBY].logins_refused = 1,
             Do::AllowLogins => world.nodes[STANDBY].logins_refused = 0,
+            Do::Load(what) => self.put_load(what),
             Do::Fill => {
                 world.store.full = 1;
                 world.store.past_quota = world.rng.bool();
@@ -206,6 +242,17 @@ impl World for Pair {
     fn ask(&mut self, who: Ask) -> Option<String> {
         Some(match who {
             Ask::Primary | Ask::Standby => self.postgres(server(who)),
+            Ask::Sessions => match &self.world.nodes[STANDBY].pg {
+                pg if pg.is_open() => "open".into(),
+                pg if pg.closed => "consistent, closed".into(),
+                _ => "closed".into(),
+            },
+            Ask::Lag => {
+                let confirmed = self.world.conns.values().map(|conn| conn.acked).max();
+                let near = confirmed
+                    .is_some_and(|lsn| self.world.nodes[PRIMARY].disk.flush <= lsn + (1 << 20));
+                if near { "small" } else { "over 1 MB" }.into()
+            }
             Ask::Commit if self.world.commit_returns(PRIMARY, 400 * MS) => "returns".into(),
             Ask::Commit => "hangs".into(),
             _ => self.etcd(who),

@@ -1,5 +1,6 @@
 //! Runs the scripts on real PostgreSQL servers, which listen only on Unix sockets in their own directories.
 
+mod load;
 mod server;
 
 use super::{Ask, Do, World};
@@ -119,7 +120,7 @@ impl Template {
             primary.dir.display()
         );
         standby.settings.insert("primary_conninfo", source);
-        let restore = waits_for(&dir.join(HOLD), "false");
+        let restore = waits_for(&dir.join(HOLD), &format!("cp {}/%f %p", dir.display()));
         standby.settings.insert("restore_command", restore);
         let archive = waits_for(&dir.join(HOLD_ARCHIVE), "true");
         primary.settings.insert("archive_command", archive);
@@ -252,6 +253,7 @@ impl World for Pair {
                 fs::write(self.primary.dir.join("data/people.conf"), text).expect("write");
                 self.primary.signal("HUP");
             }
+            Do::Load(what) => self.put_load(what),
             Do::RefuseLogins => self.let_in("local all all reject\n"),
             Do::AllowLogins => self.let_in("local all all trust\nlocal replication all trust\n"),
             Do::Fill | Do::LoseLeader | Do::FreezeLeader | Do::ThawLeader | Do::Revoke => {
@@ -265,6 +267,8 @@ impl World for Pair {
         match who {
             Ask::Commit if self.commit("0.4").is_ok() => Some("returns".into()),
             Ask::Commit => Some("hangs".into()),
+            Ask::Sessions => self.sessions(),
+            Ask::Lag => self.lag(),
             who => self.server(who).answer(end),
         }
     }

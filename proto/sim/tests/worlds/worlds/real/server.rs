@@ -47,7 +47,7 @@ pub fn done(command: &mut Command) -> Output {
     output
 }
 
-fn signal(name: &str, pids: &[String]) {
+pub fn signal(name: &str, pids: &[String]) {
     let _ = Command::new("kill")
         .arg(format!("-{name}"))
         .args(pids)
@@ -61,6 +61,7 @@ pub struct Server {
     pub dir: PathBuf,
     pub settings: BTreeMap<&'static str, String>,
     child: Option<Child>,
+    sessions: Vec<Child>,
 }
 
 impl Server {
@@ -70,6 +71,7 @@ impl Server {
             dir,
             settings: BTreeMap::new(),
             child: None,
+            sessions: Vec::new(),
         }
     }
 
@@ -151,6 +153,17 @@ impl Server {
         }
     }
 
+    /// Runs the statements in a session that may last as long as the server.
+    pub fn in_the_background(&mut self, sql: &str) {
+        let mut command = as_postgres(&self.programs.join("psql"));
+        command
+            .arg("-h")
+            .arg(&self.dir)
+            .args(["-U", "postgres", "-d", "postgres", "-Xqc", sql]);
+        command.stdout(Stdio::null()).stderr(Stdio::null());
+        self.sessions.push(command.spawn().expect("run psql"));
+    }
+
     fn is_shut_down(&self) -> bool {
         let mut command = as_postgres(&self.programs.join("pg_controldata"));
         let output = command
@@ -215,7 +228,7 @@ impl Server {
     pub fn end(&mut self) {
         self.signal_all("CONT");
         self.signal("QUIT");
-        if let Some(mut child) = self.child.take() {
+        for mut child in self.child.take().into_iter().chain(self.sessions.drain(..)) {
             let _ = child.wait();
         }
     }

@@ -1,0 +1,188 @@
+//! Avoidable harm: waits, stops and losses that the faults do not justify, although the cluster recovers from them.
+
+use super::super::clock::{SEC, T, nanos};
+use super::super::faults::{Fault, Kind};
+use super::super::network::{ETCD, Plane};
+use super::super::postgres::Run;
+use super::super::world::World;
+use proto::core::seen::Job;
+use std::collections::BTreeSet;
+
+/// The time for querying the standbys and stopping the server, once a recovery has lasted too long.
+const REACTION: T = 4 * SEC;
+
+/// The default of `garden.patience`.
+const PATIENCE: T = 4 * SEC;
+
+#[derive(Clone, Debug, Default)]
+pub struct Harm {
+    /// Since when the leader has been recovering beside a good candidate.
+    recovering_since: Option<T>,
+    /// Since when commits have been waiting in an outage of etcd, although all members run.
+    blocked_since: Option<T>,
+    /// When the current outage of etcd began, if the primary had suffered no fault.
+    outage_since: Option<T>,
+    /// A fault other than an outage of etcd or a lost standby has occurred.
+    disturbed: bool,
+    /// Members that have reported a divergence, and those that have released the lock after a crash, with their branch.
+    diverged: BTreeSet<(usize, usize)>,
+    handed_over: BTreeSet<(usize, usize)>,
+}
+
+/// For how long the condition has held without interruption.
+fn lasting(since: &mut Option<T>, holds: bool, now: T) -> T {
+    *since = holds.then(|| since.unwrap_or(now));
+    since.map_or(0, |since| now - since)
+}
+
+impl World {
+    /// Called once a second.
+    pub fn look_for_harm(&mut self) {
+        self.recovery_is_bounded();
+        self.standbys_serve_without_etcd();
+        let announced = |n: &usize| self.nodes[*n].pg.writable() && self.announced(*n);
+        let primaries: Vec<usize> = (0..self.nodes.len()).filter(announced).collect();
+        if primaries.len() > 1 && primaries.iter().any(|n| self.is_cut_off(*n)) {
+            self.fail(
+                "overlap: a primary that was cut off passes the health check beside its successor",
+            );
+        }
+        if let Some(n) = self.primary().filter(|_| primaries.is_empty()) {
+            let (pg, agent) = (&self.nodes[n].pg, self.nodes[n].agent.as_ref());
+            let job = agent.and_then(|a| a.job.as_ref()).map(|run| &run.job);
+            let restarts =
+                matches!(job, Some(Job::Restart { .. })) && pg.checkpoint_until > self.now + SEC;
+            if restarts && self.faults.iter().all(|f| f.kind == Kind::Restart) {
+                self.fail(
+                    "early refusal: the health check fails during the checkpoint before a restart",
+                );
+            }
+        }
+    }
+
+    /// A leader's crash recovery ends in a failover after `primary_start_timeout`. If that is not set, synchronous
+    /// standbys take over without it.
+    fn recovery_is_bounded(&mut self) {
+        let recovers = self.lock_holder().is_some_and(|n| {
+            let node = &self.nodes[n];
+            node.pg.run == Run::Starting && !node.disk.signal && self.could_hand_over(n)
+        });
+        let took = lasting(&mut self.checks.harm.recovering_since, recovers, self.now);
+        let config = &self.config;
+        let at_once = config.is_synchronous() && !config.primary_start_timeout_chosen;
+        if took > nanos(config.primary_start_timeout) + REACTION {
+            self.fail("start timeout: the leader still recovers beside a good candidate");
+        } else if at_once && took > PATIENCE + REACTION && self.faults.len() == 1 {
+            self.fail("recovery in place: the leader recovers beside a synchronous standby");
+        }
+    }
+
+    fn standbys_serve_without_etcd(&mut self) {
+        let runs = |n: usize| self.answers_rest(n) && self.nodes[n].pg.run == Run::Running;
+        let waits = |n: usize| self.announced(n) && self.nodes[n].pg.waiters.len() > 10;
+        let blocked = self.store.down > 0
+            && !self.checks.harm.disturbed
+            && !self.is_busy()
+            && (0..self.nodes.len()).all(runs)
+            && self.primary().is_some_and(waits);
+        if lasting(&mut self.checks.harm.blocked_since, blocked, self.now) > PATIENCE {
+            self.fail("blocked: all members run without etcd, and no commit returns");
+        }
+    }
+
+    /// Called before a fault begins on this node.
+    pub fn note_fault(&mut self, fault: &Fault, n: usize) {
+        let lost = matches!(fault.kind, Kind::PowerLoss | Kind::Shutdown | Kind::PgCrash);
+        if fault.kind == Kind::EtcdDown {
+            self.checks.harm.outage_since.get_or_insert(self.now);
+        } else if !lost || self.primary().is_none_or(|primary| primary == n) {
+            self.checks.harm.disturbed = true;
+        }
+    }
+
+    /// Called for each decision, before its orders are executed.
+    pub fn note_rule(&mut self, n: usize, rule: &str) {
+        let data = (n, self.nodes[n].disk.branch);
+        let harm = &mut self.checks.harm;
+        match rule {
+            "crash-failover" if !self.config.primary_start_timeout_chosen => {
+                harm.handed_over.insert(data);
+            }
+            "diverged" if !self.use_rewind && !self.wipe => {
+                harm.diverged.insert(data);
+                if harm.handed_over.remove(&data) {
+                    self.fail(
+                        "member lost: a crashed leader has handed over, and may not be rewound",
+                    );
+                }
+            }
+            "lease-spent" if self.nodes[n].pg.writable() => self.outage_justifies_the_stop(),
+            _ => {}
+        }
+    }
+
+    /// Patroni's primary survives `retry_timeout` without etcd, and in failsafe mode it needs no member that has left.
+    fn outage_justifies_the_stop(&mut self) {
+        let harm = &self.checks.harm;
+        let applies =
+            !harm.disturbed && self.config.native.adaptive && self.config.native.quiet_lease;
+        let Some(since) = harm
+            .outage_since
+            .filter(|_| applies && self.record().is_some())
+        else {
+            return;
+        };
+        let has_left =
+            |n: usize| self.nodes[n].kept_down > 0 && self.config.failsafe_mode.is_none();
+        let (present, absent): (Vec<usize>, Vec<usize>) =
+            (0..self.nodes.len()).partition(|n| self.answers_rest(*n));
+        if present.len() > 1 && !absent.is_empty() && absent.into_iter().all(has_left) {
+            self.fail(
+                "maintenance: the primary stops without etcd, because a member was shut down",
+            );
+        } else if self.now < since + nanos(self.config.timing.retry_timeout()) {
+            self.fail("short outage: the primary stops within retry_timeout of losing etcd");
+        }
+    }
+
+    /// Called before an agent promotes its server. Operators' choices are not judged.
+    pub fn judge_choice(&mut self, n: usize) {
+        let chooses = |f: &Fault| {
+            matches!(
+                f.kind,
+                Kind::Failover | Kind::SwitchoverTo | Kind::Scheduled | Kind::FailoverTag
+            )
+        };
+        if self.faults.iter().any(chooses) || self.checks.wiped || self.checks.restored {
+            return;
+        }
+        let disk = &self.nodes[n].disk;
+        let place = (disk.branch, disk.flush);
+        let last = self.commits.iter().rfind(|c| c.acked);
+        let lost = last
+            .filter(|c| !self.node_holds(n, (c.branch, c.lsn)))
+            .map(|c| c.node);
+        let recovers = |m: usize| {
+            let reached = self.net.both(Plane::Agent, n, m) && self.net.both(Plane::Etcd, m, ETCD);
+            let pg = &self.nodes[m].pg;
+            reached && self.answers_rest(m) && pg.run == Run::Starting && pg.busy_until > self.now
+        };
+        let is_ready = |m: usize| {
+            let theirs = &self.nodes[m].disk;
+            let standby =
+                self.is_fit(m) && self.nodes[m].pg.in_recovery && self.checks.latest != Some(m);
+            standby && (theirs.branch, theirs.replay) == place && self.net.both(Plane::Agent, n, m)
+        };
+        let backlog = self.conditions.checkpoint > 0 && disk.replay < disk.flush;
+        let all_may_lead = self.config.synchronous_mode != proto::config::SyncMode::On;
+        if lost.is_some() && self.checks.harm.diverged.contains(&(n, disk.branch)) {
+            self.fail("diverged leader: a member that has reported its divergence is promoted");
+        } else if lost.is_some_and(recovers)
+            && nanos(self.config.primary_start_timeout) > self.conditions.checkpoint
+        {
+            self.fail("hasty failover: commits are lost while the last leader recovers");
+        } else if backlog && all_may_lead && (0..self.nodes.len()).any(is_ready) {
+            self.fail("backlog: the promoted standby has yet to replay what another has replayed");
+        }
+    }
+}

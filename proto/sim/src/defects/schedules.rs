@@ -1,0 +1,151 @@
+//! For each open defect, the fewest faults that show it.
+
+use crate::clock::{MS, SEC};
+use crate::faults::Kind::*;
+use crate::run::presets::{DEFAULTS, SHORT_START};
+use crate::run::{Plan, Shape};
+
+/// The members of [`Plan::written`].
+const LEADER: usize = 0;
+const FIRST: usize = 1;
+const SECOND: usize = 2;
+
+fn pair(sync: &'static str) -> Shape {
+    Shape::of(&DEFAULTS, 2, sync)
+}
+
+fn trio(sync: &'static str) -> Shape {
+    Shape::of(&DEFAULTS, 3, sync)
+}
+
+fn large(mut plan: Plan) -> Plan {
+    plan.conditions.checkpoint = 60 * SEC;
+    plan
+}
+
+pub fn long_recovery() -> Plan {
+    large(Plan::written(
+        Shape::of(&SHORT_START, 2, "off"),
+        &[(PgCrash, LEADER, 0, 1)],
+    ))
+}
+
+pub fn distant_voter() -> Plan {
+    let mut plan = Plan::written(trio("quorum"), &[(Shutdown, LEADER, 0, 120_000)]);
+    plan.conditions.distant = Some((plan.faults[0].other, 300 * MS));
+    plan
+}
+
+pub fn diverged_candidate() -> Plan {
+    let faults = [
+        (Isolate, LEADER, 0, 12_000),
+        (Shutdown, FIRST, 20_000, 10_000),
+    ];
+    Plan::written(pair("off"), &faults)
+}
+
+pub fn disk_lost_after_a_cut_off() -> Plan {
+    let faults = [
+        (PowerLoss, LEADER, 0, 10_000),
+        (PowerLoss, FIRST, 0, 10_000),
+        (DiskLost, SECOND, 5_500, 40_000),
+    ];
+    Plan::written(trio("quorum"), &faults)
+}
+
+pub fn isolated_with_a_grown_lease() -> Plan {
+    let faults = [
+        (PowerLoss, SECOND, 0, 70_000),
+        (Isolate, LEADER, 40_000, 30_000),
+    ];
+    Plan::written(trio("on"), &faults)
+}
+
+pub fn archive_ahead() -> Plan {
+    Plan {
+        archive: true,
+        ..Plan::written(trio("quorum"), &[(Isolate, LEADER, 0, 12_000)])
+    }
+}
+
+pub fn leader_returns_and_recovers() -> Plan {
+    let faults = [
+        (PowerLoss, FIRST, 0, 5_000),
+        (PowerLoss, LEADER, 3_000, 2_000),
+    ];
+    large(Plan::written(pair("off"), &faults))
+}
+
+pub fn crash_without_rewind() -> Plan {
+    Plan::written(
+        pair("on"),
+        &[(FlapPg, LEADER, 0, 1_000), (PgCrash, LEADER, 500, 1)],
+    )
+}
+
+pub fn standby_lost_before_an_outage() -> Plan {
+    let faults = [
+        (PowerLoss, FIRST, 0, 20_000),
+        (EtcdDown, LEADER, 3_000, 7_000),
+    ];
+    Plan::written(trio("off"), &faults)
+}
+
+pub fn outage_during_maintenance() -> Plan {
+    let faults = [
+        (Shutdown, FIRST, 0, 45_000),
+        (EtcdDown, LEADER, 5_000, 35_000),
+    ];
+    Plan::written(trio("off"), &faults)
+}
+
+pub fn standby_crashes_in_an_outage() -> Plan {
+    Plan::written(
+        pair("on"),
+        &[(EtcdDown, LEADER, 0, 40_000), (PgCrash, FIRST, 15_000, 1)],
+    )
+}
+
+pub fn leader_lost_in_a_bulk_load() -> Plan {
+    let faults = [
+        (BulkLoad, LEADER, 0, 25_000),
+        (PowerLoss, LEADER, 22_000, 120_000),
+    ];
+    Plan::written(trio("quorum"), &faults)
+}
+
+pub fn killed_backend() -> Plan {
+    large(Plan::written(
+        trio("quorum"),
+        &[(BackendKilled, LEADER, 0, 1)],
+    ))
+}
+
+pub fn restart_of_a_large_primary() -> Plan {
+    large(Plan::written(trio("quorum"), &[(Restart, LEADER, 0, 1)]))
+}
+
+pub fn switchover_with_a_backlog() -> Plan {
+    let faults = [
+        (ReplayLag, FIRST, 0, 120_000),
+        (Switchover, LEADER, 1_000, 1),
+    ];
+    large(Plan::written(trio("quorum"), &faults))
+}
+
+pub fn member_joins_an_emptied_etcd() -> Plan {
+    Plan::written(
+        trio("off"),
+        &[(EtcdWiped, LEADER, 0, 1), (Joins, LEADER, 100, 1)],
+    )
+}
+
+pub fn backend_killed_in_isolation() -> Plan {
+    Plan::written(
+        trio("quorum"),
+        &[
+            (Isolate, LEADER, 0, 12_000),
+            (BackendKilled, LEADER, 1_500, 1),
+        ],
+    )
+}

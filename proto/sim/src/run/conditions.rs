@@ -1,0 +1,41 @@
+//! What holds during a whole schedule, and is never repaired: the size of the database and the distance of a member.
+
+use super::super::clock::{MS, SEC, T};
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Conditions {
+    /// How long a checkpoint takes when all buffers are dirty. Recovery, replay and copies grow with it. Zero for a
+    /// small database.
+    pub checkpoint: T,
+    /// A member in another region, and its round trip to the other members and to etcd.
+    pub distant: Option<(usize, T)>,
+    /// No fault ends while commits are overdue, so that its repair cannot hide an endless wait.
+    pub unattended: bool,
+}
+
+impl Conditions {
+    pub fn random(rng: &mut fastrand::Rng, nodes: usize) -> Self {
+        let seconds = match rng.u32(0..50) {
+            0 => rng.u64(60..180),
+            1..5 => rng.u64(5..30),
+            _ => 0,
+        };
+        let distant = (rng.usize(0..nodes), [40, 170, 300][rng.usize(0..3)] * MS);
+        Self {
+            checkpoint: seconds * SEC,
+            distant: (nodes > 1 && rng.u32(0..12) == 0).then_some(distant),
+            unattended: true,
+        }
+    }
+}
+
+impl std::fmt::Display for Conditions {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        if self.checkpoint > 0 {
+            write!(f, ", checkpoints of {} s", self.checkpoint / SEC)?;
+        }
+        self.distant.map_or(Ok(()), |(n, time)| {
+            write!(f, ", n{n} {} ms away", time / MS)
+        })
+    }
+}

@@ -1,0 +1,56 @@
+//! Scenarios with the settings and databases that users have.
+
+use crate::scenarios::with_every_seed;
+use sim::clock::SEC;
+use sim::faults::Kind::*;
+use sim::run::presets::{DEFAULTS, STANDBY_CLUSTER, USUAL};
+use sim::run::{Plan, Shape};
+
+#[test]
+fn most_schedules_set_only_ttl_and_the_kind_of_commits() {
+    let is_default = |seed: &u64| {
+        let shape = Plan::of_seed(*seed).shape;
+        let is_basic = |key: &String| key == "ttl" || key.starts_with("synchronous_");
+        !shape.rewind && !shape.wipe && shape.document().keys().all(is_basic)
+    };
+    assert!((0..2_000).filter(is_default).count() >= 1_000);
+}
+
+#[test]
+fn by_default_a_crash_causes_a_failover_only_with_synchronous_commits() {
+    for (sync, failovers) in [("off", 0), ("quorum", 1)] {
+        let mut plan = Plan::written(Shape::of(&USUAL, 3, sync), &[(PgCrash, 0, 0, 1)]);
+        plan.conditions.checkpoint = 30 * SEC;
+        with_every_seed(plan, |o| o.promotions == failovers);
+    }
+}
+
+#[test]
+fn a_member_that_has_joined_can_take_over() {
+    let faults = [(Joins, 0, 0, 1), (PowerLoss, 0, 15_000, 30_000)];
+    let plan = Plan::written(Shape::of(&DEFAULTS, 1, "off"), &faults);
+    with_every_seed(plan, |o| o.leader == Some(1));
+}
+
+#[test]
+fn a_standby_cluster_replaces_its_leader_and_takes_writes_only_after_its_promotion() {
+    let plan = |faults| Plan::written(Shape::of(&STANDBY_CLUSTER, 3, "off"), faults);
+    let faults = [(PowerLoss, 0, 0, 20_000), (ClusterPromoted, 0, 15_000, 1)];
+    with_every_seed(plan(&faults[..1]), |o| o.epoch == 2 && o.acks == 0);
+    with_every_seed(plan(&faults), |o| o.promotions == 1 && o.acks > 0);
+}
+
+#[test]
+fn a_member_leads_after_a_power_cut_during_a_batch_job() {
+    let faults = [
+        (Batch, 0, 0, 2_000),
+        (PowerLoss, 0, 1_000, 3_000),
+        (PowerLoss, 1, 1_000, 3_000),
+    ];
+    for sync in ["off", "on", "quorum"] {
+        let plan = Plan::written(Shape::of(&DEFAULTS, 2, sync), &faults);
+        with_every_seed(plan, |o| {
+            o.reached("consistent-and-closed") && o.promotions == 1
+        });
+    }
+}
