@@ -375,12 +375,14 @@ fn an_older_guardian_can_fence_only_if_it_has_passed_its_self_test() {
         let (greeting, mut out) = (
             Greeting {
                 fit,
+                fencing: Some(ms(6)),
                 ..Greeting::default()
             },
             Vec::new(),
         );
         assert_eq!(Message::Hello(greeting.clone()).encode(1, &mut out), Ok(()));
-        out.pop();
+        // Remove the last field: a flag and a duration.
+        out.truncate(out.len() - 9);
         let fencing = fit.then_some(ms(0));
         assert_eq!(
             Message::decode(&out),

@@ -5,7 +5,7 @@ use garden_agent::clock;
 use garden_agent::lease::keeper::Guardian;
 use garden_agent::lease::{EtcdEvent, LeaseEvent};
 use proto::core::decision::LeaseGoal;
-use proto::core::judge::tenure::COMPATIBLE_MARGIN;
+use proto::core::judge::fencing::COMPATIBLE_MARGIN;
 use proto::core::seen::HeldRecord;
 use proto::dcs::{Key, LeaseRecord, Op, RecordEntry, Txn};
 use proto::ids::Epoch;

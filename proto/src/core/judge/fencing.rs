@@ -8,10 +8,13 @@
 //! | `ttl`, after etcd has lost `/record` | keeps lease and fencing time within it: [`record_times`] |
 //! | `ttl`, while `/leader` is the lock, also after a failsafe grant | stops earlier: [`leads_for`] |
 
-use super::tenure::COMPATIBLE_MARGIN;
 use crate::config::{ClusterConfig, NativeConfig, Settings};
 use crate::core::seen::{Guardian, Observation};
 use std::time::Duration;
+
+/// The least margin between our deadline and the expiry of the etcd lease: the time to kill PostgreSQL, plus clock drift over
+/// a whole `ttl` (1000 ppm of 30 s).
+pub const COMPATIBLE_MARGIN: Duration = Duration::from_secs(1);
 
 /// The part of [`COMPATIBLE_MARGIN`] that is for clock drift.
 const DRIFT: Duration = Duration::from_millis(500);

@@ -15,10 +15,6 @@ use crate::time::MonoTime;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// The least margin between our deadline and the expiry of the etcd lease: the time to kill PostgreSQL, plus clock drift over
-/// a whole `ttl` (1000 ppm of 30 s).
-pub const COMPATIBLE_MARGIN: Duration = Duration::from_secs(1);
-
 /// Why nothing is known about the lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Unknown {

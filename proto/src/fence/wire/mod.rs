@@ -383,6 +383,11 @@ impl Message {
 }
 
 impl Greeting {
+    /// The value of `fencing` in a message that lacks the field.
+    fn implied_fencing(&self) -> Option<Duration> {
+        self.fit.then_some(Duration::ZERO)
+    }
+
     fn write(&self, w: &mut Writer<'_>) {
         w.u32(u32::from(self.version));
         w.i32(self.pid);
@@ -397,7 +402,9 @@ impl Greeting {
             w.bytes(kept.session.as_bytes());
             w.bytes(&kept.blob);
         });
-        w.option(self.fencing, Writer::duration);
+        if self.fencing != self.implied_fencing() {
+            w.option(self.fencing, Writer::duration);
+        }
     }
 
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
@@ -420,7 +427,7 @@ impl Greeting {
             })?,
         };
         greeting.fencing = match r.0.is_empty() {
-            true => greeting.fit.then_some(Duration::ZERO),
+            true => greeting.implied_fencing(),
             false => r.option(Reader::duration)?,
         };
         Ok(greeting)
