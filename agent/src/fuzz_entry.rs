@@ -44,12 +44,6 @@ pub fn process(stat: &[u8]) -> Option<Process> {
     Process::parse(stat)
 }
 
-/// Parses `/proc/<pid>/stat` with the parser of the `postgres` module. Returns the parent's pid,
-/// and whether the process is dead.
-pub fn parent_of(stat: &str) -> Option<(i32, bool)> {
-    pgdata::ProcessStat::parse(stat).map(|stat| (stat.parent, stat.dead))
-}
-
 pub fn without_recovery_settings(auto_conf: &str) -> String {
     conf::without_recovery_settings(auto_conf)
 }

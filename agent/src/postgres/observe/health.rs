@@ -202,11 +202,8 @@ async fn postmaster(shared: &Shared, health: &watch::Sender<Health>) {
 
 /// Whether the process is running or sleeping, and not suspended, frozen or waiting for a disk.
 fn looks_well(pid: i32) -> bool {
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    let state = stat
-        .rsplit_once(") ")
-        .and_then(|(_, fields)| fields.chars().next());
-    matches!(state, Some('R' | 'S') | None)
+    garden_guardian::proc::Process::read(pid)
+        .is_none_or(|process| matches!(process.state, b'R' | b'S'))
 }
 
 /// Connects, sends nothing, and waits until the new backend closes the connection. PostgreSQL logs no error for that.

@@ -23,10 +23,10 @@ pub(in crate::postgres) use files::sync_parent;
 pub use files::{file_mode, remove_durably, write_durably};
 use garden_client::disk::read_small;
 pub(in crate::postgres) use postmaster::child_of_program;
+pub(crate) use postmaster::parse_postmaster_pid;
 pub use postmaster::{
     PostmasterPid, is_alive, is_starting, read_postmaster_pid, running_postmaster,
 };
-pub(crate) use postmaster::{ProcessStat, parse_postmaster_pid};
 pub use state::{DurableState, FoundState, KeptTime, STATE_FILE, read_state, save_state};
 
 use super::context::PgContext;

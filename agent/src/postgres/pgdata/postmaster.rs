@@ -1,6 +1,7 @@
 //! Finds the postmaster of a data directory, from `postmaster.pid` and `/proc`.
 
 use garden_client::disk::read_small;
+use garden_guardian::proc::Process;
 use std::ffi::OsStr;
 use std::fs;
 use std::io;
@@ -9,6 +10,9 @@ use std::path::{Path, PathBuf};
 
 /// The seconds by which the start times in `postmaster.pid` and `/proc` may differ.
 const START_TIME_SLACK: u64 = 3;
+
+/// `USER_HZ`, in which Linux shows times to programs; 100 on every platform that we build for.
+const TICKS_PER_SECOND: u64 = 100;
 
 /// What `postmaster.pid` says (PostgreSQL source, `miscadmin.h`, `LOCK_FILE_LINE_*`).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -81,14 +85,14 @@ pub fn running_postmaster(dir: &Path) -> Option<i32> {
 
 fn is_postmaster(file: &PostmasterPid, dir: &Path) -> bool {
     let me = i32::try_from(std::process::id()).unwrap_or(0);
-    let Some(stat) = ProcessStat::read(file.pid) else {
+    let Some(stat) = Process::read(file.pid) else {
         return false;
     };
-    let relative = file.pid == me || stat.parent == me || ProcessStat::parent_of(me) == file.pid;
-    if relative || stat.dead {
+    let relative = file.pid == me || stat.parent == me || parent_of(me) == file.pid;
+    if relative || !stat.is_alive() {
         return false;
     }
-    let start = boot_time().map(|boot| boot + stat.started_seconds);
+    let start = boot_time().map(|boot| boot.saturating_add_unsigned(stat.start / TICKS_PER_SECOND));
     if start.is_some_and(|start| start.abs_diff(file.start_time) <= START_TIME_SLACK) {
         return true;
     }
@@ -114,7 +118,7 @@ fn is_postmaster(file: &PostmasterPid, dir: &Path) -> bool {
 
 /// Whether a process exists and is no zombie.
 pub fn is_alive(pid: i32) -> bool {
-    ProcessStat::read(pid).is_some_and(|stat| !stat.dead)
+    Process::read(pid).is_some_and(|stat| stat.is_alive())
 }
 
 /// Finds the agent's child process that has this argument, and returns the PID of a child of that process.
@@ -122,7 +126,7 @@ pub(in crate::postgres) fn child_of_program(argument: &OsStr) -> Option<i32> {
     let me = i32::try_from(std::process::id()).ok()?;
     let entries = fs::read_dir("/proc").ok()?.flatten();
     let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());
-    let parents: Vec<(i32, i32)> = pids.map(|pid| (pid, ProcessStat::parent_of(pid))).collect();
+    let parents: Vec<(i32, i32)> = pids.map(|pid| (pid, parent_of(pid))).collect();
     let started_so = |pid: i32| {
         let words = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
         words
@@ -135,38 +139,8 @@ pub(in crate::postgres) fn child_of_program(argument: &OsStr) -> Option<i32> {
     Some(child.0)
 }
 
-/// The few fields of `/proc/<pid>/stat` that matter here.
-pub(crate) struct ProcessStat {
-    pub(crate) parent: i32,
-    started_seconds: i64,
-    pub(crate) dead: bool,
-}
-
-impl ProcessStat {
-    fn read(pid: i32) -> Option<Self> {
-        Self::parse(&fs::read_to_string(format!("/proc/{pid}/stat")).ok()?)
-    }
-
-    fn parent_of(pid: i32) -> i32 {
-        Self::read(pid).map_or(0, |stat| stat.parent)
-    }
-
-    /// Fields are counted from after the last `)`, since the program's name may contain anything.
-    pub(crate) fn parse(text: &str) -> Option<Self> {
-        // USER_HZ, in which Linux shows times to programs; 100 on every platform that we build for.
-        const TICKS_PER_SECOND: i64 = 100;
-        let (_, fields) = text.rsplit_once(')')?;
-        let mut fields = fields.split_ascii_whitespace();
-        let state = fields.next()?;
-        let parent = fields.next()?.parse().ok()?;
-        let started: i64 = fields.nth(17)?.parse().ok()?;
-        let dead = matches!(state, "Z" | "X" | "x");
-        Some(Self {
-            parent,
-            started_seconds: started / TICKS_PER_SECOND,
-            dead,
-        })
-    }
+fn parent_of(pid: i32) -> i32 {
+    Process::read(pid).map_or(0, |process| process.parent)
 }
 
 /// Seconds since 1970 at which this machine booted.
@@ -241,24 +215,10 @@ mod tests {
         assert!(found.is_some());
     }
 
-    #[test]
-    fn process_names_with_parentheses_do_not_confuse() {
-        let mut text = String::from("42 (a) R (b) S 7");
-        for n in 5..=25 {
-            text.push_str(&format!(" {n}00"));
-        }
-        let stat = ProcessStat::parse(&text).expect("well formed");
-        assert_eq!(
-            (stat.parent, stat.started_seconds, stat.dead),
-            (7, 22, false)
-        );
-    }
-
     proptest! {
         #[test]
         fn parsers_never_panic(text in "\\PC*") {
             let _ = parse_postmaster_pid(&text);
-            let _ = ProcessStat::parse(&text);
         }
     }
 }

@@ -70,26 +70,9 @@ pub fn postmaster_pid(input: &[u8]) -> Seen {
     Seen::Accepted
 }
 
-/// `/proc/PID/stat` has two parsers, because the guardian's must not allocate memory. Both must find the same parent
-/// process in any text that the kernel could have written.
+/// `/proc/PID/stat`, in which a process chooses its own name.
 pub fn proc_stat(input: &[u8]) -> Seen {
-    let guardian = fuzz_entry::process(input);
-    let driver = std::str::from_utf8(input)
-        .ok()
-        .and_then(fuzz_entry::parent_of);
-    let fields = input
-        .rsplit(|byte| *byte == b')')
-        .next()
-        .unwrap_or_default();
-    let blanks = fields
-        .trim_ascii_end()
-        .iter()
-        .filter(|byte| byte.is_ascii_whitespace())
-        .all(|byte| *byte == b' ');
-    if let (Some(process), Some((parent, _)), true) = (guardian, driver, blanks) {
-        assert_eq!(process.parent, parent);
-    }
-    Seen::from(guardian.is_some())
+    fuzz_entry::process(input).map_or(Seen::Refused, |_| Seen::Accepted)
 }
 
 pub fn complaint(input: &[u8]) -> Seen {
