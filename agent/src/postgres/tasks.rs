@@ -21,10 +21,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// The timeout for the checkpoint after a promotion, which other members need for a rewind. It writes all dirty
-/// buffers.
-const CHECKPOINT_LIMIT: Duration = Duration::from_secs(600);
-
 fn done(result: Result<(), String>) -> TaskResult {
     result.map_or_else(TaskResult::Failed, |()| TaskResult::Done)
 }
@@ -97,7 +93,7 @@ async fn wake_waiting_commits(shared: Arc<Shared>) {
 /// The `CHECKPOINT` after a promotion.
 pub(super) async fn checkpoint(shared: Arc<Shared>) -> TaskResult {
     tokio::time::sleep(FIRST_COMMITS).await;
-    done(stop::checkpoint(&shared, CHECKPOINT_LIMIT).await)
+    done(stop::checkpoint(&shared, None).await)
 }
 
 /// Creates, advances and drops slots.
@@ -151,7 +147,7 @@ pub(super) async fn resume_replay(shared: Arc<Shared>) -> Result<(), String> {
 
 /// Terminates a WAL receiver that has been connecting for at least `limit`.
 pub(super) async fn end_receiver(shared: Arc<Shared>, limit: Duration) -> Result<(), String> {
-    receiver::end_if_hanging(&shared.ctx, limit).await
+    receiver::end_if_hanging(&shared, limit).await
 }
 
 /// Stores the dynamic configuration in the data directory.

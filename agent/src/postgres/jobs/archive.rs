@@ -18,9 +18,6 @@ use tokio_util::sync::CancellationToken;
 /// The timeout for one file. PostgreSQL has none, but a rewind must not wait forever.
 pub(crate) const ONE_FILE_LIMIT: Duration = Duration::from_secs(60);
 
-/// The timeout for archiving all remaining files.
-const ALL_FILES_LIMIT: Duration = Duration::from_secs(600);
-
 /// Reads a setting with `postgres -C`, which needs no running server.
 pub(crate) async fn setting(job: &JobCx, name: &str) -> Option<String> {
     let config = job.ctx().config();
@@ -68,7 +65,7 @@ async fn command(job: &JobCx) -> Option<String> {
     (!command.is_empty() && command != "(disabled)").then_some(command)
 }
 
-/// Runs `archive_command` forevery file that waits, as the archiver would, until one fails.
+/// Runs `archive_command` for every file that waits, as the archiver would, until one fails.
 /// PostgreSQL is down. A failure does not stop the rewind: the cluster needs the member more than
 /// the WAL of its old timeline.
 pub(crate) async fn flush(job: &JobCx) -> Result<(), JobError> {
@@ -81,14 +78,7 @@ pub(crate) async fn flush(job: &JobCx) -> Result<(), JobError> {
         return Ok(());
     };
     job.phase("archiving the last WAL").await;
-    let until = tokio::time::Instant::now() + ALL_FILES_LIMIT;
     for name in names {
-        if tokio::time::Instant::now() >= until {
-            tracing::warn!(
-                "archiving takes too long: continuing without archiving the remaining WAL"
-            );
-            break;
-        }
         if !archive(job, &command, &name).await? {
             break;
         }

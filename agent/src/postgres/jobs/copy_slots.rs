@@ -19,7 +19,7 @@ use std::path::Path;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long the standby may take to replay what the consumer has confirmed on the leader.
+/// How long replay may stall before it has reached what the consumer has confirmed on the leader.
 const REPLAY_LIMIT: Duration = Duration::from_secs(5);
 
 /// `SLOT_MAGIC` (PostgreSQL source, `slot.c`).
@@ -143,13 +143,16 @@ async fn replayed(job: &JobCx, slots: &[SlotFile]) -> Result<(), JobError> {
         return Ok(());
     };
     let client = connect::superuser(job.ctx()).await?;
-    let until = Instant::now() + REPLAY_LIMIT;
+    let (mut before, mut until) = (None, Instant::now() + REPLAY_LIMIT);
     let sql = "SELECT pg_catalog.pg_last_wal_replay_lsn()::text";
     loop {
         let text: Option<String> = client.query_one(sql, &[]).await?.try_get(0)?;
         let replayed = text.and_then(|text| text.parse::<Lsn>().ok());
         if replayed.is_some_and(|at| at >= goal) {
             return Ok(());
+        }
+        if replayed > before {
+            (before, until) = (replayed, Instant::now() + REPLAY_LIMIT);
         }
         if Instant::now() >= until {
             let why = format!(

@@ -12,14 +12,15 @@ use crate::postgres::connect::walsender;
 use crate::postgres::context::chain;
 use crate::postgres::observe::backlog::{Backlog, STARTUP, Startup};
 use crate::postgres::observe::receiver;
-use crate::postgres::pgdata::{self, KeptTime};
-use crate::postgres::shared::{POLL, Shared};
+use crate::postgres::pgdata::{self, KeptTime, children};
+use crate::postgres::shared::{POLL, ProcessSet, Shared};
 use garden_client::disk;
 use proto::core::seen::{Led, TimePromised, Upstream};
 use proto::dcs::{FencePromise, RECORD_VERSION};
 use proto::ids::Epoch;
 use proto::time::MonoTime;
 use proto::wal::{Lsn, Timeline};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -186,6 +187,7 @@ async fn cut(shared: &Shared, client: &Client) -> Result<(), String> {
         .map_err(|err| chain(&err))?;
     shared.loaded(&state);
     let reloaded = Instant::now();
+    startup_has_reloaded(shared, client).await?;
     let mut absent = 0;
     while absent < ABSENT_LOOKS {
         match receiver::find(client).await? {
@@ -193,11 +195,34 @@ async fn cut(shared: &Shared, client: &Client) -> Result<(), String> {
             Some(pid) => {
                 absent = 0;
                 if reloaded.elapsed() >= LINGER {
-                    receiver::end(client, pid).await?;
+                    receiver::end(shared, client, pid).await?;
                 }
             }
         }
         tokio::time::sleep(POLL / 2).await;
+    }
+    Ok(())
+}
+
+/// Waits until the startup process, which was signalled, cannot start a WAL receiver with the old settings. It handles
+/// the signal after each sleep and each record, so it suffices that it sleeps or that replay advances.
+async fn startup_has_reloaded(shared: &Shared, client: &Client) -> Result<(), String> {
+    let startup = match shared.process_set() {
+        ProcessSet::Alive(postmaster) => children::titled(postmaster, "startup"),
+        _ => None,
+    };
+    let startup = startup.ok_or("PostgreSQL has no startup process")?;
+    let mut positions = BTreeSet::<Option<String>>::new();
+    // The first record that ends may have begun before the signal.
+    while children::sleeps(&startup) != Some(true) && positions.len() < 3 {
+        let row = client
+            .query_one("SELECT pg_catalog.pg_last_wal_replay_lsn()::text", &[])
+            .await;
+        positions.insert(
+            row.and_then(|row| row.try_get(0))
+                .map_err(|err| chain(&err))?,
+        );
+        tokio::time::sleep(POLL / 4).await;
     }
     Ok(())
 }

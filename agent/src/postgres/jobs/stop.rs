@@ -11,7 +11,7 @@ use crate::postgres::PgEvent;
 use crate::postgres::connect;
 use crate::postgres::context::chain;
 use crate::postgres::pgdata;
-use crate::postgres::pgdata::controldata;
+use crate::postgres::pgdata::{children, controldata};
 use crate::postgres::shared::tool::Tool;
 use crate::postgres::shared::{JobCx, JobError, ProcessSet, Shared};
 use garden_config::value::shell_words;
@@ -22,8 +22,8 @@ use std::convert::Infallible;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The timeout for the checkpoint before a stop. That checkpoint is optional: it only shortens the shutdown checkpoint.
-const CHECKPOINT_LIMIT: Duration = Duration::from_secs(300);
+/// A checkpoint counts as hung when the checkpointer has not woken up for this long.
+const CHECKPOINT_STALL: Duration = Duration::from_secs(300);
 
 /// The shortest and the longest polling interval for the control file during a shutdown. `pg_controldata` runs only
 /// when the file has changed.
@@ -93,10 +93,9 @@ pub(crate) async fn halt(job: &JobCx, stop: &Stop) -> Result<(), JobError> {
     }
     if stop.checkpoint_first {
         job.phase("checkpoint").await;
-        let limit = stop.timeout.unwrap_or(CHECKPOINT_LIMIT);
         let done = job
             .cancel
-            .run_until_cancelled(checkpoint(&job.shared, limit))
+            .run_until_cancelled(checkpoint(&job.shared, stop.timeout))
             .await;
         if let Err(error) = done.ok_or(JobError::Cancelled)? {
             tracing::warn!(error, "checkpoint before the stop failed");
@@ -194,8 +193,8 @@ async fn adopt(job: &JobCx, pid: i32) -> Result<(), JobError> {
     Ok(())
 }
 
-/// `CHECKPOINT` on the local server.
-pub(crate) async fn checkpoint(shared: &Shared, limit: Duration) -> Result<(), String> {
+/// `CHECKPOINT` on the local server. Without a `limit`, it may take as long as it makes progress.
+pub(crate) async fn checkpoint(shared: &Shared, limit: Option<Duration>) -> Result<(), String> {
     let work = async {
         let client = connect::superuser(&shared.ctx)
             .await
@@ -204,10 +203,37 @@ pub(crate) async fn checkpoint(shared: &Shared, limit: Duration) -> Result<(), S
         let sql = "SET LOCAL statement_timeout = 0; CHECKPOINT";
         client.batch_execute(sql).await.map_err(|err| chain(&err))
     };
-    let late = || format!("CHECKPOINT took longer than {}", proto::time::human(limit));
-    tokio::time::timeout(limit, work)
-        .await
-        .unwrap_or_else(|_| Err(late()))
+    let mut work = std::pin::pin!(work);
+    let mut before = None;
+    loop {
+        if let Ok(done) = tokio::time::timeout(limit.unwrap_or(CHECKPOINT_STALL), &mut work).await {
+            return done;
+        }
+        if let Some(limit) = limit {
+            return Err(format!(
+                "CHECKPOINT took longer than {}",
+                proto::time::human(limit)
+            ));
+        }
+        let wakeups = checkpointer_wakeups(shared);
+        if std::mem::replace(&mut before, wakeups) == wakeups {
+            return Err(format!(
+                "CHECKPOINT made no progress for {}",
+                proto::time::human(CHECKPOINT_STALL)
+            ));
+        }
+    }
+}
+
+/// A number that grows with each write or flush for which the checkpointer has waited.
+fn checkpointer_wakeups(shared: &Shared) -> Option<i64> {
+    let ProcessSet::Alive(postmaster) = shared.process_set() else {
+        return None;
+    };
+    children::status(
+        children::titled(postmaster, "checkpointer")?.pid,
+        "voluntary_ctxt_switches:",
+    )
 }
 
 /// Runs `before_stop`. A failure of the script does not prevent the shutdown.

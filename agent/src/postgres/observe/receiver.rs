@@ -1,9 +1,10 @@
 //! Finds and terminates the WAL receiver process of a standby.
 
 use crate::postgres::connect;
-use crate::postgres::context::PgContext;
 use crate::postgres::context::chain;
-use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
+use crate::postgres::pgdata::children;
+use crate::postgres::shared::{ProcessSet, Shared};
+use rustix::process::Signal;
 use std::time::Duration;
 use tokio_postgres::Client;
 
@@ -25,16 +26,18 @@ pub(crate) async fn find(client: &Client) -> Result<Option<i32>, String> {
 }
 
 /// Terminates the WAL receiver with this PID.
-pub(crate) async fn end(client: &Client, pid: i32) -> Result<(), String> {
-    Which::Any.end(client, pid).await
+pub(crate) async fn end(shared: &Shared, client: &Client, pid: i32) -> Result<(), String> {
+    Which::Any.end(shared, client, pid).await
 }
 
 /// Terminates a WAL receiver that has been connecting for at least `limit`. PostgreSQL starts a new one.
-pub(crate) async fn end_if_hanging(ctx: &PgContext, limit: Duration) -> Result<(), String> {
-    let client = connect::superuser(ctx).await.map_err(|err| chain(&err))?;
+pub(crate) async fn end_if_hanging(shared: &Shared, limit: Duration) -> Result<(), String> {
+    let client = connect::superuser(&shared.ctx)
+        .await
+        .map_err(|err| chain(&err))?;
     let which = Which::Hanging(limit);
     match which.find(&client).await? {
-        Some(pid) => which.end(&client, pid).await,
+        Some(pid) => which.end(shared, &client, pid).await,
         None => Ok(()),
     }
 }
@@ -57,12 +60,12 @@ impl Which {
     }
 
     /// Sends SIGTERM, because `pg_terminate_backend` works only for client sessions. The PID is checked again after the
-    /// pidfd is opened, in case it was reused.
-    async fn end(&self, client: &Client, pid: i32) -> Result<(), String> {
-        let Some(raw) = Pid::from_raw(pid) else {
+    /// process was found, in case it was reused.
+    async fn end(&self, shared: &Shared, client: &Client, pid: i32) -> Result<(), String> {
+        let ProcessSet::Alive(postmaster) = shared.process_set() else {
             return Ok(());
         };
-        let Ok(handle) = pidfd_open(raw, PidfdFlags::empty()) else {
+        let Some(process) = children::find(postmaster, pid) else {
             return Ok(());
         };
         if self.find(client).await? == Some(pid) {
@@ -74,7 +77,7 @@ impl Which {
                     "terminating the WAL receiver, because the upstream server has not responded; PostgreSQL starts a new one"
                 ),
             }
-            let _ = pidfd_send_signal(&handle, Signal::TERM);
+            process.signal(Signal::TERM);
         }
         Ok(())
     }

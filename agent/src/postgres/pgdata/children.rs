@@ -37,3 +37,10 @@ pub(crate) fn sleeps(process: &Process) -> Option<bool> {
     let now = Process::read(process.pid).filter(|now| now.start == process.start)?;
     Some(now.state == b'S')
 }
+
+/// The postmaster's child of this kind, such as `startup`.
+pub(crate) fn titled(postmaster: i32, kind: &str) -> Option<Process> {
+    of(postmaster)
+        .into_iter()
+        .find(|child| title(child.pid).contains(&format!(": {kind} ")))
+}
