@@ -8,6 +8,7 @@
 pub(crate) mod archiver;
 pub(crate) mod backlog;
 pub(crate) mod closed;
+pub(crate) mod crash;
 pub(crate) mod health;
 pub(crate) mod idle;
 pub(crate) mod monitor;

@@ -53,6 +53,8 @@ pub(crate) struct Session {
     client: Arc<Client>,
     sample: Statement,
     version: u32,
+    /// A crash recovery ends every session, so this pid is read only once.
+    checkpointer: Option<i32>,
 }
 
 /// One statement, so that all values are from the same moment. Functions that fail in the wrong role are guarded by
@@ -118,7 +120,8 @@ fn slot_columns(version: u32) -> &'static str {
 impl Session {
     /// Prepares the query for the server's version.
     pub(crate) async fn open(client: Arc<Client>) -> Result<Self, MonitorError> {
-        let version = "SELECT pg_catalog.current_setting('server_version_num')::int4";
+        let version = "SELECT pg_catalog.current_setting('server_version_num')::int4, \
+            (SELECT pid FROM pg_catalog.pg_stat_activity WHERE backend_type = 'checkpointer' LIMIT 1)";
         let row = client.query_one(version, &[]).await?;
         let version = u32::try_from(column::<i32>(&row, 0, "server_version_num")?).unwrap_or(0);
         let text = SAMPLE
@@ -129,6 +132,7 @@ impl Session {
             client,
             sample,
             version,
+            checkpointer: column(&row, 1, "checkpointer")?,
         })
     }
 
@@ -142,6 +146,7 @@ impl Session {
         let row = self.client.query_one(&self.sample, &[]).await?;
         let mut sample = read(&row)?;
         sample.server_version = self.version;
+        sample.checkpointer = self.checkpointer;
         let startup = column::<Option<String>>(&row, 17, "startup process")?;
         let details = Details {
             startup: json(startup, "startup process")?,
@@ -250,6 +255,7 @@ fn read(row: &Row) -> Result<SqlSample, MonitorError> {
         replay_lsn: lsn(4, "replay_lsn")?,
         lower_bound: false,
         closed: false,
+        checkpointer: None,
         commit_wait: CommitWait::Unknown,
         replay_paused: column(row, 5, "replay_paused")?,
         replayed_timestamp: text(6, "replayed_timestamp")?.map(|t| trim_fraction(&t)),

@@ -1,5 +1,6 @@
 //! Samples the local PostgreSQL periodically, and sends the monitoring samples to the HA loop.
 
+use super::crash::Crash;
 use super::idle::Idle;
 use super::probe::{self, ProbeState};
 use super::waits;
@@ -91,6 +92,7 @@ pub(crate) async fn sampler(shared: Arc<Shared>, pace: Arc<Pace>, stop: Cancella
     let mut asked = pace.asked.subscribe();
     let mut waits = waits::Watch::default();
     let mut idle = Idle::default();
+    let mut crash = Crash::default();
     while !stop.is_cancelled() {
         let number = *asked.borrow_and_update();
         state.asked_for = number != *pace.served.borrow();
@@ -104,6 +106,7 @@ pub(crate) async fn sampler(shared: Arc<Shared>, pace: Arc<Pace>, stop: Cancella
         state.target_timeline = *shared.course.borrow();
         let sample = Arc::new(probe::sample(&shared.ctx, &mut state).await);
         shared.ctx.lost.note(&shared.ctx, &sample).await;
+        crash.note(&sample);
         idle.note(&sample, state.wal_file.as_deref());
         let closed = matches!(&sample.sql, Sql::Sample(seen) if seen.closed);
         shared.closed.store(closed, Ordering::Relaxed);
@@ -121,6 +124,7 @@ pub(crate) async fn sampler(shared: Arc<Shared>, pace: Arc<Pace>, stop: Cancella
         // All branches are cancel safe.
         tokio::select! {
             () = next_look(&shared, &pace, &mut idle) => {}
+            () = crash.happens() => {}
             _ = asked.changed() => {}
             _ = wanted.changed() => {}
             _ = job.changed() => {}

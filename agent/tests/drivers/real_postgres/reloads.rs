@@ -154,3 +154,45 @@ fn commits_begin_to_wait_during_a_spread_checkpoint() {
         a.query_until(&waiting("CheckpointWriteDelay"), "1").await;
     });
 }
+
+/// A startup process that has not run since the reload may be about to start a WAL receiver (S19).
+#[test]
+fn a_cut_off_waits_for_a_stalled_startup_process() {
+    as_postgres(async {
+        let (_primary, mut b) = with_standby(23960).await;
+        let sql = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'startup'";
+        let startup = Pid::from_raw(number(&b, sql).await);
+        kill(startup, Signal::SIGSTOP).expect("stop");
+        b.driver.promise(proto::ids::Epoch(4));
+        let early = tokio::time::timeout(Duration::from_secs(2), b.task(Task::Promise)).await;
+        kill(startup, Signal::SIGCONT).expect("continue");
+        assert!(early.is_err(), "{early:?}");
+        let result = b.task(Task::Promise).await;
+        assert!(matches!(result, TaskResult::Promised(_)), "{result:?}");
+    });
+}
+
+#[test]
+fn the_crash_of_a_backend_causes_a_sample_and_shows_as_a_new_checkpointer() {
+    as_postgres(async {
+        let mut a = primary("a", 23970, "").await;
+        a.driver.probe_every(Duration::from_secs(3600));
+        let pid_of =
+            |kind| format!("SELECT pid FROM pg_stat_activity WHERE backend_type = '{kind}'");
+        let before = number(&a, &pid_of("checkpointer")).await;
+        let shown = |pg: &LocalPostgres| sql_of(pg).and_then(|sql| sql.checkpointer);
+        a.driver.checkpoint();
+        assert_eq!(a.task(Task::Checkpoint).await, TaskResult::Done);
+        a.driver.probe_now();
+        a.sample(|pg| shown(pg) == Some(before)).await;
+        kill(
+            Pid::from_raw(number(&a, &pid_of("walwriter")).await),
+            Signal::SIGKILL,
+        )
+        .expect("kill");
+        a.sample(|pg| shown(pg) != Some(before)).await;
+        a.driver.probe_every(Duration::from_millis(50));
+        a.sample(|pg| shown(pg).is_some_and(|pid| pid != before))
+            .await;
+    });
+}

@@ -135,6 +135,9 @@ pub struct SqlSample {
     pub has_restore_command: bool,
     /// `pg_postmaster_start_time()` as text.
     pub postmaster_start_time: String,
+    /// The checkpointer's pid. It changes when the postmaster recovers from the crash of a backend.
+    #[serde(default)]
+    pub checkpointer: Option<i32>,
     /// For example 150018.
     pub server_version: u32,
     /// `synchronous_standby_names` as a fresh session sees it.

@@ -19,6 +19,15 @@ pub fn hold_back_while_recovering(cx: &mut Context) {
     if !cx.replicates_synchronously() {
         return;
     }
+    // A short recovery from the crash of a backend can fall between two samples.
+    if let Some(sample) = cx.sample().filter(|sample| !sample.in_recovery)
+        && cx.memory.sync.has_new_checkpointer(sample.checkpointer)
+    {
+        cx.memory.recovered = Recovered {
+            hold_until: Some(Lsn::NONE),
+            hold_since: None,
+        };
+    }
     let primary = cx.memory.role == Some(PgRole::Primary);
     let recovers = match &cx.seen.job {
         Some(running) => match running.job {

@@ -400,3 +400,15 @@ fn a_restart_keeps_the_standbys_of_a_sync_key_that_is_not_deleted_yet() {
     assert!(!restarts(&scene));
     assert_eq!(scene.orders().1.as_deref(), Some("b"));
 }
+
+#[test]
+fn a_recovery_between_two_samples_fails_the_health_check() {
+    let mut scene = leader(json!({"synchronous_mode": true})).synchronous("a", "b", 0, "b");
+    scene.sample().wal_senders.clear();
+    for (pid, fails) in [(8, false), (8, false), (9, true)] {
+        scene.sample().checkpointer = Some(pid);
+        let (why, memory) = scene.hold_back();
+        assert_eq!(why.is_some(), fails, "{pid}");
+        scene.memory = memory;
+    }
+}

@@ -33,6 +33,8 @@ pub struct SyncMemory {
     blocked: Option<(MonoTime, bool)>,
     /// Since when the checkpointer has not loaded the names, and whether that was logged.
     unloaded: Option<(MonoTime, bool)>,
+    /// The pid of the checkpointer in the last sample; zero if it was unknown.
+    checkpointer: Option<i32>,
 }
 
 /// The replication progress of a standby.
@@ -47,6 +49,12 @@ struct Progress {
 }
 
 impl SyncMemory {
+    /// Notes the checkpointer's pid. Returns whether it has changed since the last sample.
+    pub(crate) fn has_new_checkpointer(&mut self, pid: Option<i32>) -> bool {
+        let pid = pid.unwrap_or_default();
+        self.checkpointer.replace(pid).is_some_and(|old| old != pid)
+    }
+
     /// Notes the names for which commits are known to wait, and the primary's flush position.
     pub(crate) fn note_names(&mut self, proved: Option<&str>, flushed: Lsn) {
         if self.names.as_deref() != proved {
