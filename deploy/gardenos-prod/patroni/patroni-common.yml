@@ -110,6 +110,9 @@ postgresql:
     ssl_ca_file: /etc/gardenos/certs/ca.crt
     # pg_cron must be preloaded. Its jobs run on the primary.
     shared_preload_libraries: pg_stat_statements,pg_cron
+    # Realtime decodes changes with wal2json. PostgreSQL allows only the listed plugins since 14.24, 15.19, 16.15, 17.11
+    # and 18.6. With an earlier release, the agent skips this setting and logs a warning.
+    output_plugin_libraries: pgoutput, test_decoding, wal2json
     # Background workers need no password, unlike connections.
     cron.use_background_workers: "on"
     # SSDs.
