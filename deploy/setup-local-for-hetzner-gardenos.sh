@@ -2,20 +2,27 @@
 # Configures an application on a developer's machine for the GardenOS server. Fetches the developer settings over ssh,
 # checks the ports, writes .env.local, and tests the database and Supabase.
 #
-#   setup-local-for-hetzner-gardenos.sh [OPTIONS] [USER@]HOST
+#   setup-local-for-hetzner-gardenos.sh [OPTIONS] [[USER@]HOST]
+#
+# HOST defaults to that of the last deployment. Ports that this machine cannot reach are forwarded through an ssh tunnel,
+# which stays open in the background.
 #
 # Other keys and comments in .env.local are kept, and the previous file is saved if anything changes. The script prints
 # no secrets and can be run again.
 #
 #   --env FILE             (default .env.local)
-#   --database-host NAME   how this machine reaches 5000 and 5001 (default HOST)
-#   --supabase-url URL     Supabase's URL, http://localhost:8000 for a tunnel (default: the server's public address)
+#   --database-host NAME   how this machine reaches 5000 and 5001 (default: HOST, or a tunnel)
+#   --supabase-url URL     Supabase's URL (default: the server's public address if it works, or a tunnel)
 #   --read-write           allow the database role to change rows (default: read-only)
+#   --service-key          also write SUPABASE_SERVICE_ROLE_KEY, which bypasses row-level security
+#   --close-tunnel         only close the tunnel
 #   --ssh-config FILE      as in ssh -F
 set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 template=$here/gardenos-prod/.env.local.hetzner-gardenos
-env_file=.env.local database_host='' supabase_url='' host='' ssh_options=() rights=''
+env_file=.env.local database_host='' supabase_url='' host='' ssh_config='' ssh_options=() rights='' service_key='' only_close=no
+# shellcheck source=deploy/lib/remembered.sh
+source "$here/lib/remembered.sh"
 
 die() {
     printf 'error: %s\n' "$*" >&2
@@ -28,16 +35,25 @@ while [ $# -gt 0 ]; do
         --env) env_file=${2:?--env needs a file} && shift ;;
         --database-host) database_host=${2:?--database-host needs a name} && shift ;;
         --supabase-url) supabase_url=${2:?--supabase-url needs an address} && shift ;;
-        --ssh-config) ssh_options=(-F "${2:?--ssh-config needs a file}") && shift ;;
+        --ssh-config) ssh_config=${2:?--ssh-config needs a file} && shift ;;
         --read-write) rights=--read-write ;;
+        --service-key) service_key=--service-key ;;
+        --close-tunnel) only_close=yes ;;
         -h | --help) sed -n '2,/^set /s/^# \{0,1\}//p' "$0" && exit ;;
         -*) die "unknown option $1; see --help" ;;
         *) [ -z "$host" ] || die "one host, please" && host=$1 ;;
     esac
     shift
 done
+host=${host:-$(last_host)}
 [ -n "$host" ] || die "no host given; see --help"
+ssh_config=${ssh_config:-$(remembered "$host" ssh_config)}
+[ -z "$ssh_config" ] || ssh_options=(-F "$ssh_config")
+may_tunnel=yes
+[ -z "$database_host" ] || may_tunnel=no
 database_host=${database_host:-${host#*@}}
+# The path of a socket must be short.
+tunnel=$memory/tunnel-$(cksum <<<"${host#*@}" | cut -d ' ' -f 1)
 umask 077
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
@@ -48,10 +64,56 @@ on_host() {
 
 value() { sed -n "s/^$1=//p" "$work/values"; }
 
+set_value() {
+    { grep -v "^$1=" "$work/values" && echo "$1=$2"; } >"$work/changed"
+    mv "$work/changed" "$work/values"
+}
+
 # ---- 2: connectivity -----------------------------------------------------------------------------------------
 
 # shellcheck disable=SC2016 # for the inner bash
-reached() { timeout 5 bash -c 'exec 3<>"/dev/tcp/$0/$1"' "$database_host" "$1" 2>/dev/null; }
+reached() { timeout 5 bash -c 'exec 3<>"/dev/tcp/$0/$1"' "${2:-$database_host}" "$1" 2>/dev/null; }
+
+close_tunnel() {
+    ssh "${ssh_options[@]}" -S "$tunnel" -O exit -- "$host" 2>/dev/null || rm -f "$tunnel"
+    # ssh removes its socket when it has released the ports.
+    for _ in $(seq 50); do
+        [ -e "$tunnel" ] || break
+        sleep 0.1
+    done
+}
+
+# add_forward PORT_KEY BIND_KEY: forwards the same port number if it is free here, and records the local port.
+forwards=()
+add_forward() {
+    local port
+    port=$(value "$1")
+    [ -n "$port" ] || return 0
+    while reached "$port" 127.0.0.1; do port=$((port + 100)); done
+    forwards+=(-L "127.0.0.1:$port:$(value "$2" | grep . || echo 127.0.0.1):$(value "$1")")
+    set_value "$1" "$port"
+}
+
+open_tunnel() {
+    local key
+    [ "$may_tunnel" = yes ] || return 0
+    close_tunnel
+    if ! reached "$(value DATABASE_PORT)"; then
+        for key in DATABASE_PORT DATABASE_READ_PORT PGBOUNCER_PORT; do add_forward "$key" BIND_DATABASE; done
+        database_host=localhost
+        set_value DATABASE_HOST localhost
+    fi
+    if [ -z "$supabase_url" ] && [ -n "$(value SUPABASE_PUBLIC_URL)" ] && ! answers "$(value SUPABASE_PUBLIC_URL)"; then
+        echo "    $(value SUPABASE_PUBLIC_URL) cannot be used from here: $(head -n 1 "$work/curl")"
+        add_forward GATEWAY_PORT BIND_GATEWAY
+        set_value SUPABASE_PUBLIC_URL "http://127.0.0.1:$(value GATEWAY_PORT)"
+    fi
+    [ "${#forwards[@]}" -gt 0 ] || return 0
+    mkdir -p "$memory"
+    ssh "${ssh_options[@]}" -o BatchMode=yes -o ConnectTimeout=10 -o ExitOnForwardFailure=yes -o ServerAliveInterval=15 -o ControlPersist=no \
+        -f -N -M -S "$tunnel" "${forwards[@]}" -- "$host" </dev/null >"$work/tunnel" 2>&1 || die "cannot open a tunnel to $host: $(cat "$work/tunnel")"
+    say "opened a tunnel to $host; run this again when the connection was lost, or close it with --close-tunnel"
+}
 
 reach() {
     local port bad=0
@@ -59,18 +121,15 @@ reach() {
     for port in "$(value DATABASE_PORT)" "$(value DATABASE_READ_PORT)"; do
         if reached "$port"; then echo "    $port is reachable"; else echo "    $port is not reachable" && bad=1; fi
     done
-    [ "$bad" -eq 0 ] || die "the database cannot be reached from here: check BIND_DATABASE in .env.production of the server and its firewall, or use a tunnel (ssh $(forward DATABASE_PORT) $(forward DATABASE_READ_PORT) $host, then --database-host localhost)"
+    [ "$bad" -eq 0 ] || die "the database cannot be reached from here: check BIND_DATABASE in .env.production of the server and its firewall, or omit --database-host to get a tunnel"
 }
-
-# forward KEY: prints the ssh option that forwards this port.
-forward() { printf -- '-L %s:127.0.0.1:%s' "$(value "$1")" "$(value "$1")"; }
 
 # ---- 1: developer settings -------------------------------------------------------------------------------------
 
 fetch() {
     on_host true </dev/null || die "cannot log in to $host with ssh"
     say "settings from $host"
-    on_host "/opt/gardenos-prod/scripts/developer-settings $rights" </dev/null >"$work/settings" || die "cannot fetch the developer settings from the server"
+    on_host "/opt/gardenos-prod/scripts/developer-settings $rights $service_key" </dev/null >"$work/settings" || die "cannot fetch the developer settings from the server"
     # Absolute, since the application may run anywhere.
     ca_file=$(cd "$(dirname "$env_file")" && pwd)/gardenos-ca.crt
     on_host 'cat /opt/gardenos-prod/certs/clients/ca.crt' </dev/null >"$work/ca.crt"
@@ -118,8 +177,16 @@ merged() {
 
 # unserved: prints the template's keys that are in the file but have no value on the server.
 unserved() {
-    sed -n 's/^\([A-Z][A-Z_]*\)=.*/\1/p' "$template" | grep -vxFf <(cut -d = -f 1 "$work/filled") |
+    sed -n 's/^\([A-Z][A-Z_]*\)=.*/\1/p' "$template" | grep -vx SUPABASE_SERVICE_ROLE_KEY | grep -vxFf <(cut -d = -f 1 "$work/filled") |
         while IFS= read -r key; do ! grep -qE "^(export )?$key=" "$env_file" || echo "$key"; done | paste -sd ' '
+}
+
+check_service_key() {
+    local key
+    key=$(sed -nE 's/^(export )?SUPABASE_SERVICE_ROLE_KEY=//p' "$env_file" | tail -n 1 | tr -d "\"'")
+    if [ -z "$key" ] || [ -z "$(value SERVICE_KEY_DIGEST)" ]; then return; fi
+    [[ $(value SERVICE_KEY_DIGEST) == *"$(printf %s "$key" | sha256sum | cut -c 1-16)"* ]] ||
+        echo "warning: SUPABASE_SERVICE_ROLE_KEY in $env_file is not this server's, so requests with it get 401; --service-key replaces it" >&2
 }
 
 write() {
@@ -204,9 +271,12 @@ TEXT
     fi
 }
 
+if [ "$only_close" = yes ]; then close_tunnel && say "no tunnel to $host is open" && exit; fi
 fetch
+open_tunnel
 reach
 write
+check_service_key
 try
 try_supabase
 say "ready"

@@ -269,6 +269,8 @@ services:
       GOTRUE_SITE_URL: ${SITE_URL:-http://localhost:3000}
       GOTRUE_URI_ALLOW_LIST: ${ADDITIONAL_REDIRECT_URLS:-}
       GOTRUE_DISABLE_SIGNUP: ${DISABLE_SIGNUP:-false}
+      # Without this header, Auth has no limits per address. The gateway overwrites it.
+      GOTRUE_RATE_LIMIT_HEADER: X-Real-IP
       GOTRUE_DB_DRIVER: postgres
       GOTRUE_DB_MAX_POOL_SIZE: "20"
       GOTRUE_DB_CONN_MAX_LIFETIME: 5m

@@ -20,20 +20,21 @@ check_system() {
     [ ! -r /etc/os-release ] || id=$(. /etc/os-release && echo "$ID $VERSION_ID")
     case $id in
         debian* | ubuntu*) say "system: $id" ;;
-        *) command -v docker >/dev/null || finding "the system is $id: Docker and Compose must be installed by hand, then run this again" ;;
+        *) command -v docker >/dev/null || finding "the system is $id: Docker, Compose and Python 3.9 with websocket-client must be installed by hand, then run this again" ;;
     esac
     [ "$(uname -m)" = x86_64 ] || say "the images must be built for $(uname -m)"
     memory=$(awk '/^MemTotal:/ {print int($2 / 1024)}' /proc/meminfo)
     if [ "$memory" -lt "$memory_min_mb" ] && ! grep -qs '^NODES_MEMORY_MB=.' "$settings"; then
         finding "$memory MB of memory, $memory_min_mb are needed"
     fi
+    [ "$MODE" = rollback ] || ! command -v python3 >/dev/null || python3 -c 'import sys; sys.exit(sys.version_info < (3, 9))' || finding "$(python3 --version) is too old: 3.9 is needed"
     command -v openssl >/dev/null || say "openssl will be installed"
 }
 
 check_disk() {
     local old_mb=0 files_mb=0 free place=/var/lib/docker needed
     [ -d "$place" ] || place=/var/lib
-    if [ "$WITHOUT_OLD" = no ]; then
+    if moving; then
         old_mb=$(old_sql "${OLD_DATABASE:-postgres}" 'select coalesce(sum(pg_database_size(oid)), 0)::bigint / 1000000 from pg_database') || old_mb=0
         files_mb=$(du -sm "$(old_files)" 2>/dev/null | cut -f 1)
     fi
@@ -45,7 +46,7 @@ check_disk() {
 
 check_old() {
     local version
-    [ "$WITHOUT_OLD" = no ] || { say "no old database: --without-old" && return; }
+    [ "$WITHOUT_OLD" = no ] || { say "no old database" && return; }
     if ! version=$(old_sql "${OLD_DATABASE:-postgres}" 'show server_version_num'); then
         finding "cannot connect to the old database; see --old-port, --old-container, --old-user, --without-old"
         return
@@ -55,7 +56,7 @@ check_old() {
         finding "the old database is PostgreSQL $version, the new one $PG_MAJOR: data can be migrated only to the same or a later version"
     [ "$(old_sql "${OLD_DATABASE:-postgres}" 'select rolsuper from pg_roles where rolname = current_user')" = t ] ||
         finding "${OLD_USER:-postgres} is not a superuser of the old database; --old-user names one"
-    say "old database: PostgreSQL $version, $(old_databases | tr '\n' ' ')"
+    say "old database${OLD_CONTAINER:+ in the container $OLD_CONTAINER}: PostgreSQL $version, $(old_databases | tr '\n' ' ')"
 }
 
 # Find missing extensions early, because the dump could not be restored without them.
@@ -66,9 +67,20 @@ check_extensions() {
     [ -z "$missing" ] || finding "$(about_extensions "$missing")"
 }
 
-# chosen KEY: prints the port from the host's settings or, before the first run, from --settings.
-chosen() {
-    if [ -r "$settings" ]; then cat "$settings"; else tr ' ' '\n' <<<"${PORTS:-}"; fi | sed -n "s/^$1=//p" | head -n 1
+check_signups() {
+    ! signups_undecided ||
+        finding "the old database has users, and the old Auth's settings were not found: say whether anyone may sign up, with --sign-ups open or --sign-ups closed"
+}
+
+check_mode() {
+    if [ "$MODE" = recover ]; then
+        [ -e "$var/secrets.tar" ] || { [ ! -e "$settings" ] && ! docker volume ls -q 2>/dev/null | grep -q '_postgres-[123]-data$'; } ||
+            finding "this host already has a stack, and --recover needs an empty server; scripts/restore-cluster restores a backup in place"
+    elif [ -e "$var/secrets.tar" ]; then
+        finding "a recovery on this host is incomplete: continue it with --recover"
+    elif [ "$MODE" = rehearse ] && ! moving; then
+        finding "there is nothing to rehearse: this host has no old database that is still to be moved"
+    fi
 }
 
 # The ports of the nodes, the gateway and Studio are checked only if set explicitly. Otherwise the deployment selects
@@ -87,10 +99,13 @@ check_ports() {
 }
 
 check_system
-check_old
+check_mode
+# The old server may have been removed since the cutover.
+if [ "$MODE" = rollback ] || ! done_before cutover once; then check_old; fi
 # Extensions and uploaded files matter only while data is still to be moved. A rollback needs no space and no ports either.
 if [ "$MODE" != rollback ]; then
-    if ! done_before cutover once; then
+    if moving; then
+        check_signups
         check_extensions
         check_files
     fi

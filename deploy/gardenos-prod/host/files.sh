@@ -14,12 +14,7 @@ old_files() {
 }
 
 # known_files: prints the number of files that the old databases list.
-known_files() {
-    local database
-    while IFS= read -r database <&6; do
-        [ "$(old_sql "$database" "select to_regclass('storage.objects') is not null")" != t ] || old_sql "$database" 'select count(*) from storage.objects'
-    done 6< <(old_databases) | awk '{n += $1} END {print n + 0}'
-}
+known_files() { old_rows storage.objects; }
 
 # tenant DIRECTORY: prints the subdirectory with the files. Storage uses S3_BUCKET/TENANT even without S3.
 tenant() {
@@ -28,11 +23,15 @@ tenant() {
     [ "${#found[@]}" -eq 1 ] && printf '%s' "${found[0]}"
 }
 
+new_tenant() { echo "$(setting STORAGE_BUCKET | grep . || echo gardenos)/$(setting STORAGE_TENANT | grep . || echo gardenos)"; }
+
 check_files() {
     local known dir
     if [ "$WITHOUT_OLD" = yes ] || [ "$WITHOUT_SUPABASE" = yes ] || [ "${OLD_FILES:-}" = none ]; then return; fi
     known=$(known_files) || return 0
     [ "$known" -gt 0 ] || return 0
+    [ -z "$(chosen STORAGE_S3_ENDPOINT)" ] ||
+        finding "the old server has uploaded files, and the new Storage has a bucket: copy them there by hand (below $(chosen STORAGE_TENANT | grep . || echo gardenos)/), then continue with --old-files none"
     dir=$(old_files)
     tenant "${dir:-/nonexistent}" >/dev/null ||
         finding "the old database lists $known uploaded files, which were not found ${dir:+in $dir or }through a container supabase-storage: give the old Storage directory (volumes/storage) with --old-files DIR, or skip the files with --old-files none"
@@ -43,11 +42,10 @@ check_files() {
 copy_files() {
     local from to
     if [ "$WITHOUT_OLD" = yes ] || [ "${OLD_FILES:-}" = none ] || done_before cutover once || [ "$(known_files)" = 0 ]; then return; fi
-    [ -z "$(setting STORAGE_S3_ENDPOINT)" ] || die "the old server has uploaded files, and the new Storage has a bucket: copy them there by hand (below $(setting STORAGE_TENANT | grep . || echo gardenos)/), then continue with --old-files none"
     from=$(tenant "$(old_files)") || die "the old Storage's directory cannot be found: --old-files"
-    to=$(setting STORAGE_BUCKET | grep . || echo gardenos)/$(setting STORAGE_TENANT | grep . || echo gardenos)
+    to=$(new_tenant)
     # Compose creates the volume.
-    compose up --no-start --no-deps storage >"$var/files.log" 2>&1 </dev/null || { tail -n 5 "$var/files.log" >&2 && die "Compose cannot create Storage's volume"; }
+    logged "Compose cannot create Storage's volume" compose up --no-start --no-deps storage
     in_files "$from:/old:ro" "mkdir -p '/files/$to' && cp -a --update /old/. '/files/$to/'"
     say "copied $(in_files "$from:/old:ro" 'find /old -type f | wc -l') uploaded files from $from"
 }

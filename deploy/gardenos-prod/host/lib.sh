@@ -17,6 +17,14 @@ die() {
     exit 1
 }
 
+# As in scripts/lib.sh: quotation marks around a value are not part of it.
+setting() { sed -n "s/^$1=//p" "$settings" | sed -n "1{s/^\([\"']\)\(.*\)\1\$/\2/;p}"; }
+
+# chosen KEY: prints the value from the host's settings or, before the first run, from --settings.
+chosen() {
+    if [ -r "$settings" ]; then setting "$1"; else tr ' ' '\n' <<<"${CHOSEN:-}" | sed -n "s/^$1=//p" | head -n 1; fi
+}
+
 # Whether a port is in use, and whether a container of this stack uses it.
 taken() { ss -Hltn "sport = :$1" | grep -q .; }
 ours() { command -v docker >/dev/null && [ -n "$(docker ps -q --filter name=gardenos- --filter "publish=$1" 2>/dev/null)" ]; }
@@ -46,7 +54,7 @@ old() {
 }
 
 # Rows must look the same on both sides when they are compared as text.
-text_options="-c datestyle=ISO -c timezone=UTC -c extra_float_digits=1 -c bytea_output=hex -c intervalstyle=postgres -c search_path=pg_catalog -c row_security=off -c statement_timeout=0"
+text_options="-c datestyle=ISO -c timezone=UTC -c extra_float_digits=1 -c bytea_output=hex -c intervalstyle=postgres -c search_path=pg_catalog -c client_encoding=UTF8 -c lc_monetary=C -c jit=off -c row_security=off -c statement_timeout=0"
 old_options="-c statement_timeout=0 -c lock_timeout=0 -c idle_in_transaction_session_timeout=0"
 
 # old_sql DATABASE STATEMENT
@@ -64,7 +72,23 @@ missing_extensions() {
 }
 
 about_extensions() {
-    printf 'the old databases use extensions that the new servers do not have: %s. To omit them and their data (such as the secrets of the vault), add --leave-out %s' "$1" "$1"
+    printf 'the old databases use extensions that the new servers do not have: %s. To omit them and their data (such as the secrets of the vault), add --leave-out %s' "$1" "${LEAVE_OUT:+$LEAVE_OUT,}$1"
+}
+
+# old_rows TABLE: prints the number of rows in the tables of this name in all old databases.
+old_rows() {
+    local database
+    while IFS= read -r database <&6; do
+        [ "$(old_sql "$database" "select to_regclass('$1') is not null")" != t ] || old_sql "$database" "select count(*) from $1"
+    done 6< <(old_databases) | awk '{n += $1} END {print n + 0}'
+}
+
+# old_auth NAME: prints the variable GOTRUE_NAME of the old Auth's container, or nothing.
+old_auth() { docker container inspect -f '{{range .Config.Env}}{{println .}}{{end}}' supabase-auth 2>/dev/null | sed -n "s/^GOTRUE_$1=//p" || true; }
+
+# signups_undecided: by default anyone can sign up, which must not happen by accident to an application with users.
+signups_undecided() {
+    [ "$WITHOUT_SUPABASE" = no ] && [ -z "$SIGN_UPS$(chosen DISABLE_SIGNUP)$([ -e "$settings" ] || old_auth DISABLE_SIGNUP)" ] && [ "$(old_rows auth.users)" -gt 0 ]
 }
 
 # old_accepts_writes: checks that the old database is writable, without writing.
@@ -75,6 +99,15 @@ old_accepts_writes() {
 # ---- the state file: STEP KEY TIME, one line for each step that is done -----------------------------------
 
 done_before() { [ -e "$state" ] && awk -v step="$1" -v key="$2" '$1 == step && $2 == key {found = 1} END {exit !found}' "$state"; }
+
+# moving: whether an old database is still to be moved.
+moving() { [ "$WITHOUT_OLD" = no ] && ! done_before cutover once; }
+
+# in_use: whether applications may have written to the new cluster. Without an old database, there is no cutover.
+in_use() { done_before cutover once || { [ ! -e "$var/restore-began" ] && grep -qs '^backups ' "$state"; }; }
+
+# staged: whether the deployment has created the cluster, and has not yet handed it over to applications.
+staged() { [ -e "$var/staged" ] && ! in_use; }
 
 forget() {
     [ -e "$state" ] || return 0

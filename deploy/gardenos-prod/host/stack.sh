@@ -4,18 +4,21 @@
 
 compose() { "$stack/scripts/compose" "$@"; }
 container() { printf 'gardenos-%s-prod' "$1"; }
-# As in scripts/lib.sh: quotation marks around a value are not part of it.
-setting() { sed -n "s/^$1=//p" "$settings" | sed -n "1{s/^\([\"']\)\(.*\)\1\$/\2/;p}"; }
 # of_stack FUNCTION...: calls a function of scripts/lib.sh.
 of_stack() { bash -c 'source "$0/scripts/lib.sh" && "$@"' "$stack" "$@"; }
 members() { [[ ,$(setting COMPOSE_PROFILES), == *,etcd3,* ]] && echo 1 2 3 || echo 1; }
 
-# up SERVICE...: starts services, and shows Compose's output only on failure.
-up() {
-    local log
-    log=$(mktemp)
-    compose up -d --no-deps "$@" >"$log" 2>&1 </dev/null || { tail -n 20 "$log" >&2 && die "Compose cannot start $*"; }
-    rm -f "$log"
+# logged MESSAGE COMMAND...: shows the command's output and the message only on failure.
+logged() { "${@:2}" >"$var/last.log" 2>&1 </dev/null || { tail -n 20 "$var/last.log" >&2 && die "$1"; }; }
+up() { logged "Compose cannot start $*" compose up -d --no-deps "$@"; }
+
+binds=(BIND_DATABASE BIND_STATISTICS BIND_NODES BIND_PUBLIC BIND_GATEWAY BIND_STUDIO)
+
+# keep_private: a staged stack listens only on the loopback address, so not even a power failure leaves it public.
+# Compose prefers the environment to the settings file.
+keep_private() {
+    local key
+    if staged; then for key in "${binds[@]}"; do export "$key=127.0.0.1"; done; fi
 }
 
 # ---- Docker and images -------------------------------------------------------------------------------------
@@ -26,7 +29,10 @@ step_docker() {
     local wanted=() package
     command -v docker >/dev/null || wanted+=(docker.io)
     command -v openssl >/dev/null || wanted+=(openssl)
+    command -v curl >/dev/null || wanted+=(curl)
+    /usr/bin/python3 -c 'import websocket' 2>/dev/null || wanted+=(python3-websocket)
     if [ "${#wanted[@]}" -gt 0 ] || ! has_compose; then
+        command -v apt-get >/dev/null || die "install these packages by hand, then run this again: ${wanted[*]:-docker-compose}"
         # Finish any interrupted installation.
         dpkg --configure -a >/dev/null
         apt-get update -qq
@@ -52,11 +58,13 @@ images=(POSTGRES_IMAGE=full ETCD_IMAGE=etcd HAPROXY_IMAGE=haproxy PGBOUNCER_IMAG
 
 # The programs are built here unless the images were sent.
 step_images() {
-    local pair name missing
+    local pair name missing arguments
+    IFS=, read -ra arguments <<<"PG_MAJOR=$PG_MAJOR,$(setting BUILD_ARGUMENTS)"
+    [ "$BUILD" = no ] || say "building the images; the log is $var/build.log"
     for pair in "${images[@]}"; do
         name=$(setting "${pair%%=*}")
         if [ "$BUILD" = yes ]; then
-            docker build -f "$base/deploy/Dockerfile" --build-arg "PG_MAJOR=$PG_MAJOR" --target "${pair#*=}" -t "$name" "$base" >"$var/build.log" 2>&1 </dev/null ||
+            docker build -f "$base/deploy/Dockerfile" "${arguments[@]/#/--build-arg=}" --target "${pair#*=}" -t "$name" "$base" >"$var/build.log" 2>&1 </dev/null ||
                 { tail -n 20 "$var/build.log" >&2 && die "cannot build $name"; }
         fi
         docker image inspect "$name" >/dev/null 2>&1 || die "the image $name is not on the host: send it with --images FILE, or build it with --build"
@@ -64,90 +72,10 @@ step_images() {
     done
     # These images are large, so pull them before the old database is locked.
     [ "$WITHOUT_SUPABASE" = yes ] || pull_supabase
-    [ "$WITHOUT_OLD" = no ] || return 0
+    moving || return 0
     # A custom image may have different extensions.
     missing=$(missing_extensions "$(docker run --rm --network none --entrypoint sh "$(setting POSTGRES_IMAGE)" -c 'cd /usr/share/postgresql/*/extension && ls *.control' </dev/null | sed 's/\.control$//' | tr '\n' ' ')")
     [ -z "$missing" ] || die "$(about_extensions "$missing")"
-}
-
-# ---- settings ----------------------------------------------------------------------------------------------
-
-# change KEY VALUE: updates the setting if it differs.
-change() {
-    [ "$(setting "$1")" = "$2" ] || {
-        of_stack set_setting "$1" "$2"
-        say "$1=$2"
-    }
-}
-
-# application_database: prints the old database that Supabase's services will use: the database with Auth's users, or
-# else the only database other than `postgres`.
-application_database() {
-    local database others=()
-    if [ "$WITHOUT_OLD" = no ]; then
-        while IFS= read -r database <&3; do
-            if [ "$(old_sql "$database" "select to_regclass('auth.users') is not null")" = t ]; then printf '%s' "$database" && return; fi
-            [ "$database" = postgres ] || [[ ! $database =~ ^[A-Za-z0-9._~-]+$ ]] || others+=("$database")
-        done 3< <(old_databases)
-    fi
-    if [ "${#others[@]}" -eq 1 ]; then printf '%s' "${others[0]}"; else echo postgres; fi
-}
-
-# choose_parts: removes Supabase's profiles for --without-supabase, and restores them in a later run without it.
-choose_parts() {
-    local theirs='supabase|auth|rest|realtime|storage|meta|studio|gateway|tls' profiles chosen others
-    profiles=$(setting COMPOSE_PROFILES | tr -d ' ' | tr , '\n')
-    chosen=$(grep -xE "$theirs" <<<"$profiles" | paste -sd , || true)
-    others=$(grep . <<<"$profiles" | grep -vxE "$theirs" | paste -sd , || true)
-    if [ "$WITHOUT_SUPABASE" = yes ]; then
-        [ -z "$chosen" ] || echo "$chosen" >"$var/without-supabase"
-        change COMPOSE_PROFILES "$others"
-        say "Supabase's services are left out"
-    elif [ -z "$chosen" ]; then
-        chosen=$(cat "$var/without-supabase" 2>/dev/null || echo supabase)
-        change COMPOSE_PROFILES "${others:+$others,}$chosen"
-    fi
-}
-
-# public_ports: an existing web server keeps ports 80 and 443, and can forward to the gateway.
-public_ports() {
-    local pair port
-    of_stack profile tls || return 0
-    for pair in PUBLIC_HTTP_PORT=80 PUBLIC_HTTPS_PORT=443; do
-        port=$(port "${pair%%=*}" "${pair#*=}")
-        if taken "$port" && ! ours "$port"; then
-            say "port $port is taken by $(ss -Hltnp "sport = :$port" | awk '{print $NF; exit}'): that server must forward $(of_stack public_url) to the gateway"
-            change COMPOSE_PROFILES "$(setting COMPOSE_PROFILES | tr , '\n' | grep -vx tls | paste -sd ,)"
-            return
-        fi
-    done
-}
-
-step_settings() {
-    local n pair
-    umask 077
-    if [ ! -e "$settings" ]; then
-        if [ -e "$var/settings" ]; then cp "$var/settings" "$settings"; else cp "$settings.example" "$settings"; fi
-        [ "$(setting PUBLIC_HOST)" != gardenos.example.org ] || change PUBLIC_HOST "$PUBLIC_HOST"
-    elif [ "$var/settings" -nt "$settings" ]; then
-        say "warning: --settings applies to the first run only; make the change in $settings on the host, and run this again"
-    fi
-    choose_parts
-    public_ports
-    if [ -z "$(setting POSTGRES_DB)" ]; then change POSTGRES_DB "$(application_database)"; fi
-    # An old Supabase may be using the ports of the gateway and Studio.
-    for pair in GATEWAY_PORT=8000 STUDIO_PORT=3001; do
-        if [ -z "$(setting "${pair%%=*}")" ] && taken "${pair#*=}" && ! ours "${pair#*=}"; then change "${pair%%=*}" "1${pair#*=}"; fi
-    done
-    # The old server keeps its port, so the nodes may need other host ports.
-    if [ -z "$(setting POSTGRES_1_PORT)" ] && ss -Hltn '( sport = :5432 or sport = :5433 or sport = :5434 )' | grep -q . && ! docker ps --format '{{.Names}}' | grep -q gardenos-postgres; then
-        for n in 1 2 3; do change "POSTGRES_${n}_PORT" "2543$((n + 1))"; done
-    fi
-    "$stack/scripts/prepare" </dev/null >"$var/prepare.log"
-    grep -v '^==> \(wrote\|runtime/\)' "$var/prepare.log" | sed 's/^==>/   /'
-    say "wrote $(grep -c '^==> wrote' "$var/prepare.log" || true) files in certs and runtime"
-    # Links for the systemd units and for operators.
-    [ -e /opt/gardenos-prod ] || ln -s "$stack" /opt/gardenos-prod
 }
 
 # ---- the cluster -------------------------------------------------------------------------------------------
@@ -158,11 +86,21 @@ start_over_if_half_filled() {
     [ -e "$var/restore-began" ] || return 0
     ! done_before restore once || return 0
     project=$(setting COMPOSE_PROJECT_NAME)
-    say "an earlier restore is incomplete or out of date: recreating the new cluster"
+    say "the earlier copy is incomplete, out of date or from a rehearsal: recreating the new cluster"
     compose down --remove-orphans >/dev/null 2>&1 </dev/null
     for n in 1 2 3; do docker volume rm -f "${project}_postgres-$n-data" "${project}_etcd-$n-data" >/dev/null; done
     docker volume rm -f "${project}_backups" >/dev/null
-    rm -f "$var/restore-began" "$var/contents"
+    rm -f "$var/restore-began"
+}
+
+# new_repository: pgBackRest rejects a repository of another cluster, and the bucket's content is never deleted.
+new_repository() {
+    local path
+    [ "$(setting BACKUP_TYPE)" = s3 ] || return 0
+    path=$(of_stack repository_path)
+    change BACKUP_S3_PATH "${path%-????????T??????Z}-$(date -u +%Y%m%dT%H%M%SZ)"
+    logged "the settings cannot be applied" "$stack/scripts/configure"
+    remember settings "$(key settings)"
 }
 
 etcd_answers() { docker exec "$(container "etcd-$1")" etcdctl --command-timeout=3s --endpoints=https://127.0.0.1:2379 endpoint health; }
@@ -170,9 +108,18 @@ etcd_answers() { docker exec "$(container "etcd-$1")" etcdctl --command-timeout=
 step_etcd() {
     local n services=()
     start_over_if_half_filled
+    if [ -z "$(docker volume ls -q --filter "name=^$(setting COMPOSE_PROJECT_NAME)_postgres-[123]-data")" ]; then
+        touch "$var/staged"
+        [ "$MODE" = recover ] || new_repository
+    fi
     for n in $(members); do services+=("etcd-$n"); done
-    up "${services[@]}"
+    up --no-recreate "${services[@]}"
     for n in $(members); do until_true 60 "etcd-$n answers" etcd_answers "$n"; done
+    # Changed members are replaced one at a time, so that etcd keeps its quorum.
+    for n in $(members); do
+        up "etcd-$n"
+        until_true 60 "etcd-$n answers" etcd_answers "$n" >/dev/null
+    done
 }
 
 # rest N PATH: prints the response of node N's REST API.
@@ -194,9 +141,15 @@ leader_container() {
 
 whole() { leader_container && [ "$(cluster | grep -o '"state": *"streaming"' | wc -l)" = 2 ]; }
 
+# The nodes of a stack that is in use are replaced one at a time.
 step_nodes() {
-    up postgres-1 postgres-2 postgres-3
-    until_true 180 "one leader, two standbys that stream" whole
+    local existing=(--no-recreate) limit=180
+    ! staged || existing=()
+    # After a recovery, the standbys first clone the whole database.
+    [ "$MODE" != recover ] || limit=14400
+    up "${existing[@]}" postgres-1 postgres-2 postgres-3
+    until_true "$limit" "one leader, two standbys that stream" whole
+    staged || "$stack/scripts/upgrade-nodes" 2>&1 </dev/null | sed 's/^==> //; s/^/    /'
 }
 
 # through PORT DATABASE STATEMENT: runs SQL like an application, with TLS. The password stays off the command line.
@@ -209,14 +162,15 @@ through() {
 # port KEY DEFAULT: the host's port.
 port() { setting "$1" | grep . || echo "$2"; }
 writable() { [ "$(through 5000 postgres 'select pg_is_in_recovery()')" = f ]; }
-# bound KEY: prints the local address for ports that are published with this BIND_ setting.
-bound() { setting "$1" | grep . | grep -vxF 0.0.0.0 || echo 127.0.0.1; }
+bound() { if staged; then echo 127.0.0.1; else of_stack bound "$1"; fi; }
 published() { (exec 3<>"/dev/tcp/$(bound BIND_DATABASE)/$1") 2>/dev/null; }
 
 step_haproxy() {
     docker run --rm -v "$stack/runtime/haproxy:/etc/gardenos/haproxy:ro" -v "$stack/certs/haproxy:/etc/gardenos/certs:ro" \
         "$(setting HAPROXY_IMAGE)" -c </dev/null >"$var/haproxy.log" 2>&1 || { cat "$var/haproxy.log" >&2 && die "HAProxy rejects its configuration"; }
     up haproxy
+    # Containers that were not replaced read their changed files.
+    staged || { until_true 60 "port 5000 takes writes" writable >/dev/null && "$stack/scripts/reload" </dev/null | sed 's/^==>/   /'; }
     until_true 60 "port 5000 takes writes" writable
     published "$(port DATABASE_PORT 5000)" || die "port $(port DATABASE_PORT 5000) is not published on $(bound BIND_DATABASE)"
 }
@@ -254,38 +208,18 @@ step_supabase() {
     copy_files
     up "${supabase[@]}"
     for service in "${supabase[@]}"; do until_true 180 "$service is well" healthy "$(supabase_name "$service")"; done
-    # Not fatal: DNS may not point to this server yet, and the timer retries daily.
-    if [[ " ${supabase[*]} " == *" front "* ]]; then "$stack/scripts/public-certificate" 2>&1 </dev/null | sed 's/^==>/   /' || true; fi
 }
 
-# gateway PATH KEY: prints the HTTP status of a request with the named key, which stays off the command line.
-gateway() {
-    printf 'header = "apikey: %s"\n' "$(setting "$2")" |
-        curl -sS -o /dev/null -w '%{http_code}' --max-time 5 -K - "http://$(bound BIND_GATEWAY):$(port GATEWAY_PORT 8000)$1"
-}
-
-# Checks only the stack's own services, because a replacement may have other endpoints.
 verify_supabase() {
-    local service path status key
+    local options=()
     [ "$WITHOUT_SUPABASE" = no ] || return 0
-    for service in $(of_stack supabase_services); do
-        [ -z "$(setting "${service^^}_ADDRESS")" ] || continue
-        key=ANON_KEY
-        case $service in
-            auth) path=/auth/v1/health ;;
-            storage) path=/storage/v1/status ;;
-            realtime) path=/realtime/v1/api/ping ;;
-            # The list of tables requires the service key.
-            rest) path=/rest/v1/ key=SERVICE_ROLE_KEY ;;
-            front) verify_front && continue ;;
-            *) continue ;;
-        esac
-        status=$(gateway "$path" "$key")
-        case $status in 2??) say "gateway $path: $status" ;; *) die "the gateway returns $status for $path" ;; esac
-    done
+    [ "$MODE" != rehearse ] || options+=(--fire-triggers)
+    if moving && [ "$OLD_FILES" != none ]; then options+=(--old-file); fi
+    "$stack/scripts/smoke" --gateway "http://$(bound BIND_GATEWAY):$(port GATEWAY_PORT 8000)" "${options[@]}" </dev/null
+    ! of_stack profile tls || until_true 30 "https://$(setting PUBLIC_HOST) reaches the gateway" verify_front
 }
 
-# verify_front: requests the public URL from this server, regardless of DNS.
+# verify_front: requests the public URL from this server, regardless of DNS. The gateway rejects it for lack of a key.
 verify_front() {
     local url port name status address authority=(--cacert "$stack/certs/clients/ca.crt")
     port=$(port PUBLIC_HTTPS_PORT 443)
@@ -293,9 +227,9 @@ verify_front() {
     name=$(setting PUBLIC_HOST)
     # The ACME certificate may not have been issued yet.
     [ "$(of_stack public_certificate)" = own ] || authority=(--insecure)
-    url=https://$name:$port/auth/v1/verify
-    status=$(curl -sS -o /dev/null -w '%{http_code}' --max-time 5 "${authority[@]}" --connect-to "::$address:$port" "$url") || die "https://$name does not respond on this server"
-    say "https://$name responds on this server: $status"
+    url=https://$name:$port/auth/v1/health
+    status=$(curl -sS -o /dev/null -w '%{http_code}' --max-time 5 "${authority[@]}" --connect-to "::$address:$port" "$url")
+    [ "$status" = 401 ]
 }
 
 # ---- verification ------------------------------------------------------------------------------------------
@@ -315,31 +249,70 @@ step_verify() {
     docker exec "$before" gardenctl switchover gardenos --force </dev/null >"$var/switchover.log" 2>&1 || { cat "$var/switchover.log" >&2 && die "the switchover failed"; }
     until_true 60 "another node leads, two standbys stream" leads_else "$before"
     until_true 30 "port 5000 takes writes after the switchover" writable
+    verify_supabase
     # Supabase's services write as soon as they start, and applications after the cutover.
-    if [ -e "$var/contents" ] && [ "$WITHOUT_SUPABASE" = yes ] && ! done_before cutover once; then
-        contents_new "$(leader_container)" | cmp -s - "$var/contents" || die "the data is not the same after the switchover"
+    if moving && [ "$WITHOUT_SUPABASE" = yes ]; then
+        all_new_facts "$(leader_container)" "$var/final" contents | cmp -s - "$var/final/facts.new" || die "the data is not the same after the switchover"
         say "the data is the same after the switchover"
     fi
 }
 
-# The first full backup of the new cluster, and timers for the next ones.
 step_backups() {
     "$stack/scripts/backup" full >"$var/pgbackrest.log" 2>&1 </dev/null || { tail -n 5 "$var/pgbackrest.log" >&2 && die "the first backup of the new cluster failed"; }
     say "pgBackRest has a full backup"
+}
+
+# ---- publishing --------------------------------------------------------------------------------------------
+
+# Moves the ports to their configured addresses. Compose replaces only the containers whose address changes.
+step_publish() {
+    local supabase
+    unset "${binds[@]}"
+    rm -f "$var/staged"
+    # Without a cutover, nothing else records that the cluster is no longer a disposable copy.
+    done_before cutover once || rm -f "$var/restore-began"
+    mapfile -t supabase < <(of_stack supabase_services)
+    up haproxy "${supabase[@]}"
+    until_true 60 "port 5000 takes writes" writable
+    [ "$(port BIND_NODES 127.0.0.1)" = 127.0.0.1 ] || step_nodes
+    if of_stack profile tls; then
+        until_true 30 "https://$(setting PUBLIC_HOST) reaches the gateway" verify_front
+        # Not fatal: DNS may not point to this server yet, and the timer retries daily.
+        "$stack/scripts/public-certificate" 2>&1 </dev/null | sed 's/^==>/   /' || true
+    fi
     if [ -d /run/systemd/system ]; then
         cp "$stack"/systemd/* /etc/systemd/system/
         systemctl daemon-reload
-        systemctl enable --now --quiet gardenos-backup@full.timer gardenos-backup@diff.timer gardenos-certificates.timer gardenos-restore-drill.timer
-        say "installed timers for backups, certificates and restore drills"
+        systemctl enable --now --quiet gardenos-backup@full.timer gardenos-backup@diff.timer gardenos-certificates.timer gardenos-restore-drill.timer gardenos-watch.timer
+        say "installed timers for backups, alerts, certificates and restore drills"
     else
-        say "systemd is not available: schedule scripts/backup another way"
+        say "systemd is not available: schedule 'scripts/watch backup full' daily and 'scripts/watch' hourly another way"
     fi
+    rm -f "$var/secrets.tar" "$var/recover-from"
+}
+
+# close: stops a staged stack, except etcd. The next run may delete its data, so it must not accept writes.
+close() {
+    local names
+    staged || return 0
+    forget nodes haproxy supabase
+    mapfile -t names < <(docker ps --filter "label=com.docker.compose.project=$(setting COMPOSE_PROJECT_NAME)" --format '{{.Names}}' | grep -v -- -etcd-)
+    [ "${#names[@]}" -eq 0 ] || docker stop "${names[@]}" >/dev/null
+    say "the new stack is stopped; scripts/compose logs still shows its logs"
+}
+
+warnings() {
+    [ "$(setting BACKUP_TYPE)" = s3 ] ||
+        echo "warning: the backups are only on this server, so all data is lost with it: set BACKUP_TYPE=s3 (docs/gardenos/recover.md)"
+    [ -n "$(setting ALERT_EMAIL)$(setting HEARTBEAT_URL)" ] ||
+        echo "warning: a failed backup is reported to no one: set ALERT_EMAIL or HEARTBEAT_URL (docs/gardenos/recover.md)"
 }
 
 # Prints the stack's addresses for the operator.
 where_things_are() {
     say "writes $(port DATABASE_PORT 5000), reads $(port DATABASE_READ_PORT 5001) (TLS, password), database $(port POSTGRES_DB postgres)"
     say "statistics             http://$(bound BIND_STATISTICS):$(port STATISTICS_PORT 7000)/stats (user admin)"
+    say "status page            https://$(bound BIND_NODES):$(port AGENT_1_PORT 8008)/garden/ui"
     [ "$WITHOUT_SUPABASE" = no ] || return 0
     if of_stack profile tls; then
         say "Supabase               $(of_stack public_url), locally http://$(bound BIND_GATEWAY):$(port GATEWAY_PORT 8000)"
@@ -375,6 +348,6 @@ rollback() {
         until_true 10 "the old database accepts writes" old_accepts_writes
     fi
     if [ -e "$settings" ]; then compose down --remove-orphans >/dev/null 2>&1 </dev/null || die "Compose cannot stop the new stack"; fi
-    forget restore supabase verify backups cutover etcd nodes haproxy
+    forget restore supabase verify backups cutover publish etcd nodes haproxy
     say "the new stack is stopped; its volumes, settings and dumps are kept"
 }

@@ -1,63 +1,68 @@
 -- Schemas, extensions and privileges that Supabase's services expect. Auth, Storage and Realtime create and migrate
--- their own tables.
+-- their own tables. This file also runs after an old database has been restored, and then adds only what is missing.
+-- The variable old_roles lists the roles of the old server: they keep exactly their privileges on the old schemas.
 \connect :"database"
+\if :{?old_roles}
+\else
+\set old_roles ''
+\endif
+SELECT array(SELECT nspname FROM pg_namespace) AS old_schemas, string_to_array(:'old_roles', ',') AS old_roles \gset
 
-CREATE SCHEMA extensions;
-GRANT USAGE ON SCHEMA extensions TO postgres, anon, authenticated, service_role;
-CREATE EXTENSION "uuid-ossp" SCHEMA extensions;
-CREATE EXTENSION pgcrypto SCHEMA extensions;
-CREATE EXTENSION pg_stat_statements SCHEMA extensions;
-SELECT format('ALTER DATABASE %I SET search_path = "$user", public, extensions', current_database()) \gexec
-
-CREATE SCHEMA auth AUTHORIZATION supabase_auth_admin;
-GRANT USAGE ON SCHEMA auth TO anon, authenticated, service_role, dashboard_user, postgres;
--- Row-level security policies call these functions. Auth replaces them, so it must own them.
-CREATE FUNCTION auth.uid() RETURNS uuid LANGUAGE sql STABLE AS $$
-    SELECT (nullif(current_setting('request.jwt.claims', true), '')::jsonb ->> 'sub')::uuid
-$$;
-CREATE FUNCTION auth.role() RETURNS text LANGUAGE sql STABLE AS $$
-    SELECT nullif(current_setting('request.jwt.claims', true), '')::jsonb ->> 'role'
-$$;
-CREATE FUNCTION auth.email() RETURNS text LANGUAGE sql STABLE AS $$
-    SELECT nullif(current_setting('request.jwt.claims', true), '')::jsonb ->> 'email'
-$$;
-ALTER FUNCTION auth.uid() OWNER TO supabase_auth_admin;
-ALTER FUNCTION auth.role() OWNER TO supabase_auth_admin;
-ALTER FUNCTION auth.email() OWNER TO supabase_auth_admin;
-
-CREATE SCHEMA storage AUTHORIZATION supabase_storage_admin;
-GRANT USAGE ON SCHEMA storage TO anon, authenticated, service_role, dashboard_user, postgres;
+CREATE SCHEMA IF NOT EXISTS extensions;
+CREATE SCHEMA IF NOT EXISTS auth AUTHORIZATION supabase_auth_admin;
+CREATE SCHEMA IF NOT EXISTS storage AUTHORIZATION supabase_storage_admin;
+CREATE SCHEMA IF NOT EXISTS _realtime AUTHORIZATION supabase_admin;
+CREATE SCHEMA IF NOT EXISTS realtime AUTHORIZATION supabase_admin;
+CREATE SCHEMA IF NOT EXISTS supabase_functions AUTHORIZATION supabase_admin;
+CREATE SCHEMA IF NOT EXISTS graphql_public AUTHORIZATION supabase_admin;
+SELECT format('GRANT %s ON SCHEMA %I TO %I', privilege, schema, role) FROM (VALUES
+        ('USAGE', '{public,extensions,auth,storage,realtime,supabase_functions,graphql_public}', '{anon,authenticated,service_role,postgres}'),
+        ('USAGE', '{auth,storage}', '{dashboard_user}'),
+        ('ALL', '{public}', '{postgres}'),
+        ('ALL', '{auth}', '{supabase_auth_admin}'),
+        ('ALL', '{storage}', '{supabase_storage_admin}'),
+        ('ALL', '{realtime}', '{supabase_realtime_admin}'),
+        ('ALL', '{supabase_functions}', '{supabase_functions_admin}')
+    ) grants(privilege, schemas, roles), unnest(schemas::text[]) schema, unnest(roles::text[]) role
+    WHERE NOT (schema = ANY (:'old_schemas') AND role = ANY (:'old_roles')) \gexec
 GRANT CREATE ON DATABASE :"database" TO supabase_auth_admin, supabase_storage_admin;
 
-CREATE SCHEMA _realtime AUTHORIZATION supabase_admin;
-CREATE SCHEMA realtime AUTHORIZATION supabase_admin;
-GRANT USAGE ON SCHEMA realtime TO anon, authenticated, service_role, postgres;
-GRANT ALL ON SCHEMA realtime TO supabase_realtime_admin;
--- Users add the tables whose changes Realtime should publish.
-CREATE PUBLICATION supabase_realtime;
+CREATE EXTENSION IF NOT EXISTS "uuid-ossp" SCHEMA extensions;
+CREATE EXTENSION IF NOT EXISTS pgcrypto SCHEMA extensions;
+CREATE EXTENSION IF NOT EXISTS pg_stat_statements SCHEMA extensions;
+SELECT format('ALTER DATABASE %I SET search_path = "$user", public, extensions', datname) FROM pg_database d
+    WHERE datname = current_database() AND NOT EXISTS (
+        SELECT FROM pg_db_role_setting, unnest(setconfig) setting WHERE (setdatabase, setrole) = (d.oid, 0) AND setting LIKE 'search_path=%') \gexec
 
-CREATE SCHEMA supabase_functions AUTHORIZATION supabase_admin;
-GRANT USAGE ON SCHEMA supabase_functions TO anon, authenticated, service_role, postgres;
-GRANT ALL ON SCHEMA supabase_functions TO supabase_functions_admin;
-CREATE SCHEMA graphql_public AUTHORIZATION supabase_admin;
-GRANT USAGE ON SCHEMA graphql_public TO anon, authenticated, service_role, postgres;
+-- Row-level security policies call these functions. Auth replaces them, so it must own them. PostgREST sets all claims
+-- as JSON; other backends set single claims.
+SELECT format($create$CREATE FUNCTION auth.%1$I() RETURNS %3$s LANGUAGE sql STABLE AS $$
+    SELECT coalesce(nullif(current_setting('request.jwt.claim.%2$s', true), ''), nullif(current_setting('request.jwt.claims', true), '')::jsonb ->> %2$L)::%3$s
+$$$create$, name, claim, type), format('ALTER FUNCTION auth.%I() OWNER TO supabase_auth_admin', name)
+    FROM (VALUES ('uid', 'sub', 'uuid'), ('role', 'role', 'text'), ('email', 'email', 'text')) functions(name, claim, type)
+    WHERE to_regprocedure(format('auth.%I()', name)) IS NULL \gexec
+
+-- Users add the tables whose changes Realtime should publish.
+SELECT 'CREATE PUBLICATION supabase_realtime' WHERE NOT EXISTS (SELECT FROM pg_publication WHERE pubname = 'supabase_realtime') \gexec
+
 -- /graphql/v1 calls this function. pg_graphql is not packaged, so clients get an error that says so.
+SELECT to_regprocedure('graphql_public.graphql(text, text, jsonb, jsonb)') IS NULL AS missing \gset
+\if :missing
 CREATE FUNCTION graphql_public.graphql("operationName" text DEFAULT NULL, query text DEFAULT NULL, variables jsonb DEFAULT NULL, extensions jsonb DEFAULT NULL)
     RETURNS jsonb LANGUAGE sql IMMUTABLE AS $$
     SELECT '{"errors": [{"message": "this database does not have the extension pg_graphql"}]}'::jsonb
 $$;
+\endif
 
-GRANT USAGE ON SCHEMA public TO anon, authenticated, service_role;
-GRANT ALL ON SCHEMA public TO postgres;
 -- Objects that these two roles create in `public` are exposed through the API; policies restrict the rows.
-ALTER DEFAULT PRIVILEGES FOR ROLE postgres IN SCHEMA public GRANT ALL ON TABLES TO anon, authenticated, service_role;
-ALTER DEFAULT PRIVILEGES FOR ROLE postgres IN SCHEMA public GRANT ALL ON SEQUENCES TO anon, authenticated, service_role;
-ALTER DEFAULT PRIVILEGES FOR ROLE postgres IN SCHEMA public GRANT ALL ON FUNCTIONS TO anon, authenticated, service_role;
-ALTER DEFAULT PRIVILEGES FOR ROLE supabase_admin IN SCHEMA public GRANT ALL ON TABLES TO postgres, anon, authenticated, service_role;
-ALTER DEFAULT PRIVILEGES FOR ROLE supabase_admin IN SCHEMA public GRANT ALL ON SEQUENCES TO postgres, anon, authenticated, service_role;
-ALTER DEFAULT PRIVILEGES FOR ROLE supabase_admin IN SCHEMA public GRANT ALL ON FUNCTIONS TO postgres, anon, authenticated, service_role;
+SELECT format('ALTER DEFAULT PRIVILEGES FOR ROLE %I IN SCHEMA public GRANT ALL ON %s TO %I', creator, kind, role)
+    FROM unnest('{postgres,supabase_admin}'::text[]) creator, unnest('{TABLES,SEQUENCES,FUNCTIONS}'::text[]) kind,
+        unnest('{postgres,anon,authenticated,service_role}'::text[]) role
+    WHERE role <> creator AND role <> ALL (:'old_roles') \gexec
 
 -- Notify PostgREST of schema changes.
+SELECT NOT EXISTS (SELECT FROM pg_proc WHERE proname IN ('pgrst_ddl_watch', 'pgrst_drop_watch')) AS missing \gset
+\if :missing
 CREATE FUNCTION extensions.pgrst_ddl_watch() RETURNS event_trigger LANGUAGE plpgsql AS $$
 DECLARE
     command record;
@@ -84,3 +89,4 @@ END
 $$;
 CREATE EVENT TRIGGER pgrst_ddl_watch ON ddl_command_end EXECUTE FUNCTION extensions.pgrst_ddl_watch();
 CREATE EVENT TRIGGER pgrst_drop_watch ON sql_drop EXECUTE FUNCTION extensions.pgrst_drop_watch();
+\endif

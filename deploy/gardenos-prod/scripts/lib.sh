@@ -204,3 +204,56 @@ poolers() {
     name=$(setting POSTGRES_DB)
     printf '[{"console": "pgbouncer:6432", "databases": ["%s"], "probe": "haproxy:5000"}]' "${name:-postgres}"
 }
+
+# bound KEY: prints the local address for ports that are published with this BIND_ setting.
+bound() { setting "$1" | grep . | grep -vxF 0.0.0.0 || echo 127.0.0.1; }
+
+# repository_path: prints the path of the backups in the bucket.
+repository_path() { setting BACKUP_S3_PATH | grep . || echo /gardenos; }
+
+# recovery_digest: prints a digest of the settings whose saved copy must be current for a recovery.
+recovery_digest() { grep -E '^(BACKUP_(TYPE|S3_|CIPHER)|STORAGE_S3_|PG_MAJOR|JWT_SECRET|POSTGRES_PASSWORD)' "$settings" | sha256sum; }
+
+# apply_passwords CONTAINER [PGOPTIONS]: gives the roles the passwords of the settings, in one transaction. Standard
+# input keeps them off command lines and out of logs. The socket needs no password.
+apply_passwords() {
+    {
+        printf "\\\\set password_postgres '%s'\n" "$(setting POSTGRES_PASSWORD)"
+        printf "\\\\set password_replicator '%s'\n" "$(setting REPLICATION_PASSWORD)"
+        printf "\\\\set password_rewinder '%s'\n" "$(setting REWIND_PASSWORD)"
+        cat "$stack/runtime/postgres-1/role-passwords.psql"
+        echo 'begin;'
+        for role in postgres replicator rewinder supabase_admin authenticator supabase_auth_admin supabase_storage_admin \
+            supabase_functions_admin pgbouncer gardenos_monitor; do
+            printf "alter role %s password :'password_%s';\n" "$role" "$role"
+        done
+        # This role exists only after developer-settings has run.
+        printf "\\\\set password_developer '%s'\n" "$(setting DEVELOPER_PASSWORD)"
+        printf '%s\n' "select format('alter role %I password %L', rolname, :'password_developer')" \
+            "from pg_roles where rolname = 'gardenos_developer' \\gexec"
+        echo 'commit;'
+    } | docker exec -i -e "PGOPTIONS=-c log_statement=none -c log_min_duration_statement=-1 -c log_min_error_statement=panic ${2:-}" \
+        "$1" psql -U postgres -XAtq -v ON_ERROR_STOP=1 -d postgres -f -
+}
+
+# send_mail ADDRESS SUBJECT TEXT [COMMAND...]: sends with the SMTP_ settings. COMMAND runs the client in a container.
+send_mail() {
+    local to=$1 server from port message scheme=smtp transport=$'ssl\n'
+    server=$(setting SMTP_HOST)
+    [ -n "$server" ] || die "SMTP_HOST is empty: no mail can be sent"
+    from=$(setting SMTP_ADMIN_EMAIL)
+    [ -n "$from" ] || die "SMTP_ADMIN_EMAIL is empty: no mail can be sent without a sender"
+    port=$(setting SMTP_PORT | grep . || echo 587)
+    # Implicit TLS on port 465, otherwise STARTTLS if offered. A password is never sent without TLS.
+    if [ "$port" = 465 ]; then scheme=smtps transport=''; fi
+    if [ -n "$(setting SMTP_USER)" ]; then
+        [ "$port" = 465 ] || transport=$'ssl-reqd\n'
+        # Use a curl configuration, because all users can read command lines.
+        transport+=$(printf 'user = "%s:%s"' "$(setting SMTP_USER)" "$(setting SMTP_PASS)")
+    fi
+    message=$(printf 'From: %s <%s>\nTo: %s\nSubject: %s\nDate: %s\n\n%s\n' "$(setting SMTP_SENDER_NAME)" "$from" "$to" "$2" "$(date -R)" "$3" | sed 's/$/\r/')
+    # shellcheck disable=SC2016 # for the inner shell
+    printf '%s\n' "$transport" | "${@:4}" bash -c 'exec curl -sS --max-time 20 -K - --mail-from "$1" --mail-rcpt "$2" -T <(printf "%s\n" "$3") "$0"' \
+        "$scheme://$server:$port" "$from" "$to" "$message" || die "$server:$port did not accept a mail from $from to $to"
+    say "$server:$port accepted a mail from $from to $to"
+}

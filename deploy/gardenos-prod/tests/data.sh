@@ -3,26 +3,30 @@
 # deploy/gardenos-prod/test.
 # shellcheck disable=SC2154 # project, work and stack are set by the test
 
-# server NAME: creates and starts a server in $work/NAME, on a Unix socket only.
+# server NAME [SUPERUSER]: creates and starts a server in $work/NAME, on a Unix socket only.
 server() {
     install -d -o postgres -g postgres "$work/$1"
-    as_postgres "$1" initdb -D "$work/$1/data" -U postgres --auth trust -E UTF8 >/dev/null
+    as_postgres "$1" initdb -D "$work/$1/data" -U "${2:-postgres}" --auth trust -E UTF8 --no-sync >/dev/null
+    if grep -q output_plugin_libraries "$work/$1/data/postgresql.conf"; then
+        sed -n "s/^ *\(output_plugin_libraries\): \(.*\)/\1 = '\2'/p" "$stack/patroni/patroni-common.yml" >>"$work/$1/data/postgresql.conf"
+    fi
     as_postgres "$1" pg_ctl -D "$work/$1/data" -w -s -l "$work/$1/log" start \
         -o "-c listen_addresses= -c unix_socket_directories=$work/$1 -c wal_level=logical -c shared_preload_libraries=pg_stat_statements -c fsync=off" 9>&-
 }
 
 end_servers() {
     local name
-    for name in old new; do
+    for name in old new later; do
         [ ! -e "$work/$name/data/postmaster.pid" ] || as_postgres "$name" pg_ctl -D "$work/$name/data" -m immediate stop >/dev/null
     done
 }
 
+programs_of() { if [ "$1" = later ]; then echo "$later_programs"; else echo /usr/lib/postgresql/15/bin; fi; }
 as_postgres() {
-    (cd / && exec setpriv --reuid postgres --regid postgres --clear-groups env "PATH=/usr/lib/postgresql/15/bin:$PATH" LC_ALL=C.UTF-8 \
+    (cd / && exec setpriv --reuid postgres --regid postgres --clear-groups env "PATH=$(programs_of "$1"):$PATH" LC_ALL=C.UTF-8 \
         "PGHOST=$work/$1" PGUSER=postgres "${@:2}")
 }
-in_new() { as_postgres new psql -XAtq -v ON_ERROR_STOP=1 -d "$1" -c "$2"; }
+in_new() { as_postgres "${copy:-new}" psql -XAtq -v ON_ERROR_STOP=1 -d "$1" -c "$2"; }
 
 # docker_here: installs a fake `docker` that runs `exec … NAME COMMAND` and `run … pg_restore …` against the new local
 # server.
@@ -41,33 +45,43 @@ while [[ $1 == -* ]]; do
     shift
 done
 cd /
-exec setpriv --reuid postgres --regid postgres --clear-groups env PATH=/usr/lib/postgresql/15/bin:/usr/bin:/bin "${variables[@]}" "${@:2}"
+exec setpriv --reuid postgres --regid postgres --clear-groups env "PATH=$PROGRAMS:/usr/bin:/bin" "${variables[@]}" "${@:2}"
 SCRIPT
     chmod 755 "$work/bin/docker"
-    export PATH=$work/bin:$PATH PGHOST=$work/new PGUSER=postgres
+    PROGRAMS=$(programs_of "$copy")
+    export PATH=$work/bin:$PATH PGHOST=$work/$copy PGUSER=postgres PROGRAMS
 }
 
 data_checks() {
+    local copy
     chmod 711 "$work"
-    server old
-    server new
+    # A copy, because the user postgres may be unable to reach the cache.
+    later_programs=$(postgres_binaries 17)
+    if ! runuser -u postgres -- test -x "$later_programs/postgres"; then
+        cp -r "$later_programs/.." "$work/17"
+        later_programs=$work/17/bin
+    fi
+    server old supabase_admin
     # A locally installed extension plays the part of the unpackaged one.
     sed 's/extension pgjwt/extension citext/; /^grant.*extensions\.sign/d; s/extensions\.sign(.*)/extensions.citext(true)/' \
-        "$project/deploy/gardenos-prod/tests/host/old.sql" | as_postgres old psql -XAtq -v ON_ERROR_STOP=1 -f - >/dev/null
+        "$project/deploy/gardenos-prod/tests/host/old.sql" | as_postgres old psql -U supabase_admin -d postgres -XAtq -v ON_ERROR_STOP=1 -f - >/dev/null
     with_setting POSTGRES_DB crm configure
-    sed "s/^.set database .*/\\\\set database 'crm'/" "$stack/runtime/postgres-1/role-passwords.psql" | install -m 644 /dev/stdin "$work/new/role-passwords.psql"
-    cp -r "$stack/postgres" "$work/new/scripts"
-    chmod -R a+rX "$work/new/scripts"
-    as_postgres new env "GARDENOS_AGENT_DIR=$work/new" bash "$work/new/scripts/post-bootstrap" "host=$work/new user=postgres dbname=postgres"
-    # `restored || die` would disable `set -e` inside the function.
-    restored &
-    wait $! || die "the old database was not migrated correctly"
+    for copy in later new; do
+        server "$copy"
+        install -m 644 "$stack/runtime/postgres-1/role-passwords.psql" "$work/$copy/"
+        cp -r "$stack/postgres" "$work/$copy/scripts"
+        chmod -R a+rX "$work/$copy/scripts"
+        as_postgres "$copy" env "GARDENOS_AGENT_DIR=$work/$copy" bash "$work/$copy/scripts/post-bootstrap" "host=$work/$copy user=postgres dbname=postgres"
+        # `restored || die` would disable `set -e` inside the function.
+        restored &
+        wait $! || die "the old database was not migrated correctly"
+    done
     configure
 }
 
 # A subshell, because the host's function names clash with the test's.
 restored() {
-    local right
+    local right files=$stack
     docker_here
     WITHOUT_OLD=no LEAVE_OUT=citext OLD_DATABASE=postgres image=none
     # shellcheck source=deploy/gardenos-prod/host/lib.sh
@@ -76,16 +90,23 @@ restored() {
     source "$project/deploy/gardenos-prod/host/data.sh"
     # shellcheck source=deploy/gardenos-prod/host/stack.sh
     source "$project/deploy/gardenos-prod/host/stack.sh"
-    old() { as_postgres old env "PGOPTIONS=$old_options" "$@"; }
-    var=$work/var
+    old() { as_postgres old env PGUSER=supabase_admin "PGOPTIONS=$old_options" "$@"; }
+    var=$work/var stack=$files settings=$work/settings.data
+    echo POSTGRES_DB=crm >"$settings"
     mkdir -p "$var"
     [ "$(application_database)" = crm ] || die "Supabase's services do not use the database that has Auth's users"
-    [ "$(LEAVE_OUT='' missing_extensions 'uuid-ossp plpgsql pgcrypto')" = citext ] || die "an extension that the new servers lack is not noticed"
+    [ "$(LEAVE_OUT='' missing_extensions 'uuid-ossp plpgsql pgcrypto pg_stat_statements')" = citext ] || die "an extension that the new servers lack is not noticed"
     dump_old "$var/final" >"$work/dump.log"
+    need_empty new
     restore_all new "$var/final" >/dev/null
-    grep -q 'the view public signed again is left out' "$work/dump.log" || die "an omitted view is not reported"
+    compare_all new "$var/final" locked >"$work/compare.log"
+    for right in 'crm: view public."signed again"' 'role postgres: LOGIN CREATEROLE CREATEDB -> LOGIN SUPERUSER' 'crm: trigger tell on sales.writes'; do
+        grep -qF "$right" "$work/compare.log" || die "an intended difference is not reported: $right"
+    done
+    [ "$copy" = new ] || grep -q 'pg_stat_statements_reset.*privileges of crm_owner' "$work/compare.log" || die "a skipped grant is not reported"
     start_jobs new "$var/final"
-    diff <(contents_old) <(contents_new new) || die "not the same rows"
+    unchanged || die "the old database is reported as changed"
+    ! (need_empty new) 2>/dev/null || die "a restore would overwrite a cluster that has tables"
     in_new crm 'create table later()'
     for right in "not has_table_privilege('anon', 'later', 'select')" "not has_schema_privilege('anon', 'public', 'usage')" \
         "has_table_privilege('authenticated', 'later', 'select')" "not has_table_privilege('authenticated', 'later', 'insert')" \
@@ -95,12 +116,47 @@ restored() {
         "has_table_privilege('authenticated', 'sales.customers', 'select')" \
         "rolconfig = '{statement_timeout=42s}' from pg_roles where rolname = 'authenticated'" \
         "rolconfig::text ~ 'db_pre_request' and rolconfig::text !~ 'jwt_secret|safeupdate' from pg_roles where rolname = 'authenticator'" \
+        "puballtables from pg_publication" "prosrc ~ 'acting_user' from pg_proc where proname = 'uid'" \
+        "rolcanlogin from pg_roles where rolname = 'supabase_read_only_user'" "to_regproc('pgbouncer.user_lookup') is not null" \
+        "not has_function_privilege('anon', 'extensions.gen_random_bytes(int)', 'execute')" "not has_database_privilege('anon', 'crm', 'temporary')" \
         "tgenabled = 'D' from pg_trigger where tgname = 'tell'" \
-        "not exists (select from pg_extension where extname = 'citext')" "not exists (select from pg_roles where rolname = 'gardenos_restorer')"; do
+        "not exists (select from pg_extension where extname = 'citext')"; do
         [ "$(in_new crm "select $right")" = t ] || die "false in the new database: $right"
     done
     # The clients that use this database next write to a new table.
     in_new crm 'grant usage on schema public to anon; alter default privileges in schema public grant all on tables to anon, authenticated;
         alter default privileges in schema public grant all on sequences to anon, authenticated'
-    echo "    the old database is migrated with its rows, owner, settings and privileges"
+    echo "    moved to PostgreSQL $(in_new crm 'show server_version' | cut -d . -f 1), $(tail -n 1 "$work/compare.log" | cut -c 5-)"
+    [ "$copy" = new ] || damage_is_found
+}
+
+# Damages the copy as a faulty restore might. The comparison must name each object.
+damage_is_found() {
+    local name
+    local -A damage=(
+        ['crm: publication supabase_realtime: table sales.customers']='drop publication supabase_realtime; create publication supabase_realtime'
+        ['crm: function auth.uid()']="create or replace function auth.uid() returns uuid language sql stable as 'select null::uuid'"
+        ['role supabase_read_only_user']='alter role supabase_read_only_user nologin'
+        ['role crm_owner: password']="alter role crm_owner password 'another'"
+        ['role authenticated: membership in "crm readers"']='revoke "crm readers" from authenticated'
+        ['crm: policy readers on sales.customers']='alter policy readers on sales.customers using (id % 2 = 1)'
+        ['crm: table sales.customers']='alter table sales.customers disable row level security'
+        ['crm: table public.salaries: privileges of anon']='grant select on salaries to anon'
+        ['crm: sequence sales.writes_n_seq: position']="select setval('sales.writes_n_seq', 1)"
+        ['crm: table sales.customers: rows']="update sales.customers set name = 'other' where id = 1"
+        ['crm: large objects: content']="select lo_put(oid, 0, 'x') from pg_largeobject_metadata"
+        ['crm: trigger touch on sales.customers']='alter table sales.customers disable trigger touch'
+    )
+    for name in "${!damage[@]}"; do in_new crm "${damage[$name]}" >/dev/null; done
+    # This table has a column with the name that the checksum's query gives to the table.
+    in_new postgres 'update in_postgres set n = 0 where n = 1'
+    all_new_facts new "$var/final" >"$var/final/facts.restored"
+    ! compare_all new "$var/final" locked >/dev/null 2>"$work/compare.log" || die "a damaged copy passes the comparison"
+    for name in "${!damage[@]}" 'postgres: table public.in_postgres: rows'; do
+        grep -qxF "    $name" "$work/compare.log" || die "the comparison does not name $name"
+    done
+    sed -n 's/^    \([^ ]\)/\1/p' "$work/compare.log" >"$stack/accepted-differences"
+    compare_all new "$var/final" locked >/dev/null
+    rm "$stack/accepted-differences"
+    echo "    the comparison names each of $((${#damage[@]} + 1)) kinds of damage"
 }

@@ -146,6 +146,9 @@ def check_files(port):
 def check_limit(port):
     """Behind a TLS proxy, all clients share its address. One busy client must not block the others."""
     busy, other = {"X-Forwarded-For": "198.51.100.1"}, {"X-Forwarded-For": "198.51.100.2"}
+    forged = key(service) | {"X-Forwarded-For": "198.51.100.9, 198.51.100.3", "X-Real-IP": "198.51.100.9"}
+    if ask(port, "GET", "/auth/v1/settings", forged)[2]["headers"].get("x-real-ip") != "198.51.100.3":
+        yield "a client can choose the address that Auth's limits count"
     statuses = {ask(port, "GET", "/auth/v1/settings", busy)[0] for _ in range(1100)}
     if 429 not in statuses:
         yield "no limit for one address"

@@ -4,6 +4,8 @@
 
 # shellcheck source=deploy/lib/docker.sh
 source "$project/deploy/lib/docker.sh"
+# shellcheck source=deploy/gardenos-prod/tests/s3.sh
+source "$project/deploy/gardenos-prod/tests/s3.sh"
 
 # Only one production stack at a time on a host: its container names and ports are fixed.
 take_turn() {
@@ -17,7 +19,7 @@ install_tools() {
     docker info >/dev/null 2>&1 || die "the Docker engine does not answer"
     install_missing docker-compose=/usr/bin/docker-compose debootstrap=/usr/sbin/debootstrap \
         openssl=/usr/bin/openssl curl=/usr/bin/curl haproxy=/usr/sbin/haproxy \
-        postgresql-15-wal2json=/usr/lib/postgresql/15/lib/wal2json.so
+        postgresql-15-wal2json=/usr/lib/postgresql/15/lib/wal2json.so python3-websocket=/usr/lib/python3/dist-packages/websocket
     mkdir -p "$cache"
     if [ ! -x "$cache/bin/hadolint" ]; then
         python_venv "$cache"
@@ -67,6 +69,13 @@ images() {
             { tail -n 30 "$work/build-${target%=*}.log" && die "cannot build $tag"; }
         printf '    %-22s %s\n' "$tag" "$(docker image inspect -f '{{.Size}}' "$tag" | awk '{printf "%d MB", $1 / 1e6}')"
     done
+}
+
+# A node with PostgreSQL 17, from the next Debian release.
+image_of_17() {
+    base_image trixie
+    docker build -q --build-arg BASE_IMAGE=debian:trixie-slim "${build_arguments[@]}" --build-arg PG_MAJOR=17 \
+        -f "$project/deploy/Dockerfile" --target full -t gardenos/postgres:17 "$project" >/dev/null
 }
 
 # stand_ins: prints the names of Supabase's images, and creates a stand-in under each name unless the real image is

@@ -159,15 +159,21 @@ rotate_secrets() {
 
 # Upgrades from 15 to 17 (from the next Debian release), rolls back, and upgrades again.
 major_upgrade() {
-    base_image trixie
-    docker build -q --build-arg BASE_IMAGE=debian:trixie-slim "${build_arguments[@]}" --build-arg PG_MAJOR=17 \
-        -f "$project/deploy/Dockerfile" --target full -t gardenos/postgres:17 "$project" >/dev/null
+    image_of_17
+    # With a service that needs a healthy HAProxy.
+    stand_ins >/dev/null
+    settings_are "COMPOSE_PROFILES=$(secret COMPOSE_PROFILES),rest"
+    compose up -d --no-deps rest gateway >>"$work/up.log" 2>&1
     ! "$stack/scripts/upgrade-major" gardenos/postgres:15 2>/dev/null || die "an upgrade to the same version"
     start_writer
     sleep 1
     finish writer
     sql 5000 "create database shop"
     sql 5000 "create sequence numbers start 500; select nextval('numbers')" >/dev/null
+    # As after a migration from Supabase with an earlier release.
+    sql 5000 "create role moved; grant anon to moved granted by supabase_admin; grant all on all functions in schema extensions to moved"
+    sql 5000 "create extension pg_cron schema extensions; select cron.schedule('0 3 1 1 *', 'select 1')" >/dev/null
+    upgrade_is_tried_first
     upgraded
     sql 5000 "create table of_17()"
     "$stack/scripts/upgrade-major" --back 2>&1 | sed 's/^/    /'
@@ -182,11 +188,24 @@ major_upgrade() {
     "$stack/scripts/backup" check >"$work/backup.log" 2>&1 || { tail "$work/backup.log" && die "the archive does not work"; }
 }
 
+# PostgreSQL 17 has no adminpack.
+upgrade_is_tried_first() {
+    local started
+    started=$(docker inspect -f '{{.State.StartedAt}}' gardenos-haproxy-prod)
+    sql 5000 'create extension adminpack'
+    ! "$stack/scripts/upgrade-major" gardenos/postgres:17 >"$work/upgrade.log" 2>&1 || die "an impossible upgrade succeeds"
+    grep -q adminpack "$work/upgrade.log" || { cat "$work/upgrade.log" && die "the obstacle is not named"; }
+    [ "$started" = "$(docker inspect -f '{{.State.StartedAt}}' gardenos-haproxy-prod)" ] || die "an impossible upgrade has interrupted the clients"
+    sql 5000 'drop extension adminpack'
+}
+
 upgraded() {
     "$stack/scripts/upgrade-major" gardenos/postgres:17 2>&1 | sed 's/^/    /'
     wait_for 60 "port 5000 accepts writes" writable
     [[ $(sql 5000 'show server_version') == 17.* ]] || die "not the new version"
     [ "$(sql 5000 "select nextval('numbers')")" -gt 500 ] || die "the sequence was reset"
+    [ "$(sql 5000 'select count(*) from cron.job')" = 1 ] || die "the job of pg_cron is missing"
+    "$stack/scripts/smoke"
     whole || die "the cluster is not healthy"
     none_lost
 }

@@ -39,7 +39,7 @@ backups() {
 backups_s3() {
     local key objects
     key=$(openssl rand -hex 20)
-    start_s3
+    start_s3 "$stack/certs/ca" --network gardenos-test_database --network-alias s3.gardenos.test
     settings_are BACKUP_TYPE=s3 BACKUP_S3_ENDPOINT=s3.gardenos.test:9000 BACKUP_S3_REGION=us-east-1 BACKUP_S3_BUCKET=gardenos-backups \
         "BACKUP_S3_KEY=${key:0:20}" "BACKUP_S3_KEY_SECRET=$key" BACKUP_S3_CA_FILE=/etc/gardenos/certs/ca.crt
     objects=$(objects_in_s3)
@@ -69,43 +69,38 @@ settings_are() {
 
 in_volume() { docker run --rm --volume gardenos-test_backups:/volume --entrypoint find gardenos/postgres:15 /volume -type f | sort; }
 
-s3=garden-s3-$$
-
-# start_s3: runs moto in the nodes' network. HAProxy terminates TLS, because pgBackRest rejects the way moto closes TLS
-# connections.
-start_s3() {
-    local certs=$work/s3-certs
-    if [ ! -x "$cache/s3/bin/moto_server" ]; then
-        # Install for the base image's Python version, not the local one.
-        "$cache/bin/pip" --disable-pip-version-check --quiet install --target "$cache/s3" --python-version 3.11 --only-binary=:all: \
-            'moto[s3]==5.2.5' flask flask-cors
-    fi
-    printf 'FROM debian:bookworm-slim\nRUN apt-get update && apt-get install -y --no-install-recommends curl haproxy python3\n' |
-        docker build -q -t gardenos/test-s3:1 - >"$work/build-s3.log" 2>&1
-    mkdir "$certs"
-    openssl req -new -newkey rsa:2048 -nodes -keyout "$certs/s3.key" -subj /CN=s3.gardenos.test 2>/dev/null |
-        openssl x509 -req -CA "$stack/certs/ca/current.crt" -CAkey "$stack/certs/ca/ca.key" -days 2 -sha256 -set_serial 1 \
-            -extfile <(echo subjectAltName=DNS:s3.gardenos.test) -out "$certs/s3.crt" 2>/dev/null
-    cat "$certs/s3.crt" "$certs/s3.key" >"$certs/s3.pem"
-    cat >"$certs/haproxy.cfg" <<'END'
-defaults
-    mode http
-    timeout connect 5s
-    timeout client 60s
-    timeout server 60s
-listen s3
-    bind :9000 ssl crt /certs/s3.pem
-    server moto 127.0.0.1:9001
-END
-    docker run --detach --name "$s3" --network gardenos-test_database --network-alias s3.gardenos.test \
-        --volume "$cache/s3:/s3:ro" --volume "$certs:/certs:ro" --env PYTHONPATH=/s3 --env PYTHONDONTWRITEBYTECODE=1 \
-        --env S3_IGNORE_SUBDOMAIN_BUCKETNAME=true gardenos/test-s3:1 \
-        sh -c 'python3 /s3/bin/moto_server -H 127.0.0.1 -p 9001 & exec haproxy -db -f /certs/haproxy.cfg' >/dev/null
-    wait_for 60 "S3 answers" in_s3 -o /dev/null https://localhost:9000/
-    in_s3 -o /dev/null -X PUT https://localhost:9000/gardenos-backups
+# Failed and overdue backups reach a mail server, and stop the heartbeat.
+alerts() {
+    local mail heartbeat
+    /usr/bin/python3 "$stack/tests/inbox.py" >>"$work/inbox" 9>&- &
+    clients["inbox"]=$!
+    wait_for 30 "the mail server listens" test -s "$work/inbox"
+    read -r mail heartbeat <"$work/inbox"
+    settings_are SMTP_HOST=127.0.0.1 "SMTP_PORT=$mail" SMTP_ADMIN_EMAIL=garden@example.org ALERT_EMAIL=owner@example.org "HEARTBEAT_URL=http://127.0.0.1:$heartbeat/beat"
+    watch_sends 0 'a test of the alerts,/beat' --test
+    watch_sends 0 '' backup full
+    watch_sends 0 /beat
+    docker exec gardenos-postgres-1-prod chmod 500 /var/lib/pgbackrest/backup/gardenos
+    watch_sends 1 'scripts/backup diff has failed' backup diff
+    # Neither a second mail nor a heartbeat.
+    watch_sends 1 ''
+    docker exec gardenos-postgres-1-prod chmod 750 /var/lib/pgbackrest/backup/gardenos
+    watch_sends 0 '' backup diff
+    with_setting BACKUP_OVERDUE_HOURS 0 watch_sends 1 'no backup of the last 0 hours was found'
+    bash -c 'source "$0/scripts/lib.sh" && recovery_digest' "$stack" >"$stack/runtime/saved-secrets"
+    with_setting BACKUP_S3_BUCKET another watch_sends 1 'the secrets that are saved for a recovery are out of date'
+    watch_sends 0 /beat
+    kill "${clients["inbox"]}"
+    unset 'clients["inbox"]'
+    settings_are SMTP_HOST= ALERT_EMAIL= HEARTBEAT_URL=
 }
 
-in_s3() { docker exec "$s3" curl -fsSk --aws-sigv4 aws:amz:us-east-1:s3 --user anybody:anything "$@"; }
-
-# objects_in_s3: counts the objects on the first page of the bucket's listing.
-objects_in_s3() { in_s3 'https://localhost:9000/gardenos-backups?list-type=2' | { grep -o '<Key>' || true; } | wc -l; }
+# watch_sends STATUS MESSAGES [ARGUMENTS]
+watch_sends() {
+    local status=0 sent
+    : >"$work/inbox"
+    "$stack/scripts/watch" "${@:3}" >"$work/watch.log" 2>&1 || status=$?
+    sent=$(sed 's/^Subject: [^:]*: //' "$work/inbox" | paste -sd ,)
+    [ "$status $sent" = "$1 $2" ] || { cat "$work/watch.log" && die "watch ${*:3} exits with $status and sends '$sent'; expected $1 and '$2'"; }
+    [ -z "$sent" ] || echo "    received: $sent"
+}

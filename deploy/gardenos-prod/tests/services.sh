@@ -39,6 +39,43 @@ supabase() {
     wait_for 60 "the cluster is healthy" whole
 }
 
+# Breaks each service, mostly in a way that its health check does not notice.
+smoke() {
+    local service
+    supabase_up
+    "$stack/scripts/smoke"
+    smoke_names auth in_database 'alter table auth.refresh_tokens rename to other' 'alter table auth.other rename to refresh_tokens'
+    smoke_names rest in_database 'revoke authenticated from authenticator' 'grant authenticated to authenticator'
+    smoke_names realtime plugins_are pgoutput default
+    smoke_names storage in_database 'alter table storage.objects add constraint broken check (false) not valid' 'alter table storage.objects drop constraint broken'
+    for service in imgproxy meta studio gateway; do smoke_names "$service" in_docker "stop $service" "start $service"; done
+    sql 5000 "create function welcome() returns trigger language plpgsql as 'begin raise exception ''fired''; end';
+        create trigger welcome after insert on auth.users for each row execute function welcome()"
+    "$stack/scripts/smoke" | grep 'would fire your triggers (welcome)' || die "the smoke test fires the application's triggers"
+    sql 5000 'drop trigger welcome on auth.users'
+    [ -z "$(sql 5000 "select email from auth.users where email ~ 'smoke' union select id from storage.buckets where id ~ 'smoke'
+        union select tablename from pg_tables where tablename ~ 'smoke'")" ] || die "the smoke test leaves data behind"
+}
+
+in_database() { sql 5000 "$1"; }
+in_docker() { docker "${1% *}" "$(service_container "${1#* }")" >/dev/null; }
+
+plugins_are() {
+    sql 5000 "alter system set output_plugin_libraries = $1"
+    sql 5000 'select pg_reload_conf()' >/dev/null
+    in_docker 'restart realtime'
+}
+
+# smoke_names SERVICE COMMAND BREAK REPAIR: the smoke test must fail for this service, and for no other.
+smoke_names() {
+    "$2" "$3"
+    ! "$stack/scripts/smoke" --wait 10 >"$work/smoke.log" 2>&1 || die "the smoke test passes although $1 is broken"
+    grep -q "^error: the smoke test failed for $1;" "$work/smoke.log" || { cat "$work/smoke.log" && die "the smoke test does not name only $1"; }
+    grep FAILED "$work/smoke.log"
+    "$2" "$4"
+    "$stack/scripts/smoke" >"$work/smoke.log" 2>&1 || { cat "$work/smoke.log" && die "the smoke test fails after $1 was repaired"; }
+}
+
 # Sign-up and log-in as an application does; no server for mail is set.
 sign_up() {
     local body='{"email": "somebody@example.org", "password": "of-somebody-0123456789"}'

@@ -43,6 +43,9 @@ mistakes_checks() {
     refused JWT_SECRET another-secret-than-that-of-the-keys ANON_KEY
     refused SUPABASE_SECRET_KEY "$(secret SUPABASE_PUBLISHABLE_KEY)"
     refused DISABLE_SIGNUP yes
+    refused ALERT_EMAIL owner@example.org
+    refused BACKUP_S3_PATH gardenos/
+    refused BACKUP_OVERDUE_HOURS 1d
     refused PUBLIC_HOST https://crm.example.com
     warned SITE_URL localhost:3000
     warned SMTP_USER somebody
@@ -103,7 +106,7 @@ parts_checks() {
 without_supabase_and_back() {
     # A separate shell, because the host's function names clash with the test's.
     # shellcheck disable=SC2016 # for that shell
-    bash -euo pipefail -c 'var=$0 now=$2; source "$1/host/stack.sh"
+    bash -euo pipefail -c 'var=$0 now=$2; source "$1/host/settings.sh"
         setting() { echo "$now"; }; change() { now=$2; }; say() { :; }
         WITHOUT_SUPABASE=yes; choose_parts; printf "%s " "$now"; WITHOUT_SUPABASE=no; choose_parts; echo "$now"' "$work" "$stack" "$1"
 }

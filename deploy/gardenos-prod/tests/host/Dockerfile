@@ -6,7 +6,7 @@ RUN apt-get update; \
     DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends \
         ca-certificates curl iproute2 iptables openssh-server postgresql-15 procps; \
     pg_dropcluster 15 main; \
-    pg_createcluster --locale C.UTF-8 15 main; \
+    pg_createcluster --locale C.UTF-8 15 main -- --username supabase_admin --auth-local trust; \
     mkdir -p /run/sshd
 # As in an old Supabase: an unpackaged extension, and an uploaded file with its content type.
 RUN printf "default_version = '1'\nrelocatable = true\n" >/usr/share/postgresql/15/extension/pgjwt.control; \

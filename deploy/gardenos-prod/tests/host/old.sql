@@ -1,4 +1,6 @@
 -- The old server: two databases with objects that a migration could easily lose.
+-- As in Supabase, the bootstrap superuser is supabase_admin, who runs this file, and postgres is no superuser.
+create role postgres login createrole createdb;
 create role crm_owner login password 'of-the-old-server-0123456789';
 create role "crm readers" nologin;
 grant pg_read_all_settings to crm_owner;
@@ -79,6 +81,28 @@ create table public.salaries as select 1 as n;
 create role anon;
 revoke usage on schema public from public;
 grant usage on schema public to authenticated;
-alter default privileges in schema public grant select on tables to authenticated;
+alter default privileges for role postgres in schema public grant select on tables to authenticated;
 select lo_from_bytea(0, decode(repeat('ab', 5000), 'hex')) as one \gset
 select setval('sales.writes_n_seq', 1000);
+-- Objects with the same names as the stack's own, and other definitions.
+grant usage on schema auth, storage to anon, authenticated;
+set client_min_messages = error;
+create publication supabase_realtime for all tables;
+create function auth.uid() returns uuid language sql stable as $$
+    select coalesce(nullif(current_setting('crm.acting_user', true), ''), nullif(current_setting('request.jwt.claims', true), '')::jsonb ->> 'sub')::uuid $$;
+alter function auth.uid() owner to supabase_auth_admin;
+create role supabase_read_only_user login bypassrls password 'of-the-reader-0123456789';
+create schema pgbouncer;
+alter role crm_owner in database crm set lock_timeout = '7s';
+revoke temporary on database crm from public;
+-- Privileges on members of extensions. PostgreSQL 17 has pg_stat_statements_reset with other arguments.
+create extension pg_stat_statements schema extensions;
+grant execute on all functions in schema extensions to crm_owner with grant option;
+revoke execute on function extensions.gen_random_bytes from public;
+-- Like pgsodium, the omitted extension owns a schema with default privileges.
+create schema masks;
+alter extension pgjwt add schema masks;
+alter default privileges in schema masks grant all on tables to crm_owner;
+-- PostgreSQL prints these differently after a restore, or in a later version.
+create table sales.notes(kind varchar(9) check (kind in ('call', 'visit')), n int check (n between 1 and 9 and n <> 5), json json);
+create view sales.calls as select kind, n from sales.notes where kind = 'call' union all select 'none', 0;

@@ -40,6 +40,8 @@ class Auth(Service):
         self.database = Database(need("GOTRUE_DB_DATABASE_URL"))
 
     def refuses(self):
+        if env.get("GOTRUE_RATE_LIMIT_HEADER") != "X-Real-IP":
+            yield "no limits per address: GOTRUE_RATE_LIMIT_HEADER does not name the gateway's header"
         if not self.confirmed and not env["GOTRUE_SMTP_HOST"]:
             yield "new users cannot log in: confirmation is required, but no mail is sent"
         if env["GOTRUE_SMTP_HOST"] and not env["GOTRUE_SMTP_ADMIN_EMAIL"]:
@@ -52,25 +54,31 @@ class Auth(Service):
                           "add column if not exists email_confirmed_at timestamptz, add column if not exists created_at timestamptz default now(), "
                           "add column if not exists confirmation_token text")
         self.database.run("create table if not exists auth.refresh_tokens(id bigserial primary key, token text unique, user_id text)")
-        self.database.run("create or replace function auth.uid() returns uuid language sql stable as $$ "
-                          "select (nullif(current_setting('request.jwt.claims', true), '')::jsonb ->> 'sub')::uuid $$")
 
     def answer(self, request):
         ways = {("POST", "/signup"): self.sign_up, ("POST", "/token"): self.log_in, ("GET", "/user"): self.user,
-                ("GET", "/verify"): self.verify, ("GET", "/admin/users"): self.users, ("POST", "/logout"): lambda _: Answer(204)}
+                ("GET", "/verify"): self.verify, ("GET", "/admin/users"): self.users, ("POST", "/logout"): lambda _: Answer(204),
+                ("POST", "/admin/users"): self.users}
+        if request.method == "DELETE" and request.path.startswith("/admin/users/"):
+            return self.users(request)
         way = ways.get((request.method, request.path))
         return way(request) if way else super().answer(request)
 
-    def sign_up(self, request):
+    def sign_up(self, request, by_admin=False):
         wanted = request.json()
+        if env["GOTRUE_DISABLE_SIGNUP"] == "true" and not by_admin:
+            return refused(422, "signup_disabled", "Signups not allowed for this instance")
+        confirmed = wanted.get("email_confirm", False) if by_admin else self.confirmed
         if self.found("email = %s", wanted["email"]):
             return refused(422, "user_already_exists", "User already registered")
         password = crypt.crypt(wanted["password"], crypt.mksalt(crypt.METHOD_BLOWFISH, rounds=16))
         proof = secrets.token_hex(28)
         [row] = self.database.run(f"insert into auth.users(id, email, encrypted_password, email_confirmed_at, confirmation_token, created_at) "
                                   f"values (%s, %s, %s, case when %s then now() end, %s, now()) returning {self.columns}",
-                                  str(uuid.uuid4()), wanted["email"], password, self.confirmed, proof)
-        if self.confirmed:
+                                  str(uuid.uuid4()), wanted["email"], password, confirmed, proof)
+        if by_admin:
+            return Answer(200, shown(row))
+        if confirmed:
             return self.session(row)
         try:
             self.mail(wanted["email"], proof, request.one("redirect_to") or self.site)
@@ -136,6 +144,11 @@ class Auth(Service):
         who = claims(request.token(), self.secret)
         if not who or who["role"] != env["GOTRUE_JWT_ADMIN_ROLES"]:
             return refused(401, "not_admin", "User not allowed")
+        if request.method == "POST":
+            return self.sign_up(request, by_admin=True)
+        if request.method == "DELETE":
+            self.database.run("delete from auth.users where id = %s", request.path.rpartition("/")[2])
+            return Answer(200, {})
         return Answer(200, {"users": [shown(row) for row in self.database.run(f"select {self.columns} from auth.users limit 50")]})
 
     def failed(self, error):

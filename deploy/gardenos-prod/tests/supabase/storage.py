@@ -54,12 +54,28 @@ class Storage(Service):
             return refused(403, "Unauthorized", "Invalid Compact JWS")
         if request.path.strip("/") == "bucket":
             return self.buckets(request, who)
+        if request.method == "DELETE" and who["role"] == "service_role":
+            return self.delete(request)
+        if image := mapped("/render/image/authenticated/{bucket}/{*name}", request.path):
+            # The image is not resized, but the request fails without the image proxy.
+            with urllib.request.urlopen(env["IMGPROXY_URL"] + "/health", timeout=3):
+                return self.send(image, who)
         place = mapped("/object/{bucket}/{*name}", request.path)
         if place and request.method in ("POST", "PUT"):
             return self.receive(request, who, place)
         if place and request.method == "GET":
             return self.send(place, who)
         return super().answer(request)
+
+    def delete(self, request):
+        kind, bucket = request.path.strip("/").split("/")
+        if kind == "bucket":
+            self.database.run("delete from storage.buckets where id = %s", bucket)
+            return Answer(200, {"message": "Successfully deleted"})
+        rows = self.database.run("delete from storage.objects where bucket_id = %s and name = any (%s) returning name, version", bucket, request.json()["prefixes"])
+        for name, version in rows:
+            os.remove(self.path({"bucket": bucket, "name": name}, version))
+        return Answer(200, [{"name": name} for name, _ in rows])
 
     def buckets(self, request, who):
         if request.method == "GET":

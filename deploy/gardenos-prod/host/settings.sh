@@ -1,0 +1,116 @@
+# shellcheck shell=bash
+# The step that creates .env.production and adapts it to the host. Sourced by `step`.
+# shellcheck disable=SC2154 # from lib.sh and step
+
+# change KEY VALUE: updates the setting if it differs.
+change() {
+    [ "$(setting "$1")" = "$2" ] || {
+        of_stack set_setting "$1" "$2"
+        say "$1=$2"
+    }
+}
+
+# application_database: prints the old database that Supabase's services will use: the database with Auth's users, or
+# else the only database other than `postgres`.
+application_database() {
+    local database others=()
+    if [ "$WITHOUT_OLD" = no ]; then
+        while IFS= read -r database <&3; do
+            if [ "$(old_sql "$database" "select to_regclass('auth.users') is not null")" = t ]; then printf '%s' "$database" && return; fi
+            [ "$database" = postgres ] || [[ ! $database =~ ^[A-Za-z0-9._~-]+$ ]] || others+=("$database")
+        done 3< <(old_databases)
+    fi
+    if [ "${#others[@]}" -eq 1 ]; then printf '%s' "${others[0]}"; else echo postgres; fi
+}
+
+# choose_parts: removes Supabase's profiles for --without-supabase, and restores them in a later run without it.
+choose_parts() {
+    local theirs='supabase|auth|rest|realtime|storage|meta|studio|gateway|tls' profiles chosen others
+    profiles=$(setting COMPOSE_PROFILES | tr -d ' ' | tr , '\n')
+    chosen=$(grep -xE "$theirs" <<<"$profiles" | paste -sd , || true)
+    others=$(grep . <<<"$profiles" | grep -vxE "$theirs" | paste -sd , || true)
+    if [ "$WITHOUT_SUPABASE" = yes ]; then
+        [ -z "$chosen" ] || echo "$chosen" >"$var/without-supabase"
+        change COMPOSE_PROFILES "$others"
+        say "Supabase's services are left out"
+    elif [ -z "$chosen" ]; then
+        chosen=$(cat "$var/without-supabase" 2>/dev/null || echo supabase)
+        change COMPOSE_PROFILES "${others:+$others,}$chosen"
+    fi
+}
+
+# public_ports: an existing web server keeps ports 80 and 443, and can forward to the gateway.
+public_ports() {
+    local pair port
+    of_stack profile tls || return 0
+    for pair in PUBLIC_HTTP_PORT=80 PUBLIC_HTTPS_PORT=443; do
+        port=$(port "${pair%%=*}" "${pair#*=}")
+        if taken "$port" && ! ours "$port"; then
+            say "port $port is taken by $(ss -Hltnp "sport = :$port" | awk '{print $NF; exit}'): that server must forward $(of_stack public_url) to the gateway"
+            change COMPOSE_PROFILES "$(setting COMPOSE_PROFILES | tr , '\n' | grep -vx tls | paste -sd ,)"
+            return
+        fi
+    done
+}
+
+# old_auth_settings [all]: copies the old Auth's settings into those that are empty, or into all.
+old_auth_settings() {
+    local pair value
+    for pair in DISABLE_SIGNUP=DISABLE_SIGNUP ENABLE_EMAIL_SIGNUP=EXTERNAL_EMAIL_ENABLED ENABLE_EMAIL_AUTOCONFIRM=MAILER_AUTOCONFIRM \
+        ENABLE_ANONYMOUS_USERS=EXTERNAL_ANONYMOUS_USERS_ENABLED SITE_URL=SITE_URL ADDITIONAL_REDIRECT_URLS=URI_ALLOW_LIST JWT_EXPIRY=JWT_EXP; do
+        value=$(old_auth "${pair#*=}")
+        if [ -z "$value" ] || [ "$value" = "$(setting "${pair%%=*}")" ]; then continue; fi
+        if [ "${1:-}" = all ] || [ -z "$(setting "${pair%%=*}")" ]; then
+            change "${pair%%=*}" "$value"
+        else
+            say "warning: ${pair%%=*} is $(setting "${pair%%=*}"), and the old Auth has $value"
+        fi
+    done
+}
+
+# first_settings: creates the settings from the operator's file, or from the template and the old server. The file
+# appears only when it is complete.
+first_settings() {
+    local final=$settings
+    local -x settings=$final.new GARDENOS_ENV=$final.new
+    if [ -e "$var/settings" ]; then
+        cp "$var/settings" "$settings"
+        ! moving || old_auth_settings
+    else
+        cp "$final.example" "$settings"
+        ! moving || old_auth_settings all
+    fi
+    [ "$(setting PUBLIC_HOST)" != gardenos.example.org ] || change PUBLIC_HOST "$PUBLIC_HOST"
+    change PG_MAJOR "$PG_MAJOR"
+    [ "$(setting POSTGRES_IMAGE)" != gardenos/postgres:15 ] || change POSTGRES_IMAGE "gardenos/postgres:$PG_MAJOR"
+    mv "$settings" "$final"
+}
+
+step_settings() {
+    local n pair
+    umask 077
+    if [ "$MODE" = recover ]; then
+        unpack_secrets
+    elif [ ! -e "$settings" ]; then
+        first_settings
+    elif [ "$var/settings" -nt "$settings" ]; then
+        say "warning: --settings applies to the first run only; make the change in $settings on the host, and run this again"
+    fi
+    case $SIGN_UPS in open) change DISABLE_SIGNUP false ;; closed) change DISABLE_SIGNUP true ;; esac
+    choose_parts
+    public_ports
+    if [ -z "$(setting POSTGRES_DB)" ]; then change POSTGRES_DB "$(application_database)"; fi
+    # An old Supabase may be using the ports of the gateway and Studio.
+    for pair in GATEWAY_PORT=8000 STUDIO_PORT=3001; do
+        if [ -z "$(setting "${pair%%=*}")" ] && taken "${pair#*=}" && ! ours "${pair#*=}"; then change "${pair%%=*}" "1${pair#*=}"; fi
+    done
+    # The old server keeps its port, so the nodes may need other host ports.
+    if [ -z "$(setting POSTGRES_1_PORT)" ] && ss -Hltn '( sport = :5432 or sport = :5433 or sport = :5434 )' | grep -q . && ! docker ps --format '{{.Names}}' | grep -q gardenos-postgres; then
+        for n in 1 2 3; do change "POSTGRES_${n}_PORT" "2543$((n + 1))"; done
+    fi
+    "$stack/scripts/prepare" </dev/null >"$var/prepare.log"
+    grep -v '^==> \(wrote\|runtime/\)' "$var/prepare.log" | sed 's/^==>/   /'
+    say "wrote $(grep -c '^==> wrote' "$var/prepare.log" || true) files in certs and runtime"
+    # Links for the systemd units and for operators.
+    [ -e /opt/gardenos-prod ] || ln -s "$stack" /opt/gardenos-prod
+}

@@ -1,0 +1,183 @@
+# shellcheck shell=bash
+# Scenarios of deploy/gardenos-prod/test-deploy: a rehearsal, a failure, an update, the loss of the server, and a
+# deployment that is given only the host. Sourced.
+# shellcheck disable=SC2154,SC2016 # set by the test; for the shell of the host
+
+# succeeds COMMAND...: keeps the output in run.log.
+succeeds() { "$@" >"$work/run.log" 2>&1 </dev/null || { cat "$work/run.log" && die "this fails: $*"; }; }
+expect_said() { said "$1" || { cat "$work/run.log" && die "the output lacks '$1'"; }; }
+show_run() { sed 's/^/    /' "$work/run.log"; }
+host_setting() { inside sed -n "s/^$1=//p" /opt/gardenos-prod/.env.production </dev/null; }
+set_on_host() {
+    local pair
+    for pair in "$@"; do inside sed -i "s|^${pair%%=*}=.*|$pair|" /opt/gardenos/deploy/gardenos-prod/.env.production </dev/null; done
+}
+
+nothing_public() {
+    local port
+    for port in 80 443 5000 5001 18000; do
+        ! (exec 3<>"/dev/tcp/$address/$port") 2>/dev/null || die "port $port is public before the cutover"
+    done
+}
+nothing_writable() { [ "$(inside docker ps --format '{{.Names}}' </dev/null | grep -vc -- -etcd-)" = 0 ]; }
+
+rehearsal() {
+    local pid before=$writes
+    say "a rehearsal, while a client writes to the old database"
+    succeeds deploy --rehearse &
+    pid=$!
+    while runs "$pid"; do
+        old_takes_writes rehearsal || die "the rehearsal blocks a write"
+        nothing_public
+        sleep 1
+    done
+    wait "$pid"
+    expect_said 'expected downtime: .* [1-9][0-9]* s'
+    expect_said '^warning: the backups are only on this server'
+    nothing_writable || die "the rehearsal's copy is still running"
+    tail -n 4 "$work/run.log" | sed 's/^/    /'
+    echo "    $((writes - before)) writes meanwhile"
+}
+
+# The bucket is outside the host. Every cluster that is recreated from now on finds an earlier one's repository there.
+backups_off_site() {
+    local endpoint
+    docker cp "$host:/opt/gardenos/deploy/gardenos-prod/certs/ca" "$work/ca" >/dev/null
+    start_s3 "$work/ca"
+    endpoint=$(docker inspect -f '{{.NetworkSettings.IPAddress}}' "$s3"):9000
+    set_on_host BACKUP_TYPE=s3 "BACKUP_S3_ENDPOINT=$endpoint" BACKUP_S3_REGION=us-east-1 BACKUP_S3_BUCKET=gardenos-backups \
+        BACKUP_S3_KEY=of-the-test BACKUP_S3_KEY_SECRET=of-the-test-0123456789 BACKUP_S3_CA_FILE=/etc/gardenos/certs/ca.crt
+}
+
+# All containers are healthy, but Realtime may not use wal2json.
+failed_deployment() {
+    local file=/opt/gardenos-prod/patroni/patroni-common.yml
+    say "a deployment in which Realtime delivers no changes"
+    inside sed -i.good 's/, wal2json$//' "$file"
+    ! deploy >"$work/run.log" 2>&1 || die "the deployment succeeds"
+    expect_said 'the smoke test failed for realtime;'
+    tail -n 4 "$work/run.log" | sed 's/^/    /'
+    nothing_public
+    nothing_writable || die "the failed deployment is still running"
+    wait_until 20 "the old database accepts writes" old_takes_writes failure
+    inside mv "$file.good" "$file"
+    in_s3 -o /dev/null "https://localhost:9000/gardenos-backups$(host_setting BACKUP_S3_PATH)/backup/gardenos/backup.info"
+    keys_in_s3 >"$work/bucket.before"
+}
+
+bucket_is_kept() { [ ! -e "$work/bucket.before" ] || [ -z "$(keys_in_s3 | comm -13 - "$work/bucket.before")" ] || die "objects were deleted from the bucket"; }
+
+# A new image and a changed setting, with no other argument.
+update() {
+    local watcher n image
+    say "a deployment with a new image"
+    image=$(docker image inspect -f '{{.Id}}' gardenos/postgres:15)
+    printf 'FROM gardenos/postgres:15\nLABEL deployed=again\n' | docker build -q -t gardenos/postgres:15 - >/dev/null 2>&1
+    docker save gardenos/postgres:15 -o "$work/update.tar"
+    docker tag "$image" gardenos/postgres:15
+    set_on_host STATISTICS_PASSWORD=changed-on-the-host
+    inside sh -c 'echo $$ >/tmp/events.pid; exec docker events --filter event=start --filter event=die --format "{{.Action}} {{.Actor.Attributes.name}}"' </dev/null >"$work/events" &
+    watcher=$!
+    succeeds "$script" --images "$work/update.tar"
+    inside sh -c 'kill "$(cat /tmp/events.pid)"'
+    wait "$watcher" || true
+    [ "$(awk '/gardenos-postgres/ {print $1}' "$work/events" | paste -sd ' ')" = 'die start die start die start' ] ||
+        { cat "$work/events" && die "the nodes were not replaced one at a time"; }
+    for n in 1 2 3; do
+        [ "$(inside docker inspect -f '{{.Config.Labels.deployed}}' "gardenos-postgres-$n-prod")" = again ] || die "node $n has the old image"
+    done
+    expect_said 'takes writes after the switchover'
+    inside curl -fsS -o /dev/null -u admin:changed-on-the-host http://127.0.0.1:7000/stats || die "a changed setting was not applied"
+    echo "    one node at a time was replaced, the changed setting applies, and the stack was verified again"
+}
+
+# api PATH [CURL OPTIONS]: a request to the public address, with the CA and the key that the first server had.
+api() { curl -sS --fail-with-body --max-time 20 --cacert "$work/ca.crt" --connect-to "::$address:" -H "apikey: $service_key" "${@:2}" "https://gardenos-host$1"; }
+
+recovery() {
+    local service_key login='{"email": "later@example.org", "password": "of-the-later-0123456789", "email_confirm": true}'
+    say "the server is lost"
+    ! "$script" --recover gardenos-host >"$work/run.log" 2>&1 || die "--recover overwrites a running stack"
+    expect_said 'needs an empty server'
+    service_key=$(host_setting SERVICE_ROLE_KEY)
+    api /storage/v1/object/pictures/saved.txt -d saved >/dev/null
+    succeeds inside /opt/gardenos-prod/scripts/backup diff
+    # After the last backup: these changes are only in the WAL archive, and the file is nowhere.
+    api /storage/v1/object/pictures/unsaved.txt -d unsaved >/dev/null
+    api /auth/v1/admin/users -d "$login" >/dev/null
+    new_sql 5000 crm "insert into sales.writes(who) values ('archived'); alter role replicator password 'changed since the secrets were saved'"
+    writes=$((writes + 1))
+    succeeds inside /opt/gardenos-prod/scripts/backup check
+    new_sql 5000 crm "create table not_archived()"
+    remove_host
+    echo "    deleted at $(date -u +%T)"
+    keys_in_s3 >"$work/bucket.before"
+    # Docker would give the new host the address of the lost one.
+    docker run --detach --rm --name "$host-address" debian:bookworm-slim sleep 300 >/dev/null
+    start_host
+    docker rm -f "$host-address" >/dev/null
+    # Only the base image and Supabase's images are sent: the server builds the others.
+    docker save debian:bookworm-slim "${names[@]:4}" -o "$work/update.tar"
+    succeeds "$script" --recover --build --images "$work/update.tar" new-host
+    show_run
+    expect_said 'does not have the address .* of BIND_DATABASE'
+    expect_said 'commits after 20[0-9-]* .* are lost'
+    [[ $(inside cat /var/lib/gardenos/lost-files) =~ ^pictures/unsaved.txt/[0-9a-f-]+$ ]] || die "the lost file is not the one that is reported"
+    [ "$(database_host=localhost new_sql 5000 crm 'select (select count(*) from sales.customers), count(*) from sales.writes')" = "20000|$writes" ] || die "rows are missing"
+    [ "$(api /storage/v1/object/pictures/saved.txt)" = saved ] || die "a saved file is missing"
+    api '/auth/v1/token?grant_type=password' -d "$login" >/dev/null || die "a user cannot log in"
+    old_users_go_on
+    bucket_is_kept
+    ! keys_in_s3 | comm -23 - "$work/bucket.before" | grep -v "^$(host_setting BACKUP_S3_PATH | cut -c 2-)/" || die "the recovery wrote to the lost server's repository"
+    echo "    rows, files and logins are back; the commit just before the loss is $(database_host=localhost new_sql 5000 crm "select case when to_regclass('not_archived') is null then 'lost' else 'back' end")"
+}
+
+# An old Supabase in containers, as its own Compose file names them, with PostgreSQL 17.
+old_supabase_in_containers() {
+    inside sh -c 'service postgresql stop && apt-get install -qqy --no-install-recommends docker.io' >"$work/apt.log" 2>&1 </dev/null
+    wait_until 60 "Docker starts" inside sh -c 'docker info >/dev/null 2>&1'
+    image_of_17
+    docker save gardenos/postgres:17 "${names[@]:1}" | inside docker load -q >/dev/null
+    inside bash -e >/dev/null <<'END'
+docker run --detach --name supabase-db --no-healthcheck --entrypoint sh gardenos/postgres:17 -c 'initdb -U supabase_admin -A trust data/old && exec postgres -D data/old'
+for file in /usr/share/postgresql/15/extension/pgjwt*; do docker cp "$file" supabase-db:/usr/share/postgresql/17/extension/; done
+docker create --name supabase-auth --env GOTRUE_DISABLE_SIGNUP=true --env GOTRUE_SITE_URL=https://crm.example.org gardenos/postgres:17
+docker create --name supabase-storage --volume /srv/supabase/volumes/storage:/var/lib/storage gardenos/postgres:17
+END
+    wait_until 120 "the old server starts" inside docker exec supabase-db pg_isready -q
+    inside docker exec -i supabase-db psql -U supabase_admin -d postgres -XAtq -v ON_ERROR_STOP=1 <"$project/deploy/gardenos-prod/tests/host/old.sql" >/dev/null
+}
+
+# The three steps with default settings. The only question, on a terminal, is that about the missing extension.
+only_the_host() {
+    local url
+    say "a deployment that is given only the host"
+    rm -rf "$XDG_CONFIG_HOME" "$work/app"
+    mkdir "$work/app"
+    start_host
+    old_supabase_in_containers
+    allow_nested_limits
+    (cd "$work/app" && succeeds bash -c 'echo yes | script -qec "$0 --ssh-config $1 gardenos-host" /dev/null' "$script" "$work/ssh_config")
+    [ "$(host_setting PG_MAJOR) $(host_setting SITE_URL)" = '17 https://crm.example.org' ] || die "the old server's version and settings were not detected"
+    old_users_go_on
+    echo SUPABASE_SERVICE_ROLE_KEY=of-the-old-server >"$work/app/.env.local"
+    (cd "$work/app" && succeeds "$setup_script")
+    show_run
+    expect_said '^warning: SUPABASE_SERVICE_ROLE_KEY'
+    url=$(grep '_URL=' "$work/app/.env.local")
+    (cd "$work/app" && succeeds "$setup_script" --service-key)
+    ! said '^warning' || die "the current service key gets a warning"
+    [ "$url" = "$(grep '_URL=' "$work/app/.env.local")" ] || die "a second set-up changes the tunnel's ports"
+    [ "$(as_developer DATABASE_URL 'select count(*) from sales.orders')" = 20000 ] || die "the tunnel does not reach the database"
+    curl -fsS -o /dev/null -H "apikey: $(sed -n 's/^SUPABASE_SERVICE_ROLE_KEY=//p' "$work/app/.env.local")" \
+        "$(sed -n 's/^NEXT_PUBLIC_SUPABASE_URL=//p' "$work/app/.env.local")/auth/v1/admin/users" || die "the application cannot use Supabase"
+    succeeds "$setup_script" --close-tunnel
+    ! as_developer DATABASE_URL 'select 1' 2>/dev/null || die "the tunnel is still open"
+    inside docker stop supabase-db >/dev/null
+    succeeds "$script" --save-secrets
+    inside docker start supabase-db >/dev/null
+    wait_until 120 "the old server starts" inside docker exec supabase-db pg_isready -q
+    succeeds "$script" --rollback --yes
+    inside docker exec supabase-db psql -U supabase_admin -d crm -qc 'create table after_rollback()'
+    echo "    the set-up and the rollback need no arguments"
+}
