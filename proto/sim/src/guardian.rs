@@ -1,7 +1,7 @@
 //! The guardian and the kernel behind it: the real [`FenceClock`], and a kill that takes up to the fencing time. Frozen
 //! processes do not delay the kill, because a kernel timer enforces it.
 
-use super::clock::{MS, T};
+use super::clock::{MS, SEC, T};
 use super::mutation::Mutation;
 use super::world::{Ev, ToAgent, World};
 use crate::trace::Tag;
@@ -122,7 +122,10 @@ impl World {
     }
 
     fn begin_kill(&mut self, n: usize) {
-        let took = self.rng.u64(MS..self.fence_ms() * MS * 2 / 5);
+        let took = match self.conditions.fencing {
+            0 => self.rng.u64(MS..self.fence_ms() * MS * 2 / 5),
+            slow => self.rng.u64(slow / 2..slow * 99 / 100),
+        };
         let absent = self.has(Mutation::GuardianAbsent);
         let Some(guard) = self.nodes[n].guard.as_mut() else {
             return;
@@ -163,7 +166,19 @@ impl World {
         self.probe_now(n);
     }
 
+    /// Makes the hosts slow, and lets the leader adapt its deadline. No self-test can foresee a sudden load.
+    pub fn slow_down(&mut self, fencing: T) {
+        if fencing > 0 {
+            self.conditions.fencing = fencing;
+            self.run_for(fencing + 4 * SEC);
+        }
+    }
+
+    /// The true fencing time of the hosts.
     pub fn fence_ms(&self) -> T {
-        self.config.native.fence_ms
+        self.config
+            .native
+            .fence_ms
+            .max(self.conditions.fencing / MS)
     }
 }

@@ -319,7 +319,7 @@ impl World {
             return;
         }
         let now = self.local(n);
-        let bound = Duration::from_millis(self.config.native.fence_ms);
+        let bound = Duration::from_millis(self.fence_ms());
         let armed = self.nodes[n].guard.as_ref().and_then(|g| g.clock.armed());
         let killing = self.nodes[n].guard.as_ref().is_some_and(|g| g.killing);
         match armed {

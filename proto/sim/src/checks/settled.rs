@@ -178,6 +178,7 @@ impl World {
         let long = native.wait_for(nanos(self.config.timing.ttl()) / MS * 2 / 3) * MS;
         self.shortest_takeover_wait()
             .max(if native.adaptive { long } else { 0 })
+            + self.conditions.fencing
     }
 
     /// How long a failover may take in all: `L1`.

@@ -11,6 +11,8 @@ pub struct Conditions {
     pub distant: Option<(usize, T)>,
     /// No fault ends while commits are overdue, so that its repair cannot hide an endless wait.
     pub unattended: bool,
+    /// How long the hosts may need to kill PostgreSQL, if they are slow. Otherwise zero.
+    pub fencing: T,
 }
 
 impl Conditions {
@@ -25,6 +27,10 @@ impl Conditions {
             checkpoint: seconds * SEC,
             distant: (nodes > 1 && rng.u32(0..12) == 0).then_some(distant),
             unattended: true,
+            fencing: match rng.clone().fork().u64(0..60) {
+                seconds @ 1..=5 => seconds * SEC,
+                _ => 0,
+            },
         }
     }
 }
@@ -33,6 +39,9 @@ impl std::fmt::Display for Conditions {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         if self.checkpoint > 0 {
             write!(f, ", checkpoints of {} s", self.checkpoint / SEC)?;
+        }
+        if self.fencing > 0 {
+            write!(f, ", fencing takes up to {} s", self.fencing / SEC)?;
         }
         self.distant.map_or(Ok(()), |(n, time)| {
             write!(f, ", n{n} {} ms away", time / MS)

@@ -151,6 +151,7 @@ fn run_plan(plan: &Plan, nursery: &mut Nursery, told: bool) -> Outcome {
         ..Trace::default()
     };
     world.promotions = 0;
+    world.slow_down(plan.conditions.fencing);
     world.plan_faults(&plan.faults);
     let began = world.now;
     let ends = plan.faults.iter().map(|f| f.at + f.lasts);

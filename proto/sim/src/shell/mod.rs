@@ -203,6 +203,7 @@ impl World {
             .map(super::guardian::Guard::session)
             .unwrap_or_default();
         let killing_since = guard.filter(|g| g.alive).and_then(|g| g.killing_since);
+        let fencing = Some(std::time::Duration::from_nanos(self.conditions.fencing));
         let health = self.health(n);
         let watchdog_failed = self.nodes[n].watchdog_failed > 0;
         if self.has(Mutation::RequestsKept) {
@@ -239,7 +240,7 @@ impl World {
         o.watchdog_failed = watchdog_failed;
         (o.guardian.alive, o.guardian.killing_since) = (alive, killing_since);
         o.health = health;
-        o.guardian.fit = true;
+        proto::core::judge::fencing::note_self_test(&mut o.guardian, fencing, &agent.s.cluster);
         o.guardian.armed = armed;
         o.guardian.session = session;
         o.guardian.epoch = epoch;

@@ -7,6 +7,7 @@ mod mutations;
 mod random;
 mod scenarios;
 mod settings;
+mod slow_host;
 
 /// A run allocates a few hundred thousand small pieces and frees them on the same thread.
 #[global_allocator]
