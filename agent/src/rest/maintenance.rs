@@ -59,7 +59,7 @@ impl Maintenance {
 
 /// The installed version for `GET /garden`, if it is newer than that of the running server.
 pub(super) async fn newer_postgres(shared: &Shared, published: &Published) -> Option<u32> {
-    let running = sample(published)?.server_version;
+    let running = sample(published).filter(|s| !s.closed)?.server_version;
     // This request needs no authentication, so tasks must not pile up on a slow disk.
     let lock = Arc::clone(&shared.maintenance.installed).lock_owned();
     let ctx = shared.state.postgres.clone();
@@ -83,7 +83,7 @@ pub(super) async fn outlook(
     let running = sample(&shared.published()).is_some();
     let applied = running && timeout(APPLY_LIMIT, applied(&shared, revision)).await == Ok(Some(()));
     let (published, ctx) = (shared.published(), &shared.state.postgres);
-    let conf = &published.postgres.conf;
+    let conf = published.postgres.conf.clone().unwrap_or_default();
     let state = ConfState {
         upstream: conf.upstream.clone(),
         as_primary: conf.as_primary,
@@ -99,7 +99,7 @@ pub(super) async fn outlook(
     let document = json!({
         "applied": applied,
         "obstacle": obstacle,
-        "running_version": sample(&published).map(|sample| sample.server_version),
+        "running_version": sample(&published).filter(|s| !s.closed).map(|sample| sample.server_version),
         "installed_version": installed,
     });
     Answer::json(200, to_text(&document))
@@ -110,7 +110,12 @@ async fn applied(shared: &Shared, revision: i64) -> Option<()> {
     let mut published = shared.state.published.clone();
     let loaded = |now: &Arc<Published>| {
         let seen = now.view.as_ref().map_or(0, |view| view.revision.0);
-        seen >= revision && now.postgres.conf.generation == now.settings.conf_generation
+        seen >= revision
+            && now
+                .postgres
+                .conf
+                .as_ref()
+                .is_some_and(|conf| conf.generation == now.settings.conf_generation)
     };
     published.wait_for(loaded).await.ok()?;
     let since = clock::now();

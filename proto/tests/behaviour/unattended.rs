@@ -121,6 +121,10 @@ fn after_a_pause_a_primary_stops_if_it_cannot_get_the_lock() {
         let primary = primary.with(|scene| {
             scene.m.leading.last_primary = true;
             scene.m.race.free_since = Some(NOW - Duration::from_secs(60));
+            scene
+                .m
+                .fencing
+                .note_unlocked(true, NOW - Duration::from_secs(60));
             scene.m.paused_at = Some(NOW - Duration::from_secs(seconds));
         });
         primary.job().0

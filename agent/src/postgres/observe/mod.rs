@@ -7,6 +7,8 @@
 
 pub(crate) mod archiver;
 pub(crate) mod backlog;
+pub(crate) mod closed;
+pub(crate) mod crash;
 pub(crate) mod health;
 pub(crate) mod idle;
 pub(crate) mod monitor;
@@ -14,5 +16,6 @@ pub(crate) mod pending;
 pub mod probe;
 pub(crate) mod receiver;
 pub(crate) mod refusals;
+pub(crate) mod reloaded;
 pub(crate) mod sampler;
 pub mod waits;

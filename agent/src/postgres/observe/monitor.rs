@@ -4,7 +4,7 @@ use super::backlog::{STARTUP, Startup};
 use crate::postgres::conf::guc::{self, Setting};
 use crate::postgres::connect;
 use garden_client::postgres::ConnectError;
-use proto::core::seen::{Receiver, SlotRow, SqlSample, WalSender};
+use proto::core::seen::{CommitWait, Receiver, SlotRow, SqlSample, WalSender};
 use proto::wal::{Lsn, Timeline};
 use serde::Deserialize;
 use std::collections::BTreeMap;
@@ -53,6 +53,8 @@ pub(crate) struct Session {
     client: Arc<Client>,
     sample: Statement,
     version: u32,
+    /// A crash recovery ends every session, so this pid is read only once.
+    checkpointer: Option<i32>,
 }
 
 /// One statement, so that all values are from the same moment. Functions that fail in the wrong role are guarded by
@@ -84,8 +86,10 @@ SELECT recovering, \
  pg_catalog.current_setting('synchronous_commit'), \
  (SELECT pg_catalog.json_agg(pg_catalog.row_to_json(s))::text FROM (SELECT pid, usename, \
    COALESCE(application_name, '') AS application_name, pg_catalog.host(client_addr) AS client_addr, \
-   state, sync_state, sync_priority, write_lsn, flush_lsn, replay_lsn \
-   FROM pg_catalog.pg_stat_replication) s), \
+   state, sync_state, sync_priority, write_lsn, flush_lsn, replay_lsn, \
+   NOT EXISTS (SELECT FROM pg_catalog.pg_stat_get_activity(r.pid) WHERE wait_event = 'WalSenderMain') \
+     AND sync_priority > 0 AS busy \
+   FROM pg_catalog.pg_stat_replication r) s), \
  (SELECT pg_catalog.json_agg(pg_catalog.row_to_json(s))::text FROM (SELECT slot_name, slot_type, \
    database, plugin, active, temporary, xmin IS NOT NULL AS has_xmin, restart_lsn, confirmed_flush_lsn, \
    SLOTS FROM pg_catalog.pg_replication_slots) s), \
@@ -116,7 +120,8 @@ fn slot_columns(version: u32) -> &'static str {
 impl Session {
     /// Prepares the query for the server's version.
     pub(crate) async fn open(client: Arc<Client>) -> Result<Self, MonitorError> {
-        let version = "SELECT pg_catalog.current_setting('server_version_num')::int4";
+        let version = "SELECT pg_catalog.current_setting('server_version_num')::int4, \
+            (SELECT pid FROM pg_catalog.pg_stat_activity WHERE backend_type = 'checkpointer' LIMIT 1)";
         let row = client.query_one(version, &[]).await?;
         let version = u32::try_from(column::<i32>(&row, 0, "server_version_num")?).unwrap_or(0);
         let text = SAMPLE
@@ -127,14 +132,21 @@ impl Session {
             client,
             sample,
             version,
+            checkpointer: column(&row, 1, "checkpointer")?,
         })
     }
 
-    /// Runs the monitoring query. The caller fills in `pending_restart` and `lower_bound`.
+    /// The connection, for other short queries.
+    pub(crate) fn client(&self) -> &Client {
+        &self.client
+    }
+
+    /// Runs the monitoring query. The caller fills in `pending_restart`, `commit_wait` and `lower_bound`.
     pub(crate) async fn sample(&self) -> Result<(SqlSample, Details), MonitorError> {
         let row = self.client.query_one(&self.sample, &[]).await?;
         let mut sample = read(&row)?;
         sample.server_version = self.version;
+        sample.checkpointer = self.checkpointer;
         let startup = column::<Option<String>>(&row, 17, "startup process")?;
         let details = Details {
             startup: json(startup, "startup process")?,
@@ -242,6 +254,9 @@ fn read(row: &Row) -> Result<SqlSample, MonitorError> {
         receive_lsn: lsn(3, "receive_lsn")?.max(written),
         replay_lsn: lsn(4, "replay_lsn")?,
         lower_bound: false,
+        closed: false,
+        checkpointer: None,
+        commit_wait: CommitWait::Unknown,
         replay_paused: column(row, 5, "replay_paused")?,
         replayed_timestamp: text(6, "replayed_timestamp")?.map(|t| trim_fraction(&t)),
         receiver: receiver.map(Receiver::from),
@@ -346,6 +361,7 @@ struct SenderRow {
     write_lsn: Position,
     flush_lsn: Position,
     replay_lsn: Position,
+    busy: Option<bool>,
 }
 
 impl From<SenderRow> for WalSender {
@@ -361,6 +377,7 @@ impl From<SenderRow> for WalSender {
             write_lsn: row.write_lsn.lsn(),
             flush_lsn: row.flush_lsn.lsn(),
             replay_lsn: row.replay_lsn.lsn(),
+            busy: row.busy.unwrap_or(true),
         }
     }
 }

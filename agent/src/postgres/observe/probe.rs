@@ -2,12 +2,14 @@
 //!
 //! A sample distinguishes whether the process is running, accepts connections, and responds to a query. The session
 //! stays open between samples, has a statement timeout, is excluded from statistics extensions, and writes nothing. A
-//! sample takes at most [`SQL_LIMIT`] plus twice [`disk::DISK_LIMIT`], even if PostgreSQL or the disk hangs.
+//! sample takes at most [`SQL_LIMIT`] plus three times [`disk::DISK_LIMIT`], even if PostgreSQL or the disk hangs.
 
 use super::backlog::Backlog;
+use super::closed::Closed;
 use super::monitor::{self, MonitorError};
 use super::pending::PendingRestart;
 use super::refusals::Refusals;
+use super::reloaded::Evidence;
 use crate::clock;
 use crate::postgres::connect;
 use crate::postgres::connect::walsender;
@@ -20,7 +22,8 @@ use crate::postgres::pgdata::{self, DurableState, FoundState, KeptTime};
 use garden_client::disk;
 use garden_client::postgres::ConnectError;
 use proto::core::seen::{
-    AppliedConf, ControlData, DISK_SILENT, DataDir, LocalPostgres, Process, Sql, SqlSample,
+    AppliedConf, CommitWait, ControlData, DISK_SILENT, DataDir, LocalPostgres, Process, Sql,
+    SqlSample,
 };
 use proto::ids::Epoch;
 use proto::time::MonoTime;
@@ -51,11 +54,13 @@ pub struct ProbeState {
     /// Processes of a dead postmaster are left.
     pub orphans: bool,
     /// The configuration that is in force; copied into the sample.
-    pub conf: AppliedConf,
+    pub conf: Option<AppliedConf>,
     /// This sample was explicitly requested, so the backoff after rejected logins is ignored.
     pub asked_for: bool,
     /// The HA loop has requested frequent samples, because it is waiting for a state change.
     pub hurried: bool,
+    /// The numeric `recovery_target_timeline` with which the server was started.
+    pub(crate) target_timeline: Option<Timeline>,
     /// Where a primary writes its WAL, according to the last sample.
     pub(crate) wal_file: Option<String>,
     /// When PostgreSQL last read its configuration.
@@ -69,6 +74,8 @@ pub struct ProbeState {
     last: Option<SqlSample>,
     backlog: Backlog,
     refusals: Refusals,
+    evidence: Evidence,
+    closed: Closed,
 }
 
 /// The control file as last read.
@@ -130,12 +137,13 @@ pub async fn sample(ctx: &PgContext, state: &mut ProbeState) -> LocalPostgres {
     let starting = disk.as_ref().is_some_and(|disk| disk.starting);
     let (sql, sql_at) = match process {
         Process::Alive { .. } if starting => (Sql::Rejecting, clock::now()),
-        Process::Alive { .. } => state.ask(ctx).await,
+        Process::Alive { pid } => state.ask(ctx, pid).await,
         Process::Unknown | Process::Gone | Process::Orphans => {
             state.forget_server();
             (Sql::None, clock::now())
         }
     };
+    let sql = state.or_from_disk(ctx, process, sql).await;
     let readable = disk
         .as_ref()
         .is_some_and(|d| d.data_dir == DataDir::Initialised);
@@ -256,6 +264,23 @@ impl ProbeState {
         }
     }
 
+    /// Replaces the rejection of a standby that cannot open by itself with what its disk shows. A standby cluster
+    /// promotes no member, and gets the missing WAL from its remote primary.
+    async fn or_from_disk(&mut self, ctx: &PgContext, process: Process, sql: Sql) -> Sql {
+        let promotes = ctx.cluster().standby_cluster.is_none();
+        let (Process::Alive { pid }, Sql::Rejecting, true) = (process, &sql, promotes) else {
+            self.closed = Closed::default();
+            return sql;
+        };
+        let Some(mut sample) = self.closed.sample(ctx, pid).await else {
+            return sql;
+        };
+        sample.synchronous_standby_names = self.conf.clone().unwrap_or_default().sync_names;
+        sample.commit_wait = ctx.commit_proof.of(pid);
+        sample.target_timeline = self.target_timeline;
+        Sql::Sample(Box::new(sample))
+    }
+
     fn forget_server(&mut self) {
         self.session = None;
         self.last = None;
@@ -265,14 +290,14 @@ impl ProbeState {
 
     /// Runs the monitoring query. A broken session is reopened once, so that a restarted server is not reported as
     /// unresponsive.
-    async fn ask(&mut self, ctx: &PgContext) -> (Sql, MonoTime) {
+    async fn ask(&mut self, ctx: &PgContext, postmaster: i32) -> (Sql, MonoTime) {
         let started = clock::now();
         let rests = self.refusals.rests(started);
         if let Some(verdict) = rests.filter(|_| !self.asked_for) {
             return (verdict, started);
         }
         let deadline = tokio::time::Instant::now() + SQL_LIMIT;
-        let answer = tokio::time::timeout_at(deadline, self.ask_twice(ctx)).await;
+        let answer = tokio::time::timeout_at(deadline, self.ask_twice(ctx, postmaster)).await;
         let sql = match answer {
             Ok(Ok(sample)) => {
                 self.last = Some(sample.clone());
@@ -293,9 +318,13 @@ impl ProbeState {
         (sql, started)
     }
 
-    async fn ask_twice(&mut self, ctx: &PgContext) -> Result<SqlSample, MonitorError> {
+    async fn ask_twice(
+        &mut self,
+        ctx: &PgContext,
+        postmaster: i32,
+    ) -> Result<SqlSample, MonitorError> {
         if let Some(session) = self.session.take() {
-            match self.ask_over(ctx, &session).await {
+            match self.ask_over(ctx, &session, postmaster).await {
                 Ok(sample) => {
                     self.session = Some(session);
                     return Ok(sample);
@@ -307,7 +336,7 @@ impl ProbeState {
         let client = connect::superuser(ctx).await?;
         ctx.kept.note(&client);
         let session = monitor::Session::open(client).await?;
-        let sample = self.ask_over(ctx, &session).await?;
+        let sample = self.ask_over(ctx, &session, postmaster).await?;
         self.session = Some(session);
         Ok(sample)
     }
@@ -316,6 +345,7 @@ impl ProbeState {
         &mut self,
         ctx: &PgContext,
         session: &monitor::Session,
+        postmaster: i32,
     ) -> Result<SqlSample, MonitorError> {
         let (mut sample, details) = session.sample().await?;
         self.wal_file = details.wal_file;
@@ -333,7 +363,15 @@ impl ProbeState {
                 .remains(ctx, sample.receive_lsn, sample.replay_lsn, details.startup);
         self.settle_timeline(ctx, &mut sample).await;
         self.confirm_sync_names(ctx, &mut sample).await?;
-        sample.pending_restart = self.pending.settings(session, self.conf.generation).await?;
+        self.prove_commit_wait(ctx, session, postmaster, &mut sample)
+            .await?;
+        sample.pending_restart = self
+            .pending
+            .settings(
+                session,
+                self.conf.as_ref().map_or(0, |conf| conf.generation),
+            )
+            .await?;
         Ok(sample)
     }
 
@@ -387,6 +425,39 @@ impl ProbeState {
         }
         if sample.synchronous_standby_names == seen.names {
             ctx.kept.confirm(seen);
+        }
+        Ok(())
+    }
+
+    /// Fills in `commit_wait`. If that or the names have changed on a primary, its position is read again, so that it
+    /// includes every commit that was acknowledged under the previous setting.
+    async fn prove_commit_wait(
+        &mut self,
+        ctx: &PgContext,
+        session: &monitor::Session,
+        postmaster: i32,
+        sample: &mut SqlSample,
+    ) -> Result<(), MonitorError> {
+        let proof = &ctx.commit_proof;
+        if sample.synchronous_standby_names.is_empty() {
+            proof.saw_empty();
+        } else if proof.of(postmaster) != CommitWait::Proved
+            && let Some(period) = proof.period(postmaster)
+            && self
+                .evidence
+                .suffices(session.client(), postmaster, period)
+                .await?
+        {
+            proof.prove(period);
+        }
+        sample.commit_wait = proof.of(postmaster);
+        let unchanged = self.last.as_ref().is_some_and(|last| {
+            last.commit_wait == sample.commit_wait
+                && last.synchronous_standby_names == sample.synchronous_standby_names
+        });
+        if !unchanged && !sample.in_recovery {
+            let (later, _) = session.sample().await?;
+            (sample.flush_lsn, sample.wal_senders) = (later.flush_lsn, later.wal_senders);
         }
         Ok(())
     }

@@ -1,5 +1,6 @@
 //! Samples the local PostgreSQL periodically, and sends the monitoring samples to the HA loop.
 
+use super::crash::Crash;
 use super::idle::Idle;
 use super::probe::{self, ProbeState};
 use super::waits;
@@ -7,6 +8,7 @@ use crate::postgres::shared::event::PgEvent;
 use crate::postgres::shared::{ProcessSet, Shared};
 use proto::core::seen::Sql;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -90,6 +92,7 @@ pub(crate) async fn sampler(shared: Arc<Shared>, pace: Arc<Pace>, stop: Cancella
     let mut asked = pace.asked.subscribe();
     let mut waits = waits::Watch::default();
     let mut idle = Idle::default();
+    let mut crash = Crash::default();
     while !stop.is_cancelled() {
         let number = *asked.borrow_and_update();
         state.asked_for = number != *pace.served.borrow();
@@ -100,10 +103,14 @@ pub(crate) async fn sampler(shared: Arc<Shared>, pace: Arc<Pace>, stop: Cancella
             ProcessSet::Empty | ProcessSet::Unknown => (None, false),
         };
         state.conf = shared.applied.borrow().clone();
+        state.target_timeline = *shared.course.borrow();
         let sample = Arc::new(probe::sample(&shared.ctx, &mut state).await);
         shared.ctx.lost.note(&shared.ctx, &sample).await;
+        crash.note(&sample);
         idle.note(&sample, state.wal_file.as_deref());
-        if let Sql::Sample(seen) = &sample.sql {
+        let closed = matches!(&sample.sql, Sql::Sample(seen) if seen.closed);
+        shared.closed.store(closed, Ordering::Relaxed);
+        if let (Sql::Sample(seen), false) = (&sample.sql, closed) {
             shared.course.send_replace(seen.target_timeline);
         }
         if let Some(found) = waits.look(&sample).await {
@@ -117,6 +124,7 @@ pub(crate) async fn sampler(shared: Arc<Shared>, pace: Arc<Pace>, stop: Cancella
         // All branches are cancel safe.
         tokio::select! {
             () = next_look(&shared, &pace, &mut idle) => {}
+            () = crash.happens() => {}
             _ = asked.changed() => {}
             _ = wanted.changed() => {}
             _ = job.changed() => {}
@@ -132,7 +140,7 @@ async fn next_look(shared: &Shared, pace: &Pace, idle: &mut Idle) {
         return tokio::time::sleep(interval).await;
     }
     let mut applied = shared.applied.subscribe();
-    let known = idle.knows(&applied.borrow());
+    let known = idle.knows(applied.borrow().as_ref());
     let configured = async {
         if known {
             let _ = applied.changed().await;

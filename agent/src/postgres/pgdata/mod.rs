@@ -6,9 +6,11 @@
 //! The synchronous functions block, forever if the disk hangs. Call them through [`on_disk`], which uses another thread
 //! and a timeout.
 
+pub(crate) mod children;
 pub mod controldata;
 mod files;
 pub mod history;
+pub(crate) mod last_record;
 pub(super) mod outside;
 mod postmaster;
 #[cfg(test)]
@@ -21,10 +23,10 @@ pub(in crate::postgres) use files::sync_parent;
 pub use files::{file_mode, remove_durably, write_durably};
 use garden_client::disk::read_small;
 pub(in crate::postgres) use postmaster::child_of_program;
+pub(crate) use postmaster::parse_postmaster_pid;
 pub use postmaster::{
     PostmasterPid, is_alive, is_starting, read_postmaster_pid, running_postmaster,
 };
-pub(crate) use postmaster::{ProcessStat, parse_postmaster_pid};
 pub use state::{DurableState, FoundState, KeptTime, STATE_FILE, read_state, save_state};
 
 use super::context::PgContext;
@@ -33,7 +35,7 @@ use garden_client::disk::on_disk;
 use nix::unistd::Uid;
 use nix::unistd::User;
 use nix::unistd::geteuid;
-use proto::core::seen::{DataDir, NO_CONTROL_FILE, REWIND_MARK};
+use proto::core::seen::{DataDir, LeftoverKind};
 use serde_json::{Map, Value};
 use std::fs::{self, File};
 use std::io;
@@ -76,7 +78,7 @@ pub(crate) fn describe(found: &DataDir) -> String {
 pub fn look(dir: &Path) -> DataDir {
     let unreadable = |what: &str, err: io::Error| DataDir::Unreadable(refused(dir, what, &err));
     if fs::symlink_metadata(dir.join(REWINDING_FIFO)).is_ok() {
-        return DataDir::Unfinished(REWIND_MARK.into());
+        return DataDir::Unfinished(LeftoverKind::Rewind.into());
     }
     // Read the "unfinished" marker outside the data directory before the marker inside it. When a
     // script finishes, the inside marker is written before the outside marker is removed, so this
@@ -90,14 +92,14 @@ pub fn look(dir: &Path) -> DataDir {
     match read_small(&dir.join(UNFINISHED_FILE)) {
         Ok(Some(what)) => {
             let what = String::from_utf8_lossy(&what).trim().to_owned();
-            return DataDir::Unfinished(what);
+            return DataDir::Unfinished(what.into());
         }
         Ok(None) => {}
         Err(err) => return unreadable(UNFINISHED_FILE, err),
     }
     match (look_at_files(dir), script) {
         (DataDir::Empty, _) => DataDir::Empty,
-        (_, Some(what)) => DataDir::Unfinished(what),
+        (_, Some(what)) => DataDir::Unfinished(what.into()),
         (found, None) => found,
     }
 }
@@ -126,7 +128,7 @@ fn look_at_files(dir: &Path) -> DataDir {
             // `initdb` and base backups write the control file late, so an interruption leaves these entries without
             // it.
             "PG_VERSION" | "base" | "global" | "backup_label" | "pg_wal" => {
-                return DataDir::Unfinished(NO_CONTROL_FILE.into());
+                return DataDir::Unfinished(LeftoverKind::NoControlFile.into());
             }
             _ if name.starts_with('.') || is_ours(&name) => {}
             _ => foreign = Some(name),

@@ -206,6 +206,7 @@ impl World {
             .map(super::guardian::Guard::session)
             .unwrap_or_default();
         let killing_since = guard.filter(|g| g.alive).and_then(|g| g.killing_since);
+        let fencing = Some(std::time::Duration::from_nanos(self.conditions.fencing));
         let health = self.health(n);
         let watchdog_failed = self.nodes[n].watchdog_failed > 0;
         if self.has(Mutation::RequestsKept) {
@@ -242,7 +243,7 @@ impl World {
         o.watchdog_failed = watchdog_failed;
         (o.guardian.alive, o.guardian.killing_since) = (alive, killing_since);
         o.health = health;
-        o.guardian.fit = true;
+        proto::core::judge::fencing::note_self_test(&mut o.guardian, fencing, &agent.s.cluster);
         o.guardian.armed = armed;
         o.guardian.session = session;
         o.guardian.epoch = epoch;
@@ -295,6 +296,7 @@ impl World {
             self.request_is_seen_late();
         }
         self.at_rest(n, rule);
+        self.note_rule(n, rule);
         let wake = self.nodes[n].clock.truth(decision.wake_at);
         self.wake_at(n, wake, tok);
         for action in decision.actions {
@@ -377,6 +379,8 @@ impl World {
     }
 
     pub fn probe(&mut self, n: usize) {
+        let pg = &mut self.nodes[n].pg;
+        pg.reset_unseen &= pg.run != super::postgres::Run::Starting;
         let local = self.look_at_postgres(n);
         self.agent(n).o.postgres = local;
         let wait = self.probe_interval(n);
@@ -396,7 +400,7 @@ impl World {
             let with = WantedConf::at_start(Some(&order), generation, &settings.cluster, standby);
             let order = order.carried_out(with);
             conf.as_primary = order.as_primary;
-            conf.sync_names = order.sync_names.unwrap_or_default();
+            conf.sync_names = order.sync_names().unwrap_or_default().to_owned();
             conf.generation = order.generation;
         }
         let mut result = TaskResult::Done;
@@ -425,7 +429,7 @@ impl World {
         AppliedConf {
             generation: conf.generation,
             upstream: follow.allowed(standby, promised),
-            sync_names: conf.sync_names.unwrap_or_default(),
+            sync_names: conf.sync_names().unwrap_or_default().to_owned(),
             as_primary: conf.as_primary,
         }
     }

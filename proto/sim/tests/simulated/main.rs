@@ -1,10 +1,13 @@
 //! Simulated clusters: written scenarios, random schedules, and known mistakes that the schedules must find.
 
 mod calm;
+mod checkpointer;
 mod hold;
 mod mutations;
 mod random;
 mod scenarios;
+mod settings;
+mod slow_host;
 
 /// A run allocates a few hundred thousand small pieces and frees them on the same thread.
 #[global_allocator]

@@ -85,7 +85,8 @@ pub fn decide(o: &Observation, memory: &Memory, s: &Settings) -> (Decision, Memo
 /// Runs `on_start` for a server that was already running when the agent started, or whose start has outlasted its job.
 fn greet(cx: &mut Context) {
     let role = cx.memory.role.filter(|role| *role != PgRole::Uninitialized);
-    let ours = cx.memory.server.callback_called || cx.seen.job.is_some() || cx.sample().is_none();
+    let ours =
+        cx.memory.server.callback_called || cx.seen.job.is_some() || cx.open_sample().is_none();
     if let Some(role) = role.filter(|_| !ours) {
         cx.callback("on_start", role);
     }
@@ -135,7 +136,7 @@ fn judge(cx: &mut Context) -> Reason {
         dir if cx.memory.bootstrap.made && dir.never_presented() => {
             return empty::finish_bootstrap(cx);
         }
-        DataDir::Unfinished(why) => return empty::unfinished(cx, why.clone()),
+        DataDir::Unfinished(why) => return empty::unfinished(cx, why.to_string()),
         DataDir::Initialised => {}
     }
     if cx.memory.bootstrap.made {
@@ -198,7 +199,7 @@ fn during_job(cx: &mut Context) -> Reason {
     };
     let running = Reason::JobRunning {
         job: job.job.label(),
-        phase: job.phase.clone(),
+        phase: job.phase.to_string(),
     };
     if matches!(job.job, Job::Reinitialize { .. })
         && !cx.alive()
@@ -215,6 +216,9 @@ fn during_job(cx: &mut Context) -> Reason {
     let replaced = requests::replace(cx, job);
     let cancel = match &job.job {
         Job::StartStandby { .. } if replaced => Some("a restart was requested"),
+        _ if down::closed::waits_in_vain(cx, job) => {
+            Some("PostgreSQL accepts no connection until it is promoted or gets WAL from a primary")
+        }
         // An election must not wait for this job. If PostgreSQL is already stopped, it is started again for the
         // election.
         Job::CopySlots { leader, .. } if !follows(cx, leader) => {
@@ -261,10 +265,6 @@ fn foreign_system(cx: &mut Context) -> Option<Reason> {
             Lock::Mine(_) => Some(release::begin(cx, None, reason)),
             _ => None,
         };
-    }
-    if cx.may_write() && cx.seen.guardian.armed.is_none() {
-        // The agent must not exit before the guardian has confirmed a deadline for this primary.
-        return Some(reason);
     }
     cx.push(Action::Exit {
         code: 1,

@@ -129,7 +129,13 @@ impl Checked<'_> {
             return false;
         };
         let promised = (view.sync.standbys.len() as u64).saturating_sub(view.sync.quorum.into());
-        let names = parse_names(&self.o.postgres.conf.sync_names).unwrap_or_default();
+        let names = self
+            .o
+            .postgres
+            .conf
+            .as_ref()
+            .and_then(|conf| parse_names(&conf.sync_names))
+            .unwrap_or_default();
         u64::from(names.count) >= promised
     }
 

@@ -45,7 +45,7 @@ pub fn watch_the_stream(cx: &mut Context, leader: &MemberName, sample: &SqlSampl
         return;
     }
     let waited = cx.memory.rejoin.not_streaming(cx.seen.now);
-    if !cx.seen.postgres.conf.upstream.streams() {
+    if !cx.seen.postgres.upstream().streams() {
         return;
     }
     if waited >= NOT_STREAMING_LIMIT || (behind && waited >= Duration::from_secs(1)) {
@@ -72,7 +72,7 @@ pub fn start_needs_another_source(cx: &mut Context, since: MonoTime) -> Option<R
         return None;
     }
     let target = upstream::target(cx, &leader);
-    if !target.streams() || target == postgres.conf.upstream || !runs_as_primary(cx, &leader) {
+    if !target.streams() || target == *postgres.upstream() || !runs_as_primary(cx, &leader) {
         return None;
     }
     if cx.seen.now < since + NOT_STREAMING_LIMIT {
@@ -245,7 +245,7 @@ fn carry_out(cx: &mut Context, leader: &MemberName, found: Remedy) -> Option<Rea
 /// beyond the place where the leader's timeline begins would acknowledge commits that it does not
 /// have. So a standby connects only when the leader is known to have all its WAL.
 pub fn may_be_ahead(cx: &mut Context, leader: &MemberName, sample: &SqlSample) -> Option<Reason> {
-    let current = &cx.seen.postgres.conf.upstream;
+    let current = cx.seen.postgres.upstream();
     if !upstream::needs_comparison(cx, leader) {
         return None;
     }
@@ -261,7 +261,13 @@ pub fn may_be_ahead(cx: &mut Context, leader: &MemberName, sample: &SqlSample) -
     });
     cx.probe(Duration::from_millis(50));
     // A restarted agent does not know which upstream was configured before.
-    let unknown = !cx.memory.server.source_set && cx.seen.postgres.conf.generation == 0;
+    let unknown = !cx.memory.server.source_set
+        && cx
+            .seen
+            .postgres
+            .conf
+            .as_ref()
+            .is_none_or(|conf| conf.generation == 0);
     if let Some(receiver) = sample.receiver.as_ref().filter(|_| unknown)
         && is_on_the_leaders_timeline(cx, leader, receiver)
     {
@@ -432,7 +438,7 @@ mod tests {
             let mut scene = candidate(json!({}));
             scene.settings = settings("b", json!({}));
             scene.seen.guardian.armed = None;
-            scene.seen.postgres.conf.as_primary = false;
+            scene.seen.postgres.conf.get_or_insert_default().as_primary = false;
             let status = PeerStatus {
                 timeline: Some(Timeline(1)),
                 position: Lsn(200),

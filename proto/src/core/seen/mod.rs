@@ -1,17 +1,21 @@
 //! What is known: what a member sees at one moment, and what it remembers. Plain data.
 
 mod jobs;
+mod leftover;
 mod memory;
 mod observation;
 mod peers;
+mod phase;
 mod poolers;
 mod postgres;
 mod requests;
 
 pub use jobs::*;
+pub use leftover::*;
 pub use memory::*;
 pub use observation::*;
 pub use peers::*;
+pub use phase::*;
 pub use poolers::*;
 pub use postgres::*;
 pub use requests::*;

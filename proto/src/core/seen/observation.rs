@@ -3,7 +3,7 @@
 //! Every fact says how old it is where that matters, and "unknown" is a value of its own, never the
 //! same as "none" (guarantee S11).
 
-use super::{Finished, Health, Job, LocalPostgres, OperatorRequests, PeerAnswer};
+use super::{Finished, Health, Job, LocalPostgres, OperatorRequests, PeerAnswer, Phase};
 use crate::dcs::txn::TxnOutcome;
 use crate::dcs::{ClusterView, FencePromise};
 use crate::ids::{Epoch, JobId, LeaseId, MemberName, Revision, SystemId};
@@ -150,6 +150,9 @@ pub struct Guardian {
     pub alive: bool,
     /// The guardian's self-test showed that it can kill processes in time. Otherwise this member must not lead.
     pub fit: bool,
+    /// The fencing time that this host needs, according to the self-test.
+    #[serde(default)]
+    pub fencing: Duration,
     /// The deadline at which the guardian has confirmed that it will kill all PostgreSQL processes;
     /// `None` if no deadline is set.
     pub armed: Option<Armed>,
@@ -182,7 +185,7 @@ pub struct RunningJob {
     /// When the job started.
     pub started: MonoTime,
     /// The current phase: `pre_promote`, `stopping`, `promoting`, …
-    pub phase: String,
+    pub phase: Phase,
     /// Cancelling was ordered.
     pub cancelled: bool,
     /// The final WAL position of a stopping primary, once its shutdown checkpoint is written. No process can write
@@ -194,22 +197,9 @@ pub struct RunningJob {
 impl RunningJob {
     /// Whether PostgreSQL was signalled to stop, and accepts no more clients.
     pub fn goes_down(&self) -> bool {
-        matches!(self.job, Job::Stop { .. })
-            && (self.ended.is_some() || self.phase.starts_with(STOPPING))
+        matches!(self.job, Job::Stop { .. }) && (self.ended.is_some() || self.phase.is_stopping())
     }
 }
-
-/// The prefix of a stop job's phases after the postmaster was signalled.
-pub const STOPPING: &str = "stopping";
-
-/// The phase of a stop in which the guardian kills the remaining processes.
-pub const FENCING: &str = "fencing";
-
-/// The phase of a job in which PostgreSQL starts.
-pub const STARTING: &str = "starting";
-
-/// The prefix of a promotion's phases after PostgreSQL was signalled. The rest says what it waits for.
-pub const PROMOTING: &str = "promoting";
 
 /// A short operation. At most one of each kind runs at a time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

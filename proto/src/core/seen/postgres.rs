@@ -1,6 +1,6 @@
 //! What a member sees of its own PostgreSQL: data directory, processes, answers, control file, configuration.
 
-use super::Upstream;
+use super::{Leftover, LeftoverKind, Upstream};
 use crate::ids::{Epoch, SystemId};
 use crate::time::MonoTime;
 use crate::wal::{Lsn, Timeline, TimelineHistory};
@@ -20,17 +20,26 @@ pub enum DataDir {
     Unreadable(String),
     /// Left by an interrupted operation, such as a rewind or clone. PostgreSQL must never be
     /// started on it (guarantee S18).
-    Unfinished(String),
+    Unfinished(Leftover),
     /// The directory holds a complete database cluster.
     Initialised,
 }
 
 impl DataDir {
+    fn leftover(&self) -> Option<LeftoverKind> {
+        match self {
+            Self::Unfinished(what) => Some(what.kind()),
+            _ => None,
+        }
+    }
+
     /// Whether the directory is left from this member's interrupted bootstrap or clone, which is repeated without a
     /// `remove_data_directory_*` setting.
     pub fn abandoned(&self) -> bool {
-        matches!(self, Self::Unfinished(what) if what != NO_CONTROL_FILE && !what.starts_with(CHANGED_MARK))
-            && !self.half_rewound()
+        self.leftover().is_some_and(|kind| match kind {
+            LeftoverKind::Bootstrap | LeftoverKind::Overwrite | LeftoverKind::Partial => true,
+            LeftoverKind::Rewind | LeftoverKind::Changed | LeftoverKind::NoControlFile => false,
+        })
     }
 
     /// Whether the directory may hold data that no other member has, so that it is removed or overwritten only while
@@ -38,42 +47,24 @@ impl DataDir {
     pub fn may_be_last_copy(&self) -> bool {
         match self {
             Self::Empty => false,
-            Self::Unfinished(what) => !self.abandoned() || what.starts_with(OVERWRITE_MARK),
+            Self::Unfinished(what) => !self.abandoned() || what.kind() == LeftoverKind::Overwrite,
             Self::Unknown | Self::Unreadable(_) | Self::Initialised => true,
         }
     }
 
     /// Whether a rewind was interrupted.
     pub fn half_rewound(&self) -> bool {
-        matches!(self, Self::Unfinished(what) if what.starts_with(REWIND_MARK))
+        self.leftover() == Some(LeftoverKind::Rewind)
     }
 
     /// Whether this member bootstrapped the directory and never published it in etcd.
     pub fn never_presented(&self) -> bool {
-        matches!(self, Self::Unfinished(what) if what.starts_with(BOOTSTRAP_MARK))
+        self.leftover() == Some(LeftoverKind::Bootstrap)
     }
 }
 
 /// The text of [`DataDir::Unreadable`] when reading the directory has timed out.
 pub const DISK_SILENT: &str = "the disk does not answer";
-
-/// The beginning of the text of [`DataDir::Unfinished`] that a rewind leaves.
-pub const REWIND_MARK: &str = "rewind";
-
-/// The text of [`DataDir::Unfinished`] for an incomplete data directory without a marker file: the agent did not leave
-/// it in this state.
-pub const NO_CONTROL_FILE: &str = "no global/pg_control";
-
-/// The prefix of the `Unfinished` text for a data directory that has changed since an operator's script was interrupted
-/// while filling it. It may be incomplete, or an operator may have restored it.
-pub const CHANGED_MARK: &str = "changed after an interrupted";
-
-/// The prefix of the `Unfinished` text for a replica method that reuses the member's data (`keep_data`). If the method
-/// has failed early, that data is still intact.
-pub const OVERWRITE_MARK: &str = "clone over existing data";
-
-/// The prefix of the `Unfinished` text for a bootstrap, until its cluster is published in etcd.
-pub const BOOTSTRAP_MARK: &str = "bootstrap";
 
 /// The postmaster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -105,7 +96,7 @@ pub enum Sql {
     Rejecting,
     /// The server accepted the connection, but did not answer in time or has no connection left. Counts as alive.
     Silent,
-    /// The monitoring query succeeded.
+    /// The monitoring query succeeded, or the disk shows the state of a [closed](SqlSample::closed) standby.
     Sample(Box<SqlSample>),
 }
 
@@ -127,6 +118,10 @@ pub struct SqlSample {
     /// bounds. No WAL receiver runs yet.
     #[serde(default)]
     pub lower_bound: bool,
+    /// The standby is consistent and waits for WAL, but accepts no connection. The sample was then read from the disk
+    /// and the process list: `replay_lsn` is the end of its WAL, and slots and WAL senders are unknown.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub closed: bool,
     /// Standby: replay is paused.
     pub replay_paused: bool,
     /// Standby: time of the last replayed transaction, as text with a blank and an offset.
@@ -140,10 +135,16 @@ pub struct SqlSample {
     pub has_restore_command: bool,
     /// `pg_postmaster_start_time()` as text.
     pub postmaster_start_time: String,
+    /// The checkpointer's pid. It changes when the postmaster recovers from the crash of a backend.
+    #[serde(default)]
+    pub checkpointer: Option<i32>,
     /// For example 150018.
     pub server_version: u32,
     /// `synchronous_standby_names` as a fresh session sees it.
     pub synchronous_standby_names: String,
+    /// Whether commits are known to wait for those standbys. The WAL positions were read after the proof.
+    #[serde(default)]
+    pub commit_wait: CommitWait,
     /// `synchronous_commit`.
     pub synchronous_commit: String,
     /// `pg_stat_replication`.
@@ -156,6 +157,19 @@ pub struct SqlSample {
     pub target_timeline: Option<Timeline>,
     /// Settings that wait for a restart: name, old and new value in human units.
     pub pending_restart: BTreeMap<String, (String, String)>,
+}
+
+/// Whether the checkpointer has loaded a nonempty `synchronous_standby_names`. No commit waits before that, whatever
+/// `pg_stat_replication` shows, and a busy checkpointer does not reload until its checkpoint ends.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum CommitWait {
+    /// Commits wait, or will wait after a promotion.
+    #[default]
+    Proved,
+    /// The setting is or was empty, and there has been no proof since.
+    Pending,
+    /// The agent has found the server running with a nonempty setting, and has no proof yet.
+    Unknown,
 }
 
 /// `pg_stat_wal_receiver`.
@@ -196,6 +210,9 @@ pub struct WalSender {
     pub flush_lsn: Lsn,
     /// Replayed by the standby.
     pub replay_lsn: Lsn,
+    /// The process is not sleeping in its main loop, so it may be releasing commits by outdated settings.
+    #[serde(default)]
+    pub busy: bool,
 }
 
 /// A row of `pg_replication_slots`.
@@ -295,8 +312,8 @@ pub struct LocalPostgres {
     pub signal_file: bool,
     /// Major version of the binaries, for example 15.
     pub major_version: u32,
-    /// The configuration that is in force.
-    pub conf: AppliedConf,
+    /// The configuration that is in force; `None` until this agent has started or reloaded PostgreSQL.
+    pub conf: Option<AppliedConf>,
     /// `<timeline>.history` files that exist locally: the newest one, parsed, and its time as ISO text.
     pub history: Option<(TimelineHistory, String)>,
     /// Stored on disk: this standby must not stream from the leader of this or an earlier epoch
@@ -313,6 +330,15 @@ pub struct LocalPostgres {
     /// A job has found commits that the leader lacks, and the operator has yet to allow that they are discarded.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub awaits_approval: bool,
+}
+
+impl LocalPostgres {
+    /// The upstream that this agent has configured. While `conf` is unknown, the server may still have an earlier one.
+    pub fn upstream(&self) -> &Upstream {
+        self.conf
+            .as_ref()
+            .map_or(&Upstream::None, |conf| &conf.upstream)
+    }
 }
 
 /// Checks of a running PostgreSQL that its monitoring query cannot make. All `None`: nothing is wrong.

@@ -142,6 +142,7 @@ pub fn claim(model: &Votes, state: &State, n: u8, counted: &[u8]) -> Option<Sent
         let s = member(model, n);
         let view = view(&state.store);
         let by = Claimant {
+            fencing: Default::default(),
             s: &s,
             session: "1",
             members: names_of(7),
@@ -347,7 +348,7 @@ fn take_key(model: &Votes, state: &State, n: u8) -> Option<Step> {
         view: &view,
         sample: &sample,
         sampled_at: MonoTime(1),
-        written: &shown,
+        written: Some(&shown),
         in_flight: &BTreeSet::new(),
         config: &s.cluster,
     };

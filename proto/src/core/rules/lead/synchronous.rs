@@ -6,6 +6,7 @@ use crate::core::decision::LogLevel;
 use crate::core::judge::sync::{SyncStep, SyncWait};
 use crate::core::judge::{quorum, sync, transactions};
 use crate::core::rules::context::Context;
+use crate::core::rules::steps::configure::{self, Role};
 use crate::core::rules::steps::peers;
 use crate::core::seen::{SqlSample, Task};
 use crate::ids::STRICT_PLACEHOLDER;
@@ -32,13 +33,17 @@ pub fn replicate_synchronously(cx: &mut Context, sample: &SqlSample) {
         view,
         sample,
         sampled_at: cx.seen.postgres.sql_at,
-        written: &cx.seen.postgres.conf.sync_names,
+        written: cx
+            .seen
+            .postgres
+            .conf
+            .as_ref()
+            .map(|conf| conf.sync_names.as_str()),
         in_flight: &cx.seen.in_flight,
         peers: round.answers(),
         config: &cx.settings.cluster,
     };
     let step = match cx.settings.cluster.synchronous_mode {
-        SyncMode::Off if view.sync.modified.is_none() => return configure_steady(cx, sample),
         SyncMode::Off => sync::switch_off(&view.sync),
         SyncMode::On => sync::step_on(&input, &mut cx.memory.sync),
         SyncMode::Quorum => quorum::step_quorum(&input, &mut cx.memory.sync),
@@ -51,26 +56,41 @@ pub fn replicate_synchronously(cx: &mut Context, sample: &SqlSample) {
 
 /// Logs for which standbys commits wait, when PostgreSQL shows a change.
 fn log_changes(cx: &mut Context, sample: &SqlSample) {
-    let (names, config) = (&sample.synchronous_standby_names, &cx.settings.cluster);
-    if !config.is_synchronous() || cx.memory.sync.logged.as_ref() == Some(names) {
+    let (names, config) = (sync::names_in_effect(sample), &cx.settings.cluster);
+    if !config.is_synchronous() {
+        return;
+    }
+    let patience = config.native.patience.duration();
+    let late = names != sample.synchronous_standby_names.trim();
+    if cx
+        .memory
+        .sync
+        .warns_of_checkpointer(cx.seen.now, late, patience)
+    {
+        let text = "commits may not wait for the synchronous standbys yet: PostgreSQL's checkpointer is busy, and \
+                    loads synchronous_standby_names when its checkpoint ends";
+        cx.log(LogLevel::Warning, text);
+    }
+    if cx.memory.sync.logged() == Some(names) {
         return;
     }
     let alone = sync::commits_alone(config, sample);
-    if alone && cx.memory.sync.logged.is_none() {
+    if alone && cx.memory.sync.logged().is_none() {
         // A new primary has no synchronous standby until its standbys have connected, also after a
         // planned switchover.
-        let since = cx.memory.sync.started_alone_at.unwrap_or(cx.seen.now);
-        if cx.memory.sync.started_alone_at.replace(since).is_none() {
+        let lasted = cx.memory.sync.starts_alone(cx.seen.now);
+        if lasted.is_none() {
             let text = "commits do not wait until the first synchronous standby has connected";
             cx.log(LogLevel::Info, text);
         }
-        if cx.seen.now.since(since) < config.native.patience.duration() {
+        if lasted.unwrap_or_default() < patience {
             return;
         }
     }
-    cx.memory.sync.logged = Some(names.clone());
+    cx.memory.sync.note_logged(names);
     if alone {
-        let text = "there is no synchronous standby: commits are acknowledged without one, and a failover could lose them";
+        let text = "there is no synchronous standby: commits are acknowledged without one, and a failover could lose them. \
+                    If a checkpoint is running, they may wait until it ends";
         cx.log(LogLevel::Warning, text);
     } else if !names.is_empty() {
         cx.log(
@@ -87,19 +107,19 @@ fn log_blocked(cx: &mut Context, step: &SyncStep, sample: &SqlSample) {
         .iter()
         .map(|sender| sender.sync_state.as_str());
     let confirms = states.any(|state| matches!(state, "sync" | "quorum"));
-    let at_once = match step {
-        SyncStep::SetNames(names) if names.contains(STRICT_PLACEHOLDER) => true,
-        SyncStep::Wait(SyncWait::NoStandby) => false,
+    let (blocks, grace) = match step {
+        SyncStep::SetNames(names) if names.contains(STRICT_PLACEHOLDER) => (true, Duration::ZERO),
+        SyncStep::Wait(SyncWait::NoStandby) => (true, RECONNECT_GRACE),
         // A standby may return and leave again before `/sync` has settled.
-        _ if confirms || matches!(step, SyncStep::Settled) => {
-            cx.memory.sync.blocked = None;
-            return;
-        }
+        _ if confirms || matches!(step, SyncStep::Settled) => (false, Duration::ZERO),
         _ => return,
     };
-    let (since, logged) = cx.memory.sync.blocked.get_or_insert((cx.seen.now, false));
-    let due = at_once || cx.seen.now.since(*since) >= RECONNECT_GRACE;
-    if due && !std::mem::replace(logged, true) {
+    let strict = cx.settings.cluster.synchronous_mode_strict;
+    if cx
+        .memory
+        .sync
+        .warns_of_blocking(cx.seen.now, strict && blocks, grace)
+    {
         let text = "No active replication connections from Patroni members and \
                     synchronous_mode_strict is requested";
         cx.log(LogLevel::Warning, text);
@@ -108,13 +128,16 @@ fn log_blocked(cx: &mut Context, step: &SyncStep, sample: &SqlSample) {
 
 fn carry_out(cx: &mut Context, step: SyncStep, sample: &SqlSample) {
     let Some(view) = cx.view() else { return };
+    if !matches!(step, SyncStep::WriteKey { .. } | SyncStep::DeleteKey) {
+        // Also applies other changed settings.
+        configure::as_role(cx, Role::Primary(&step, sample));
+    }
     match step {
         SyncStep::WriteKey { standbys, quorum } => {
             let txn = transactions::write_sync(&view.sync, cx.settings, &standbys, quorum);
             cx.write(Task::Sync, txn);
         }
-        SyncStep::SetNames(names) => {
-            cx.configured(Some(names), true);
+        SyncStep::SetNames(_) => {
             cx.probe(Duration::from_millis(50));
             cx.wake_in(Duration::from_millis(50));
         }
@@ -129,19 +152,10 @@ fn carry_out(cx: &mut Context, step: SyncStep, sample: &SqlSample) {
         SyncStep::Wait(SyncWait::Return(names)) => {
             peers::poll(cx, &names.into_iter().collect(), 2 * peers::FIRST_RESULTS);
             cx.probe(Duration::from_millis(100));
-            configure_steady(cx, sample);
         }
         SyncStep::Wait(_) => {
             cx.probe(Duration::from_millis(100));
-            configure_steady(cx, sample);
         }
-        SyncStep::Settled => configure_steady(cx, sample),
+        SyncStep::Settled => {}
     }
-}
-
-/// Keeps `synchronous_standby_names` as it is, and applies any other changed settings.
-fn configure_steady(cx: &mut Context, sample: &SqlSample) {
-    let managed = cx.settings.cluster.is_synchronous();
-    let names = managed.then(|| sample.synchronous_standby_names.clone());
-    cx.configured(names, true);
 }

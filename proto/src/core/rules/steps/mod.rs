@@ -3,6 +3,7 @@
 pub mod epochs;
 
 pub mod claim;
+pub mod configure;
 pub mod doubt;
 pub mod fence;
 pub mod outdated;

@@ -152,7 +152,9 @@ pub fn recent(cx: &mut Context, whom: &Whom, since: MonoTime, max_age: Duration)
 pub fn poll(cx: &mut Context, whom: &Whom, every: Duration) {
     let now = cx.seen.now;
     let due = |a: &PeerAnswer| if a.open { a.ends_at() } else { a.asked_at } + every;
-    ask(cx, whom, FIRST_RESULTS, |a| now < due(a));
+    if !ask(cx, whom, FIRST_RESULTS, |a| now < due(a)) {
+        cx.wake_in(every);
+    }
     let next = whom
         .iter()
         .filter_map(|name| cx.seen.peers.get(name))

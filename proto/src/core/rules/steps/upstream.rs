@@ -44,7 +44,7 @@ pub fn take_note(cx: &mut Context) {
 /// Whether our WAL must be compared with the leader's before we connect to [`target`]. No commit waits for a running
 /// standby of another standby, nor for a member of a standby cluster.
 pub fn needs_comparison(cx: &Context, leader: &MemberName) -> bool {
-    let (current, target) = (&cx.seen.postgres.conf.upstream, target(cx, leader));
+    let (current, target) = (cx.seen.postgres.upstream(), target(cx, leader));
     let is_leader = |to: &Upstream| matches!(to, Upstream::Member { name, .. } if name == leader);
     cx.settings.cluster.standby_cluster.is_none()
         && match cx.alive() {
@@ -55,7 +55,7 @@ pub fn needs_comparison(cx: &Context, leader: &MemberName) -> bool {
 
 fn resolve(cx: &Context, source: Source) -> Upstream {
     match source {
-        Source::Unchanged => cx.seen.postgres.conf.upstream.clone(),
+        Source::Unchanged => cx.seen.postgres.upstream().clone(),
         Source::Outside => cx
             .settings
             .cluster

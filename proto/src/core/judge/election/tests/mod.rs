@@ -238,7 +238,9 @@ fn quorum_races_follow_the_published_vectors() {
     };
     assert_eq!(voters().answer("C", 100).ask("B", 100), Verdict::Best);
     let short = Verdict::NotEnoughVotes { have: 0, need: 1 };
-    assert_eq!(barred_d(voters()).ask("B", 100), short);
+    // Unlike in Patroni, a member that cannot be promoted votes, unless it is ahead.
+    assert_eq!(barred_d(voters()).ask("B", 100), Verdict::Best);
+    assert_eq!(barred_d(voters()).ask("B", 99), short);
     assert_eq!(voters().ask("B", 100), short);
     assert_eq!(voters().ask("A", 100), Verdict::Best);
     let preferred = voters()

@@ -70,6 +70,13 @@ fn paused(cx: &mut Context, server: Exposure) {
 fn with_lock(cx: &mut Context, tenure: &Tenure, server: Exposure) -> Option<Reason> {
     let leaves = cx.memory.stepping_down.is_some() || cx.seen.wishes.shutdown;
     let writes = server == Exposure::MayWrite;
+    if writes
+        && cx.seen.guardian.armed.is_none()
+        && let Some(reason) = cx.foreign_system()
+    {
+        // The agent is about to exit, and must not leave a primary without a deadline behind.
+        return demote(cx, StopReason::LostLock, StopMode::Fast, reason);
+    }
     if cx.seen.now < tenure.soft_deadline {
         cx.wake(tenure.soft_deadline);
         if writes && !leaves {
