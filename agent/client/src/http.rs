@@ -18,6 +18,7 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::io::ErrorKind::InvalidData;
 use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -176,12 +177,24 @@ impl HttpClient {
         header: Option<(&'static str, &'static str)>,
         limit: Duration,
     ) -> Result<HttpResponse, HttpError> {
-        let mut accepted = false;
-        let asked = tokio::time::timeout(limit, self.ask_again(url, header, &mut accepted)).await;
-        let (response, connection) = asked.map_err(|_| match accepted {
-            true => HttpError::Stalled(limit),
-            false => HttpError::Timeout(limit),
-        })??;
+        self.poll_watched(url, header, limit, &AtomicBool::new(false))
+            .await
+    }
+
+    /// As [`Self::poll_with`], and sets `accepted` as soon as the server's kernel has accepted a new connection.
+    pub async fn poll_watched(
+        &self,
+        url: &str,
+        header: Option<(&'static str, &'static str)>,
+        limit: Duration,
+        accepted: &AtomicBool,
+    ) -> Result<HttpResponse, HttpError> {
+        let asked = tokio::time::timeout(limit, self.ask_again(url, header, accepted)).await;
+        let (response, connection) =
+            asked.map_err(|_| match accepted.load(Ordering::Relaxed) {
+                true => HttpError::Stalled(limit),
+                false => HttpError::Timeout(limit),
+            })??;
         self.kept()
             .insert(url.to_owned(), (connection, clock::now()));
         Ok(response)
@@ -208,7 +221,7 @@ impl HttpClient {
         &self,
         url: &str,
         header: Option<(&'static str, &'static str)>,
-        accepted: &mut bool,
+        accepted: &AtomicBool,
     ) -> Result<(HttpResponse, Connection), HttpError> {
         let target = Target::parse(url)?;
         let mut request = self.build(Method::GET, &target, None)?;
@@ -226,7 +239,7 @@ impl HttpClient {
             return Ok((response, connection));
         }
         let stream = target.connect().await?;
-        *accepted = true;
+        accepted.store(true, Ordering::Relaxed);
         let mut connection = self.begin(url, &target, stream).await?;
         Ok((connection.send(request).await?, connection))
     }

@@ -29,6 +29,7 @@ pub mod keeper;
 mod outbox;
 pub mod peers;
 mod renewals;
+pub mod requests;
 mod session;
 mod view;
 mod watch;

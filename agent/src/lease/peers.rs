@@ -4,6 +4,7 @@
 //! ([`Cluster::is_member`]).
 
 use super::heartbeats::{Dial, NoLine};
+use super::requests::Requests;
 use crate::clock;
 use garden_client::http::{
     HttpClient, HttpError, HttpOptions, HttpResponse, sibling_url, tls_failure,
@@ -115,58 +116,49 @@ impl Peers {
         peers: &BTreeMap<MemberName, String>,
         limit: Duration,
     ) -> BTreeMap<MemberName, PeerAnswer> {
-        self.ask_for(cluster, peers, Position::Last, limit).await
+        self.send(cluster, peers, Position::Last, limit)
+            .first_results(limit)
+            .await
     }
 
-    /// Like [`Self::ask`], for this kind of WAL position.
-    pub async fn ask_for(
+    /// Sends the requests of [`Self::ask`], for this kind of WAL position. Each times out after `limit`.
+    pub fn send(
         &self,
         cluster: &Cluster,
         peers: &BTreeMap<MemberName, String>,
         position: Position,
         limit: Duration,
-    ) -> BTreeMap<MemberName, PeerAnswer> {
+    ) -> Requests {
         let header = (position == Position::Fresh).then_some((FRESH_POSITION, "1"));
         let asked_at = clock::now();
-        let silent = PeerAnswer {
+        let mut requests = Requests {
             asked_at,
-            status: None,
-            ..PeerAnswer::default()
+            open: BTreeMap::new(),
+            tasks: JoinSet::new(),
         };
-        let mut answers: BTreeMap<_, _> = peers
-            .keys()
-            .map(|name| (name.clone(), silent.clone()))
-            .collect();
-        let mut questions = JoinSet::new();
-        for (name, url) in peers {
-            let (client, name, url) = (self.client(), name.clone(), url.clone());
-            questions.spawn(async move {
-                let answer = client.poll_with(&url, header, limit).await;
-                (name, answer)
+        for (name, url) in peers.clone() {
+            let (client, cluster) = (self.client(), cluster.clone());
+            let accepted = requests.open.entry(name.clone()).or_default().clone();
+            requests.tasks.spawn(async move {
+                let result = client.poll_watched(&url, header, limit, &accepted).await;
+                let host = result.as_ref().err().map(host).unwrap_or_default();
+                let response = result
+                    .map_err(|err| chain(&err))
+                    .and_then(|response| from_member(&cluster, &name, response))
+                    .inspect_err(|why| tracing::debug!("{name} did not answer: {why}"));
+                let status = response.ok().map(|response| parse_status(&response));
+                (
+                    name,
+                    PeerAnswer {
+                        asked_at,
+                        status,
+                        host,
+                        ..PeerAnswer::default()
+                    },
+                )
             });
         }
-        while let Some(joined) = questions.join_next().await {
-            let Ok((name, answer)) = joined else { continue };
-            if let (Err(err), Some(silent)) = (&answer, answers.get_mut(&name)) {
-                silent.host = host(err);
-            }
-            let answer = answer.map_err(|err| chain(&err));
-            match answer.and_then(|response| from_member(cluster, &name, response)) {
-                Ok(response) => {
-                    let status = Some(parse_status(&response));
-                    answers.insert(
-                        name,
-                        PeerAnswer {
-                            asked_at,
-                            status,
-                            ..PeerAnswer::default()
-                        },
-                    );
-                }
-                Err(why) => tracing::debug!("{name} did not answer: {why}"),
-            }
-        }
-        answers
+        requests
     }
 
     /// Sends `POST /failsafe` to all `peers` in parallel, with one retry after a failed connect.

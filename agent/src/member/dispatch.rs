@@ -9,7 +9,7 @@ use proto::core::Decision;
 use proto::core::decision::{Action, LeaseGoal, OperatorRequest, RequestOutcome};
 use proto::core::judge::transactions;
 use proto::core::reason::Reason;
-use proto::core::seen::{Failure, Job, Process, RunningJob, Task, TaskResult};
+use proto::core::seen::{Failure, Job, Process, RESPONSE_LIMIT, RunningJob, Task, TaskResult};
 use proto::dcs::Txn;
 use proto::dcs::txn::TxnOutcome;
 use proto::ids::{Epoch, JobId, MemberName};
@@ -217,12 +217,18 @@ impl Member {
         let (client, done) = (self.peers.clone(), self.done.clone());
         let cluster = self.cluster();
         tokio::spawn(async move {
-            let answers = client.ask_for(&cluster, &peers, position, limit).await;
-            let report = Done {
+            let report = |answers, late| Done {
                 peers: Some(answers),
+                late,
                 ..Done::plain(Task::Peers, TaskResult::Done)
             };
-            let _ = done.send(report).await;
+            let mut requests = client.send(&cluster, &peers, position, RESPONSE_LIMIT);
+            let _ = done
+                .send(report(requests.first_results(limit).await, false))
+                .await;
+            while let Some(result) = requests.next_result().await {
+                let _ = done.send(report([result].into(), true)).await;
+            }
         });
     }
 

@@ -72,6 +72,8 @@ struct Done {
     result: TaskResult,
     /// The responses of the other members, if this task sent them requests.
     peers: Option<BTreeMap<MemberName, PeerAnswer>>,
+    /// The task was reported before, and this is only a response that has arrived since.
+    late: bool,
     /// The leader's lease record (`/record` in etcd) that this transaction wrote.
     record: Option<Claim>,
     /// WAL positions that members reported while etcd did not respond.
@@ -86,6 +88,7 @@ impl Done {
             task,
             result,
             peers: None,
+            late: false,
             record: None,
             positions: BTreeMap::new(),
             problems: Vec::new(),

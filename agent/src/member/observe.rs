@@ -234,6 +234,7 @@ impl Member {
             task,
             result,
             peers,
+            late,
             record,
             positions,
             mut problems,
@@ -247,7 +248,10 @@ impl Member {
             }
         }
         if let Some(answers) = peers {
-            self.observation.peers.extend(answers);
+            self.observation.note_answers(answers, clock::now());
+        }
+        if late {
+            return;
         }
         if let Some(claim) = record {
             let (o, me) = (&mut self.observation, &self.settings.me);

@@ -94,7 +94,13 @@ async fn a_wal_position_is_fresh_only_if_sampled_after_the_request_arrived() {
     let all = BTreeMap::from([(MemberName::from("gd-a"), url)]);
     let mut is_fresh = async |postgres_answers: bool| {
         let cluster = garden();
-        let question = peers.ask_for(&cluster, &all, Position::Fresh, Duration::from_secs(10));
+        let question = async {
+            let limit = Duration::from_secs(10);
+            peers
+                .send(&cluster, &all, Position::Fresh, limit)
+                .first_results(limit)
+                .await
+        };
         let member_loop = async {
             let request = server.requests.recv().await;
             assert!(matches!(request, Some(RestRequest::Sample)));
@@ -188,6 +194,25 @@ async fn status_polls_reuse_a_connection_and_reconnect_when_it_closes() {
             () = three_questions => {}
         }
     }
+}
+
+#[tokio::test]
+async fn a_response_after_the_first_results_is_still_delivered() {
+    let server = Server::start(config(|_| ()), RECORDS, leader).await;
+    let relay = TcpListener::bind("127.0.0.1:0").await.expect("listen");
+    let url = format!("http://{}/patroni", relay.local_addr().expect("bound"));
+    let all = BTreeMap::from([(MemberName::from("gd-a"), url)]);
+    let peers = Peers::new(&config(|_| ()).ctl).expect("client");
+    let mut requests = peers.send(&garden(), &all, Position::Last, Duration::from_secs(60));
+    let first = requests.first_results(Duration::from_millis(10)).await;
+    assert!(first[&"gd-a".into()].open);
+    let (mut inside, _) = relay.accept().await.expect("accept");
+    let mut outside = tokio::net::TcpStream::connect(server.address)
+        .await
+        .expect("connect");
+    tokio::spawn(async move { tokio::io::copy_bidirectional(&mut inside, &mut outside).await });
+    let (_, late) = requests.next_result().await.expect("a result");
+    assert!(late.status.is_some() && !late.open);
 }
 
 fn request_of_the_leader() -> FailsafeMessage {
