@@ -62,8 +62,8 @@ fn a_requested_reinit_skips_the_retry_delay() {
             scene.o.postgres.data_dir = dir;
             scene.o.postgres.control = None;
             scene.m.role = Some(PgRole::Uninitialized);
-            scene.m.starts.failed = 7;
-            scene.m.starts.not_before = Some(NOW + Duration::from_secs(60));
+            scene.remember("failed_starts", 7);
+            scene.m.starts.delay(NOW + Duration::from_secs(60));
         })
     };
     for dir in [DataDir::Empty, DataDir::Unfinished("clone by x".into())] {
@@ -104,7 +104,7 @@ fn a_member_whose_data_are_being_copied_is_uninitialized() {
                 ended: None,
             });
             // An earlier start had failed.
-            scene.m.starts.last_failed = true;
+            scene.m.starts.start_failed();
             if phase.is_none() {
                 scene.o.finished = Some(Finished {
                     id: JobId(5),

@@ -177,7 +177,7 @@ fn a_failsafe_grant_extends_the_deadline_by_the_lease_length() {
     let until = |silent: u64| {
         let scene = alone(json!(null), Some(8_600), silent).with(|scene| {
             let asked = MonoTime(NOW.0 - 1_000_000_000);
-            scene.m.leading.failsafe_until = Some(asked + Duration::from_secs(3));
+            scene.m.leading.granted(asked + Duration::from_secs(3));
             let result = TaskResult::Failsafe {
                 accepted: true,
                 sent_at: asked,
@@ -188,7 +188,7 @@ fn a_failsafe_grant_extends_the_deadline_by_the_lease_length() {
                 .insert(Task::AskFailsafe, Outcome { at: NOW, result });
         });
         let (decision, memory) = scene.decide();
-        let until = memory.leading.failsafe_until.expect("promised");
+        let until = memory.leading.failsafe_until().expect("promised");
         (decision.reason.rule(), NOW.until(until).as_secs())
     };
     assert_eq!(until(3), ("failsafe", 7));

@@ -129,12 +129,11 @@ pub fn scene(me: &str, dynamic: Value, tags: Value) -> Fixture {
     } else {
         PgRole::Primary
     };
+    let mut server = Server::default();
+    server.callback_called = true;
     let m = Memory {
         role: Some(role),
-        server: Server {
-            callback_called: true,
-            ..Server::default()
-        },
+        server,
         began: Some(MonoTime(0)),
         ..Memory::default()
     };
@@ -184,6 +183,13 @@ fn running(standby: bool, upstream: Upstream) -> LocalPostgres {
 }
 
 impl Fixture {
+    /// Sets a private field of the memory, by its name in the journal.
+    pub fn remember(&mut self, field: &str, value: impl serde::Serialize) {
+        let mut all = json!(self.m);
+        *all.get_mut(field).expect("a field of the memory") = json!(value);
+        self.m = serde_json::from_value(all).expect("a memory");
+    }
+
     pub fn key(mut self, name: &str, value: Option<&str>) -> Self {
         self.keys.retain(|(key, _)| key != name);
         self.keys
@@ -210,7 +216,7 @@ impl Fixture {
             if let Sql::Sample(sample) = &mut scene.o.postgres.sql {
                 sample.receiver = None;
             }
-            scene.m.rejoin.state = RewindState::Check;
+            scene.remember("rewind", RewindState::Check);
         })
     }
 

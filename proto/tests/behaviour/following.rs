@@ -121,7 +121,7 @@ fn members_of_a_standby_cluster_start_without_asking_a_primary() {
     let doubting = |me| {
         scene(me, far(), json!({}))
             .down()
-            .with(|scene| scene.m.rejoin.state = RewindState::Check)
+            .with(|scene| scene.remember("rewind", RewindState::Check))
     };
     let (rule, job) = doubting("node2").job();
     assert_eq!(rule, "start-standby");
@@ -398,10 +398,10 @@ fn a_wal_receiver_does_not_connect_for_ever() {
 fn positions_from_an_earlier_race_do_not_count() {
     let since = |scene: Fixture| {
         let known = scene.with(|scene| {
-            scene.m.race.free_since = Some(NOW - Duration::from_secs(1));
-            scene.m.race.free_of = Some(Revision(4));
+            scene.remember("free_since", Some(NOW - Duration::from_secs(1)));
+            scene.remember("free_of", Some(Revision(4)));
         });
-        known.decide().1.race.free_since
+        known.decide().1.race.free_since()
     };
     let released = json!({
         "v": 1, "epoch": 2, "owner": "node1", "session": "other", "seq": 7, "state": "released",
@@ -416,10 +416,10 @@ fn positions_from_an_earlier_race_do_not_count() {
     };
     assert_eq!(since(free()), Some(NOW), "another record than that");
     let same = free().with(|scene| {
-        scene.m.race.free_since = Some(NOW - Duration::from_secs(1));
-        scene.m.race.free_of = Some(Revision(5));
+        scene.remember("free_since", Some(NOW - Duration::from_secs(1)));
+        scene.remember("free_of", Some(Revision(5)));
     });
-    assert_eq!(same.decide().1.race.free_since, same.m.race.free_since);
+    assert_eq!(same.decide().1.race.free_since(), same.m.race.free_since());
 }
 
 /// Without an upstream, as after etcd was emptied, a rewound server would stay in startup for minutes.
@@ -430,7 +430,7 @@ fn a_rewound_server_is_not_started_without_an_upstream() {
             .down()
             .key("leader", None)
             .with(|scene| {
-                scene.m.rejoin.state = state;
+                scene.remember("rewind", state);
                 scene.m.role = Some(PgRole::Replica);
             })
     };

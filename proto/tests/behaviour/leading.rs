@@ -134,8 +134,7 @@ fn a_quorum_waits_for_a_member_that_cannot_lead_now() {
         held_back(|scene| scene.o.guardian.fit = false),
         "race-not-allowed"
     );
-    let lately =
-        |scene: &mut Fixture| scene.m.candidacy.not_before = Some(NOW + Duration::from_secs(9));
+    let lately = |scene: &mut Fixture| scene.m.candidacy.abstain(NOW + Duration::from_secs(9));
     assert_eq!(held_back(lately), "race-not-allowed");
     let promised = |scene: &mut Fixture| scene.o.postgres.time_promised = TimePromised::At(NOW);
     assert_eq!(held_back(promised), "race-not-allowed");
@@ -178,7 +177,7 @@ fn asked_for_node2(request: &str) -> Fixture {
         .key("leader", None)
         .key("failover", Some(request))
         .with(|scene| {
-            scene.m.race.free_since = Some(MonoTime(NOW.0 - 60_000_000_000));
+            scene.remember("free_since", Some(MonoTime(NOW.0 - 60_000_000_000)));
             let status = |answers: bool| {
                 answers.then(|| PeerStatus {
                     position: Lsn(100),
@@ -272,7 +271,7 @@ fn a_standby_connects_to_no_new_leader_before_it_knows_its_own_wal() {
     let follows_node1 = |replays: bool| {
         let (_, job) = scene("node2", json!({}), json!({}))
             .with(|scene| {
-                scene.m.server.source_set = true;
+                scene.remember("source_set", true);
                 if let Sql::Sample(sample) = &mut scene.o.postgres.sql {
                     sample.receiver = None;
                     sample.receive_lsn = Lsn::NONE;
@@ -307,7 +306,7 @@ fn a_peer_that_replays_its_own_wal_is_waited_for_but_not_for_ever() {
             .key("leader", None)
             .key("sync", Some(sync))
             .with(|scene| {
-                scene.m.race.free_since = Some(MonoTime(NOW.0 - free * 1_000_000_000));
+                scene.remember("free_since", Some(MonoTime(NOW.0 - free * 1_000_000_000)));
                 let status = PeerStatus {
                     position: Lsn(50),
                     lower_bound: true,
@@ -382,7 +381,7 @@ fn with_equal_positions_the_standby_in_the_leaders_site_wins() {
             race = race.key(&key, Some(&Value::Object(record).to_string()));
         }
         let race = race.with(|scene| {
-            scene.m.race.free_since = Some(MonoTime(NOW.0 - free * 1_000_000_000));
+            scene.remember("free_since", Some(MonoTime(NOW.0 - free * 1_000_000_000)));
             scene.m.last_locked = Some(std::sync::Arc::new(LastLocked {
                 leader: Some("node1".into()),
                 ..LastLocked::default()

@@ -9,7 +9,7 @@ fn emptied(dynamic: Value) -> Fixture {
     let mut scene = scene("node1", dynamic, json!({}));
     scene.keys.clear();
     scene.m.epoch_seen = Epoch(1);
-    scene.m.leading.last_primary = true;
+    scene.m.leading.was_primary();
     let url = |name: &&str| ((*name).into(), format!("http://{name}:8008/patroni"));
     scene.m.last_locked = Some(
         LastLocked {
@@ -19,7 +19,7 @@ fn emptied(dynamic: Value) -> Fixture {
         }
         .into(),
     );
-    scene.m.race.free_since = Some(NOW - Duration::from_millis(200));
+    scene.remember("free_since", Some(NOW - Duration::from_millis(200)));
     scene.o.guardian.armed = Some(Armed {
         epoch: Epoch(1),
         deadline: NOW + Duration::from_secs(4),
@@ -134,7 +134,7 @@ fn a_former_primary_does_not_lead_if_a_peer_knows_a_later_epoch() {
     let restarted = |epoch: u64| {
         let answers = told(&[("node2", Some(epoch)), ("node3", Some(1))]);
         emptied(quorum()).with(answers).with(|scene| {
-            scene.m.race.free_since = Some(NOW - Duration::from_secs(40));
+            scene.remember("free_since", Some(NOW - Duration::from_secs(40)));
             scene.o.dcs.watching_since = Some(NOW - Duration::from_secs(40));
             scene.o.guardian.armed = None;
             if let Sql::Sample(sample) = &mut scene.o.postgres.sql {
@@ -147,7 +147,7 @@ fn a_former_primary_does_not_lead_if_a_peer_knows_a_later_epoch() {
     assert!(claims(&restarted(1)));
     let outdated = restarted(2);
     assert!(!claims(&outdated));
-    assert!(!outdated.decide().1.leading.last_primary);
+    assert!(!outdated.decide().1.leading.last_primary());
 }
 
 /// After `/record` is deleted, reusing a lower epoch would exclude members with a higher one on disk from quorum
@@ -189,7 +189,7 @@ fn the_next_epoch_exceeds_all_epochs_that_peers_know() {
 fn restarted(led: Option<u64>, followed: u64) -> Fixture {
     let answers = told(&[("node2", Some(1)), ("node3", Some(1))]);
     emptied(quorum()).with(answers).with(|scene| {
-        scene.m.race.free_since = Some(NOW - Duration::from_secs(40));
+        scene.remember("free_since", Some(NOW - Duration::from_secs(40)));
         scene.o.dcs.watching_since = Some(NOW - Duration::from_secs(40));
         scene.o.guardian.armed = None;
         scene.o.postgres.wal_epoch = Epoch(followed);
@@ -211,7 +211,7 @@ fn a_standby_that_was_promoted_by_hand_is_not_the_last_primary() {
     assert!(claims(&restarted(None, 0)), "of the time before records");
     let running = |led: Option<u64>| {
         restarted(led, 1).with(|scene| {
-            scene.m.race.free_since = Some(NOW - Duration::from_millis(200));
+            scene.remember("free_since", Some(NOW - Duration::from_millis(200)));
             if let Sql::Sample(sample) = &mut scene.o.postgres.sql {
                 sample.in_recovery = false;
             }
@@ -275,7 +275,7 @@ fn the_last_leader_leads_again_after_its_record_was_deleted() {
                 epoch: Epoch(1),
                 native: true,
             });
-            scene.m.race.free_since = Some(NOW - Duration::from_millis(200));
+            scene.remember("free_since", Some(NOW - Duration::from_millis(200)));
             for name in ["node2", "node3"] {
                 let status = PeerStatus {
                     epoch: Epoch(epoch),
@@ -344,13 +344,13 @@ fn a_leader_in_compatible_mode_remembers_its_last_epoch() {
         native: true,
     };
     let leads = scene("node1", json!({}), json!({})).with(|scene| {
-        scene.m.leading.led = Some(before);
+        scene.m.leading.leads_in(before);
         scene.o.postgres.led = Some(before);
         scene.o.postgres.wal_epoch = Epoch(3);
     });
     let (decision, memory) = leads.decide();
     assert_eq!(decision.reason.rule(), "leading");
-    assert_eq!(memory.leading.led.map(|led| led.epoch), Some(Epoch(3)));
+    assert_eq!(memory.leading.led().map(|led| led.epoch), Some(Epoch(3)));
     let forgets = |action: &Action| matches!(action, Action::NoteLed(led) if led.epoch < Epoch(3));
     assert!(!decision.actions.iter().any(forgets), "{decision:?}");
 }

@@ -13,6 +13,7 @@ mod handover;
 mod hanging;
 mod heartbeats;
 mod hold;
+mod invariants;
 mod journal;
 mod leading;
 mod lost_etcd;

@@ -254,7 +254,7 @@ fn a_member_publishes_its_site() {
 fn a_stopped_standby_does_not_wait_for_a_leader_that_is_gone() {
     let comes_back = |state: ControlState| {
         let stopped = scene("node2", json!({}), json!({})).down().with(|scene| {
-            scene.m.rejoin.state = RewindState::Check;
+            scene.remember("rewind", RewindState::Check);
             if let Some(control) = &mut scene.o.postgres.control {
                 control.state = state;
             }
@@ -286,7 +286,7 @@ fn an_old_primary_that_cannot_log_in_to_the_leader_runs_without_a_stream() {
             .down()
             .key("history", Some(history))
             .with(|scene| {
-                scene.m.rejoin.state = RewindState::Check;
+                scene.remember("rewind", RewindState::Check);
                 let control = scene.o.postgres.control.as_mut().expect("given");
                 control.state = ControlState::InProduction;
                 control.checkpoint = Lsn(50);

@@ -389,7 +389,7 @@ fn the_candidate_of_a_switchover_in_pause_is_compared_too() {
             Some(r#"{"leader":"node1","sync_standby":"node2,node3","quorum":1}"#),
         )
         .with(|scene| {
-            scene.m.race.free_since = Some(NOW - Duration::from_millis(20));
+            scene.remember("free_since", Some(NOW - Duration::from_millis(20)));
             let status = PeerStatus {
                 timeline: Some(Timeline(1)),
                 position: Lsn(position),

@@ -7,7 +7,7 @@ use proto::core::seen::StopMode;
 fn hanging(me: &str) -> Fixture {
     scene(me, json!({}), json!({})).with(|scene| {
         scene.o.postgres.sql = Sql::Rejecting;
-        scene.m.server.starting_since = Some(NOW - Duration::from_secs(40));
+        scene.remember("starting_since", Some(NOW - Duration::from_secs(40)));
     })
 }
 
@@ -102,7 +102,7 @@ fn a_restart_is_refused_if_postgres_would_not_start_again() {
         answers(&decision),
         [RequestOutcome::Refused("line 3".into())]
     );
-    assert!(!memory.starts.last_failed);
+    assert!(!memory.starts.last_failed());
 }
 
 /// Without a leader there is no source. The request must not run unexpectedly hours later.
@@ -221,7 +221,7 @@ fn a_leader_in_a_long_crash_recovery_is_replaced_by_hand() {
         asked(request, json!({"primary_start_timeout": 3600})).with(|scene| {
             let since = NOW - Duration::from_secs(seconds);
             scene.o.postgres.sql = Sql::Rejecting;
-            scene.m.server.starting_since = Some(since);
+            scene.remember("starting_since", Some(since));
             let job = Job::StartPrimary {
                 timeout: Duration::from_secs(3600),
             };
@@ -442,7 +442,7 @@ fn a_switchover_that_cannot_be_begun_is_refused_with_the_reason() {
 fn a_leader_that_fails_to_start_is_reported_to_callbacks_as_demoted() {
     let down = |change: fn(&mut Fixture)| scene("node1", json!({}), json!({})).down().with(change);
     let demoted = [("on_role_change", "demoted")];
-    let gives_up = down(|scene| scene.m.starts.failed = 3);
+    let gives_up = down(|scene| scene.remember("failed_starts", 3));
     let (decision, memory) = gives_up.decide();
     assert_eq!(decision.reason.rule(), "release-start");
     assert_eq!(called(&decision), demoted);

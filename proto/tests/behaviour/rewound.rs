@@ -29,7 +29,7 @@ fn a_start_that_waits_for_a_former_leader_is_ended() {
         let starting = rewound(known).with(|scene| {
             scene.o.postgres.sql = Sql::Rejecting;
             scene.o.postgres.conf.get_or_insert_default().upstream = source;
-            scene.m.server.starting_since = Some(NOW - Duration::from_secs(seconds));
+            scene.remember("starting_since", Some(NOW - Duration::from_secs(seconds)));
         });
         matches!(starting.job().1, Some(Job::Stop { .. }))
     };
@@ -47,7 +47,7 @@ fn a_standby_is_compared_again_when_the_same_leader_has_a_new_timeline() {
     let state = |record: &str| {
         let later = standby.clone().key(&key, Some(record)).down();
         let later = later.with(|scene| scene.m = standby.decide().1);
-        later.decide().1.rejoin.state
+        later.decide().1.rejoin.state()
     };
     assert_eq!(state(&record), RewindState::Initial);
     let promoted_again = record.replace(r#""timeline":1"#, r#""timeline":3"#);
@@ -58,13 +58,13 @@ fn a_standby_is_compared_again_when_the_same_leader_has_a_new_timeline() {
 #[test]
 fn a_diverged_standby_is_compared_again_with_the_next_leader() {
     let waits = scene("node2", json!({}), json!({})).doubts().with(|scene| {
-        scene.m.rejoin.state = RewindState::Need;
+        scene.remember("rewind", RewindState::Need);
         scene.o.postgres.awaits_approval = true;
     });
     let asks_and_state = |scene: Fixture| {
         let (decision, memory) = scene.decide();
         let asks = |action: &Action| matches!(action, Action::AskLineage { .. });
-        (decision.actions.iter().any(asks), memory.rejoin.state)
+        (decision.actions.iter().any(asks), memory.rejoin.state())
     };
     let from_previous = waits.clone().diverged_from("node3");
     assert_eq!(asks_and_state(from_previous), (true, RewindState::Need));
@@ -85,7 +85,7 @@ fn a_cut_off_that_blocks_a_start_is_withdrawn_first() {
     let starting = rewound(true).with(|scene| {
         scene.o.postgres.sql = Sql::Rejecting;
         scene.o.postgres.promised = Some(Epoch(3));
-        scene.m.server.starting_since = Some(NOW - Duration::from_secs(60));
+        scene.remember("starting_since", Some(NOW - Duration::from_secs(60)));
     });
     let record = json!({"v": 1, "owner": "node1", "epoch": 3, "state": "held", "seq": 3, "session": "other",
         "members": ["node1", "node2", "node3"], "l_ms": 5000, "w_ms": 5600});
@@ -118,6 +118,6 @@ fn a_sample_from_before_the_end_of_a_rewind_causes_no_new_copy() {
 #[test]
 fn a_rewound_member_releases_a_lock_that_a_restore_of_etcd_has_returned() {
     let leader = scene("node1", json!({}), json!({})).down();
-    let leader = leader.with(|scene| scene.m.rejoin.state = RewindState::Done);
+    let leader = leader.with(|scene| scene.remember("rewind", RewindState::Done));
     assert_eq!(leader.job(), ("release-start".into(), None));
 }

@@ -23,7 +23,7 @@ fn seeded() -> Fixture {
 #[test]
 fn a_standby_cluster_begins_with_an_existing_data_directory() {
     assert_eq!(seeded().job().0, "race-claim");
-    let former_primary = seeded().with(|scene| scene.m.leading.last_primary = true);
+    let former_primary = seeded().with(|scene| scene.m.leading.was_primary());
     assert_eq!(former_primary.job().0, "race-claim");
 }
 
@@ -86,7 +86,7 @@ fn a_standby_leader_whose_rewind_failed_keeps_its_data() {
     let leader = scene("node1", far(), json!({})).doubts();
     let leader = leader.diverged_from("remote member").with(|scene| {
         scene.s.wipe_on_rewind_failure = true;
-        scene.m.rejoin.state = RewindState::Failed;
+        scene.remember("rewind", RewindState::Failed);
     });
     assert_eq!(leader.job(), ("diverged".into(), None));
 }

@@ -11,7 +11,7 @@ fn nobody_takes_over_from_a_primary_that_runs_on_without_its_agent() {
         let free = free.with(|scene| {
             scene.m.paused_at = Some(NOW - Duration::from_secs(20));
             let ago = if lost_in_pause { 15 } else { 2 };
-            scene.m.race.free_since = Some(NOW - Duration::from_secs(ago));
+            scene.remember("free_since", Some(NOW - Duration::from_secs(ago)));
             scene.m.last_locked = Some(Arc::new(LastLocked {
                 leader: Some("node1".into()),
                 ..LastLocked::default()
@@ -119,8 +119,8 @@ fn after_a_pause_a_primary_stops_if_it_cannot_get_the_lock() {
     let rule = |seconds| {
         let primary = scene("node1", json!({}), json!({})).key("leader", None);
         let primary = primary.with(|scene| {
-            scene.m.leading.last_primary = true;
-            scene.m.race.free_since = Some(NOW - Duration::from_secs(60));
+            scene.m.leading.was_primary();
+            scene.remember("free_since", Some(NOW - Duration::from_secs(60)));
             scene
                 .m
                 .fencing

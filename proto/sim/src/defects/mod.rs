@@ -3,7 +3,7 @@
 //!
 //! Each entry has a schedule that must still show the defect, so a fix fails the tests until its entry is removed.
 
-mod schedules;
+pub mod schedules;
 
 use super::faults::Kind;
 use super::postgres::Run;
@@ -28,20 +28,6 @@ pub struct Defect {
 }
 
 pub const OPEN: &[Defect] = &[
-    Defect {
-        name: "primary_start_timeout causes no failover",
-        symptoms: &["start timeout:"],
-        cause: leader_has_not_asked,
-        fatal: false,
-        schedule: schedules::long_recovery,
-    },
-    Defect {
-        name: "the responses of a distant member are discarded",
-        symptoms: &["L1:", "L11:", "start timeout:", "recovery in place:"],
-        cause: distant_member_is_unheard,
-        fatal: true,
-        schedule: schedules::distant_voter,
-    },
     Defect {
         name: "a member that knows that it has diverged is elected",
         symptoms: &["diverged leader:"],
@@ -172,29 +158,6 @@ fn named_by_the_check(_: &World) -> bool {
 
 fn leader(world: &World) -> Option<&Node> {
     world.lock_holder().map(|n| &world.nodes[n])
-}
-
-fn leader_has_not_asked(world: &World) -> bool {
-    let agent = leader(world).and_then(|node| node.agent.as_ref());
-    agent.is_some_and(|a| {
-        a.o.peers
-            .values()
-            .all(|p| a.o.now.since(p.asked_at).as_secs() >= 3)
-    })
-}
-
-fn distant_member_is_unheard(world: &World) -> bool {
-    let unheard = |n: usize, m: usize| {
-        let answer = world.nodes[n]
-            .agent
-            .as_ref()
-            .and_then(|a| a.o.peers.get(&world.names[m]));
-        world.distance(n, m) > 75 * super::clock::MS
-            && world.answers_rest(m)
-            && answer.is_some_and(|a| a.status.is_none())
-    };
-    let all = || 0..world.nodes.len();
-    all().any(|n| all().any(|m| unheard(n, m)))
 }
 
 fn cut_off_without_its_disk(world: &World) -> bool {

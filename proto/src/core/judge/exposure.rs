@@ -77,7 +77,7 @@ fn is_standalone(o: &Observation, m: &Memory) -> bool {
 fn stays_in_recovery(o: &Observation, m: &Memory) -> bool {
     let ordered = match o.finished.as_ref().map(|job| (&job.job, &job.end)) {
         Some((Job::Promote { .. }, end)) => !matches!(end, JobEnd::Failed(Failure::PrePromote(_))),
-        _ => m.candidacy.failed_promotions > 0,
+        _ => m.candidacy.failed_promotions() > 0,
     };
     !ordered && matches!(m.role, Some(PgRole::Replica | PgRole::StandbyLeader))
 }

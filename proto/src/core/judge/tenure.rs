@@ -135,7 +135,7 @@ pub fn lock(o: &Observation, m: &Memory, s: &Settings) -> Lock {
     match mine {
         // Our lease is measured on our own clock, so it is valid until its deadline even if etcd is unreachable.
         Some(tenure) => {
-            let tenure = tenure.extended(m.leading.failsafe_until);
+            let tenure = tenure.extended(m.leading.failsafe_until());
             if o.now < tenure.deadline {
                 return Lock::Mine(tenure);
             }

@@ -320,7 +320,7 @@ impl<'a> Context<'a> {
         let until = self
             .memory
             .starts
-            .not_before
+            .not_before()
             .filter(|at| self.seen.now < *at);
         if let Some(until) = until {
             self.wake(until);

@@ -307,7 +307,7 @@ fn not_answering(cx: &mut Context) -> Option<Reason> {
             Some(Reason::NotLookedYet)
         }
         _ => {
-            let since = cx.memory.server.starting_since.unwrap_or(cx.seen.now);
+            let since = cx.memory.server.starting_since().unwrap_or(cx.seen.now);
             match cx.lock {
                 Lock::Mine(_) => Some(handover::decide(cx).unwrap_or(Reason::Starting)),
                 _ => rejoin::start_needs_another_source(cx, since).or(Some(Reason::Starting)),

@@ -120,7 +120,7 @@ fn nobody_leads(cx: &mut Context) -> Reason {
 fn create(cx: &mut Context) -> Reason {
     if cx.too_early() {
         return Reason::StartBackoff {
-            failed: cx.memory.starts.failed,
+            failed: cx.memory.starts.failed(),
         };
     }
     let Some(cluster) = &cx.settings.cluster.standby_cluster else {
@@ -158,7 +158,7 @@ fn clone_from_cluster(cx: &mut Context, leader: &MemberName) -> Reason {
     }
     if cx.too_early() {
         return Reason::CopyBackoff {
-            failed: cx.memory.starts.failed,
+            failed: cx.memory.starts.failed(),
         };
     }
     let Some(source) = upstream::offers_copy(cx, leader) else {

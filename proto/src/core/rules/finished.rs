@@ -46,7 +46,7 @@ pub fn take_note(cx: &mut Context) {
         Job::Follow { .. } => {
             cx.memory.rejoin.connects_anew();
             if finished.end != JobEnd::Done {
-                cx.memory.starts.not_before = Some(cx.seen.now + Duration::from_secs(1));
+                cx.memory.starts.delay(cx.seen.now + Duration::from_secs(1));
             }
         }
         Job::SetAside { .. } => set_aside(cx, finished),
@@ -122,23 +122,24 @@ fn copied(cx: &mut Context, finished: &Finished) {
         }
         JobEnd::Cancelled if cx.seen.postgres.awaits_approval => {}
         _ => {
-            // Forget an earlier failed start if its data directory has been removed.
-            cx.memory.starts.last_failed &= cx.seen.postgres.data_dir == DataDir::Initialised;
+            if cx.seen.postgres.data_dir != DataDir::Initialised {
+                cx.memory.starts.data_removed();
+            }
             back_off_after(cx, &finished.end);
         }
     }
 }
 
 fn back_off(cx: &mut Context) {
-    let step = usize::try_from(cx.memory.starts.failed)
+    let step = usize::try_from(cx.memory.starts.failed())
         .unwrap_or(usize::MAX)
         .min(START_BACKOFF.len() - 1);
     let wait = START_BACKOFF
         .get(step)
         .copied()
         .unwrap_or(Duration::from_secs(10));
-    cx.memory.starts.failed = cx.memory.starts.failed.saturating_add(1);
-    cx.memory.starts.not_before = Some(cx.seen.now + wait);
+    cx.memory.starts.count_failure();
+    cx.memory.starts.delay(cx.seen.now + wait);
 }
 
 /// The longest retry delay for failures that only an operator can fix.
@@ -146,10 +147,12 @@ const PLACE_BACKOFF_MAX: Duration = Duration::from_secs(60);
 
 fn back_off_after(cx: &mut Context, end: &JobEnd) {
     back_off(cx);
-    let more = cx.memory.starts.failed.saturating_sub(4).min(3);
+    let more = cx.memory.starts.failed().saturating_sub(4).min(3);
     if more > 0 && matches!(end, JobEnd::Failed(Failure::Place(_))) {
         let wait = Duration::from_secs(10) * (1 << more);
-        cx.memory.starts.not_before = Some(cx.seen.now + wait.min(PLACE_BACKOFF_MAX));
+        cx.memory
+            .starts
+            .delay(cx.seen.now + wait.min(PLACE_BACKOFF_MAX));
     }
 }
 
@@ -188,7 +191,7 @@ fn started(cx: &mut Context, finished: &Finished) {
             }
         }
         JobEnd::Failed(_) => {
-            cx.memory.starts.last_failed = true;
+            cx.memory.starts.start_failed();
             cx.memory.server.was_running = false;
             if cx.memory.rejoin.state() == RewindState::Done {
                 cx.memory.rejoin.retry();
@@ -219,7 +222,7 @@ fn restarted(cx: &mut Context, finished: &Finished, wish: Option<u64>) {
         // PostgreSQL was not stopped, because it would have failed to start again.
         JobEnd::Failed(failure) if !stopped => RequestOutcome::Refused(failure.to_string()),
         JobEnd::Failed(_) | JobEnd::Stopped { .. } => {
-            cx.memory.starts.last_failed = true;
+            cx.memory.starts.start_failed();
             cx.memory.server.was_running = false;
             back_off(cx);
             RequestOutcome::Failed(String::from("restart failed"))
@@ -244,7 +247,7 @@ fn copied_slots(cx: &mut Context, finished: &Finished) {
             // Treat this like any failed start. A cancelled start is retried at once.
             cx.memory.server.was_running = false;
             if matches!(end, JobEnd::Failed(_)) {
-                cx.memory.starts.last_failed = true;
+                cx.memory.starts.start_failed();
                 back_off(cx);
             }
         }
@@ -284,16 +287,17 @@ fn promoted(cx: &mut Context, finished: &Finished) {
     match &finished.end {
         JobEnd::Done | JobEnd::StillStarting => {
             cx.memory.is_up(PgRole::Primary);
-            cx.memory.candidacy.failed_promotions = 0;
+            cx.memory.candidacy.promotion_ended(true);
             cx.memory.rejoin = Rejoin::default();
             cx.callback("on_role_change", PgRole::Primary);
         }
         JobEnd::Failed(Failure::PrePromote(_)) => {
-            cx.memory.candidacy.not_before = Some(cx.seen.now + cx.settings.cluster.timing.ttl());
+            cx.memory
+                .candidacy
+                .abstain(cx.seen.now + cx.settings.cluster.timing.ttl());
         }
         JobEnd::Failed(_) | JobEnd::Cancelled | JobEnd::Stopped { .. } => {
-            cx.memory.candidacy.failed_promotions =
-                cx.memory.candidacy.failed_promotions.saturating_add(1);
+            cx.memory.candidacy.promotion_ended(false);
             back_off(cx);
         }
     }
@@ -302,7 +306,7 @@ fn promoted(cx: &mut Context, finished: &Finished) {
 fn rewound(cx: &mut Context, finished: &Finished) {
     remedy::note_rewind(&finished.end, cx.seen.now, &mut cx.memory.rejoin);
     if cx.memory.rejoin.state() == RewindState::Check {
-        cx.memory.starts.not_before = Some(cx.seen.now + Duration::from_secs(1));
+        cx.memory.starts.delay(cx.seen.now + Duration::from_secs(1));
     }
     cx.memory.server.was_running = false;
 }

@@ -93,12 +93,11 @@ pub(crate) fn leader(dynamic: serde_json::Value) -> Fixture {
         deadline: NOW + Duration::from_secs(29),
     });
     seen.postgres = running_primary(sample);
+    let mut server = Server::default();
+    server.callback_called = true;
     let memory = Memory {
         role: Some(PgRole::Primary),
-        server: Server {
-            callback_called: true,
-            ..Server::default()
-        },
+        server,
         began: Some(MonoTime(0)),
         ..Memory::default()
     };

@@ -37,7 +37,7 @@ pub fn hand_over_without_disk(cx: &mut Context) -> Option<Reason> {
 /// Killed processes that wait for a disk keep PostgreSQL from starting. The lock cannot be released
 /// while they remain (guarantee S10), so the lease is left to expire.
 pub fn give_up_for_orphans(cx: &mut Context) {
-    let since = cx.memory.server.orphans_since;
+    let since = cx.memory.server.orphans_since();
     let config = &cx.settings.cluster;
     let due = since.and_then(|since| health::takeover_at((Trouble::CannotWrite, since), config));
     if due.is_some_and(|due| cx.seen.now >= due) {

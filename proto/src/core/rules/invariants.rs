@@ -174,7 +174,7 @@ impl Checked<'_> {
             && self.is_managed()
             && !limit.is_zero()
             && m.server
-                .starting_since
+                .starting_since()
                 .is_some_and(|since| o.now >= since + limit)
     }
 

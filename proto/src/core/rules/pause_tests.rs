@@ -34,7 +34,6 @@ fn a_primary_with_an_unreadable_data_directory_is_stopped() {
     let is_stopped = |seconds| {
         let mut scene = resumed(seconds);
         scene.seen.postgres.data_dir = DataDir::Unreadable("permission denied".into());
-        scene.memory.server.unreadable_since = Some(NOW - Duration::from_secs(60));
         scene.decide().0.reason == Reason::NoLock
     };
     assert_eq!([9, 10].map(is_stopped), [false, true]);

@@ -261,7 +261,7 @@ pub fn may_be_ahead(cx: &mut Context, leader: &MemberName, sample: &SqlSample) -
     });
     cx.probe(Duration::from_millis(50));
     // A restarted agent does not know which upstream was configured before.
-    let unknown = !cx.memory.server.source_set
+    let unknown = !cx.memory.server.source_set()
         && cx
             .seen
             .postgres

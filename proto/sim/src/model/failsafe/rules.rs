@@ -7,9 +7,9 @@ use proto::config::Settings;
 use proto::core::judge::grant;
 use proto::core::judge::tenure::{self, Lock};
 use proto::core::seen::{
-    ControlData, DataDir, FailsafeCaller, Guardian, HeldRecord, Housekeeping, Leading,
-    LocalPostgres, Observation, Outcome, PeerAnswer, Process, Race, RecordSeen, Session, Sql,
-    SqlSample, Task, TaskResult,
+    ControlData, DataDir, FailsafeCaller, Guardian, HeldRecord, Housekeeping, LocalPostgres,
+    Observation, Outcome, PeerAnswer, Process, RecordSeen, Session, Sql, SqlSample, Task,
+    TaskResult,
 };
 use proto::core::{Action, Memory, decide};
 use proto::dcs::{ClusterView, FailsafeRecord, Initialize};
@@ -137,22 +137,18 @@ fn seen(model: &Failsafe, n: u8, node: &Node, store: &Store) -> (Observation, Me
     if node.claim.is_some() {
         o.in_flight.insert(Task::Lock);
     }
-    let m = Memory {
+    let mut m = Memory {
         began: Some(since(node.began)),
         housekeeping: Housekeeping {
             failsafe_members: listed(model).into(),
             ..Housekeeping::default()
         },
-        leading: Leading {
-            failsafe_until: node.agreed.map(|age| since(age) + promised(model)),
-            ..Leading::default()
-        },
-        race: Race {
-            free_since: Some(NOW),
-            ..Race::default()
-        },
         ..Memory::default()
     };
+    m.race.begin(NOW);
+    if let Some(age) = node.agreed {
+        m.leading.granted(since(age) + promised(model));
+    }
     (o, m)
 }
 
@@ -246,7 +242,7 @@ pub fn agreed(model: &Failsafe, state: &State, n: u8, asked: u8, all: bool) -> O
         let (_, m) = decide(&o, &m, &member(model, n));
         let begun = |until: MonoTime| until - promised(model);
         m.leading
-            .failsafe_until
+            .failsafe_until()
             .map(begun)
             .map(age)
             .filter(|age| *age < TTL)

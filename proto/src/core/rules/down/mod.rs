@@ -28,7 +28,9 @@ pub fn decide(cx: &mut Context) -> Reason {
         } else {
             PgRole::Demoted
         });
-        cx.memory.leading.last_primary = !replica;
+        if !replica {
+            cx.memory.leading.was_primary();
+        }
     }
     if cx.paused() {
         return paused(cx);
@@ -111,7 +113,7 @@ fn too_early(cx: &mut Context) -> Option<Reason> {
         return None;
     }
     cx.too_early().then_some(Reason::StartBackoff {
-        failed: cx.memory.starts.failed,
+        failed: cx.memory.starts.failed(),
     })
 }
 
@@ -123,7 +125,7 @@ fn leader_down(cx: &mut Context, tenure: Tenure) -> Reason {
     // upstream. A restore of etcd can give the lock back to such a member.
     let needs_source = cx.memory.rejoin.state() == RewindState::Done
         && cx.settings.cluster.standby_cluster.is_none();
-    if cx.memory.starts.failed >= STARTS_BEFORE_STEPPING_ASIDE || needs_source {
+    if cx.memory.starts.failed() >= STARTS_BEFORE_STEPPING_ASIDE || needs_source {
         release::report_demotion(cx);
         return release::begin(cx, None, Reason::ReleasedForStart);
     }

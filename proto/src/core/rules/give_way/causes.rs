@@ -50,7 +50,7 @@ fn crash(cx: &Context) -> Option<Finding> {
 
 /// A server that merely does not respond to the monitoring query is not starting, and never causes a failover.
 fn slow_start(cx: &Context) -> Option<Finding> {
-    let since = cx.memory.server.starting_since?;
+    let since = cx.memory.server.starting_since()?;
     let starts = match &cx.seen.job {
         Some(running) => running.job.is_start() && cx.sample().is_none(),
         None => cx.alive() && matches!(cx.seen.postgres.sql, Sql::Rejecting | Sql::Refused),
@@ -107,7 +107,7 @@ fn stall(cx: &Context) -> Option<Finding> {
 
 /// Existing sessions may still work. A disk that hangs is a stall instead, because it may recover.
 fn unreadable(cx: &Context) -> Option<Finding> {
-    let since = cx.memory.server.unreadable_since?;
+    let since = cx.memory.server.unreadable_since()?;
     let refuses =
         matches!(&cx.seen.postgres.data_dir, DataDir::Unreadable(why) if why != DISK_SILENT);
     (refuses && cx.alive() && cx.seen.job.is_none()).then_some((

@@ -79,7 +79,9 @@ fn leave(cx: &mut Context, cause: Cause, since: MonoTime, candidate: MemberName)
             Reason::StartTooSlow { took: lasted }
         }
         Cause::StuckPromotion => {
-            cx.memory.candidacy.not_before = Some(now + cx.settings.cluster.timing.ttl());
+            cx.memory
+                .candidacy
+                .abstain(now + cx.settings.cluster.timing.ttl());
             (down.aborts, down.unpromoted) = (true, stuck::unpromoted(cx));
             Reason::PromotionStuck {
                 stood: lasted,

@@ -143,7 +143,7 @@ fn recovering_since(cx: &Context) -> Option<MonoTime> {
             matches!(running.job, Job::StartPrimary { .. }).then_some(running.started)
         }
         (None, Sql::Rejecting | Sql::Refused) if cx.alive() => {
-            Some(cx.memory.server.starting_since.unwrap_or(cx.seen.now))
+            Some(cx.memory.server.starting_since().unwrap_or(cx.seen.now))
         }
         _ => None,
     }
@@ -317,7 +317,7 @@ fn nobody_comes(cx: &mut Context, running: &RunningJob) -> Option<Reason> {
     if cx.lock != Lock::Free || running.cancelled || cx.paused() {
         return None;
     }
-    let since = *cx.memory.race.free_since.get_or_insert(cx.seen.now);
+    let since = cx.memory.race.begin(cx.seen.now);
     if cx.seen.now.since(since) < SUCCESSOR_LIMIT {
         cx.wake(since + SUCCESSOR_LIMIT);
         return Some(Reason::WaitSuccessor);
@@ -366,7 +366,7 @@ pub fn after_stop_or_crash(cx: &mut Context) -> Option<Reason> {
 /// After the release, gives the candidate time to take the lock before we start PostgreSQL without a leader.
 pub fn waits_for_successor(cx: &mut Context) -> Option<Reason> {
     cx.memory.handover.as_ref()?;
-    let since = *cx.memory.race.free_since.get_or_insert(cx.seen.now);
+    let since = cx.memory.race.begin(cx.seen.now);
     if cx.seen.now.since(since) < SUCCESSOR_GRACE {
         cx.wake_in(Duration::from_millis(200));
         return Some(Reason::WaitSuccessor);

@@ -84,14 +84,14 @@ fn note_own_epoch(cx: &mut Context) {
     let before = cx
         .memory
         .leading
-        .led
+        .led()
         .or(cx.seen.postgres.led)
         .map(|led| led.epoch);
     let led = Led {
         epoch: tenure.epoch.max(before.unwrap_or_default()),
         native: tenure::is_native(view) && wants_native(cx, view),
     };
-    cx.memory.leading.led = Some(led);
+    cx.memory.leading.leads_in(led);
     if cx.seen.postgres.led != Some(led) {
         cx.push(Action::NoteLed(led));
     }

@@ -32,7 +32,7 @@ pub fn decide(cx: &mut Context, tenure: Tenure) -> Reason {
         return promotion::promote(cx, tenure);
     }
     cx.memory.role = Some(PgRole::Primary);
-    cx.memory.leading.last_primary = true;
+    cx.memory.leading.was_primary();
     if let Some(reason) = hand_over(cx) {
         return reason;
     }
@@ -79,7 +79,7 @@ fn leading(cx: &mut Context, tenure: Tenure) -> Reason {
 
 fn paused(cx: &mut Context) -> Reason {
     if !cx.is_primary() && cx.sample().is_some() && cx.settings.cluster.standby_cluster.is_none() {
-        if cx.is_named() || cx.memory.leading.by_request {
+        if cx.is_named() || cx.memory.leading.by_request() {
             let Some(tenure) = cx.tenure() else {
                 return Reason::Inherit;
             };
@@ -91,7 +91,7 @@ fn paused(cx: &mut Context) -> Reason {
         return release::begin(cx, None, Reason::ReleasedInPause);
     }
     if cx.is_primary() {
-        cx.memory.leading.by_request = false;
+        cx.memory.leading.note_request(false);
         cx.memory.role = Some(PgRole::Primary);
         if let Some(reason) = hand_over(cx) {
             return reason;

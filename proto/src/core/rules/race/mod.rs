@@ -32,7 +32,7 @@ const STREAM_GRACE: Duration = Duration::from_secs(2);
 
 pub fn decide(cx: &mut Context) -> Reason {
     cx.probe(Duration::from_millis(100));
-    let since = *cx.memory.race.free_since.get_or_insert(cx.seen.now);
+    let since = cx.memory.race.begin(cx.seen.now);
     let Some(sample) = cx.sample() else {
         // Without a WAL position this member cannot be a candidate. An unresponsive standby keeps running.
         return match cx.paused() && cx.may_write() {
@@ -51,7 +51,7 @@ pub fn decide(cx: &mut Context) -> Reason {
         // Our transaction that takes the lock also clears `/failover`, and the watch may show that before the
         // transaction's result arrives.
         if named || !cx.seen.in_flight.contains(&Task::Lock) {
-            cx.memory.leading.by_request = named;
+            cx.memory.leading.note_request(named);
         }
         if !named {
             return unattended(cx, sample, since).unwrap_or(Reason::PausedFree);
@@ -122,8 +122,7 @@ fn race_backoff(cx: &mut Context, sample: &SqlSample) -> Option<Reason> {
         return None;
     }
     let position = lag::position(sample);
-    let before = cx.memory.race.position.replace(position)?;
-    let since = *cx.memory.race.backoff_since.get_or_insert(cx.seen.now);
+    let (before, since) = cx.memory.race.back_off(position, cx.seen.now)?;
     let passed = cx.seen.now.since(since);
     let moves = sample.receiver.is_some() && position > before;
     let waits = passed + cx.settings.cluster.timing.loop_wait() < backoff;

@@ -26,7 +26,7 @@ pub fn may_be_superseded(cx: &mut Context) -> Option<bool> {
     if !fenced || cx.paused() || outdated::knows_cluster(cx) {
         return Some(false);
     }
-    let since = cx.memory.race.free_since?;
+    let since = cx.memory.race.free_since()?;
     // After a pause there is no deadline, and another member may take over after the takeover wait (guarantee S2).
     let reserve = native.reserve(Duration::from_millis(native.lease_ms));
     let until = since + Duration::from_millis(native.wait_ms).saturating_sub(reserve);
@@ -74,7 +74,7 @@ pub fn promoted_by_hand(cx: &Context, sample: &SqlSample, answer: &PeerAnswer) -
     let led = cx
         .memory
         .leading
-        .led
+        .led()
         .or(cx.seen.postgres.led)
         .filter(|led| led.native);
     let (Some(led), Some(status)) = (led, &answer.status) else {

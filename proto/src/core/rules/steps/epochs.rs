@@ -42,7 +42,7 @@ pub fn led_last(cx: &Context) -> bool {
     let led = cx
         .memory
         .leading
-        .led
+        .led()
         .or(cx.seen.postgres.led)
         .map(|led| led.epoch);
     let armed = cx.seen.guardian.armed.map(|armed| armed.epoch);

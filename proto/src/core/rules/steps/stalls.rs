@@ -27,7 +27,8 @@ pub fn take_note(cx: &mut Context) {
             .since(before)
             .saturating_sub(cx.memory.stalls.extend_every);
         // A gap that failsafe mode has covered is not a stall.
-        if was == epoch && late >= STALL_MIN && cx.memory.leading.failsafe_until < Some(at + late) {
+        if was == epoch && late >= STALL_MIN && cx.memory.leading.failsafe_until() < Some(at + late)
+        {
             let cause = "this machine, its network or etcd has stalled";
             note(cx, late, "the lease was not extended", cause);
         }

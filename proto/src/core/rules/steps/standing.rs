@@ -46,7 +46,7 @@ fn settled(cx: &Context) -> PgState {
         (Process::Gone | Process::Unknown, _) if cx.memory.server.was_running && !cx.paused() => {
             PgState::Crashed
         }
-        (Process::Gone | Process::Unknown, _) if cx.memory.starts.last_failed => {
+        (Process::Gone | Process::Unknown, _) if cx.memory.starts.last_failed() => {
             PgState::StartFailed
         }
         (Process::Gone | Process::Unknown, _) => PgState::Stopped,
@@ -142,7 +142,7 @@ pub fn failsafe_active(cx: &Context) -> bool {
         || (cx
             .memory
             .leading
-            .failsafe_until
+            .failsafe_until()
             .is_some_and(|at| at > cx.seen.now)
             && !cx.seen.dcs.confirmed)
 }

@@ -10,18 +10,65 @@ use std::time::Duration;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Leading {
+    last_primary: bool,
+    led: Option<Led>,
+    failsafe_until: Option<MonoTime>,
+    asked_for: Option<Duration>,
+    #[serde(rename = "named")]
+    by_request: bool,
+}
+
+impl Leading {
     /// As far as we know no other member has led since our own PostgreSQL was the primary.
-    pub last_primary: bool,
+    pub fn last_primary(&self) -> bool {
+        self.last_primary
+    }
+
     /// The last epoch (leadership number) in which this member led.
-    pub led: Option<Led>,
+    pub fn led(&self) -> Option<Led> {
+        self.led
+    }
+
     /// In failsafe mode, all members have agreed not to take over until this time (guarantee S20).
-    pub failsafe_until: Option<MonoTime>,
+    pub fn failsafe_until(&self) -> Option<MonoTime> {
+        self.failsafe_until
+    }
+
     /// The lease length in the last failsafe request.
-    pub asked_for: Option<Duration>,
+    pub fn asked_for(&self) -> Option<Duration> {
+        self.asked_for
+    }
+
     /// During a pause: we took the lock as the requested candidate, and must be promoted. Taking the lock has cleared
     /// `/failover`.
-    #[serde(rename = "named")]
-    pub by_request: bool,
+    pub fn by_request(&self) -> bool {
+        self.by_request
+    }
+
+    /// Our server is the primary, or its data directory shows that it was.
+    pub fn was_primary(&mut self) {
+        self.last_primary = true;
+    }
+
+    /// We lead in this epoch.
+    pub fn leads_in(&mut self, led: Led) {
+        self.led = Some(led);
+    }
+
+    /// A failsafe request for a lease of this length is sent.
+    pub fn request_grants(&mut self, length: Duration) {
+        self.asked_for = Some(length);
+    }
+
+    /// All members have given their grants. An older round never shortens the lease.
+    pub fn granted(&mut self, until: MonoTime) {
+        self.failsafe_until = self.failsafe_until.max(Some(until));
+    }
+
+    /// Notes whether a promotion that an operator has requested in pause is outstanding.
+    pub fn note_request(&mut self, outstanding: bool) {
+        self.by_request = outstanding;
+    }
 }
 
 /// The wait after a crash restart in synchronous mode: health checks fail until a quorum has the

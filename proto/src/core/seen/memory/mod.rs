@@ -1,5 +1,5 @@
 //! State that cannot be observed: what began when, and what was tried. Plain data, part of the journal; losing it (an
-//! agent restart) may cost time, never safety.
+//! agent restart) costs time, and the knowledge by which a restored or emptied etcd is recognized.
 //!
 //! Each subject has its own struct and file, and is reset as a whole. The methods here reset them when we become the
 //! leader, when another member does, and when PostgreSQL has started.
@@ -171,11 +171,7 @@ pub struct LastLocked {
 impl Memory {
     /// We lead: the race is over.
     pub fn we_lead(&mut self, now: MonoTime, view: &ClusterView, me: &MemberName) {
-        self.race = Race {
-            // The next race also checks whether WAL has arrived since this position.
-            position: self.race.position,
-            ..Race::default()
-        };
+        self.race.won();
         self.note_locked(now, view, me);
     }
 

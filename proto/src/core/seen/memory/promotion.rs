@@ -19,10 +19,34 @@ pub struct Promotion {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Candidacy {
+    failed_promotions: u32,
+    #[serde(rename = "not_leading_before")]
+    not_before: Option<MonoTime>,
+}
+
+impl Candidacy {
     /// Failed promotions since the last success or release of the lock. Separate from [`super::Starts::failed`], which
     /// every successful start as a standby resets.
-    pub failed_promotions: u32,
+    pub fn failed_promotions(&self) -> u32 {
+        self.failed_promotions
+    }
+
     /// No promotion before this time: `pre_promote` failed, or other members should try first.
-    #[serde(rename = "not_leading_before")]
-    pub not_before: Option<MonoTime>,
+    pub fn not_before(&self) -> Option<MonoTime> {
+        self.not_before
+    }
+
+    /// Counts a promotion that has ended.
+    pub fn promotion_ended(&mut self, succeeded: bool) {
+        self.failed_promotions = if succeeded {
+            0
+        } else {
+            self.failed_promotions.saturating_add(1)
+        };
+    }
+
+    /// Leaves the lock to other members until then.
+    pub fn abstain(&mut self, until: MonoTime) {
+        self.not_before = Some(until);
+    }
 }

@@ -9,19 +9,44 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Race {
-    /// When we first saw the lock free.
-    pub free_since: Option<MonoTime>,
+    free_since: Option<MonoTime>,
     /// The revision of the lease record when the lock became free.
-    pub free_of: Option<Revision>,
+    free_of: Option<Revision>,
     /// Our position at the last sample, for `primary_race_backoff`.
     #[serde(rename = "race_position")]
-    pub position: Option<Lsn>,
+    position: Option<Lsn>,
     /// When the `primary_race_backoff` delay began.
     #[serde(rename = "race_backoff_since")]
-    pub backoff_since: Option<MonoTime>,
+    backoff_since: Option<MonoTime>,
 }
 
 impl Race {
+    /// When we first saw the lock free.
+    pub fn free_since(&self) -> Option<MonoTime> {
+        self.free_since
+    }
+
+    /// Notes that the lock is free, and returns since when.
+    pub fn begin(&mut self, now: MonoTime) -> MonoTime {
+        *self.free_since.get_or_insert(now)
+    }
+
+    /// Notes our WAL position. From the second call on, returns the previous one and the start of the backoff.
+    pub fn back_off(&mut self, position: Lsn, now: MonoTime) -> Option<(Lsn, MonoTime)> {
+        Some((
+            self.position.replace(position)?,
+            *self.backoff_since.get_or_insert(now),
+        ))
+    }
+
+    /// We have won. The position is kept, because the next race checks whether WAL has arrived since.
+    pub(super) fn won(&mut self) {
+        *self = Self {
+            position: self.position,
+            ..Self::default()
+        };
+    }
+
     /// Restarts `free_since` for each new leader race, because only WAL positions reported after
     /// that time count (guarantee S3). A changed revision of `/record` also begins a new race:
     /// another member may have led in between without our noticing.

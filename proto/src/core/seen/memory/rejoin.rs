@@ -12,13 +12,13 @@ use std::time::Duration;
 pub struct Rejoin {
     /// The state of the divergence check.
     #[serde(rename = "rewind")]
-    pub state: RewindState,
+    state: RewindState,
     /// Rewinds that failed, one after the other.
-    pub failed_rewinds: u32,
+    failed_rewinds: u32,
     /// When a failed rewind is retried, if the data directory may not be removed instead.
-    pub rewind_again: Option<MonoTime>,
+    rewind_again: Option<MonoTime>,
     /// Since when this standby has not been streaming although it should.
-    pub not_streaming_since: Option<MonoTime>,
+    not_streaming_since: Option<MonoTime>,
     /// The leader, and its timeline, to which `state` refers.
     compared_with: Option<(MemberName, Option<Timeline>)>,
 }

@@ -12,19 +12,35 @@ pub struct Server {
     pub was_running: bool,
     /// A callback has run in this process, so PostgreSQL is known to be ours.
     pub callback_called: bool,
-    /// Since when PostgreSQL has been starting.
-    pub starting_since: Option<MonoTime>,
-    /// Since when the files in the data directory cannot be opened.
-    pub unreadable_since: Option<MonoTime>,
-    /// Since when processes of PostgreSQL have remained without a postmaster.
-    pub orphans_since: Option<MonoTime>,
+    starting_since: Option<MonoTime>,
+    unreadable_since: Option<MonoTime>,
+    orphans_since: Option<MonoTime>,
     /// The pid of the postmaster whose promotion is pending.
     pub told_to_promote: Option<i32>,
-    /// A job has set the upstream since the agent started. Until then the configured upstream is unknown.
-    pub source_set: bool,
+    source_set: bool,
 }
 
 impl Server {
+    /// Since when PostgreSQL has been starting.
+    pub fn starting_since(&self) -> Option<MonoTime> {
+        self.starting_since
+    }
+
+    /// Since when the files in the data directory cannot be opened.
+    pub fn unreadable_since(&self) -> Option<MonoTime> {
+        self.unreadable_since
+    }
+
+    /// Since when processes of PostgreSQL have remained without a postmaster.
+    pub fn orphans_since(&self) -> Option<MonoTime> {
+        self.orphans_since
+    }
+
+    /// A job has set the upstream since the agent started. Until then the configured upstream is unknown.
+    pub fn source_set(&self) -> bool {
+        self.source_set
+    }
+
     /// Notes since when the server has been starting, unreadable, or without a postmaster.
     pub fn observe(&mut self, seen: &Observation) {
         let postgres = &seen.postgres;
@@ -66,18 +82,50 @@ impl Server {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Starts {
-    /// The last state was a failed start.
     #[serde(rename = "start_failed")]
-    pub last_failed: bool,
-    /// The number of consecutive failed starts.
+    last_failed: bool,
     #[serde(rename = "failed_starts")]
-    pub failed: u32,
-    /// The earliest time of the next start.
+    failed: u32,
     #[serde(rename = "start_not_before")]
-    pub not_before: Option<MonoTime>,
+    not_before: Option<MonoTime>,
 }
 
 impl Starts {
+    /// The last state was a failed start.
+    pub fn last_failed(&self) -> bool {
+        self.last_failed
+    }
+
+    /// The number of consecutive failed starts.
+    pub fn failed(&self) -> u32 {
+        self.failed
+    }
+
+    /// The earliest time of the next start.
+    pub fn not_before(&self) -> Option<MonoTime> {
+        self.not_before
+    }
+
+    /// Counts a failed job.
+    pub fn count_failure(&mut self) {
+        self.failed = self.failed.saturating_add(1);
+    }
+
+    /// Delays the next job.
+    pub fn delay(&mut self, until: MonoTime) {
+        self.not_before = Some(until);
+    }
+
+    /// PostgreSQL has failed to start.
+    pub fn start_failed(&mut self) {
+        self.last_failed = true;
+    }
+
+    /// The data directory on which a start has failed is gone.
+    pub fn data_removed(&mut self) {
+        self.last_failed = false;
+    }
+
     /// Resets the count, so that earlier failures do not count against the next attempt to lead.
     pub fn count_anew(&mut self) {
         self.failed = 0;

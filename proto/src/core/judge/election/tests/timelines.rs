@@ -216,6 +216,26 @@ fn the_member_promoted_last_needs_no_votes() {
 }
 
 #[test]
+fn a_standby_to_which_the_last_leader_defers_needs_no_votes() {
+    let wins = |promoted_last: &str, replays: bool, position: u64| {
+        let s = native()
+            .sync("C", &["A", "B"], 1)
+            .answer("C", 50)
+            .with(|s| {
+                s.view.history = history(1, promoted_last);
+                s.timeline = Some(Timeline(2));
+                s.status("C").timeline = Some(Timeline(2));
+                s.status("C").lower_bound = replays;
+            });
+        s.ask("B", position).is_yes()
+    };
+    assert!(wins("C", false, 60));
+    assert!(!wins("C", true, 60), "the end of its WAL is not known");
+    assert!(!wins("A", false, 60), "another member has led since");
+    assert!(!wins("C", false, 40));
+}
+
+#[test]
 fn without_votes_a_peer_that_replays_its_own_wal_is_waited_for() {
     let replays = |config: Value| {
         let s = situation(config).answer("C", 50);

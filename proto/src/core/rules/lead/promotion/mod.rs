@@ -72,19 +72,17 @@ pub fn promote(cx: &mut Context, tenure: Tenure) -> Reason {
     if cx
         .memory
         .candidacy
-        .not_before
+        .not_before()
         .is_some_and(|at| cx.seen.now < at)
     {
         let why = "see the line above".to_owned();
         return release::begin(cx, None, Reason::ReleasedForPrePromote { why });
     }
-    if cx.memory.candidacy.failed_promotions >= PROMOTIONS_BEFORE_STEPPING_ASIDE {
+    if cx.memory.candidacy.failed_promotions() >= PROMOTIONS_BEFORE_STEPPING_ASIDE {
         // Let other members try, instead of taking the lock back at once and failing again
         // (guarantee L10).
-        cx.memory.candidacy = Candidacy {
-            not_before: Some(cx.seen.now + STEP_ASIDE),
-            ..Candidacy::default()
-        };
+        cx.memory.candidacy = Candidacy::default();
+        cx.memory.candidacy.abstain(cx.seen.now + STEP_ASIDE);
         cx.memory.starts.count_anew();
         return release::begin(cx, None, Reason::ReleasedForStart);
     }

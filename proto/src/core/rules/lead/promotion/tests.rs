@@ -74,7 +74,7 @@ fn a_stalled_promotion_releases_the_lock_if_another_member_can_lead() {
     let (decision, memory) = stuck().decide();
     assert_eq!(decision.reason.rule(), "promotion-stuck");
     assert!(stops(&decision) && !lets_go(&decision), "it stops first");
-    assert!(memory.candidacy.not_before > Some(NOW));
+    assert!(memory.candidacy.not_before() > Some(NOW));
     let (decision, _) = promoting(stuck()).decide();
     assert!(decision.actions.contains(&Action::Cancel(JobId(3))));
 

@@ -44,7 +44,7 @@ pub fn failed_lately(cx: &mut Context) -> Option<Reason> {
     let at = cx
         .memory
         .candidacy
-        .not_before
+        .not_before()
         .filter(|at| cx.seen.now < *at)?;
     cx.wake(at);
     Some(not_allowed("a recent promotion has failed"))
@@ -94,7 +94,7 @@ pub fn promised_until(cx: &Context) -> Option<MonoTime> {
     let earlier = match cx.seen.postgres.time_promised {
         TimePromised::Nothing => None,
         TimePromised::At(at) => Some(at),
-        TimePromised::Unknown if chosen && !cx.memory.leading.last_primary => cx.memory.began,
+        TimePromised::Unknown if chosen && !cx.memory.leading.last_primary() => cx.memory.began,
         TimePromised::Unknown => None,
     };
     let asked = asked.map(|caller| caller.until(ttl));
@@ -122,7 +122,7 @@ pub fn unknown_cluster(cx: &mut Context) -> Option<Reason> {
         return Some(not_allowed(why));
     }
     let (what, led_last) = if outdated::is_outdated(cx) {
-        let led = cx.memory.leading.led.or(cx.seen.postgres.led);
+        let led = cx.memory.leading.led().or(cx.seen.postgres.led);
         let led_last = led.is_some_and(|led| led.epoch >= epochs::highest_epoch(cx));
         let owner = view.record.as_ref().map(|entry| &entry.record.owner);
         if led_last && owner == Some(&cx.settings.me) {
@@ -131,7 +131,7 @@ pub fn unknown_cluster(cx: &mut Context) -> Option<Reason> {
         }
         ("etcd was restored from a backup", led_last)
     } else {
-        let led_last = cx.memory.leading.last_primary && epochs::led_last(cx);
+        let led_last = cx.memory.leading.last_primary() && epochs::led_last(cx);
         ("etcd has no record of this cluster", led_last)
     };
     if !outdated::is_named(cx) && !led_last {

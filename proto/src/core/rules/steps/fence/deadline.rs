@@ -28,7 +28,7 @@ fn is_confirmed(cx: &Context, tenure: &Tenure) -> bool {
 pub(super) fn set(cx: &mut Context, tenure: &Tenure) -> bool {
     let confirmed = is_confirmed(cx, tenure);
     let current = cx.seen.guardian.armed.map(|armed| armed.deadline);
-    let granted = cx.memory.leading.failsafe_until;
+    let granted = cx.memory.leading.failsafe_until();
     if !confirmed {
         order_arm(cx, tenure.epoch, first_deadline(cx, tenure));
     } else if let Some(until) = granted.filter(|at| *at >= tenure.deadline && granted > current) {

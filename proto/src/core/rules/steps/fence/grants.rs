@@ -39,7 +39,7 @@ pub(super) fn request(cx: &mut Context, tenure: &Tenure) {
     });
     // Use the lease length that was in the request: it may have been increased since, but the
     // members have agreed only to the requested length.
-    let granted = cx.memory.leading.asked_for.unwrap_or(terms.length);
+    let granted = cx.memory.leading.asked_for().unwrap_or(terms.length);
     let answered = outcome.filter(|_| !cx.seen.in_flight.contains(&Task::AskFailsafe));
     let granted_until = match answered.map(|outcome| &outcome.result) {
         _ if peers.is_empty() => Some(cx.seen.now + terms.length),
@@ -51,8 +51,7 @@ pub(super) fn request(cx: &mut Context, tenure: &Tenure) {
     };
     if let Some(until) = granted_until {
         let until = failsafe::at_most(view, tenure.sent_at).map_or(until, |most| until.min(most));
-        let before = cx.memory.leading.failsafe_until;
-        cx.memory.leading.failsafe_until = before.max(Some(until));
+        cx.memory.leading.granted(until);
     }
     let refused = outcome.is_some_and(|outcome| {
         !matches!(outcome.result, TaskResult::Failsafe { accepted: true, .. })
@@ -71,7 +70,7 @@ pub(super) fn request(cx: &mut Context, tenure: &Tenure) {
             Some(sample) => slots::status_slots(&cx.slot_input(view, sample)),
             None => BTreeMap::new(),
         };
-        cx.memory.leading.asked_for = Some(terms.length);
+        cx.memory.leading.request_grants(terms.length);
         cx.push(Action::AskFailsafe {
             peers,
             slots,
@@ -83,7 +82,7 @@ pub(super) fn request(cx: &mut Context, tenure: &Tenure) {
 
 /// Whether our lease currently rests on failsafe grants.
 pub fn is_granted(cx: &Context, tenure: &Tenure) -> bool {
-    lacks_etcd(cx, tenure) && cx.memory.leading.failsafe_until > Some(cx.seen.now)
+    lacks_etcd(cx, tenure) && cx.memory.leading.failsafe_until() > Some(cx.seen.now)
 }
 
 fn lacks_etcd(cx: &Context, tenure: &Tenure) -> bool {
@@ -105,11 +104,12 @@ fn is_worth_keeping(cx: &Context) -> bool {
     let closed_since = match (&cx.seen.job, &postgres.sql) {
         (Some(running), _) => Some(running.started),
         (None, Sql::Sample(_) | Sql::Silent) => None,
-        (None, _) => cx.memory.server.starting_since,
+        (None, _) => cx.memory.server.starting_since(),
     };
     let limit = cx.settings.cluster.primary_start_timeout;
     let returns = |since| cx.seen.now.since(since) < limit && !cx.has_stalled_too_long();
     postgres.data_dir == DataDir::Initialised
+        && cx.foreign_system().is_none()
         && !cx.is_stopping()
         && !cx.being_promoted()
         && closed_since.is_none_or(returns)

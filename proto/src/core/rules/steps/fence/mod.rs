@@ -33,16 +33,24 @@ pub fn decide(cx: &mut Context) -> Option<Reason> {
     let server = cx.exposure();
     let unlocked = server == Exposure::MayWrite && cx.tenure().is_none();
     let since = cx.memory.fencing.note_unlocked(unlocked, cx.seen.now);
-    let claims = cx.seen.in_flight.contains(&Task::Lock);
     match (cx.tenure(), server) {
         _ if cx.paused() => paused(cx, server),
         (_, Exposure::Unpublished) => {}
         (Some(tenure), _) => return with_lock(cx, &tenure, server),
-        (None, Exposure::ReadOnly) if !claims => deadline::clear(cx),
+        (None, Exposure::ReadOnly) if !may_change(cx) => deadline::clear(cx),
         (None, Exposure::ReadOnly | Exposure::Uncertain) => {}
         (None, Exposure::MayWrite) => return without_lock(cx, since),
     }
     None
+}
+
+/// Whether a read-only server may soon be another one: a job may have launched it since the last sample, or a pending
+/// claim may lead to its promotion.
+fn may_change(cx: &Context) -> bool {
+    match cx.alive() {
+        false => cx.seen.job.is_some(),
+        true => cx.sample().is_some() && cx.seen.in_flight.contains(&Task::Lock),
+    }
 }
 
 /// Stops a running primary whose claim to the free lock was refused.
