@@ -34,6 +34,41 @@ fn postmaster_killed_costs_no_acknowledged_row() {
 }
 
 #[test]
+fn a_recovery_that_outlasts_primary_start_timeout_causes_a_failover() {
+    cluster_test("start_timeout", async {
+        let builder = Builder::from_environment()?.configure(|settings| {
+            settings.dynamic = serde_json::json!({ "primary_start_timeout": 3 });
+        });
+        let cluster = builder.start().await?;
+        let before = cluster.settle(BOOTSTRAP_LIMIT).await?;
+        let writer = Writer::through_haproxy(&cluster).await?;
+        let leader = cluster.member(before.leader)?;
+        // Recovery reads this file, and opening a FIFO blocks.
+        let file = leader.data_dir().join("pg_logical/replorigin_checkpoint");
+        std::fs::remove_file(&file)?;
+        nix::unistd::mkfifo(&file, nix::sys::stat::Mode::from_bits_truncate(0o644))?;
+        Fault::KillPostmaster(before.leader).inject(&cluster)?;
+        wait::until("a promotion of a standby", SETTLE_LIMIT, || async {
+            let mut logs = cluster.members().iter().map(|member| member.log_since(0));
+            let promoted = logs.any(|log| log.contains("promoted self to leader"));
+            promoted
+                .then_some(())
+                .ok_or_else(|| String::from("none yet"))
+        })
+        .await?;
+        ensure!(
+            leader
+                .log_since(0)
+                .contains("PostgreSQL has been starting for")
+        );
+        leader.lose()?;
+        let after = cluster.settle(SETTLE_LIMIT).await?;
+        ensure!(after.leader != before.leader);
+        no_row_lost(&cluster, &[writer.stop().await]).await
+    });
+}
+
+#[test]
 fn node_lost_and_returns_by_rewind() {
     // Before the loss, the standbys are disconnected for a moment, so that the lost primary has WAL that no standby
     // has. When it rejoins, it must be rewound.

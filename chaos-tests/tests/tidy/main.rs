@@ -4,6 +4,7 @@ mod comments;
 mod crates;
 mod layers;
 mod pages;
+mod places;
 mod sizes;
 
 use std::path::{Path, PathBuf};
