@@ -53,7 +53,6 @@ impl World {
             node: n,
             strict: false,
             acked: false,
-            read_after_reset: false,
         });
         let commit = self.commits.len() - 1;
         self.commit_is_guarded(n);

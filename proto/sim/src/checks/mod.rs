@@ -8,7 +8,7 @@ mod writes;
 
 use super::clock::{SEC, T, nanos};
 use super::network::{CLIENT, Plane};
-use super::postgres::{Branch, Commit};
+use super::postgres::Branch;
 use super::world::World;
 use proto::core::seen::DataDir;
 use proto::dcs::{RecordState, SyncRecord};
@@ -281,17 +281,11 @@ impl World {
     /// S3: a new primary has every commit that was acknowledged synchronously.
     fn holds_everything(&mut self, n: usize) {
         let disk = &self.nodes[n].disk;
-        let lost =
-            self.commits.iter().enumerate().filter(|(_, c)| {
-                c.strict && !self.holds(disk.branch, disk.flush, (c.branch, c.lsn))
-            });
-        let was_only_read = |c: &Commit| c.read_after_reset && !c.acked;
-        let lost = lost.min_by_key(|(_, c)| was_only_read(c)).map(|(at, _)| at);
-        if lost.is_some_and(|lost| was_only_read(&self.commits[lost])) {
-            self.fail(
-                "S9: a commit is lost that clients read after a recovery which no sample showed",
-            );
-        } else if let Some(lost) = lost {
+        let lost = self
+            .commits
+            .iter()
+            .position(|c| c.strict && !self.holds(disk.branch, disk.flush, (c.branch, c.lsn)));
+        if let Some(lost) = lost {
             let commit = &self.commits[lost];
             let what = format!(
                 "S3: {} became the primary without commit {lost} at {} of branch {} (timeline {}), which {} had acknowledged",
@@ -403,7 +397,6 @@ impl World {
             return;
         }
         let branch = node.disk.branch;
-        let unnoticed = node.pg.reset_unseen;
         let seen: Vec<usize> = (0..self.commits.len())
             .filter(|i| {
                 let c = &self.commits[*i];
@@ -412,7 +405,6 @@ impl World {
             .collect();
         for i in seen {
             self.commits[i].strict = true;
-            self.commits[i].read_after_reset = unnoticed;
         }
         self.nodes[n].pg.recovered = None;
         self.trace.reach("read-after-crash");

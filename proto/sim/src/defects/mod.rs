@@ -135,13 +135,6 @@ pub const OPEN: &[Defect] = &[
         fatal: true,
         schedule: schedules::member_joins_an_emptied_etcd,
     },
-    Defect {
-        name: "a short recovery after a killed backend does not fail the health check",
-        symptoms: &["S9:"],
-        cause: named_by_the_check,
-        fatal: true,
-        schedule: schedules::backend_killed_in_isolation,
-    },
 ];
 
 /// The open defect that has caused this failure.

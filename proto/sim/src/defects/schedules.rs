@@ -139,13 +139,3 @@ pub fn member_joins_an_emptied_etcd() -> Plan {
         &[(EtcdWiped, LEADER, 0, 1), (Joins, LEADER, 100, 1)],
     )
 }
-
-pub fn backend_killed_in_isolation() -> Plan {
-    Plan::written(
-        trio("quorum"),
-        &[
-            (Isolate, LEADER, 0, 12_000),
-            (BackendKilled, LEADER, 1_500, 1),
-        ],
-    )
-}

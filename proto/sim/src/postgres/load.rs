@@ -67,7 +67,6 @@ impl World {
         self.nodes[n].pg = Pg {
             life: old.life + 1,
             resets: old.resets + 1,
-            reset_unseen: true,
             run: Run::Starting,
             defined: !old.shown.is_empty(),
             shown: old.shown,
@@ -78,6 +77,7 @@ impl World {
         };
         let took = self.rng.u64(100..400) * MS + self.begin_recovery(n);
         self.pg_after(n, took, Step::Up);
+        self.probe_now(n);
     }
 
     /// Writes WAL that no commit waits for.

@@ -28,8 +28,6 @@ pub struct Commit {
     /// only replicated commits.
     pub strict: bool,
     pub acked: bool,
-    /// Clients have read it after a recovery that fell between two samples of the agent.
-    pub read_after_reset: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -84,8 +82,6 @@ pub struct Pg {
     pub busy_until: T,
     /// How often the postmaster has recovered from a killed backend.
     pub resets: u32,
-    /// No sample was taken during the last such recovery.
-    pub reset_unseen: bool,
     /// The standby is consistent and streams, but accepts no connections. After an overflowed snapshot of the running
     /// transactions it needs a complete one, which only a primary writes.
     pub closed: bool,
@@ -133,7 +129,6 @@ impl Pg {
             checkpoint_until: 0,
             busy_until: 0,
             resets: 0,
-            reset_unseen: false,
             loads: false,
             closed: false,
             wal_changed: 0,

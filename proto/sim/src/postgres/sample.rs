@@ -150,6 +150,7 @@ impl World {
             lower_bound: self.says_too_little(n),
             receiver,
             closed: pg.closed,
+            checkpointer: i32::try_from(pg.life).ok(),
             has_restore_command: self.restores(n),
             connecting: pg.hanging.map(|since| dur(self.now - since)),
             postmaster_start_time: format!("start {}", pg.life - pg.resets),

@@ -29,6 +29,9 @@ impl Plan {
             true => Conditions::default(),
             false => Conditions::random(&mut rng, shape.nodes),
         };
+        if !birth && seed % 41 == 7 {
+            return Self::relapse(shape, seed, conditions, &mut rng);
+        }
         let heavy = conditions.checkpoint > 0 || rng.u32(0..16) == 0;
         let kinds = if heavy && rng.u32(0..4) > 0 {
             UNDER_LOAD
@@ -79,6 +82,38 @@ impl Plan {
             mutation: None,
             archive: false,
             conditions: Conditions::default(),
+        }
+    }
+
+    /// A failover, and more faults just when the old primary returns, finds that it has diverged, and is rewound.
+    fn relapse(
+        shape: Shape,
+        seed: u64,
+        mut conditions: Conditions,
+        rng: &mut fastrand::Rng,
+    ) -> Self {
+        conditions.checkpoint = rng.u64(0..2) * rng.u64(5..15) * SEC;
+        let returns = rng.u64(8_000..15_000) * MS;
+        let first = Fault::random(rng, Kind::Isolate, shape.nodes, 0);
+        let mut faults = vec![Fault {
+            lasts: returns,
+            primary: true,
+            ..first
+        }];
+        for kind in mix(FREQUENT, &shape, false, rng) {
+            let mut fault =
+                Fault::random(rng, kind, shape.nodes, 3 * SEC + 2 * conditions.checkpoint);
+            fault.at += returns;
+            faults.push(fault);
+        }
+        Self {
+            seed,
+            shape,
+            faults,
+            birth: false,
+            mutation: None,
+            archive: seed.is_multiple_of(4),
+            conditions,
         }
     }
 

@@ -379,8 +379,6 @@ impl World {
     }
 
     pub fn probe(&mut self, n: usize) {
-        let pg = &mut self.nodes[n].pg;
-        pg.reset_unseen &= pg.run != super::postgres::Run::Starting;
         let local = self.look_at_postgres(n);
         self.agent(n).o.postgres = local;
         let wait = self.probe_interval(n);

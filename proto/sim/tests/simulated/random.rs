@@ -5,7 +5,7 @@
 //! `SIM_BIRTH=1` runs only schedules whose faults come while the cluster is being created. `SIM_FAILURES=k` stops each thread
 //! after so many failures. `SIM_MUTATION=Name` puts a known mistake in, to see how soon chance finds it.
 //! `SIM_EACH=1` prints the primary stops and failovers of each schedule. `SIM_DEFECT=words` replaces the random faults
-//! by those of a known defect.
+//! by those of a known defect. `SIM_STEP=k` runs only every k-th seed.
 
 use sim::effort::{number, threads};
 use sim::mutation::Mutation;
@@ -128,7 +128,7 @@ fn work(next: &AtomicU64, end: u64, until: Option<Instant>, total: &Mutex<Total>
     let mut mine = Total::default();
     let most = number("SIM_FAILURES").unwrap_or(FAILURES_MAX);
     while (mine.failures.len() as u64) < most && until.is_none_or(|until| Instant::now() < until) {
-        let seed = next.fetch_add(1, Ordering::Relaxed);
+        let seed = next.fetch_add(number("SIM_STEP").unwrap_or(1).max(1), Ordering::Relaxed);
         if seed >= end {
             break;
         }

@@ -54,3 +54,13 @@ fn a_member_leads_after_a_power_cut_during_a_batch_job() {
         });
     }
 }
+
+/// Clients could otherwise read commits that the failover then loses (S9).
+#[test]
+fn a_short_recovery_of_an_isolated_primary_fails_the_health_check() {
+    let faults = [(Isolate, 0, 0, 12_000), (BackendKilled, 0, 1_500, 1)];
+    let plan = Plan::written(Shape::of(&DEFAULTS, 3, "quorum"), &faults);
+    with_every_seed(plan, |o| {
+        o.promotions == 1 && !o.reached("read-after-crash")
+    });
+}
