@@ -31,7 +31,7 @@ const WRITTEN: &str = r#"{
     "member_written": 65, "status_written": 66, "slots_done": 67, "retained": {"tenure": 68, "seen": {"b": 69}},
     "slot_history": {"cdc": {"managed": true, "unused": [83, 84], "warned_unknown": true, "warned_unused": true}},
     "logged_garbled": {"record": 70}, "failsafe_members": {"b": "http://b"}, "time_forgotten": 71, "arm_ordered": 72,
-    "unlocked_since": 85, "compared_with": ["b", 86]
+    "unlocked_since": 85, "compared_with": ["b", 86], "checkpoint_needed": [87, 88]
 }"#;
 
 fn object(text: &str) -> Map<String, Value> {

@@ -413,3 +413,37 @@ fn with_equal_positions_the_standby_in_the_leaders_site_wins() {
     let preferred = json!({"failover_priority": 2});
     assert_eq!(rule("east", preferred, 1), "race-claim");
 }
+
+/// A diverged standby keeps running while it waits for this checkpoint, so it never becomes synchronous before it.
+#[test]
+fn the_first_checkpoint_does_not_wait_for_a_standby_indefinitely() {
+    let mut scene =
+        scene("node1", json!({"synchronous_mode": true}), json!({})).key("members/node3", None);
+    let mut record =
+        proto::dcs::MemberRecord::parse(&member("node2", "replica").1).expect("a member");
+    record.capabilities = Some(proto::core::capabilities());
+    scene = scene.key("members/node2", Some(&record.to_value()));
+    if let Sql::Sample(sample) = &mut scene.o.postgres.sql {
+        sample.timeline = Some(Timeline(2));
+    }
+    let (first, memory) = scene.decide();
+    assert!(!first.actions.contains(&Action::Checkpoint));
+    (scene.m, scene.o.now) = (memory, NOW + Duration::from_secs(5));
+    assert!(scene.decide().0.actions.contains(&Action::Checkpoint));
+}
+
+#[test]
+fn a_refused_restart_that_no_operator_requested_is_retried_after_a_delay() {
+    let mut scene = scene("node2", json!({}), json!({}));
+    scene.o.finished = Some(Finished {
+        id: JobId(1),
+        job: Job::Restart {
+            timeout: Duration::ZERO,
+            wish: None,
+            follow: Upstream::None,
+        },
+        at: NOW,
+        end: JobEnd::Failed(Failure::Other("invalid pg_hba.conf".into())),
+    });
+    assert!(scene.decide().1.starts.not_before() > Some(NOW));
+}

@@ -205,6 +205,17 @@ fn waiting_for_the_end_of_wal_is_no_busy_loop() {
 }
 
 #[test]
+fn an_abandoned_switchover_is_not_a_crash() {
+    let mut scene = stopped_to_hand_over(json!({"primary_start_timeout": 0}), 149);
+    scene.o.now = NOW + Duration::from_secs(3);
+    let (decision, memory) = scene.decide();
+    assert_eq!(decision.reason.rule(), "handover-back");
+    scene.m = memory;
+    let (rule, _) = scene.key("failover", None).job();
+    assert!(!rule.starts_with("crash-"), "{rule}");
+}
+
+#[test]
 fn a_stopped_leader_does_not_busy_loop_near_the_end_of_its_lease() {
     // The lease is in its last fifth, in which it is no longer renewed.
     let spent = stopped_to_hand_over(json!({}), 149).with(|scene| {

@@ -8,8 +8,8 @@ use crate::core::judge::tenure::{self, Lock, Tenure};
 use crate::core::judge::{election, health};
 use crate::core::reason::Reason;
 use crate::core::seen::{
-    DataDir, FailsafeCaller, Job, Memory, Observation, Outcome, Process, Sql, SqlSample, Task,
-    TaskResult, Upstream,
+    DataDir, FailsafeCaller, Job, Memory, Observation, Outcome, Process, Sql, SqlSample,
+    StopReason, Task, TaskResult, Upstream,
 };
 use crate::dcs::txn::{Txn, TxnOutcome};
 use crate::dcs::{ClusterView, FailoverRecord, MemberRecord, PgRole, RecordState};
@@ -136,6 +136,18 @@ impl<'a> Context<'a> {
     /// See [`Exposure::MayWrite`].
     pub fn may_write(&self) -> bool {
         self.exposure() == Exposure::MayWrite
+    }
+
+    /// Whether the last job has stopped PostgreSQL for a switchover or a requested failover.
+    pub fn stopped_to_hand_over(&self) -> bool {
+        let last = self.seen.finished.as_ref().map(|finished| &finished.job);
+        matches!(
+            last,
+            Some(Job::Stop {
+                why: StopReason::Switchover | StopReason::ManualFailover,
+                ..
+            })
+        )
     }
 
     /// Whether a stop job is running.

@@ -220,7 +220,12 @@ fn restarted(cx: &mut Context, finished: &Finished, wish: Option<u64>) {
         // PostgreSQL may still come up, but the requested timeout has passed.
         JobEnd::StillStarting => RequestOutcome::Failed(String::from("restart failed")),
         // PostgreSQL was not stopped, because it would have failed to start again.
-        JobEnd::Failed(failure) if !stopped => RequestOutcome::Refused(failure.to_string()),
+        JobEnd::Failed(failure) if !stopped => {
+            if wish.is_none() {
+                back_off(cx);
+            }
+            RequestOutcome::Refused(failure.to_string())
+        }
         JobEnd::Failed(_) | JobEnd::Stopped { .. } => {
             cx.memory.starts.start_failed();
             cx.memory.server.was_running = false;

@@ -293,7 +293,7 @@ fn stand_on_request(race: &Race<'_>, request: &FailoverRecord) -> Result<Elected
             Err(Verdict::SteppingDown {
                 replaced_by: handover.fit,
             })
-        } else if needs_votes(view, config) && !led_last(race, me, race.timeline) {
+        } else if needs_votes(view, config) && !led_last(race) {
             // Guarantee S3: an outdated request may name a member that has not led last.
             compare(race, Ballot::Requested)
         } else {
@@ -324,9 +324,9 @@ fn compare(race: &Race<'_>, ballot: Ballot) -> Result<Elected, Verdict> {
     tally::count(race, ballot)?.result(race)
 }
 
-/// Whether `member`, which is on timeline `on`, was the last primary. It then has every acknowledged commit.
-fn led_last(race: &Race<'_>, member: &MemberName, on: Option<Timeline>) -> bool {
-    let view = race.view;
+/// Whether this member was the last primary. It then has every acknowledged commit.
+fn led_last(race: &Race<'_>) -> bool {
+    let (view, member, on) = (race.view, race.me, race.timeline);
     let was_leader = view
         .sync
         .leader

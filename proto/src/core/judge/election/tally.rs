@@ -15,8 +15,6 @@ pub(super) struct Tally {
     votes: i64,
     /// Whether the last leader has more WAL than we have.
     former_is_ahead: bool,
-    /// Whether the last leader has replayed all its WAL, and defers to us because we report more.
-    former_defers: bool,
     /// A peer whose end of WAL is not known yet.
     replays: Option<MemberName>,
     /// The verdict for a peer with the same position in the last leader's site.
@@ -81,12 +79,6 @@ pub(super) fn count(race: &Race<'_>, ballot: Ballot) -> Result<Tally, Verdict> {
         if status.position == Lsn::NONE {
             continue;
         }
-        // Patroni does not report whether it is still replaying, so its position proves nothing.
-        let claimed = claimed_timeline(view, race.last).filter(|_| race.orders_by_timeline(&peer));
-        tally.former_defers |= claimed.is_some()
-            && [status.timeline, race.timeline] == [claimed; 2]
-            && status.position < race.position
-            && led_last(race, &peer, status.timeline);
         let may_block = !named && may_lead && !is_former(&peer) && (voter || !voting);
         if let Some(verdict) = preference::preferred(race, &peer, status).filter(|_| may_block) {
             match verdict {
@@ -104,9 +96,9 @@ impl Tally {
         let need = race.view.sync.quorum;
         if !needs_votes(race.view, race.config) {
             Proof::without_votes(race)
-        } else if !self.former_is_ahead && led_last(race, race.me, race.timeline) {
+        } else if !self.former_is_ahead && led_last(race) {
             Ok(Proof::LedLast)
-        } else if !self.former_is_ahead && (has_final_wal(race) || self.former_defers) {
+        } else if !self.former_is_ahead && has_final_wal(race) {
             Ok(Proof::FinalWal)
         } else if self.votes >= i64::from(need) {
             Ok(Proof::Votes)

@@ -10,7 +10,7 @@ use crate::core::decision::{Action, OperatorRequest, RequestOutcome};
 use crate::core::judge::tenure::{Lock, Tenure};
 use crate::core::reason::Reason;
 use crate::core::rules::steps::upstream::Source;
-use crate::core::seen::{ControlState, Job, Process, RewindState, StopReason};
+use crate::core::seen::{ControlState, Job, Process, RewindState};
 use crate::dcs::PgRole;
 use crate::ids::MemberName;
 use std::time::Duration;
@@ -48,16 +48,7 @@ pub fn decide(cx: &mut Context) -> Reason {
 fn paused(cx: &mut Context) -> Reason {
     if let Lock::Mine(tenure) = cx.lock {
         // If we stopped PostgreSQL for a handover, complete the handover or start it again, as without a pause.
-        let by_us = cx.seen.finished.as_ref().is_some_and(|finished| {
-            matches!(
-                finished.job,
-                Job::Stop {
-                    why: StopReason::Switchover | StopReason::ManualFailover,
-                    ..
-                }
-            )
-        });
-        return if by_us {
+        return if cx.stopped_to_hand_over() {
             leader_down(cx, tenure)
         } else {
             release::begin(cx, None, Reason::ReleasedInPause)

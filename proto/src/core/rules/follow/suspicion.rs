@@ -79,6 +79,7 @@ pub fn suspect(
 }
 
 fn ask_at(cx: &mut Context, leader: &MemberName, at: MonoTime) -> Option<Reason> {
+    cx.member(leader)?;
     if cx.seen.now < at {
         cx.wake(at);
     } else {

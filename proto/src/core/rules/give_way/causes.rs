@@ -34,12 +34,7 @@ pub fn findings(cx: &Context) -> impl Iterator<Item = Finding> + use<> {
 /// the lock, or a nonzero `primary_start_timeout` is configured, PostgreSQL is restarted locally.
 fn crash(cx: &Context) -> Option<Finding> {
     let cluster = &cx.settings.cluster;
-    let stopped_by_us = cx
-        .memory
-        .handover
-        .as_ref()
-        .is_some_and(|h| h.stop_ordered.is_some());
-    let down = cx.is_down() && cx.seen.job.is_none() && !stopped_by_us;
+    let down = cx.is_down() && cx.seen.job.is_none() && !cx.stopped_to_hand_over();
     let fast = matches!(cx.memory.role, Some(PgRole::Primary | PgRole::Promoted))
         && cluster.is_synchronous()
         && !cluster.primary_start_timeout_chosen
@@ -55,13 +50,13 @@ fn slow_start(cx: &Context) -> Option<Finding> {
         Some(running) => running.job.is_start() && cx.sample().is_none(),
         None => cx.alive() && matches!(cx.seen.postgres.sql, Sql::Rejecting | Sql::Refused),
     };
-    // A timeout of zero asks for a failover after a crash, not after each restart.
+    // A timeout of zero asks for a failover after a crash, not after a restart or an abandoned switchover.
     let requested = cx
         .seen
         .finished
         .as_ref()
         .is_some_and(|last| matches!(last.job, Job::Restart { .. }) && last.at == since);
-    let limit = match requested {
+    let limit = match requested || cx.stopped_to_hand_over() {
         true => cx.start_limit(),
         false => cx.settings.cluster.primary_start_timeout,
     };

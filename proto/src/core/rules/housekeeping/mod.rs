@@ -205,7 +205,14 @@ fn checkpoint(cx: &mut Context, sample: &SqlSample) {
     }
     let allows =
         |view| sync::allows_checkpoint(view, &cx.settings.me, &cx.settings.cluster, sample);
-    if cx.view().is_some_and(allows) && cx.may(Task::Checkpoint) {
+    // A standby that has not connected by now may be waiting for this checkpoint, to be rewound.
+    let since = cx
+        .memory
+        .checkpoint
+        .needed_since(sample.timeline, cx.seen.now);
+    let overdue = sample.synchronous_standby_names.is_empty()
+        && cx.seen.now.since(since) >= cx.settings.cluster.native.patience.duration();
+    if (overdue || cx.view().is_some_and(allows)) && cx.may(Task::Checkpoint) {
         cx.memory.checkpoint.ordered_for = sample.timeline;
         cx.memory.checkpoint.ordered_at = Some(cx.seen.now);
         cx.push(Action::Checkpoint);

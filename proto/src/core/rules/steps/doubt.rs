@@ -80,6 +80,9 @@ pub fn watch_leader(cx: &mut Context) {
     cx.wake(until);
     match due.map(|due| due + patience / 6) {
         Some(at) if cx.seen.now < at => cx.wake(at),
+        // A leader without a member key has lost etcd. It must be challenged, so that only failsafe grants keep it in
+        // office: those can be refused.
+        _ if cx.member(&leader).is_none() => {}
         _ => peers::poll(cx, &peers::only(&leader), patience / 2),
     }
 }

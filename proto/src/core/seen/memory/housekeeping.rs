@@ -44,4 +44,15 @@ pub struct Checkpoint {
     /// When the checkpoint was ordered.
     #[serde(rename = "checkpoint_at")]
     pub ordered_at: Option<MonoTime>,
+    /// Since when this timeline has been waiting for its checkpoint.
+    #[serde(rename = "checkpoint_needed")]
+    needed: Option<(Option<Timeline>, MonoTime)>,
+}
+
+impl Checkpoint {
+    /// Notes that this timeline has no checkpoint yet, and returns since when.
+    pub fn needed_since(&mut self, timeline: Option<Timeline>, now: MonoTime) -> MonoTime {
+        let before = self.needed.filter(|(of, _)| *of == timeline);
+        self.needed.insert(before.unwrap_or((timeline, now))).1
+    }
 }

@@ -215,24 +215,18 @@ fn the_member_promoted_last_needs_no_votes() {
     assert!(!not_promoted.ask("B", 50).is_yes());
 }
 
+/// The last leader may have been restored from a backup.
 #[test]
-fn a_standby_to_which_the_last_leader_defers_needs_no_votes() {
-    let wins = |promoted_last: &str, replays: bool, position: u64| {
-        let s = native()
-            .sync("C", &["A", "B"], 1)
-            .answer("C", 50)
-            .with(|s| {
-                s.view.history = history(1, promoted_last);
-                s.timeline = Some(Timeline(2));
-                s.status("C").timeline = Some(Timeline(2));
-                s.status("C").lower_bound = replays;
-            });
-        s.ask("B", position).is_yes()
-    };
-    assert!(wins("C", false, 60));
-    assert!(!wins("C", true, 60), "the end of its WAL is not known");
-    assert!(!wins("A", false, 60), "another member has led since");
-    assert!(!wins("C", false, 40));
+fn more_wal_than_the_last_leader_does_not_replace_votes() {
+    let s = native()
+        .sync("C", &["A", "B"], 1)
+        .answer("C", 50)
+        .with(|s| {
+            s.view.history = history(1, "C");
+            s.timeline = Some(Timeline(2));
+            s.status("C").timeline = Some(Timeline(2));
+        });
+    assert_eq!(s.ask("B", 60), Verdict::NotEnoughVotes { have: 0, need: 1 });
 }
 
 #[test]

@@ -5,9 +5,9 @@ use crate::core::judge::tenure::{Lock, Tenure};
 use crate::core::judge::{history, lag, sync, transactions};
 use crate::core::reason::Reason;
 use crate::core::rules::context::Context;
-use crate::core::rules::steps::{configure, fence, peers, release};
+use crate::core::rules::steps::{configure, fence, peers, release, upstream};
 use crate::core::seen::{
-    Candidacy, CommitWait, Job, Process, Promotion, RunningJob, Task, TaskResult, Upstream,
+    Candidacy, CommitWait, Job, Process, Promotion, RunningJob, Task, TaskResult,
 };
 use crate::dcs::SyncRecord;
 use crate::wal::Timeline;
@@ -220,11 +220,7 @@ fn wait_for_checkpointer(cx: &mut Context, waiting: Reason) -> Option<Reason> {
     }
     if sample.closed {
         // Without a session, only a start shows which names the checkpointer has.
-        cx.start(Job::Restart {
-            timeout: cx.start_limit(),
-            wish: None,
-            follow: Upstream::None,
-        });
+        upstream::restart(cx, upstream::Source::Nobody, cx.start_limit(), None);
         return Some(Reason::StartForPromotion);
     }
     cx.probe(Duration::from_millis(50));
