@@ -96,8 +96,9 @@ fn older_sync_key(aim: &mut Aim<'_>) {
 
 /// The leader continues without etcd, and its standbys see a free lock when their PostgreSQL restarts.
 fn standbys_restart(aim: &mut Aim<'_>) {
-    aim.on(Kind::CutEtcd, aim.p, (500, 52_000));
-    let crash = aim.ms(12_000, 15_000);
+    aim.on(Kind::CutEtcd, aim.p, (500, 68_000));
+    // By then the lock is free, at the latest because the leader's member key has expired.
+    let crash = aim.ms(28_000, 31_000);
     aim.on(Kind::PgCrash, aim.a, (crash, 100));
     aim.on(Kind::PgCrash, aim.b, (crash, 100));
 }

@@ -51,7 +51,8 @@ pub fn watch_leader(cx: &mut Context) {
     let Some(challenge) = transactions::challenge(entry, cx.settings) else {
         return;
     };
-    let told = Signs::of(cx, &leader, entry).confirmed;
+    let signs = Signs::of(cx, &leader, entry);
+    let told = signs.confirmed;
     if told > cx.memory.doubt.heard {
         cx.memory.doubt.challenges = 0;
     }
@@ -71,7 +72,8 @@ pub fn watch_leader(cx: &mut Context) {
         let until = heard + patience * (challenges + 1).min(PAUSE_FACTOR_MAX);
         due.map_or(until, |due| until.max(due + patience / 3))
     };
-    if cx.seen.now >= until {
+    // A leader that has lost etcd is challenged even if it responds, because grants can be refused only for a free lock.
+    if cx.seen.now >= until || signs.failsafe_request > signs.record {
         if cx.write(Task::Challenge, challenge) {
             cx.memory.doubt.challenges += 1;
         }
@@ -80,8 +82,6 @@ pub fn watch_leader(cx: &mut Context) {
     cx.wake(until);
     match due.map(|due| due + patience / 6) {
         Some(at) if cx.seen.now < at => cx.wake(at),
-        // A leader without a member key has lost etcd. It must be challenged, so that only failsafe grants keep it in
-        // office: those can be refused.
         _ if cx.member(&leader).is_none() => {}
         _ => peers::poll(cx, &peers::only(&leader), patience / 2),
     }
