@@ -63,7 +63,8 @@ while [ $# -gt 0 ]; do
         --build) BUILD=yes ;;
         --yes) YES=yes ;;
         --settings | --images | --backup-dir | --ssh-config | --old-port | --old-user | --old-container | --old-files | --leave-out | --sign-ups | --secrets)
-            [ $# -ge 2 ] || die "$1 needs a value"
+            # Taking --rehearse or --dry-run for the value would start a real deployment.
+            [[ $# -ge 2 && $2 != -* ]] || die "$1 needs a value"
             case $1 in
                 --settings) settings=$2 ;;
                 --images) images=$(absolute "$2") ;;
@@ -91,11 +92,13 @@ done
 [ -n "$host" ] || die "no host given; see --help"
 PUBLIC_HOST=${host#*@}
 
-# A recovery uses the lost server's options.
+# A recovery uses the options of the host whose secrets were saved last, which a rehearsal does not change.
 known_host=$host
-[ "$MODE" != recover ] || known_host=$(last_host)
+if [ "$MODE" = recover ] && [ -z "$secrets" ]; then
+    known_host=$(cat "$memory/last-saved" 2>/dev/null) || die "no secrets were saved on this machine; name the lost server's secrets.tar with --secrets"
+fi
 [ "$BUILD" != yes ] || images=${images:-}
-for file in "$settings" "${images:-}"; do [ -z "$file" ] || [ -r "$file" ] || die "cannot read $file"; done
+for file in "$settings" "${images:-}"; do [ -z "$file" ] || [[ -r $file && ! -d $file ]] || die "cannot read the file $file"; done
 for name in "${kept_options[@]}"; do [ -n "${!name+given}" ] || printf -v "$name" %s "$(remembered "$known_host" "$name")"; done
 # A remembered archive may have been deleted after it was sent.
 [ -r "$images" ] || images=''
@@ -110,7 +113,7 @@ if [ "$MODE" = recover ]; then
     secrets=${secrets:-$backup_dir/${known_host#*@}/secrets.tar} WITHOUT_OLD=yes
     [ -z "$settings" ] || die "--recover uses the lost server's settings, not --settings"
     first_settings >/dev/null 2>&1 || die "cannot read the lost server's secrets from $secrets; name the file with --secrets"
-    first_settings | grep -x BACKUP_TYPE=s3 >/dev/null || die "according to $secrets, the backups were only on the lost server (BACKUP_TYPE): there is nothing to recover from"
+    first_settings | grep -x BACKUP_TYPE=s3 >/dev/null || die "according to $secrets, the backups were only on the lost server (BACKUP_TYPE): there is nothing to recover from. If you have a newer file, name it with --secrets"
     first_settings | grep -E '^COMPOSE_PROFILES=.*(supabase|auth|rest|realtime|storage|meta|studio|gateway|tls)' >/dev/null || WITHOUT_SUPABASE=yes
     say "recovering with $secrets"
 fi
@@ -265,6 +268,8 @@ save_secrets() {
     if [ -e "$file" ] && ! cmp -s "$file" "$file.new"; then cp -p "$file" "${file%.tar}-until-$(date -u +%Y%m%dT%H%M%SZ).tar"; fi
     mv "$file.new" "$file"
     step saved
+    if [ "$MODE" = recover ]; then remember "$host" images backup_dir ssh_config; else remember "$host" "${kept_options[@]}"; fi
+    echo "$host" >"$memory/last-saved"
     echo "    saved the secrets in $file"
 }
 
@@ -390,7 +395,6 @@ conclude() {
         where_things_are
     fi
     if [ "$MODE" = recover ]; then
-        remember "$host" images backup_dir ssh_config
         say "recovered in $SECONDS s; point DNS and your applications at $PUBLIC_HOST"
         step losses
     fi

@@ -31,11 +31,12 @@ die() {
 say() { printf '==> %s\n' "$*"; }
 
 while [ $# -gt 0 ]; do
+    case $1 in --env | --database-host | --supabase-url | --ssh-config) [[ ${2:--} != -* ]] || die "$1 needs a value" ;; esac
     case $1 in
-        --env) env_file=${2:?--env needs a file} && shift ;;
-        --database-host) database_host=${2:?--database-host needs a name} && shift ;;
-        --supabase-url) supabase_url=${2:?--supabase-url needs an address} && shift ;;
-        --ssh-config) ssh_config=${2:?--ssh-config needs a file} && shift ;;
+        --env) env_file=$2 && shift ;;
+        --database-host) database_host=$2 && shift ;;
+        --supabase-url) supabase_url=$2 && shift ;;
+        --ssh-config) ssh_config=$2 && shift ;;
         --read-write) rights=--read-write ;;
         --service-key) service_key=--service-key ;;
         --close-tunnel) only_close=yes ;;

@@ -13,6 +13,8 @@ finding() {
     bad=1
 }
 
+settings_place() { if [ -e "$settings" ]; then echo "$settings on the host"; else echo "the file for --settings"; fi; }
+
 check_system() {
     local id=unknown memory
     [ "$(id -u)" -eq 0 ] || finding "this needs root on the host"
@@ -53,7 +55,7 @@ check_old() {
     fi
     version=$((version / 10000))
     [ "$version" -le "$PG_MAJOR" ] ||
-        finding "the old database is PostgreSQL $version, the new one $PG_MAJOR: data can be migrated only to the same or a later version"
+        finding "the old database is PostgreSQL $version, the new one $PG_MAJOR: data can be migrated only to the same or a later version; raise PG_MAJOR in $(settings_place)"
     [ "$(old_sql "${OLD_DATABASE:-postgres}" 'select rolsuper from pg_roles where rolname = current_user')" = t ] ||
         finding "${OLD_USER:-postgres} is not a superuser of the old database; --old-user names one"
     say "old database${OLD_CONTAINER:+ in the container $OLD_CONTAINER}: PostgreSQL $version, $(old_databases | tr '\n' ' ')"
@@ -93,7 +95,7 @@ check_ports() {
         port=$(chosen "${pair%%=*}")
         port=${port:-${pair#*=}}
         if [ -n "$port" ] && taken "$port" && ! ours "$port"; then
-            finding "port $port is taken by $(ss -Hltnp "sport = :$port" | awk '{print $NF; exit}'): stop that program, or set ${pair%%=*} in the file for --settings"
+            finding "port $port is taken by $(ss -Hltnp "sport = :$port" | awk '{print $NF; exit}'): stop that program, or set ${pair%%=*} in $(settings_place)"
         fi
     done
 }

@@ -53,14 +53,14 @@ public_ports() {
     done
 }
 
-# old_auth_settings [all]: copies the old Auth's settings into those that are empty, or into all.
+# old_auth_settings: copies the old Auth's settings into those that are empty.
 old_auth_settings() {
     local pair value
     for pair in DISABLE_SIGNUP=DISABLE_SIGNUP ENABLE_EMAIL_SIGNUP=EXTERNAL_EMAIL_ENABLED ENABLE_EMAIL_AUTOCONFIRM=MAILER_AUTOCONFIRM \
         ENABLE_ANONYMOUS_USERS=EXTERNAL_ANONYMOUS_USERS_ENABLED SITE_URL=SITE_URL ADDITIONAL_REDIRECT_URLS=URI_ALLOW_LIST JWT_EXPIRY=JWT_EXP; do
         value=$(old_auth "${pair#*=}")
         if [ -z "$value" ] || [ "$value" = "$(setting "${pair%%=*}")" ]; then continue; fi
-        if [ "${1:-}" = all ] || [ -z "$(setting "${pair%%=*}")" ]; then
+        if [ -z "$(setting "${pair%%=*}")" ]; then
             change "${pair%%=*}" "$value"
         else
             say "warning: ${pair%%=*} is $(setting "${pair%%=*}"), and the old Auth has $value"
@@ -73,13 +73,8 @@ old_auth_settings() {
 first_settings() {
     local final=$settings
     local -x settings=$final.new GARDENOS_ENV=$final.new
-    if [ -e "$var/settings" ]; then
-        cp "$var/settings" "$settings"
-        ! moving || old_auth_settings
-    else
-        cp "$final.example" "$settings"
-        ! moving || old_auth_settings all
-    fi
+    if [ -e "$var/settings" ]; then cp "$var/settings" "$settings"; else cp "$final.example" "$settings"; fi
+    ! moving || old_auth_settings
     [ "$(setting PUBLIC_HOST)" != gardenos.example.org ] || change PUBLIC_HOST "$PUBLIC_HOST"
     change PG_MAJOR "$PG_MAJOR"
     [ "$(setting POSTGRES_IMAGE)" != gardenos/postgres:15 ] || change POSTGRES_IMAGE "gardenos/postgres:$PG_MAJOR"

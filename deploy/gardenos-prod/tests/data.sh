@@ -90,6 +90,8 @@ restored() {
     source "$project/deploy/gardenos-prod/host/data.sh"
     # shellcheck source=deploy/gardenos-prod/host/stack.sh
     source "$project/deploy/gardenos-prod/host/stack.sh"
+    # shellcheck source=deploy/gardenos-prod/host/settings.sh
+    source "$project/deploy/gardenos-prod/host/settings.sh"
     old() { as_postgres old env PGUSER=supabase_admin "PGOPTIONS=$old_options" "$@"; }
     var=$work/var stack=$files settings=$work/settings.data
     echo POSTGRES_DB=crm >"$settings"

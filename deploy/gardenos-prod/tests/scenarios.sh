@@ -139,7 +139,7 @@ old_supabase_in_containers() {
     image_of_17
     docker save gardenos/postgres:17 "${names[@]:1}" | inside docker load -q >/dev/null
     inside bash -e >/dev/null <<'END'
-docker run --detach --name supabase-db --no-healthcheck --entrypoint sh gardenos/postgres:17 -c 'initdb -U supabase_admin -A trust data/old && exec postgres -D data/old'
+docker run --detach --name supabase-db --no-healthcheck --entrypoint sh gardenos/postgres:17 -c '[ -d data/old ] || initdb -U supabase_admin -A trust data/old; exec postgres -D data/old'
 for file in /usr/share/postgresql/15/extension/pgjwt*; do docker cp "$file" supabase-db:/usr/share/postgresql/17/extension/; done
 docker create --name supabase-auth --env GOTRUE_DISABLE_SIGNUP=true --env GOTRUE_SITE_URL=https://crm.example.org gardenos/postgres:17
 docker create --name supabase-storage --volume /srv/supabase/volumes/storage:/var/lib/storage gardenos/postgres:17

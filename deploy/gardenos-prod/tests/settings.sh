@@ -58,6 +58,15 @@ mistakes_checks() {
     grep -q '^Prepares the stack' "$work/help" || die "--help does not print the description"
 }
 
+# No host is given or remembered, so nothing can be deployed.
+option_checks() {
+    local command
+    for command in 'deploy-gardenos-prod-to-hetzner.sh --backup-dir --rehearse' 'setup-local-for-hetzner-gardenos.sh --env --read-write'; do
+        # shellcheck disable=SC2086 # a command and its options
+        [[ $(XDG_CONFIG_HOME=$work "$project"/deploy/$command 2>&1) == *'needs a value' ]] || die "an option is taken for a value: $command"
+    done
+}
+
 settings_checks() {
     "$stack/scripts/compute-parameters" >/dev/null
     [ "$(stat -c %a "$stack/runtime")" = 700 ] || die "every user of the host can read the secrets in runtime/"
@@ -71,6 +80,7 @@ settings_checks() {
     grep -q '{password: "in.quotation-marks"}' "$stack/runtime/postgres-1/90-secrets.yml" || die "quotation marks are taken for a part of the password"
     with_setting DASHBOARD_PASSWORD 'My garden, 1!' configure || die "a dashboard password with punctuation was rejected"
     mistakes_checks
+    option_checks
     echo "    settings: invalid values are rejected, and the error names the key"
 }
 
