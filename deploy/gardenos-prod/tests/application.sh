@@ -2,13 +2,13 @@
 # End-user checks of deploy/gardenos-prod/test, with Supabase's official Python client and a page in a browser. Sourced.
 # shellcheck disable=SC2154 # project, work, cache and stack are set by the test
 
-# The application's schema.
+# The application's schema. The publication may already have the table, or all tables.
 application_sql="set client_min_messages = warning;
     create table if not exists public.notes(id bigserial primary key, author uuid default auth.uid(), text text not null, at timestamptz default now());
     alter table public.notes enable row level security;
     drop policy if exists own on public.notes;
     create policy own on public.notes using (author = auth.uid()) with check (author = auth.uid());
-    do \$\$ begin alter publication supabase_realtime add table public.notes; exception when duplicate_object then null; end \$\$"
+    do \$\$ begin alter publication supabase_realtime add table public.notes; exception when duplicate_object or object_not_in_prerequisite_state then null; end \$\$"
 
 official_client() {
     [ -e "$cache/supabase" ] || "$cache/bin/pip" --disable-pip-version-check --quiet install supabase==2.34.3
