@@ -13,7 +13,7 @@
 #   --env FILE             (default .env.local)
 #   --database-host NAME   how this machine reaches 5000 and 5001 (default: HOST, or a tunnel)
 #   --supabase-url URL     Supabase's URL (default: the server's public address if it works, or a tunnel)
-#   --read-write           allow the database role to change rows (default: read-only)
+#   --read-write           use the database role that may change rows (default: the read-only role)
 #   --service-key          also write SUPABASE_SERVICE_ROLE_KEY, which bypasses row-level security
 #   --close-tunnel         only close the tunnel
 #   --ssh-config FILE      as in ssh -F
@@ -131,6 +131,7 @@ fetch() {
     on_host true </dev/null || die "cannot log in to $host with ssh"
     say "settings from $host"
     on_host "/opt/gardenos-prod/scripts/developer-settings $rights $service_key" </dev/null >"$work/settings" || die "cannot fetch the developer settings from the server"
+    grep -q '^DEVELOPER_ROLE=' "$work/settings" || die "the server has an earlier release of the scripts: deploy again first"
     # Absolute, since the application may run anywhere.
     ca_file=$(cd "$(dirname "$env_file")" && pwd)/gardenos-ca.crt
     on_host 'cat /opt/gardenos-prod/certs/clients/ca.crt' </dev/null >"$work/ca.crt"
@@ -282,7 +283,7 @@ try
 try_supabase
 say "ready"
 cat <<TEXT
-    database  $(value POSTGRES_DB) at $database_host:$(value DATABASE_PORT) (writes), :$(value DATABASE_READ_PORT) (reads), role gardenos_developer, $([ -n "$rights" ] && echo "may change rows" || echo "reads only")
+    database  $(value POSTGRES_DB) at $database_host:$(value DATABASE_PORT) (writes), :$(value DATABASE_READ_PORT) (reads), role $(value DEVELOPER_ROLE), $([ -n "$rights" ] && echo "may change rows" || echo "reads only")
     Supabase  $(value SUPABASE_PUBLIC_URL | grep . || echo none)
     settings  $env_file, for you only
     next      npm run dev, then http://localhost:3000

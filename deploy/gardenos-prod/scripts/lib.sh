@@ -227,10 +227,12 @@ apply_passwords() {
             supabase_functions_admin pgbouncer gardenos_monitor; do
             printf "alter role %s password :'password_%s';\n" "$role" "$role"
         done
-        # This role exists only after developer-settings has run.
-        printf "\\\\set password_developer '%s'\n" "$(setting DEVELOPER_PASSWORD)"
-        printf '%s\n' "select format('alter role %I password %L', rolname, :'password_developer')" \
-            "from pg_roles where rolname = 'gardenos_developer' \\gexec"
+        # These roles exist only after developer-settings has run.
+        for role in developer developer_rw; do
+            printf "\\\\set password_developer '%s'\n" "$(setting "${role^^}_PASSWORD")"
+            printf '%s\n' "select format('alter role %I password %L', rolname, :'password_developer')" \
+                "from pg_roles where rolname = 'gardenos_$role' \\gexec"
+        done
         echo 'commit;'
     } | docker exec -i -e "PGOPTIONS=-c log_statement=none -c log_min_duration_statement=-1 -c log_min_error_statement=panic ${2:-}" \
         "$1" psql -U postgres -XAtq -v ON_ERROR_STOP=1 -d postgres -f -

@@ -128,9 +128,12 @@ replace_node() {
 }
 
 rotate_secrets() {
-    local old old_developer
+    local old old_developer old_writer change='update counters set hits = hits where false'
     old=$(secret POSTGRES_PASSWORD)
+    "$stack/scripts/developer-settings" --read-write >/dev/null
     "$stack/scripts/developer-settings" >/dev/null
+    old_writer=$(dsn 5000 gardenos_developer_rw DEVELOPER_RW_PASSWORD)
+    psql -XAtq "$old_writer" -c "$change" || die "a read-only set-up stops another developer's writes"
     old_developer=$(dsn 5000 gardenos_developer DEVELOPER_PASSWORD)
     # An existing session must survive the rotation.
     start_writer
@@ -144,6 +147,8 @@ rotate_secrets() {
         die "the old password is still valid"
     ! psql -XAtqw "$old_developer" -c 'select 1' 2>/dev/null || die "the developers' old password is still valid"
     psql -XAtq "$(dsn 5000 gardenos_developer DEVELOPER_PASSWORD)" -c 'select 1' >/dev/null
+    ! psql -XAtqw "$old_writer" -c 'select 1' 2>/dev/null || die "the old password of the developers who write is still valid"
+    psql -XAtq "$(dsn 5000 gardenos_developer_rw DEVELOPER_RW_PASSWORD)" -c "$change"
     sql 5000 'select 1' >/dev/null
     psql -XAtq "$(dsn 5000 authenticator AUTHENTICATOR_PASSWORD)" -c 'select 1' >/dev/null
     curl -fsS -o /dev/null -u "admin:$(secret STATISTICS_PASSWORD)" http://localhost:7000/stats || die "the statistics do not know the new password"
