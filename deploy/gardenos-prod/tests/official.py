@@ -127,7 +127,8 @@ def main():
     for thread in threads:
         thread.join()
     # What was written last may still be on its way.
-    time.sleep(2)
+    while written and written[-1] not in heard and time.monotonic() < end + 60:
+        time.sleep(0.1)
     quiet.set()
     listener.join()
     said = {name: tally.summary(end) for name, tally in sorted(tallies.items())}
