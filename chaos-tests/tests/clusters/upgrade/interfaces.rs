@@ -7,7 +7,10 @@ use anyhow::{Context, Result, ensure};
 use chaos_tests::process::{self, Launch};
 use chaos_tests::template::SCOPE;
 use chaos_tests::{Binaries, Builder, Cluster, Member, cluster_test, steps, wait};
-use serde_json::Value;
+use proto::overview::evidence::Evidence;
+use proto::time::WallTime;
+use proto::wal::{Lsn, Timeline};
+use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
@@ -45,11 +48,11 @@ fn nothing_that_a_released_version_offers_has_vanished_or_changed_its_type() {
         if let Some(dir) = &recorded {
             return record(&cluster, dir).await;
         }
-        let promised = promised()?;
+        let promised = &promised()? - &journal_evidence();
         wait::until("all that was promised", steps::SETTLE_LIMIT, || async {
             let found = facts(&cluster).await.map_err(|err| format!("{err:#}"))?;
             let lost: Vec<&String> = promised.difference(&found).collect();
-            lost.is_empty().then_some(()).ok_or(format!("{lost:#?}"))
+            lost.is_empty().then_some(()).ok_or(format!("{lost:?}"))
         })
         .await?;
         Ok(())
@@ -58,13 +61,44 @@ fn nothing_that_a_released_version_offers_has_vanished_or_changed_its_type() {
 
 /// Two members after a switchover from node1 to node2.
 async fn with_history(builder: Builder) -> Result<Cluster> {
-    let cluster = builder.quick().members(2).etcds(1).prepare()?;
+    // After one stall of the test machine, doctor would recommend more patience for as long as the agent runs.
+    let patient = json!({"garden": {"patience": "30s"}});
+    let builder = builder
+        .quick()
+        .configure(|settings| settings.dynamic = patient);
+    let cluster = builder.members(2).etcds(1).prepare()?;
     super::absent::start_in_order(&cluster).await?;
     let words = ["switchover", SCOPE, "--candidate", "node2", "--force"];
     cluster.ctl_ok(&words).await?;
     cluster.led_by(1).await?;
     cluster.steady(steps::REST, steps::SETTLE_LIMIT).await?;
     Ok(cluster)
+}
+
+/// The journal has an entry for each change of rule, so timing decides which evidence a cluster shows. The names and
+/// types of these fields are therefore taken from an entry that has all of them.
+fn journal_evidence() -> Facts {
+    let evidence = json!(Evidence {
+        agent_started: true,
+        timeline: Some(Timeline(1)),
+        primary: true,
+        streaming: true,
+        stalled_since: Some(WallTime(1)),
+        shutdown: Some((Timeline(1), Lsn(1))),
+        discards: true,
+        leader: Some("node1".into()),
+        leader_seen: Some(WallTime(1)),
+        synchronous: true,
+        promotes_to: Some(Timeline(2)),
+    });
+    let mut facts = Facts::new();
+    for (name, value) in evidence.as_object().into_iter().flatten() {
+        for role in ["leader", "standby"] {
+            let path = format!("field {role} /garden/journal $.evidence.{name}");
+            fields(&path, value, &mut facts);
+        }
+    }
+    facts
 }
 
 fn folder() -> PathBuf {
