@@ -90,7 +90,7 @@ async fn load_with_same_names(shared: &Shared, state: &ConfState) -> Option<()> 
 async fn reload_and_prove(shared: &Shared, state: &ConfState) -> Result<(), ConnectError> {
     if load_with_one_login(shared).await.is_none() {
         let before = look(shared).await?;
-        load(shared, state, &before.at).await?;
+        load(shared, state, &before).await?;
     }
     if !state.standby {
         gaps::fill(shared);
@@ -121,16 +121,22 @@ async fn load_with_one_login(shared: &Shared) -> Option<()> {
 }
 
 /// Waits until the processes that decide when a commit returns have reloaded (S3): the synchronous WAL senders, and the
-/// checkpointer if the setting is no longer empty. That can take as long as a checkpoint.
-async fn wait_for_readers(shared: &Shared, state: &ConfState) -> Result<(), ConnectError> {
-    let (ProcessSet::Alive(postmaster), true) = (shared.process_set(), state.has_sync_names())
+/// checkpointer if the setting has become empty or is no longer empty. That can take as long as a checkpoint.
+async fn wait_for_readers(
+    shared: &Shared,
+    state: &ConfState,
+    before: &Loaded,
+) -> Result<(), ConnectError> {
+    let emptied = !state.has_sync_names() && !before.names.is_empty();
+    let (ProcessSet::Alive(postmaster), true) =
+        (shared.process_set(), emptied || state.has_sync_names())
     else {
         return Ok(());
     };
     let sql = "SELECT pid FROM pg_catalog.pg_stat_replication WHERE sync_priority > 0 UNION ALL \
                SELECT pid FROM pg_catalog.pg_stat_activity WHERE backend_type = 'checkpointer' AND $1";
     let proof = &shared.ctx.commit_proof;
-    let unproved = proof.of(postmaster) != CommitWait::Proved;
+    let unproved = emptied || proof.of(postmaster) != CommitWait::Proved;
     let client = connect::superuser(&shared.ctx).await?;
     let wait = async {
         let (mut done, mut watched) = (BTreeSet::new(), BTreeMap::<i32, Reload>::new());
@@ -153,7 +159,9 @@ async fn wait_for_readers(shared: &Shared, state: &ConfState) -> Result<(), Conn
         }
     };
     wait.await.map_err(|err| connect::classify(&err))?;
-    proof.loaded_by_all(postmaster);
+    if !emptied {
+        proof.loaded_by_all(postmaster);
+    }
     Ok(())
 }
 
@@ -165,14 +173,14 @@ async fn on_disk<T: Send + 'static>(
     done.map_err(|err| ConnectError::Other(chain(&err)))
 }
 
-async fn load(shared: &Shared, state: &ConfState, before: &str) -> Result<(), ConnectError> {
-    if applied(shared, before, SUSPICIOUS).await? {
+async fn load(shared: &Shared, state: &ConfState, before: &Loaded) -> Result<(), ConnectError> {
+    if applied(shared, &before.at, SUSPICIOUS).await? {
         return Ok(());
     }
     if let Some(complaint) = complaint(shared).await? {
         return load_without_includes(shared, state, before, &complaint).await;
     }
-    match applied(shared, before, LIMIT).await? {
+    match applied(shared, &before.at, LIMIT).await? {
         true => Ok(()),
         false => Err(ConnectError::Silent(format!(
             "the reload did not take effect within {}",
@@ -252,7 +260,7 @@ SELECT s.name, f.setting FROM own, pg_catalog.pg_file_settings f \
 async fn load_without_includes(
     shared: &Shared,
     state: &ConfState,
-    before: &str,
+    before: &Loaded,
     complaint: &str,
 ) -> Result<(), ConnectError> {
     let refused =
@@ -274,11 +282,11 @@ async fn load_without_includes(
     if !replaced {
         return Err(refused());
     }
-    let done = match applied(shared, before, LIMIT).await {
+    let done = match applied(shared, &before.at, LIMIT).await {
         Ok(true) => {
             // Each process reads the files itself, so they must not change until all have done so.
             tokio::time::sleep(READ_TIME).await;
-            wait_for_readers(shared, state).await.map(|()| true)
+            wait_for_readers(shared, state, before).await.map(|()| true)
         }
         other => other,
     };

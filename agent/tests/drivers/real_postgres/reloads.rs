@@ -196,3 +196,30 @@ fn the_crash_of_a_backend_causes_a_sample_and_shows_as_a_new_checkpointer() {
             .await;
     });
 }
+
+/// The checkpointer applies nothing once the broken file is included again, and commits would wait for ever.
+#[test]
+fn a_late_checkpointer_loads_empty_names_although_an_included_file_is_broken() {
+    as_postgres(async {
+        let mut a = primary("a", 23980, "").await;
+        a.driver.configure(with_names("absent", true));
+        assert_eq!(a.task(Task::Configure).await, TaskResult::Done);
+        a.sample(is_proved).await;
+        let base = a.data().join("postgresql.base.conf");
+        let good = std::fs::read_to_string(&base).expect("read");
+        std::fs::write(base, good + "\nwork_men = '4MB'\n").expect("write");
+        let sql = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'checkpointer'";
+        let checkpointer = Pid::from_raw(number(&a, sql).await);
+        kill(checkpointer, Signal::SIGSTOP).expect("stop");
+        a.driver.configure(with_names("", true));
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        kill(checkpointer, Signal::SIGCONT).expect("continue");
+        assert_eq!(a.task(Task::Configure).await, TaskResult::Done);
+        let client = connect::superuser(&a.ctx).await.expect("a session");
+        let settings = "SET statement_timeout = 0; SET synchronous_commit = on";
+        client.batch_execute(settings).await.expect("set");
+        let commit = client.batch_execute("CREATE TABLE t ()");
+        let done = tokio::time::timeout(Duration::from_secs(30), commit).await;
+        done.expect("the commit returns").expect("committed");
+    });
+}
