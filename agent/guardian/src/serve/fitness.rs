@@ -80,9 +80,21 @@ impl Fitness {
         self.grade == Some(Grade::Fast)
     }
 
+    /// A test that has waited for a whole [`CLEARANCE`] shows that the lease itself is shorter than that.
+    fn clearance(&self, now: MonoTime) -> Duration {
+        match now < self.due + CLEARANCE {
+            true => CLEARANCE,
+            false => CLEARANCE / 4,
+        }
+    }
+
     fn record(&mut self, took: Option<Duration>) {
         self.lacks_namespace = self.lacks_namespace && !namespace::is_possible();
         if let Some(took) = took {
+            if took > self.measured() * MARGIN {
+                // An outlier may bar this member from leading until three further tests have replaced it.
+                self.pause = Duration::ZERO;
+            }
             self.recent = [took, self.recent[0], self.recent[1]];
         }
         let grade = if took.is_none() || self.lacks_namespace {
@@ -134,11 +146,12 @@ impl Guardian {
     pub(super) fn measure_again(&mut self) {
         let (fitness, now) = (&mut self.fitness, moment());
         let settled = fitness.is_fast() && fitness.priority.is_some();
+        let clearance = fitness.clearance(now.boot);
         let urgent = self.sweep.is_some()
             || self
                 .clock
                 .remaining(now)
-                .is_some_and(|left| left < CLEARANCE);
+                .is_some_and(|left| left < clearance);
         if settled || urgent || fitness.running.is_some() || now.boot < fitness.due {
             return;
         }
@@ -167,6 +180,23 @@ impl Guardian {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_outlier_on_a_slow_host_is_measured_again_soon() {
+        let mut fitness = Fitness::default();
+        let pauses = [400, 400, 400, 5000].map(|took| {
+            fitness.record(Some(Duration::from_millis(took)));
+            fitness.pause.as_secs()
+        });
+        assert_eq!(pauses, [2, 4, 8, 2]);
+    }
+
+    #[test]
+    fn the_shortest_lease_delays_a_test_but_does_not_prevent_it() {
+        let (fitness, lease) = (Fitness::default(), Duration::from_secs(1));
+        assert!(fitness.clearance(fitness.due) > lease);
+        assert!(fitness.clearance(fitness.due + PAUSE_MAX) < lease);
+    }
 
     #[test]
     fn the_fencing_time_rises_at_once_and_falls_after_three_faster_tests() {

@@ -45,7 +45,11 @@ pub fn terms(o: &Observation, s: &Settings) -> Terms {
     let ours = entry.filter(|entry| entry.record.state == RecordState::Held);
     match (ours, &o.dcs.held) {
         (Some(entry), Some(held)) => Terms {
-            length: held.length.min(Duration::from_millis(entry.record.l_ms)),
+            length: held.length.min(fencing::granted_for(
+                &entry.record,
+                &s.cluster,
+                fencing::time(o, s),
+            )),
             hold: Some(Duration::from_millis(entry.record.wait_ms())),
         },
         _ => Terms {

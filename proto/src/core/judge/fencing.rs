@@ -5,11 +5,13 @@
 //! | another member waits for | so this leader |
 //! |---|---|
 //! | the takeover wait in `/record`, also after it has vouched or given a failsafe grant | announces a longer one: [`record_times`] |
+//! | a takeover wait that cannot be raised without etcd | uses less of each grant: [`granted_for`] |
 //! | `ttl`, after etcd has lost `/record` | keeps lease and fencing time within it: [`record_times`] |
 //! | `ttl`, while `/leader` is the lock, also after a failsafe grant | stops earlier: [`leads_for`] |
 
 use crate::config::{ClusterConfig, NativeConfig, Settings};
 use crate::core::seen::{Guardian, Observation};
+use crate::dcs::LeaseRecord;
 use std::time::Duration;
 
 /// The least margin between our deadline and the expiry of the etcd lease: the time to kill PostgreSQL, plus clock drift over
@@ -53,6 +55,17 @@ pub fn record_times(config: &ClusterConfig, lease_ms: u64, fencing: Duration) ->
         .min(config.timing.ttl().as_secs().saturating_mul(1000))
         .max(usual);
     (lease_ms.saturating_sub(needed.saturating_sub(wait)), wait)
+}
+
+/// For how long a failsafe grant lets the holder of `record` lead. Its fencing time may have risen since it wrote the key.
+pub fn granted_for(record: &LeaseRecord, config: &ClusterConfig, fencing: Duration) -> Duration {
+    let lease = Duration::from_millis(record.l_ms);
+    if fencing <= Duration::from_millis(config.native.fence_ms) {
+        return lease;
+    }
+    let wait = Duration::from_millis(record.wait_ms());
+    let drift = wait / 500;
+    lease.min(wait.saturating_sub(drift + fencing))
 }
 
 /// For how long a member with this fencing time may lead, if the others wait for `ttl`. Half of `ttl` remains even
@@ -103,6 +116,19 @@ mod tests {
                 assert!(leads_for(ttl, fencing) + fencing + DRIFT <= ttl);
             }
         }
+    }
+
+    #[test]
+    fn a_grant_ends_in_time_after_the_fencing_time_has_risen() {
+        let record = json!({
+            "v": 1, "epoch": 1, "owner": "a", "session": "s", "seq": 1, "state": "held",
+            "l_ms": 6000, "w_ms": 6600, "members": ["a", "b"],
+        });
+        let record = serde_json::from_value(record).expect("a record");
+        let lengths = [500, 3000, 9000].map(|ms| {
+            granted_for(&record, &config(&json!({})), Duration::from_millis(ms)).as_millis()
+        });
+        assert_eq!(lengths, [6000, 3586, 0]);
     }
 
     #[test]

@@ -307,7 +307,9 @@ impl Renewal {
         leader: Option<Compare>,
     ) -> (LeaseRecord, Txn) {
         let next = self.next(terms, now);
-        self.shortens = self.may_shorten() || next.wait_ms() < self.base.wait_ms();
+        // A wait that has fallen only with the fencing time still covers the lease that a check would extend.
+        let too_short = next.wait_ms() < self.base.wait_ms() && terms.length < self.held.length;
+        self.shortens = self.may_shorten() || too_short;
         self.first_send.get_or_insert(now);
         self.postponed = false;
         let mut then = vec![Op::put(Key::Record, next.to_value())];

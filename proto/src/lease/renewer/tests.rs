@@ -124,3 +124,14 @@ fn a_slow_response_is_awaited_while_the_next_server_is_asked() {
     };
     assert_eq!(request.limit, urgent);
 }
+
+#[test]
+fn a_leader_keeps_checking_while_a_full_etcd_refuses_a_shorter_fencing_time() {
+    let mut leader = Leader::quiet();
+    if let LeaseGoal::Record { wait, .. } = &mut leader.goal {
+        *wait -= Duration::from_millis(100);
+    }
+    assert!(leader.exchange(4, Reply::Failed(3)).0.is_some());
+    let check = leader.exchange(4, Reply::Committed(Revision(11)));
+    assert_eq!(check, (None, Some(second(12))));
+}
