@@ -89,6 +89,23 @@ pub fn is_awaited(url: &str) -> bool {
         })
 }
 
+/// Waits for the first lookup of the host of this URL, so that it does not count against the time limit of a request.
+/// Returns at once if an earlier lookup has ended, with any result.
+pub async fn prepare(url: &str) {
+    let uri = url.parse::<hyper::Uri>().unwrap_or_default();
+    let Some(name) = uri.host().filter(|name| !name.starts_with('[')) else {
+        return;
+    };
+    let has_result = hosts().get(name).is_some_and(|host| {
+        let host = host.borrow();
+        host.known.is_some() || host.error.is_some()
+    });
+    if !has_result {
+        // The request reports a failure.
+        let _ = lookup(name, 0).await;
+    }
+}
+
 async fn lookup_with(name: &str, resolve: Resolver) -> io::Result<Found> {
     let mut updates = begin(name, resolve)?;
     let before = updates.borrow().clone();

@@ -129,7 +129,10 @@ impl Session {
             let (client, name) = (self.http().clone(), name.clone());
             questions.spawn(async move {
                 let answer = match url {
-                    Ok(url) => client.request(Method::GET, &url, None, limit).await,
+                    Ok(url) => {
+                        garden_client::dns::prepare(&url).await;
+                        client.request(Method::GET, &url, None, limit).await
+                    }
                     Err(err) => Err(err),
                 };
                 (name, answer)

@@ -23,10 +23,6 @@ const LOOP_LIMIT: Duration = Duration::from_secs(10);
 /// later response would be useless.
 const FAILSAFE_REPLY_LIMIT: Duration = Duration::from_millis(1800);
 
-/// Added to the start timeout of a restart request. It covers waiting for the leader to remove this standby from the
-/// synchronous standbys, and the shutdown, which has no timeout.
-const RESTART_EXTRA: Duration = Duration::from_secs(600);
-
 /// The response when the HA loop does not accept or complete a request in time.
 const BUSY: &str = "the agent is busy: try again in a few seconds";
 
@@ -61,12 +57,11 @@ pub(super) async fn restart(
     if let Some(reply) = body.obstacle(&published) {
         return reply.into();
     }
-    let default = published.settings.cluster.primary_start_timeout;
-    let start = body.timeout.map_or(default, Duration::from_secs);
+    // The HA loop responds when the restart has ended. The time of its checkpoints grows with the database.
     let limit = if body.schedule.is_some() {
         LOOP_LIMIT
     } else {
-        start + RESTART_EXTRA
+        Duration::MAX
     };
     let reply = ask_loop(&shared, |reply| RestRequest::Restart { body, reply }, limit).await;
     answer_or(reply, 503, "postgres is still starting")

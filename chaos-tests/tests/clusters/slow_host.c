@@ -24,6 +24,6 @@ int open(const char *path, int flags, int mode) {
 }
 
 int getaddrinfo(const char *host, const char *service, const struct addrinfo *hints, struct addrinfo **found) {
-    if (host && strcmp(host, "localhost") == 0) delay("SLOW_LOOKUP");
+    if (host && strcasecmp(host, "localhost") == 0) delay("SLOW_LOOKUP");
     return REAL(getaddrinfo)(host, service, hints, found);
 }

@@ -141,19 +141,29 @@ fn a_member_joins_although_each_name_lookup_takes_five_seconds() {
     cluster_test("slow_dns", async {
         let cluster = led_by_node1(Builder::from_environment()?.quick()).await?;
         let (member, port) = (cluster.member(1)?, cluster.etcds()[0].client_port);
-        member.edit(
-            &json!({"etcd3": {"hosts": [format!("localhost:{port}")], "use_proxies": true}}),
-        )?;
+        member.edit(&json!({
+            "etcd3": {"hosts": [format!("localhost:{port}")], "use_proxies": true},
+            // Another spelling, so that the lookup for etcd does not serve this address.
+            "restapi": {"connect_address": format!("LOCALHOST:{}", member.rest_port)},
+        }))?;
         let env = delayed(&cluster, &[("SLOW_LOOKUP", 5000)])?;
         member.start_with(env.clone())?;
         member.check_until("/replica", 200).await?;
-        let mut list = Command::new(&cluster.binaries().ctl);
-        list.envs(env)
-            .env("HOME", cluster.dir())
-            .arg("-c")
-            .arg(&member.config)
-            .arg("list");
-        let printed = String::from_utf8(process::tool(list, "")?)?;
+        let ctl = |words: &[&str]| -> Result<String> {
+            let mut ctl = Command::new(&cluster.binaries().ctl);
+            ctl.envs(&env)
+                .env("HOME", cluster.dir())
+                .arg("-c")
+                .arg(&member.config)
+                .args(words);
+            Ok(String::from_utf8(process::tool(ctl, "")?)?)
+        };
+        let printed = ctl(&["timeline", "--all"])?;
+        ensure!(
+            printed.contains("node2"),
+            "its journal is missing: {printed}"
+        );
+        let printed = ctl(&["list"])?;
         ensure!(
             printed.contains("Leader") && !printed.contains("etcd"),
             "{printed}"

@@ -3,6 +3,7 @@
 
 use super::gaps;
 use super::start_errors;
+use super::stop;
 use super::target_dir;
 use super::target_timeline;
 use crate::postgres::conf::{self, ConfState};
@@ -21,6 +22,10 @@ use tokio::time::Instant;
 
 /// How long a start waits for the guardian to report that all processes of the previous server have exited.
 const EMPTY_LIMIT: Duration = Duration::from_secs(5);
+
+/// How long a start waits for the archive to show a stray timeline. PostgreSQL then starts and has to wait for the same
+/// file, and is started again if the late response requires that.
+const ARCHIVE_DELAY: Duration = Duration::from_secs(5);
 
 /// Starts PostgreSQL as a primary ([`proto::core::seen::Job::StartPrimary`]).
 pub(crate) async fn primary(job: &JobCx, timeout: Duration) -> Result<JobEnd, JobError> {
@@ -41,11 +46,24 @@ pub(crate) async fn standby(
 ) -> Result<JobEnd, JobError> {
     let dir = job.ctx().data_dir();
     job.blocking(move || history::vacate(&dir)).await?;
-    let state = ConfState {
-        timeline: target_timeline::for_start(job).await?,
+    let state = |timeline| ConfState {
+        timeline,
         ..job.shared.conf_state(true, follow)
     };
-    launch(job, &state, timeout).await
+    let mut target = std::pin::pin!(target_timeline::for_start(job));
+    let timeline = match tokio::time::timeout(ARCHIVE_DELAY, &mut target).await {
+        Ok(timeline) => timeline?,
+        Err(_) => {
+            let latest = state(None);
+            let timeline = tokio::select! {
+                end = launch(job, &latest, timeout) => return end,
+                Ok(Some(timeline)) = target => timeline,
+            };
+            stop::halt(job, &stop::Stop::immediate()).await?;
+            Some(timeline)
+        }
+    };
+    launch(job, &state(timeline), timeout).await
 }
 
 /// Writes the configuration, launches the postmaster, and waits until it accepts connections. After a timeout or a

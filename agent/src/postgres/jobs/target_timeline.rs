@@ -15,10 +15,6 @@ use crate::postgres::pgdata::controldata;
 use crate::postgres::pgdata::history;
 use crate::postgres::shared::{JobCx, JobError};
 use proto::wal::Timeline;
-use std::time::Duration;
-
-/// The timeout for `restore_command`. A slower archive also delays PostgreSQL's start, which is reported separately.
-const LOOK_LIMIT: Duration = Duration::from_secs(5);
 
 /// The `recovery_target_timeline` for this start; `None` means `latest`.
 pub(crate) async fn for_start(job: &JobCx) -> Result<Option<Timeline>, JobError> {
@@ -64,7 +60,7 @@ async fn is_known(job: &JobCx, timeline: Timeline) -> Result<bool, JobError> {
         return Ok(false);
     };
     let name = history::name(timeline);
-    let found = archive::has(&dir, &restore, &name, LOOK_LIMIT, &job.cancel).await;
+    let found = archive::has(&dir, &restore, &name, archive::ONE_FILE_LIMIT, &job.cancel).await;
     job.check()?;
     Ok(found?)
 }

@@ -98,3 +98,19 @@ fn a_standby_is_started_for_the_leaders_timeline_and_not_for_the_latest_one() {
         drop(dir);
     });
 }
+
+#[test]
+fn a_late_response_of_the_archive_still_keeps_a_standby_on_the_leaders_timeline() {
+    as_postgres(async {
+        let (_dir, extra) = archive();
+        let a = primary_beside_a_stray_timeline(23254, &extra).await;
+        let slow = "restore_command: 'case %f in *2.history) test ! -e slow || sleep 7;; esac; ";
+        let mut c = Node::new("c", 23256, &extra.replace("restore_command: '", slow));
+        assert!(matches!(c.job(clone_of(&a)).await, JobEnd::Failed(_)));
+        std::fs::write(c.data().join("slow"), "").expect("written");
+        c.driver.leaders_timeline(Some(Timeline(1)));
+        assert_eq!(c.job(start(a.upstream())).await, JobEnd::Done);
+        c.streams_from(&a).await;
+        c.sample(|pg| bound(pg) == Some(Some(Timeline(1)))).await;
+    });
+}
