@@ -130,10 +130,7 @@ fn shutdown(seen: &Observation) -> Option<(Timeline, Lsn)> {
 
 fn last_sign(seen: &Observation, memory: &Memory, leader: &MemberName) -> Option<WallTime> {
     let heartbeat = seen.heartbeats.get(leader).map(|heartbeat| heartbeat.at);
-    let agent = wall(
-        seen,
-        heartbeat.max(memory.doubt.alive).max(memory.doubt.heard)?,
-    );
+    let agent = wall(seen, heartbeat.max(memory.doubt.last_sign())?);
     // Also use the time of the last replayed commit, which under load is closer to the leader's
     // failure. That time alone is not enough, because an idle primary may commit nothing for hours.
     let commit = sample(seen).and_then(|sample| sample.replayed_timestamp.as_deref());

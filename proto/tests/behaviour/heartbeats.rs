@@ -27,7 +27,7 @@ fn under_quiet_record(me: &str, more: Value, stood: u64) -> Fixture {
 /// What node2 does about the leader, who was last heard of so many milliseconds ago.
 fn reaction(heard: u64, lease_left: Option<u64>) -> &'static str {
     let scene = under_quiet_record("node2", json!({}), 60_000).with(|scene| {
-        scene.m.doubt.heard = Some(ago(heard));
+        scene.m.doubt.confirmed(None, None, ago(heard));
         let seen = lease_left.map(|left| HeartbeatSeen {
             at: ago(heard),
             next: Duration::from_millis(625),

@@ -152,7 +152,7 @@ fn a_cut_off_is_withdrawn_when_the_leader_confirms_that_it_leads() {
             .key("record", Some(&record.to_string()))
             .key("fence/node3", None)
             .with(|scene| {
-                scene.m.suspicion.promised_at = Some(MonoTime(NOW.0 - 5_000_000_000));
+                scene.m.suspicion.cuts_off(MonoTime(NOW.0 - 5_000_000_000));
                 let status = PeerStatus {
                     lease_left: lease_left.map(Duration::from_secs),
                     ..PeerStatus::default()

@@ -43,7 +43,10 @@ fn a_leader_that_does_not_answer_is_challenged_in_pause_too() {
         let scene = scene("node2", paused(), json!({}))
             .key("record", Some(&record.to_string()))
             .with(|scene| {
-                scene.m.doubt.heard = Some(MonoTime(NOW.0 - silent_ms * 1_000_000));
+                scene
+                    .m
+                    .doubt
+                    .confirmed(None, None, MonoTime(NOW.0 - silent_ms * 1_000_000));
             });
         let (decision, _) = scene.decide();
         let challenge = |action: &Action| {

@@ -281,7 +281,7 @@ fn stopped(cx: &mut Context, finished: &Finished) {
         handover.ended_at = Some(finished.at);
     }
     if let Some(down) = &mut cx.memory.stepping_down {
-        down.shutdown = shutdown;
+        *down = down.after_shutdown(shutdown);
     }
     // Like Patroni, report the previous role, except after a handover, when another member may already lead.
     let told = role.filter(|_| !handed_over).or(cx.memory.role);

@@ -95,7 +95,7 @@ fn release_and_exit(cx: &mut Context) -> Reason {
         .memory
         .stepping_down
         .get_or_insert(SteppingDown::at(cx.seen.now));
-    let (since, position) = (down.since, down.shutdown.or_else(|| last_shutdown(cx)));
+    let (since, position) = (down.since(), down.shutdown().or_else(|| last_shutdown(cx)));
     cx.keep_leading = false;
     let ours = matches!(cx.lock, Lock::Mine(_) | Lock::Inherited);
     // The leader key expires anyway, so wait only a few seconds for an etcd that does not respond.

@@ -98,7 +98,7 @@ fn promised_state(
     let need = u32::try_from(needed(view)).unwrap_or(u32::MAX);
     cx.probe(Duration::from_millis(200));
     cx.wake_in(Duration::from_millis(200));
-    let promised_at = *cx.memory.suspicion.promised_at.get_or_insert(cx.seen.now);
+    let promised_at = cx.memory.suspicion.cut_off_since(cx.seen.now);
     // Reconnect even if enough standbys have disconnected: perhaps none of them may lead, and commits wait for us.
     if doubt::Signs::of(cx, leader, entry).leads() > Some(promised_at)
         && cx.seen.now.since(promised_at) >= QUORUM_GRACE
@@ -121,13 +121,13 @@ fn promised_state(
     }
     let config = &cx.settings.cluster;
     if let Err(have) = takeover_set(view, config, epoch, 0) {
-        cx.memory.suspicion.quorum_since = None;
+        cx.memory.suspicion.lacks_quorum();
         return Reason::WaitPromises {
             have: u32::try_from(have).unwrap_or(u32::MAX),
             need,
         };
     }
-    let quorum_since = *cx.memory.suspicion.quorum_since.get_or_insert(cx.seen.now);
+    let quorum_since = cx.memory.suspicion.has_quorum(cx.seen.now);
     // The most advanced disconnected standby takes over. If it does not, the next sufficient set is tried.
     let skip =
         usize::try_from(cx.seen.now.since(quorum_since).as_millis() / BEST_GRACE.as_millis())

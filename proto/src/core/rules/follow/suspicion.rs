@@ -41,7 +41,7 @@ pub fn suspect(
         cx.wake(first_look?);
         return None;
     }
-    let since = *cx.memory.suspicion.since.get_or_insert(now);
+    let since = cx.memory.suspicion.begin(now);
     cx.probe(Duration::from_millis(100));
     let streams = (sample.receiver.as_ref()).is_some_and(|r| r.status == "streaming");
     let due = alive + cut_offs::silence_limit(entry.record.l_ms, &cx.settings.cluster);
@@ -63,12 +63,12 @@ pub fn suspect(
             return ask_at(cx, leader, next);
         }
         _ => {
-            cx.memory.doubt.alive = Some(alive.max(answer.asked_at));
+            cx.memory.doubt.was_alive(answer.asked_at);
             return ask_at(cx, leader, answer.asked_at + peers::FIRST_RESULTS);
         }
     };
     if cx.may(Task::Promise) {
-        cx.memory.suspicion.promised_at = Some(now);
+        cx.memory.suspicion.cuts_off(now);
         cx.push(Action::Promise(entry.record.epoch));
     }
     Some(Reason::Suspect {
@@ -99,18 +99,13 @@ fn last_sign(
     let agent = Signs::of(cx, leader, entry).alive();
     let doubt = &mut cx.memory.doubt;
     // New WAL is a sign of life, but its time of arrival is known only while samples are frequent.
-    let grew = std::mem::replace(&mut doubt.received, sample.receive_lsn) < sample.receive_lsn;
-    let wal = (cx.memory.suspicion.since)
+    let grew = doubt.has_new_wal(sample.receive_lsn);
+    let wal = (cx.memory.suspicion.since())
         .filter(|since| grew && cx.seen.postgres.sql_at > *since + 2 * ASK_PAUSE);
-    let signs = [
-        doubt.alive,
-        doubt.heard,
-        agent,
-        wal.map(|_| cx.seen.postgres.sql_at),
-    ];
-    *doubt
-        .alive
-        .insert(signs.into_iter().flatten().max().unwrap_or(seen))
+    let wal = wal.map(|_| cx.seen.postgres.sql_at);
+    let last = doubt.last_sign().max(agent).max(wal).unwrap_or(seen);
+    doubt.was_alive(last);
+    last
 }
 
 /// How long `/record` may remain unchanged before we check the leader. `None` if the leader renews it only on request,

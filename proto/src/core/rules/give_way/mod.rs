@@ -75,14 +75,14 @@ fn leave(cx: &mut Context, cause: Cause, since: MonoTime, candidate: MemberName)
             }
         }
         Cause::SlowStart => {
-            down.aborts = true;
+            down = down.aborting(None);
             Reason::StartTooSlow { took: lasted }
         }
         Cause::StuckPromotion => {
             cx.memory
                 .candidacy
                 .abstain(now + cx.settings.cluster.timing.ttl());
-            (down.aborts, down.unpromoted) = (true, stuck::unpromoted(cx));
+            down = down.aborting(stuck::unpromoted(cx));
             Reason::PromotionStuck {
                 stood: lasted,
                 candidate,

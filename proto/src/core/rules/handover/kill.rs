@@ -100,10 +100,7 @@ pub fn begin(cx: &mut Context) -> Reason {
     cx.memory.handover = None;
     // Clear the request only together with the lock. If it disappeared while we still lead, the
     // caller would take it as refused.
-    let down = SteppingDown {
-        election: lacking.is_some(),
-        ..SteppingDown::at(now)
-    };
+    let down = SteppingDown::at(now).with_election(lacking.is_some());
     release::begin_with(cx, down, Reason::HandoverKill)
 }
 

@@ -52,16 +52,14 @@ pub fn watch_leader(cx: &mut Context) {
         return;
     };
     let signs = Signs::of(cx, &leader, entry);
-    let told = signs.confirmed;
-    if told > cx.memory.doubt.heard {
-        cx.memory.doubt.challenges = 0;
-    }
-    let heard = told.max(seen).max(cx.memory.doubt.heard);
-    let heard = *cx.memory.doubt.heard.insert(heard.unwrap_or(cx.seen.now));
+    let heard = cx
+        .memory
+        .doubt
+        .confirmed(signs.confirmed, seen, cx.seen.now);
     // The first half of the detection time allows two requests to the leader's agent; the second half is for the
     // renewal request through etcd.
     let patience = cx.settings.cluster.native.doubt() / 2;
-    let challenges = cx.memory.doubt.challenges;
+    let challenges = cx.memory.doubt.challenges();
     let asked = peers::received_from(cx, &leader, heard).map(|answer| answer.asked_at);
     let heartbeat = heartbeat(cx, &leader, &entry.record);
     let due = heartbeat.map(|heartbeat| heartbeat.at + heartbeat.next.min(patience));
@@ -75,7 +73,7 @@ pub fn watch_leader(cx: &mut Context) {
     // A leader that has lost etcd is challenged even if it responds, because grants can be refused only for a free lock.
     if cx.seen.now >= until || signs.failsafe_request > signs.record {
         if cx.write(Task::Challenge, challenge) {
-            cx.memory.doubt.challenges += 1;
+            cx.memory.doubt.challenged();
         }
         return;
     }

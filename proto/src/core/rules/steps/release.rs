@@ -14,10 +14,7 @@ use std::time::Duration;
 /// Begins to give the lock up. From here on we do not take it back before the key is gone, even if
 /// the first attempt to release it fails.
 pub fn begin(cx: &mut Context, shutdown: Option<(Timeline, Lsn)>, reason: Reason) -> Reason {
-    let down = SteppingDown {
-        shutdown,
-        ..SteppingDown::at(cx.seen.now)
-    };
+    let down = SteppingDown::at(cx.seen.now).after_shutdown(shutdown);
     begin_with(cx, down, reason)
 }
 
@@ -52,7 +49,7 @@ pub fn step_down(cx: &mut Context) -> Reason {
         _ if cx.may_write() => false,
         Process::Gone => true,
         Process::Alive { .. } => {
-            cx.paused() || (cx.sample().is_some_and(|sample| sample.in_recovery) && !down.aborts)
+            cx.paused() || (cx.sample().is_some_and(|sample| sample.in_recovery) && !down.aborts())
         }
         Process::Unknown | Process::Orphans => false,
     };
@@ -65,7 +62,7 @@ pub fn step_down(cx: &mut Context) -> Reason {
     }
     if !harmless {
         // Guarantee S10: stop PostgreSQL before releasing the lock.
-        return match down.aborts {
+        return match down.aborts() {
             _ if !cx.alive() && cx.seen.job.is_none() => Reason::Releasing,
             true => stop::stop_for(
                 cx,
@@ -76,7 +73,7 @@ pub fn step_down(cx: &mut Context) -> Reason {
             false => stop::stop_for(cx, StopReason::LostLock, StopMode::Fast, Reason::Releasing),
         };
     }
-    order(cx, down.shutdown);
+    order(cx, down.shutdown());
     Reason::Releasing
 }
 
@@ -111,7 +108,7 @@ fn heirs(cx: &Context) -> Vec<String> {
     match cx
         .memory
         .stepping_down
-        .and_then(|down| Some((down.unpromoted?, down.since)))
+        .and_then(|down| Some((down.unpromoted()?, down.since())))
     {
         Some((end, since)) if active && gone && !recovered => {
             // These are the responses on which the decision to step down was based.
@@ -140,7 +137,7 @@ pub fn order(cx: &mut Context, shutdown: Option<(Timeline, Lsn)>) {
             txn.when.push(transactions::sync_as_read(&view.sync));
             txn.then.push(Op::put(Key::Sync, value));
         }
-        let election = cx.memory.stepping_down.is_some_and(|down| down.election);
+        let election = cx.memory.stepping_down.is_some_and(|down| down.election());
         if let Some(request) = cx.request().filter(|_| election) {
             let clear = transactions::clear_failover(request);
             txn.when.extend(clear.when);

@@ -8,13 +8,55 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Doubt {
     /// When the leader last confirmed its leadership, directly or by writing its lease record.
-    pub heard: Option<MonoTime>,
+    heard: Option<MonoTime>,
     /// How often we have asked the leader to renew `/record` since its last direct confirmation.
-    pub challenges: u32,
+    challenges: u32,
     /// The leader's last sign of life of any kind, even if it did not confirm the leadership.
     #[serde(default)]
-    pub alive: Option<MonoTime>,
+    alive: Option<MonoTime>,
     /// The received WAL position at the last sample.
     #[serde(default)]
-    pub received: Lsn,
+    received: Lsn,
+}
+
+impl Doubt {
+    /// The leader's last sign of life of any kind.
+    pub fn last_sign(&self) -> Option<MonoTime> {
+        self.alive.max(self.heard)
+    }
+
+    /// How often we have asked the leader to renew `/record` since its last direct confirmation.
+    pub fn challenges(&self) -> u32 {
+        self.challenges
+    }
+
+    /// Counts a challenge.
+    pub fn challenged(&mut self) {
+        self.challenges += 1;
+    }
+
+    /// Notes when the leader has confirmed its leadership directly and in `/record`. Returns the latest confirmation so
+    /// far; the first call counts as one.
+    pub fn confirmed(
+        &mut self,
+        directly: Option<MonoTime>,
+        in_record: Option<MonoTime>,
+        now: MonoTime,
+    ) -> MonoTime {
+        if directly > self.heard {
+            self.challenges = 0;
+        }
+        let heard = directly.max(in_record).max(self.heard);
+        *self.heard.insert(heard.unwrap_or(now))
+    }
+
+    /// Notes a sign of life.
+    pub fn was_alive(&mut self, at: MonoTime) {
+        self.alive = self.alive.max(Some(at));
+    }
+
+    /// Notes the received WAL position, and returns whether it has advanced.
+    pub fn has_new_wal(&mut self, received: Lsn) -> bool {
+        std::mem::replace(&mut self.received, received) < received
+    }
 }

@@ -85,19 +85,14 @@ pub struct Recovered {
 /// Giving up leadership.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SteppingDown {
-    /// When stepping down began.
-    pub since: MonoTime,
-    /// The end of WAL after a clean shutdown, for `/status`.
-    pub shutdown: Option<(Timeline, Lsn)>,
-    /// How much WAL we had when a promotion was given up.
+    since: MonoTime,
+    shutdown: Option<(Timeline, Lsn)>,
     #[serde(default)]
-    pub unpromoted: Option<(Timeline, Lsn)>,
-    /// The request in `/failover` is removed with the lock, so that the members hold an election.
+    unpromoted: Option<(Timeline, Lsn)>,
     #[serde(default)]
-    pub election: bool,
-    /// A start or a promotion is aborted, so PostgreSQL is stopped in immediate mode even if it is in recovery.
+    election: bool,
     #[serde(default)]
-    pub aborts: bool,
+    aborts: bool,
 }
 
 impl SteppingDown {
@@ -110,5 +105,52 @@ impl SteppingDown {
             election: false,
             aborts: false,
         }
+    }
+
+    /// The same, after a clean shutdown with this end of WAL.
+    #[must_use]
+    pub fn after_shutdown(self, shutdown: Option<(Timeline, Lsn)>) -> Self {
+        Self { shutdown, ..self }
+    }
+
+    /// The same, aborting a start, or a promotion at the position `unpromoted`.
+    #[must_use]
+    pub fn aborting(self, unpromoted: Option<(Timeline, Lsn)>) -> Self {
+        Self {
+            aborts: true,
+            unpromoted,
+            ..self
+        }
+    }
+
+    /// The same, with or without an election instead of the requested candidate.
+    #[must_use]
+    pub fn with_election(self, election: bool) -> Self {
+        Self { election, ..self }
+    }
+
+    /// When stepping down began.
+    pub fn since(&self) -> MonoTime {
+        self.since
+    }
+
+    /// The end of WAL after a clean shutdown, for `/status`.
+    pub fn shutdown(&self) -> Option<(Timeline, Lsn)> {
+        self.shutdown
+    }
+
+    /// How much WAL we had when a promotion was given up.
+    pub fn unpromoted(&self) -> Option<(Timeline, Lsn)> {
+        self.unpromoted
+    }
+
+    /// Whether the request in `/failover` is removed with the lock, so that the members hold an election.
+    pub fn election(&self) -> bool {
+        self.election
+    }
+
+    /// Whether PostgreSQL is stopped in immediate mode even if it is in recovery.
+    pub fn aborts(&self) -> bool {
+        self.aborts
     }
 }

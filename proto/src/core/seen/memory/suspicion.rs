@@ -7,9 +7,41 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Suspicion {
     /// Since when the leader has been suspected without a break.
-    pub since: Option<MonoTime>,
+    since: Option<MonoTime>,
     /// When this standby decided to disconnect from the leader of this epoch.
-    pub promised_at: Option<MonoTime>,
+    promised_at: Option<MonoTime>,
     /// Since when enough standbys have been disconnected from the old leader for a takeover.
-    pub quorum_since: Option<MonoTime>,
+    quorum_since: Option<MonoTime>,
+}
+
+impl Suspicion {
+    /// Since when the leader has been suspected without a break.
+    pub fn since(&self) -> Option<MonoTime> {
+        self.since
+    }
+
+    /// Notes that the leader is suspected, and returns since when.
+    pub fn begin(&mut self, now: MonoTime) -> MonoTime {
+        *self.since.get_or_insert(now)
+    }
+
+    /// Notes that a cut-off is ordered.
+    pub fn cuts_off(&mut self, now: MonoTime) {
+        self.promised_at = Some(now);
+    }
+
+    /// When the cut-off was ordered, or when a restarted agent first found it on disk.
+    pub fn cut_off_since(&mut self, now: MonoTime) -> MonoTime {
+        *self.promised_at.get_or_insert(now)
+    }
+
+    /// Notes that there are enough cut-offs for a takeover, and returns since when.
+    pub fn has_quorum(&mut self, now: MonoTime) -> MonoTime {
+        *self.quorum_since.get_or_insert(now)
+    }
+
+    /// Notes that there are too few cut-offs for a takeover.
+    pub fn lacks_quorum(&mut self) {
+        self.quorum_since = None;
+    }
 }
