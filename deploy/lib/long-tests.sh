@@ -18,9 +18,19 @@ long_tests() {
     GARDEN_LONG=1 cargo nextest run --release --profile long --run-ignored all "${targets[@]}" --filterset "$@"
 }
 
-long_models() { long_tests 'binary(models)'; }
+# long_tests_of PROGRAMS FILTER [OPTION...]: the same, but builds only these test programs. Optimising the unit tests
+# would compile every crate a second time.
+long_tests_of() {
+    local program targets=(--locked --workspace)
+    for program in $1; do targets+=(--test "$program"); done
+    # The clusters run the agent, which belongs to another package.
+    [[ $1 != *clusters* ]] || cargo build --release "${targets[@]}" --bins || return
+    long_tests "${@:2}"
+}
 
-long_schedules() { long_tests 'binary(simulated) - test(new_seeds)' --success-output final; }
+long_models() { long_tests_of models 'all()'; }
+
+long_schedules() { long_tests_of simulated 'not test(new_seeds)' --success-output final; }
 
 # A failure prints the seed that repeats it.
 long_seeds() {
@@ -31,13 +41,13 @@ long_seeds() {
 
 # Also those of the second tier, since they have more rounds here.
 long_clusters() {
-    long_tests 'binary(worlds) | (binary(clusters) - test(/^(random|patroni|pages|emergencies|upgrade)::/) - test(a_patroni_member))'
+    long_tests_of 'worlds clusters' 'binary(worlds) | (binary(clusters) - test(/^(random|patroni|pages|emergencies|upgrade)::/) - test(a_patroni_member))'
 }
 
 long_patroni() {
     patroni_binaries || return
     export GARDEN_PATRONI GARDEN_PATRONICTL_BIN
-    long_tests '(binary(clusters) | binary(drivers)) & test(/^(patroni|ctl_runs::query)::|a_patroni_member/)'
+    long_tests_of 'clusters drivers' 'test(/^(patroni|ctl_runs::query)::|a_patroni_member/)'
 }
 
 long_pages() {
@@ -45,7 +55,7 @@ long_pages() {
     GARDEN_POSTGRES_17=$(postgres_binaries 17) || return
     GARDEN_POSTGRES_17_OLDER=$(postgres_binaries 17-older) || return
     export GARDEN_POSTGRES_17 GARDEN_POSTGRES_17_OLDER
-    long_tests 'binary(clusters) & test(/^(pages|emergencies)::/)'
+    long_tests_of clusters 'test(/^(pages|emergencies)::/)'
 }
 
 long_upgrades() {
@@ -55,7 +65,7 @@ long_upgrades() {
         # Only the first version fills etcd. The first two have neither receipts nor /hold.
         [ "$commit" = 6a737b5 ] || tests+=' - test(/::space::/)'
         case $commit in 6a737b5 | 27c19b9) tests+=' - test(/::stored::/)' ;; esac
-        GARDEN_RELEASED=$(released_agent "$commit") && export GARDEN_RELEASED && long_tests "$tests" || status=1
+        GARDEN_RELEASED=$(released_agent "$commit") && export GARDEN_RELEASED && long_tests_of clusters "$tests" || status=1
     done
     return "$status"
 }
