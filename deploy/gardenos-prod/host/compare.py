@@ -21,6 +21,9 @@ import sys
 from collections.abc import Iterator
 from typing import NamedTuple
 
+# The reasons that can affect an application begin with these words, and are printed first.
+LOSSES = ("omitted by", "not moved", "webhooks", "settings that", "privileges on", "the stack's locale")
+
 
 class Key(NamedTuple):
     database: str
@@ -141,7 +144,8 @@ class Comparison:
     def of_roles(self, key: Key) -> tuple[str, str] | None:
         old, new = self.old.get(key), self.new.get(key)
         if re.fullmatch(r"setting (app\.settings\.jwt\w+|pgrst\.jwt_secret|\w+_preload_libraries)", key.aspect):
-            return "settings that the stack replaces or omits", str(key)
+            libraries = " (in Supabase, this loads safeupdate)" if key[1:] == ("role authenticator", "setting session_preload_libraries") else ""
+            return "settings that the stack replaces or omits", f"{key}{libraries}"
         if not self.stack_logs_in_as(key.object):
             return None
         if key.aspect == "password":
@@ -196,7 +200,7 @@ def report(comparison: Comparison, accepted_file: pathlib.Path, locked: bool) ->
             reasons[f"accepted in {accepted_file}"].add(str(key))
         else:
             defects.append(f"    {key}\n        old: {shown(key, old.get(key))}\n        new: {shown(key, new.get(key))}")
-    for reason, lines in sorted(reasons.items()):
+    for reason, lines in sorted(reasons.items(), key=lambda item: (not item[0].startswith(LOSSES), item[0])):
         print(f"    intended difference: {reason}", *sorted(lines), sep="\n        ", flush=True)
     if defects:
         print(f"error: the copy has {len(defects)} unintended differences:", *defects, sep="\n", file=sys.stderr)

@@ -73,7 +73,7 @@ dump_old() {
         docker run -i --rm --network none --entrypoint pg_restore "$image" --list --create <"$new/$n.dump" >"$new/$n.list"
         grep -q '^;     Dumped from database version' "$new/$n.list" || die "the dump of $database has no table of contents"
         queries extensions entries | old_facts "$database" >"$new/$n.without"
-        say "dumped $database: $(du -h "$new/$n.dump" | cut -f 1), $(grep -c '^[0-9]' "$new/$n.list") entries"
+        say "dumped $database to $n.dump: $(du -h "$new/$n.dump" | cut -f 1), $(grep -c '^[0-9]' "$new/$n.list") entries"
     done 3<"$new/databases"
     (cd "$new" && sha256sum -- * >SHA256SUMS)
     sync -f "$new"

@@ -102,9 +102,10 @@ restored() {
     need_empty new
     restore_all new "$var/final" >/dev/null
     compare_all new "$var/final" locked >"$work/compare.log"
-    for right in 'crm: view public."signed again"' 'role postgres: LOGIN CREATEROLE CREATEDB -> LOGIN SUPERUSER' 'crm: trigger tell on sales.writes'; do
+    for right in 'crm: view public."signed again"' 'role postgres: LOGIN CREATEROLE CREATEDB -> LOGIN SUPERUSER' 'crm: trigger tell on sales.writes' safeupdate; do
         grep -qF "$right" "$work/compare.log" || die "an intended difference is not reported: $right"
     done
+    [[ $(<"$work/compare.log") == *'omitted by'*'added for the stack'* ]] || die "losses are not reported first"
     [ "$copy" = new ] || grep -q 'pg_stat_statements_reset.*privileges of crm_owner' "$work/compare.log" || die "a skipped grant is not reported"
     start_jobs new "$var/final"
     unchanged || die "the old database is reported as changed"
