@@ -5,7 +5,7 @@
 #
 # The script can be run again at any time: it skips completed steps and resumes an interrupted one. The old database is
 # not changed before the cutover. During the final copy, locks block writes to it; they are released when this script
-# exits. The cutover makes the old database read-only, and --rollback makes it writable again.
+# fails or exits. The cutover makes the old database read-only, and --rollback makes it writable again.
 # A later run applies new files, images and settings, one node at a time.
 #
 # The host, the old server and the paths are remembered in ~/.config/gardenos, so later runs need no arguments.
@@ -119,7 +119,7 @@ if [ "$MODE" = recover ]; then
 fi
 PG_MAJOR=$(first_settings | sed -n 's/^PG_MAJOR=//p')
 # The host check needs these settings before the file is sent.
-CHOSEN=$(first_settings | grep -E '^([A-Z0-9_]+_PORT|DISABLE_SIGNUP|POSTGRES_IMAGE|STORAGE_S3_ENDPOINT|STORAGE_TENANT)=[^ ]+$' | tr '\n' ' ' || true)
+CHOSEN=$(first_settings | grep -E '^([A-Z0-9_]+_PORT|DISABLE_SIGNUP|POSTGRES_DB|POSTGRES_IMAGE|STORAGE_S3_ENDPOINT|STORAGE_TENANT)=[^ ]+$' | tr '\n' ' ' || true)
 
 STEPS=''
 declare -A does=(
@@ -203,7 +203,7 @@ check() {
     on_host true </dev/null || die "cannot log in to $host with ssh; nothing was done"
     detect
     choose_steps
-    piped lib.sh files.sh check.sh || die "$host does not meet the requirements; nothing was done"
+    piped lib.sh files.sh settings.sh check.sh || die "$host does not meet the requirements; nothing was done"
 }
 
 # ---- file transfer -----------------------------------------------------------------------------------------
@@ -249,6 +249,7 @@ copy_images() {
     [ -n "$images" ] || return 0
     sum=$(sha256sum <"$images" | cut -d ' ' -f 1)
     [ "$(on_host 'cat /var/lib/gardenos/images 2>/dev/null || true' </dev/null)" != "$sum" ] || return 0
+    echo "    sending $(basename "$images"), $(du -h "$images" | cut -f 1)"
     on_host 'docker load --quiet' <"$images" | sed 's/^/    /'
     on_host "echo $sum >/var/lib/gardenos/images && rm -f /var/lib/gardenos/build.log" </dev/null
 }
@@ -286,7 +287,7 @@ fetch_backup() {
 
 # ---- main sequence -----------------------------------------------------------------------------------------
 
-current='' holding=no session=no downtime=0
+current='' holding=no held_since=0 hold_beat='' hold_output='' session=no downtime=0
 
 # Reports the failed step and the state of the old database.
 ended() {
@@ -294,12 +295,13 @@ ended() {
     if [ "$status" -eq 0 ] || [ -z "$current" ]; then return; fi
     echo "error: the step '$current' failed (${does[$current]:-})" >&2
     [ "$session" = yes ] || return 0
+    unlock_old
     step close >&2 || echo "       the host stops the new stack when the running step has ended, unless applications already use it" >&2
     if [ "$WITHOUT_OLD" = no ]; then
         if on_host 'grep -qs "^cutover " /var/lib/gardenos/state' </dev/null; then
             echo "       the new cluster has the current data, and keeps running; run this command again to continue" >&2
         elif step old >/dev/null 2>&1; then
-            echo "       the old database still accepts writes; run this command again to continue" >&2
+            echo "       the old database accepts writes; run this command again to continue" >&2
         else
             echo "       could not check whether the old database accepts writes; --rollback makes it writable" >&2
         fi
@@ -318,13 +320,23 @@ open_session() {
 }
 
 hold_old() {
-    local answer lines
+    local answer beats
     [ "$WITHOUT_OLD" = no ] && [ "$holding" = no ] || return 0
-    exec {lines}< <(beat | on_host "$(options) bash $there hold" 2>&1)
-    read -r -t 120 answer <&"$lines" || answer="no answer"
+    exec {beats}< <(beat)
+    hold_beat=$! held_since=$SECONDS
+    exec {hold_output}< <(on_host "$(options) bash $there hold" <&"$beats" 2>&1)
+    read -r -t 120 answer <&"$hold_output" || answer="no answer"
     [ "$answer" = held ] || die "the old database cannot be locked against writes: $answer"
     holding=yes
     echo "    the old database is locked against writes until the cutover"
+}
+
+# unlock_old: the host releases the locks when their heartbeat stops, and then closes its output.
+unlock_old() {
+    [ -n "$hold_beat" ] || return 0
+    kill "$hold_beat" 2>/dev/null || true
+    while read -r -t 70 _; do :; done <&"$hold_output"
+    [ "$holding" = no ] || echo "    released the locks on the old database after $((SECONDS - held_since)) s" >&2
 }
 
 # A copy from an earlier run is valid only if the old database has not changed since. This is checked before the lock is

@@ -100,6 +100,15 @@ check_ports() {
     done
 }
 
+# Prints what a first run will decide for this host.
+show_choices() {
+    local pair
+    command -v docker >/dev/null || say "Docker will be installed"
+    say "new nodes: PostgreSQL $PG_MAJOR, POSTGRES_DB=$(chosen POSTGRES_DB | grep . || application_database </dev/null)"
+    for pair in $(other_ports); do say "$pair, because the default port is in use"; done
+    ! moving || say "--rehearse lists the objects that the migration changes or omits"
+}
+
 check_system
 check_mode
 # The old server may have been removed since the cutover.
@@ -115,4 +124,5 @@ if [ "$MODE" != rollback ]; then
     check_ports
 fi
 [ "$bad" -eq 0 ] || exit 1
+[ "$MODE" != dry-run ] || [ -e "$settings" ] || show_choices
 [ ! -e "$state" ] || { say "done before:" && sed 's/^\(\S*\) \S* \(.*\)/        \1, \2/' "$state"; }

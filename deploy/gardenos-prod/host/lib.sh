@@ -34,7 +34,7 @@ until_true() {
     local limit=$1 what=$2 begin=$SECONDS
     shift 2
     until "$@" >/dev/null 2>&1; do
-        [ $((SECONDS - begin)) -lt "$limit" ] || die "$what: not within $limit s"
+        [ $((SECONDS - begin)) -lt "$limit" ] || die "timed out after $limit s; expected: $what"
         sleep 1
     done
     say "$what: after $((SECONDS - begin)) s"
@@ -72,7 +72,10 @@ missing_extensions() {
 }
 
 about_extensions() {
-    printf 'the old databases use extensions that the new servers do not have: %s. To omit them and their data (such as the secrets of the vault), add --leave-out %s' "$1" "${LEAVE_OUT:+$LEAVE_OUT,}$1"
+    local omitted
+    # Misspelt names are not repeated.
+    omitted=$(LEAVE_OUT='' missing_extensions '' | tr , '\n' | grep -xFf <(tr , '\n' <<<"${LEAVE_OUT:-}") | paste -sd , || true)
+    printf 'the old databases use extensions that the new servers do not have: %s. To omit them and their data (such as the secrets of the vault), add --leave-out %s' "$1" "${omitted:+$omitted,}$1"
 }
 
 # old_rows TABLE: prints the number of rows in the tables of this name in all old databases.

@@ -1,5 +1,6 @@
 # shellcheck shell=bash
-# The step that creates .env.production and adapts it to the host. Sourced by `step`.
+# The step that creates .env.production and adapts it to the host. Sourced by `step`, and sent to the host before
+# check.sh.
 # shellcheck disable=SC2154 # from lib.sh and step
 
 # change KEY VALUE: updates the setting if it differs.
@@ -53,6 +54,14 @@ public_ports() {
     done
 }
 
+# other_ports: prints KEY=PORT for the gateway and Studio if their default ports are in use, as by an old Supabase.
+other_ports() {
+    local pair
+    for pair in GATEWAY_PORT=8000 STUDIO_PORT=3001; do
+        if [ -z "$(chosen "${pair%%=*}")" ] && taken "${pair#*=}" && ! ours "${pair#*=}"; then echo "${pair%%=*}=1${pair#*=}"; fi
+    done
+}
+
 # old_auth_settings: copies the old Auth's settings into those that are empty.
 old_auth_settings() {
     local pair value
@@ -95,10 +104,7 @@ step_settings() {
     choose_parts
     public_ports
     if [ -z "$(setting POSTGRES_DB)" ]; then change POSTGRES_DB "$(application_database)"; fi
-    # An old Supabase may be using the ports of the gateway and Studio.
-    for pair in GATEWAY_PORT=8000 STUDIO_PORT=3001; do
-        if [ -z "$(setting "${pair%%=*}")" ] && taken "${pair#*=}" && ! ours "${pair#*=}"; then change "${pair%%=*}" "1${pair#*=}"; fi
-    done
+    for pair in $(other_ports); do change "${pair%%=*}" "${pair#*=}"; done
     # The old server keeps its port, so the nodes may need other host ports.
     if [ -z "$(setting POSTGRES_1_PORT)" ] && ss -Hltn '( sport = :5432 or sport = :5433 or sport = :5434 )' | grep -q . && ! docker ps --format '{{.Names}}' | grep -q gardenos-postgres; then
         for n in 1 2 3; do change "POSTGRES_${n}_PORT" "2543$((n + 1))"; done

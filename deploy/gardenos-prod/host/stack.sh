@@ -206,8 +206,19 @@ step_supabase() {
     [ "$WITHOUT_SUPABASE" = no ] || { say "left out: --without-supabase" && return; }
     mapfile -t supabase < <(of_stack supabase_services)
     copy_files
+    say "starting ${supabase[*]}"
     up "${supabase[@]}"
-    for service in "${supabase[@]}"; do until_true 180 "$service is well" healthy "$(supabase_name "$service")"; done
+    for service in "${supabase[@]}"; do
+        (until_true 180 "$service is healthy" healthy "$(supabase_name "$service")") || explain_unhealthy "$service"
+    done
+}
+
+# explain_unhealthy SERVICE: the logs are not printed, because they may contain secrets.
+explain_unhealthy() {
+    local logs='on the server, run /opt/gardenos-prod/scripts/compose logs'
+    writable >/dev/null 2>&1 ||
+        die "the new cluster accepts no writes (load average $(cut -d ' ' -f 1 /proc/loadavg) on $(nproc) cores); $logs postgres-1 postgres-2 postgres-3"
+    die "$1 is not healthy, although the database accepts writes; $logs $1"
 }
 
 verify_supabase() {
@@ -298,7 +309,7 @@ close() {
     forget nodes haproxy supabase
     mapfile -t names < <(docker ps --filter "label=com.docker.compose.project=$(setting COMPOSE_PROJECT_NAME)" --format '{{.Names}}' | grep -v -- -etcd-)
     [ "${#names[@]}" -eq 0 ] || docker stop "${names[@]}" >/dev/null
-    say "the new stack is stopped; scripts/compose logs still shows its logs"
+    say "the new stack is stopped, except etcd; /opt/gardenos-prod/scripts/compose logs on the server still shows its logs"
 }
 
 warnings() {

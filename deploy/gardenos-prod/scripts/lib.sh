@@ -174,6 +174,13 @@ leader() {
     return 1
 }
 
+# no_leader: exits with the likely cause.
+no_leader() {
+    [ -n "$(docker ps -q --filter 'name=^gardenos-postgres-[123]-prod$')" ] ||
+        die "no node is running. If the deployment has failed or is unfinished, run it again; otherwise run $stack/scripts/compose up -d on the server"
+    die "the cluster has no leader. Wait for a running deployment or failover, or run $stack/scripts/compose logs postgres-1 postgres-2 postgres-3 on the server"
+}
+
 # rest N PATH: prints the response of node N's REST API, requested inside its container.
 rest() {
     docker exec "$(container "postgres-$1")" curl -fsS --max-time 3 --cacert /etc/gardenos/certs/ca.crt "https://localhost:8008$2"
