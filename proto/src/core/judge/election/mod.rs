@@ -160,11 +160,12 @@ impl Race<'_> {
         names
     }
 
-    /// Whether the peer compares timelines before WAL positions in an election, as garden-agent does.
+    /// Whether the peer compares timelines before WAL positions in an election, as garden-agent does. A peer without a
+    /// key is no rival whose rules we have to match, but it still votes (guarantee S3).
     fn orders_by_timeline(&self, peer: &MemberName) -> bool {
         self.view
             .member(peer)
-            .is_some_and(|m| m.capabilities.is_some())
+            .is_none_or(|m| m.capabilities.is_some())
     }
 }
 

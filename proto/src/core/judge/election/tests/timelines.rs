@@ -270,3 +270,24 @@ fn a_switchover_candidate_needs_no_votes_only_with_all_wal_of_the_stopped_leader
     assert!(!wins(Released, None));
     assert!(!wins(Held, Some((2, 100))));
 }
+
+/// C led on timeline 1, and wrote more unacknowledged WAL there than its successor has written since.
+#[test]
+fn a_voter_on_a_newer_timeline_wins_although_its_key_has_expired() {
+    let returned = native().sync("A", &["B"], 0).answer("B", 50).with(|s| {
+        s.timeline = Some(Timeline(1));
+        s.status("B").timeline = Some(Timeline(2));
+        s.config.failsafe_mode = Some(true);
+        s.view.failsafe = Some(FailsafeRecord {
+            members: ["A", "B", "C"].map(|n| (n.into(), n.to_owned())).into(),
+            ..FailsafeRecord::default()
+        });
+        s.view.members.retain(|name, _| name.as_str() == "C");
+    });
+    let newer = Verdict::PeerOnNewerTimeline {
+        peer: "B".into(),
+        its: Timeline(2),
+        mine: Timeline(1),
+    };
+    assert_eq!(returned.ask("C", 90), newer);
+}
