@@ -12,6 +12,9 @@ use std::time::Duration;
 /// The longest interval between two failsafe requests.
 const PAUSE_MAX: Duration = Duration::from_secs(3);
 
+/// The shortest interval. A long fencing time can reduce the usable part of a grant to zero.
+const PAUSE_MIN: Duration = Duration::from_millis(50);
+
 /// How many failsafe requests are sent within the time by which one request extends the lease.
 const PAUSE_PARTS: u32 = 8;
 
@@ -63,7 +66,7 @@ pub(super) fn request(cx: &mut Context, tenure: &Tenure) {
         PAUSE_PARTS
     };
     let pause = cx.settings.cluster.timing.loop_wait().min(PAUSE_MAX);
-    let pause = pause.min(terms.length / often);
+    let pause = pause.min(terms.length / often).max(PAUSE_MIN);
     if since_last >= pause && cx.may(Task::AskFailsafe) && !peers.is_empty() {
         // Send the slot positions that `/status` would hold, so that the standbys can advance their slots.
         let slots = match cx.sample() {
