@@ -15,6 +15,7 @@ use crate::postgres::pgdata::controldata;
 use crate::postgres::pgdata::history;
 use crate::postgres::shared::{JobCx, JobError};
 use proto::wal::Timeline;
+use std::time::Duration;
 
 /// The `recovery_target_timeline` for this start; `None` means `latest`.
 pub(crate) async fn for_start(job: &JobCx) -> Result<Option<Timeline>, JobError> {
@@ -60,7 +61,8 @@ async fn is_known(job: &JobCx, timeline: Timeline) -> Result<bool, JobError> {
         return Ok(false);
     };
     let name = history::name(timeline);
-    let found = archive::has(&dir, &restore, &name, archive::ONE_FILE_LIMIT, &job.cancel).await;
+    // A timeout would count as a missing file. The caller does not wait, and ends the command with the start.
+    let found = archive::has(&dir, &restore, &name, Duration::MAX, &job.cancel).await;
     job.check()?;
     Ok(found?)
 }

@@ -107,6 +107,8 @@ fn a_late_response_of_the_archive_still_keeps_a_standby_on_the_leaders_timeline(
         let slow = "restore_command: 'case %f in *2.history) test ! -e slow || sleep 7;; esac; ";
         let mut c = Node::new("c", 23256, &extra.replace("restore_command: '", slow));
         assert!(matches!(c.job(clone_of(&a)).await, JobEnd::Failed(_)));
+        // With the copy that the failed start has restored, the agent would not need the archive.
+        std::fs::remove_file(c.data().join("pg_wal/00000002.history")).expect("removed");
         std::fs::write(c.data().join("slow"), "").expect("written");
         c.driver.leaders_timeline(Some(Timeline(1)));
         assert_eq!(c.job(start(a.upstream())).await, JobEnd::Done);
