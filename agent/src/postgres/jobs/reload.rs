@@ -127,7 +127,8 @@ async fn wait_for_readers(
     state: &ConfState,
     before: &Loaded,
 ) -> Result<(), ConnectError> {
-    let emptied = !state.has_sync_names() && !before.names.is_empty();
+    // `state` does not show an operator's own value.
+    let emptied = !before.names.is_empty() && look(shared).await?.names.is_empty();
     let (ProcessSet::Alive(postmaster), true) =
         (shared.process_set(), emptied || state.has_sync_names())
     else {
