@@ -131,7 +131,8 @@ fetch() {
     on_host true </dev/null || die "cannot log in to $host with ssh"
     say "settings from $host"
     on_host "/opt/gardenos-prod/scripts/developer-settings $rights $service_key" </dev/null >"$work/settings" || die "cannot fetch the developer settings from the server"
-    grep -q '^DEVELOPER_ROLE=' "$work/settings" || die "the server has an earlier release of the scripts: deploy again first"
+    # A server with an earlier release has only one role, and does not name it.
+    grep -q '^DEVELOPER_ROLE=' "$work/settings" || echo DEVELOPER_ROLE=gardenos_developer >>"$work/settings"
     # Absolute, since the application may run anywhere.
     ca_file=$(cd "$(dirname "$env_file")" && pwd)/gardenos-ca.crt
     on_host 'cat /opt/gardenos-prod/certs/clients/ca.crt' </dev/null >"$work/ca.crt"
