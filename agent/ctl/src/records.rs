@@ -19,7 +19,7 @@ pub struct Records {
 }
 
 impl Records {
-    /// Sends all requests at once, and waits for [`ASK_LIMIT`] at most. `limit` is the number of
+    /// Sends all requests at once, and waits for DNS and [`ASK_LIMIT`]. `limit` is the number of
     /// entries for each journal. A warning names each member that returns no journal.
     pub async fn fetch(session: &Session, cluster: &Cluster, limit: u32) -> Self {
         let (scope, urls) = (&cluster.scope, cluster.contacts());
