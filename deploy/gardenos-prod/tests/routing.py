@@ -36,8 +36,11 @@ class Node:
 
     def __init__(self, number):
         self.name, self.address = f"postgres-{number}", f"127.0.0.{number + 1}"
-        self.primary, self.handshake_delay = False, 0
+        self.primary, self.handshake_delay, self.resolves = False, 0, True
         self.use_certificate_of(self.name)
+        self.listen()
+
+    def listen(self):
         for service in (self.agent, self.database):
             server = Server((self.address, port(service.__name__)), service)
             threading.Thread(target=server.serve_forever, daemon=True).start()
@@ -58,10 +61,25 @@ class Node:
         connection.sendall(self.name.encode())
 
 
-def with_nodes(text, nodes):
-    for node in nodes:
-        text = text.replace(f"{node.name}:5432", f"{node.address}:{port('database')}")
-        text = text.replace(f"{node.name}:8008", f"{node.address}:{port('agent')}")
+def name_server(nodes):
+    """Starts a name server that, like Docker's, knows only running containers. Returns its port."""
+    def respond(request, client, _):
+        query, connection = request
+        question = query[12:query.index(0, 12) + 5]
+        found = [node for node in nodes if node.resolves and node.name.encode() in question]
+        # Flags and counts of a response with one A record, or of NXDOMAIN.
+        header = bytes.fromhex("8180 0001 0001 0000 0000" if found else "8183 0001 0000 0000 0000")
+        record = bytes.fromhex("c00c 0001 0001 00000258 0004") + socket.inet_aton(found[0].address) if found else b""
+        connection.sendto(query[:2] + header + question + record, client)
+
+    server = socketserver.UDPServer(("127.0.0.1", 0), respond)
+    threading.Thread(target=server.serve_forever, daemon=True).start()
+    return server.server_address[1]
+
+
+def with_nodes(text, name_server_port):
+    text = text.replace("127.0.0.11:53", f"127.0.0.1:{name_server_port}").replace("init-addr libc,", "init-addr ")
+    text = text.replace(":5432", f":{port('database')}").replace(":8008", f":{port('agent')}")
     text = text.replace("port 8008", f"port {port('agent')}").replace("/etc/gardenos/certs", str(stack / "certs/haproxy"))
     text = re.sub(r"port (84\d\d)", lambda match: f"port {port(match[1])}", text)
     return re.sub(r"stats socket .*", "", text)
@@ -83,9 +101,22 @@ def settles_on(name, problem):
             sys.exit(problem)
 
 
+def check_restart(node, primary):
+    """A node returns with another address, and its agent does not respond yet."""
+    node.resolves, node.handshake_delay = False, 600
+    time.sleep(8)
+    node.address = "127.0.0.9"
+    node.listen()
+    node.resolves = True
+    if any(destination() != primary.name for _ in range(60)):
+        sys.exit("a restarted node gets connections for writes before its first check")
+    node.handshake_delay = 0
+
+
 def check(first, second, third):
     first.primary = True
     settles_on(first.name, "port 5000 does not reach the primary")
+    check_restart(second, first)
     # As on an overloaded host: longer than the interval of the check.
     first.handshake_delay = 0.7
     if any(destination() != first.name for _ in range(80)):
@@ -104,12 +135,13 @@ def check(first, second, third):
 
 def main():
     nodes = [Node(number) for number in (1, 2, 3)]
+    name_server_port = name_server(nodes)
     with tempfile.TemporaryDirectory() as directory:
         for file in (stack / "runtime/haproxy").glob("*.cfg"):
-            (pathlib.Path(directory) / file.name).write_text(with_nodes(file.read_text(), nodes))
+            (pathlib.Path(directory) / file.name).write_text(with_nodes(file.read_text(), name_server_port))
         with haproxy(directory):
             check(*nodes)
-    print("    port 5000 follows the primary, and stays open while TLS handshakes are slow")
+    print("    port 5000 follows the primary, and stays open while TLS handshakes are slow or a node restarts")
 
 
 main()
