@@ -37,7 +37,8 @@ while [ $# -gt 0 ]; do
         --database-host) database_host=$2 && shift ;;
         --supabase-url) supabase_url=$2 && shift ;;
         --ssh-config) ssh_config=$2 && shift ;;
-        --read-write) rights=--read-write ;;
+        # A server with an earlier release reads only the first option.
+        --read-write) rights='--read-write --own-role' ;;
         --service-key) service_key=--service-key ;;
         --close-tunnel) only_close=yes ;;
         -h | --help) sed -n '2,/^set /s/^# \{0,1\}//p' "$0" && exit ;;

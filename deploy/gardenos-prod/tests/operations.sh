@@ -127,10 +127,18 @@ replace_node() {
     none_lost
 }
 
+# The local set-up of an earlier release always logs in as gardenos_developer.
+earlier_setup_writes() {
+    local password
+    password=$("$stack/scripts/developer-settings" --read-write | sed -n 's/^DEVELOPER_PASSWORD=//p')
+    psql -XAtqw "$(dsn 5000 gardenos_developer) password=$password" -c "$1" || die "the set-up of an earlier release cannot write"
+}
+
 rotate_secrets() {
     local old old_developer old_writer change='update counters set hits = hits where false'
     old=$(secret POSTGRES_PASSWORD)
-    "$stack/scripts/developer-settings" --read-write >/dev/null
+    earlier_setup_writes "$change"
+    "$stack/scripts/developer-settings" --read-write --own-role >/dev/null
     "$stack/scripts/developer-settings" >/dev/null
     old_writer=$(dsn 5000 gardenos_developer_rw DEVELOPER_RW_PASSWORD)
     psql -XAtq "$old_writer" -c "$change" || die "a read-only set-up stops another developer's writes"
