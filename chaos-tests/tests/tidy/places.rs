@@ -37,6 +37,21 @@ const PLACES: &[(&[&str], &[&str])] = &[
         ],
         &["steps/claim/mod.rs"],
     ),
+    (
+        &["start(Job::Stop", "stop::abort(", "Action::Fence"],
+        &[
+            "steps/fence/mod.rs",
+            "steps/stop.rs",
+            "steps/release.rs",
+            "handover",
+            "shutdown.rs",
+            "empty.rs",
+            "finished.rs",
+            "lead/standby_cluster.rs",
+        ],
+    ),
+    (&["start(Job::Rewind"], &["rejoin.rs"]),
+    (&["memory.handover"], &["handover"]),
     (&["Action::Configure"], &["steps/configure.rs"]),
     (
         &[
@@ -79,7 +94,10 @@ fn each_decision_has_one_place() {
                 "{pattern} was renamed: update this table"
             );
             for (path, _) in users {
-                if !places.iter().any(|place| *path == rules.join(place)) {
+                if !places
+                    .iter()
+                    .any(|place| path.starts_with(rules.join(place)))
+                {
                     found.push(format!("{}: {pattern} belongs in {places:?}", shown(path)));
                 }
             }

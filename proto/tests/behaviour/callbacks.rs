@@ -8,7 +8,10 @@ fn after_a_reboot_a_former_primary_calls_on_start() {
     let calls = |earlier_call: bool| {
         let off = scene("node2", json!({}), json!({})).down().with(|scene| {
             scene.o.postgres.signal_file = false;
-            (scene.m.role, scene.m.server.callback_called) = (None, earlier_call);
+            scene.m.role = None;
+            if !earlier_call {
+                scene.m.server.defer_callback();
+            }
         });
         let (_, memory) = off.decide();
         let up = scene("node2", json!({}), json!({})).with(|scene| {
@@ -47,7 +50,7 @@ fn a_replaced_standby_leader_calls_on_role_change() {
 #[test]
 fn reinitializing_calls_on_stop_once() {
     let copying = scene("node2", json!({}), json!({})).down().with(|scene| {
-        scene.m.server.was_running = true;
+        scene.m.server.note_running();
         scene.o.job = Some(RunningJob {
             id: JobId(5),
             job: Job::Reinitialize {

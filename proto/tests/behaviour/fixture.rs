@@ -130,7 +130,7 @@ pub fn scene(me: &str, dynamic: Value, tags: Value) -> Fixture {
         PgRole::Primary
     };
     let mut server = Server::default();
-    server.callback_called = true;
+    server.note_callback();
     let m = Memory {
         role: Some(role),
         server,

@@ -474,7 +474,7 @@ fn a_standby_leader_keeps_running_without_etcd() {
             sample.in_recovery = false;
         }
     });
-    let told_to = leads(25).with(|scene| scene.m.server.told_to_promote = Some(7));
+    let told_to = leads(25).with(|scene| scene.m.server.promotion_signalled(7));
     for writes in [promoted, told_to] {
         let (rule, job) = writes.job();
         assert_eq!(rule, "lease-spent");

@@ -101,11 +101,7 @@ fn promotion_hangs(request: Option<&str>, seconds: u64) -> Fixture {
             phase: "promoting".into(),
             ..running(job, since)
         });
-        scene.m.promotion = Some(Promotion {
-            since,
-            replayed: Lsn(100),
-            moved_at: since,
-        });
+        scene.m.promotion = Some(Promotion::new(since, Lsn(100)));
     })
 }
 

@@ -26,7 +26,7 @@ fn a_bootstrap_that_was_killed_is_begun_again() {
 #[test]
 fn an_already_running_server_calls_on_start_once() {
     let fresh = scene("node2", json!({}), json!({})).with(|scene| {
-        scene.m.server.callback_called = false;
+        scene.m.server.defer_callback();
         scene.m.role = None;
     });
     let (decision, memory) = fresh.decide();

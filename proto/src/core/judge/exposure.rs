@@ -38,7 +38,9 @@ pub fn exposure(o: &Observation, m: &Memory) -> Exposure {
         (Process::Unknown | Process::Orphans, _) => Exposure::Uncertain,
         _ if postgres.data_dir.never_presented() => Exposure::Unpublished,
         _ if matches!(job, Some(Job::Clone { .. })) => Exposure::Unpublished,
-        (Process::Alive { pid }, _) if m.server.told_to_promote == Some(pid) => Exposure::MayWrite,
+        (Process::Alive { pid }, _) if m.server.told_to_promote() == Some(pid) => {
+            Exposure::MayWrite
+        }
         (_, Sql::Sample(sample)) if !sample.in_recovery => Exposure::MayWrite,
         (_, Sql::Sample(_)) if stays_in_recovery(o, m) => Exposure::ReadOnly,
         (_, Sql::Sample(_)) => Exposure::Uncertain,

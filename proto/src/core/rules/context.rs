@@ -123,7 +123,9 @@ impl<'a> Context<'a> {
     /// Whether a promotion is pending. A delayed promotion may still complete after we have lost or released the lock.
     pub fn being_promoted(&self) -> bool {
         match (&self.seen.postgres.process, &self.seen.job) {
-            (Process::Alive { pid }, _) if self.memory.server.told_to_promote == Some(*pid) => true,
+            (Process::Alive { pid }, _) if self.memory.server.told_to_promote() == Some(*pid) => {
+                true
+            }
             (Process::Alive { .. }, Some(running)) => matches!(running.job, Job::Promote { .. }),
             _ => false,
         }
@@ -352,7 +354,7 @@ impl<'a> Context<'a> {
 
     /// Orders the operator's script for this event.
     pub fn callback(&mut self, event: &str, role: PgRole) {
-        self.memory.server.callback_called = true;
+        self.memory.server.note_callback();
         let role = if role == PgRole::Promoted {
             PgRole::Primary
         } else {

@@ -86,7 +86,7 @@ pub fn decide(o: &Observation, memory: &Memory, s: &Settings) -> (Decision, Memo
 fn greet(cx: &mut Context) {
     let role = cx.memory.role.filter(|role| *role != PgRole::Uninitialized);
     let ours =
-        cx.memory.server.callback_called || cx.seen.job.is_some() || cx.open_sample().is_none();
+        cx.memory.server.callback_called() || cx.seen.job.is_some() || cx.open_sample().is_none();
     if let Some(role) = role.filter(|_| !ours) {
         cx.callback("on_start", role);
     }
@@ -201,9 +201,7 @@ fn during_job(cx: &mut Context) -> Reason {
         job: job.job.label(),
         phase: job.phase.to_string(),
     };
-    if matches!(job.job, Job::Reinitialize { .. })
-        && !cx.alive()
-        && std::mem::take(&mut cx.memory.server.was_running)
+    if matches!(job.job, Job::Reinitialize { .. }) && !cx.alive() && cx.memory.server.note_stopped()
     {
         cx.callback("on_stop", cx.memory.role.unwrap_or(PgRole::Replica));
     }

@@ -2,7 +2,7 @@
 
 use super::context::Context;
 use super::follow::logical_slots;
-use super::requests;
+use super::{handover, requests};
 use crate::core::decision::{Action, LogLevel, OperatorRequest, RequestOutcome};
 use crate::core::judge::remedy;
 use crate::core::judge::tenure::Lock;
@@ -10,7 +10,6 @@ use crate::core::seen::{
     Bootstrap, DataDir, Failure, Finished, Job, JobEnd, Rejoin, RewindState, StopReason,
 };
 use crate::dcs::PgRole;
-use crate::wal::Lsn;
 use std::time::Duration;
 
 /// Wait after a failed start; doubled with each failure, up to the last value.
@@ -58,7 +57,7 @@ fn bootstrap(cx: &mut Context, finished: &Finished) {
     match &finished.end {
         JobEnd::Done | JobEnd::StillStarting => {
             cx.memory.bootstrap.made = true;
-            cx.memory.server.was_running = true;
+            cx.memory.server.note_running();
             cx.memory.role = Some(PgRole::Primary);
             cx.callback("on_start", PgRole::Primary);
         }
@@ -85,7 +84,7 @@ fn set_aside(cx: &mut Context, finished: &Finished) {
         }
         JobEnd::Cancelled => {}
         JobEnd::Done | JobEnd::StillStarting | JobEnd::Stopped { .. } => {
-            if std::mem::take(&mut cx.memory.server.was_running) {
+            if cx.memory.server.note_stopped() {
                 cx.callback("on_stop", cx.memory.role.unwrap_or(PgRole::Primary));
             }
             cx.memory.bootstrap = Bootstrap::default();
@@ -176,29 +175,30 @@ fn started(cx: &mut Context, finished: &Finished) {
             if primary && cx.replicates_synchronously() {
                 // Guarantee S9: a crash restart may make unreplicated commits visible, so health
                 // checks fail until the standbys have caught up.
-                cx.memory.recovered.hold_until = Some(Lsn::NONE);
+                cx.memory.recovered.begin();
             }
             // A role that a restarted agent has inferred from the data directory was never reported to callbacks.
-            let guessed = before == Some(PgRole::Demoted) && !cx.memory.server.callback_called;
+            let guessed = before == Some(PgRole::Demoted) && !cx.memory.server.callback_called();
             let changed = !primary && !guessed && before.is_some_and(|b| b != role);
             if changed {
                 cx.callback("on_role_change", role);
             } else if finished.end == JobEnd::Done {
                 cx.callback("on_start", role);
             } else {
-                // The callback is deferred until PostgreSQL accepts connections.
-                cx.memory.server.callback_called = false;
+                cx.memory.server.defer_callback();
             }
         }
         JobEnd::Failed(_) => {
             cx.memory.starts.start_failed();
-            cx.memory.server.was_running = false;
+            cx.memory.server.note_stopped();
             if cx.memory.rejoin.state() == RewindState::Done {
                 cx.memory.rejoin.retry();
             }
             back_off_after(cx, &finished.end);
         }
-        JobEnd::Cancelled | JobEnd::Stopped { .. } => cx.memory.server.was_running = false,
+        JobEnd::Cancelled | JobEnd::Stopped { .. } => {
+            cx.memory.server.note_stopped();
+        }
     }
 }
 
@@ -207,7 +207,7 @@ fn restarted(cx: &mut Context, finished: &Finished, wish: Option<u64>) {
     if stopped && cx.memory.role == Some(PgRole::Primary) && cx.replicates_synchronously() {
         // Guarantee S9: commits that were waiting for a standby at the stop are visible after the
         // restart, so health checks fail until the standbys have caught up.
-        cx.memory.recovered.hold_until = Some(Lsn::NONE);
+        cx.memory.recovered.begin();
     }
     let outcome = match &finished.end {
         JobEnd::Done => {
@@ -228,7 +228,7 @@ fn restarted(cx: &mut Context, finished: &Finished, wish: Option<u64>) {
         }
         JobEnd::Failed(_) | JobEnd::Stopped { .. } => {
             cx.memory.starts.start_failed();
-            cx.memory.server.was_running = false;
+            cx.memory.server.note_stopped();
             back_off(cx);
             RequestOutcome::Failed(String::from("restart failed"))
         }
@@ -250,7 +250,7 @@ fn copied_slots(cx: &mut Context, finished: &Finished) {
         _ if cx.alive() => {}
         end => {
             // Treat this like any failed start. A cancelled start is retried at once.
-            cx.memory.server.was_running = false;
+            cx.memory.server.note_stopped();
             if matches!(end, JobEnd::Failed(_)) {
                 cx.memory.starts.start_failed();
                 back_off(cx);
@@ -263,7 +263,7 @@ fn stopped(cx: &mut Context, finished: &Finished) {
     let JobEnd::Stopped { shutdown } = finished.end else {
         return;
     };
-    cx.memory.server.was_running = false;
+    cx.memory.server.note_stopped();
     let role = cx.memory.role;
     let was_primary = matches!(role, Some(PgRole::Primary | PgRole::Promoted));
     if was_primary {
@@ -276,9 +276,8 @@ fn stopped(cx: &mut Context, finished: &Finished) {
             ..
         }
     );
-    if let Some(handover) = cx.memory.handover.as_mut().filter(|_| handed_over) {
-        handover.shutdown = shutdown;
-        handover.ended_at = Some(finished.at);
+    if handed_over {
+        handover::note_stop(cx, shutdown, finished.at);
     }
     if let Some(down) = &mut cx.memory.stepping_down {
         *down = down.after_shutdown(shutdown);
@@ -313,5 +312,5 @@ fn rewound(cx: &mut Context, finished: &Finished) {
     if cx.memory.rejoin.state() == RewindState::Check {
         cx.memory.starts.delay(cx.seen.now + Duration::from_secs(1));
     }
-    cx.memory.server.was_running = false;
+    cx.memory.server.note_stopped();
 }

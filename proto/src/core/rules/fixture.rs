@@ -94,7 +94,7 @@ pub(crate) fn leader(dynamic: serde_json::Value) -> Fixture {
     });
     seen.postgres = running_primary(sample);
     let mut server = Server::default();
-    server.callback_called = true;
+    server.note_callback();
     let memory = Memory {
         role: Some(PgRole::Primary),
         server,

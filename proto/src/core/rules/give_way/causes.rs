@@ -2,6 +2,7 @@
 
 use crate::core::judge::health;
 use crate::core::rules::context::Context;
+use crate::core::rules::handover;
 use crate::core::seen::{DISK_SILENT, DataDir, Job, Sql, Task};
 use crate::dcs::{PgRole, Trouble};
 use crate::time::MonoTime;
@@ -65,7 +66,7 @@ fn slow_start(cx: &Context) -> Option<Finding> {
 
 /// WAL replay counts as progress, because the other members would have to replay the same WAL.
 fn stuck_promotion(cx: &Context) -> Option<Finding> {
-    let moved_at = cx.memory.promotion.as_ref()?.moved_at;
+    let moved_at = cx.memory.promotion.as_ref()?.moved_at();
     Some((
         Cause::StuckPromotion,
         moved_at,
@@ -95,7 +96,7 @@ fn stall(cx: &Context) -> Option<Finding> {
     let refused = cx
         .outcome(Task::Failover)
         .is_some_and(|last| now.since(last.at) < config.timing.loop_wait());
-    let killed = cx.memory.handover.as_ref().is_some_and(|h| h.killed);
+    let killed = handover::kills(cx);
     let requested = cx.request().is_some() || refused || killed;
     (serves && !overloaded && !requested).then_some((Cause::Stall(trouble), since, limit))
 }

@@ -7,6 +7,7 @@ mod stuck;
 
 use self::causes::Cause;
 use super::context::Context;
+use super::handover;
 use super::steps::successor::{self, Takeover};
 use super::steps::{peers, release, stop};
 use crate::core::judge::transactions;
@@ -68,7 +69,7 @@ fn leave(cx: &mut Context, cause: Cause, since: MonoTime, candidate: MemberName)
             });
         }
         Cause::Crash => {
-            cx.memory.handover = None;
+            handover::abandon(cx);
             release::report_demotion(cx);
             Reason::CrashFailover {
                 candidate: candidate.to_string(),

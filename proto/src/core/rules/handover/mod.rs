@@ -13,7 +13,7 @@
 mod admission;
 mod kill;
 
-pub use kill::after_kill;
+pub use kill::{after_kill, is_ordered as kills};
 
 use self::admission::{Admit, admissible, is_planned};
 use super::context::Context;
@@ -27,7 +27,7 @@ use crate::core::seen::{Handover, Job, Refusal, RunningJob, Sql, StopMode, StopR
 use crate::dcs::{FailoverRecord, PgRole, PlannedChange};
 use crate::ids::MemberName;
 use crate::time::MonoTime;
-use crate::wal::Lsn;
+use crate::wal::{Lsn, Timeline};
 use std::time::Duration;
 
 /// How long the stopped leader waits for the candidate to receive all WAL, before it starts again
@@ -79,6 +79,22 @@ pub fn decide(cx: &mut Context) -> Option<Reason> {
         Admit::Now => prepare(cx, record),
         Admit::Later => None,
         Admit::Clear(why) => Some(refuse(cx, record, why)),
+    }
+}
+
+pub fn candidate(cx: &Context) -> Option<MemberName> {
+    cx.memory.handover.as_ref()?.candidate.clone()
+}
+
+/// Forgets the handover, because the lock is released for another cause.
+pub fn abandon(cx: &mut Context) {
+    cx.memory.handover = None;
+}
+
+/// Notes when the handover's stop job has ended, and the end of WAL if the shutdown was clean.
+pub fn note_stop(cx: &mut Context, shutdown: Option<(Timeline, Lsn)>, at: MonoTime) {
+    if let Some(handover) = &mut cx.memory.handover {
+        (handover.shutdown, handover.ended_at) = (shutdown, Some(at));
     }
 }
 

@@ -166,12 +166,7 @@ fn knows_candidate(cx: &mut Context, attempt: &HoldAttempt) -> bool {
     if attempt.change != PlannedChange::Switchover {
         return true;
     }
-    let candidate = cx
-        .memory
-        .handover
-        .iter()
-        .filter_map(|h| h.candidate.clone())
-        .collect();
+    let candidate = super::handover::candidate(cx).into_iter().collect();
     peers::refresh(cx, &candidate, attempt.since) && !cx.seen.in_flight.contains(&Task::Sync)
 }
 

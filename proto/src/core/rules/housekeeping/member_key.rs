@@ -68,7 +68,7 @@ fn member_record(cx: &Context) -> MemberRecord {
         .as_ref()
         .is_none_or(|j| matches!(j.job, Job::Promote { .. }));
     let leading = matches!(cx.lock, Lock::Mine(_));
-    let unconfirmed = leading && sample.is_some_and(|s| cx.memory.checkpoint.done != s.timeline);
+    let unconfirmed = leading && sample.is_some_and(|s| !cx.memory.checkpoint.is_done(s.timeline));
     let mut tags = cx.settings.tags.published();
     // Publish `nosync` only while PostgreSQL runs. A stopped member cannot be synchronous, and shows its configured
     // tags.

@@ -189,18 +189,15 @@ fn restore_config(cx: &mut Context) {
 
 /// Orders a checkpoint on our current timeline, which `pg_rewind` needs on its source.
 fn checkpoint(cx: &mut Context, sample: &SqlSample) {
-    if sample.in_recovery || cx.memory.checkpoint.done == sample.timeline {
+    if sample.in_recovery || cx.memory.checkpoint.is_done(sample.timeline) {
         return;
     }
     let control = cx.seen.postgres.control.as_ref().map(|c| c.timeline);
-    let ordered = cx.memory.checkpoint.ordered_for == sample.timeline;
-    let done = ordered
-        && cx.outcome(Task::Checkpoint).is_some_and(|o| {
-            o.result == TaskResult::Done
-                && cx.memory.checkpoint.ordered_at.is_some_and(|at| o.at >= at)
-        });
+    let ordered = cx.memory.checkpoint.ordered_at(sample.timeline);
+    let outcome = cx.outcome(Task::Checkpoint).zip(ordered);
+    let done = outcome.is_some_and(|(o, at)| o.result == TaskResult::Done && o.at >= at);
     if done || (control.is_some() && control == sample.timeline) {
-        cx.memory.checkpoint.done = sample.timeline;
+        cx.memory.checkpoint.note_done(sample.timeline);
         return;
     }
     let allows =
@@ -213,8 +210,9 @@ fn checkpoint(cx: &mut Context, sample: &SqlSample) {
     let overdue = sample.synchronous_standby_names.is_empty()
         && cx.seen.now.since(since) >= cx.settings.cluster.native.patience.duration();
     if (overdue || cx.view().is_some_and(allows)) && cx.may(Task::Checkpoint) {
-        cx.memory.checkpoint.ordered_for = sample.timeline;
-        cx.memory.checkpoint.ordered_at = Some(cx.seen.now);
+        cx.memory
+            .checkpoint
+            .note_order(sample.timeline, cx.seen.now);
         cx.push(Action::Checkpoint);
     }
 }

@@ -5,7 +5,6 @@ use crate::core::judge::standby_names::parse_names;
 use crate::core::rules::context::Context;
 use crate::core::seen::{Job, Recovered, Sql, SqlSample};
 use crate::dcs::PgRole;
-use crate::wal::Lsn;
 use std::time::Duration;
 
 /// Guarantee S9: recovery makes commits visible that may be on no standby, including those that
@@ -23,10 +22,8 @@ pub fn hold_back_while_recovering(cx: &mut Context) {
     if let Some(sample) = cx.sample().filter(|sample| !sample.in_recovery)
         && cx.memory.sync.has_new_checkpointer(sample.checkpointer)
     {
-        cx.memory.recovered = Recovered {
-            hold_until: Some(Lsn::NONE),
-            hold_since: None,
-        };
+        cx.memory.recovered = Recovered::default();
+        cx.memory.recovered.begin();
     }
     let primary = cx.memory.role == Some(PgRole::Primary);
     let recovers = match &cx.seen.job {
@@ -42,13 +39,13 @@ pub fn hold_back_while_recovering(cx: &mut Context) {
                 && !cx.seen.postgres.signal_file
                 && (primary || cx.memory.role.is_none());
             if recovers || (cx.memory.role.is_none() && cx.is_primary()) {
-                cx.memory.recovered.hold_until = Some(Lsn::NONE);
+                cx.memory.recovered.begin();
             }
             recovers
         }
     };
     // Fail the health checks until a quorum is known to have the recovered WAL, even during a stop.
-    if recovers || cx.memory.recovered.hold_until.is_some() {
+    if recovers || cx.memory.recovered.waits() {
         cx.hold_back = Some("recovered WAL may not have reached enough standbys yet".to_owned());
     }
 }
@@ -61,16 +58,8 @@ const RECONNECT_GRACE: Duration = Duration::from_millis(2500);
 /// standbys have the recovered WAL. Otherwise clients could read commits that a failover might
 /// lose. Returns `true` while the primary waits for its standbys.
 pub fn hold_back_after_crash(cx: &mut Context, sample: &SqlSample) -> bool {
-    let Some(target) = cx.memory.recovered.hold_until else {
+    let Some((target, since)) = cx.memory.recovered.target(sample.flush_lsn, cx.seen.now) else {
         return false;
-    };
-    let since = *cx.memory.recovered.hold_since.get_or_insert(cx.seen.now);
-    let target = match target {
-        Lsn::NONE => {
-            cx.memory.recovered.hold_until = sample.flush_lsn.some();
-            sample.flush_lsn
-        }
-        known => known,
     };
     let parsed = parse_names(&sample.synchronous_standby_names);
     let have = parsed.as_ref().map_or(0, |parsed| {

@@ -354,7 +354,11 @@ fn a_restarted_agent_that_cannot_reload_keeps_the_synchronous_standbys() {
 fn any_standby_confirms_recovered_wal_if_the_names_are_an_asterisk() {
     let mut scene = leader(json!({}));
     scene.sample().synchronous_standby_names = "*".into();
-    scene.memory.recovered.hold_until = Some(crate::wal::Lsn(100));
+    scene.memory.recovered.begin();
+    scene
+        .memory
+        .recovered
+        .target(crate::wal::Lsn(100), scene.seen.now);
     assert_eq!(scene.hold_back().0, None);
 }
 

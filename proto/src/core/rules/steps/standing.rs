@@ -43,7 +43,7 @@ fn settled(cx: &Context) -> PgState {
         (Process::Alive { .. }, _) => PgState::Starting,
         (Process::Orphans, _) => PgState::Crashed,
         // During a pause, PostgreSQL may have been stopped deliberately.
-        (Process::Gone | Process::Unknown, _) if cx.memory.server.was_running && !cx.paused() => {
+        (Process::Gone | Process::Unknown, _) if cx.memory.server.was_running() && !cx.paused() => {
             PgState::Crashed
         }
         (Process::Gone | Process::Unknown, _) if cx.memory.starts.last_failed() => {

@@ -37,19 +37,39 @@ pub struct Housekeeping {
 pub struct Checkpoint {
     /// The timeline on which a checkpoint is known to exist.
     #[serde(rename = "checkpointed")]
-    pub done: Option<Timeline>,
+    done: Option<Timeline>,
     /// The timeline for which a checkpoint was ordered.
     #[serde(rename = "checkpoint_for")]
-    pub ordered_for: Option<Timeline>,
+    ordered_for: Option<Timeline>,
     /// When the checkpoint was ordered.
     #[serde(rename = "checkpoint_at")]
-    pub ordered_at: Option<MonoTime>,
+    ordered_at: Option<MonoTime>,
     /// Since when this timeline has been waiting for its checkpoint.
     #[serde(rename = "checkpoint_needed")]
     needed: Option<(Option<Timeline>, MonoTime)>,
 }
 
 impl Checkpoint {
+    /// Whether a checkpoint is known to exist on this timeline.
+    pub fn is_done(&self, timeline: Option<Timeline>) -> bool {
+        self.done == timeline
+    }
+
+    /// Notes that a checkpoint exists on this timeline.
+    pub fn note_done(&mut self, timeline: Option<Timeline>) {
+        self.done = timeline;
+    }
+
+    /// When a checkpoint was last ordered on this timeline.
+    pub fn ordered_at(&self, timeline: Option<Timeline>) -> Option<MonoTime> {
+        self.ordered_at.filter(|_| self.ordered_for == timeline)
+    }
+
+    /// Notes that a checkpoint is ordered on this timeline.
+    pub fn note_order(&mut self, timeline: Option<Timeline>, now: MonoTime) {
+        (self.ordered_for, self.ordered_at) = (timeline, Some(now));
+    }
+
     /// Notes that this timeline has no checkpoint yet, and returns since when.
     pub fn needed_since(&mut self, timeline: Option<Timeline>, now: MonoTime) -> MonoTime {
         let before = self.needed.filter(|(of, _)| *of == timeline);

@@ -77,9 +77,28 @@ impl Leading {
 #[serde(default)]
 pub struct Recovered {
     /// The WAL position that a quorum must reach; [`Lsn::NONE`] while it is not known.
-    pub hold_until: Option<Lsn>,
+    hold_until: Option<Lsn>,
     /// When the primary began to wait for its standbys to reach `hold_until`.
-    pub hold_since: Option<MonoTime>,
+    hold_since: Option<MonoTime>,
+}
+
+impl Recovered {
+    /// Notes a recovery, whose end of WAL is not known yet.
+    pub fn begin(&mut self) {
+        self.hold_until = Some(Lsn::NONE);
+    }
+
+    /// Whether recovered WAL may still be missing on the standbys.
+    pub fn waits(&self) -> bool {
+        self.hold_until.is_some()
+    }
+
+    /// The position that a quorum must reach, which is the first `flushed` after the recovery, and when the wait began.
+    pub fn target(&mut self, flushed: Lsn, now: MonoTime) -> Option<(Lsn, MonoTime)> {
+        let target = self.hold_until?.some().unwrap_or(flushed);
+        self.hold_until = target.some();
+        Some((target, *self.hold_since.get_or_insert(now)))
+    }
 }
 
 /// Giving up leadership.

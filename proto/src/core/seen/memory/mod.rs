@@ -186,7 +186,7 @@ impl Memory {
     /// PostgreSQL has come up in this role: the starts that failed before are forgotten.
     pub fn is_up(&mut self, role: PgRole) {
         self.role = Some(role);
-        self.server.was_running = true;
+        self.server.note_running();
         self.starts = Starts::default();
         self.rejoin.connects_anew();
     }

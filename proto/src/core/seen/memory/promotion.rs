@@ -7,12 +7,37 @@ use serde::{Deserialize, Serialize};
 /// The progress of a promotion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Promotion {
+    since: MonoTime,
+    replayed: Lsn,
+    moved_at: MonoTime,
+}
+
+impl Promotion {
+    /// A promotion that begins `now`, with WAL replayed up to this position.
+    pub fn new(now: MonoTime, replayed: Lsn) -> Self {
+        Self {
+            since: now,
+            replayed,
+            moved_at: now,
+        }
+    }
+
     /// Since when we have held the leader lock while PostgreSQL is still in recovery.
-    pub since: MonoTime,
-    /// The replayed WAL position.
-    pub replayed: Lsn,
-    /// When replay last advanced.
-    pub moved_at: MonoTime,
+    pub fn since(&self) -> MonoTime {
+        self.since
+    }
+
+    /// When the promotion last made progress.
+    pub fn moved_at(&self) -> MonoTime {
+        self.moved_at
+    }
+
+    /// Notes the replayed position. A running `pre_promote` script counts as progress, because it has its own timeout.
+    pub fn observe(&mut self, now: MonoTime, replayed: Lsn, script_runs: bool) {
+        if replayed > self.replayed || script_runs {
+            (self.replayed, self.moved_at) = (replayed, now);
+        }
+    }
 }
 
 /// Failed promotions, which keep this member out of elections for a time.

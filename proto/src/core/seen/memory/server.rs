@@ -8,19 +8,61 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Server {
-    /// PostgreSQL was seen running, and no stop has been ordered since.
-    pub was_running: bool,
-    /// A callback has run in this process, so PostgreSQL is known to be ours.
-    pub callback_called: bool,
+    was_running: bool,
+    callback_called: bool,
     starting_since: Option<MonoTime>,
     unreadable_since: Option<MonoTime>,
     orphans_since: Option<MonoTime>,
-    /// The pid of the postmaster whose promotion is pending.
-    pub told_to_promote: Option<i32>,
+    told_to_promote: Option<i32>,
     source_set: bool,
 }
 
 impl Server {
+    /// PostgreSQL was seen running, and no stop has been ordered since.
+    pub fn was_running(&self) -> bool {
+        self.was_running
+    }
+
+    /// Notes that PostgreSQL runs, so that its absence counts as a crash.
+    pub fn note_running(&mut self) {
+        self.was_running = true;
+    }
+
+    /// Notes that a job has stopped PostgreSQL, or has not started it. Returns whether it was running.
+    pub fn note_stopped(&mut self) -> bool {
+        std::mem::take(&mut self.was_running)
+    }
+
+    /// A callback has run in this process, so PostgreSQL is known to be ours.
+    pub fn callback_called(&self) -> bool {
+        self.callback_called
+    }
+
+    /// Notes that a callback was ordered.
+    pub fn note_callback(&mut self) {
+        self.callback_called = true;
+    }
+
+    /// Leaves `on_start` to be called when PostgreSQL accepts connections.
+    pub fn defer_callback(&mut self) {
+        self.callback_called = false;
+    }
+
+    /// The pid of the postmaster whose promotion is pending.
+    pub fn told_to_promote(&self) -> Option<i32> {
+        self.told_to_promote
+    }
+
+    /// Notes that this postmaster was signalled to promote.
+    pub fn promotion_signalled(&mut self, pid: i32) {
+        self.told_to_promote = Some(pid);
+    }
+
+    /// Notes that the signalled postmaster has become a primary, or has exited.
+    pub fn promotion_over(&mut self) {
+        self.told_to_promote = None;
+    }
+
     /// Since when PostgreSQL has been starting.
     pub fn starting_since(&self) -> Option<MonoTime> {
         self.starting_since

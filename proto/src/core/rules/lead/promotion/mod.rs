@@ -26,16 +26,16 @@ pub fn watch(cx: &mut Context) {
     let told = |job: &RunningJob| promoting(job) && job.phase.is_promoting();
     match cx.seen.postgres.process {
         Process::Alive { pid } if cx.seen.job.as_ref().is_some_and(told) => {
-            cx.memory.server.told_to_promote = Some(pid);
+            cx.memory.server.promotion_signalled(pid);
         }
-        Process::Alive { pid } if cx.memory.server.told_to_promote != Some(pid) => {
-            cx.memory.server.told_to_promote = None
+        Process::Alive { pid } if cx.memory.server.told_to_promote() != Some(pid) => {
+            cx.memory.server.promotion_over()
         }
         Process::Alive { .. } | Process::Unknown => {}
-        Process::Gone | Process::Orphans => cx.memory.server.told_to_promote = None,
+        Process::Gone | Process::Orphans => cx.memory.server.promotion_over(),
     }
     if cx.is_primary() {
-        cx.memory.server.told_to_promote = None;
+        cx.memory.server.promotion_over();
     }
     let leads = matches!(cx.lock, Lock::Mine(_)) && cx.settings.cluster.standby_cluster.is_none();
     let Some(sample) = cx
@@ -45,21 +45,17 @@ pub fn watch(cx: &mut Context) {
         cx.memory.promotion = None;
         return;
     };
-    // The `pre_promote` script has its own timeout.
     let script = cx
         .seen
         .job
         .as_ref()
         .is_some_and(|job| promoting(job) && !told(job));
     let (now, replayed) = (cx.seen.now, sample.replay_lsn);
-    let promotion = cx.memory.promotion.get_or_insert(Promotion {
-        since: now,
-        replayed,
-        moved_at: now,
-    });
-    if replayed > promotion.replayed || script {
-        (promotion.replayed, promotion.moved_at) = (replayed, now);
-    }
+    let promotion = cx
+        .memory
+        .promotion
+        .get_or_insert(Promotion::new(now, replayed));
+    promotion.observe(now, replayed, script);
 }
 
 pub fn promote(cx: &mut Context, tenure: Tenure) -> Reason {
@@ -229,11 +225,7 @@ fn wait_for_checkpointer(cx: &mut Context, waiting: Reason) -> Option<Reason> {
 
 /// Whether applying the PostgreSQL configuration has failed since the promotion began.
 fn refuses_configuration(cx: &Context) -> bool {
-    let began = cx
-        .memory
-        .promotion
-        .as_ref()
-        .map(|promotion| promotion.since);
+    let began = cx.memory.promotion.as_ref().map(Promotion::since);
     cx.outcome(Task::Configure).is_some_and(|outcome| {
         matches!(outcome.result, TaskResult::Failed(_)) && Some(outcome.at) >= began
     })

@@ -15,11 +15,7 @@ const POSTMASTER: i32 = 7;
 fn stuck() -> Fixture {
     let mut scene = candidate(json!({"ttl": 30}));
     let minute_ago = NOW - Duration::from_secs(60);
-    scene.memory.promotion = Some(Promotion {
-        since: minute_ago,
-        replayed: Lsn(100),
-        moved_at: minute_ago,
-    });
+    scene.memory.promotion = Some(Promotion::new(minute_ago, Lsn(100)));
     for name in ["b", "c"] {
         let status = PeerStatus {
             position: Lsn(100),
@@ -96,7 +92,7 @@ fn a_stalled_promotion_releases_the_lock_if_another_member_can_lead() {
 #[test]
 fn a_server_that_was_told_to_leave_recovery_is_stopped_before_another_leads() {
     let (_, memory) = promoting(stuck()).decide();
-    assert_eq!(memory.server.told_to_promote, Some(POSTMASTER));
+    assert_eq!(memory.server.told_to_promote(), Some(POSTMASTER));
     let mut scene = stuck();
     scene.memory = memory;
     let (decision, _) = scene.decide();
@@ -105,7 +101,7 @@ fn a_server_that_was_told_to_leave_recovery_is_stopped_before_another_leads() {
     scene.memory.stepping_down = None;
     let mut lost = scene.clone().key("leader", "b");
     assert!(stops(&lost.decide().0), "the lock is lost");
-    lost.memory.server.told_to_promote = None;
+    lost.memory.server.promotion_over();
     assert!(!stops(&lost.decide().0), "a standby like any other");
 }
 
@@ -116,7 +112,7 @@ fn a_slow_pre_promote_script_is_not_a_stalled_promotion() {
     scene.seen.job.as_mut().expect("it runs").phase = "pre_promote".into();
     let (decision, memory) = scene.decide();
     assert_eq!(decision.reason.rule(), "job-running");
-    assert_eq!(memory.server.told_to_promote, None);
+    assert_eq!(memory.server.told_to_promote(), None);
 }
 
 #[test]
