@@ -82,10 +82,6 @@ pub fn decide(cx: &mut Context) -> Option<Reason> {
     }
 }
 
-pub fn candidate(cx: &Context) -> Option<MemberName> {
-    cx.memory.handover.as_ref()?.candidate.clone()
-}
-
 /// Forgets the handover, because the lock is released for another cause.
 pub fn abandon(cx: &mut Context) {
     cx.memory.handover = None;

@@ -166,7 +166,7 @@ fn knows_candidate(cx: &mut Context, attempt: &HoldAttempt) -> bool {
     if attempt.change != PlannedChange::Switchover {
         return true;
     }
-    let candidate = super::handover::candidate(cx).into_iter().collect();
+    let candidate = cx.memory.candidate().into_iter().cloned().collect();
     peers::refresh(cx, &candidate, attempt.since) && !cx.seen.in_flight.contains(&Task::Sync)
 }
 

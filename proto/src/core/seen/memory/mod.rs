@@ -169,6 +169,11 @@ pub struct LastLocked {
 }
 
 impl Memory {
+    /// The member to which this leader is handing over.
+    pub fn candidate(&self) -> Option<&MemberName> {
+        self.handover.as_ref()?.candidate.as_ref()
+    }
+
     /// We lead: the race is over.
     pub fn we_lead(&mut self, now: MonoTime, view: &ClusterView, me: &MemberName) {
         self.race.won();
