@@ -350,7 +350,8 @@ impl World {
         };
         let has_data =
             |n: &usize| self.nodes[*n].disk.dir == DataDir::Initialised && !self.nodes[*n].is_copy;
-        let whole = (0..self.nodes.len()).filter(has_data);
+        let members = (0..self.nodes.len()).filter(|n| !self.nodes[*n].pg.remote);
+        let whole = members.filter(has_data);
         let Some(best) = whole.max_by_key(place) else {
             return;
         };

@@ -78,7 +78,11 @@ impl World {
     }
 
     fn standbys_serve_without_etcd(&mut self) {
-        let runs = |n: usize| self.answers_rest(n) && self.nodes[n].pg.run == Run::Running;
+        // A standby connects only after it has replayed the WAL that it had at its start.
+        let runs = |n: usize| {
+            let pg = &self.nodes[n].pg;
+            self.answers_rest(n) && pg.run == Run::Running && pg.replays_until.is_none()
+        };
         let waits = |n: usize| self.announced(n) && self.nodes[n].pg.waiters.len() > 10;
         let blocked = self.store.down > 0
             && !self.checks.harm.disturbed

@@ -220,25 +220,25 @@ impl World {
         let Some(fault) = self.faults.get(index).cloned() else {
             return;
         };
-        let node = if begins {
+        let (node, other) = if begins {
             let node = match self.primary().or_else(|| self.standby_leader()) {
                 Some(primary) if fault.primary => primary,
                 _ => fault.node,
             };
-            self.hits.insert(index, node);
+            // Chosen once, because a member may join before the fault ends.
+            let other = match fault.other == node {
+                true => (node + 1) % self.nodes.len(),
+                false => fault.other,
+            };
+            self.hits.insert(index, (node, other));
             self.note_fault(&fault, node);
             self.trace.reach(fault.kind.text());
-            node
+            (node, other)
         } else {
             match self.hits.remove(&index) {
-                Some(node) => node,
+                Some(hit) => hit,
                 None => return,
             }
-        };
-        let other = if fault.other == node {
-            (node + 1) % self.nodes.len()
-        } else {
-            fault.other
         };
         let verb = if begins { "begins" } else { "ends" };
         self.tell(node, Tag::Fault, || {

@@ -14,6 +14,7 @@ use super::faults::{Fault, Kind};
 use super::poolers::Bouncer;
 use super::world::World;
 use crate::trace::Trace;
+use proto::core::seen::DataDir;
 use std::collections::BTreeMap;
 
 /// The result of a run.
@@ -291,8 +292,10 @@ fn settle(world: &mut World, plan: &Plan) {
         if nameless && leader_since.is_none() && took > looks && took < looks + 2 * SEC {
             world.operator_names_the_best();
         }
+        let has_data = |n: &usize| world.nodes[*n].disk.dir == DataDir::Initialised;
+        let mut candidates = (0..plan.shape.nodes).filter(has_data);
         let unknown = |n| world.is_unknown_to_the_leader(n);
-        if leader_since.is_none() && took == 2 * SEC && (0..plan.shape.nodes).all(unknown) {
+        if leader_since.is_none() && took == 2 * SEC && candidates.all(unknown) {
             world.operator_names_the_best();
         }
         if leader_since.is_none() && took == 5 * SEC {

@@ -173,8 +173,8 @@ pub struct World {
     pub promotions: u32,
     pub events: u64,
     pub faults: Rc<Vec<super::faults::Fault>>,
-    /// The node that each active fault has hit, so that the fault is undone on the same node.
-    pub hits: BTreeMap<usize, usize>,
+    /// The two nodes of each active fault, so that it is undone on the same ones.
+    pub hits: BTreeMap<usize, (usize, usize)>,
     /// What operators asked for, and when.
     pub people: crate::operators::Requests,
     pub poolers: Vec<super::poolers::Bouncer>,

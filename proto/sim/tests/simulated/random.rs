@@ -84,6 +84,8 @@ impl Total {
             self.known.entry(defect.name).or_default().push(seed);
         }
         if let Some(why) = outcome.new_failure() {
+            // The report comes only at the end, which may be half an hour away.
+            println!("failed with SIM_SEED={seed}: {why}");
             self.failures.insert(seed, why);
         }
     }
