@@ -6,6 +6,7 @@
 pub mod schedules;
 
 use super::faults::Kind;
+use super::network::{ETCD, Plane};
 use super::postgres::Run;
 use super::run::Plan;
 use super::world::{Node, World};
@@ -50,9 +51,12 @@ pub const OPEN: &[Defect] = &[
         schedule: schedules::isolated_with_a_grown_lease,
     },
     Defect {
-        name: "after a cut-off, the archive makes another standby diverge",
+        name: "the archive makes a standby diverge from a new leader",
         symptoms: &["archive:"],
-        cause: |w| leader(w).is_some_and(|n| n.disk.promised.is_some()),
+        cause: |w| {
+            w.lock_holder()
+                .is_some_and(|n| w.nodes[n].disk.promised.is_some() || w.cannot_write(n))
+        },
         fatal: false,
         schedule: schedules::archive_ahead,
     },
@@ -83,6 +87,13 @@ pub const OPEN: &[Defect] = &[
         cause: named_by_the_check,
         fatal: false,
         schedule: schedules::outage_during_maintenance,
+    },
+    Defect {
+        name: "standbys give grants to a leader whose WAL no longer reaches them",
+        symptoms: &["L11:"],
+        cause: granted_without_replication,
+        fatal: true,
+        schedule: schedules::leader_reaches_only_the_agents,
     },
     Defect {
         name: "a standby that restarts without etcd gets no upstream",
@@ -151,6 +162,21 @@ fn named_by_the_check(_: &World) -> bool {
 
 fn leader(world: &World) -> Option<&Node> {
     world.lock_holder().map(|n| &world.nodes[n])
+}
+
+/// The last leader reaches every agent, but neither etcd nor any synchronous standby's server.
+fn granted_without_replication(world: &World) -> bool {
+    let (net, sync) = (&world.net, world.sync_key());
+    let mut names = world.names.iter();
+    let Some(n) = names.position(|name| sync.leader.as_ref() == Some(name)) else {
+        return false;
+    };
+    let grants = |m: usize| {
+        let confirms = sync.lists(&world.names[m]) && net.both(Plane::Pg, n, m);
+        m == n || (net.both(Plane::Agent, n, m) && !confirms)
+    };
+    let was_granted = world.trace.reached.iter().any(|(id, _)| *id == "failsafe");
+    was_granted && !net.both(Plane::Etcd, n, ETCD) && (0..world.nodes.len()).all(grants)
 }
 
 fn cut_off_without_its_disk(world: &World) -> bool {

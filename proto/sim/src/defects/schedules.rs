@@ -139,3 +139,15 @@ pub fn member_joins_an_emptied_etcd() -> Plan {
         &[(EtcdWiped, LEADER, 0, 1), (Joins, LEADER, 100, 1)],
     )
 }
+
+pub fn leader_reaches_only_the_agents() -> Plan {
+    let shape = Shape {
+        preset: None,
+        profile: "safe",
+        ..trio("quorum")
+    };
+    Plan::written(
+        shape,
+        &[(FlapPg, LEADER, 0, 90_000), (CutEtcd, LEADER, 200, 90_000)],
+    )
+}
