@@ -105,6 +105,15 @@ impl Holder {
             TxnOutcome::Committed(modified)
                 if written.owner == *me && written.state == RecordState::Held =>
             {
+                // The watch may have shown the record first, and the renewal thread may be rewriting it already.
+                let is_adopted = |held: HeldRecord| {
+                    held.epoch == written.epoch
+                        && held.sent_at >= sent_at
+                        && held.modified >= *modified
+                };
+                if o.dcs.held.is_some_and(is_adopted) {
+                    return Vec::new();
+                }
                 let held = HeldRecord {
                     epoch: written.epoch,
                     sent_at,
@@ -272,6 +281,18 @@ mod tests {
     #[test]
     fn a_claim_without_a_response_counts_from_its_first_attempt() {
         assert_eq!(adopted(None, "", &[12, 14]), Some(second(20)));
+    }
+
+    #[test]
+    fn the_late_response_to_a_claim_does_not_undo_a_renewal() {
+        let (mut o, me) = (Observation::default(), "a".into());
+        let mut holder = Holder::inherit(&mut o, "s".into(), None, b"");
+        let txn = Txn::always(vec![Op::put(Key::Record, record().to_value())]);
+        let claim = holder.sending(&txn, second(1)).0.expect("a claim");
+        o.dcs.view = Some(ClusterView::read(&snapshot(&record(), 11)));
+        holder.adopt(&mut o, &me);
+        let committed = TaskResult::Txn(TxnOutcome::Committed(crate::ids::Revision(10)));
+        assert_eq!(holder.written(&mut o, &me, claim, &committed), []);
     }
 
     #[test]

@@ -167,10 +167,12 @@ impl Renewal {
             true => terms.every.min(self.held.length / 4),
             false => terms.every,
         };
+        // Default failsafe mode begins with the first renewal after a claim. Until then, losing etcd stops the primary.
+        let claimed = terms.quiet && self.base.seq == 0;
         match self.first_send {
             Some(at) if self.postponed && !challenged => at + every,
             Some(at) => at,
-            None if challenged => self.held.sent_at,
+            None if challenged || claimed => self.held.sent_at,
             None => self.held.sent_at + every,
         }
     }
