@@ -2,6 +2,7 @@
 //!
 //! The end of its WAL is read in the background, and is reported for as long as no file in `pg_wal` changes.
 
+use super::receiver::STREAMING;
 use crate::postgres::context::PgContext;
 use crate::postgres::pgdata::last_record::{self, LastRecord};
 use crate::postgres::pgdata::{self, children, wal_end};
@@ -40,6 +41,8 @@ struct Quiet {
     read_at: Instant,
     pause: Duration,
     end: Option<LastRecord>,
+    /// The pid of a WAL receiver that has received nothing, and when it was first seen.
+    connecting: Option<(i32, Instant)>,
 }
 
 /// What the disk and the process list show of a standby.
@@ -48,6 +51,7 @@ struct Facts {
     /// The startup process sleeps, and runs no `restore_command`.
     idle: bool,
     streams: bool,
+    receiver: Option<i32>,
     segments: BTreeMap<String, SystemTime>,
 }
 
@@ -66,7 +70,8 @@ impl Facts {
         Some(Self {
             startup: (startup.pid, startup.start),
             idle: children::sleeps(startup)? && children::of(startup.pid).is_empty(),
-            streams: titled(": walreceiver streaming").is_some(),
+            streams: titled(STREAMING).is_some(),
+            receiver: titled(": walreceiver ").map(|receiver| receiver.pid),
             segments: wal_end::segments(&wal)?
                 .into_iter()
                 .map(modified)
@@ -121,8 +126,13 @@ impl Closed {
                 self.next_check = Some(Instant::now() + QUIET);
             }
         }
+        quiet.connecting = facts.receiver.filter(|_| !facts.streams).map(|pid| {
+            let known = quiet.connecting.filter(|(known, _)| *known == pid);
+            known.unwrap_or((pid, Instant::now()))
+        });
         quiet.end.map(|last| SqlSample {
             closed: true,
+            connecting: quiet.connecting.map(|(_, since)| since.elapsed()),
             in_recovery: true,
             timeline: Some(last.timeline),
             replay_lsn: last.end,
@@ -145,6 +155,7 @@ impl Closed {
             read_at: Instant::now(),
             pause: QUIET,
             end: None,
+            connecting: None,
         });
         self.next_check = Some(Instant::now() + QUIET);
     }

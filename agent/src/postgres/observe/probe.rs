@@ -6,24 +6,22 @@
 
 use super::backlog::Backlog;
 use super::closed::Closed;
+use super::control::{ControlFile, Server};
 use super::monitor::{self, MonitorError};
 use super::pending::PendingRestart;
 use super::refusals::Refusals;
-use super::reloaded::Evidence;
+use super::reloaded::{Emptied, Evidence};
 use crate::clock;
 use crate::postgres::connect;
 use crate::postgres::connect::walsender;
 use crate::postgres::context::PgContext;
 use crate::postgres::context::monitor_connection::Loaded;
-use crate::postgres::pgdata::controldata;
 use crate::postgres::pgdata::history;
-use crate::postgres::pgdata::wal_end;
 use crate::postgres::pgdata::{self, DurableState, FoundState, KeptTime};
 use garden_client::disk;
 use garden_client::postgres::ConnectError;
 use proto::core::seen::{
-    AppliedConf, CommitWait, ControlData, DISK_SILENT, DataDir, LocalPostgres, Process, Sql,
-    SqlSample,
+    AppliedConf, CommitWait, DISK_SILENT, DataDir, LocalPostgres, Process, Sql, SqlSample,
 };
 use proto::ids::Epoch;
 use proto::time::MonoTime;
@@ -34,14 +32,6 @@ use tokio::task::JoinHandle;
 
 /// The timeout for connecting and querying together.
 pub const SQL_LIMIT: Duration = Duration::from_secs(2);
-
-/// The maximum age of the cached control file while PostgreSQL runs. Each read starts
-/// `pg_controldata`, and no field is needed urgently while the server runs.
-const CONTROL_AGE_MAX: Duration = Duration::from_secs(10);
-
-/// The maximum age of the cached control file while the file's modification time is unchanged. On
-/// some file systems that time is too coarse to rely on indefinitely.
-const UNCHANGED_CONTROL_AGE_MAX: Duration = Duration::from_secs(60);
 
 /// The maximum age of the cached timeline history while no new timeline appears. A refresh lists all of `pg_wal`.
 const HISTORY_AGE_MAX: Duration = Duration::from_secs(10);
@@ -68,24 +58,15 @@ pub struct ProbeState {
     session: Option<monitor::Session>,
     disk: Option<JoinHandle<DiskFacts>>,
     last_disk: Option<DiskFacts>,
-    control: Option<Control>,
+    control: ControlFile,
     history: Option<History>,
     pending: PendingRestart,
     last: Option<SqlSample>,
     backlog: Backlog,
     refusals: Refusals,
     evidence: Evidence,
+    emptied: Emptied,
     closed: Closed,
-}
-
-/// The control file as last read.
-#[derive(Debug)]
-struct Control {
-    data: ControlData,
-    at: MonoTime,
-    modified: Option<SystemTime>,
-    /// No process of PostgreSQL was left, so the WAL could not change.
-    stopped: bool,
 }
 
 /// The cached content of the newest history file.
@@ -147,11 +128,18 @@ pub async fn sample(ctx: &PgContext, state: &mut ProbeState) -> LocalPostgres {
     let readable = disk
         .as_ref()
         .is_some_and(|d| d.data_dir == DataDir::Initialised);
-    let modified = disk.as_ref().and_then(|d| d.control_modified);
-    if readable {
-        state.read_control(ctx, process, starting, modified).await;
+    if let Some(disk) = disk.as_ref().filter(|_| readable) {
+        let server = Server {
+            process,
+            starting,
+            standby: disk.signal_file,
+        };
+        state
+            .control
+            .refresh(ctx, server, disk.control_modified)
+            .await;
     } else if disk.is_some() {
-        state.control = None;
+        state.control = ControlFile::default();
     }
     let promise = match disk.as_ref().map(|d| d.state) {
         Some(found) => found.or_strictest(),
@@ -166,7 +154,7 @@ pub async fn sample(ctx: &PgContext, state: &mut ProbeState) -> LocalPostgres {
         process,
         sql,
         sql_at,
-        control: state.control.as_ref().map(|c| c.data.clone()),
+        control: state.control.data().cloned(),
         signal_file: disk
             .as_ref()
             .or(state.last_disk.as_ref())
@@ -250,7 +238,7 @@ impl ProbeState {
     /// The last known timeline, from SQL or else from the control file.
     fn timeline(&self) -> Option<Timeline> {
         let sql = self.last.as_ref().and_then(|sample| sample.timeline);
-        sql.or_else(|| self.control.as_ref().map(|control| control.data.timeline))
+        sql.or_else(|| self.control.data().map(|control| control.timeline))
     }
 
     fn process(&self, disk: Option<&DiskFacts>) -> Process {
@@ -451,6 +439,13 @@ impl ProbeState {
             proof.prove(period);
         }
         sample.commit_wait = proof.of(postmaster);
+        if self
+            .emptied
+            .lingers(session.client(), postmaster, sample)
+            .await?
+        {
+            sample.commit_wait = CommitWait::Lingering;
+        }
         let unchanged = self.last.as_ref().is_some_and(|last| {
             last.commit_wait == sample.commit_wait
                 && last.synchronous_standby_names == sample.synchronous_standby_names
@@ -460,53 +455,6 @@ impl ProbeState {
             (sample.flush_lsn, sample.wal_senders) = (later.flush_lsn, later.wal_senders);
         }
         Ok(())
-    }
-
-    /// Refreshes the cached control file: periodically while PostgreSQL runs, and after every change while it is down.
-    async fn read_control(
-        &mut self,
-        ctx: &PgContext,
-        process: Process,
-        starting: bool,
-        modified: Option<SystemTime>,
-    ) {
-        let now = clock::now();
-        let running = matches!(process, Process::Alive { .. });
-        let stopped = process == Process::Gone;
-        let fresh = self.control.as_ref().is_some_and(|control| {
-            let age = now.since(control.at);
-            match (running, control.modified == modified) {
-                (true, true) => age < UNCHANGED_CONTROL_AGE_MAX,
-                (true, false) => age < CONTROL_AGE_MAX,
-                (false, unchanged) => unchanged && control.stopped == stopped,
-            }
-        });
-        if fresh {
-            return;
-        }
-        let until = tokio::time::Instant::now() + disk::DISK_LIMIT;
-        match tokio::time::timeout_at(until, controldata::read(ctx)).await {
-            Ok(Ok(mut data)) => {
-                if stopped || starting {
-                    let found = tokio::time::timeout_at(until, wal_end::is_at_minimum(ctx, &data));
-                    data.wal_ends_at_minimum = found.await == Ok(Some(true));
-                }
-                self.control = Some(Control {
-                    data,
-                    at: now,
-                    modified,
-                    stopped,
-                })
-            }
-            failed => {
-                tracing::debug!(result = ?failed, "could not read the control file");
-                // After a read error, discard the cached control file only if PostgreSQL is down.
-                // While it runs, the cached fields that the HA rules use remain valid.
-                if !running {
-                    self.control = None;
-                }
-            }
-        }
     }
 }
 

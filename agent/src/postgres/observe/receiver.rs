@@ -4,6 +4,8 @@ use crate::postgres::connect;
 use crate::postgres::context::chain;
 use crate::postgres::pgdata::children;
 use crate::postgres::shared::{ProcessSet, Shared};
+use garden_client::postgres::ConnectError;
+use garden_guardian::proc::Process;
 use rustix::process::Signal;
 use std::time::Duration;
 use tokio_postgres::Client;
@@ -20,6 +22,9 @@ const HANGING: &str = "SELECT pid FROM pg_catalog.pg_stat_activity \
     AND NOT EXISTS (SELECT FROM pg_catalog.pg_stat_get_wal_receiver() \
     WHERE pid IS NOT NULL AND status <> 'connecting')";
 
+/// Part of the title of a WAL receiver that has received WAL.
+pub(super) const STREAMING: &str = ": walreceiver streaming";
+
 /// The PID of the WAL receiver, if there is one.
 pub(crate) async fn find(client: &Client) -> Result<Option<i32>, String> {
     Which::Any.find(client).await
@@ -32,10 +37,19 @@ pub(crate) async fn end(shared: &Shared, client: &Client, pid: i32) -> Result<()
 
 /// Terminates a WAL receiver that has been connecting for at least `limit`. PostgreSQL starts a new one.
 pub(crate) async fn end_if_hanging(shared: &Shared, limit: Duration) -> Result<(), String> {
-    let client = connect::superuser(&shared.ctx)
-        .await
-        .map_err(|err| chain(&err))?;
     let which = Which::Hanging(limit);
+    let client = match (connect::superuser(&shared.ctx).await, shared.process_set()) {
+        // Without a session, only its title shows the state of the receiver. The samples have measured its wait.
+        (Err(ConnectError::Rejecting(_)), ProcessSet::Alive(postmaster)) => {
+            let receiver = children::titled(postmaster, "walreceiver");
+            if let Some(process) = receiver.filter(|p| !children::title(p.pid).contains(STREAMING))
+            {
+                which.terminate(&process, process.pid);
+            }
+            return Ok(());
+        }
+        (client, _) => client.map_err(|err| chain(&err))?,
+    };
     match which.find(&client).await? {
         Some(pid) => which.end(shared, &client, pid).await,
         None => Ok(()),
@@ -69,16 +83,20 @@ impl Which {
             return Ok(());
         };
         if self.find(client).await? == Some(pid) {
-            match self {
-                Self::Any => tracing::info!(pid, "terminating the WAL receiver"),
-                Self::Hanging(limit) => tracing::warn!(
-                    pid,
-                    limit = proto::time::human(*limit),
-                    "terminating the WAL receiver, because the upstream server has not responded; PostgreSQL starts a new one"
-                ),
-            }
-            process.signal(Signal::TERM);
+            self.terminate(&process, pid);
         }
         Ok(())
+    }
+
+    fn terminate(&self, process: &Process, pid: i32) {
+        match self {
+            Self::Any => tracing::info!(pid, "terminating the WAL receiver"),
+            Self::Hanging(limit) => tracing::warn!(
+                pid,
+                limit = proto::time::human(*limit),
+                "terminating the WAL receiver, because the upstream server has not responded; PostgreSQL starts a new one"
+            ),
+        }
+        process.signal(Signal::TERM);
     }
 }

@@ -8,6 +8,7 @@
 use crate::postgres::context::commit_proof::Period;
 use crate::postgres::pgdata::children;
 use garden_guardian::proc::Process;
+use proto::core::seen::SqlSample;
 use rustix::process::Signal;
 use std::time::{Duration, SystemTime};
 use tokio_postgres::types::Type;
@@ -112,5 +113,32 @@ impl Evidence {
         self.checkpointer
             .is_done(client, postmaster, row.try_get(0)?)
             .await
+    }
+}
+
+/// Watches the checkpointer from the last sample with a nonempty setting until it has loaded the empty one.
+#[derive(Debug, Default)]
+pub(crate) struct Emptied(Option<Reload>);
+
+impl Emptied {
+    /// Whether commits may still wait, although the setting in `sample` is empty.
+    pub(crate) async fn lingers(
+        &mut self,
+        client: &Client,
+        postmaster: i32,
+        sample: &SqlSample,
+    ) -> Result<bool, Error> {
+        if !sample.synchronous_standby_names.is_empty() {
+            self.0 = Some(Reload::default());
+            return Ok(false);
+        }
+        // A promotion does not need the result, and should not wait for it.
+        if let (Some(reload), Some(pid), false) =
+            (&mut self.0, sample.checkpointer, sample.in_recovery)
+            && reload.is_done(client, postmaster, pid).await?
+        {
+            self.0 = None;
+        }
+        Ok(self.0.is_some())
     }
 }

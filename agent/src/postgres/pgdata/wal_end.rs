@@ -9,14 +9,11 @@ use proto::wal::Timeline;
 use std::path::Path;
 use std::time::Duration;
 
-/// The timeout for `pg_waldump`, which would otherwise delay a sample by 5 s if a segment is missing.
-const LIMIT: Duration = Duration::from_millis(700);
-
 /// What `pg_waldump` reports when no record follows the position.
 pub(crate) const NO_RECORD: &str = "could not find a valid record after";
 
 /// Whether a standby's WAL ends at its minimum recovery point ([`ControlData::wal_ends_at_minimum`]); `None` if
-/// unknown.
+/// unknown. It has no time limit, and `pg_waldump` waits 5 s for a missing segment.
 pub(crate) async fn is_at_minimum(ctx: &PgContext, control: &ControlData) -> Option<bool> {
     let is_standby = matches!(
         control.state,
@@ -40,7 +37,10 @@ pub(crate) async fn is_at_minimum(ctx: &PgContext, control: &ControlData) -> Opt
         start.to_string(),
     );
     let args = ["-p", &wal, "-t", &timeline, "-s", &start, "-n", "1"];
-    let printed = ctx.run_any_status("pg_waldump", &args, LIMIT).await.ok()?;
+    let printed = ctx
+        .run_any_status("pg_waldump", &args, Duration::MAX)
+        .await
+        .ok()?;
     Some(printed.stdout.is_empty() && printed.stderr.contains(NO_RECORD))
 }
 

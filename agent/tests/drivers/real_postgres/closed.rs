@@ -3,6 +3,7 @@
 use crate::postgres::{Node, TIMEOUT, as_postgres, clone_of, primary, sql_of};
 use garden_agent::postgres::connect;
 use proto::core::seen::{Job, JobEnd, StopMode, StopReason, Upstream};
+use std::time::Duration;
 
 /// The position from the disk must be the one that PostgreSQL would report, because elections compare the two.
 #[test]
@@ -53,6 +54,7 @@ fn a_closed_standby_reports_the_end_of_its_wal_and_opens_with_an_upstream() {
             assert_eq!(sql_of(&pg).map(|sql| sql.replay_lsn.to_string()), replayed);
             b.driver.cancel(id);
             assert_eq!(b.end_of(id).await, JobEnd::StillStarting);
+            hanging_receiver_is_replaced(&mut b).await;
             let follow = a.upstream();
             assert_eq!(b.job(Job::Follow { follow }).await, JobEnd::Done);
             batch.batch_execute("ROLLBACK").await.expect("its end");
@@ -61,4 +63,23 @@ fn a_closed_standby_reports_the_end_of_its_wal_and_opens_with_an_upstream() {
                 .await;
         }
     });
+}
+
+/// Lets the standby follow a server that accepts connections and never responds.
+async fn hanging_receiver_is_replaced(node: &mut Node) {
+    let silent = tokio::net::TcpListener::bind("127.0.0.1:23952")
+        .await
+        .expect("a port");
+    let follow = Upstream::Member {
+        name: "c".into(),
+        conn_url: "postgres://127.0.0.1:23952/postgres".into(),
+    };
+    assert_eq!(node.job(Job::Follow { follow }).await, JobEnd::Done);
+    let accept = || tokio::time::timeout(TIMEOUT, silent.accept());
+    let _first = accept().await.expect("a receiver");
+    let limit = Duration::from_secs(1);
+    node.sample(|pg| sql_of(pg).is_some_and(|sql| sql.closed && sql.connecting >= Some(limit)))
+        .await;
+    node.driver.end_receiver(limit);
+    accept().await.expect("another receiver").expect("accepted");
 }

@@ -329,3 +329,56 @@ fn a_standby_with_a_slow_archive_finds_the_end_of_its_wal_without_pg_waldump() {
         assert_eq!(b.query(INTERVAL).await.as_deref(), Some("250ms"));
     });
 }
+
+#[test]
+fn a_late_result_of_pg_waldump_is_used() {
+    as_postgres(async {
+        use std::os::unix::fs::PermissionsExt;
+        let mut a = primary("a", 23995, "").await;
+        let slow = a.data().with_file_name("slow_waldump");
+        let script = format!(
+            "#!/bin/sh\nsleep 3\nexec {} \"$@\"\n",
+            a.ctx.bin("pg_waldump").display()
+        );
+        std::fs::write(&slow, script).expect("write");
+        std::fs::set_permissions(&slow, std::fs::Permissions::from_mode(0o755)).expect("chmod");
+        let extra = format!(
+            "postgresql: {{bin_name: {{pg_waldump: {}}}}}",
+            slow.display()
+        );
+        let mut b = Node::new("b", 23996, &extra);
+        assert_eq!(b.job(clone_of(&a)).await, JobEnd::Done);
+        b.streams_from(&a).await;
+        let stop = Job::Stop {
+            mode: StopMode::Fast,
+            checkpoint_first: false,
+            timeout: Some(TIMEOUT),
+            why: StopReason::Shutdown,
+        };
+        a.job(stop.clone()).await;
+        b.query_until(
+            "SELECT (pg_last_wal_receive_lsn() = pg_last_wal_replay_lsn())::text",
+            "true",
+        )
+        .await;
+        // The first restartpoint uses the shutdown checkpoint. One without a new checkpoint records the replayed position.
+        b.query("CHECKPOINT").await;
+        b.job(stop).await;
+        b.sample(|pg| {
+            pg.process == Process::Gone
+                && pg.control.as_ref().is_some_and(|c| c.wal_ends_at_minimum)
+        })
+        .await;
+        // The rules act on the first sample of a stopped server, so from now on that sample must wait for the result.
+        start_alone(&mut b).await;
+        b.sample(|pg| sql_of(pg).is_some()).await;
+        crash(&mut b).await;
+        let first = b.sample(|pg| pg.process == Process::Gone).await;
+        assert!(
+            first
+                .control
+                .as_ref()
+                .is_some_and(|c| c.wal_ends_at_minimum)
+        );
+    });
+}

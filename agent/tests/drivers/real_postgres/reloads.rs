@@ -223,3 +223,34 @@ fn a_late_checkpointer_loads_empty_names_although_an_included_file_is_broken() {
         done.expect("the commit returns").expect("committed");
     });
 }
+
+#[test]
+fn commits_that_still_wait_with_empty_names_are_reported() {
+    as_postgres(async {
+        let mut a = primary("a", 23990, "").await;
+        a.driver.configure(with_names("absent", true));
+        assert_eq!(a.task(Task::Configure).await, TaskResult::Done);
+        a.sample(is_proved).await;
+        let client = connect::superuser(&a.ctx).await.expect("a session");
+        let settings = "SET statement_timeout = 0; SET synchronous_commit = on";
+        client.batch_execute(settings).await.expect("set");
+        let commit = tokio::spawn(async move { client.batch_execute("CREATE TABLE t ()").await });
+        a.query_until(
+            "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep'",
+            "1",
+        )
+        .await;
+        let sql = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'checkpointer'";
+        let checkpointer = Pid::from_raw(number(&a, sql).await);
+        kill(checkpointer, Signal::SIGSTOP).expect("stop");
+        a.driver.configure(with_names("", true));
+        let wait = |pg: &LocalPostgres| sql_of(pg).map(|sql| sql.commit_wait);
+        let emptied = a
+            .sample(|pg| sql_of(pg).is_some_and(|sql| sql.synchronous_standby_names.is_empty()))
+            .await;
+        kill(checkpointer, Signal::SIGCONT).expect("continue");
+        assert_eq!(wait(&emptied), Some(CommitWait::Lingering));
+        commit.await.expect("no panic").expect("committed");
+        a.sample(|pg| wait(pg) == Some(CommitWait::Pending)).await;
+    });
+}

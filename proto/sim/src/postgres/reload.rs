@@ -79,6 +79,7 @@ impl World {
         let assumed = self.has(Mutation::NamesUnproved);
         match (pg.defined || assumed) && !pg.shown.is_empty() {
             true => CommitWait::Proved,
+            false if pg.defined => CommitWait::Lingering,
             false => CommitWait::Pending,
         }
     }

@@ -94,9 +94,14 @@ impl World {
             (false, true) => (begins, branch.tli),
             (false, false) => (0, 0),
         };
+        let recovers = self.nodes[n].pg.run == Run::Starting && !disk.signal && !clean;
         ControlData {
             system_id: SystemId(disk.system),
-            state: disk.state,
+            state: if recovers {
+                ControlState::InCrashRecovery
+            } else {
+                disk.state
+            },
             timeline: Timeline(disk.ckpt_tli),
             checkpoint: Lsn(disk.ckpt),
             redo: Lsn(disk.ckpt),

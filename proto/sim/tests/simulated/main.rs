@@ -2,6 +2,7 @@
 
 mod calm;
 mod checkpointer;
+mod coincidences;
 mod hold;
 mod mutations;
 mod random;

@@ -168,6 +168,8 @@ pub enum CommitWait {
     Proved,
     /// The setting is or was empty, and there has been no proof since.
     Pending,
+    /// The setting was emptied, but the checkpointer is not known to have loaded it, so commits may still wait.
+    Lingering,
     /// The agent has found the server running with a nonempty setting, and has no proof yet.
     Unknown,
 }

@@ -43,7 +43,7 @@ pub fn commits_alone(config: &ClusterConfig, sample: &SqlSample) -> bool {
 /// `synchronous_standby_names`, or nothing while the checkpointer may not have loaded the first nonempty value.
 pub fn names_in_effect(sample: &SqlSample) -> &str {
     match sample.commit_wait {
-        CommitWait::Pending => "",
+        CommitWait::Pending | CommitWait::Lingering => "",
         CommitWait::Proved | CommitWait::Unknown => sample.synchronous_standby_names.trim(),
     }
 }
@@ -55,7 +55,11 @@ pub fn allows_checkpoint(
     me: &MemberName,
     config: &ClusterConfig,
     sample: &SqlSample,
+    waited: std::time::Duration,
 ) -> bool {
+    if sample.commit_wait == CommitWait::Lingering {
+        return false;
+    }
     // Strict mode never empties the setting.
     if !config.is_synchronous() || config.synchronous_mode_strict {
         return true;
@@ -64,6 +68,10 @@ pub fn allows_checkpoint(
         let mut states = sample.wal_senders.iter().map(|s| s.sync_state.as_str());
         return sample.commit_wait == CommitWait::Proved
             && states.any(|state| matches!(state, "sync" | "quorum"));
+    }
+    // A standby that has not connected by now may be waiting for this checkpoint, to be rewound.
+    if waited >= config.native.patience.duration() {
+        return true;
     }
     let others = || {
         view.members

@@ -216,7 +216,15 @@ fn a_standby_is_listed_only_with_the_wal_from_before_the_checkpointer_reloaded()
 
 #[test]
 fn the_first_checkpoint_waits_for_a_synchronous_standby_or_a_rewind() {
-    let allows = |w: &World| allows_checkpoint(&w.view, &"p".into(), &w.config, &w.sample);
+    let allows = |w: &World| {
+        allows_checkpoint(
+            &w.view,
+            &"p".into(),
+            &w.config,
+            &w.sample,
+            std::time::Duration::ZERO,
+        )
+    };
     assert!(allows(&world(ON(), &[])), "no standby is expected");
     let mut w = world(ON(), &["a"]);
     assert!(allows(&w), "Patroni may wait for it");

@@ -118,7 +118,9 @@ fn is_bound_to_an_old_timeline(cx: &Context, leader: &MemberName, sample: &SqlSa
 /// keepalives take two hours. The retry uses the same upstream, so the leader need not be known.
 pub fn do_not_connect_for_ever(cx: &mut Context) {
     let waited = cx.sample().and_then(|sample| sample.connecting);
-    if waited.is_some_and(|waited| waited >= CONNECT_LIMIT) && cx.seen.job.is_none() {
+    // The start of a standby that accepts no connection waits for this receiver.
+    let needed = cx.seen.job.is_none() || cx.sample().is_some_and(|sample| sample.closed);
+    if waited.is_some_and(|waited| waited >= CONNECT_LIMIT) && needed {
         cx.push(Action::EndReceiver(CONNECT_LIMIT));
     }
 }

@@ -3,7 +3,7 @@
 use crate::core::judge::health;
 use crate::core::rules::context::Context;
 use crate::core::rules::handover;
-use crate::core::seen::{DISK_SILENT, DataDir, Job, Sql, Task};
+use crate::core::seen::{ControlState, DISK_SILENT, DataDir, Job, Sql, Task};
 use crate::dcs::{PgRole, Trouble};
 use crate::time::MonoTime;
 use std::time::Duration;
@@ -51,13 +51,15 @@ fn slow_start(cx: &Context) -> Option<Finding> {
         Some(running) => running.job.is_start() && cx.sample().is_none(),
         None => cx.alive() && matches!(cx.seen.postgres.sql, Sql::Rejecting | Sql::Refused),
     };
-    // A timeout of zero asks for a failover after a crash, not after a restart or an abandoned switchover.
+    // A timeout of zero asks for a failover after a crash, not after the clean stop of a restart or a switchover.
     let requested = cx
         .seen
         .finished
         .as_ref()
         .is_some_and(|last| matches!(last.job, Job::Restart { .. }) && last.at == since);
-    let limit = match requested || cx.stopped_to_hand_over() {
+    let control = cx.seen.postgres.control.as_ref();
+    let crashed = control.is_some_and(|control| control.state == ControlState::InCrashRecovery);
+    let limit = match (requested || cx.stopped_to_hand_over()) && !crashed {
         true => cx.start_limit(),
         false => cx.settings.cluster.primary_start_timeout,
     };

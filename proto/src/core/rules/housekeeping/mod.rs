@@ -200,16 +200,14 @@ fn checkpoint(cx: &mut Context, sample: &SqlSample) {
         cx.memory.checkpoint.note_done(sample.timeline);
         return;
     }
-    let allows =
-        |view| sync::allows_checkpoint(view, &cx.settings.me, &cx.settings.cluster, sample);
-    // A standby that has not connected by now may be waiting for this checkpoint, to be rewound.
     let since = cx
         .memory
         .checkpoint
         .needed_since(sample.timeline, cx.seen.now);
-    let overdue = sample.synchronous_standby_names.is_empty()
-        && cx.seen.now.since(since) >= cx.settings.cluster.native.patience.duration();
-    if (overdue || cx.view().is_some_and(allows)) && cx.may(Task::Checkpoint) {
+    let (waited, settings) = (cx.seen.now.since(since), cx.settings);
+    let allows =
+        |view| sync::allows_checkpoint(view, &settings.me, &settings.cluster, sample, waited);
+    if cx.view().is_some_and(allows) && cx.may(Task::Checkpoint) {
         cx.memory
             .checkpoint
             .note_order(sample.timeline, cx.seen.now);

@@ -1,0 +1,75 @@
+//! Faults that meet a short step of the agent. Each runs with enough seeds to hit that step.
+
+use sim::clock::{MS, SEC};
+use sim::faults::Kind::*;
+use sim::run::presets::DEFAULTS;
+use sim::run::{Nursery, Plan, Shape, run};
+
+/// Every seed must pass the general checks, and one must reach `wanted`.
+#[track_caller]
+fn passes(mut plan: Plan, seeds: u64, wanted: &str) {
+    let (mut nursery, mut reached) = (Nursery::default(), false);
+    for seed in 0..seeds {
+        plan.seed = seed;
+        let outcome = run(&plan, &mut nursery, false);
+        assert_eq!(outcome.failed, None, "{plan:?}");
+        reached |= outcome.reached(wanted);
+    }
+    assert!(reached, "no seed reaches {wanted}");
+}
+
+#[test]
+fn a_crash_during_a_planned_stop_counts_against_a_start_timeout_of_zero() {
+    for planned in [Restart, Switchover] {
+        let shape = Shape {
+            start_timeout: 0,
+            ..crate::scenarios::shape()
+        };
+        let mut plan = Plan::written(shape, &[(planned, 0, 0, 1), (BackendKilled, 0, 2_000, 1)]);
+        plan.conditions.checkpoint = 60 * SEC;
+        passes(plan, 4, "start-too-slow");
+    }
+}
+
+#[test]
+fn the_first_checkpoint_does_not_keep_commits_waiting_for_a_lost_standby() {
+    let mut plan = Plan::written(
+        Shape::of(&DEFAULTS, 2, "quorum"),
+        &[(Switchover, 0, 0, 1), (PowerLoss, 0, 50, 110_000)],
+    );
+    plan.conditions.checkpoint = 120 * SEC;
+    passes(plan, 20, "promote");
+}
+
+#[test]
+fn a_standby_that_accepts_no_connection_replaces_its_hanging_receiver() {
+    let faults = [
+        (Batch, 0, 0, 3_000),
+        (FlapPg, 0, 1_000, 6_000),
+        (PgCrash, 1, 2_000, 1),
+    ];
+    passes(
+        Plan::written(Shape::of(&DEFAULTS, 2, "off"), &faults),
+        8,
+        "receiver-ended",
+    );
+}
+
+#[test]
+fn a_leader_survives_an_outage_of_etcd_just_after_its_promotion() {
+    let faults = [(Switchover, 0, 0, 1), (EtcdDown, 0, 0, 20_000)];
+    let mut plan = Plan::written(Shape::of(&DEFAULTS, 3, "off"), &faults);
+    let mut nursery = Nursery::default();
+    let stops: Vec<bool> = (1..15)
+        .map(|step| {
+            plan.faults[1].at = step * 100 * MS;
+            let outcome = run(&plan, &mut nursery, false);
+            assert_eq!(outcome.failed, None, "{plan:?}");
+            outcome.reached("lease-spent") && outcome.timeline > 2
+        })
+        .collect();
+    assert!(
+        !stops.contains(&true),
+        "promoted, stopped and promoted again: {stops:?}"
+    );
+}
