@@ -150,8 +150,11 @@ fn a_member_joins_although_each_name_lookup_takes_five_seconds() {
         member.start_with(env.clone())?;
         member.check_until("/replica", 200).await?;
         let ctl = |words: &[&str]| -> Result<String> {
-            let mut ctl = Command::new(&cluster.binaries().ctl);
-            ctl.envs(&env)
+            // A member that does not respond causes only a warning on standard error.
+            let mut ctl = Command::new("sh");
+            ctl.args(["-c", r#"exec "$0" "$@" 2>&1"#])
+                .arg(&cluster.binaries().ctl)
+                .envs(&env)
                 .env("HOME", cluster.dir())
                 .arg("-c")
                 .arg(&member.config)
@@ -160,8 +163,8 @@ fn a_member_joins_although_each_name_lookup_takes_five_seconds() {
         };
         let printed = ctl(&["timeline", "--all"])?;
         ensure!(
-            printed.contains("node2"),
-            "its journal is missing: {printed}"
+            printed.contains("No change of leadership") && !printed.contains("cannot be read"),
+            "{printed}"
         );
         let printed = ctl(&["list"])?;
         ensure!(
