@@ -275,7 +275,7 @@ TEXT
     fi
 }
 
-if [ "$only_close" = yes ]; then close_tunnel && say "no tunnel to $host is open" && exit; fi
+if [ "$only_close" = yes ]; then close_tunnel && say "the tunnel to $host is closed" && exit; fi
 fetch
 open_tunnel
 reach
